@@ -158,6 +158,8 @@ fn the_wheel_gives_a_command_and_throw_away_servers() -> Result<()> {
     let mut places = Command::new(program("python"));
     let places =
         done(places.args(["-c", "import sysconfig; print(sysconfig.get_path('platlib'))"]))?;
+    let mut import = Command::new(&python);
+    done(import.args(["-c", "import cortexdb.ingestion"]).env("PYTHONPATH", places.trim()))?;
     let text = page("docs/operations.md")?;
     for example in blocks(section(&text, "Installing")?, "python") {
         let mut python = Command::new(&python);

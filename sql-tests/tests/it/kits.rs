@@ -24,6 +24,8 @@ pub enum Kit {
     AiStores,
     /// Superset, which needs SQLAlchemy 1.4.
     Superset,
+    /// Sentence Transformers and PyTorch, for the vector tutorial.
+    EmbeddingModel,
     /// node-postgres and the ORMs over it.
     Node,
     /// graphile-worker, PostGraphile and Sequelize.
@@ -42,6 +44,7 @@ impl Kit {
             Self::Dbt => Some("dbt_project/requirements.txt"),
             Self::AiStores => Some("ai_stores/requirements.txt"),
             Self::Superset => Some("superset_store/requirements.txt"),
+            Self::EmbeddingModel => Some("tutorial/requirements.txt"),
             Self::Node => Some("node/package.json"),
             Self::NodeApps => Some("node_apps/package.json"),
             Self::Browser => Some("browser/package.json"),
@@ -52,7 +55,7 @@ impl Kit {
     /// Returns the command that installs the listed packages into the current directory.
     fn installation(self) -> &'static str {
         match self {
-            Self::Python | Self::Dbt | Self::AiStores | Self::Superset => {
+            Self::Python | Self::Dbt | Self::AiStores | Self::Superset | Self::EmbeddingModel => {
                 "python3 -m venv . && bin/python -m pip install --quiet -r requirements.txt"
             }
             Self::Node | Self::NodeApps | Self::Browser => {
@@ -65,7 +68,9 @@ impl Kit {
     /// Returns the path that clients use within the directory.
     fn used(self) -> &'static str {
         match self {
-            Self::Python | Self::Dbt | Self::AiStores | Self::Superset => "bin/python",
+            Self::Python | Self::Dbt | Self::AiStores | Self::Superset | Self::EmbeddingModel => {
+                "bin/python"
+            }
             Self::Node | Self::NodeApps | Self::Browser => "node_modules",
             Self::Jdbc => "usr/share/java/postgresql.jar",
         }

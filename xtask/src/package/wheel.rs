@@ -1,4 +1,5 @@
-//! Builds the Python wheel: the binary and a module that starts temporary servers.
+//! Builds the Python wheel: the binary, and modules that start temporary servers and ingest
+//! documents.
 
 use std::{
     fmt::Write as _,
@@ -16,6 +17,7 @@ use super::{Program, VERSION, licence};
 
 const MODULE: &str = include_str!("../../../packaging/python/__init__.py");
 const MAIN: &str = include_str!("../../../packaging/python/__main__.py");
+const INGESTION: &str = include_str!("../../../packaging/python/ingestion.py");
 
 /// `cortexdb-VERSION-py3-none-manylinux_2_XX_MACHINE.whl`
 pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
@@ -25,7 +27,8 @@ pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
     let metadata = format!(
         "Metadata-Version: 2.1\nName: cortexdb\nVersion: {VERSION}\n\
          Summary: A database cluster that any Postgres client can use\n\
-         License: Apache-2.0\nRequires-Python: >=3.8\n"
+         License: Apache-2.0\nRequires-Python: >=3.8\n\
+         Provides-Extra: ingestion\nRequires-Dist: psycopg>=3.2; extra == 'ingestion'\n"
     );
     let wheel = format!(
         "Wheel-Version: 1.0\nGenerator: cargo-xtask ({VERSION})\nRoot-Is-Purelib: false\nTag: {tag}\n"
@@ -33,6 +36,8 @@ pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
     let mut files: Vec<(String, u32, Vec<u8>)> = vec![
         ("cortexdb/__init__.py".into(), 0o644, MODULE.into()),
         ("cortexdb/__main__.py".into(), 0o644, MAIN.into()),
+        ("cortexdb/ingestion.py".into(), 0o644, INGESTION.into()),
+        ("cortexdb/py.typed".into(), 0o644, Vec::new()),
         ("cortexdb/bin/cortexdb".into(), 0o755, program.bytes.clone()),
         (format!("{info}/METADATA"), 0o644, metadata.into()),
         (format!("{info}/WHEEL"), 0o644, wheel.into()),

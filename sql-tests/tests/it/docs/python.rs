@@ -1,46 +1,99 @@
-//! Runs the `python` blocks of the vector tutorial as one script, and checks its output.
+//! Tests the wheel's ingestion module and the pages that use it. The `python` blocks of a page run
+//! as one script, which must print the page's `text` blocks.
 
 use std::{
     fs::{self, File},
-    process::Command,
+    os::unix::fs::symlink,
+    path::Path,
 };
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{CortexServer, KillAtEnd};
 
-use super::{blocks, page, wait_for_exit};
-use crate::clients::client;
+use super::{blocks, page, path_of, wait_for_exit};
+use crate::{
+    clients::{client, python_with},
+    kits::{Kit, script},
+};
 
 /// The least recall that the tutorial's largest `hnsw.ef_search` must reach.
 const RECALL_MIN: f64 = 0.9;
 
-#[test]
-fn vector_tutorial_prints_the_documented_output() -> Result<()> {
-    let probe = Command::new("python3").args(["-c", "import psycopg"]).output();
-    if !probe.is_ok_and(|out| out.status.success()) {
-        return cortex_sql_tests::skip("python3 with psycopg is not installed");
-    }
-    let text = page("docs/vector-tutorial.md")?;
+/// Implementation of the package `sentence_transformers`.
+#[derive(Clone, Copy, PartialEq)]
+enum Model {
+    Real,
+    Stub,
+}
+
+/// Runs Python code on a new server, with the wheel's modules importable. Returns the output.
+fn run(python: &Path, code: &str, model: Model) -> Result<String> {
     let directory = tempfile::tempdir()?;
-    let script = directory.path().join("tutorial.py");
-    fs::write(&script, blocks(&text, "python").join("\n"))?;
+    let file = |name: &str| directory.path().join(name);
+    fs::write(file("main.py"), code)?;
+    symlink(path_of("packaging/python"), file("cortexdb"))?;
+    if model == Model::Stub {
+        symlink(script("tutorial/stub_model.py"), file("sentence_transformers.py"))?;
+    }
 
     let server = CortexServer::start(4)?;
-    let (stdout, stderr) = (directory.path().join("stdout"), directory.path().join("stderr"));
-    let child = client("python3", &server.target)
-        .arg(&script)
-        .stdout(File::create(&stdout)?)
-        .stderr(File::create(&stderr)?)
+    let child = client(python, &server.target)
+        .arg(file("main.py"))
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .stdout(File::create(file("stdout"))?)
+        .stderr(File::create(file("stderr"))?)
         .spawn()?;
     let status = wait_for_exit(KillAtEnd(child))?;
-    ensure!(status.success(), "the tutorial failed: {}", fs::read_to_string(&stderr)?);
+    ensure!(status.success(), "the script failed: {}", fs::read_to_string(file("stderr"))?);
+    Ok(fs::read_to_string(file("stdout"))?)
+}
+
+#[test]
+fn ingestion_module_passes_its_tests() -> Result<()> {
+    let Some(python) = python_with(&["numpy", "psycopg"])? else { return Ok(()) };
+    run(&python, &fs::read_to_string(script("test_ingestion.py"))?, Model::Stub)?;
+    Ok(())
+}
+
+#[test]
+fn ingestion_example_prints_the_documented_output() -> Result<()> {
+    let Some(python) = python_with(&["psycopg"])? else { return Ok(()) };
+    let text = page("docs/ingestion.md")?;
+    let output = run(&python, &blocks(&text, "python").join("\n"), Model::Stub)?;
+    ensure!(output == blocks(&text, "text").concat(), "the example printed {output}");
+    Ok(())
+}
+
+#[test]
+fn vector_tutorial_runs_with_a_stub_model() -> Result<()> {
+    python_with(&["psycopg"])?.map_or(Ok(()), |python| check_tutorial(&python, Model::Stub))
+}
+
+#[test]
+#[ignore = "installs PyTorch and downloads a model"]
+fn vector_tutorial_prints_the_documented_output() -> Result<()> {
+    Kit::EmbeddingModel.install()?.map_or(Ok(()), |python| check_tutorial(&python, Model::Real))
+}
+
+/// Returns the part of an output line that must match the page. A vector search with the stub
+/// finds other chunks, but the text match decides the hybrid search with any model.
+fn comparable(line: &str, model: Model) -> &str {
+    match line.split_once('[') {
+        Some((label, _)) if model == Model::Stub && label != "hybrid: " => label,
+        _ => line,
+    }
+}
+
+fn check_tutorial(python: &Path, model: Model) -> Result<()> {
+    let text = page("docs/vector-tutorial.md")?;
+    let output = run(python, &blocks(&text, "python").join("\n"), model)?;
 
     // Recall and timings vary between runs, so the page does not show those lines.
-    let output = fs::read_to_string(&stdout)?;
+    let lines = output.lines().map(|line| comparable(line, model));
     let (measured, printed): (Vec<&str>, Vec<&str>) =
-        output.lines().partition(|line| line.starts_with("ef_search="));
+        lines.partition(|line| line.starts_with("ef_search="));
     let documented = blocks(&text, "text").concat();
-    let documented: Vec<&str> = documented.lines().collect();
+    let documented: Vec<&str> = documented.lines().map(|line| comparable(line, model)).collect();
     ensure!(printed == documented, "the page has {documented:?}, the script printed {printed:?}");
 
     let last = measured.last().context("the tutorial measured no recall")?;
