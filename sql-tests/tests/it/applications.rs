@@ -220,3 +220,54 @@ fn postgraphile() -> Result<()> {
 fn sequelize() -> Result<()> {
     Kit::NodeApps.install()?.map_or(Ok(()), |modules| node(&modules, "node_apps/use_sequelize.cjs"))
 }
+
+/// Applications that need full-text search, jsonpath or GIN indexes.
+mod search {
+    use anyhow::Result;
+
+    use super::{python, use_both};
+    use crate::kits::Kit;
+
+    fn run_script(kit: Kit, name: &str) -> Result<()> {
+        if let Some(interpreter) = kit.install()? {
+            use_both(|target| python(&interpreter, name, target))?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn langchain() -> Result<()> {
+        run_script(Kit::RagStores, "rag_stores/use_langchain.py")
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn llamaindex() -> Result<()> {
+        run_script(Kit::RagStores, "rag_stores/use_llamaindex.py")
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn haystack() -> Result<()> {
+        run_script(Kit::RagStores, "rag_stores/use_haystack.py")
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn wagtail() -> Result<()> {
+        run_script(Kit::SearchApps, "search_apps/use_wagtail.py")
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn prefect() -> Result<()> {
+        run_script(Kit::SearchApps, "search_apps/use_prefect.py")
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn synapse() -> Result<()> {
+        run_script(Kit::SearchApps, "search_apps/use_synapse.py")
+    }
+}

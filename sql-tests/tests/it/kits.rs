@@ -24,6 +24,10 @@ pub enum Kit {
     AiStores,
     /// Superset, which needs SQLAlchemy 1.4.
     Superset,
+    /// LangChain, LlamaIndex and Haystack, which need an older pgvector package.
+    RagStores,
+    /// Wagtail, Prefect and Synapse.
+    SearchApps,
     /// Sentence Transformers and PyTorch, for the vector tutorial.
     EmbeddingModel,
     /// node-postgres and the ORMs over it.
@@ -44,6 +48,8 @@ impl Kit {
             Self::Dbt => Some("dbt_project/requirements.txt"),
             Self::AiStores => Some("ai_stores/requirements.txt"),
             Self::Superset => Some("superset_store/requirements.txt"),
+            Self::RagStores => Some("rag_stores/requirements.txt"),
+            Self::SearchApps => Some("search_apps/requirements.txt"),
             Self::EmbeddingModel => Some("tutorial/requirements.txt"),
             Self::Node => Some("node/package.json"),
             Self::NodeApps => Some("node_apps/package.json"),
@@ -55,7 +61,13 @@ impl Kit {
     /// Returns the command that installs the listed packages into the current directory.
     fn installation(self) -> &'static str {
         match self {
-            Self::Python | Self::Dbt | Self::AiStores | Self::Superset | Self::EmbeddingModel => {
+            Self::Python
+            | Self::Dbt
+            | Self::AiStores
+            | Self::Superset
+            | Self::RagStores
+            | Self::SearchApps
+            | Self::EmbeddingModel => {
                 "python3 -m venv . && bin/python -m pip install --quiet -r requirements.txt"
             }
             Self::Node | Self::NodeApps | Self::Browser => {
@@ -68,9 +80,13 @@ impl Kit {
     /// Returns the path that clients use within the directory.
     fn used(self) -> &'static str {
         match self {
-            Self::Python | Self::Dbt | Self::AiStores | Self::Superset | Self::EmbeddingModel => {
-                "bin/python"
-            }
+            Self::Python
+            | Self::Dbt
+            | Self::AiStores
+            | Self::Superset
+            | Self::RagStores
+            | Self::SearchApps
+            | Self::EmbeddingModel => "bin/python",
             Self::Node | Self::NodeApps | Self::Browser => "node_modules",
             Self::Jdbc => "usr/share/java/postgresql.jar",
         }
