@@ -18,7 +18,7 @@ use datafusion::{
     },
     error::DataFusionError,
     execution::context::SessionState,
-    logical_expr::{Expr, LogicalPlan, physical_planning_context::PhysicalPlanningContext},
+    logical_expr::{Case, Expr, LogicalPlan, physical_planning_context::PhysicalPlanningContext},
     physical_expr::create_physical_expr,
 };
 
@@ -113,8 +113,12 @@ fn is_constant(expr: &Expr) -> Result<bool, DataFusionError> {
 /// The value of an expression without columns and placeholders.
 pub(super) fn constant(expr: &Expr, state: &SessionState) -> Result<ScalarValue, DataFusionError> {
     let context = PhysicalPlanningContext::default();
-    let physical =
-        create_physical_expr(expr, &DFSchema::empty(), state.execution_props(), &context)?;
+    let physical = create_physical_expr(
+        &without_coalesce(expr.clone())?,
+        &DFSchema::empty(),
+        state.execution_props(),
+        &context,
+    )?;
     let row = RecordBatch::try_new_with_options(
         Arc::new(Schema::empty()),
         Vec::new(),
@@ -122,6 +126,25 @@ pub(super) fn constant(expr: &Expr, state: &SessionState) -> Result<ScalarValue,
     )?;
     let value = physical.evaluate(&row)?.into_array(1)?;
     ScalarValue::try_from_array(&value, 0)
+}
+
+/// Writes COALESCE as CASE. DataFusion cannot evaluate it, and relies on the optimizer for this.
+fn without_coalesce(expr: Expr) -> Result<Expr, DataFusionError> {
+    let branch = |arg: Expr| (Box::new(arg.clone().is_not_null()), Box::new(arg));
+    expr.transform_up(|expr| {
+        Ok(match expr {
+            Expr::ScalarFunction(mut call) if call.name() == "coalesce" => {
+                let last = call.args.pop().map(Box::new);
+                Transformed::yes(Expr::Case(Case::new(
+                    None,
+                    call.args.into_iter().map(branch).collect(),
+                    last,
+                )))
+            }
+            other => Transformed::no(other),
+        })
+    })
+    .data()
 }
 
 /// Evaluates a count. NULL means no limit or no offset.
