@@ -378,6 +378,7 @@ pub fn set_columns(call: &ResolvedCall) -> Vec<(String, SqlType)> {
     let name = call.signature.split('(').next().unwrap_or_default();
     let column = facts()
         .named(name)
+        .filter(|p| p.out.len() == 1)
         .find_map(|p| p.out.first().map(|(name, _)| (*name).to_owned()))
         .unwrap_or_else(|| name.to_owned());
     vec![(column, call.returns)]
