@@ -236,6 +236,13 @@ impl CopyRow<'_> {
         }
     }
 
+    /// Returns the type and text of a field that may name an object, as `regclass` does.
+    pub(crate) fn object_name(&self, column: usize) -> Option<(cortex_shard_api::SqlType, &str)> {
+        let CopyRow::Text(row) = self else { return None };
+        let ty = row.target.columns.get(column)?.ty.ty;
+        Some((ty, row.field(column)?)).filter(|_| ty.is_oid_like())
+    }
+
     /// Parses a field as its column's type. Errors name the line, the column and the data.
     pub fn datum(&self, column: usize, settings: &ValueSettings) -> Result<Datum, PgError> {
         match self {

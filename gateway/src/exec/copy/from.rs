@@ -102,7 +102,12 @@ pub(super) async fn copy_from(
     let defaults = (0..width).filter(|position| !positions.contains(position));
     let defaults = defaults.map(|position| (position, table.default_of(position)));
     let (default_positions, default_exprs) = defaults.filter(|(_, expr)| !is_null(expr)).unzip();
-    let layout = Layout { width, positions, settings: run.eval.settings.clone() };
+    let layout = Layout {
+        width,
+        positions,
+        settings: run.eval.settings.clone(),
+        session: Some(session.functions.clone()),
+    };
     let sink = Sink {
         kept,
         default_positions,

@@ -1,10 +1,10 @@
 //! Parses COPY data on a separate task while earlier rows are written.
 //!
-//! The task needs no session: it receives bytes and sends rows, and an error is its last message.
+//! The task receives bytes and sends rows, and an error is its last message.
 //! Both channels are bounded, so a slow shard applies backpressure to the parser and the socket.
 //! Dropping the handle ends the task.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 use cortex_shard_api::{Datum, client::Row, value::ValueSettings};
@@ -13,6 +13,7 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use crate::{
     copy::{format::CopyReader, input::CopyInput},
     error::PgError,
+    exec::session::functions::SessionHandle,
 };
 
 /// Maximum number of queued data chunks, each of about 64 KiB.
@@ -28,6 +29,8 @@ pub(super) struct Layout {
     /// Positions of the data's columns in the table.
     pub positions: Vec<usize>,
     pub settings: ValueSettings,
+    /// Resolves the names of objects.
+    pub session: Option<Arc<SessionHandle>>,
 }
 
 /// The session's end of the reading task.
@@ -125,7 +128,14 @@ impl Layout {
         while let Some(row) = reader.next_row()? {
             let mut values = vec![Datum::Null; self.width];
             for (column, position) in self.positions.iter().enumerate() {
-                values[*position] = row.datum(column, &self.settings)?;
+                values[*position] = match row.datum(column, &self.settings) {
+                    Ok(value) => value,
+                    Err(error) => row
+                        .object_name(column)
+                        .and_then(|(ty, name)| self.session.as_ref()?.object_oid(ty, name).ok())
+                        .map(Datum::Oid)
+                        .ok_or(error)?,
+                };
             }
             rows.push(values);
         }
@@ -146,7 +156,8 @@ mod tests {
         let column = CopyColumn { name: "a".to_owned(), ty: TypeMod::plain(SqlType::Int4) };
         let target = CopyTarget { table: "t".to_owned(), columns: vec![column] };
         let reader = CopyReader::new(CopyFormat::Csv, Arc::new(target), CopyOptions::csv());
-        let layout = Layout { width: 1, positions, settings: ValueSettings::default() };
+        let layout =
+            Layout { width: 1, positions, settings: ValueSettings::default(), session: None };
         RowReader::spawn(reader, None, layout)
     }
 
