@@ -33,23 +33,26 @@ impl Binder<'_> {
         let (query, name) = without_index_name(query)?;
         let is_named = |index: &IndexDescriptor, table: &Table| {
             name.as_ref().is_none_or(|it| {
-                *it == index.name || *it == format!("{}.{}", table.descriptor.schema, index.name)
+                let it = it.replace('"', "");
+                it == index.name || it == format!("{}.{}", table.descriptor.schema, index.name)
             })
         };
-        let found = over_table(&document, scope).and_then(|(table, key)| {
+        let mut found = None;
+        if let Some((table, key)) = over_table(&document, scope) {
             let indexes = table
                 .descriptor
                 .public_indexes()
                 .filter(|it| is_key(&key, &table, it) && is_named(it, &table));
-            Some([table.descriptor.oid, indexes.min_by_key(|it| it.predicate.is_some())?.oid])
-        });
+            found = only_index(indexes.collect())?.map(|index| [table.descriptor.oid, index]);
+        }
         // A dump creates views and functions before indexes.
         let oids = found.or(self.describes_only.then_some([Oid::INVALID; 2])).ok_or_else(|| {
             let name = name.as_ref().map_or_else(String::new, |it| format!(" \"{it}\""));
             let message = format!("the left operand of <@> has no BM25 index{name}");
             PlanError::new(PlanErrorKind::UndefinedObject, message).with_hint(
                 "Run CREATE INDEX ON t USING bm25 (c) WITH (text_config = 'english'), and apply \
-                 <@> to the indexed column or expression.",
+                 <@> to the indexed column or expression of that table. To rank the rows of a \
+                 subquery or view, join them with the table.",
             )
         })?;
         self.ranks_text = true;
@@ -60,6 +63,23 @@ impl Binder<'_> {
         let (position, query) =
             (document.position, self.finish_call(call, vec![query, table, index]));
         self.call(bm25::DISTANCE, vec![document, query], position, clause)
+    }
+}
+
+/// Prefers an index of the whole table. Fails if the choice would decide the scores.
+fn only_index(mut indexes: Vec<&IndexDescriptor>) -> Result<Option<Oid>, PlanError> {
+    if indexes.iter().any(|it| it.predicate.is_none()) {
+        indexes.retain(|it| it.predicate.is_none());
+    }
+    let Some((first, others)) = indexes.split_first() else { return Ok(None) };
+    let parameters = |index: &IndexDescriptor| index.bm25().map(|it| (it.config, it.k1, it.b));
+    match others.iter().find(|it| it.predicate.is_some() || parameters(it) != parameters(first)) {
+        None => Ok(Some(first.oid)),
+        Some(other) => {
+            let message = format!("<@> could use index \"{}\" or \"{}\"", first.name, other.name);
+            Err(PlanError::new(PlanErrorKind::AmbiguousColumn, message)
+                .with_hint("Choose one with to_bm25query('words', 'index_name')."))
+        }
     }
 }
 

@@ -189,6 +189,12 @@ fn function(call: &ScalarFunctionExpr, precedence: u8, names: &Names) -> String 
     if let ("cortex_collated_text", [key]) = (call.fun().name(), call.args()) {
         return operand(key, precedence, names);
     }
+    // The weights of the words would tell of rows that the role cannot read.
+    if let (cortex_functions::terms::bm25::DISTANCE, [document, _]) =
+        (call.fun().name(), call.args())
+    {
+        return format!("bm25({})", operand(document, 0, names));
+    }
     if let Some((value, collation)) = collated(call) {
         let value = operand(value, u8::MAX, names);
         return format!("{value} COLLATE {}", quote_identifier(collation.name()));

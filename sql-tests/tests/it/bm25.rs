@@ -181,7 +181,25 @@ fn an_index_and_a_view_over_it_are_restored_from_a_dump() -> Result<()> {
     client.simple(
         "CREATE VIEW best AS SELECT id, body <@> 'w2 w5' AS score FROM t ORDER BY 2 LIMIT 5",
     )?;
+    client.simple("CREATE TABLE names AS SELECT 'german'::regconfig AS c, 't'::regclass AS r")?;
     restore(&copy.target, &dump(&server.target, &[])?)?;
+    await_value(&mut copy.connect()?, "SELECT c::text || r::text FROM names", "germant")?;
     ensure!(ranking(&mut copy.connect()?, "TABLE best")? == ranking(&mut client, "TABLE best")?);
+    Ok(())
+}
+
+#[test]
+fn an_ambiguous_index_is_refused_and_plans_hide_the_statistics() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple(TABLE)?;
+    for tail in ["GROUP BY id", "ORDER BY body <@> 'hidden' LIMIT 1"] {
+        let plan = client
+            .simple(&format!("EXPLAIN SELECT id FROM t WHERE body <@> 'hidden' < 0 {tail}"))?;
+        ensure!(!format!("{plan:?}").contains("hidden"), "{plan:?}");
+    }
+    client.simple("CREATE INDEX ON t USING bm25 (body) WITH (text_config = 'german')")?;
+    ensure!(client.simple("SELECT body <@> 'w1' FROM t").is_err());
+    client.simple("SELECT body <@> to_bm25query('w1', 'by_body') FROM t")?;
     Ok(())
 }

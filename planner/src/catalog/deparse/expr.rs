@@ -66,6 +66,12 @@ impl Deparser<'_> {
             {
                 text
             }
+            // EXPLAIN must not show the weights of the words.
+            ScalarExpr::Call { function, args, .. }
+                if &**function == cortex_functions::terms::bm25::DISTANCE_SIGNATURE =>
+            {
+                Text::call("bm25", self.all(&args[..1]))
+            }
             ScalarExpr::Call { function, args, .. } => match key_of_string(function, args) {
                 Some((value, None)) => self.expr(value),
                 Some((value, Some(collation))) => style.collate(self.expr(value), collation),
