@@ -310,11 +310,11 @@ fn pipeline() -> BoxedStrategy<Pipeline> {
         },
     );
     let parts = prop_oneof![
-            2 => (scan(), vec(stage(), 0..5)),
-            1 => (scan(), walked),
-            1 => (hybrid, vec(stage_of_search(), 0..4)),
-    2 => (search, vec(stage_of_search(), 0..4)),
-        ];
+        2 => (scan(), vec(stage(), 0..5)),
+        1 => (scan(), walked),
+        1 => (hybrid, vec(stage_of_search(), 0..4)),
+        2 => (search, vec(stage_of_search(), 0..4)),
+    ];
     parts
         .prop_map(|(source, stages)| Pipeline {
             source,

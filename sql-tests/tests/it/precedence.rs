@@ -69,6 +69,8 @@ fn chains_of_operators_are_read_as_postgresql_reads_them() -> Result<()> {
     let mut random = StdRng::seed_from_u64(seed.unwrap_or(20_261_122));
     let server = CortexServer::start(1)?;
     let (mut ours, mut theirs) = (server.connect()?, postgres.connect()?);
+    // CortexDB has the operator `%` for text even without the extension.
+    theirs.simple("CREATE EXTENSION IF NOT EXISTS pg_trgm")?;
     let mut differences = Vec::new();
     let mut n_values = 0;
     for _ in 0..CHAINS {
