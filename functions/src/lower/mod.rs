@@ -123,6 +123,17 @@ pub fn is_volatile(expr: &Expr) -> bool {
     expr.exists(volatile).unwrap_or(true)
 }
 
+/// True if the expression calls a volatile function of the user, which may write.
+pub fn may_write(expr: &Expr) -> bool {
+    let writes = |expr: &Expr| {
+        let Expr::ScalarFunction(call) = expr else { return Ok(false) };
+        let kernel = call.func.inner().downcast_ref::<udf::KernelUdf>();
+        Ok(kernel.is_some_and(|it| registry::is_routine(&it.call.signature))
+            && is_volatile_function(&call.func))
+    };
+    expr.exists(writes).unwrap_or(true)
+}
+
 /// See `is_volatile`.
 pub(crate) fn is_volatile_function(function: &ScalarUDF) -> bool {
     let inner: &dyn std::any::Any = function.inner().as_ref();

@@ -6,14 +6,17 @@
 //! CASE branch or a later operand of COALESCE, AND or OR, these are only the rows that reach the
 //! subquery.
 
-use cortex_functions::lower::can_refuse;
+use cortex_functions::lower::{can_refuse, may_write};
 use cortex_shard_api::{Datum, SqlType};
 use datafusion::{
-    common::tree_node::TreeNodeRecursion,
-    logical_expr::{Expr, LogicalPlan},
+    common::{
+        JoinType,
+        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+    },
+    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit},
 };
 
-use super::{expr::lower_all, filtered, volatile::any_node};
+use super::{engine_error, expr::lower_all, filtered, volatile::any_node};
 use crate::{
     PlanError,
     bind::{
@@ -22,7 +25,7 @@ use crate::{
     },
 };
 
-/// True if the subquery can fail on an inner row that no outer row needs.
+/// True if the subquery can fail or write for an inner row that no outer row needs.
 pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
     let mut refuses = |plan: &LogicalPlan| {
         let mut found = false;
@@ -33,6 +36,42 @@ pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
         Ok(found)
     };
     !subquery.outer.is_empty() && any_node(&subquery.plan, &mut refuses).unwrap_or(true)
+        || writes(&subquery.plan)
+}
+
+/// True if the plan calls a function of the user that may write.
+pub(super) fn writes(plan: &LogicalPlan) -> bool {
+    any_node(plan, &mut |node| Ok(node_writes(node))).unwrap_or(true)
+}
+
+fn node_writes(node: &LogicalPlan) -> bool {
+    let step = |expr: &Expr| {
+        Ok(if may_write(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    };
+    !matches!(node.apply_expressions(step), Ok(TreeNodeRecursion::Continue))
+}
+
+/// Returns the subquery in a form that writes only if `outer` has a row. `name` must be unique.
+pub(super) fn writing_only_for(
+    subquery: LogicalPlan,
+    outer: &LogicalPlan,
+    name: &str,
+) -> Result<LogicalPlan, PlanError> {
+    let guard = |input| {
+        let any = LogicalPlanBuilder::from(outer.clone())
+            .project([lit(true).alias(name)])?
+            .limit(0, Some(1))?
+            .build()?;
+        LogicalPlanBuilder::from(input)
+            .join_on(any, JoinType::LeftSemi, [lit(true)])?
+            .build()
+            .map(Transformed::yes)
+    };
+    let guarded = subquery.transform_up(|node| match node_writes(&node) {
+        true => node.map_children(guard),
+        false => Ok(Transformed::no(node)),
+    });
+    guarded.data().map_err(engine_error)
 }
 
 /// Returns how many scalar subqueries in a correlated subquery, itself included, can fail with
@@ -70,6 +109,7 @@ pub(super) fn is_careful_term(term: &TypedExpr) -> bool {
         Kind::Not(inner) => is_careful_term(inner),
         Kind::Subquery(subquery) => {
             !matches!(subquery.kind, SubqueryKind::Exists) && needs_care(subquery)
+                || writes(&subquery.plan)
         }
         _ => false,
     }
@@ -77,12 +117,21 @@ pub(super) fn is_careful_term(term: &TypedExpr) -> bool {
 
 /// The conditions that hold for the rows that reach a part of an expression.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Asked(Vec<TypedExpr>);
+pub(super) struct Asked {
+    conditions: Vec<TypedExpr>,
+    /// True if the expression may write. Its subqueries then become columns, for use in conditions.
+    pub writes: bool,
+}
 
 impl Asked {
+    pub fn of(expr: &TypedExpr) -> Asked {
+        let writes = expr.any(&mut |it| matches!(&it.kind, Kind::Subquery(it) if writes(&it.plan)));
+        Asked { conditions: Vec::new(), writes }
+    }
+
     /// Returns true if some rows may not reach the expression.
     pub fn is_conditional(&self) -> bool {
-        !self.0.is_empty()
+        !self.conditions.is_empty()
     }
 
     /// Restricts the rows to those for which the condition is true.
@@ -113,15 +162,15 @@ impl Asked {
             && !condition.has_subquery()
             && !condition.any(&mut |expr| is_bound(expr))
         {
-            self.0.push(condition);
+            self.conditions.push(condition);
         }
     }
 
     /// Returns the rows of the plan that reach the expression.
     pub fn rows(&self, plan: &LogicalPlan) -> Result<LogicalPlan, PlanError> {
-        match self.0.is_empty() {
+        match self.conditions.is_empty() {
             true => Ok(plan.clone()),
-            false => filtered(plan.clone(), lower_all(&self.0)?),
+            false => filtered(plan.clone(), lower_all(&self.conditions)?),
         }
     }
 }

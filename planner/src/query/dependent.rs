@@ -33,8 +33,13 @@ use datafusion::{
 };
 
 use super::{
-    correlated::only_matched, distinct_rows, engine_error, finish::row_number, project,
-    volatile::is_volatile_plan, window::WindowParts,
+    asked::{writes, writing_only_for},
+    correlated::only_matched,
+    distinct_rows, engine_error,
+    finish::row_number,
+    project,
+    volatile::is_volatile_plan,
+    window::WindowParts,
 };
 use crate::{
     PlanError,
@@ -98,7 +103,11 @@ impl Binder<'_> {
     ) -> Result<Option<Dependent>, PlanError> {
         let named = columns_of(outer, subquery);
         if named.is_empty() {
-            return Ok(Some(Dependent { plan: subquery.clone(), keys: Vec::new() }));
+            let plan = match writes(subquery) && !is_volatile_plan(outer)? {
+                true => writing_only_for(subquery.clone(), outer, &self.fresh("asked"))?,
+                false => subquery.clone(),
+            };
+            return Ok(Some(Dependent { plan, keys: Vec::new() }));
         }
         if is_volatile_plan(outer)? {
             // The outer plan is evaluated twice and could return different rows. `steady` prevents

@@ -27,7 +27,7 @@ use sqlparser::ast::{Expr as AstExpr, Query, Spanned};
 
 use super::{
     PlanColumn, Relational,
-    asked::{Asked, any_needs_care, is_careful_term, needs_care, row_count_checks},
+    asked::{Asked, any_needs_care, is_careful_term, needs_care, row_count_checks, writes},
     correlated::{is_native, is_native_predicate, predicate_rows},
     dependent::{join_on_domain, looks_further},
     distinct_rows, engine_error,
@@ -315,7 +315,7 @@ impl Binder<'_> {
             if !has_no_rows(&plan) {
                 plan = self.join_conditional_subqueries(plan, expr, false)?;
             }
-            let asked = any_needs_care(expr).then(Asked::default);
+            let asked = any_needs_care(expr).then(|| Asked::of(expr));
             plan = self.mark_in(plan, expr, asked.as_ref())?;
         }
         Ok(plan)
@@ -345,7 +345,7 @@ impl Binder<'_> {
         }
         let Kind::Subquery(subquery) = &expr.kind else { return Ok(plan) };
         let reached = asked.filter(|asked| asked.is_conditional());
-        let asked = asked.filter(|_| needs_care(subquery));
+        let asked = asked.filter(|it| it.writes || needs_care(subquery));
         match &subquery.kind {
             SubqueryKind::Scalar | SubqueryKind::Array => {
                 if let Some(asked) = asked {
@@ -409,7 +409,10 @@ impl Binder<'_> {
                     (false, Some(_)) => Expr::IsTrue(Box::new(condition.clone())),
                     (false, None) => condition.clone(),
                 };
-                let inner = subquery.plan.as_ref().clone();
+                let mut inner = subquery.plan.as_ref().clone();
+                if writes(&inner) {
+                    inner = self.steady(inner)?;
+                }
                 let decides = filtered(inner.clone(), vec![decided])?;
                 let unknown = filtered(inner, vec![condition.is_null()])?;
                 let (marked, decided) = self.mark_join(plan, decides, asked)?;

@@ -158,12 +158,14 @@ async fn run_ddl(
         // rolls the transaction back, and with it the role.
         let (mark, catalog) = (session.settings.mark(), session.catalog());
         session.settings.confine_to(&catalog, view.owner);
+        let was_restricted = std::mem::replace(&mut session.routines.is_restricted, true);
         session.sync_settings();
         let filled =
             fill_table(session, view.oid, &query, &Arc::from(view.sql.as_str()), Origin::Catalog)
                 .await;
         session.functions.take_changes();
         session.settings.return_to(mark);
+        session.routines.is_restricted = was_restricted;
         session.sync_settings();
         filled?;
     }
@@ -280,6 +282,9 @@ pub(crate) async fn change_schema(
     let mut waiting = check_deferred(session, Some(&[])).await?;
     waiting.extend(pending_tables(&session.ensure_transaction().triggers));
     let is_temporary = session.temporary.owns(command);
+    if is_temporary {
+        session.routines.refuse_if_restricted("create or change temporary objects")?;
+    }
     let transaction = session.ensure_transaction();
     transaction.next_mark();
     let (txn, mark) = (transaction.id, transaction.mark);

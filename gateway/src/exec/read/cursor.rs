@@ -32,6 +32,7 @@ pub(crate) fn check_new_cursor(
     let (name, options) = declared(declare)?;
     if options.hold {
         session.ensure_transaction();
+        session.routines.refuse_if_restricted("create a cursor WITH HOLD")?;
     } else if autocommit {
         session.require_block("DECLARE CURSOR")?;
     }

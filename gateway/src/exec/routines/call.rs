@@ -127,6 +127,11 @@ async fn call(
     may_commit: bool,
 ) -> Result<Datum, PgError> {
     let routine = routine_of(session, call.routine)?;
+    // Defaults and the conditions of triggers are bound without a role.
+    session
+        .catalog()
+        .authority(session.settings.principal().role)
+        .require(routine.oid, cortex_planner::catalog::security::Privileges::EXECUTE)?;
     let expected = args.split_off(routine.passed().count().min(args.len())).pop();
     if routine.options.is_strict && args.iter().any(Datum::is_null) {
         return Ok(if routine.returns_set {

@@ -26,6 +26,7 @@ pub(crate) use self::{
     evaluate::{evaluate, evaluate_all},
     served::served_rows,
 };
+use crate::error::{PgError, SqlState};
 use crate::exec::session::Session;
 
 /// The name of the savepoint of a block with exception handlers. SQL cannot spell it.
@@ -67,6 +68,8 @@ pub(crate) struct Routines {
     pub levels: Vec<triggers::Level>,
     /// True while the next statement is a foreign key's action, which joins the current level.
     pub is_cascade: bool,
+    /// True while the code of an object's owner runs in the session of another role.
+    pub is_restricted: bool,
     /// The CONTEXT lines of the running routines' callers, outermost first.
     stack: Vec<frame::Caller>,
     /// The nesting depth, weighted by what each level costs.
@@ -89,6 +92,17 @@ impl Routines {
     /// Returns true for the UPDATE of ALTER TABLE itself, not for the functions that it calls.
     pub fn is_rewriting(&self) -> bool {
         self.rewritten.is_some_and(|it| it.1 == self.depth)
+    }
+
+    /// Keeps such code from leaving anything behind that the session's own role would run.
+    pub fn refuse_if_restricted(&self, action: &str) -> Result<(), PgError> {
+        if !self.is_restricted {
+            return Ok(());
+        }
+        Err(PgError::new(
+            SqlState::INSUFFICIENT_PRIVILEGE,
+            format!("cannot {action} within security-restricted operation"),
+        ))
     }
 
     pub fn is_running(&self) -> bool {

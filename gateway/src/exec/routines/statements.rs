@@ -8,8 +8,9 @@ use cortex_planner::bind::{
     routines::{VariableType, Variables, stable_type},
 };
 use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, client::Row};
-use cortex_sql_parser::plpgsql::{Conflict, Slot, Source, Sql};
+use cortex_sql_parser::plpgsql::{Conflict, Op, Slot, Source, Sql};
 use futures::future::BoxFuture;
+use sqlparser::ast;
 
 use super::{
     Lent, evaluate,
@@ -82,7 +83,7 @@ impl Frame {
         wanted: Option<TypeMod>,
     ) -> Option<(Form, Vec<Slot>)> {
         let Ast::Sql(statement) = &**sql.ast.as_ref().ok()? else { return None };
-        let sqlparser::ast::Statement::Query(query) = &**statement else { return None };
+        let ast::Statement::Query(query) = &**statement else { return None };
         let namespace = session.namespace();
         let mut binder = Binder::new(&namespace, &self.eval.settings, sql.text.clone(), Vec::new());
         binder.enforce(session.settings.principal());
@@ -120,12 +121,7 @@ impl Frame {
             Some(simple) => simple,
             None => {
                 let parsed = Parsed { sql: sql.text.clone(), offset: 0, ast: sql.ast.clone()? };
-                let prepared = prepare_in(
-                    session,
-                    &parsed,
-                    Vec::new(),
-                    Some(Arc::new(self.variables(session, Some(sql)))),
-                )?;
+                let prepared = self.prepare_statement(session, parsed, sql)?;
                 let read = PreparedPlan::of(&prepared)?.access.read.to_vec();
                 (Form::Query(Arc::new(prepared)), read)
             }
@@ -136,6 +132,43 @@ impl Frame {
             .map(|it| (it, self.types[it].clone()))
             .collect();
         Ok(self.instance.statements[sql.id].insert(Arc::new(Statement { assumed, form })).clone())
+    }
+
+    /// Adds a LIMIT to a query that locks rows or calls functions, if only its first row is used.
+    fn prepare_statement(
+        &self,
+        session: &Session,
+        mut parsed: Parsed,
+        sql: &Sql,
+    ) -> Result<Prepared, PgError> {
+        let variables = Arc::new(self.variables(session, Some(sql)));
+        let prepared = prepare_in(session, &parsed, Vec::new(), Some(variables.clone()))?;
+        let n_used = match &self.program.code[self.next.saturating_sub(1)].op {
+            Op::Run { source: Source::Static(own), into: Some(into) } if own.id == sql.id => {
+                1 + u8::from(into.is_strict)
+            }
+            Op::Result(own)
+                if own.id == sql.id
+                    && !self.routine.returns_set
+                    && self.result.ty.ty != SqlType::Void =>
+            {
+                1
+            }
+            _ => return Ok(prepared),
+        };
+        let plan = PreparedPlan::of(&prepared)?;
+        if matches!(&*plan.plan, Plan::Query(query) if query.locks_rows() || plan.access.code.calls)
+            && let Ast::Sql(statement) = Arc::make_mut(&mut parsed.ast)
+            && let ast::Statement::Query(query) = &mut **statement
+            && query.limit_clause.is_none()
+            && query.fetch.is_none()
+        {
+            let limit = Some(ast::Expr::value(ast::Value::Number(n_used.to_string(), false)));
+            query.limit_clause =
+                Some(ast::LimitClause::LimitOffset { limit, offset: None, limit_by: Vec::new() });
+            return prepare_in(session, &parsed, Vec::new(), Some(variables));
+        }
+        Ok(prepared)
     }
 
     /// Computes an expression that is bound already, and needs neither the session nor a row type.
@@ -264,6 +297,9 @@ impl Frame {
         parameters: Row,
         context: Arc<str>,
     ) -> Result<Execution, PgError> {
+        if let Ast::Prepare { .. } = &*PreparedPlan::of(prepared)?.parsed.ast {
+            session.routines.refuse_if_restricted("execute PREPARE")?;
+        }
         self.check_allowed(PreparedPlan::of(prepared)?)
             .inspect_err(|_| session.routines.lent = None)?;
         session.routines.stack.push(self.caller(Some(context.clone())));
@@ -360,10 +396,10 @@ impl Frame {
                 .iter()
                 .map(|it| values[*it].clone())
                 .collect();
-            last = (
-                Some(prepared.clone()),
-                self.execute(session, &prepared, parameters, context.clone()).await?,
-            );
+            let may_commit = std::mem::take(&mut session.routines.may_commit);
+            let execution = self.execute(session, &prepared, parameters, context.clone()).await;
+            session.routines.may_commit = may_commit;
+            last = (Some(prepared), execution?);
         }
         Ok(last)
     }

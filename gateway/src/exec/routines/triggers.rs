@@ -447,6 +447,8 @@ async fn fire_queued(
             transaction.constraints.is_deferred(constraint, deferral)
         })
     {
+        session.routines.refuse_if_restricted("fire deferred trigger")?;
+        let transaction = session.ensure_transaction();
         transaction.triggers.push(DeferredTrigger {
             mark: transaction.mark,
             event,

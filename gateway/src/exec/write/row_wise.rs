@@ -3,7 +3,7 @@
 //! All target rows are locked before the first row trigger fires, so a retry repeats none.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     sync::Arc,
 };
 
@@ -75,7 +75,7 @@ pub(crate) fn statement_events(write: &BoundWrite) -> Vec<Event> {
                 .iter()
                 .map(|it| match &it.change {
                     MergeChange::Insert(_) => event(TriggerEvent::Insert, &[]),
-                    MergeChange::Update { assigned, .. } => event(TriggerEvent::Update, assigned),
+                    MergeChange::Update { .. } => event(TriggerEvent::Update, &assigned_by(merge)),
                     MergeChange::Delete => event(TriggerEvent::Delete, &[]),
                 })
                 .collect();
@@ -85,6 +85,15 @@ pub(crate) fn statement_events(write: &BoundWrite) -> Vec<Event> {
             events
         }
     }
+}
+
+/// Returns the columns of all UPDATE actions. Triggers with UPDATE OF do not tell the actions apart.
+fn assigned_by(merge: &BoundMerge) -> Vec<usize> {
+    let lists = merge.actions.iter().filter_map(|it| match &it.change {
+        MergeChange::Update { assigned, .. } => Some(assigned),
+        _ => None,
+    });
+    lists.flatten().copied().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn laid_out(table: &Table, values: impl IntoIterator<Item = Datum>) -> Row {
@@ -196,19 +205,19 @@ async fn merge_change<'p>(
     let (kind, assigned, new) = match &action.change {
         MergeChange::Insert(exprs) => (
             TriggerEvent::Insert,
-            &[][..],
+            Vec::new(),
             Some(evaluate_all(session, exprs, &row, &run.parameters, &run.eval).await?),
         ),
-        MergeChange::Update { assigned, values } => (
+        MergeChange::Update { values, .. } => (
             TriggerEvent::Update,
-            &assigned[..],
+            assigned_by(merge),
             Some(laid_out(&merge.table, values.iter().map(|it| row[*it].clone()))),
         ),
-        MergeChange::Delete => (TriggerEvent::Delete, &[][..], None),
+        MergeChange::Delete => (TriggerEvent::Delete, Vec::new(), None),
     };
     let target = (kind != TriggerEvent::Insert).then(|| identity(&row)).transpose()?;
     Ok(Change {
-        event: Event { new, ..Event::of_statement(&merge.table, kind, assigned) },
+        event: Event { new, ..Event::of_statement(&merge.table, kind, &assigned) },
         target,
         joined: Vec::new(),
         policy_check: action.policy_check.as_deref(),
@@ -388,7 +397,8 @@ impl Inserter<'_> {
         let mut row = writer.send(session, shard, op(Vec::new(), false)).await?.concat();
         if row.is_empty() {
             let old = writer.send(session, shard, op(Vec::new(), true)).await?.concat();
-            if self.upserted.contains(&format!("{old:?}")) {
+            let (image, n_writes) = (format!("{old:?}"), session.routines.n_writes);
+            if self.upserted.contains(&image) {
                 return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, "ON CONFLICT DO UPDATE command cannot affect row a second time")
                     .with_hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
             }
@@ -421,6 +431,16 @@ impl Inserter<'_> {
             };
             if !writer.admit(session, &mut event, self.conflict_checks.map(|[_, new]| new)).await? {
                 return Ok(());
+            }
+            // If the rival is gone, the first request inserts a row, which the error removes.
+            if session.routines.n_writes != n_writes
+                && (!writer.send(session, shard, op(Vec::new(), false)).await?.is_empty()
+                    || format!(
+                        "{:?}",
+                        writer.send(session, shard, op(Vec::new(), true)).await?.concat()
+                    ) != image)
+            {
+                return Err(super::row_writer::already_modified("updated"));
             }
             let literal = |at: usize| {
                 Some((

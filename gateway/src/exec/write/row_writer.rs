@@ -257,8 +257,7 @@ impl RowWriter {
             return Ok(());
         }
         let verb = if event.kind == TriggerEvent::Delete { "deleted" } else { "updated" };
-        Err(PgError::new(SqlState::TRIGGERED_DATA_CHANGE_VIOLATION, format!("tuple to be {verb} was already modified by an operation triggered by the current command"))
-            .with_hint("Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows."))
+        Err(already_modified(verb))
     }
 
     /// Sends one request under a new mark, which follows those of the nested statements.
@@ -379,4 +378,14 @@ pub(super) fn changed_columns(event: &Event) -> impl Iterator<Item = usize> + '_
                 && event.table.descriptor.generation(*at).is_none()
         })
         .map(|it| it.0)
+}
+
+pub(super) fn already_modified(verb: &str) -> PgError {
+    let message = format!(
+        "tuple to be {verb} was already modified by an operation triggered by the current command"
+    );
+    PgError::new(SqlState::TRIGGERED_DATA_CHANGE_VIOLATION, message).with_hint(
+        "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to \
+         other rows.",
+    )
 }

@@ -222,6 +222,7 @@ impl Binder<'_> {
             binder.depth = self.depth + 1;
             given.push((place, binder.bind_expr(&default, &Scope::empty(), Clause::Values)?));
             self.routines.has_calls |= binder.routines.has_calls;
+            self.require(binder.take_requirements());
             types.push(arg_type(parameter.ty));
         }
         let actual: Vec<TypeMod> = given.iter().map(|it| it.1.ty).collect();

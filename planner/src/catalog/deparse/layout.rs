@@ -146,8 +146,16 @@ impl Text {
 
     /// Renders the text. An item of a list starts a line if it would end after `wrap_column`.
     pub fn render(&self, wrap_column: usize) -> String {
-        let mut renderer =
-            Renderer { out: String::new(), level: 0, wrap_column, follows_lines: false };
+        self.render_indented(wrap_column, 0)
+    }
+
+    pub(super) fn render_indented(&self, wrap_column: usize, indent: u8) -> String {
+        let mut renderer = Renderer {
+            out: String::new(),
+            level: indent.into(),
+            wrap_column,
+            follows_lines: false,
+        };
         renderer.pieces(&self.pieces);
         renderer.out
     }

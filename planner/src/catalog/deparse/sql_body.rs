@@ -97,7 +97,7 @@ fn statement(
         }
         _ => printer.query(query, Labels::HIDDEN).filter(|_| !is_return)?,
     };
-    Some(text.render(0).trim_start().to_owned())
+    Some(text.render_indented(0, u8::from(!is_return)).trim_start().to_owned())
 }
 
 impl QueryPrinter<'_> {

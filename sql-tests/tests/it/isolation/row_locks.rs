@@ -141,3 +141,12 @@ fn correlated_subqueries_lock_the_rows_that_they_return() -> Result<()> {
         ],
     )
 }
+
+#[test]
+fn select_into_locks_only_its_first_row() -> Result<()> {
+    check(
+        SETUP,
+        &["a: BEGIN; DO 'DECLARE x int; BEGIN SELECT id INTO x FROM t ORDER BY id FOR UPDATE; END'
+           b: SELECT id FROM t ORDER BY id FOR UPDATE SKIP LOCKED => 2, 3"],
+    )
+}
