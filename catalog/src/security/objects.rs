@@ -252,6 +252,20 @@ impl Catalog {
         self.databases.get(&database).map_or(SUPERUSER, |it| it.owner)
     }
 
+    /// Changes the owner of a database. As in PostgreSQL, its schema `public` follows.
+    pub fn set_database_owner(&mut self, database: Oid, owner: Oid) {
+        let previous = self.database_owner(database);
+        let public = self
+            .schemas
+            .values()
+            .find(|it| (it.database, &*it.name, it.owner) == (database, "public", previous));
+        public
+            .map(|it| it.oid)
+            .into_iter()
+            .chain([database])
+            .for_each(|oid| self.set_owner(oid, owner));
+    }
+
     pub fn default_privileges(&self, database: Oid) -> &[DefaultPrivileges] {
         self.database_access.get(&database).map_or(&[], |it| &it.defaults)
     }

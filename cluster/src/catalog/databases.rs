@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use cortex_catalog::{Catalog, Database, Schema, edit::DATABASE, merge::merge, security::denied};
+use cortex_catalog::{Catalog, Database, edit::DATABASE, merge::merge, security::denied};
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{Oid, ShardId};
 use cortex_sql_parser::ddl::DatabaseCommand;
@@ -131,15 +131,7 @@ impl CatalogStore {
             DatabaseCommand::Owner { name, owner } => {
                 let (oid, owner) = (find(&base, name)?, role_by_name(&base, owner)?);
                 refuse_first(oid)?;
-                // In PostgreSQL, `public` belongs to the role that owns its database.
-                let is_followed = |it: &&Arc<Schema>| {
-                    (it.database, &*it.name, it.owner) == (oid, "public", base.database_owner(oid))
-                };
-                base.schemas
-                    .values()
-                    .filter(is_followed)
-                    .for_each(|it| next.set_owner(it.oid, owner));
-                next.set_owner(oid, owner);
+                next.set_database_owner(oid, owner);
             }
         }
         let published = self.publish(&base, &next, &[]).await?;

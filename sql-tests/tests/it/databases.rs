@@ -184,3 +184,25 @@ fn comments_are_visible_only_in_their_database() -> Result<()> {
     assert_eq!(value(&mut in_database(&server, "other")?, &count)?, "0");
     Ok(())
 }
+
+#[test]
+fn the_owner_of_the_current_database_changes_with_its_transaction() -> Result<()> {
+    const OWNERS: &str =
+        "SELECT datdba::regrole || ' ' || has_schema_privilege('keeper', 'public', 'CREATE')
+        FROM pg_database WHERE datname = 'shop'";
+    let server = CortexServer::start(1)?;
+    server.connect()?.simple("CREATE DATABASE shop")?;
+    let (mut client, mut other) = (in_database(&server, "shop")?, in_database(&server, "shop")?);
+    client.simple("CREATE ROLE keeper CREATEDB")?;
+    client.simple("BEGIN; SET LOCAL ROLE keeper")?;
+    crate::limits::fails(&mut client, "ALTER DATABASE shop OWNER TO keeper", "42501")?;
+    client.simple("ROLLBACK")?;
+    for (end, expected) in [("ROLLBACK", "postgres false"), ("COMMIT", "keeper true")] {
+        client.simple("BEGIN; ALTER DATABASE shop OWNER TO keeper")?;
+        assert_eq!(value(&mut client, OWNERS)?, "keeper true");
+        assert_eq!(value(&mut other, OWNERS)?, "postgres false");
+        client.simple(end)?;
+        assert_eq!(value(&mut other, OWNERS)?, expected);
+    }
+    Ok(())
+}

@@ -23,6 +23,15 @@ use crate::{
 const LEAVE_WAIT: Duration = Duration::from_secs(5);
 const LEAVE_STEP: Duration = Duration::from_millis(5);
 
+/// Returns true for a command that the open transaction can hold. Its catalog has only the schemas
+/// of the session's database.
+pub(super) fn is_transactional(session: &Session, command: &DatabaseCommand) -> bool {
+    let is_own = |name| session.catalog().database_by_name(name) == Some(session.database);
+    session.transaction.is_some()
+        && session.database != DATABASE
+        && matches!(command, DatabaseCommand::Owner { name, .. } if is_own(name))
+}
+
 pub(crate) async fn change_databases(
     session: &mut Session,
     command: &DatabaseCommand,

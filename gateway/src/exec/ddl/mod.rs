@@ -111,7 +111,16 @@ async fn run_ddl(
     let command = executed.as_ref().unwrap_or(command);
     refuse_before_upgrade(&session.gateway, command)?;
     if let DdlCommand::Database(change) = command {
-        change_databases(session, change, command.tag()).await?;
+        if databases::is_transactional(session, change) {
+            cortex_cluster::catalog::databases::authorize(
+                &session.catalog(),
+                change,
+                session.settings.current_role(),
+            )?;
+            change_schema(session, command).await?;
+        } else {
+            change_databases(session, change, command.tag()).await?;
+        }
         return Ok(Execution::command(command.tag()));
     }
     if let DdlCommand::CreateIndex(index) = command

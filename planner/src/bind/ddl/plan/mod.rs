@@ -373,6 +373,14 @@ impl Ddl<'_> {
             DdlCommand::AlterSequence { name, if_exists, options } => {
                 self.alter_sequence(name, *if_exists, options)
             }
+            // The gateway has checked the privileges.
+            DdlCommand::Database(super::DatabaseCommand::Owner { name, owner })
+                if self.catalog.database_by_name(name) == Some(self.catalog.current_database()) =>
+            {
+                let (database, owner) = (self.catalog.current_database(), self.role(owner)?);
+                self.catalog.set_database_owner(database, owner);
+                Ok(())
+            }
             DdlCommand::Database(_) => Err(PlanError::new(
                 PlanErrorKind::Internal,
                 "cannot change a database inside a transaction",
