@@ -36,11 +36,11 @@ use super::{
     query::{Batches, collect, physical_plan, query_run},
 };
 use crate::{
-    error::{PgError, SqlState},
+    error::PgError,
     exec::{
         plans::plan::QueryPlan,
         session::{Session, scope::lock_error},
-        write::RETRIES_MAX,
+        write::{RETRIES_MAX, concurrent_update},
     },
     statement::{Execution, RowSource, RowsTag},
 };
@@ -180,13 +180,6 @@ async fn read_rows(
         n_retries += usize::from(is_changed);
     }
     Err(concurrent_update())
-}
-
-fn concurrent_update() -> PgError {
-    PgError::new(
-        SqlState::SERIALIZATION_FAILURE,
-        "could not serialize access due to concurrent update",
-    )
 }
 
 /// Runs the query on a new snapshot.

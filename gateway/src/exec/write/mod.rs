@@ -180,7 +180,7 @@ async fn attempts(
     Err(concurrent_update())
 }
 
-fn concurrent_update() -> PgError {
+pub(super) fn concurrent_update() -> PgError {
     PgError::new(
         SqlState::SERIALIZATION_FAILURE,
         "could not serialize access due to concurrent update",
