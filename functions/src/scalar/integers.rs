@@ -4,6 +4,8 @@
 
 use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 
+type Operator = fn(i64, i64) -> Option<i64>;
+
 #[derive(Debug)]
 pub(super) struct Integers {
     node: Node,
@@ -15,7 +17,7 @@ enum Node {
     Constant(i64),
     Parameter(usize),
     /// An operator, its operands and the greatest value of its result type.
-    Binary(fn(i64, i64) -> Option<i64>, Box<[Node; 2]>, i64),
+    Binary(Operator, Box<[Node; 2]>, i64),
 }
 
 impl Integers {
@@ -48,7 +50,7 @@ impl Node {
             ScalarExpr::Call { function, args, .. } if args.len() == 2 => {
                 // Such as `int48pl(int4,int8)`.
                 let name = function.strip_prefix("int")?.trim_start_matches(['4', '8']);
-                let apply: fn(i64, i64) -> Option<i64> = match name.split_once('(')?.0 {
+                let apply: Operator = match name.split_once('(')?.0 {
                     "pl" => i64::checked_add,
                     "mi" => i64::checked_sub,
                     "mul" => i64::checked_mul,
@@ -72,18 +74,28 @@ impl Node {
         }
     }
 
+    #[inline(always)]
     fn evaluate(&self, parameters: &[Datum]) -> Option<i64> {
         match self {
             Node::Constant(value) => Some(*value),
             Node::Parameter(index) => number(&parameters[*index]),
-            Node::Binary(apply, operands, max) => {
-                apply(operands[0].evaluate(parameters)?, operands[1].evaluate(parameters)?)
-                    .filter(|it| (-max - 1..=*max).contains(it))
-            }
+            Node::Binary(apply, operands, max) => binary(*apply, operands, *max, parameters),
         }
     }
 }
 
+/// The only recursive function, so that a constant or a parameter costs no call.
+fn binary(
+    apply: Operator,
+    [left, right]: &[Node; 2],
+    max: i64,
+    parameters: &[Datum],
+) -> Option<i64> {
+    apply(left.evaluate(parameters)?, right.evaluate(parameters)?)
+        .filter(|it| (-max - 1..=max).contains(it))
+}
+
+#[inline]
 fn number(value: &Datum) -> Option<i64> {
     match value {
         Datum::Int4(value) => Some((*value).into()),

@@ -40,6 +40,15 @@ pub(super) fn convert(
     if from == to || from.ty == to.ty && to.typmod < 0 || value.is_null() {
         return Ok(value);
     }
+    change_type(value, from, to, eval)
+}
+
+fn change_type(
+    value: Datum,
+    from: TypeMod,
+    to: TypeMod,
+    eval: &EvalContext,
+) -> Result<Datum, PgError> {
     if to.ty == SqlType::Void {
         return Ok(void());
     }
