@@ -21,6 +21,8 @@ pub mod scalar;
 
 pub mod session;
 
+pub mod shuffle;
+
 pub mod lower;
 
 pub mod condition;

@@ -23,6 +23,9 @@ pub struct OperatorCounts {
     /// For a table scan, the rows served from the column cache.
     #[serde(with = "Since::<10>")]
     pub copied: u64,
+    /// Bytes returned.
+    #[serde(default, with = "Since::<13>")]
+    pub bytes: u64,
 }
 
 /// Receives a shard's report when the fragment's stream ends, and never earlier. It stays empty if

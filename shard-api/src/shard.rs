@@ -76,6 +76,11 @@ macro_rules! shard_client {
                 self.behind().is_some_and(|behind| behind.is_remote())
             }
 
+            /// Returns the address of the replica that gets the requests, if it is in another process.
+            fn remote_address(&self) -> Option<String> {
+                self.behind()?.remote_address()
+            }
+
             fn close_snapshot(&self, snapshot: SnapshotId) {
                 if let Some(behind) = self.behind() {
                     behind.close_snapshot(snapshot);

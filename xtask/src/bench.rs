@@ -128,7 +128,7 @@ pub fn of_internals(name: &str) -> Result<()> {
 }
 
 /// The program that `CORTEX_TEST_BIN` names, or else a release build.
-fn measured_binary() -> Result<PathBuf> {
+pub fn measured_binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("CORTEX_TEST_BIN").map(PathBuf::from) {
         println!("measuring {}", path.display());
         return Ok(path);

@@ -16,6 +16,7 @@
 //! - `bench vector`: measures recall and speed of vector searches, optionally against pgvector.
 //! - `bench analytics`: compares scans, aggregations, joins and TPC-H with PostgreSQL, by wall time
 //!   and CPU time.
+//! - `bench shuffle`: measures how a large join spreads over shard processes.
 //! - `bench micro`: measures single components, such as the COPY parser.
 //! - `cluster up|status|down`: runs meta, shard and gateway processes on loopback.
 //! - `package`: builds a server archive and a Python wheel from a release build.
@@ -29,6 +30,7 @@ mod bench_cluster;
 mod bench_cortexql;
 mod bench_elections;
 mod bench_replicas;
+mod bench_shuffle;
 mod bench_vector;
 mod chart;
 mod cluster;
@@ -98,6 +100,8 @@ enum Against {
     Routines(bench_applications::routines::Plan),
     /// Compares GIN and BM25 indexes with PostgreSQL and tantivy
     Text(bench_applications::text::Plan),
+    /// Measures how a large join spreads over shard processes
+    Shuffle(bench_shuffle::Plan),
     /// Measures single components, such as the COPY parser
     Micro {
         /// Runs only the benchmarks whose names start with this, such as "vector"
@@ -225,6 +229,7 @@ fn measure(against: Against) -> Result<()> {
         Against::Transactions(plan) => {
             bench::beside_postgres(bench_applications::transactions::run, &plan)
         }
+        Against::Shuffle(plan) => bench_shuffle::run(&bench::measured_binary()?, &plan),
         Against::Bulk(plan) => bench::beside_postgres(bench_applications::bulk::run, &plan),
         Against::Routines(plan) => bench::beside_postgres(bench_applications::routines::run, &plan),
         Against::Text(plan) => bench::beside_postgres(bench_applications::text::run, &plan),

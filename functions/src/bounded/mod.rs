@@ -35,7 +35,7 @@ use self::plan::{Demand, Plan, with_children};
 
 pub(crate) use self::slices::{row_bytes, rows_for};
 pub use self::{
-    runtime::{check, guard, limit_merge_reserve, runtime},
+    runtime::{batch_rows_max, check, guard, limit_merge_reserve, runtime},
     spool::{Spool, batch_bytes},
 };
 

@@ -85,6 +85,14 @@ pub fn runtime(monitor: Arc<Monitor>) -> Result<Arc<RuntimeEnv>> {
     }))
 }
 
+/// Returns the most rows of a batch under a budget. A merge holds a batch of every input and cannot
+/// spill them.
+pub fn batch_rows_max(budget: usize) -> usize {
+    const MEMORY_PER_BATCH_ROW: usize = 4096;
+    const BATCH_ROWS_MIN: usize = 64;
+    budget.div_ceil(MEMORY_PER_BATCH_ROW).max(BATCH_ROWS_MIN)
+}
+
 /// Limits the memory that a sort sets aside for its merge. DataFusion's 10 MB would leave nothing
 /// of a small budget.
 pub fn limit_merge_reserve(config: &mut SessionConfig, budget: usize) {

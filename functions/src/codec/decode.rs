@@ -37,8 +37,8 @@ use super::{
     CodecError, EXPRESSION_DEPTH_MAX, PLAN_DEPTH_MAX, STACK_GROWTH, STACK_RED_ZONE, constant,
     encode::NameCodec,
     frame::{Nodes, malformed},
-    kinds::{self, CAST_TO_FIELD, CONDITION, CONSTANT, REFERENCE, ROWS, SCAN, USES},
-    names, rows, scan,
+    kinds::{self, CAST_TO_FIELD, CONDITION, CONSTANT, REFERENCE, ROWS, SCAN, SHUFFLE, USES},
+    names, rows, scan, shuffle,
 };
 use crate::{
     condition::Condition,
@@ -147,6 +147,9 @@ impl Decoder<'_> {
             return match extension.node.split_first() {
                 Some((&SCAN, bytes)) => Ok(Arc::new(scan::decode(bytes)?)),
                 Some((&ROWS, bytes)) => Ok(Arc::new(rows::decode(bytes)?)),
+                Some((&SHUFFLE, bytes)) => {
+                    Ok(Arc::new(shuffle::decode(bytes, &extension.inputs, self, ctx)?))
+                }
                 _ => Err(malformed("unknown operator kind").into()),
             };
         }

@@ -31,9 +31,12 @@ use super::{
     STACK_RED_ZONE, constant,
     frame::{Nodes, malformed},
     kinds::{self, CAST_TO_FIELD, CONDITION, REFERENCE, ROWS, SCAN, USES},
-    names, rows, scan,
+    names, rows, scan, shuffle,
 };
-use crate::{broadcast_rows::BroadcastRowsExec, condition::Condition, table_scan::TableScanExec};
+use crate::{
+    broadcast_rows::BroadcastRowsExec, condition::Condition, shuffle::ShuffleStepExec,
+    table_scan::TableScanExec,
+};
 
 /// The nodes of a plan.
 pub(super) fn encode(plan: &Arc<dyn ExecutionPlan>) -> Result<Nodes<Vec<u8>>, CodecError> {
@@ -76,8 +79,15 @@ fn reference(number: usize) -> Vec<u8> {
 
 impl Encoder {
     fn plan(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<PhysicalPlanNode> {
-        let node =
-            PhysicalPlanNode::try_from_physical_plan_with_converter(plan.clone(), &NameCodec, self);
+        let node = match plan.downcast_ref::<ShuffleStepExec>() {
+            // datafusion-proto would nest the input of an extension in its message.
+            Some(step) => shuffle::encode(step, self),
+            None => PhysicalPlanNode::try_from_physical_plan_with_converter(
+                plan.clone(),
+                &NameCodec,
+                self,
+            ),
+        };
         let node =
             kinds::without_run_state(node.map_err(|error| match CodecError::from(error) {
                 CodecError::Malformed(why) if why.contains("Unsupported plan") => {

@@ -34,6 +34,9 @@ pub(super) const ROWS: u8 = 4;
 /// First byte of an extension that is a condition: the number of its use follows, its one input is the whole.
 pub(super) const CONDITION: u8 = 5;
 
+/// First byte of an extension that is a step of a shuffle.
+pub(super) const SHUFFLE: u8 = 6;
+
 /// The uses of a condition, by their encoded number.
 pub(super) const USES: [Use; 3] = [Use::Value, Use::Filter, Use::Copy];
 

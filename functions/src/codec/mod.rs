@@ -39,6 +39,8 @@ mod rows;
 
 mod scan;
 
+mod shuffle;
+
 #[cfg(test)]
 mod tests;
 

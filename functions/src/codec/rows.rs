@@ -33,16 +33,12 @@ pub(super) fn encode(exec: &BroadcastRowsExec, out: &mut Vec<u8>) -> Result<(), 
     let Some(rows) = exec.rows() else {
         return Err(malformed("broadcast rows were not collected"));
     };
-    let schema: protobuf::Schema = exec
-        .schema_ref()
-        .as_ref()
-        .try_into()
-        .map_err(|error| malformed(format!("a schema: {error}")))?;
+
     let stream = written(exec.schema_ref(), rows).map_err(DataFusionError::from)?;
     if stream.len() > STREAM_BYTES_MAX {
         return Err(CodecError::TooBig { bytes: stream.len() });
     }
-    let schema = schema.encode_to_vec();
+    let schema = encode_schema(exec.schema_ref())?;
     let rows = Rows { number: exec.number(), schema, stream: &stream };
     let bytes = postcard::to_stdvec(&rows).map_err(|error| malformed(error.to_string()))?;
     out.extend_from_slice(&bytes);
@@ -66,10 +62,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<BroadcastRowsExec, CodecError> {
     if rows.stream.len() > STREAM_BYTES_MAX {
         return Err(CodecError::TooBig { bytes: rows.stream.len() });
     }
-    let schema = protobuf::Schema::decode(&rows.schema[..])
-        .map_err(|error| malformed(format!("a schema: {error}")))?;
-    let schema =
-        Schema::try_from(&schema).map_err(|error| malformed(format!("a schema: {error}")))?;
+    let schema = decode_schema(&rows.schema)?;
     let mut decoder = StreamDecoder::new();
     let mut left = Buffer::from(rows.stream);
     let mut batches = Vec::new();
@@ -80,4 +73,17 @@ pub(super) fn decode(bytes: &[u8]) -> Result<BroadcastRowsExec, CodecError> {
     }
     decoder.finish().map_err(DataFusionError::from)?;
     Ok(BroadcastRowsExec::awaited(rows.number, Arc::new(schema)).with_rows(&batches)?)
+}
+
+pub(super) fn encode_schema(schema: &Schema) -> Result<Vec<u8>, CodecError> {
+    Ok(protobuf::Schema::try_from(schema).map_err(invalid_schema)?.encode_to_vec())
+}
+
+pub(super) fn decode_schema(bytes: &[u8]) -> Result<Schema, CodecError> {
+    Schema::try_from(&protobuf::Schema::decode(bytes).map_err(invalid_schema)?)
+        .map_err(invalid_schema)
+}
+
+fn invalid_schema(error: impl std::fmt::Display) -> CodecError {
+    malformed(format!("a schema: {error}"))
 }

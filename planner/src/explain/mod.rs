@@ -26,7 +26,7 @@ mod expression;
 /// Physical operators as nodes of the tree.
 mod nodes;
 
-mod operator_rows;
+pub(crate) mod operator_rows;
 
 mod rows;
 
@@ -85,6 +85,8 @@ struct Node {
 struct Actual {
     rows: usize,
     time: Option<Duration>,
+    /// Only for the rows that a shuffle has delivered.
+    bytes: Option<u64>,
 }
 
 /// Explains a plan. `analyze` adds execution statistics and requires a plan that ran to completion.
@@ -297,6 +299,9 @@ impl Actual {
     fn write_json(&self, node: &mut Value, detail: Detail) {
         node["Actual Rows"] = json!(self.rows);
         node["Actual Loops"] = json!(1);
+        if let Some(bytes) = self.bytes {
+            node["Actual Bytes"] = json!(bytes);
+        }
         if let Some(time) = self.time.filter(|_| detail.times) {
             node["Actual Startup Time"] = json!(0.0);
             node["Actual Total Time"] = json!(millis(time));
@@ -304,7 +309,8 @@ impl Actual {
     }
 
     fn text(&self, detail: Detail) -> String {
-        let rows = format!("actual rows={}", self.rows);
+        let bytes = self.bytes.map(|bytes| format!(" bytes={bytes}")).unwrap_or_default();
+        let rows = format!("actual rows={}{bytes}", self.rows);
         match self.time.filter(|_| detail.times) {
             Some(time) => format!("{rows} time={:.3} ms", millis(time)),
             None => rows,
@@ -317,6 +323,7 @@ impl std::iter::Sum for Actual {
         all.fold(Actual::default(), |sum, one| Actual {
             rows: sum.rows.saturating_add(one.rows),
             time: Some(sum.time.unwrap_or_default() + one.time.unwrap_or_default()),
+            bytes: one.bytes.map(|bytes| bytes + sum.bytes.unwrap_or(0)),
         })
     }
 }

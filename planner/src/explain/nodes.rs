@@ -43,6 +43,7 @@ use crate::{
         for_each_row::{ForEachRowExec, RUNS},
         once::OnceExec,
         scatter::SHARD_TIME,
+        shuffle::ShuffleExec,
         table::ScanNote,
         vector_top_k::VectorTopKExec,
     },
@@ -100,6 +101,9 @@ fn collect_names(plan: &Arc<dyn ExecutionPlan>, names: &mut Names) {
         collect_names(fragment.fragment(), names);
         return;
     }
+    if let Some(shuffle) = plan.downcast_ref::<ShuffleExec>() {
+        collect_names(shuffle.producer.fragment(), names);
+    }
     for child in plan.children() {
         collect_names(child, names);
     }
@@ -129,6 +133,9 @@ fn build(plan: &Arc<dyn ExecutionPlan>, counted: MetricsSource<'_>, names: &Name
     }
     if let Some(search) = plan.downcast_ref::<VectorTopKExec>() {
         return vector_search(search, counted, names);
+    }
+    if let Some(input) = plan.downcast_ref::<ShuffleExec>() {
+        return shuffle(input, counted, names);
     }
     let (actual, parts, copied) = match counted {
         MetricsSource::Not => (None, vec![], None),
@@ -162,6 +169,7 @@ fn in_shard(counts: &OperatorCounts) -> Actual {
     Actual {
         rows: usize::try_from(counts.rows).unwrap_or(usize::MAX),
         time: Some(Duration::from_nanos(counts.nanos)),
+        bytes: None,
     }
 }
 
@@ -179,6 +187,7 @@ fn actual(plan: &dyn ExecutionPlan) -> Actual {
     Actual {
         rows: metrics.output_rows().unwrap_or(0),
         time: Some(Duration::from_nanos(nanos as u64)),
+        bytes: None,
     }
 }
 
@@ -226,7 +235,11 @@ fn shard_fragment(fragment: &ShardFragmentExec, analyze: bool, names: &Names) ->
         name: "ShardFragment".to_owned(),
         node_type: "Custom Scan",
         details,
-        actual: analyze.then(|| Actual { rows: metrics.output_rows().unwrap_or(0), time: None }),
+        actual: analyze.then(|| Actual {
+            rows: metrics.output_rows().unwrap_or(0),
+            time: None,
+            bytes: None,
+        }),
         shards,
         children: [build(fragment.fragment(), inside, names)]
             .into_iter()
@@ -251,13 +264,47 @@ fn shard_fragment(fragment: &ShardFragmentExec, analyze: bool, names: &Names) ->
     }
 }
 
+/// Returns a node with the rows that each shard received, over one with those that each has sent.
+fn shuffle(input: &ShuffleExec, counted: MetricsSource<'_>, names: &Names) -> Node {
+    let total = |shards: &[(ShardId, Actual)]| {
+        (!shards.is_empty()).then(|| Actual { time: None, ..shards.iter().map(|it| it.1).sum() })
+    };
+    let received =
+        if let MetricsSource::InShards(reports) = counted { reports.next() } else { vec![] };
+    let shards =
+        Vec::from_iter(received.iter().map(|(shard, it)| {
+            (*shard, Actual { time: None, bytes: Some(it.bytes), ..in_shard(it) })
+        }));
+    let mut stage = shard_fragment(&input.producer, !matches!(counted, MetricsSource::Not), names);
+    let sent = stage.children[0].parts.iter();
+    stage.shards = sent.map(|(shard, it)| (*shard, Actual { time: None, ..*it })).collect();
+    (stage.name, stage.actual) = ("Stage".to_owned(), total(&stage.shards));
+    let detail = match &input.keys[..] {
+        [] => ("", "all rows to each shard".to_owned()),
+        keys => ("keys", listed(keys.iter().map(|key| expression(key, names)))),
+    };
+    Node {
+        name: "Shuffle".to_owned(),
+        node_type: "Custom Scan",
+        details: vec![detail],
+        actual: total(&shards),
+        shards,
+        children: vec![stage],
+        ..Node::default()
+    }
+}
+
 /// Returns one shard's row count and the time from the request to its last row.
 fn of_partition(metrics: &MetricsSet, partition: usize) -> Actual {
     let own = || metrics.iter().filter(|metric| metric.partition() == Some(partition));
     let sum = |name: &str| -> usize {
         own().filter(|metric| metric.value().name() == name).map(|m| m.value().as_usize()).sum()
     };
-    Actual { rows: sum("output_rows"), time: Some(Duration::from_nanos(sum(SHARD_TIME) as u64)) }
+    Actual {
+        rows: sum("output_rows"),
+        time: Some(Duration::from_nanos(sum(SHARD_TIME) as u64)),
+        bytes: None,
+    }
 }
 
 type Description = (&'static str, String, Vec<(&'static str, String)>);

@@ -1,4 +1,4 @@
-//! Estimates the rows that DataFusion's operators yield, for EXPLAIN.
+//! Estimates the rows that DataFusion's operators yield, for EXPLAIN and the choice of shuffles.
 //!
 //! DataFusion's own estimates know neither common values nor histograms.
 
@@ -17,6 +17,7 @@ use datafusion::{
             BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, Literal, NotExpr,
         },
         split_conjunction,
+        utils::collect_columns,
     },
     physical_plan::{
         ExecutionPlan,
@@ -46,7 +47,7 @@ type Expr = Arc<dyn PhysicalExpr>;
 
 /// The estimated result of a node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Output {
+pub(crate) struct Output {
     pub rows: f64,
     pub width: f64,
     /// Rows that the node reads from storage.
@@ -58,7 +59,7 @@ pub(super) struct Output {
 }
 
 /// Returns the result of an operator. `sent` are the broadcasts of its fragment.
-pub(super) fn output(
+pub(crate) fn output(
     plan: &dyn ExecutionPlan,
     inputs: &[Output],
     sent: &[Output],
@@ -182,6 +183,14 @@ impl Output {
 
     fn n_distinct(&self, expr: &Expr) -> Option<f64> {
         self.column(expr).map(|column| column.n_distinct.max(1.0))
+    }
+
+    /// Returns the combinations of the columns that the keys read. A key has no more values.
+    pub fn n_groups_max(&self, keys: &[Expr]) -> f64 {
+        let columns = keys.iter().flat_map(collect_columns);
+        columns
+            .map(|it| self.named(it.name()).map_or(DISTINCT_VALUES, |it| it.n_distinct.max(1.0)))
+            .product()
     }
 
     /// Returns the share of the rows for which a predicate holds.

@@ -29,7 +29,8 @@ pub fn explain_rows(block: &Block, observed: &Observed) -> Explain {
         shown: BTreeSet::new(),
     };
     let mut root = node("RowExecutor", "Result", vec![tree.block(block)]);
-    root.actual = observed.actual.as_ref().map(|(rows, _)| Actual { rows: *rows, time: None });
+    root.actual =
+        observed.actual.as_ref().map(|(rows, _)| Actual { rows: *rows, time: None, bytes: None });
     Explain { root }
 }
 
@@ -114,7 +115,7 @@ impl Tree<'_> {
                 let mut read = table(access, shards.map(|(_, shards)| shards));
                 let n_read = |counts: &StepCounts| counts.get(&step.registers.start).copied();
                 let rows = self.counts.map(|counts| n_read(counts).unwrap_or_default());
-                read.actual = rows.map(|rows| Actual { rows, time: None });
+                read.actual = rows.map(|rows| Actual { rows, time: None, bytes: None });
                 self.add_subqueries(&mut read, access.paths.iter().flat_map(Path::exprs));
                 read
             }

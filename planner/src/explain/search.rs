@@ -137,7 +137,7 @@ fn search(told: SearchDetails<'_>, children: Vec<Node>) -> Node {
         name: if is_text { "TextTopK" } else { "VectorTopK" }.to_owned(),
         node_type: "Index Scan",
         details,
-        actual: told.asked.map(|_| Actual { rows: rows(&searches), time: None }),
+        actual: told.asked.map(|_| Actual { rows: rows(&searches), time: None, bytes: None }),
         searches,
         children,
         ..Node::default()
@@ -177,7 +177,7 @@ fn searched(asked: Asked) -> Searched {
         details.push(("queries", queries.to_string()));
     }
     let time = Some(Duration::from_nanos(statistics.nanos));
-    Searched { shard, actual: Actual { rows, time }, details }
+    Searched { shard, actual: Actual { rows, time, bytes: None }, details }
 }
 
 /// A filter over the table's row, with these texts for its parameters.

@@ -38,6 +38,8 @@ pub mod partial;
 
 pub mod part_rows;
 
+pub(crate) mod shuffle;
+
 /// Opening of a plan's reads on all shards.
 mod open;
 
@@ -65,10 +67,12 @@ pub use lookup_joins::add_lookups;
 pub use open::open_shards;
 pub use row_wise::RowWiseExec;
 pub use scatter::ShardFragmentExec;
-pub use session::{runtime, session_config, session_state, task_context, without_shards};
+pub use session::{
+    runtime, session_config, session_state, task_context, with_shuffles, without_shards,
+};
 pub use statement::{Copies, CopyUse, StatementContext};
-pub(crate) use table::estimated_size;
 pub use table::{IDENTITY_KEY, IDENTITY_VERSION, has_joins, provider, tables_read};
+pub(crate) use table::{estimated_size, scanned_table};
 
 /// Splits a batch into a stream of batches with at most `n_rows_max` rows.
 fn slices(

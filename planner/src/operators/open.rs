@@ -34,7 +34,10 @@ use datafusion::{
 };
 use futures::future::join_all;
 
-use super::{InOrderExec, RowWiseExec, ShardFragmentExec, StatementContext, scatter::external};
+use super::{
+    InOrderExec, RowWiseExec, ShardFragmentExec, StatementContext, scatter::external,
+    shuffle::shuffles_of,
+};
 
 /// The tables that a plan reads on each shard.
 type Tables = BTreeMap<ShardId, BTreeMap<Oid, Arc<TableDescriptor>>>;
@@ -83,17 +86,22 @@ struct Read<'a> {
 impl<'a> Read<'a> {
     fn collect(&mut self, plan: &'a Arc<dyn ExecutionPlan>) {
         if let Some(fragment) = plan.downcast_ref::<ShardFragmentExec>() {
-            self.fragments.push(fragment);
-            for shard in fragment.shards() {
-                let tables = self.tables.entry(*shard).or_default();
-                scanned(fragment.fragment(), tables);
-            }
+            self.add(fragment);
         } else if !plan.children().is_empty() {
             self.may_repeat |= !runs_inputs_once(plan.as_ref());
         }
         for child in plan.children() {
             self.collect(child);
         }
+    }
+
+    fn add(&mut self, fragment: &'a ShardFragmentExec) {
+        self.fragments.push(fragment);
+        for shard in fragment.shards() {
+            let tables = self.tables.entry(*shard).or_default();
+            scanned(fragment.fragment(), tables);
+        }
+        shuffles_of(fragment.fragment()).into_iter().for_each(|it| self.add(&it.producer));
     }
 
     /// Returns the fragment if it is the only read, and runs once on all of its shards.

@@ -51,6 +51,7 @@ use parking_lot::Mutex;
 
 use super::{
     broadcast::{Gathered, Gathering, gather},
+    shuffle::{CurrentRun, ShuffleExec, Stages, shuffles_of},
     statement::StatementContext,
 };
 
@@ -106,6 +107,7 @@ pub struct ShardFragmentExec {
     /// What the fragment's `BroadcastRowsExec`s stand for, by number.
     broadcasts: Vec<Arc<dyn ExecutionPlan>>,
     gathered: Arc<Gathering>,
+    shuffles: Arc<CurrentRun>,
 }
 
 impl ShardFragmentExec {
@@ -144,6 +146,7 @@ impl ShardFragmentExec {
             parts,
             broadcasts,
             gathered: Arc::default(),
+            shuffles: Arc::default(),
         })
     }
 
@@ -197,7 +200,7 @@ impl ShardFragmentExec {
             if statement.is_left_out(*shard) {
                 return Ok(());
             }
-            let request = self.request(partition, &[], context, statement)?;
+            let request = self.request(partition, &[], &Stages::default(), context, statement)?;
             let alone = statement.alone(*shard).await.map_err(external)?;
             let answer = request.send(statement, alone).await?;
             *part.started.lock() = Some(answer);
@@ -206,25 +209,68 @@ impl ShardFragmentExec {
         .await
     }
 
+    /// Returns a fresh copy of the fragment for one shard, over that shard's scans, the
+    /// broadcast rows and its part of each shuffle.
+    pub(super) fn cut(
+        &self,
+        partition: usize,
+        rows: &[Vec<RecordBatch>],
+        stages: &Stages,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let shard = self.shards[partition];
+        let cut = self.fragment.clone().transform_up(|node| {
+            if let Some(shuffle) = node.downcast_ref::<ShuffleExec>() {
+                return stages.consumer(shuffle, partition).map(Transformed::yes);
+            }
+            if let Some(awaited) = node.downcast_ref::<BroadcastRowsExec>() {
+                let sent =
+                    awaited.with_rows(rows.get(awaited.number()).map_or(&[][..], |it| it))?;
+                return Ok(Transformed::yes(Arc::new(sent) as Arc<dyn ExecutionPlan>));
+            }
+            let Some(scan) = node.downcast_ref::<TableScanExec>() else {
+                // Without a reset, operators share collected state (a join's build side) with
+                // their copies.
+                return Ok(Transformed::yes(node.reset_state()?));
+            };
+            let slice = scan.slice(shard).ok_or_else(|| {
+                internal_datafusion_err!(
+                    "a fragment reads a table that shard {shard} does not hold"
+                )
+            })?;
+            Ok(Transformed::yes(Arc::new(slice) as Arc<dyn ExecutionPlan>))
+        })?;
+        Ok(cut.data)
+    }
+
+    /// Returns the place for a shard's operator statistics, if the statement wants them.
+    pub(super) fn report(
+        &self,
+        partition: usize,
+        statement: &StatementContext,
+    ) -> Option<Arc<FragmentReport>> {
+        statement
+            .wants_reports()
+            .then(|| self.parts[partition].report.get_or_init(Arc::default).clone())
+    }
+
     /// Builds the request for the shard of `partition`.
     fn request(
         &self,
         partition: usize,
         rows: &[Vec<RecordBatch>],
+        stages: &Stages,
         context: &TaskContext,
         statement: &StatementContext,
     ) -> Result<PartRequest> {
-        let (Some(shard), Some(part)) = (self.shards.get(partition), self.parts.get(partition))
-        else {
+        let Some(shard) = self.shards.get(partition) else {
             return internal_err!("a fragment has no partition {partition}");
         };
         let seen = session::installed(context.session_config().options());
-        let plan = PlanFragment::new(cut(&self.fragment, *shard, rows)?, seen);
-        let report = statement.wants_reports().then(|| part.report.get_or_init(Arc::default));
+        let plan = PlanFragment::new(self.cut(partition, rows, stages)?, seen);
         Ok(PartRequest {
             shard: *shard,
             fragment: Fragment::Plan(Arc::new(plan)),
-            report: report.cloned(),
+            report: self.report(partition, statement),
             time: MetricBuilder::new(&self.metrics).subset_time(SHARD_TIME, partition),
         })
     }
@@ -248,31 +294,6 @@ impl PartRequest {
         let batches = client.execute(request).await.map_err(external)?;
         Ok(Answer { batches, elapsed })
     }
-}
-
-/// Returns a fresh copy of the fragment for one shard, over that shard's scans and the broadcast
-/// rows.
-fn cut(
-    fragment: &Arc<dyn ExecutionPlan>,
-    shard: ShardId,
-    rows: &[Vec<RecordBatch>],
-) -> Result<Arc<dyn ExecutionPlan>> {
-    let cut = Arc::clone(fragment).transform_up(|node| {
-        if let Some(awaited) = node.downcast_ref::<BroadcastRowsExec>() {
-            let sent = awaited.with_rows(rows.get(awaited.number()).map_or(&[][..], |it| it))?;
-            return Ok(Transformed::yes(Arc::new(sent) as Arc<dyn ExecutionPlan>));
-        }
-        let Some(scan) = node.downcast_ref::<TableScanExec>() else {
-            // Without a reset, operators share collected state (a join's build side) with their
-            // copies.
-            return Ok(Transformed::yes(node.reset_state()?));
-        };
-        let slice = scan.slice(shard).ok_or_else(|| {
-            internal_datafusion_err!("a fragment reads a table that shard {shard} does not hold")
-        })?;
-        Ok(Transformed::yes(Arc::new(slice) as Arc<dyn ExecutionPlan>))
-    })?;
-    Ok(cut.data)
 }
 
 impl DisplayAs for ShardFragmentExec {
@@ -331,10 +352,13 @@ impl ExecutionPlan for ShardFragmentExec {
             .session_config()
             .get_extension::<StatementContext>()
             .ok_or_else(|| internal_datafusion_err!("the statement has no shards"))?;
-        if !self.broadcasts.is_empty() || !lookups_of(&self.fragment).is_empty() {
+        if !self.broadcasts.is_empty()
+            || !lookups_of(&self.fragment).is_empty()
+            || !shuffles_of(&self.fragment).is_empty()
+        {
             return self.execute_around(partition, context);
         }
-        self.execute_slice(partition, &[], context, statement)
+        self.execute_slice(partition, &[], Arc::default(), context, statement)
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
@@ -365,7 +389,7 @@ impl ExecutionPlan for ShardFragmentExec {
 }
 
 impl ShardFragmentExec {
-    /// Waits for the keys of lookups, and computes the broadcasts once for all partitions.
+    /// Waits for the keys of lookups, and prepares broadcasts and shuffles once for all partitions.
     fn execute_around(
         &self,
         partition: usize,
@@ -387,7 +411,10 @@ impl ShardFragmentExec {
                         .session_config()
                         .get_extension::<StatementContext>()
                         .ok_or_else(|| internal_datafusion_err!("the statement has no shards"))?;
-                    run.execute_slice(partition, rows, context.clone(), statement)
+                    let stages =
+                        run.shuffles.join(&run, partition, context.clone(), statement.clone());
+                    let stages = stages.await.map_err(DataFusionError::Shared)?;
+                    run.execute_slice(partition, rows, stages, context.clone(), statement)
                 }
                 Gathered::Here(plan) => {
                     let baseline = BaselineMetrics::new(&run.metrics, partition);
@@ -414,6 +441,7 @@ impl ShardFragmentExec {
             parts: self.parts.clone(),
             broadcasts: self.broadcasts.clone(),
             gathered: self.gathered.clone(),
+            shuffles: self.shuffles.clone(),
         }
     }
 
@@ -421,6 +449,7 @@ impl ShardFragmentExec {
         &self,
         partition: usize,
         rows: &[Vec<RecordBatch>],
+        stages: Arc<Stages>,
         context: Arc<TaskContext>,
         statement: Arc<StatementContext>,
     ) -> Result<SendableRecordBatchStream> {
@@ -435,7 +464,7 @@ impl ShardFragmentExec {
         let started = part.started.lock().take();
         let request = match started {
             Some(_) => None,
-            None => Some(self.request(partition, rows, &context, &statement)?),
+            None => Some(self.request(partition, rows, &stages, &context, &statement)?),
         };
         let schema = self.schema();
         let output = schema.clone();
@@ -449,10 +478,14 @@ impl ShardFragmentExec {
                 (None, None) => return internal_err!("a fragment has no request"),
             };
             let Answer { batches, elapsed } = answer;
-            let batches = if statement.wants_reports() { one_ahead(batches) } else { batches };
+            let batches = if statement.wants_reports() {
+                one_ahead(with_reports(batches, stages.clone(), statement.clone()))
+            } else {
+                batches
+            };
             // The snapshot stays open as long as the stream is read.
             Ok::<_, DataFusionError>(batches.map(move |batch| {
-                let _held = (&statement, &elapsed);
+                let _held = (&statement, &stages, &elapsed);
                 let batch = leaf::rename(&batch.map_err(external)?, &schema)?;
                 baseline.record_output(batch.num_rows());
                 Ok(batch)
@@ -461,6 +494,16 @@ impl ShardFragmentExec {
         .try_flatten();
         Ok(make_cooperative(Box::pin(RecordBatchStreamAdapter::new(output, answers))))
     }
+}
+
+/// Collects the reports of the stages after the last batch.
+fn with_reports(
+    batches: BatchStream,
+    stages: Arc<Stages>,
+    statement: Arc<StatementContext>,
+) -> BatchStream {
+    let end = async move { stages.collect_reports(&statement).await.map(|()| stream::empty()) };
+    Box::pin(batches.chain(stream::once(end).try_flatten()))
 }
 
 /// Holds each batch until the next one, or the end, arrives. The report comes with the end, and a

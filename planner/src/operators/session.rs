@@ -21,11 +21,6 @@ use crate::{
     rules,
 };
 
-/// Memory of a query for each row of a batch. A merge holds a batch of every shard and cannot
-/// spill them, so batches shrink with `cortex.query_memory`.
-const MEMORY_PER_BATCH_ROW: usize = 4096;
-const BATCH_ROWS_MIN: usize = 64;
-
 /// Returns the DataFusion settings of a statement.
 ///
 /// - `target_partitions = 1`: the only partitions are shards. Scans still have one partition per
@@ -37,8 +32,7 @@ const BATCH_ROWS_MIN: usize = 64;
 /// - Statistics are not collected, because none are available while planning.
 pub fn session_config(batch_rows: usize, memory_bytes: usize) -> SessionConfig {
     static COMMON: LazyLock<SessionConfig> = LazyLock::new(common_config);
-    let batch_rows =
-        batch_rows.min(memory_bytes.div_ceil(MEMORY_PER_BATCH_ROW).max(BATCH_ROWS_MIN)).max(1);
+    let batch_rows = batch_rows.min(cortex_functions::bounded::batch_rows_max(memory_bytes)).max(1);
     let mut config = COMMON.clone().with_batch_size(batch_rows);
     cortex_functions::bounded::limit_merge_reserve(&mut config, memory_bytes);
     config
@@ -109,6 +103,18 @@ pub fn without_shards(state: &SessionState) -> SessionState {
     *local.config_mut() = state.config().clone();
     local.mark_start_execution();
     local
+}
+
+/// Returns a state that also plans shuffles.
+pub fn with_shuffles(state: &SessionState, shuffles: rules::Shuffles) -> SessionState {
+    let mut all = state.physical_optimizers().to_vec();
+    let broadcasts = all.iter().position(|rule| rule.name() == "BroadcastJoin");
+    all.insert(broadcasts.unwrap_or(0), Arc::new(shuffles));
+    let mut state = SessionStateBuilder::new_from_existing(state.clone())
+        .with_physical_optimizer_rules(all)
+        .build();
+    state.mark_start_execution();
+    state
 }
 
 /// Returns the context in which the state's plans run.

@@ -147,7 +147,7 @@ impl StatementContext {
     }
 
     /// Returns the statistics of a table, if they can make a difference to the plan.
-    pub(super) fn statistics(&self, table: &Arc<TableDescriptor>) -> Option<Arc<TableStatistics>> {
+    pub(crate) fn statistics(&self, table: &Arc<TableDescriptor>) -> Option<Arc<TableStatistics>> {
         self.statistics.as_ref().filter(|_| self.counts_rows())?(table)
     }
 

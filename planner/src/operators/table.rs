@@ -50,15 +50,25 @@ pub fn provider(table: &Arc<catalog::Table>, identity: bool) -> Arc<dyn TablePro
     Arc::new(ShardedTable::new(table, identity))
 }
 
+/// Returns the table of a node that scans one.
+pub(crate) fn scanned_table(node: &LogicalPlan) -> Option<Arc<TableDescriptor>> {
+    let LogicalPlan::TableScan(scan) = node else { return None };
+    Some(
+        source_as_provider(&scan.source)
+            .ok()?
+            .downcast_ref::<ShardedTable>()?
+            .table
+            .descriptor
+            .clone(),
+    )
+}
+
 /// Tables that a query reads, in its subqueries, too.
 pub fn tables_read(plan: &LogicalPlan) -> BTreeSet<Oid> {
     let mut tables = BTreeSet::new();
     let walked = plan.apply_with_subqueries(|node| {
-        if let LogicalPlan::TableScan(scan) = node
-            && let Ok(provider) = source_as_provider(&scan.source)
-            && let Some(table) = provider.downcast_ref::<ShardedTable>()
-        {
-            tables.insert(table.table.descriptor.oid);
+        if let Some(table) = scanned_table(node) {
+            tables.insert(table.oid);
         } else if let Some(locked) = LockedSubquery::of(node) {
             tables.extend(tables_read(&locked.query.plan));
         }

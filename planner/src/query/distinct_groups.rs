@@ -11,7 +11,8 @@
 //!       Unnest tag = [0, 1, 2]
 //! ```
 //!
-//! This is slower than the sets, so it is used only if they might not fit the budget.
+//! This is slower than the sets, so it is used only if they might not fit the budget, or if the
+//! first grouping is shuffled.
 
 use std::sync::Arc;
 
@@ -29,7 +30,10 @@ use datafusion::{
     },
 };
 
-use crate::operators::{StatementContext, estimated_size};
+use crate::{
+    operators::{StatementContext, estimated_size},
+    rules::Shuffles,
+};
 
 /// Bytes of a set for each value, beside the value itself.
 const ENTRY_BYTES: f64 = 64.0;
@@ -41,20 +45,31 @@ pub fn group_distinct_values(
     plan: LogicalPlan,
     statement: &StatementContext,
     budget: usize,
+    shuffles: Option<&Shuffles>,
 ) -> Result<LogicalPlan> {
     let rewritten = plan.transform_up_with_subqueries(|node| {
         let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
-        let is_distinct = |expr: &&Expr| call_of(expr).is_some_and(|call| call.params.distinct);
-        let n_distinct = aggregate.aggr_expr.iter().filter(is_distinct).count() as f64;
+        let n_distinct = distinct_arguments(aggregate).count() as f64;
+        let is_shuffled = shuffles.is_some_and(|it| {
+            distinct_arguments(aggregate).any(|argument| it.wants_distinct(argument))
+        });
         let fits = |(n_rows, bytes): (f64, f64)| {
             n_distinct * (n_rows * ENTRY_BYTES + 2.0 * bytes) <= budget as f64
         };
-        if n_distinct == 0.0 || estimated_size(&aggregate.input, statement).is_some_and(fits) {
+        if n_distinct == 0.0
+            || !is_shuffled && estimated_size(&aggregate.input, statement).is_some_and(fits)
+        {
             return Ok(Transformed::no(node));
         }
         rewrite(aggregate).map(Transformed::yes)
     });
     rewritten.data()
+}
+
+/// Returns the argument of each DISTINCT aggregate.
+pub(crate) fn distinct_arguments(aggregate: &Aggregate) -> impl Iterator<Item = &Expr> {
+    let calls = aggregate.aggr_expr.iter().filter_map(call_of);
+    calls.filter(|call| call.params.distinct).filter_map(|call| call.params.args.first())
 }
 
 fn call_of(expr: &Expr) -> Option<&AggregateFunction> {

@@ -55,7 +55,7 @@ use super::{
 use crate::operators::ShardFragmentExec;
 
 /// Maximum estimated rows of the small side. This many short rows fit the byte limit.
-const BROADCAST_ROWS_MAX: usize = 50_000;
+pub(super) const BROADCAST_ROWS_MAX: usize = 50_000;
 
 /// Maximum small sides per fragment. Their rows are sent in one message.
 const BROADCASTS_MAX: usize = 4;
@@ -114,7 +114,7 @@ fn keeps_left(node: &dyn ExecutionPlan) -> bool {
     hash.is_none_or(|join| *join.partition_mode() != PartitionMode::Partitioned)
 }
 
-fn is_small(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
+pub(super) fn is_small(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     let statistics = StatisticsContext::new().compute(plan.as_ref(), &StatisticsArgs::new())?;
     Ok(match statistics.num_rows {
         Precision::Exact(rows) | Precision::Inexact(rows) => rows <= BROADCAST_ROWS_MAX,

@@ -36,6 +36,8 @@ mod push_join_to_shards;
 /// Broadcast joins.
 mod broadcast_join;
 
+mod shuffle;
+
 /// Gathers the probe side of nested loop joins.
 mod gather_probe_side;
 
@@ -68,6 +70,7 @@ pub use limit_groups::LimitGroups;
 pub use push_groups_to_shards::PushGroupsToShards;
 pub use push_join_to_shards::PushJoinToShards;
 pub use push_to_shards::PushToShards;
+pub use shuffle::{ShuffleMode, Shuffles};
 pub use sort_merge_inputs::SortMergeInputs;
 pub use where_needed::WhereNeeded;
 

@@ -73,6 +73,12 @@ pub fn spread(fragment: &Arc<dyn ExecutionPlan>) -> Option<Spread> {
     fragment.downcast_ref::<HashJoinExec>().and_then(of_join)
 }
 
+/// Returns true if the keys include the whole shard key of the fragment's rows.
+pub fn has_shard_key(fragment: &Arc<dyn ExecutionPlan>, keys: &[Arc<dyn PhysicalExpr>]) -> bool {
+    let columns: BTreeSet<usize> = keys.iter().filter_map(column).collect();
+    spread(fragment).is_some_and(|it| it.key.iter().all(|held| !held.is_disjoint(&columns)))
+}
+
 fn of_table(table: &TableDescriptor, columns: &[usize]) -> Option<Spread> {
     let (key, group) = match &table.placement {
         Placement::Hash { key, map } => (key, (map.group.0, map.epoch)),

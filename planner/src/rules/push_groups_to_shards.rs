@@ -29,7 +29,7 @@ use datafusion::{
     },
 };
 
-use super::placement::{column, spread};
+use super::placement::has_shard_key;
 use crate::operators::ShardFragmentExec;
 
 /// Rule that runs a whole aggregation in the shards if no group spans shards.
@@ -60,17 +60,14 @@ impl PhysicalOptimizerRule for PushGroupsToShards {
 
 fn finished_in_shards(node: &dyn ExecutionPlan) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some((whole, below, partial)) = parts(node) else { return Ok(None) };
-    if !has_shard_key(partial) || whole.limit_options().is_some() {
+    let groups = partial.group_expr();
+    if groups.has_grouping_set()
+        || !has_shard_key(partial.input(), &groups.input_exprs())
+        || whole.limit_options().is_some()
+    {
         return Ok(None);
     }
-    let single = AggregateExec::try_new(
-        AggregateMode::Single,
-        partial.group_expr().clone(),
-        partial.aggr_expr().to_vec(),
-        partial.filter_expr().to_vec(),
-        partial.input().clone(),
-        partial.input_schema(),
-    )?;
+    let single = in_one_step(partial, partial.input().clone())?;
     if single.schema() != whole.schema() {
         return Ok(None);
     }
@@ -90,13 +87,17 @@ fn parts(node: &dyn ExecutionPlan) -> Option<(&AggregateExec, &ShardFragmentExec
     (*partial.mode() == AggregateMode::Partial).then_some((whole, below, partial))
 }
 
-fn has_shard_key(partial: &AggregateExec) -> bool {
-    let groups = partial.group_expr();
-    if groups.has_grouping_set() {
-        return false;
-    }
-    let columns: Vec<usize> = groups.expr().iter().filter_map(|(expr, _)| column(expr)).collect();
-    spread(partial.input()).is_some_and(|spread| {
-        spread.key.iter().all(|held| columns.iter().any(|column| held.contains(column)))
-    })
+/// Returns the complete form of a partial aggregate.
+pub(super) fn in_one_step(
+    partial: &AggregateExec,
+    input: Arc<dyn ExecutionPlan>,
+) -> Result<AggregateExec> {
+    AggregateExec::try_new(
+        AggregateMode::Single,
+        partial.group_expr().clone(),
+        partial.aggr_expr().to_vec(),
+        partial.filter_expr().to_vec(),
+        input,
+        partial.input_schema(),
+    )
 }

@@ -6,7 +6,7 @@
 //! stream stops it.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Poll, ready},
 };
 
@@ -15,19 +15,25 @@ use cortex_functions::{
     failure::shard_error,
     fragment::PlanFragment,
     lookup_join::{KeyTapExec, Site, add_lookups},
+    shuffle::{ShuffleStepExec, Step},
     table_scan::{COPIED_ROWS, FragmentSource, TableScanExec},
 };
 use cortex_limits::Monitor;
 use cortex_shard_api::{
-    ShardError,
+    ShardError, ShardId,
     client::{BatchStream, Fragment, ScanSource, ScanSpec},
     report::{FragmentReport, OPERATORS_REPORTED_MAX, OperatorCounts},
 };
+pub use cortex_shuffle::Peers;
 use datafusion::{
     execution::{TaskContext, config::SessionConfig},
-    physical_plan::{ExecutionPlan, joins::NestedLoopJoinExec, metrics::MetricsSet},
+    physical_plan::{
+        ExecutionPlan,
+        joins::NestedLoopJoinExec,
+        metrics::{MetricValue, MetricsSet},
+    },
 };
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 
 /// Maximum number of rows in a batch of a fragment.
 const BATCH_ROWS: usize = 8192;
@@ -38,6 +44,7 @@ pub struct FragmentRunner {
     memory_bytes: usize,
     /// The settings of every fragment.
     config: SessionConfig,
+    pub(crate) peers: OnceLock<Arc<Peers>>,
 }
 
 impl FragmentRunner {
@@ -45,7 +52,29 @@ impl FragmentRunner {
     /// fail with 53200.
     pub fn new(memory_bytes: usize) -> Result<FragmentRunner, ShardError> {
         let config = SessionConfig::new().with_batch_size(BATCH_ROWS).with_target_partitions(1);
-        Ok(FragmentRunner { memory_bytes, config })
+        Ok(FragmentRunner { memory_bytes, config, peers: OnceLock::new() })
+    }
+
+    /// Like `run`, for a plan that may also start or read a task of a shuffle.
+    pub(crate) async fn serve(
+        &self,
+        shard: ShardId,
+        plan: Arc<dyn ExecutionPlan>,
+        source: Arc<dyn ScanSource>,
+        report: Option<Arc<FragmentReport>>,
+    ) -> Result<BatchStream, ShardError> {
+        match plan.downcast_ref() {
+            Some(
+                step @ ShuffleStepExec { step: Step::Produce(output), input: Some(input), .. },
+            ) => {
+                let rows = self.run(input.clone(), source, report.clone())?;
+                cortex_shuffle::produce(shard, (step, *output), rows, report).boxed().await
+            }
+            Some(step @ ShuffleStepExec { step: Step::Fetch { .. } | Step::Report, .. }) => {
+                cortex_shuffle::answer(shard, step, report.as_deref()).boxed().await
+            }
+            _ => self.run(plan, source, report),
+        }
     }
 
     /// Starts a plan over the rows of `source`. Nothing is read before the stream is polled. The report is filled before the
@@ -56,7 +85,10 @@ impl FragmentRunner {
         source: Arc<dyn ScanSource>,
         report: Option<Arc<FragmentReport>>,
     ) -> Result<BatchStream, ShardError> {
-        let plan = add_lookups(plan, &InShard(&*source)).and_then(bounded::bound);
+        let mut config = self.config.clone();
+        let plan = cortex_shuffle::connect_inputs(plan, &mut config, self.peers.get())
+            .and_then(|plan| add_lookups(plan, &InShard(&*source)))
+            .and_then(bounded::bound);
         let plan = plan.map_err(|error| shard_error(&error))?;
         // The gateway chooses the batch size of the scans by its memory; sorts must not exceed it.
         let mut batch_rows = BATCH_ROWS;
@@ -67,7 +99,8 @@ impl FragmentRunner {
             Ok(())
         })?;
         let monitor = Monitor::current().unwrap_or_else(|| Monitor::new(self.memory_bytes));
-        let mut config = self.config.clone().with_batch_size(batch_rows);
+        let mut config =
+            config.with_batch_size(batch_rows.min(bounded::batch_rows_max(monitor.budget())));
         bounded::limit_merge_reserve(&mut config, monitor.budget());
         let config = config.with_extension(Arc::new(FragmentSource(source)));
         let context = TaskContext::new(
@@ -154,6 +187,9 @@ fn counts(plan: &Arc<dyn ExecutionPlan>) -> Vec<OperatorCounts> {
             rows: of(metrics.output_rows()),
             nanos: of(metrics.elapsed_compute()),
             copied: of(metrics.sum_by_name(COPIED_ROWS).map(|sum| sum.as_usize())),
+            bytes: of(metrics
+                .sum(|it| matches!(it.value(), MetricValue::OutputBytes(_)))
+                .map(|sum| sum.as_usize())),
         });
     }
     counts

@@ -379,7 +379,7 @@ impl Admitted<'_> {
         let plan = exec::plan_of(&request.fragment)?;
         // Check all scans now: a plan may reach a scan only after it has returned rows.
         exec::each_scan(&plan, &mut |spec| source.check(spec))?;
-        let batches = self.fragments.run(plan, source, request.report)?;
+        let batches = self.fragments.serve(self.core.id, plan, source, request.report).await?;
         // The span of the request ends here, but the fragment runs while its batches are read.
         let Some(span) =
             request_span("shard", "fragment", self.core.id, request.context.sent_trace())

@@ -117,6 +117,11 @@ impl fmt::Debug for Shard {
 }
 
 impl Shard {
+    /// Lets shuffles reach the shards of other processes. Only the first call counts.
+    pub fn set_peers(&self, peers: Arc<crate::exec::Peers>) {
+        self.fragments.peers.get_or_init(|| peers);
+    }
+
     /// Returns true if the directory contains a shard.
     pub fn exists(directory: &Path) -> bool {
         recovery::exists(directory)

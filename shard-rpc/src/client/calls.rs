@@ -68,6 +68,10 @@ macro_rules! remote_shard {
                 true
             }
 
+            fn remote_address(&self) -> Option<String> {
+                Some(self.address())
+            }
+
             fn connection(&self) -> u64 {
                 match &*self.shared.state.borrow() {
                     State::Up(connection) => connection.epoch,

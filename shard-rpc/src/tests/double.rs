@@ -247,7 +247,7 @@ impl ShardClient for Double {
         let report = request.report.clone();
         let told = futures::stream::poll_fn(move |_| {
             if let Some(report) = &report {
-                report.fill(vec![OperatorCounts { rows: n, nanos: 17, copied: 2 }]);
+                report.fill(vec![OperatorCounts { rows: n, nanos: 17, copied: 2, bytes: 5 }]);
             }
             Poll::Ready(None)
         });

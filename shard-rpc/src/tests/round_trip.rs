@@ -386,7 +386,10 @@ async fn a_report_comes_behind_the_batches_for_who_asks() {
     drop(batches);
     let batches = shard.execute(asking()).await.expect("batches");
     assert_eq!(batches.try_collect::<Vec<_>>().await.expect("no error").len(), 3);
-    assert_eq!(report.operators(), Some(&[OperatorCounts { rows: 3, nanos: 17, copied: 2 }][..]));
+    assert_eq!(
+        report.operators(),
+        Some(&[OperatorCounts { rows: 3, nanos: 17, copied: 2, bytes: 5 }][..])
+    );
     assert!(served.shard.last().contains("report: true"));
     drop(shard.execute(fragment("batches 3")).await.expect("batches"));
     assert!(served.shard.last().contains("report: false"));

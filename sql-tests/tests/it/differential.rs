@@ -5,7 +5,9 @@
 //! without PostgreSQL.
 
 use anyhow::{Context, Result, ensure};
-use cortex_sql_tests::{Client, ClientError, CortexServer, Reply, postgres::Postgres};
+use cortex_sql_tests::{
+    Client, ClientError, ClusterServer, CortexServer, Reply, postgres::Postgres,
+};
 
 use crate::{
     embedded::Database,
@@ -37,6 +39,17 @@ fn generated_statements_answer_alike_as_bytes_too() -> Result<()> {
     println!("seed {seed}, {n_statements} statements");
     let database = Database::start(4)?;
     answer_alike(database.connect()?, &postgres, seed, n_statements)
+}
+
+#[test]
+fn generated_statements_answer_alike_with_forced_shuffles() -> Result<()> {
+    let Some(postgres) = Postgres::find()? else { return Ok(()) };
+    let seed = number("CORTEX_TEST_SEED").unwrap_or(20_261_228);
+    let n_statements = number("CORTEX_TEST_STATEMENTS").map_or(STATEMENTS / 4, |n| n as usize);
+    let cluster = ClusterServer::start(3, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple(crate::cluster::shuffles::FORCED)?;
+    answer_alike(client, &postgres, seed, n_statements)
 }
 
 #[test]

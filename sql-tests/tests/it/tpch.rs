@@ -14,6 +14,8 @@ use cortex_sql_tests::{
     Client, ClusterServer, CortexServer, client::Target, postgres::Postgres, tpch,
 };
 
+use crate::cluster::shuffles::{FORCED, during_moves};
+
 const SCALE_DEFAULT: f64 = 0.01;
 /// Fewer queries with rows than this, and the comparison would prove little.
 const ANSWERS_WITH_ROWS_MIN: usize = 18;
@@ -22,14 +24,14 @@ const ANSWERS_WITH_ROWS_MIN: usize = 18;
 fn queries_over_embedded_shards_answer_as_postgres() -> Result<()> {
     let Some(postgres) = Postgres::find()? else { return Ok(()) };
     let server = CortexServer::start(3)?;
-    compare(&postgres.target, &server.target).with_context(|| server.log())
+    compare(&postgres.target, &server.target, false).with_context(|| server.log())
 }
 
 #[test]
 fn queries_over_shard_processes_answer_as_postgres() -> Result<()> {
     let Some(postgres) = Postgres::find()? else { return Ok(()) };
     let cluster = ClusterServer::start(3, 1)?;
-    compare(&postgres.target, &cluster.target(1)?).with_context(|| cluster.logs())
+    compare(&postgres.target, &cluster.target(1)?, true).with_context(|| cluster.logs())
 }
 
 fn scale() -> Result<f64> {
@@ -54,25 +56,39 @@ fn placement(table: &str) -> Option<&'static str> {
     }
 }
 
-fn compare(postgres: &Target, cortex: &Target) -> Result<()> {
+/// With `shuffles`, a second round forces them and runs during shard moves.
+fn compare(postgres: &Target, target: &Target, shuffles: bool) -> Result<()> {
     let scale = scale()?;
     let mut postgres = Client::connect(postgres)?;
-    let mut cortex = Client::connect(cortex)?;
+    let mut cortex = Client::connect(target)?;
     // A PostgreSQL that was there before may have tables of these names.
     postgres
         .simple("DROP SCHEMA IF EXISTS tpch CASCADE; CREATE SCHEMA tpch; SET search_path = tpch")?;
     tpch::load(&mut postgres, scale, |_| None)?;
     tpch::index(&mut postgres)?;
     tpch::load(&mut cortex, scale, placement)?;
+    compare_all(&mut postgres, &mut cortex, scale)?;
+    if shuffles {
+        cortex.simple(FORCED)?;
+        during_moves(Client::connect(target)?, "part", || {
+            compare_all(&mut postgres, &mut cortex, scale)
+        })
+        .context("with shuffles")?;
+    }
+    postgres.simple("DROP SCHEMA tpch CASCADE")?;
+    Ok(())
+}
+
+fn compare_all(postgres: &mut Client, cortex: &mut Client, scale: f64) -> Result<()> {
     let mut with_rows = 0;
     let mut failures = Vec::new();
     for number in tpch::NUMBERS {
-        match compare_query(&mut postgres, &mut cortex, number, scale) {
+        match compare_query(postgres, cortex, number, scale) {
             Ok(n_rows) => with_rows += usize::from(n_rows > 0),
             Err(error) => failures.push(format!("Q{number}: {error:#}")),
         }
     }
-    postgres.simple("DROP SCHEMA tpch CASCADE")?;
+
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     ensure!(with_rows >= ANSWERS_WITH_ROWS_MIN, "only {with_rows} queries returned rows");
     Ok(())

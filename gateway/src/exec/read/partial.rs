@@ -116,7 +116,7 @@ pub(crate) async fn get_from_copies(
 }
 
 pub(crate) fn allows_partial_reads(session: &Session) -> bool {
-    session.settings.get("cortex.partial_reads").as_deref() == Some("allow")
+    session.settings.allows_partial_reads()
 }
 
 /// A transaction must see what it wrote.

@@ -28,6 +28,7 @@ use cortex_planner::{
         row_count::{RowCounts, compute_row_counts},
         session_values::{compute_session_values, has_session_values},
     },
+    rules::{ShuffleMode, Shuffles},
 };
 use cortex_shard_api::{Datum, ShardId, SqlType, client::RequestContext};
 use datafusion::{
@@ -71,6 +72,7 @@ pub(crate) struct QueryRun {
     runtime: Arc<RuntimeEnv>,
     queries: Handle,
     counters: Arc<Counters>,
+    shuffle: ShuffleMode,
     stop: Stop,
     monitor: Arc<Monitor>,
 }
@@ -103,7 +105,16 @@ impl QueryRun {
         let runtime = bounded::runtime(monitor.clone()).map_err(query_error)?;
         let state = operators::session_state(config);
         let (queries, counters) = (gateway.queries.clone(), gateway.counters.clone());
-        Ok(QueryRun { context, state, runtime, queries, counters, stop, monitor })
+        Ok(QueryRun {
+            context,
+            state,
+            runtime,
+            queries,
+            counters,
+            shuffle: settings.shuffle(),
+            stop,
+            monitor,
+        })
     }
 
     /// Lets the query read the results of its statement's earlier parts.
@@ -365,13 +376,17 @@ async fn plan_query(
     };
     let bound = compute_row_counts(bound, RowCounts::All, &run.state)?;
     let budget = run.monitor.budget();
-    let bound = group_distinct_values(bound, &run.context, budget).map_err(query_error)?;
+    let shuffles =
+        Shuffles::for_plan(&bound, &run.context, run.shuffle, budget).map_err(query_error)?;
+    let bound = group_distinct_values(bound, &run.context, budget, shuffles.as_ref())
+        .map_err(query_error)?;
     let has_joins = has_joins(&bound).map_err(query_error)?;
     if !has_joins {
         run.context.plan_without_counts();
     }
     let local = tables_read(&bound).is_empty().then(|| operators::without_shards(&run.state));
-    let state = local.as_ref().unwrap_or(&run.state);
+    let shuffling = shuffles.map(|it| operators::with_shuffles(&run.state, it));
+    let state = local.as_ref().or(shuffling.as_ref()).unwrap_or(&run.state);
     let plan = state.query_planner().create_physical_plan(&bound, state).await;
     if has_joins && local.is_none() { plan.and_then(operators::add_lookups) } else { plan }
         .and_then(bounded::bound)

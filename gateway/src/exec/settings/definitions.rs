@@ -125,6 +125,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("cortex.multi_shard_writes", "best_effort", Kind::Enum(&["best_effort", "strict"]), "Sets whether a transaction may write on several shards."),
     setting("cortex.partial_reads", "refuse", Kind::Enum(&["refuse", "allow"]), "Sets whether a multi-shard SELECT may skip unreachable shards."),
     setting("cortex.row_executor", "auto", Kind::Enum(&["auto", "always", "off"]), "Sets which statements run on the row executor instead of DataFusion."),
+    setting("cortex.shuffle", "auto", Kind::Enum(&["auto", "always", "off"]), "Sets whether shards exchange rows for large joins, groups and windows."),
     setting("cortex.plan_cache", "auto", Kind::Enum(&["auto", "always", "off"]), "Sets whether simple queries that differ only in their literals share a plan."),
     setting("cortex.query_memory", "1GB", Kind::Bytes("B", 1), "Sets the memory limit of one query in each process."),
     setting("cortex.read_consistency", "leader", Kind::Enum(&["leader", "quorum"]), "Sets whether a leader confirms its leadership with a quorum before it serves reads."),

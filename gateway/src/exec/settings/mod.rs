@@ -28,6 +28,7 @@ use cortex_planner::catalog::{
     SessionDefaults,
     edit::{CLUSTER, DATABASE, EVERYBODY, TEMPORARY_SCHEMA},
 };
+use cortex_planner::rules::ShuffleMode;
 use cortex_shard_api::value::{
     ValueSettings,
     text::datetime::{DateStyle, IntervalStyle},
@@ -536,6 +537,20 @@ impl Settings {
 
     pub(crate) fn row_executor(&self) -> RowExecutor {
         if self.fast_path() { self.cached.row_executor } else { RowExecutor::Off }
+    }
+
+    pub(crate) fn allows_partial_reads(&self) -> bool {
+        self.get("cortex.partial_reads").as_deref() == Some("allow")
+    }
+
+    pub(crate) fn shuffle(&self) -> ShuffleMode {
+        match self.get("cortex.shuffle").as_deref() {
+            // A shuffle needs all of its shards.
+            _ if self.allows_partial_reads() => ShuffleMode::Off,
+            Some("off") => ShuffleMode::Off,
+            Some("always") => ShuffleMode::Always,
+            _ => ShuffleMode::Auto,
+        }
     }
 
     pub(crate) fn plan_cache(&self) -> PlanCache {

@@ -1,7 +1,7 @@
 // Shows the output of EXPLAIN (FORMAT JSON) as a tree.
 
 import { h } from "./dom.js";
-import { count, millis, plural } from "./format.js";
+import { bytes, count, millis, plural } from "./format.js";
 import { badge, bar } from "./widgets.js";
 
 /** @import { Row } from "./api.js" */
@@ -10,6 +10,7 @@ import { badge, bar } from "./widgets.js";
 const NOT_DETAILS =
   /^(Node Type|Stage|Plans|Shards?|Relation Name|Actual .*|Plan (Rows|Width)|(Startup|Total) Cost)$/;
 const TIME = "Actual Total Time";
+const BYTES = "Actual Bytes";
 
 /** @param {Row} node @returns {Row[]} */
 const flatten = (node) => [node, ...(node.Shards ?? []), ...(node.Plans ?? []).flatMap(flatten)];
@@ -25,6 +26,7 @@ const details = (node) =>
 /** @param {Row} explained One element of the array that EXPLAIN returns. */
 export function planTree(explained) {
   const longest = Math.max(0, ...flatten(explained.Plan).map((it) => it[TIME] ?? 0));
+  const largest = Math.max(1, ...flatten(explained.Plan).map((it) => it[BYTES] ?? 0));
   const isAnalyzed = "Execution Time" in explained;
 
   /** @param {Row} node */
@@ -35,8 +37,12 @@ export function planTree(explained) {
       h("span", "muted", "Plan Rows" in node && `${count(node["Plan Rows"])} estimated`),
       isAnalyzed && [
         h("span", {}, "Actual Rows" in node && plural(node["Actual Rows"], "row")),
-        h("span", {}, TIME in node && millis(node[TIME])),
-        TIME in node ? bar(node[TIME] / longest) : h("span"),
+        h("span", {}, TIME in node ? millis(node[TIME]) : BYTES in node && bytes(node[BYTES])),
+        TIME in node
+          ? bar(node[TIME] / longest)
+          : BYTES in node
+            ? bar(node[BYTES] / largest)
+            : h("span"),
       ],
     );
 
@@ -64,7 +70,7 @@ export function planTree(explained) {
       shards.length > 0 &&
         h(
           "details",
-          { open: !inFragment },
+          { open: !inFragment || BYTES in node },
           h("summary", {}, plural(shards.length, "shard")),
           shards.map((it) =>
             h("div", "step per-shard", h("div", {}, `Shard ${it.Shard}`, details(it)), figures(it)),

@@ -132,6 +132,7 @@ impl Host {
         let config = self.config(id);
         let (shard, report) = blocking(move || Shard::open_follower(config)).await??;
         shard.set_node(self.node);
+        shard.set_peers(self.shuffle_peers());
         Ok((shard, report))
     }
 

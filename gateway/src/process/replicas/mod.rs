@@ -8,6 +8,7 @@
 
 mod directory;
 mod positions;
+mod shuffle_peers;
 mod terms;
 
 use std::{

@@ -26,6 +26,7 @@ mod recovery;
 mod replicas;
 mod requests;
 mod restart;
+pub(crate) mod shuffles;
 mod slt;
 mod stalled;
 mod starved;

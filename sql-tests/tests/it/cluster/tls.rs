@@ -23,7 +23,7 @@ use rcgen::{
 /// A refused process ends soon, also on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-fn make(directory: &Path, names: &[&str]) -> Result<()> {
+pub(super) fn make(directory: &Path, names: &[&str]) -> Result<()> {
     let mut command = Command::new(server::binary()?);
     let made = command.args(["certs", "--dir"]).arg(directory).args(names).output()?;
     ensure!(made.status.success(), "{made:?}");

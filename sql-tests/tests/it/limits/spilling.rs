@@ -6,7 +6,7 @@ use cortex_sql_tests::{Client, CortexServer};
 use super::value;
 
 /// `k` has NULLs and one key that fills a quarter of the rows of `a`.
-const TABLES: &str = "
+pub(crate) const TABLES: &str = "
     CREATE TABLE a (id int PRIMARY KEY, k int, g int, pad text) WITH (shard_by = 'hash(id)');
     CREATE TABLE b (id int PRIMARY KEY, k int, g int, pad text) WITH (shard_by = 'hash(id)');
     INSERT INTO a SELECT i, CASE WHEN i % 4 = 0 THEN 7 WHEN i % 101 > 0 THEN i * 3 % 5000 END,
@@ -15,7 +15,7 @@ const TABLES: &str = "
         i % 5, repeat(i::text, 60) FROM generate_series(1, 7000) i;
     ANALYZE";
 
-fn queries() -> Vec<String> {
+pub(crate) fn queries() -> Vec<String> {
     let mut queries = Vec::new();
     for (left, right) in [("a", "b"), ("b", "a")] {
         for on in ["a.k = b.k", "a.k = b.k AND a.g < b.g", "a.id = b.id"] {
