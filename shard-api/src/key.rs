@@ -34,7 +34,7 @@ pub use entry::{
 pub use cortex_types::key::{KeyOrder, NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum};
 
 /// Length of the storage ID at the start of every key.
-const STORAGE_LEN: usize = 4;
+pub const STORAGE_LEN: usize = 4;
 
 /// Bytes of the slot in the keys of hash tables.
 const SLOT_LEN: usize = 2;

@@ -7,6 +7,7 @@
 pub mod bm25;
 pub mod config;
 pub mod headline;
+pub mod matcher;
 pub mod matching;
 pub mod parser;
 pub mod query;

@@ -404,6 +404,18 @@ impl ReadView {
         Ok(())
     }
 
+    /// Like `visit`, forward over index entries. It copies no entry, but passes every tombstone.
+    pub(crate) fn visit_entries(
+        &self,
+        range: KeyRange,
+        visitor: Visitor<'_>,
+    ) -> Result<(), StorageError> {
+        match (&self.own, &self.reads) {
+            (None, None) => self.committed().visit(Keyspace::Index, range, visitor),
+            _ => self.visit(Keyspace::Index, range, false, visitor),
+        }
+    }
+
     fn merged(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Merged {
         let own = self.own.as_ref().map(|(set, epoch)| {
             WriteCursor::new(set.clone(), *epoch, keyspace, range.clone(), reverse)

@@ -5,9 +5,12 @@ mod inspect;
 mod similarity;
 mod vectors;
 
+use std::cell::Cell;
+
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
 use cortex_text_search::{
     config::Config,
+    matcher::Matcher,
     query::{Node, Operator, Query, Syntax},
     rank::{DEFAULT_WEIGHTS, Weights, rank, rank_by_covers},
     vector::Vector,
@@ -86,18 +89,19 @@ fn query(value: &Datum) -> Result<Query> {
     Ok(Query::parse(text(value)?)?)
 }
 
-/// Evaluates `@@`. A short query needs only a few lexemes of the document.
+/// Evaluates `@@`. The rows of a scan have the same query, so each thread keeps its last one.
 fn matches(document: &Datum, wanted: &Datum) -> Result<Datum> {
-    const SHORT_TERMS_MAX: usize = 16;
-    let wanted = query(wanted)?;
-    let terms: Vec<_> = wanted.0.iter().flat_map(Node::terms).collect();
-    let is_needed = |lexeme: &str| {
-        terms.len() > SHORT_TERMS_MAX
-            || terms.iter().any(|it| {
-                if it.is_prefix { lexeme.starts_with(&it.text) } else { lexeme == it.text }
-            })
+    const KEPT_BYTES_MAX: usize = 16 << 10;
+    thread_local! {
+        static LAST: Cell<Option<Box<(String, Matcher)>>> = const { Cell::new(None) };
+    }
+    let last = match LAST.take() {
+        Some(last) if last.0 == text(wanted)? => last,
+        _ => Box::new((text(wanted)?.to_owned(), Matcher::new(query(wanted)?))),
     };
-    Ok(Datum::Bool(wanted.matches(&Vector::parse_some(text(document)?, is_needed)?)))
+    let is_match = last.1.matches(text(document)?)?;
+    LAST.set(Some(last).filter(|it| it.0.len() <= KEPT_BYTES_MAX));
+    Ok(Datum::Bool(is_match))
 }
 
 fn shown(value: impl ToString) -> Datum {
