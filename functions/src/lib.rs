@@ -49,5 +49,7 @@ pub mod fragment;
 
 pub mod codec;
 
+pub mod window_filter;
+
 #[cfg(test)]
 mod tests;

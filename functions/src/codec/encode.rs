@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     broadcast_rows::BroadcastRowsExec, condition::Condition, shuffle::ShuffleStepExec,
-    table_scan::TableScanExec,
+    table_scan::TableScanExec, window_filter::is_filtered_window,
 };
 
 /// The nodes of a plan.
@@ -79,6 +79,9 @@ fn reference(number: usize) -> Vec<u8> {
 
 impl Encoder {
     fn plan(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<PhysicalPlanNode> {
+        if is_filtered_window(&**plan) {
+            return Err(CodecError::Operator("Window with FILTER".to_owned()).into());
+        }
         let node = match plan.downcast_ref::<ShuffleStepExec>() {
             // datafusion-proto would nest the input of an extension in its message.
             Some(step) => shuffle::encode(step, self),

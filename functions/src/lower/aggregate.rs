@@ -61,9 +61,9 @@ pub(super) enum Place {
 
 impl Place {
     fn part(&self, function: Arc<AggregateUDF>, args: Vec<Expr>) -> Expr {
-        // These functions ignore NULL. Without a FILTER, a whole partition can be read in passes.
+        // These functions ignore NULL. Without a FILTER, a whole partition can be read in passes,
+        // and the window can run in a shard.
         if let Place::Window { filter: Some(filter), spec } = self
-            && spec.frame.end_bound.is_unbounded()
             && let [arg] = &args[..]
         {
             let branch = (Box::new(filter.clone()), Box::new(arg.clone()));

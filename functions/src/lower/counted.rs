@@ -6,7 +6,7 @@ use arrow::{
     array::{ArrayRef, new_null_array},
     datatypes::{DataType, FieldRef},
 };
-use cortex_shard_api::ValueErrorKind;
+use cortex_shard_api::{ValueError, ValueErrorKind};
 use datafusion::{
     error::Result,
     functions_window::{nth_value::nth_value_udwf, ntile::ntile_udwf},
@@ -19,6 +19,7 @@ use datafusion::{
 };
 
 use super::shifted::{NthOfRow, not_positive};
+use crate::failure::external;
 
 /// A count of zero or less is an error if there are rows. A NULL count gives NULL.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -57,6 +58,13 @@ impl WindowUDFImpl for Counted {
         let count = count.map(|literal| literal.value().cast_to(&DataType::Int64)).transpose()?;
         match count {
             None if self.name() == "nth_value" => Ok(Box::new(NthOfRow::default())),
+            None => Err(external(
+                ValueError::new(
+                    ValueErrorKind::Unsupported,
+                    "an argument of ntile that varies by row is not supported",
+                )
+                .with_hint("Pass a constant or a parameter."),
+            )),
             Some(ScalarValue::Int64(None)) if self.name() == "ntile" => Ok(Box::new(Nothing)),
             Some(ScalarValue::Int64(Some(..=0))) => {
                 let kind = match self.name() {

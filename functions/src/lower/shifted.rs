@@ -67,7 +67,13 @@ impl WindowUDFImpl for Shifted {
     ) -> Result<Box<dyn PartitionEvaluator>> {
         match varies(args.input_exprs()) {
             true => Ok(Box::new(Shift(self.step))),
-            false => self.function.partition_evaluator_factory(args),
+            // `reverse_expr` has swapped the function, so the offset must keep its sign.
+            false => self.function.partition_evaluator_factory(PartitionEvaluatorArgs::new(
+                args.input_exprs(),
+                args.input_fields(),
+                false,
+                args.ignore_nulls(),
+            )),
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use cortex_functions::{condition::Condition, lower::runs_in_shard};
+use cortex_functions::{
+    condition::Condition, lower::runs_in_shard, window_filter::is_filtered_window,
+};
 use datafusion::{
     common::tree_node::{TreeNode, TreeNodeRecursion},
     error::Result,
@@ -12,7 +14,7 @@ use datafusion::{
 
 /// Whether every expression that the operator itself evaluates may be evaluated in a shard.
 pub fn is_pushable(node: &dyn ExecutionPlan) -> Result<bool> {
-    let mut pushable = true;
+    let mut pushable = !is_filtered_window(node);
     node.apply_expressions(&mut |root| {
         pushable &= is_pushable_expr(root)?;
         Ok(if pushable { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })

@@ -92,8 +92,7 @@ fn method(expr: &Expr, n_rows: usize) -> Option<Method> {
             let nth = constant(function?.args().get(1)?.downcast_ref()?)?;
             Some(Method::Row(nth.checked_sub(1)?))
         }
-        // DataFusion has no accessor for the FILTER of an aggregate.
-        None if is_whole && format!("{expr:?}").ends_with("filter: None }") => Some(Method::Total),
+        None if is_whole && !crate::window_filter::has_filter(&**expr) => Some(Method::Total),
         _ => expr.get_reverse_expr().filter(|it| it.uses_bounded_memory()).map(Method::Backward),
     }
 }

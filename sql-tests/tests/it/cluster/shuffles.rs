@@ -74,6 +74,7 @@ fn results_equal_postgresql_over_tls_with_spills_and_moves() -> Result<()> {
     queries.extend(
         [
             "SELECT DISTINCT k, g FROM a",
+            "SELECT id, sum(id) FILTER (WHERE id % 2 = 0) OVER (PARTITION BY k ORDER BY id) FROM a",
             "SELECT DISTINCT ON (k) k, id FROM a ORDER BY k, id DESC",
             "SELECT k, avg(id), array_agg(id ORDER BY id) FROM a GROUP BY k HAVING count(*) > 1",
             "SELECT a.id, b.id FROM a JOIN b ON a.k * 1.00 = b.k::numeric ORDER BY 1, 2 LIMIT 50",
