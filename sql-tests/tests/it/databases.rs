@@ -204,5 +204,10 @@ fn the_owner_of_the_current_database_changes_with_its_transaction() -> Result<()
         client.simple(end)?;
         assert_eq!(value(&mut other, OWNERS)?, expected);
     }
+    for keyword in ["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"] {
+        client.simple("ALTER DATABASE shop OWNER TO keeper")?;
+        server.connect()?.simple(&format!("ALTER DATABASE shop OWNER TO {keyword}"))?;
+        assert_eq!(value(&mut other, OWNERS)?, "postgres false");
+    }
     Ok(())
 }

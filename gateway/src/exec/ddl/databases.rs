@@ -23,6 +23,23 @@ use crate::{
 const LEAVE_WAIT: Duration = Duration::from_secs(5);
 const LEAVE_STEP: Duration = Duration::from_millis(5);
 
+/// Replaces a keyword such as CURRENT_USER by the name of its role. The meta process does not know
+/// the session.
+pub(super) fn with_named_owner(session: &Session, command: &DatabaseCommand) -> DatabaseCommand {
+    let mut command = command.clone();
+    if let DatabaseCommand::Owner { owner, .. } = &mut command {
+        let role = match owner.as_str() {
+            "current_user" | "current_role" => session.settings.current_role(),
+            "session_user" => session.settings.session_role(),
+            _ => return command,
+        };
+        if let Some(role) = session.catalog().role(role) {
+            owner.clone_from(&role.name);
+        }
+    }
+    command
+}
+
 /// Returns true for a command that the open transaction can hold. Its catalog has only the schemas
 /// of the session's database.
 pub(super) fn is_transactional(session: &Session, command: &DatabaseCommand) -> bool {
@@ -39,7 +56,8 @@ pub(crate) async fn change_databases(
 ) -> Result<(), PgError> {
     if session.in_block() {
         let message = format!("{tag} cannot run inside a transaction block");
-        return Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message));
+        return Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message)
+            .with_hint("Run the statement by itself, outside BEGIN and COMMIT."));
     }
     let role = session.settings.current_role();
     // The check must precede FORCE, which terminates sessions.
