@@ -3,7 +3,12 @@
 use cortex_shard_api::Datum;
 use cortex_sql_parser::plpgsql::Op;
 
-use super::{BLOCK_SAVEPOINT, frame::Frame, loops::Loop, values::text};
+use super::{
+    BLOCK_SAVEPOINT,
+    frame::Frame,
+    loops::{Items, Loop},
+    values::text,
+};
 use crate::{
     error::{PgError, SqlState},
     exec::{session::Session, transaction::block::run_transaction},
@@ -101,6 +106,13 @@ impl Frame {
             return invalid(&format!(
                 "cannot {} while a subtransaction is active",
                 if commits { "commit" } else { "roll back" }
+            ));
+        }
+        let writes = |control: &Control| matches!(control, Control::Loop(Loop { items: Items::Rows(rows), .. }) if rows.n_changed.is_some());
+        if self.controls.iter().any(writes) {
+            return Err(PgError::new(
+                SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+                "cannot perform transaction commands inside a cursor loop that is not read-only",
             ));
         }
         let modes = session.settings.chosen_modes();
