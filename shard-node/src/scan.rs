@@ -4,6 +4,7 @@
 //! `txn::snapshot` defines snapshots, and `exec` computes on the rows.
 
 mod count;
+mod fetch;
 mod index_probe;
 mod slots;
 pub(crate) mod terms;
@@ -153,13 +154,7 @@ pub(crate) fn rows(
             match terms::row_keys(view, &spec.table, *index, clauses, ranges, shard)?
                 .filter(|_| !reverse)
             {
-                Some(keys) => {
-                    let (view, table, index) = (view.clone(), spec.table.clone(), *index);
-                    let rows = keys.map(move |key| {
-                        indexed_row(&view, &table, &table.indexes[index], &key?, shard)
-                    });
-                    Box::new(rows.filter_map(Result::transpose))
-                }
+                Some(keys) => fetch::rows(view.clone(), spec.table.clone(), *index, keys, shard),
                 None => by_key(view, &spec.table, key_ranges(ranges), reverse, shard),
             }
         }
@@ -377,8 +372,20 @@ pub(crate) fn indexed_row(
     row_key: &Bytes,
     shard: ShardId,
 ) -> Result<Option<StoredRow>, ShardError> {
+    let row = view.stored_row(row_key).map_err(|error| storage_error(shard, error))?;
+    live_row(view, table, index, row, shard)
+}
+
+/// Checks the result of looking up an indexed row. Returns `None` if the row has expired.
+fn live_row(
+    view: &ReadView,
+    table: &TableDescriptor,
+    index: &IndexDescriptor,
+    row: Option<StoredRow>,
+    shard: ShardId,
+) -> Result<Option<StoredRow>, ShardError> {
     let failed = |error| storage_error(shard, error);
-    let row = view.stored_row(row_key).map_err(failed)?.ok_or_else(|| ShardError::Corrupt {
+    let row = row.ok_or_else(|| ShardError::Corrupt {
         shard,
         what: format!("index {} has an entry without a row", index.name),
     })?;

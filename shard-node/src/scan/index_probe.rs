@@ -13,7 +13,7 @@ use cortex_shard_api::{
 };
 use futures::{TryStreamExt, stream};
 
-use super::{ShardScan, indexed_row, rows, usable_index};
+use super::{ShardScan, rows};
 
 /// Fewer entries always use the index. Other tasks also run after this many entries.
 const STEP_KEYS: usize = 2_048;
@@ -108,11 +108,9 @@ fn fetch(
     copied: &Arc<AtomicU64>,
 ) -> BatchStream {
     let (view, table, shard) = (source.view.clone(), spec.table.clone(), source.shard);
-    let fetch = move |key: Bytes| {
-        indexed_row(&view, &table, usable_index(&table, index, shard)?, &key, shard)
-    };
+
     source.batches(
-        Box::new(keys.into_iter().map(fetch).filter_map(Result::transpose)),
+        super::fetch::rows(view, table, index, keys.into_iter().map(Ok), shard),
         spec,
         copied,
     )

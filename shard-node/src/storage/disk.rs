@@ -520,6 +520,19 @@ impl StorageSnapshot for DiskSnapshot {
         self.trees.get(keyspace, key)
     }
 
+    fn get_many(
+        &self,
+        keyspace: Keyspace,
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        match self.trees.sources(keyspace) {
+            Some(sources) if keys.iter().all(|key| key.len() <= KEY_BYTES_MAX) => {
+                sources.get_many(keys)
+            }
+            _ => keys.iter().map(|key| self.get(keyspace, key)).collect(),
+        }
+    }
+
     fn range(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Entries {
         if range.is_empty() {
             return Box::new(std::iter::empty());

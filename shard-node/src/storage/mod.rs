@@ -13,6 +13,8 @@ mod gaps;
 
 mod hot_keys;
 
+pub(crate) mod key_order;
+
 pub(crate) mod memory;
 
 pub(crate) mod saved_memory;
@@ -218,6 +220,15 @@ pub(crate) trait Storage: Send + Sync {
 /// A consistent, immutable view.
 pub(crate) trait StorageSnapshot: Send + Sync {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
+
+    /// Returns the value of each key. It is fastest for a few dozen sorted keys.
+    fn get_many(
+        &self,
+        keyspace: Keyspace,
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        keys.iter().map(|key| self.get(keyspace, key)).collect()
+    }
 
     fn range(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Entries;
 

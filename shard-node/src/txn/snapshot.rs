@@ -260,6 +260,21 @@ impl ReadView {
         self.committed_row(key)
     }
 
+    /// Like `stored_row`, for several keys.
+    pub(crate) fn stored_rows_at(
+        &self,
+        keys: Vec<Bytes>,
+    ) -> Result<Vec<Option<StoredRow>>, StorageError> {
+        if self.own.is_some() || self.reads.is_some() {
+            return keys.iter().map(|key| self.stored_row(key)).collect();
+        }
+        let values = self.published.snapshot.get_many(Keyspace::Rows, &keys)?;
+        keys.into_iter()
+            .zip(values)
+            .map(|(key, value)| value.map(|it| split(key, it)).transpose())
+            .collect()
+    }
+
     /// The committed row, whatever the transaction did to it.
     pub(crate) fn committed_row(&self, key: &Bytes) -> Result<Option<StoredRow>, StorageError> {
         self.reads().inspect(|reads| reads.add_key(key));

@@ -17,7 +17,7 @@ use cortex_shard_api::{
 
 use self::postings::{Postings, Source, tail};
 use super::usable_index;
-use crate::txn::snapshot::ReadView;
+use crate::{storage::key_order::Sought, txn::snapshot::ReadView};
 
 /// The row keys of prefixes are sorted in memory. A clause that needs more is not used.
 const SORTED_BYTES_MAX: usize = 16 << 20;
@@ -73,11 +73,12 @@ impl RowKeys {
             if *start > **from {
                 start[..].clone_into(from);
             }
-            while *end > **from {
+            let end = Sought::new(end);
+            while end.order_of(from).is_lt() {
                 let mut is_match = true;
                 for clause in &mut *clauses {
                     let Some(key) = clause.seek(source, tail(from))? else { return Ok(None) };
-                    if key != tail(from) {
+                    if Sought::new(key).order_of(tail(from)).is_ne() {
                         from.truncate(STORAGE_LEN);
                         from.extend_from_slice(key);
                         is_match = false;

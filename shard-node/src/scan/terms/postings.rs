@@ -8,7 +8,7 @@ use cortex_shard_api::{
 };
 
 use crate::{
-    storage::{KeyRange, storage_error},
+    storage::{KeyRange, key_order::Sought, storage_error},
     txn::snapshot::ReadView,
 };
 
@@ -84,9 +84,9 @@ impl Postings {
     /// Advances to the first key that is at least `from`.
     #[inline]
     pub fn seek(&mut self, source: &Source, from: &[u8]) -> Result<Option<&[u8]>, ShardError> {
-        while self.spans.get(self.at).is_some_and(|span| self.key(*span) < from) {
-            self.at += 1;
-        }
+        let sought = Sought::new(from);
+        let is_before = |span: &&(u32, u32)| sought.order_of(self.key(**span)).is_lt();
+        self.at += self.spans[self.at..].iter().take_while(is_before).count();
         if self.at == self.spans.len() {
             self.read_chunk(source, from)?;
         }

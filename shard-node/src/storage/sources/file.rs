@@ -15,7 +15,10 @@ use lsm_tree::{
     },
 };
 
-use super::{cache::PageCache, page::Page};
+use super::{
+    cache::{PageCache, PageId},
+    page::Page,
+};
 
 /// Numbers the files of all trees of this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
@@ -34,6 +37,9 @@ impl FileOpener {
         FileOpener { tree: tree.id(), descriptors, pages }
     }
 }
+
+/// The index pages of the previous lookup, by level. A nearby key needs the same pages.
+pub(super) type IndexPath = [Option<(PageId, Arc<Page>)>; 2];
 
 pub(super) struct File {
     pub table: Table,
@@ -93,9 +99,7 @@ impl File {
 
     /// Returns the block that an index page names for a key.
     fn child(&self, index: BlockHandle, key: &[u8]) -> Result<Option<BlockHandle>, Error> {
-        let page = self.page(index, BlockType::Index)?;
-        let at = page.position(key);
-        Ok((at < page.len()).then(|| page.handle(at)))
+        Ok(self.page(index, BlockType::Index)?.child(key))
     }
 
     /// Asks the file's Bloom filter.
@@ -113,19 +117,30 @@ impl File {
 
     /// Returns the newest version of a key: `Some(None)` is a tombstone.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, Error> {
+        let page = self.page_for(key, &mut IndexPath::default())?;
+        Ok(page.and_then(|page| Some(page.find(key)?.map(|value| page.data().slice(value)))))
+    }
+
+    /// Returns the only page of data that can have the newest version of a key.
+    pub(super) fn page_for(
+        &self,
+        key: &[u8],
+        path: &mut IndexPath,
+    ) -> Result<Option<Arc<Page>>, Error> {
         let mut handle = self.table.regions.tli;
-        for _ in 0..self.n_index_levels() {
-            let Some(child) = self.child(handle, key)? else { return Ok(None) };
+        for level in &mut path[..self.n_index_levels()] {
+            let id = (self.number, handle.offset().0);
+            let page = match level {
+                Some((known, page)) if *known == id => &*page,
+                _ => &level.insert((id, self.page(handle, BlockType::Index)?)).1,
+            };
+            let Some(child) = page.child(key) else { return Ok(None) };
             handle = child;
         }
         // Searching a cached page is as cheap as asking the filter.
-        let page = match self.cached(handle) {
-            Some(page) => page,
-            None if self.may_contain(key)? => self.load(handle, BlockType::Data)?,
-            None => return Ok(None),
-        };
-        let at = page.position(key);
-        let is_found = at < page.len() && page.key(at) == key;
-        Ok(is_found.then(|| page.value_range(at).map(|value| page.data().slice(value))))
+        match self.cached(handle) {
+            None if self.may_contain(key)? => self.load(handle, BlockType::Data).map(Some),
+            cached => Ok(cached),
+        }
     }
 }

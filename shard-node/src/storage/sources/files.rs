@@ -17,7 +17,7 @@ use super::{
     page::Page,
     prefix_of,
 };
-use crate::storage::gaps::Span;
+use crate::storage::{gaps::Span, key_order::Sought};
 
 /// Storages that a map remembers. A full map is cleared, and reads fill it again.
 const STORAGES_MAX: usize = 4_096;
@@ -127,12 +127,13 @@ pub(super) struct Run(Arc<[Extent]>);
 impl Run {
     /// Returns the position of the first file that does not end before the key.
     fn position(&self, key: &[u8]) -> usize {
-        self.0.partition_point(|extent| extent.last[..] < *key)
+        let key = Sought::new(key);
+        self.0.partition_point(|extent| key.order_of(&extent.last).is_lt())
     }
 
     pub(super) fn containing(&self, key: &[u8]) -> Option<&File> {
         let extent = self.0.get(self.position(key))?;
-        (extent.first[..] <= *key).then_some(&extent.file)
+        Sought::new(key).order_of(&extent.first).is_le().then_some(&extent.file)
     }
 
     /// Returns `None` if the run has no key in the span.
@@ -174,6 +175,13 @@ impl FileCursor {
     fn step(&mut self, scan: &Scan) {
         if let Some((_, at)) = self.path.last_mut() {
             *at = at.wrapping_add_signed(if scan.reverse { -1 } else { 1 });
+        }
+    }
+
+    /// Moves to another entry of the current page.
+    pub(super) fn move_to(&mut self, position: usize) {
+        if let Some((_, at)) = self.path.last_mut() {
+            *at = position;
         }
     }
 

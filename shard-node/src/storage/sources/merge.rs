@@ -1,10 +1,12 @@
 //! Merges several sources into the entries that a snapshot sees.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use lsm_tree::Error;
 
 use super::{Scan, files::FileCursor, memtable::MemoryCursor};
-use crate::storage::{StorageError, Visitor, gaps::Span};
+use crate::storage::{StorageError, Visitor, gaps::Span, key_order::Sought};
 
 /// A position in a source that has one version of each key.
 pub(super) enum Cursor {
@@ -127,11 +129,35 @@ impl Merge {
     pub(in crate::storage) fn visit(mut self, visitor: Visitor<'_>) -> Result<(), StorageError> {
         while let Some(at) = self.find_next()? {
             let cursor = &self.cursors[at];
-            if visitor(cursor.key(), cursor.value().unwrap_or_default()).is_break() {
+            if visitor(cursor.key(), cursor.value().unwrap_or_default()).is_break()
+                || self.visit_rest_of_page(at, visitor).is_break()
+            {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Visits the later entries of a source's page without merging, if all of them precede the
+    /// entries of the other sources.
+    fn visit_rest_of_page(&mut self, at: usize, visitor: Visitor<'_>) -> ControlFlow<()> {
+        let (newer, [Cursor::Files(cursor), older @ ..]) = self.cursors.split_at_mut(at) else {
+            return ControlFlow::Continue(());
+        };
+        let (page, visited) = cursor.entry();
+        let last = Sought::new(page.key(page.len() - 1));
+        if !self.scan.reverse
+            && newer.iter().chain(&*older).all(|it| last.order_of(it.key()).is_gt())
+        {
+            let end = page.position(&self.scan.span.1);
+            for at in visited + 1..end {
+                if let Some(value) = page.value_range(at) {
+                    visitor(page.key(at), &page.data()[value])?;
+                }
+            }
+            cursor.move_to(end - 1);
+        }
+        ControlFlow::Continue(())
     }
 }
 

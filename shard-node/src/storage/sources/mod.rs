@@ -3,6 +3,7 @@
 //! fjall writes and compacts the tree. Its own reads are too slow for index lookups, so this module
 //! replaces them (docs/adr/0020).
 
+mod batch;
 mod cache;
 mod file;
 mod files;

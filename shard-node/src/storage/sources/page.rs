@@ -5,6 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock, IndexBlock, util::SliceIndexes};
 
+use crate::storage::key_order::Sought;
+
 /// Memory of a cached page besides its entries.
 const OVERHEAD_BYTES: usize = 192;
 
@@ -141,12 +143,24 @@ impl Page {
         BlockHandle::new(BlockOffset(handle as u64), (handle >> 64) as u32)
     }
 
+    /// Returns the place of a key's value in `data`: `Some(None)` is a tombstone.
+    pub(super) fn find(&self, key: &[u8]) -> Option<Option<Range<usize>>> {
+        let at = self.position(key);
+        (at < self.len() && self.key(at) == key).then(|| self.value_range(at))
+    }
+
+    /// Returns the block that an index page names for a key.
+    pub(super) fn child(&self, key: &[u8]) -> Option<BlockHandle> {
+        let at = self.position(key);
+        (at < self.len()).then(|| self.handle(at))
+    }
+
     /// Returns the number of keys below `key`.
     pub(super) fn position(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let (mut low, mut high, key) = (0, self.len(), Sought::new(key));
         while low < high {
             let middle = low.midpoint(high);
-            if self.key(middle) < key { low = middle + 1 } else { high = middle }
+            if key.order_of(self.key(middle)).is_lt() { low = middle + 1 } else { high = middle }
         }
         low
     }

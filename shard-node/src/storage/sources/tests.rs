@@ -1,4 +1,4 @@
-use std::{sync::Arc, thread, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -85,12 +85,25 @@ fn answers(snapshot: &Arc<dyn StorageSnapshot>) -> Vec<Vec<(Bytes, u8)>> {
         let below = KeyRange { start: Bytes::new(), end: Some(key(storage, 6)) };
         let whole = KeyRange::prefix(&storage.to_be_bytes());
         for range in [below, whole, part(0, 1), part(3, 8), part(11, 12)] {
-            answers.extend([scan(&range, false), scan(&range, true)]);
+            let mut visited = Vec::new();
+            let mut visitor = |key: &[u8], value: &[u8]| {
+                visited.push((Bytes::copy_from_slice(key), value[0]));
+                ControlFlow::Continue(())
+            };
+            snapshot.visit(Keyspace::Index, range.clone(), &mut visitor).expect("a scan");
+            answers.extend([scan(&range, false), scan(&range, true), visited]);
         }
         let get = |key: Bytes| {
             snapshot.get(Keyspace::Index, &key).expect("a read").map(|value| (key, value[0]))
         };
         answers.push((0..12).filter_map(|n| get(key(storage, n))).collect());
+        for other in [storage, 2] {
+            let keys = Vec::from_iter((0..12).map(|n| key(storage, n)).chain([key(other, 3)]));
+            let values = snapshot.get_many(Keyspace::Index, &keys).expect("a read");
+            answers.push(
+                keys.into_iter().zip(values).filter_map(|it| Some((it.0, it.1?[0]))).collect(),
+            );
+        }
     }
     answers
 }

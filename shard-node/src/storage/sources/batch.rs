@@ -1,0 +1,63 @@
+//! Looks up several keys at once.
+//!
+//! A lookup in cached pages mostly waits for memory. Each step therefore runs for all keys before
+//! the next step begins, so that the processor overlaps the waits.
+
+use std::hint::black_box;
+
+use bytes::Bytes;
+
+use super::{Sources, file::IndexPath, prefix_of};
+use crate::storage::StorageError;
+
+const CACHE_LINE_BYTES: usize = 64;
+/// The processor itself reads ahead in longer values.
+const LOADED_LINES_MAX: usize = 8;
+
+/// Starts loading the first bytes into the processor's cache.
+fn preload(bytes: &[u8]) {
+    let lines = bytes.iter().step_by(CACHE_LINE_BYTES).take(LOADED_LINES_MAX);
+    black_box(lines.fold(0, |all, byte| all ^ byte));
+}
+
+impl Sources {
+    /// No key may exceed `KEY_BYTES_MAX`.
+    pub(in crate::storage) fn get_many(
+        &self,
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let prefix = keys.first().and_then(|key| prefix_of(key));
+        let prefix = prefix.filter(|_| keys.iter().all(|key| prefix_of(key) == prefix));
+        // `Some(None)` is a tombstone.
+        let mut found: Vec<Option<Option<Bytes>>> = vec![None; keys.len()];
+        for memtable in self.memtables(prefix) {
+            for (key, value) in keys.iter().zip(&mut found).filter(|it| it.1.is_none()) {
+                *value = memtable.get(key, self.seqno);
+            }
+        }
+        for run in self.files.of(prefix)?.iter() {
+            let (mut path, mut pages) = (IndexPath::default(), Vec::with_capacity(keys.len()));
+            for (key, value) in keys.iter().zip(&mut found).filter(|it| it.1.is_none()) {
+                if let Some(file) = run.containing(key)
+                    && let Some(page) = file.page_for(key, &mut path)?
+                {
+                    pages.push((page, key, value));
+                }
+            }
+            for (page, ..) in &pages {
+                black_box((
+                    page.len().checked_sub(1).map(|last| page.key_range(last)),
+                    page.data().first().copied(),
+                ));
+            }
+            let places = Vec::from_iter(pages.iter().map(|(page, key, _)| page.find(key)));
+            for ((page, ..), place) in pages.iter().zip(&places) {
+                preload(&page.data()[place.clone().flatten().unwrap_or_default()]);
+            }
+            for ((page, _, value), place) in pages.into_iter().zip(places) {
+                *value = place.map(|place| place.map(|it| page.data().slice(it)));
+            }
+        }
+        Ok(found.into_iter().map(Option::flatten).collect())
+    }
+}
