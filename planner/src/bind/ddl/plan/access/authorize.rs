@@ -18,6 +18,7 @@ use crate::{
         Catalog, Schema, Table, UserType,
         dependencies::{Object, type_object},
         edit::TEMPORARY_SCHEMA,
+        routines::{DeclaredType, Routine},
         security::{Privileges, denied},
     },
 };
@@ -42,6 +43,14 @@ fn member_types(ty: &UserType) -> BTreeSet<(usize, Oid)> {
         ty.composite().into_iter().flat_map(|it| it.live()).map(|(at, it)| (at, it.ty, it.domain));
     let members = attributes.chain(ty.domain().map(|it| (0, it.base, it.over)));
     members.filter_map(|(at, ty, domain)| Some((at, own_type(ty, domain)?))).collect()
+}
+
+/// Returns the user's types among the parameters and the result of a routine.
+fn signature_types(routine: &Routine) -> impl Iterator<Item = Oid> {
+    routine.parameters.iter().map(|it| it.ty).chain([routine.returns]).filter_map(|ty| match ty {
+        DeclaredType::Value(ty, domain) => own_type(ty, domain),
+        DeclaredType::Pseudo(_) => None,
+    })
 }
 
 impl Ddl<'_> {
@@ -291,6 +300,11 @@ impl Ddl<'_> {
         for (_, old, new) in before.types.changes(&self.catalog.types) {
             let [old, new] = [old, new].map(|it| it.map(|it| member_types(it)).unwrap_or_default());
             new.difference(&old).try_for_each(|(_, ty)| self.require_type(*ty))?;
+        }
+        for (_, old, new) in before.routines.changes(&self.catalog.routines) {
+            if let (None, Some(new)) = (old, new) {
+                signature_types(new).try_for_each(|ty| self.require_type(ty))?;
+            }
         }
         for (_, old, new) in before.sequences.changes(&self.catalog.sequences) {
             let column = new
