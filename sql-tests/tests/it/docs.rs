@@ -243,6 +243,11 @@ fn shard_key_examples_match_their_output() -> Result<()> {
 }
 
 #[test]
+fn shuffle_examples_match_their_output() -> Result<()> {
+    examples_run("docs/shuffles.md")
+}
+
+#[test]
 fn ttl_examples_match_their_output() -> Result<()> {
     examples_run("docs/ttl.md")
 }
