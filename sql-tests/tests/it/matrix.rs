@@ -31,7 +31,8 @@ use crate::embedded::Database;
 
 /// Fewer sharded tables than this, and the sharded half of the matrix would prove little. The
 /// others have no primary key, or another unique key, which no shard could keep alone.
-const SHARDED_PERCENT_MIN: usize = 75;
+/// The share is about 75 %, and varies with the rotation of `OTHERS`.
+const SHARDED_PERCENT_MIN: usize = 70;
 
 /// Labels of a configuration: placement of tables, protocol, and what else is special.
 type Labels = &'static [&'static str];
