@@ -23,7 +23,7 @@ use crate::{
     log::LogFiles,
     space::Need,
     storage::{Keyspace, Op},
-    txn::request::Request,
+    txn::request::{Request, await_reply},
 };
 
 /// How often the thread looks whether a checkpoint is due.
@@ -221,7 +221,7 @@ impl Maintenance {
         };
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply)).await.map_err(|_closed| stopped())?;
-        answer.await.map_err(|_closed| stopped())?
+        await_reply(&self.requests, answer).await.map_err(|_closed| stopped())?
     }
 
     /// Flushes the state, records its log index, and purges the log up to that index.

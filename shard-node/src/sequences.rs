@@ -18,7 +18,7 @@ use crate::{
     sequence_keys::sequence_key,
     shard::Shard,
     storage::{Keyspace, Op, StorageSnapshot, storage_error},
-    txn::request::Request,
+    txn::request::{Request, await_reply},
 };
 
 /// Values logged ahead, as many as PostgreSQL.
@@ -290,7 +290,10 @@ pub(crate) async fn log(
     let request = Request::Write { tenure, guard: None, ops, reply };
     let stopped = || ShardError::Unavailable { shard, reason: "it is shut down".to_owned() };
     requests.send(request).await.map_err(|_closed| stopped())?;
-    answer.await.map_err(|_closed| ShardError::OutcomeUnknown { shard })?.map(|_index| ())
+    await_reply(requests, answer)
+        .await
+        .map_err(|_closed| ShardError::OutcomeUnknown { shard })?
+        .map(|_index| ())
 }
 
 fn next_row_id(shard: ShardId, snapshot: &dyn StorageSnapshot) -> Result<u64, ShardError> {

@@ -25,7 +25,10 @@ use crate::{
     index::vector,
     shard::Shard,
     storage::{KeyRange, Keyspace, StorageError, StorageSnapshot, storage_error},
-    txn::{Txn, request::Request},
+    txn::{
+        Txn,
+        request::{Request, await_reply},
+    },
     write::{IndexEntry, entries},
 };
 
@@ -67,7 +70,9 @@ pub(crate) async fn apply(shard: &Shard, request: ApplyMoving) -> Result<(), Sha
     let (reply, answer) = oneshot::channel();
     let request = Request::Commit { txn, reply };
     shard.requests.send(request).await.map_err(|_closed| shard.stopped())?;
-    answer.await.map_err(|_closed| ShardError::OutcomeUnknown { shard: core.id })??;
+    await_reply(&shard.requests, answer)
+        .await
+        .map_err(|_closed| ShardError::OutcomeUnknown { shard: core.id })??;
     if in_bulk {
         vector::keep_up(shard, &tables).await;
     }

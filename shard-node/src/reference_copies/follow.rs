@@ -19,7 +19,10 @@ use crate::{
     shard::Shard,
     stats::storage_of,
     storage::KeyRange,
-    txn::{Follows, Txn, request::Request},
+    txn::{
+        Follows, Txn,
+        request::{Request, await_reply},
+    },
 };
 
 /// How long the source holds a request when it has no new changes.
@@ -254,7 +257,7 @@ impl<'a> Following<'a> {
         let request = Request::Commit { txn, reply };
         self.copy.requests.send(request).await.map_err(|_closed| self.copy.stopped())?;
         let lost = |_closed| ShardError::OutcomeUnknown { shard: core.id };
-        answer.await.map_err(lost)??;
+        await_reply(&self.copy.requests, answer).await.map_err(lost)??;
         self.position = to.after;
         self.cursor = to;
         Ok(())

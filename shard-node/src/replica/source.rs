@@ -22,7 +22,7 @@ use crate::{
     shard::Shard,
     stats::storage_of,
     storage::{KeyRange, Keyspace, after},
-    txn::request::Request,
+    txn::request::{Request, await_reply},
 };
 
 /// How often a leader checks whether its disk responds again.
@@ -185,7 +185,7 @@ pub(crate) async fn begin_copy(shard: &Shard, node: NodeId) -> Result<CopyStart,
     let (reply, answer) = oneshot::channel();
     let begin = Request::BeginCopy { node, copy: LogId::random().0 as u64, reply };
     shard.requests.send(begin).await.map_err(|_closed| shard.stopped())?;
-    answer.await.map_err(|_closed| shard.stopped())?
+    await_reply(&shard.requests, answer).await.map_err(|_closed| shard.stopped())?
 }
 
 /// Answers `read_page`.

@@ -6,7 +6,10 @@ use cortex_shard_api::{ShardError, ids::NodeId, replica::ConfirmRequest};
 use tokio::sync::oneshot;
 
 use super::{quorum::LEASE, source};
-use crate::{shard::Shard, txn::request::Request};
+use crate::{
+    shard::Shard,
+    txn::request::{Request, await_reply},
+};
 
 /// How long a follower may take to show that it has caught up.
 const ADMIT_WAIT: Duration = Duration::from_millis(100);
@@ -59,7 +62,7 @@ impl Shard {
         let (reply, answer) = oneshot::channel();
         let request = Request::Open { reply };
         self.requests.send(request).await.map_err(|_closed| self.stopped())?;
-        answer.await.map_err(|_closed| self.stopped())??;
+        await_reply(&self.requests, answer).await.map_err(|_closed| self.stopped())??;
         if self.core.standing.tenure() != tenure {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }

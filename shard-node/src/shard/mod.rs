@@ -65,7 +65,7 @@ use crate::{
     txn::{
         Txn,
         locks::{Granted, LockKey, LockManager, LockMode, LockRequest},
-        request::{QUEUE_REQUESTS_MAX, Request},
+        request::{QUEUE_REQUESTS_MAX, Request, await_reply},
         sequencer::Sequencer,
         snapshot::{Published, ReadView, Readers},
     },
@@ -284,7 +284,7 @@ impl Shard {
         let (reply, answer) = oneshot::channel();
         let request = Request::Lead { term, reply };
         self.requests.send(request).await.map_err(|_closed| self.stopped())?;
-        answer.await.map_err(|_closed| self.stopped())?
+        await_reply(&self.requests, answer).await.map_err(|_closed| self.stopped())?
     }
 
     /// Sets the nodes that hold the shard's other replicas. The log is not retained for any other
@@ -570,7 +570,7 @@ impl Shard {
         if let Some(txn) = abandon.txn.take() {
             place.send(Request::Commit { txn, reply });
         }
-        let mut answer = answer;
+        let mut answer = std::pin::pin!(await_reply(&self.requests, answer));
         let answered = match context.until_canceled(&mut answer).await {
             Ok(answered) => answered,
             Err(canceled) if txn.withdraw_commit() => {
@@ -595,7 +595,9 @@ impl Shard {
         self.check_open()?;
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply)).await.map_err(|_closed| self.stopped())?;
-        answer.await.map_err(|_closed| ShardError::OutcomeUnknown { shard: self.core.id })?
+        await_reply(&self.requests, answer)
+            .await
+            .map_err(|_closed| ShardError::OutcomeUnknown { shard: self.core.id })?
     }
 }
 

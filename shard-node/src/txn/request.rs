@@ -8,7 +8,10 @@ use cortex_shard_api::{
     moves::TableRanges,
     replica::CopyStart,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{
+    mpsc,
+    oneshot::{self, error::TryRecvError},
+};
 
 use super::{Txn, write_set::FinalWrite};
 use crate::{
@@ -22,6 +25,21 @@ use crate::{
 pub(crate) const QUEUE_REQUESTS_MAX: usize = 4096;
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, ShardError>>;
+
+/// Waits for the reply to a request. Fails if the sequencer stops without replying.
+///
+/// A request that is sent while the queue closes can stay in it for as long as any sender exists.
+/// Its `Reply` is then not dropped, so waiting for the reply alone would never end.
+pub(crate) async fn await_reply<T>(
+    requests: &mpsc::Sender<Request>,
+    mut answer: oneshot::Receiver<T>,
+) -> Result<T, TryRecvError> {
+    tokio::select! {
+        biased;
+        reply = &mut answer => reply.map_err(|_| TryRecvError::Closed),
+        () = requests.closed() => answer.try_recv(),
+    }
+}
 
 pub(crate) enum Request {
     Commit {
@@ -116,4 +134,20 @@ pub(crate) struct Guard {
 pub(crate) struct CheckpointStart {
     pub checkpoint: Checkpoint,
     pub token: FlushToken,
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn request_that_is_sent_while_the_queue_closes_fails() {
+        let ((requests, queue), (reply, answer)) = (mpsc::channel(1), oneshot::channel());
+        let place = requests.try_reserve().expect("the queue is empty");
+        drop(queue);
+        place.send(Request::Clean { ops: Vec::new(), reply });
+        assert!(matches!(await_reply(&requests, answer).now_or_never(), Some(Err(_))));
+    }
 }
