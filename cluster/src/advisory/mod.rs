@@ -87,7 +87,9 @@ impl State {
         let over = self.leases.iter().filter(|(_, lease)| is_over(lease));
         let over: Vec<u32> = over.map(|(gateway, _)| *gateway).collect();
         for gateway in over {
-            tracing::warn!(gateway, "gateway lease expired; released its advisory locks");
+            if !self.table.of_gateway(gateway).is_empty() {
+                tracing::warn!(gateway, "gateway lease expired; released its advisory locks");
+            }
             self.end_lease(gateway);
         }
     }
