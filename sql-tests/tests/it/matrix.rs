@@ -31,8 +31,8 @@ use crate::embedded::Database;
 
 /// Fewer sharded tables than this, and the sharded half of the matrix would prove little. The
 /// others have no primary key, or another unique key, which no shard could keep alone.
-/// The share is about 75 %, and varies with the rotation of `OTHERS`.
-const SHARDED_PERCENT_MIN: usize = 70;
+/// Only the `BASE` runs count, so that the rotation does not change the share.
+const SHARDED_PERCENT_MIN: usize = 75;
 
 /// Labels of a configuration: placement of tables, protocol, and what else is special.
 type Labels = &'static [&'static str];
@@ -234,7 +234,8 @@ fn run_processes(jobs: &[Job]) -> Result<Vec<Run>> {
 fn run_job(job: Job, owner: &Target, target: &Target, tables: &Arc<TableCount>) -> Result<Run> {
     let (file, labels) = job;
     let protocol = if labels.contains(&"simple") { Protocol::Simple } else { Protocol::Extended };
-    let case = Case { tables: Arc::clone(tables), ..cortex_case(target, protocol, labels) };
+    let tables = if BASE.contains(&labels) { Arc::clone(tables) } else { Arc::default() };
+    let case = Case { tables, ..cortex_case(target, protocol, labels) };
     let outcome = in_schema(owner, file, &case, |case| slt::run_file(file, case))
         .with_context(|| format!("{} {labels:?}", file.display()))?;
     Ok(Run { file: file.clone(), labels: labels.to_vec(), outcome })
