@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Catalog, Sequence, Table, UserType, View, domain_casts::DomainCast,
-    expressions::index_expressions, routines::DeclaredType,
+    expressions::index_expressions,
 };
 
 /// Returns the objects that a view uses. A view of an earlier release must be bound for this.
@@ -151,12 +151,7 @@ impl Graph {
         }
         if let Some(routine) = catalog.routines.get(&oid) {
             let types =
-                routine.parameters.iter().map(|it| it.ty).chain([routine.returns]).filter_map(
-                    |ty| match ty {
-                        DeclaredType::Value(ty, domain) => type_object(ty, domain),
-                        DeclaredType::Pseudo(_) => None,
-                    },
-                );
+                routine.signature_types().filter_map(|(ty, domain)| type_object(ty, domain));
             self.add(
                 Object::Routine(oid),
                 Kind::Normal,

@@ -165,6 +165,14 @@ impl Clone for CompiledBody {
 }
 
 impl Routine {
+    /// Returns the types of the parameters and of the result with their domains, except pseudo-types.
+    pub fn signature_types(&self) -> impl Iterator<Item = (TypeMod, Option<Oid>)> {
+        self.parameters.iter().map(|it| it.ty).chain([self.returns]).filter_map(|ty| match ty {
+            DeclaredType::Value(ty, domain) => Some((ty, domain)),
+            DeclaredType::Pseudo(_) => None,
+        })
+    }
+
     /// Returns the procedure that a DO block stands for.
     pub fn anonymous(body: &str) -> Routine {
         Routine {

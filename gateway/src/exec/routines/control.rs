@@ -108,7 +108,12 @@ impl Frame {
                 if commits { "commit" } else { "roll back" }
             ));
         }
-        let writes = |control: &Control| matches!(control, Control::Loop(Loop { items: Items::Rows(rows), .. }) if rows.n_changed.is_some());
+        let writes = |control: &Control| {
+            let Control::Loop(Loop { items: Items::Rows(rows), .. }) = control else {
+                return false;
+            };
+            rows.n_changed.is_some()
+        };
         if self.controls.iter().any(writes) {
             return Err(PgError::new(
                 SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,

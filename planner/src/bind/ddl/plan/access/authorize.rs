@@ -18,7 +18,7 @@ use crate::{
         Catalog, Schema, Table, UserType,
         dependencies::{Object, type_object},
         edit::TEMPORARY_SCHEMA,
-        routines::{DeclaredType, Routine},
+        routines::Routine,
         security::{Privileges, denied},
     },
 };
@@ -47,10 +47,7 @@ fn member_types(ty: &UserType) -> BTreeSet<(usize, Oid)> {
 
 /// Returns the user's types among the parameters and the result of a routine.
 fn signature_types(routine: &Routine) -> impl Iterator<Item = Oid> {
-    routine.parameters.iter().map(|it| it.ty).chain([routine.returns]).filter_map(|ty| match ty {
-        DeclaredType::Value(ty, domain) => own_type(ty, domain),
-        DeclaredType::Pseudo(_) => None,
-    })
+    routine.signature_types().filter_map(|(ty, domain)| own_type(ty, domain))
 }
 
 impl Ddl<'_> {
