@@ -19,13 +19,13 @@ use std::{
 use arrow::datatypes::SchemaRef;
 use cortex_shard_api::{
     ShardId,
-    client::{BatchStream, ScanSource, ScanSpec},
+    client::{Access, BatchStream, ScanSource, ScanSpec},
 };
 use datafusion::{
     common::{Statistics, internal_datafusion_err, internal_err, stats::Precision},
     error::{DataFusionError, Result},
     execution::{SendableRecordBatchStream, TaskContext},
-    physical_expr::LexOrdering,
+    physical_expr::{LexOrdering, PhysicalExpr},
     physical_plan::{
         DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
         coop::make_cooperative,
@@ -69,6 +69,8 @@ pub struct TableScanExec {
     distinct_counts: Vec<Option<usize>>,
     /// Joins above the scan that may narrow it, the outermost first.
     lookups: Vec<Arc<Lookup>>,
+    /// Conditions that all rows would satisfy after `to_exact_search`.
+    searched: Vec<Arc<dyn PhysicalExpr>>,
     /// The planner's opaque annotation for EXPLAIN.
     note: Arc<dyn Any + Send + Sync>,
     properties: Arc<PlanProperties>,
@@ -92,6 +94,7 @@ impl TableScanExec {
             rows: None,
             distinct_counts: Vec::new(),
             lookups: Vec::new(),
+            searched: Vec::new(),
             note,
             properties,
             metrics: ExecutionPlanMetricsSet::new(),
@@ -114,6 +117,40 @@ impl TableScanExec {
     pub fn with_distinct_counts(mut self, counts: Vec<Option<usize>>) -> TableScanExec {
         self.distinct_counts = counts;
         self
+    }
+
+    /// Sets the conditions that the scan's search in a GIN index can answer exactly.
+    pub fn with_searched(self, searched: Vec<Arc<dyn PhysicalExpr>>) -> TableScanExec {
+        TableScanExec { searched, ..self }
+    }
+
+    /// Returns the conditions of `with_searched`.
+    pub fn searched(&self) -> &[Arc<dyn PhysicalExpr>] {
+        &self.searched
+    }
+
+    /// Returns a scan of only the rows that its search finds. `fields` are the positions in the schema
+    /// to keep, ascending and with both identity columns or neither.
+    pub fn to_exact_search(&self, fields: &[usize]) -> Result<TableScanExec> {
+        let mut partitions = self.partitions.clone();
+        for ScanPartition { spec, .. } in &mut partitions {
+            let Access::Terms { is_exact, .. } = &mut spec.access else {
+                return internal_err!("a scan without a search cannot be exact");
+            };
+            *is_exact = true;
+            spec.columns = fields.iter().filter_map(|at| spec.columns.get(*at).copied()).collect();
+            spec.with_identity = fields.len() > spec.columns.len();
+        }
+        let schema = Arc::new(self.schema.project(fields)?);
+        Ok(TableScanExec {
+            replicas: self.replicas.clone(),
+            rows: self.rows,
+            distinct_counts: fields
+                .iter()
+                .filter_map(|at| self.distinct_counts.get(*at).copied())
+                .collect(),
+            ..TableScanExec::new(schema, partitions, None, self.note.clone())
+        })
     }
 
     /// Returns the expected number of rows.

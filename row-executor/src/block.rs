@@ -158,7 +158,9 @@ impl Run<'_> {
             let Some(cursor) = cursors.last_mut() else { return Ok(false) };
             let step = &steps[depth - 1];
             if self.load(step, &mut cursor.rows).await? {
-                if !self.holds(&step.on).await? {
+                let is_searched =
+                    matches!(&cursor.rows, Rows::Scan(scan) if scan.is_exact_search());
+                if !self.holds_after_search(&step.on, is_searched).await? {
                     continue;
                 }
             } else if step.is_outer && !cursor.has_matched {

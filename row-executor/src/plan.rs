@@ -103,6 +103,9 @@ pub struct TableAccess {
     pub shards: Vec<ShardId>,
     /// Positions of the columns that the statement reads.
     pub columns: Vec<usize>,
+    /// The columns that are still read if a search in a GIN index turns out to be exact. `None`
+    /// if no condition has `Expr::is_searched`.
+    pub columns_after_search: Option<Vec<usize>>,
     /// True if the statement reads the row key or the version.
     pub needs_identity: bool,
     pub extent: Extent,
@@ -217,6 +220,8 @@ pub struct Expr {
     pub n_nodes: usize,
     /// Array operands of `= ANY`, which is as expensive as the array is long.
     pub arrays: Vec<ScalarExpr>,
+    /// True for a condition in `Step::on` that an exact search in a GIN index makes needless.
+    pub is_searched: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

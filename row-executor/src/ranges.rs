@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cortex_functions::terms::TermPlan;
+use cortex_functions::terms::{TermPlan, TermSearch};
 use cortex_shard_api::{
     Datum, ShardId, SqlType, TableDescriptor,
     descriptor::Placement,
@@ -67,19 +67,19 @@ struct Evaluated {
 
 impl Run<'_> {
     /// Evaluates a search in a GIN index.
-    pub(crate) async fn clauses(
+    pub(crate) async fn term_search(
         &mut self,
         table: &TableDescriptor,
         plan: &TermPlan,
         exprs: &[Expr],
-    ) -> Result<Vec<key::terms::Clause>, Halt> {
+    ) -> Result<TermSearch, Halt> {
         let mut values = Vec::with_capacity(exprs.len());
         for expr in exprs {
             values.push(self.value(expr).await?);
         }
-        let clauses = plan.clauses(table, &values);
-        self.charge(clauses.iter().map(|it| it.terms.len() * RANGE_WORK).sum())?;
-        Ok(clauses)
+        let search = plan.search(table, &values);
+        self.charge(search.clauses.iter().map(|it| it.terms.len() * RANGE_WORK).sum())?;
+        Ok(search)
     }
 
     pub(crate) async fn ranges(

@@ -284,8 +284,20 @@ impl<'a> Run<'a> {
     }
 
     /// True if all terms hold for the current registers.
-    pub(crate) async fn holds(&mut self, terms: &[Expr]) -> Result<bool, Halt> {
+    pub(crate) fn holds(&mut self, terms: &[Expr]) -> impl Future<Output = Result<bool, Halt>> {
+        self.holds_after_search(terms, false)
+    }
+
+    /// Like `holds`. After an exact search, it skips the terms that the search has answered.
+    pub(crate) async fn holds_after_search(
+        &mut self,
+        terms: &[Expr],
+        is_exact: bool,
+    ) -> Result<bool, Halt> {
         for term in terms {
+            if is_exact && term.is_searched {
+                continue;
+            }
             self.prepare(term).await?;
             if !scalar::holds(&term.scalar, &self.registers, self.parameters, &self.eval)? {
                 return Ok(false);

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
-use cortex_functions::scalar;
+use cortex_functions::{scalar, terms::TermSearch};
 use cortex_shard_api::{
     Datum, ShardId, TableDescriptor,
     client::{
@@ -59,7 +59,7 @@ struct Stream<'p> {
     /// The position of the first of `rows` in the merged order, once it is needed.
     head: Option<Bytes>,
     /// The evaluated `Path::terms`.
-    clauses: Vec<key::terms::Clause>,
+    search: TermSearch,
 }
 
 pub(super) struct Scan<'p> {
@@ -257,10 +257,13 @@ impl<'p> Scan<'p> {
                 ranges.retain(|shard, _| *shard == only);
             }
             let page_rows = first_page(path, n_wanted, ranges.len());
-            let clauses = match &path.terms {
-                Some((plan, values)) => Box::pin(run.clauses(&access.table, plan, values)).await?,
-                None => Vec::new(),
+            let mut search = match &path.terms {
+                Some((plan, values)) => {
+                    Box::pin(run.term_search(&access.table, plan, values)).await?
+                }
+                None => TermSearch::default(),
             };
+            search.is_exact &= access.columns_after_search.is_some();
             streams.extend(ranges.into_iter().map(|(shard, unread)| Stream {
                 path,
                 shard,
@@ -269,7 +272,7 @@ impl<'p> Scan<'p> {
                 rows: VecDeque::new(),
                 reads_entries: path.is_index_only,
                 head: None,
-                clauses: clauses.clone(),
+                search: search.clone(),
             }));
         }
         Ok(Scan { access, first_register, streams, seen: HashSet::new(), page_growth: PAGE_GROWTH })
@@ -317,7 +320,7 @@ impl<'p> Scan<'p> {
         // A row of an index costs a second lookup.
         let row_work = match (stream.path.index, stream.reads_entries) {
             (Some(_), true) => 1,
-            (None, _) if stream.clauses.is_empty() => 2,
+            (None, _) if stream.search.clauses.is_empty() => 2,
             _ => 4,
         };
         let n_bytes: usize = page.iter().map(|row| row.value.len()).sum();
@@ -338,10 +341,15 @@ impl<'p> Scan<'p> {
         Ok(())
     }
 
+    /// True if all rows satisfy the conditions that have `Expr::is_searched`.
+    pub fn is_exact_search(&self) -> bool {
+        self.streams.first().is_some_and(|it| it.search.is_exact)
+    }
+
     /// Puts the next row into the registers. Returns false at the end.
     pub async fn load(&mut self, run: &mut Run<'_>) -> Result<bool, Halt> {
         let Some((position, mut stored)) = self.next_row(run).await? else { return Ok(false) };
-        let (access, Stream { path, shard, reads_entries, .. }) =
+        let (access, stream @ Stream { path, shard, reads_entries, .. }) =
             (self.access, &self.streams[position]);
         if *reads_entries && !path.is_index_only {
             let (client, context) = run.reach(*shard).await?;
@@ -359,9 +367,11 @@ impl<'p> Scan<'p> {
         }
         match path.index.filter(|_| path.is_index_only) {
             Some(index) => decode_entry(access, path, index, &stored, registers)?,
-            None => {
-                run.decode(&access.table, self.first_register, (&stored.value, &access.columns))?
-            }
+            None => run.decode(
+                &access.table,
+                self.first_register,
+                (&stored.value, stream.columns(access)),
+            )?,
         }
         Ok(true)
     }
@@ -406,6 +416,15 @@ impl<'p> Scan<'p> {
 }
 
 impl Stream<'_> {
+    /// Returns the positions of the columns that are read from the rows.
+    fn columns<'a>(&self, access: &'a TableAccess) -> &'a [usize] {
+        access
+            .columns_after_search
+            .as_ref()
+            .filter(|_| self.search.is_exact)
+            .unwrap_or(&access.columns)
+    }
+
     fn needs_page(&self) -> bool {
         self.rows.is_empty() && !self.unread.is_empty()
     }
@@ -447,7 +466,8 @@ impl Stream<'_> {
             }
             None if self.path.merges_slots => Access::AcrossSlots(ranges),
             None if let Some((plan, _)) = &self.path.terms => {
-                Access::Terms { index: plan.index, clauses: self.clauses.clone(), ranges }
+                let TermSearch { clauses, is_exact } = self.search.clone();
+                Access::Terms { index: plan.index, clauses, ranges, is_exact }
             }
             None => Access::KeyRanges(ranges),
             Some(index) if self.reads_entries => Access::IndexEntries { index, ranges },
@@ -465,8 +485,9 @@ impl Stream<'_> {
     ) -> ScanRowsRequest {
         let spec = ScanSpec {
             table: access.table.clone(),
-            columns: Vec::new(),
-            with_identity: true,
+            // Any other access returns whole rows.
+            columns: if self.search.is_exact { self.columns(access).to_vec() } else { Vec::new() },
+            with_identity: access.needs_identity || !self.search.is_exact,
             access: keys,
             limit: Some(limit),
             batch_rows: limit,

@@ -198,8 +198,8 @@ pub enum ProgramOutcome {
 }
 
 impl ProgramRequest {
-    /// First protocol version with this request.
-    pub const SINCE: u32 = 12;
+    /// First protocol version with this request and the current format of programs.
+    pub const SINCE: u32 = 13;
 }
 
 /// Reads rows by full row key, in the order of `keys`.
@@ -264,8 +264,15 @@ pub enum Access {
     /// As `IndexRanges`, but in the order of the row keys. Only for fragments.
     IndexLookups { index: usize, ranges: Vec<(Bytes, Bytes)> },
     /// The rows that satisfy all clauses of a search in an inverted index, and whose keys lie in
-    /// the ranges. The scan may return other rows too. Since protocol version 13.
-    Terms { index: usize, clauses: Vec<crate::key::terms::Clause>, ranges: Vec<(Bytes, Bytes)> },
+    /// the ranges. Since protocol version 13.
+    Terms {
+        index: usize,
+        clauses: Vec<crate::key::terms::Clause>,
+        ranges: Vec<(Bytes, Bytes)>,
+        /// If false, the scan may return other rows too. If true, no term may be a prefix, and the
+        /// rows may lack the columns and the version that the `ScanSpec` does not ask for.
+        is_exact: bool,
+    },
 }
 
 impl Access {

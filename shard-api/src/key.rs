@@ -191,6 +191,12 @@ pub fn has_shard_key_prefix(table: &TableDescriptor) -> bool {
     matches!(&table.placement, Placement::Range { key, .. } if !table.primary_key.starts_with(key))
 }
 
+/// True if the key encoding also preserves each value, so that a key can stand for its column.
+pub fn is_exactly_keyed(ty: SqlType) -> bool {
+    use SqlType::{Bool, Date, Int2, Int4, Int8, Text, Timestamp, Timestamptz, Uuid, Varchar};
+    matches!(ty, Bool | Date | Int2 | Int4 | Int8 | Text | Timestamp | Timestamptz | Uuid | Varchar)
+}
+
 /// Positions of the columns whose values row keys consist of, in their order. A row id may follow.
 pub fn row_key_columns(table: &TableDescriptor) -> Vec<usize> {
     let mut columns = Vec::with_capacity(table.primary_key.len());

@@ -6,6 +6,7 @@
 mod count;
 mod fetch;
 mod index_probe;
+mod key_rows;
 mod slots;
 pub(crate) mod terms;
 
@@ -150,10 +151,18 @@ pub(crate) fn rows(
             return Ok(Box::new(std::iter::once(Ok(counted.into()))));
         }
         Access::AcrossSlots(ranges) => slots::merge(view, &spec.table, ranges, reverse, shard)?,
-        Access::Terms { index, clauses, ranges } => {
+        Access::Terms { index, clauses, ranges, is_exact } => {
+            let has_prefix = || clauses.iter().flat_map(|it| &it.terms).any(|it| it.is_prefix);
+            if *is_exact && (reverse || has_prefix()) {
+                return Err(ShardError::Internal {
+                    shard,
+                    what: "this search cannot be exact".to_owned(),
+                });
+            }
             match terms::row_keys(view, &spec.table, *index, clauses, ranges, shard)?
                 .filter(|_| !reverse)
             {
+                Some(keys) if *is_exact && key_rows::suffice(spec) => key_rows::of(spec, keys),
                 Some(keys) => fetch::rows(view.clone(), spec.table.clone(), *index, keys, shard),
                 None => by_key(view, &spec.table, key_ranges(ranges), reverse, shard),
             }
@@ -465,7 +474,7 @@ impl ScanSource for ShardScan {
             Access::IndexRanges { index, ranges } | Access::IndexLookups { index, ranges } => {
                 Ok(index_probe::scan(self.clone(), spec, (*index, ranges), copied.clone()))
             }
-            Access::Terms { .. } => {
+            Access::Terms { is_exact: false, .. } => {
                 Ok(index_probe::scan_terms(self.clone(), spec.clone(), copied.clone()))
             }
             _ => self.read(spec, copied),

@@ -51,9 +51,26 @@ pub fn term_entries(
     context: &EvalContext,
 ) -> Result<Vec<(Bytes, Bytes)>, ValueError> {
     let mut entries = Vec::new();
+    each_term_entry(table, index, (row, row_key), context, &mut |key, value| {
+        entries.push((Bytes::copy_from_slice(key), value))
+    })?;
+    entries.sort_unstable();
+    entries.dedup();
+    Ok(entries)
+}
+
+/// Passes a row's entries in an inverted index to `found`, in any order and possibly repeated.
+pub fn each_term_entry(
+    table: &TableDescriptor,
+    index: &IndexDescriptor,
+    (row, row_key): (&[Datum], &[u8]),
+    context: &EvalContext,
+    found: &mut dyn FnMut(&[u8], Bytes),
+) -> Result<(), ValueError> {
     if !index.predicate.as_ref().map_or(Ok(true), |it| holds(it, row, &[], context))? {
-        return Ok(entries);
+        return Ok(());
     }
+    let mut entry = Vec::new();
     for (place, (key, _)) in index.keys().enumerate() {
         let computed;
         let value = match key {
@@ -64,7 +81,8 @@ pub fn term_entries(
             }
         };
         let mut add = |term: &[u8], value| {
-            entries.push((key::terms::entry(index, place, term, row_key), value))
+            key::terms::write_entry(&mut entry, index, place, term, row_key);
+            found(&entry, value);
         };
         cortex_limits::guard(|| match (index.bm25(), key.ty(table)) {
             (Some(spec), _) => terms::bm25::each_entry(spec, value, add),
@@ -73,7 +91,5 @@ pub fn term_entries(
             (None, None) => Ok(()),
         })??;
     }
-    entries.sort_unstable();
-    entries.dedup();
-    Ok(entries)
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! The terms that an inverted index stores for a value, and those that an operator requires.
 //!
-//! The type of a key decides its terms (docs/format/keys.md). A search may find too many rows,
-//! because the condition is always evaluated again.
+//! The type of a key decides its terms (docs/format/keys.md). A search may find too many rows. Unless
+//! it is exact, the condition is evaluated on each of them.
 
 pub mod bm25;
 mod json;
@@ -18,7 +18,7 @@ use cortex_text_search::{
     vector::Vector,
 };
 
-pub use self::plan::{TermPlan, gin_indexes, search_clauses, uncast};
+pub use self::plan::{TermPlan, TermSearch, gin_indexes, search_clauses, uncast};
 use self::search::Search;
 use crate::kernels::values::text;
 

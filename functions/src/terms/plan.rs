@@ -26,6 +26,18 @@ pub struct TermPlan {
     pub index: usize,
     /// In postfix order.
     steps: Vec<Step>,
+    /// Positions of the condition's conjuncts that hold for all rows of an exact search.
+    #[serde(skip)]
+    pub covered: Vec<usize>,
+}
+
+/// A search with its values.
+#[derive(Clone, Debug, Default)]
+pub struct TermSearch {
+    /// Every matching row satisfies these.
+    pub clauses: Vec<Clause>,
+    /// See `TermPlan::covered`.
+    pub is_exact: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,6 +58,9 @@ struct Builder<'a> {
     is_value: &'a dyn Fn(&ScalarExpr) -> bool,
     steps: Vec<Step>,
     values: Vec<ScalarExpr>,
+    /// Parts of the condition that the steps leave out.
+    n_omitted: usize,
+    covered: Vec<usize>,
 }
 
 impl Builder<'_> {
@@ -60,11 +75,17 @@ impl Builder<'_> {
             }
             _ => return false,
         };
-        for part in parts {
-            let is_first = self.steps.len() == n_steps;
+        for (position, part) in parts.iter().enumerate() {
+            let (is_first, n_omitted) = (self.steps.len() == n_steps, self.n_omitted);
             if self.add(part, depth + 1) {
                 self.steps.extend((!is_first).then(|| step.clone()));
-            } else if matches!(step, Step::Or) {
+                if depth == 0 && matches!(step, Step::And) && self.n_omitted == n_omitted {
+                    self.covered.push(position);
+                }
+                continue;
+            }
+            self.n_omitted += 1;
+            if matches!(step, Step::Or) {
                 self.steps.truncate(n_steps);
                 self.values.truncate(n_values);
                 break;
@@ -94,10 +115,18 @@ impl TermPlan {
         condition: &ScalarExpr,
         is_value: &dyn Fn(&ScalarExpr) -> bool,
     ) -> Option<(TermPlan, Vec<ScalarExpr>)> {
-        let mut builder = Builder { keys, is_value, steps: Vec::new(), values: Vec::new() };
-        builder
-            .add(condition, 0)
-            .then_some((TermPlan { index, steps: builder.steps }, builder.values))
+        let mut builder = Builder {
+            keys,
+            is_value,
+            steps: Vec::new(),
+            values: Vec::new(),
+            n_omitted: 0,
+            covered: Vec::new(),
+        };
+        builder.add(condition, 0).then_some((
+            TermPlan { index, steps: builder.steps, covered: builder.covered },
+            builder.values,
+        ))
     }
 
     /// Like `new`, for a condition over the table's row.
@@ -110,8 +139,8 @@ impl TermPlan {
         TermPlan::new((index, &keys), condition, &|it| columns_of(it).is_empty())
     }
 
-    /// Returns the clauses that every matching row satisfies.
-    pub fn clauses(&self, table: &TableDescriptor, given: &[Datum]) -> Vec<Clause> {
+    /// Returns the search for these values.
+    pub fn search(&self, table: &TableDescriptor, given: &[Datum]) -> TermSearch {
         let mut stack: Vec<Search> = Vec::new();
         for step in &self.steps {
             let mut operands = || stack.pop().zip(stack.pop());
@@ -126,16 +155,16 @@ impl TermPlan {
             stack.push(search.unwrap_or_default());
         }
         let Some((index, search)) = table.indexes.get(self.index).zip(stack.pop()) else {
-            return Vec::new();
+            return TermSearch::default();
         };
-        let clauses = search.0.into_iter().map(|needs| {
+        let clauses = search.clauses.into_iter().map(|needs| {
             let terms = needs
                 .terms
                 .iter()
                 .map(|(place, term, is_prefix)| Term::new(index, *place, term, *is_prefix));
             Clause { terms: terms.collect(), n_needed: needs.n_needed }
         });
-        clauses.collect()
+        TermSearch { clauses: clauses.collect(), is_exact: search.is_exact }
     }
 }
 
@@ -145,22 +174,23 @@ pub fn gin_indexes(table: &TableDescriptor) -> impl Iterator<Item = (usize, &Ind
     all.filter(|(_, it)| matches!(it.method, IndexMethod::Inverted) && !it.is_internal())
 }
 
-/// Returns the index with the most clauses for a condition over the row, and those clauses.
+/// Returns the search with the most clauses for a condition over the row.
 /// `has_all` accepts the partial indexes that contain all matching rows.
 pub fn search_clauses(
     table: &TableDescriptor,
     condition: &ScalarExpr,
     (parameters, context): (&[Datum], &EvalContext),
     has_all: &dyn Fn(&IndexDescriptor) -> bool,
-) -> Option<(usize, Vec<Clause>)> {
+) -> Option<(TermPlan, TermSearch)> {
     let usable =
         gin_indexes(table).filter(|(_, index)| index.predicate.is_none() || has_all(index));
     let searches = usable.filter_map(|(index, _)| {
         let (plan, values) = TermPlan::over_row(table, index, condition)?;
         let values = values.iter().map(|it| evaluate(it, &[], parameters, context).ok());
-        Some((index, plan.clauses(table, &values.collect::<Option<Vec<_>>>()?)))
+        let search = plan.search(table, &values.collect::<Option<Vec<_>>>()?);
+        Some((plan, search))
     });
-    searches.filter(|it| !it.1.is_empty()).max_by_key(|it| it.1.len())
+    searches.filter(|it| !it.1.clauses.is_empty()).max_by_key(|it| it.1.clauses.len())
 }
 
 /// Removes a cast between `varchar` and `text`, or between their arrays.

@@ -2,6 +2,7 @@
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError,
+    key::{is_exactly_keyed, terms::TERM_BYTES_MAX},
     value::{hstore, jsonpath},
 };
 use cortex_text_search::{
@@ -29,7 +30,11 @@ pub struct Needs {
 
 /// Conditions that every matching row satisfies. Without any, the index cannot exclude a row.
 #[derive(Clone, Debug, Default)]
-pub struct Search(pub Vec<Needs>);
+pub struct Search {
+    pub clauses: Vec<Needs>,
+    /// True if every row that satisfies the clauses matches.
+    pub is_exact: bool,
+}
 
 /// The functions that an index serves, each with the position of the indexed argument.
 const SEARCHABLE: [(&str, usize); 26] = [
@@ -74,52 +79,76 @@ impl Search {
     fn of(mut needs: Needs) -> Search {
         needs.terms.sort_unstable();
         needs.terms.dedup();
-        Search(Vec::from_iter(
-            (needs.n_needed > 0 && needs.terms.len() <= TERMS_MAX).then_some(needs),
-        ))
+        if needs.n_needed == 0 || needs.terms.len() > TERMS_MAX {
+            return Search::default();
+        }
+        // A long term is stored as a hash, and a shard ignores a prefix with too many rows.
+        let is_exact = needs
+            .terms
+            .iter()
+            .all(|(_, term, is_prefix)| term.len() <= TERM_BYTES_MAX && !is_prefix);
+        Search { clauses: vec![needs], is_exact }
     }
 
     pub(super) fn all(terms: impl IntoIterator<Item = Vec<u8>>) -> Search {
-        terms.into_iter().fold(Search::default(), |all, term| all.and(Search::at_least(1, [term])))
+        terms
+            .into_iter()
+            .map(|term| Search::at_least(1, [term]))
+            .reduce(Search::and)
+            .unwrap_or_default()
+    }
+
+    fn exact_only_if(self, condition: bool) -> Search {
+        Search { is_exact: self.is_exact && condition, ..self }
     }
 
     /// Returns the search for rows that satisfy both.
     pub fn and(mut self, other: Search) -> Search {
-        for needs in other.0 {
-            if self.0.len() < CLAUSES_MAX && !self.0.contains(&needs) {
-                self.0.push(needs);
+        for needs in other.clauses {
+            if self.clauses.len() == CLAUSES_MAX {
+                self.is_exact = false;
+            } else if !self.clauses.contains(&needs) {
+                self.clauses.push(needs);
             }
         }
-        self
+        self.exact_only_if(other.is_exact)
     }
 
     /// Returns the search for rows that satisfy either.
     pub fn or(self, other: Search) -> Search {
         cortex_limits::poll();
         let pairs = self
-            .0
+            .clauses
             .iter()
-            .flat_map(|left| other.0.iter().map(move |right| (left, right)))
-            .take(CLAUSES_MAX);
-        pairs.fold(Search::default(), |all, (left, right)| {
-            all.and(Search::of(Needs {
+            .flat_map(|left| other.clauses.iter().map(move |right| (left, right)));
+        let has_all = self.clauses.len() * other.clauses.len() <= CLAUSES_MAX;
+        let unions = pairs.take(CLAUSES_MAX).map(|(left, right)| {
+            Search::of(Needs {
                 terms: [&left.terms[..], &right.terms].concat(),
                 n_needed: left.n_needed.min(right.n_needed),
-            }))
-        })
+            })
+        });
+        unions
+            .reduce(Search::and)
+            .unwrap_or_default()
+            .exact_only_if(self.is_exact && other.is_exact && has_all)
     }
 
+    /// The index stores neither weights nor positions.
     fn of_query(node: &Node) -> Search {
         match node {
             Node::Term(term) => Search::of(Needs {
                 terms: vec![(0, term.text.clone().into_bytes(), term.is_prefix)],
                 n_needed: 1,
-            }),
+            })
+            .exact_only_if(term.weights == 0),
             Node::Not(_) => Search::default(),
             Node::Binary(Operator::Or, left, right) => {
                 Search::of_query(left).or(Search::of_query(right))
             }
-            Node::Binary(_, left, right) => Search::of_query(left).and(Search::of_query(right)),
+            Node::Binary(operator, left, right) => Search::of_query(left)
+                .and(Search::of_query(right))
+                .exact_only_if(*operator == Operator::And),
         }
     }
 
@@ -171,7 +200,14 @@ impl Search {
                 )
             }
         };
-        search.0.iter_mut().flat_map(|it| &mut it.terms).for_each(|it| it.0 = place);
-        Ok(search)
+        search.clauses.iter_mut().flat_map(|it| &mut it.terms).for_each(|it| it.0 = place);
+        Ok(search.exact_only_if(match value {
+            _ if ty == SqlType::Tsvector => true,
+            Datum::Array(wanted) => {
+                ty.element().is_some_and(is_exactly_keyed)
+                    && !wanted.elements.iter().any(Datum::is_null)
+            }
+            _ => false,
+        }))
     }
 }

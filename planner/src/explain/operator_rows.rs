@@ -7,6 +7,7 @@ use std::{collections::HashMap, sync::Arc};
 use cortex_functions::{
     broadcast_rows::BroadcastRowsExec, condition::Condition, table_scan::TableScanExec,
 };
+use cortex_shard_api::client::{Access, ScanSpec};
 use cortex_shard_api::{Datum, value::arrow::field_type};
 use datafusion::{
     common::JoinType,
@@ -89,7 +90,7 @@ pub(crate) fn output(
 }
 
 fn scan(scan: &TableScanExec, tables: &Statistics) -> Output {
-    let Some(table) = scan.partitions().first().map(|it| &it.spec.table) else {
+    let Some(ScanSpec { table, access, .. }) = scan.partitions().first().map(|it| &it.spec) else {
         return Output::default();
     };
     let statistics = tables.get(&table.storage).cloned().unwrap_or_default();
@@ -101,6 +102,9 @@ fn scan(scan: &TableScanExec, tables: &Statistics) -> Output {
     {
         Some(Path::KeyPoints(n)) => (*n as f64, false),
         None | Some(Path::Full) => (n_rows, false),
+        Some(_) if matches!(access, Access::Terms { is_exact: true, .. }) => {
+            ((n_rows * EQUAL_SHARE).max(1.0), false)
+        }
         Some(_) => (n_rows, true),
     };
     Output { rows, width: 0.0, n_read: rows, columns, awaits_filter }

@@ -1,8 +1,8 @@
 //! Exposes tables to DataFusion, with one partition for each shard that can hold matching rows.
 //!
 //! Provides the schema, the pushdown decisions and the scan's plan. `route` prunes shards, and
-//! `functions::table_scan` reads the rows. Filters always stay above the scan, because a route may
-//! include extra rows.
+//! `functions::table_scan` reads the rows. Filters stay above the scan, because a route may
+//! include extra rows. Only `rules::exact_search` removes some.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -21,11 +21,16 @@ use datafusion::{
         datatypes::{DataType, Field, Schema, SchemaRef},
     },
     catalog::{Session, TableProvider},
-    common::tree_node::TreeNodeRecursion,
+    common::{DFSchema, tree_node::TreeNodeRecursion},
     datasource::source_as_provider,
     error::Result,
-    logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, TableType},
-    physical_expr::{LexOrdering, PhysicalExpr, PhysicalSortExpr, expressions::Column},
+    logical_expr::{
+        Expr, LogicalPlan, TableProviderFilterPushDown, TableType,
+        physical_planning_context::PhysicalPlanningContext,
+    },
+    physical_expr::{
+        LexOrdering, PhysicalExpr, PhysicalSortExpr, create_physical_expr, expressions::Column,
+    },
     physical_plan::{ExecutionPlan, empty::EmptyExec, projection::ProjectionExec},
 };
 use futures::future::try_join_all;
@@ -175,7 +180,7 @@ impl TableProvider for ShardedTable {
         let all: Vec<usize> = (0..self.schema.fields().len()).collect();
         let projection = projection.unwrap_or(&all);
         let shape = self.shape(projection)?;
-        let mut route = route::for_filters(&self.table.descriptor, filters);
+        let (mut route, searched) = route::with_searched(&self.table.descriptor, filters);
         self.choose_copies(state, &shape, &mut route);
         if route.scans.is_empty() {
             return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(projection)?))));
@@ -200,6 +205,7 @@ impl TableProvider for ShardedTable {
         let scan = TableScanExec::new(shape.schema.clone(), partitions, ordering, note)
             .with_replicas(replicas)
             .with_rows(rows)
+            .with_searched(physical_terms(&searched, &shape, state))
             .with_distinct_counts(self.distinct_counts(state, &shape, rows).unwrap_or_default());
         let shards = scan.partitions().iter().map(|partition| partition.shard).collect();
         let fragment = reordered(Arc::new(scan), &shape.reorder)?;
@@ -239,6 +245,20 @@ impl ShardedTable {
             route.use_other_copy(|shard| statement.is_left_out(shard));
         }
     }
+}
+
+/// Returns the terms as the filter above the scan has them. It lacks those whose columns are not read.
+fn physical_terms(
+    terms: &[Expr],
+    shape: &ScanShape,
+    state: &dyn Session,
+) -> Vec<Arc<dyn PhysicalExpr>> {
+    let physical = |term| {
+        let (schema, context) =
+            (DFSchema::try_from(shape.schema.clone()).ok()?, PhysicalPlanningContext::default());
+        create_physical_expr(term, &schema, state.execution_props(), &context).ok()
+    };
+    terms.iter().filter_map(physical).collect()
 }
 
 /// Default selectivity: one in this many rows matches a key range or an index lookup.

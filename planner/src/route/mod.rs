@@ -5,7 +5,7 @@
 //! pure; `operators::scatter` sends the requests and `rules` rewrites plans.
 //!
 //! Invariant: a route may include too many shards and rows, never too few. The caller applies the
-//! whole predicate to the rows that it reads.
+//! whole predicate to the rows that it reads, except for the terms of `with_searched`.
 
 use std::fmt;
 
@@ -69,19 +69,26 @@ pub struct ShardScan {
 
 /// Routes a read by the filters of a scan, all of which must hold. Columns are found by name.
 pub fn for_filters(table: &TableDescriptor, filters: &[Expr]) -> Route {
+    with_searched(table, filters).0
+}
+
+/// Like `for_filters`. Also returns the terms that need no check once the route's search in a GIN
+/// index is marked as exact.
+pub(crate) fn with_searched(table: &TableDescriptor, filters: &[Expr]) -> (Route, Vec<Expr>) {
     let filters = Filters::new(table, filters);
     let constraint = filters.constraint();
     let has_all = |index: &IndexDescriptor| {
         indexed::has_all(table, index, &constraint, &|term| filters.demand(term))
     };
     let condition = terms::is_indexed(table).then(|| filters.term_condition());
-    terms::refine(
+    let (route, searched) = terms::refine(
         table,
         prune::route(table, &constraint, &has_all),
         condition.as_ref(),
         (&[], &EvalContext::default()),
         &has_all,
-    )
+    );
+    (route, searched.into_iter().map(|at| filters.terms[at].clone()).collect())
 }
 
 /// Routes a statement that runs without DataFusion by its predicate over whole rows. `None` matches
@@ -106,6 +113,7 @@ pub fn for_scalar(
         (parameters, context),
         &has_all,
     )
+    .0
 }
 
 /// Returns the shards that can hold matching rows, without access paths. For a reference table,

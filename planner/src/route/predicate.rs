@@ -40,7 +40,7 @@ pub struct Filters<'a> {
     /// Expressions that indexes are ordered by: stand-in position (`indexed`), type, form.
     indexed: Vec<(usize, SqlType, Expr)>,
     /// Terms, without qualifiers where that matters.
-    terms: Vec<Expr>,
+    pub(super) terms: Vec<Expr>,
 }
 
 impl<'a> Filters<'a> {
@@ -78,9 +78,14 @@ impl Filters<'_> {
             .filter_map(|key| Some((over_columns(self.table, &key)?, key)))
             .collect();
         ScalarExpr::And(
-            self.terms.iter().filter_map(|term| term_condition(&keys, term, 0)).collect(),
+            self.terms.iter().map(|term| or_true(term_condition(&keys, term, 0))).collect(),
         )
     }
+}
+
+/// A conjunct that no index serves stays in its place, so that no search counts as its answer.
+fn or_true(condition: Option<ScalarExpr>) -> ScalarExpr {
+    condition.unwrap_or_else(|| ScalarExpr::literal(Datum::Bool(true), SqlType::Bool))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "an index serves no other expression")]
@@ -92,7 +97,7 @@ fn term_condition(keys: &[(Expr, ScalarExpr)], filter: &Expr, depth: usize) -> O
             let parts =
                 flatten(filter, *op).into_iter().map(|it| term_condition(keys, it, depth + 1));
             return Some(if *op == Operator::And {
-                ScalarExpr::And(parts.flatten().collect())
+                ScalarExpr::And(parts.map(or_true).collect())
             } else {
                 ScalarExpr::Or(parts.collect::<Option<_>>()?)
             });

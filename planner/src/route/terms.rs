@@ -26,29 +26,34 @@ pub(super) fn can_search(table: &TableDescriptor, condition: &ScalarExpr) -> boo
     gin_indexes(table).any(|(index, _)| TermPlan::over_row(table, index, condition).is_some())
 }
 
-/// Replaces the accesses of a route with a search, unless they already read single rows.
+/// Replaces the accesses of a route with a search, unless they already read single rows. Also
+/// returns the positions of the conjuncts that the search answers exactly.
 pub(super) fn refine(
     table: &TableDescriptor,
     mut route: Route,
     condition: Option<&ScalarExpr>,
     values: (&[Datum], &EvalContext),
     has_all: &dyn Fn(&IndexDescriptor) -> bool,
-) -> Route {
+) -> (Route, Vec<usize>) {
     let is_narrow = match route.path {
         Path::Empty | Path::KeyPoints(_) => true,
         Path::Index { index, .. } => table.indexes[index].unique,
         Path::Full | Path::Slots(_) | Path::KeyRanges | Path::KeySkips => false,
     };
-    let Some(condition) = condition.filter(|_| !is_narrow) else { return route };
-    let Some((index, clauses)) = search_clauses(table, condition, values, has_all) else {
-        return route;
+    let Some(condition) = condition.filter(|_| !is_narrow) else { return (route, Vec::new()) };
+    let Some((TermPlan { index, covered, .. }, search)) =
+        search_clauses(table, condition, values, has_all)
+    else {
+        return (route, Vec::new());
     };
     for scan in &mut route.scans {
         let ranges = match std::mem::replace(&mut scan.access, Access::Empty) {
             Access::KeyRanges(ranges) => ranges,
             _ => storage_ranges(table.storage),
         };
-        scan.access = Access::Terms { index, clauses: clauses.clone(), ranges };
+        scan.access =
+            Access::Terms { index, clauses: search.clauses.clone(), ranges, is_exact: false };
     }
-    Route { path: Path::Index { index, name: table.indexes[index].name.clone() }, ..route }
+    route.path = Path::Index { index, name: table.indexes[index].name.clone() };
+    (route, if search.is_exact { covered } else { Vec::new() })
 }

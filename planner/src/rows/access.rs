@@ -135,11 +135,10 @@ impl Table<'_> {
                 .keys()
                 .map(|(key, _)| replace_columns(&key.expr(self.table), &|at| self.column(at)));
             let condition = ScalarExpr::And(self.terms.iter().map(|it| it.1.clone()).collect());
-            let terms = Some(TermPlan::new(
-                (number, &Vec::from_iter(keys)),
-                &condition,
-                self.finder.is_value,
-            )?);
+            let (mut plan, values) =
+                TermPlan::new((number, &Vec::from_iter(keys)), &condition, self.finder.is_value)?;
+            plan.covered.iter_mut().for_each(|at| *at = self.terms[*at].0);
+            let terms = Some((plan, values));
             let mut lookup = self.lookup(row_key, common).unwrap_or_else(|| whole.clone());
             if is_unique(row_key, &lookup.prefix) {
                 return None;
@@ -446,6 +445,16 @@ impl Candidate {
             terms.retain(|term| others.contains(term));
         }
         terms
+    }
+
+    /// Returns the numbers of the terms that need no check if the search in a GIN index is exact.
+    pub fn searched_terms(&self) -> Vec<usize> {
+        match &self.paths[..] {
+            [(Key { terms: Some((plan, _)), .. }, _)] if self.extent != Extent::Whole => {
+                plan.covered.clone()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the values of the prefixes.

@@ -35,7 +35,7 @@ pub(super) fn plan(
     let mut planner = Planner {
         estimator,
         subqueries: resolved.subqueries.clone(),
-        read: resolved.expressions.iter().flat_map(columns_of).collect(),
+        read: count_reads(resolved.expressions.iter().collect()),
         n_registers: resolved.n_registers,
         ..Planner::default()
     };
@@ -78,6 +78,18 @@ pub(super) fn plan(
     (!plan.tables.is_empty()).then_some((plan, sensitivity))
 }
 
+/// Returns how often the expressions name each register.
+fn count_reads(mut pending: Vec<&ScalarExpr>) -> BTreeMap<usize, usize> {
+    let mut counts = BTreeMap::new();
+    while let Some(expr) = pending.pop() {
+        match expr {
+            ScalarExpr::Column { position, .. } => *counts.entry(*position).or_default() += 1,
+            _ => pending.extend(children(expr)),
+        }
+    }
+    counts
+}
+
 /// True if a shard can evaluate an expression whose constants the gateway has computed.
 fn can_travel(expr: &ScalarExpr) -> bool {
     // `runs_in_shard` takes a repeated value for a constant, which `extract_constants` does not.
@@ -99,8 +111,8 @@ fn is_selective(block: &Block) -> bool {
 struct Planner {
     subqueries: Subqueries,
     planned: BTreeMap<usize, Arc<Subquery>>,
-    /// Registers that any expression reads.
-    read: BTreeSet<usize>,
+    /// Registers that any expression reads, each with the number of its uses.
+    read: BTreeMap<usize, usize>,
     n_registers: usize,
     constants: Vec<(usize, ScalarExpr)>,
     /// True if an ordered scan under a LIMIT wins against any other access.
@@ -157,7 +169,7 @@ impl Planner {
                 join.blocks.insert(position, self.block(&nested.select));
             }
         }
-        let filter = self.take_ready(&mut join);
+        let filter = self.take_ready(&mut join, &[]);
         let (mut steps, mut is_ordered) = (Vec::new(), select.relations.is_empty());
         while let Some(choice) = self.choose(&mut join) {
             is_ordered |= choice.candidate.as_ref().is_some_and(|it| it.is_ordered);
@@ -301,6 +313,7 @@ impl Planner {
         let registers = relation.registers.clone();
         join.open.retain(|position| *position != choice.relation);
         let answered = choice.candidate.as_ref().map(Candidate::answered_terms).unwrap_or_default();
+        let searched = choice.candidate.as_ref().map(Candidate::searched_terms).unwrap_or_default();
         let source = match &relation.rows {
             Rows::Query(nested) => Source::Query {
                 block: Box::new(join.blocks.remove(&choice.relation)?),
@@ -309,7 +322,8 @@ impl Planner {
             Rows::Table(table) => {
                 let (candidate, first) = (choice.candidate?, registers.start);
                 self.has_guess |= !candidate.is_unique();
-                let read: BTreeSet<usize> = self.read.range(registers.clone()).copied().collect();
+                let read: BTreeSet<usize> =
+                    self.read.range(registers.clone()).map(|it| *it.0).collect();
                 let columns = read.iter().map(|register| register - first);
                 let (extent, mut expr) = (candidate.extent, |it: &ScalarExpr| self.expr(it));
                 let paths = candidate.into_paths(table, (first, &read), &mut expr);
@@ -319,6 +333,11 @@ impl Planner {
                     table: table.clone(),
                     shards: table.written_shards(),
                     columns: columns.filter(|position| *position < table.columns.len()).collect(),
+                    columns_after_search: self.columns_after_search(
+                        join.select,
+                        choice.relation,
+                        &searched,
+                    ),
                     needs_identity: read.contains(&(registers.end - 2)),
                     extent,
                     paths,
@@ -328,30 +347,53 @@ impl Planner {
         let (on, filter) = match &relation.outer_on {
             Some(terms) => {
                 let open = terms.iter().enumerate().filter(|(at, _)| !answered.contains(at));
-                (self.conditions(open.map(|(_, term)| term)), self.take_ready(join))
+                (self.conditions(open, &searched), self.take_ready(join, &[]))
             }
             None => {
                 join.terms.retain(|(number, _)| !answered.contains(number));
-                (self.take_ready(join), Vec::new())
+                (self.take_ready(join, &searched), Vec::new())
             }
         };
         let is_outer = relation.outer_on.is_some();
         Some(Step { registers, source, on, is_outer, filter, estimate: choice.estimate })
     }
 
+    /// Returns the columns of a table that more than the `searched` terms read.
+    fn columns_after_search(
+        &self,
+        select: &Select,
+        relation: usize,
+        searched: &[usize],
+    ) -> Option<Vec<usize>> {
+        searched.first()?;
+        let relation = &select.relations[relation];
+        let (terms, registers) =
+            (relation.outer_on.as_ref().unwrap_or(&select.filter), &relation.registers);
+        let saved = count_reads(searched.iter().map(|number| &terms[*number]).collect());
+        let read = self.read.range(registers.start..registers.end - 2);
+        let left = read.filter(|(register, n_uses)| saved.get(register) != Some(n_uses));
+        Some(left.map(|(register, _)| register - registers.start).collect())
+    }
+
     /// Removes and returns the terms that read no open relation.
-    fn take_ready(&mut self, join: &mut Join<'_>) -> Vec<Expr> {
+    fn take_ready(&mut self, join: &mut Join<'_>, searched: &[usize]) -> Vec<Expr> {
         let waits = |(_, term): &(usize, &ScalarExpr)| {
             self.subqueries.inputs(term).into_iter().any(|it| join.is_open(it))
         };
         let (waiting, ready): (Vec<_>, Vec<_>) = join.terms.iter().copied().partition(waits);
         join.terms = waiting;
-        self.conditions(ready.into_iter().map(|(_, term)| term))
+        self.conditions(ready.into_iter(), searched)
     }
 
     /// Returns the terms, those with subqueries last.
-    fn conditions<'e>(&mut self, terms: impl Iterator<Item = &'e ScalarExpr>) -> Vec<Expr> {
-        let mut terms: Vec<Expr> = terms.map(|term| self.expr(term)).collect();
+    fn conditions<'e>(
+        &mut self,
+        terms: impl Iterator<Item = (usize, &'e ScalarExpr)>,
+        searched: &[usize],
+    ) -> Vec<Expr> {
+        let expr =
+            |(number, term)| Expr { is_searched: searched.contains(&number), ..self.expr(term) };
+        let mut terms: Vec<Expr> = terms.map(expr).collect();
         terms.sort_by_key(|term| !term.subqueries.is_empty());
         terms
     }
@@ -401,7 +443,7 @@ impl Planner {
         let sort = select.order_by.iter().map(|(key, _)| key);
         let saved =
             self.own_inputs(select, select.outputs.iter().chain(&select.having).chain(sort));
-        let having = self.conditions(select.having.iter());
+        let having = self.conditions(select.having.iter().enumerate(), &[]);
         Grouping { keys: self.exprs(keys), aggregates, saved, having }
     }
 
@@ -424,7 +466,7 @@ impl Planner {
             }
             pending.extend(children(node));
         }
-        Expr { scalar, subqueries, n_nodes, arrays }
+        Expr { scalar, subqueries, n_nodes, arrays, is_searched: false }
     }
 
     fn subquery(&mut self, register: usize) -> Option<Arc<Subquery>> {

@@ -12,7 +12,7 @@ pub use cortex_row_executor::plan::{
     Lock, Outputs, Path, Probe, ShardKeyValue, Source, Step, Subquery, SubqueryResult, TableAccess,
     Values,
 };
-use cortex_shard_api::{ScalarExpr, ShardId, SqlType, TableDescriptor};
+use cortex_shard_api::{ScalarExpr, ShardId, SqlType, TableDescriptor, key::is_exactly_keyed};
 
 mod access;
 mod aggregates;
@@ -80,10 +80,4 @@ fn is_keyed(ty: SqlType) -> bool {
             ty,
             Array(_) | Halfvec | Hstore | Json | Record | Sparsevec | Unknown | Vector | Void
         )
-}
-
-/// True if the key encoding also preserves each value, so that a key can stand for its column.
-fn is_exactly_keyed(ty: SqlType) -> bool {
-    use SqlType::{Bool, Date, Int2, Int4, Int8, Text, Timestamp, Timestamptz, Uuid, Varchar};
-    matches!(ty, Bool | Date | Int2 | Int4 | Int8 | Text | Timestamp | Timestamptz | Uuid | Varchar)
 }

@@ -38,6 +38,8 @@ mod broadcast_join;
 
 mod shuffle;
 
+mod exact_search;
+
 /// Gathers the probe side of nested loop joins.
 mod gather_probe_side;
 
@@ -91,6 +93,7 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
         }
     }
     rules.insert(0, Arc::new(AskClosely));
+    rules.insert(0, Arc::new(exact_search::ExactSearch));
     rules.insert(0, Arc::new(StreamSeries));
     let position = |rules: &[Arc<dyn PhysicalOptimizerRule + Send + Sync>], name: &str| {
         rules.iter().position(|rule| rule.name() == name)

@@ -8,7 +8,7 @@ use super::{KeyOrder, STORAGE_LEN, datum_len, encode_datum, malformed, storage_p
 use crate::{Datum, SqlType, ValueError, descriptor::IndexDescriptor};
 
 /// A longer term is stored as this many bytes and a hash of the rest.
-const TERM_BYTES_MAX: usize = 120;
+pub const TERM_BYTES_MAX: usize = 120;
 /// The bytes that end a term.
 const END_LEN: usize = 2;
 
@@ -33,32 +33,36 @@ pub fn hash(seed: u64, bytes: &[u8]) -> u64 {
     xxh3_64_with_seed(bytes, seed)
 }
 
-/// Returns the bytes that the entries of a term begin with, with capacity for `n_more`.
-fn start_of(index: &IndexDescriptor, place: usize, term: &[u8], n_more: usize) -> Vec<u8> {
+/// Appends the bytes that the entries of a term begin with.
+fn push_start(out: &mut Vec<u8>, index: &IndexDescriptor, place: usize, term: &[u8]) {
     let stored = match term.split_at(term.len().min(TERM_BYTES_MAX)) {
         (head, []) => head.to_vec(),
         (head, rest) => [head, &hash(0, rest).to_be_bytes()].concat(),
     };
-    let mut start = Vec::with_capacity(STORAGE_LEN + 2 + stored.len() + END_LEN + n_more);
-    start.extend(storage_prefix(index.storage));
-    start.push(place as u8);
-    encode_datum(&mut start, &Datum::Bytea(stored.into()), SqlType::Bytea, KeyOrder::default());
-    start
+    out.extend(storage_prefix(index.storage));
+    out.push(place as u8);
+    encode_datum(out, &Datum::Bytea(stored.into()), SqlType::Bytea, KeyOrder::default());
 }
 
-/// Returns the key of a row's entry for a term of the index key at `place`.
-pub fn entry(index: &IndexDescriptor, place: usize, term: &[u8], row_key: &[u8]) -> Bytes {
-    let tail = row_key.get(STORAGE_LEN..).unwrap_or_default();
-    let mut key = start_of(index, place, term, tail.len());
-    key.extend_from_slice(tail);
-    key.into()
+/// Replaces `key` with the key of a row's entry for a term of the index key at `place`.
+pub fn write_entry(
+    key: &mut Vec<u8>,
+    index: &IndexDescriptor,
+    place: usize,
+    term: &[u8],
+    row_key: &[u8],
+) {
+    key.clear();
+    push_start(key, index, place, term);
+    key.extend_from_slice(row_key.get(STORAGE_LEN..).unwrap_or_default());
 }
 
 impl Term {
     /// Returns a term of the key at `place` in an index.
     pub fn new(index: &IndexDescriptor, place: usize, term: &[u8], is_prefix: bool) -> Term {
         let term = if is_prefix { &term[..term.len().min(TERM_BYTES_MAX)] } else { term };
-        let mut start = start_of(index, place, term, 0);
+        let mut start = Vec::new();
+        push_start(&mut start, index, place, term);
         start.truncate(start.len() - if is_prefix { END_LEN } else { 0 });
         Term { start: start.into(), is_prefix }
     }

@@ -65,10 +65,10 @@ pub(super) fn scan(
     Box::pin(stream::once(batches).try_flatten())
 }
 
-/// Answers `Access::Terms`.
+/// Answers an `Access::Terms` that need not be exact.
 pub(super) fn scan_terms(source: ShardScan, spec: ScanSpec, copied: Arc<AtomicU64>) -> BatchStream {
     let batches = async move {
-        let Access::Terms { index, clauses, ranges } = &spec.access else {
+        let Access::Terms { index, clauses, ranges, .. } = &spec.access else {
             return source.read(&spec, &copied);
         };
         let probed = match super::terms::row_keys(

@@ -13,7 +13,7 @@ mod gaps;
 
 mod hot_keys;
 
-pub(crate) mod key_order;
+pub(crate) mod key_word;
 
 pub(crate) mod memory;
 

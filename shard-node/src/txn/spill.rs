@@ -71,8 +71,7 @@ impl Bloom {
         (word as usize, (0..BLOOM_HASHES).fold(0, |bits, n| bits | 1 << (hash >> (6 * n) & 63)))
     }
 
-    fn insert(&mut self, keyspace: Keyspace, key: &[u8]) {
-        let (word, bits) = self.bits(keyspace, key);
+    fn insert(&mut self, (word, bits): (usize, u64)) {
         self.0[word] |= bits;
     }
 
@@ -178,6 +177,8 @@ pub(crate) struct RunWriter {
     block: Vec<u8>,
     /// Where the entries of the block begin.
     starts: Vec<u16>,
+    /// The filter bits of the block's keys. They are set together, so that the cache misses overlap.
+    bloom_bits: Vec<(usize, u64)>,
     spans: Vec<Span>,
     offset: u64,
     bloom: Bloom,
@@ -200,6 +201,7 @@ impl RunWriter {
             blocks: Vec::new(),
             block: Vec::with_capacity(2 * BLOCK_BYTES),
             starts: Vec::new(),
+            bloom_bits: Vec::new(),
             spans: Vec::new(),
             offset: 0,
             bloom: Bloom::new(n_keys),
@@ -231,7 +233,7 @@ impl RunWriter {
             let block = BlockStart { keyspace, first_key, offset: self.offset };
             self.blocks.push(block);
         }
-        self.bloom.insert(keyspace, key);
+        self.bloom_bits.push(self.bloom.bits(keyspace, key));
         let is_full = self.spans.len() >= SPANS_MAX;
         let storage = key.get(..size_of::<StorageId>()).unwrap_or_default();
         match self.spans.last_mut() {
@@ -272,6 +274,7 @@ impl RunWriter {
         if self.starts.is_empty() {
             return Ok(());
         }
+        self.bloom_bits.drain(..).for_each(|bits| self.bloom.insert(bits));
         let n_entries = self.starts.len() as u16;
         self.starts.drain(..).for_each(|start| self.block.put_u16(start));
         self.block.put_u16(n_entries);

@@ -78,12 +78,13 @@ pub(crate) async fn build_index(
         }
         row::decode_into(table, &layout, &stored.value, &columns, &mut row)?;
         if index.is_inverted() {
-            for (key, value) in
-                scalar::term_entries(table, index, &row, &stored.key, &statement.eval)?
-            {
-                check_key(&key)?;
-                batch.push(&key, &value);
-            }
+            let mut checked = Ok(());
+            let mut add = |key: &[u8], value: Bytes| match check_key(key) {
+                Ok(()) => batch.push(key, &value),
+                failed => checked = failed,
+            };
+            scalar::each_term_entry(table, index, (&row, &stored.key), &statement.eval, &mut add)?;
+            checked?;
         } else if let Some((key, value)) =
             scalar::index_entry(table, index, &row, &stored.key, &statement.eval)?
         {
@@ -116,6 +117,9 @@ async fn put_sorted(
     batch: &mut EntryBatch,
 ) -> Result<(), ShardError> {
     batch.sort();
+    if index.is_inverted() {
+        batch.dedup();
+    }
     if index.unique {
         refuse_duplicates(statement, index, batch).await?;
     }

@@ -1,6 +1,10 @@
 //! Entries of one index in a single buffer, to be sorted.
 
+use std::hint::black_box;
+
 use cortex_shard_api::StorageId;
+
+const PRELOADED_ENTRIES: usize = 64;
 
 /// Where an entry is in the buffer.
 struct Slot {
@@ -9,6 +13,12 @@ struct Slot {
     start: u32,
     value_start: u32,
     end: u32,
+}
+
+impl Slot {
+    fn key<'b>(&self, bytes: &'b [u8]) -> &'b [u8] {
+        &bytes[self.start as usize..self.value_start as usize]
+    }
 }
 
 #[derive(Default)]
@@ -37,7 +47,7 @@ impl EntryBatch {
     }
 
     pub(super) fn sort(&mut self) {
-        let key = |slot: &Slot| &self.bytes[slot.start as usize..slot.value_start as usize];
+        let key = |slot: &Slot| slot.key(&self.bytes);
         self.slots
             .sort_unstable_by_key(|slot| u128::from(slot.head[0]) << 64 | u128::from(slot.head[1]));
         for alike in self.slots.chunk_by_mut(|left, right| left.head == right.head) {
@@ -45,8 +55,21 @@ impl EntryBatch {
         }
     }
 
+    /// Removes the repeated keys of a sorted batch.
+    pub(super) fn dedup(&mut self) {
+        self.slots.dedup_by(|left, right| {
+            left.head == right.head && left.key(&self.bytes) == right.key(&self.bytes)
+        });
+    }
+
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
-        self.slots.iter().map(|Slot { start, value_start, end, .. }| {
+        self.slots.iter().enumerate().map(|(at, Slot { start, value_start, end, .. })| {
+            if at % PRELOADED_ENTRIES == 0 {
+                // Sorted entries are scattered over the buffer. In this loop their cache misses overlap.
+                let keys =
+                    self.slots[at..].iter().take(PRELOADED_ENTRIES).map(|it| it.key(&self.bytes));
+                keys.for_each(|key| _ = black_box((key.first().copied(), key.last().copied())));
+            }
             self.bytes[*start as usize..*end as usize].split_at((value_start - start) as usize)
         })
     }
@@ -75,6 +98,9 @@ mod tests {
             batch.sort();
             keys.sort();
             prop_assert!(batch.iter().eq(keys.iter().map(|key| (&key[..], &key[4..]))));
+            batch.dedup();
+            keys.dedup();
+            prop_assert!(batch.iter().map(|it| it.0).eq(keys.iter().map(|key| &key[..])));
         }
     }
 }

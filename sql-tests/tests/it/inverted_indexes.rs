@@ -132,6 +132,60 @@ fn searches_equal_full_scans_under_writes_moves_and_kills() -> Result<()> {
     compare(&mut client, random)
 }
 
+/// Conditions, each with whether the index alone answers it.
+const EXACTNESS: [(&str, bool); 15] = [
+    ("words @@ 'a1'", true),
+    ("words @@ '(a1 & b2) | c3'", true),
+    ("tags @> '{1,2}' OR words @@ 'c0'", true),
+    ("tags && '{3,4}' AND 'b1' @@ words", true),
+    ("words @@ 'a1:A'", false),
+    ("words @@ 'b1 <-> a1 | c1'", false),
+    ("words @@ 'a1 & !b1'", false),
+    ("words @@ 'c1 | !b1'", false),
+    ("words @@ 'a:* & b1'", false),
+    ("words @@ 'a0&b0&c0 | a1&b1&c1 | a0&b2&c2 | a1&b0&c3'", false),
+    ("words @@ 'c1' OR (words @@ 'b1' AND n < 50)", false),
+    ("words @@ 'a1' AND length(words) = 4", false),
+    ("tags @> '{1,NULL}' OR words @@ 'c1'", false),
+    ("tags @> '{}'", false),
+    ("tags @> '{}' AND words @@ 'a1'", false),
+];
+
+#[test]
+fn only_exact_searches_skip_the_check_of_the_rows() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TABLE plain (name text, scaled numeric, n int, words tsvector, tags int[], PRIMARY KEY (name, scaled));
+         INSERT INTO plain SELECT repeat('k', g % 30), g * 1.50, g,
+             format('a%s:1%s b%s:2 c%s:3 c%s:4', g % 2, left('A', g % 7), g % 3, g % 5, g % 4)::tsvector,
+             CASE WHEN g % 11 > 0 THEN ARRAY[g % 3, g % 5, NULL] END FROM generate_series(1, 300) g;
+         CREATE TABLE indexed (LIKE plain INCLUDING ALL) WITH (shard_by = 'hash(name)');
+         INSERT INTO indexed SELECT * FROM plain; CREATE INDEX ON indexed USING gin (words, tags)",
+    )?;
+    let queries = [
+        "SELECT count(*), max(name) FROM @t WHERE @c",
+        "SELECT scaled FROM @t WHERE @c ORDER BY 1",
+        "SELECT words, tags FROM @t WHERE (@c) AND n > 100 ORDER BY n",
+        "SELECT n FROM @t WHERE @c ORDER BY n FOR UPDATE",
+        "SELECT m, count(name) FROM (SELECT n AS m FROM plain WHERE name = 'k') p LEFT JOIN @t ON n < m AND (@c) GROUP BY 1 ORDER BY 1",
+    ];
+    for (condition, is_exact) in EXACTNESS {
+        for executor in ["always", "off"] {
+            client.simple(&format!("SET cortex.row_executor = {executor}"))?;
+            for sql in queries.map(|it| it.replace("@c", condition)) {
+                let found = client.simple(&sql.replace("@t", "indexed"))?.text();
+                let expected = client.simple(&sql.replace("@t", "plain"))?.text();
+                ensure!(found == expected && !found.is_empty(), "{executor}, {sql}: {found:?}");
+            }
+        }
+        let plan = client.simple(&format!("EXPLAIN SELECT n FROM indexed WHERE {condition}"))?;
+        let plan = format!("{:?}", plan.text());
+        ensure!(plan.contains("Filter") != is_exact, "{condition}: {plan}");
+    }
+    Ok(())
+}
+
 #[test]
 fn an_index_filters_a_vector_search_and_serves_parameters() -> Result<()> {
     let server = CortexServer::start(2)?;

@@ -18,8 +18,9 @@ use crate::{
 /// The words have the frequencies of Zipf's law, without the ranks that stop words would have.
 const RANKS: std::ops::Range<f64> = 10.0..100_000.0;
 
-const MATCHES: &str =
-    "SELECT count(*), sum(id) FROM documents WHERE words @@ plainto_tsquery('english', $1)";
+const MATCHES: &str = "FROM documents WHERE words @@ plainto_tsquery('english', $1)";
+/// CortexDB's index contains the primary key, so only the second value needs the rows.
+const SUMMED: [(&str, &str); 2] = [("keys", "id"), ("rows", "octet_length(body)")];
 const BY_RANK: &str = "
     SELECT id FROM documents WHERE words @@ to_tsquery('english', replace($1, ' ', '|'))
     ORDER BY ts_rank(words, to_tsquery('english', replace($1, ' ', '|'))) DESC LIMIT 10";
@@ -53,13 +54,21 @@ pub fn run(bin: &Path, binary: &Path, plan: &Plan) -> Result<()> {
         ("a frequent word", &[30]),
     ] {
         let values = queries(ranks);
-        let [theirs, ours] = [postgres, cortex].map(|side| {
-            anyhow::Ok(side.connect()?.extended(MATCHES, &[Some(values[0].clone())], false)?.text())
-        });
-        ensure!(theirs? == ours?, "the servers find different rows for {what}");
-        compare_cpu(&format!("GIN search for {what}"), POSTGRES_AND_US, plan.runs, |side| {
-            servers.sides[side].repeat(MATCHES, &values)
-        })?;
+        for (read, summed) in SUMMED {
+            let sql = format!("SELECT count(*), sum({summed}) {MATCHES}");
+            let [theirs, ours] = [postgres, cortex].map(|side| {
+                anyhow::Ok(
+                    side.connect()?.extended(&sql, &[Some(values[0].clone())], false)?.text(),
+                )
+            });
+            ensure!(theirs? == ours?, "the servers find different rows for {what}");
+            compare_cpu(
+                &format!("GIN search for {what}, reading {read}"),
+                POSTGRES_AND_US,
+                plan.runs,
+                |side| servers.sides[side].repeat(&sql, &values),
+            )?;
+        }
     }
     let mut tantivy = Peer::start("tantivy", "tantivy~=0.25", input.as_bytes())?;
     for (what, ranks) in [("1 word", &[10][..]), ("3 words", &[10, 30, 100])] {

@@ -78,7 +78,7 @@ impl Planner {
         let (terms, n_rows) = (self.own_terms(join, relation), estimator.table_rows(table.table));
         let share = estimator.terms_share(&table.finder, &terms, n_rows);
         let read = table.table.columns.iter().zip(relation.registers.clone());
-        let read = read.filter(|(_, register)| self.read.contains(register));
+        let read = read.filter(|(_, register)| self.read.contains_key(register));
         let read = read.map(|(column, position)| ScalarExpr::Column { position, ty: column.ty });
         let width = read.map(|column| estimator.width(&column)).sum();
         let estimates = candidates.iter().map(|it| table.estimate(estimator, it, share));

@@ -222,9 +222,15 @@ fn keys_by_terms(
     let (table, values) = (&search.table, (&query.parameters[..], &search.eval));
     let found =
         search.asked.filter.as_ref().and_then(|it| search_clauses(table, it, values, &|_| false));
-    let Some((index, clauses)) = found else { return Ok(None) };
-    let keys =
-        row_keys(view, table, index, &clauses, &storage_ranges(table.storage), search.shard)?;
+    let Some((plan, terms)) = found else { return Ok(None) };
+    let keys = row_keys(
+        view,
+        table,
+        plan.index,
+        &terms.clauses,
+        &storage_ranges(table.storage),
+        search.shard,
+    )?;
     let keys: Option<Vec<Bytes>> = keys.map(|it| it.take(n_max + 1).collect()).transpose()?;
     Ok(keys.filter(|it| it.len() <= n_max))
 }

@@ -1,6 +1,7 @@
 //! Searches in an inverted index. The entries of a term are in the order of their row keys, so the
 //! clauses are intersected by seeking each to the greatest row key that another has reached.
 
+mod posting;
 mod postings;
 
 use std::{
@@ -15,32 +16,47 @@ use cortex_shard_api::{
     key::{STORAGE_LEN, storage_prefix, terms::Clause},
 };
 
-use self::postings::{Postings, Source, tail};
+use self::{
+    posting::Posting,
+    postings::{Postings, Source},
+};
 use super::usable_index;
-use crate::{storage::key_order::Sought, txn::snapshot::ReadView};
+use crate::txn::snapshot::ReadView;
 
 /// The row keys of prefixes are sorted in memory. A clause that needs more is not used.
-const SORTED_BYTES_MAX: usize = 16 << 20;
+const SORTED_BYTES_MAX: usize = 32 << 20;
+
+/// Each term has a chunk of its row keys in memory. With thousands of terms, the chunks are smaller.
+const CHUNK_BYTES_MAX: usize = 32 << 10;
+const ALL_CHUNKS_BYTES_MAX: usize = 16 << 20;
 
 /// The rows that satisfy one clause.
 struct Matches {
     lists: Vec<Postings>,
     /// The current key of each list that has one, with the list's number. It is empty at first.
-    heads: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
+    heads: BinaryHeap<Reverse<(Posting, usize)>>,
     n_needed: usize,
 }
 
 impl Matches {
     /// Returns `from` if enough of the lists have it, and otherwise a later key before which no
     /// row matches.
-    #[inline]
-    fn seek(&mut self, source: &Source, from: &[u8]) -> Result<Option<&[u8]>, ShardError> {
+    #[inline(always)]
+    fn seek(&mut self, source: &Source, from: &Posting) -> Result<Option<&Posting>, ShardError> {
         if self.lists.len() == 1 && self.n_needed <= 1 {
             return self.lists[0].seek(source, from);
         }
+        self.seek_in_all(source, from)
+    }
+
+    fn seek_in_all(
+        &mut self,
+        source: &Source,
+        from: &Posting,
+    ) -> Result<Option<&Posting>, ShardError> {
         cortex_limits::check().map_err(cortex_shard_api::ValueError::from)?;
         while let Some(mut head) =
-            self.heads.peek_mut().filter(|it| it.0.0.is_empty() || *it.0.0 < *from)
+            self.heads.peek_mut().filter(|it| it.0.0 < *from || it.0.0 == Posting::default())
         {
             match self.lists[head.0.1].seek(source, from)? {
                 Some(key) => key.clone_into(&mut head.0.0),
@@ -49,9 +65,9 @@ impl Matches {
         }
         // No row before the n-th least head can be in n lists.
         Ok(match self.n_needed {
-            0 | 1 => self.heads.peek().map(|it| &*it.0.0),
+            0 | 1 => self.heads.peek().map(|it| &it.0.0),
             n => {
-                let mut keys: Vec<&[u8]> = self.heads.iter().map(|it| &*it.0.0).collect();
+                let mut keys: Vec<&Posting> = self.heads.iter().map(|it| &it.0.0).collect();
                 (keys.len() >= n).then(|| *keys.select_nth_unstable(n - 1).1)
             }
         })
@@ -62,34 +78,33 @@ impl Matches {
 pub(crate) struct RowKeys {
     source: Source,
     clauses: Vec<Matches>,
-    ranges: Vec<(Bytes, Bytes)>,
-    from: Vec<u8>,
+    /// The unread ranges, the first one last. An end of `None` is the end of the table.
+    ranges: Vec<(Posting, Option<Posting>)>,
+    from: Posting,
 }
 
 impl RowKeys {
     fn read_next(&mut self) -> Result<Option<Bytes>, ShardError> {
         let RowKeys { source, clauses, ranges, from } = self;
-        while let Some((start, end)) = ranges.get(ranges.partition_point(|it| it.1 <= **from)) {
-            if *start > **from {
-                start[..].clone_into(from);
+        while let Some((start, end)) = ranges.last() {
+            if start > from {
+                start.clone_into(from);
             }
-            let end = Sought::new(end);
-            while end.order_of(from).is_lt() {
+            while end.as_ref().is_none_or(|end| *from < *end) {
                 let mut is_match = true;
                 for clause in &mut *clauses {
-                    let Some(key) = clause.seek(source, tail(from))? else { return Ok(None) };
-                    if Sought::new(key).order_of(tail(from)).is_ne() {
-                        from.truncate(STORAGE_LEN);
-                        from.extend_from_slice(key);
-                        is_match = false;
+                    let Some(key) = clause.seek(source, from)? else { return Ok(None) };
+                    if key != from {
+                        (*from, is_match) = (key.clone(), false);
                     }
                 }
                 if is_match {
-                    let found = Bytes::copy_from_slice(from);
-                    from.push(0);
+                    let found = from.to_key(&storage_prefix(source.table.storage));
+                    from.advance();
                     return Ok(Some(found));
                 }
             }
+            ranges.pop();
         }
         Ok(None)
     }
@@ -113,8 +128,10 @@ pub(crate) fn row_keys(
     shard: ShardId,
 ) -> Result<Option<RowKeys>, ShardError> {
     usable_index(table, index, shard)?;
+    let n_terms: usize = clauses.iter().map(|it| it.terms.len()).sum();
+    let chunk_bytes_max = CHUNK_BYTES_MAX.min(ALL_CHUNKS_BYTES_MAX.div_ceil(n_terms.max(1)));
     let (source, mut budget, mut usable) = (
-        Source { view: view.clone(), table: table.clone(), index, shard },
+        Source { view: view.clone(), table: table.clone(), index, shard, chunk_bytes_max },
         SORTED_BYTES_MAX,
         Vec::new(),
     );
@@ -124,13 +141,20 @@ pub(crate) fn row_keys(
             .map(|it| Postings::open(&source, it, &mut budget).transpose())
             .collect::<Option<Result<Vec<_>, _>>>();
         let Some(lists) = lists.transpose()? else { continue };
-        let heads = (0..lists.len()).map(|number| Reverse((Vec::new(), number))).collect();
+        let heads = (0..lists.len()).map(|number| Reverse((Posting::default(), number))).collect();
         usable.push(Matches { lists, heads, n_needed: *n_needed });
     }
+    let prefix = storage_prefix(table.storage);
+    // `None` is beyond the table's keys.
+    let bound = |key: &[u8]| match key.starts_with(&prefix) {
+        true => Some(Posting::new(key, STORAGE_LEN)),
+        false => (*key < prefix[..]).then(Posting::default),
+    };
+    let ranges = ranges.iter().rev().filter_map(|(start, end)| Some((bound(start)?, bound(end))));
     Ok((!usable.is_empty()).then(|| RowKeys {
         source,
         clauses: usable,
-        ranges: ranges.to_vec(),
-        from: storage_prefix(table.storage).to_vec(),
+        ranges: ranges.collect(),
+        from: Posting::default(),
     }))
 }

@@ -12,7 +12,7 @@ use crate::storage::StorageError;
 
 const CACHE_LINE_BYTES: usize = 64;
 /// The processor itself reads ahead in longer values.
-const LOADED_LINES_MAX: usize = 8;
+const LOADED_LINES_MAX: usize = 4;
 
 /// Starts loading the first bytes into the processor's cache.
 fn preload(bytes: &[u8]) {

@@ -17,7 +17,7 @@ use super::{
     page::Page,
     prefix_of,
 };
-use crate::storage::{gaps::Span, key_order::Sought};
+use crate::storage::gaps::Span;
 
 /// Storages that a map remembers. A full map is cleared, and reads fill it again.
 const STORAGES_MAX: usize = 4_096;
@@ -127,13 +127,12 @@ pub(super) struct Run(Arc<[Extent]>);
 impl Run {
     /// Returns the position of the first file that does not end before the key.
     fn position(&self, key: &[u8]) -> usize {
-        let key = Sought::new(key);
-        self.0.partition_point(|extent| key.order_of(&extent.last).is_lt())
+        self.0.partition_point(|extent| *extent.last < *key)
     }
 
     pub(super) fn containing(&self, key: &[u8]) -> Option<&File> {
         let extent = self.0.get(self.position(key))?;
-        Sought::new(key).order_of(&extent.first).is_le().then_some(&extent.file)
+        (*extent.first <= *key).then_some(&extent.file)
     }
 
     /// Returns `None` if the run has no key in the span.

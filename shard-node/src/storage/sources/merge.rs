@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lsm_tree::Error;
 
 use super::{Scan, files::FileCursor, memtable::MemoryCursor};
-use crate::storage::{StorageError, Visitor, gaps::Span, key_order::Sought};
+use crate::storage::{StorageError, Visitor, gaps::Span};
 
 /// A position in a source that has one version of each key.
 pub(super) enum Cursor {
@@ -145,10 +145,8 @@ impl Merge {
             return ControlFlow::Continue(());
         };
         let (page, visited) = cursor.entry();
-        let last = Sought::new(page.key(page.len() - 1));
-        if !self.scan.reverse
-            && newer.iter().chain(&*older).all(|it| last.order_of(it.key()).is_gt())
-        {
+        let last = page.key(page.len() - 1);
+        if !self.scan.reverse && newer.iter().chain(&*older).all(|it| it.key() > last) {
             let end = page.position(&self.scan.span.1);
             for at in visited + 1..end {
                 if let Some(value) = page.value_range(at) {

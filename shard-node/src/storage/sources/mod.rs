@@ -5,6 +5,7 @@
 
 mod batch;
 mod cache;
+mod directory;
 mod file;
 mod files;
 mod memtable;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock, IndexBlock, util::SliceIndexes};
 
-use crate::storage::key_order::Sought;
+use super::directory::Directory;
 
 /// Memory of a cached page besides its entries.
 const OVERHEAD_BYTES: usize = 192;
@@ -20,6 +20,8 @@ pub(super) struct Page {
     data: Bytes,
     /// 0, then the end of each key in `data`, then the end of each value.
     ends: Box<[u32]>,
+    /// Only an index page has one.
+    directory: Option<Box<Directory>>,
 }
 
 /// Collects the entries of a block.
@@ -65,7 +67,7 @@ impl Builder {
             data.extend_from_slice(value.unwrap_or_default());
             self.ends.push(data.len() as u32 | if value.is_some() { 0 } else { DELETED });
         }
-        Page { data: data.into(), ends: self.ends.into() }
+        Page { data: data.into(), ends: self.ends.into(), directory: None }
     }
 }
 
@@ -97,12 +99,14 @@ impl Page {
             handle[8..].copy_from_slice(&item.size.to_le_bytes());
             handles.push(handle);
         }
-        builder.finish(handles.iter().map(|handle| Some(&handle[..])))
+        let page = builder.finish(handles.iter().map(|handle| Some(&handle[..])));
+        let directory = Directory::new((0..page.len()).map(|at| page.key(at))).map(Box::new);
+        Page { directory, ..page }
     }
 
     /// Returns a page without entries that only holds the block's bytes.
     pub(super) fn of_filter(block: Block) -> Page {
-        Page { data: block.data.into(), ends: Box::new([0]) }
+        Page { data: block.data.into(), ends: Box::new([0]), directory: None }
     }
 
     pub(super) fn data(&self) -> &Bytes {
@@ -110,7 +114,10 @@ impl Page {
     }
 
     pub(super) fn memory(&self) -> usize {
-        OVERHEAD_BYTES + self.data.len() + size_of_val(&*self.ends)
+        OVERHEAD_BYTES
+            + self.data.len()
+            + size_of_val(&*self.ends)
+            + self.directory.as_ref().map_or(0, |it| it.memory())
     }
 
     #[inline]
@@ -157,10 +164,11 @@ impl Page {
 
     /// Returns the number of keys below `key`.
     pub(super) fn position(&self, key: &[u8]) -> usize {
-        let (mut low, mut high, key) = (0, self.len(), Sought::new(key));
+        let Range { start: mut low, end: mut high } =
+            self.directory.as_ref().map_or(0..self.len(), |it| it.candidates(key));
         while low < high {
             let middle = low.midpoint(high);
-            if key.order_of(self.key(middle)).is_lt() { low = middle + 1 } else { high = middle }
+            if self.key(middle) < key { low = middle + 1 } else { high = middle }
         }
         low
     }
