@@ -110,12 +110,22 @@ fn term_condition(keys: &[(Expr, ScalarExpr)], filter: &Expr, depth: usize) -> O
         }
         _ => return None,
     };
-    let argument = |(arg, ty): (&Expr, &SqlType)| match keys.iter().find(|it| it.0 == *arg) {
+    let key =
+        |arg: &Expr, ty| keys.iter().find(|it| it.0 == *arg && compare_alike(it.1.ty().ty, ty));
+    let argument = |(arg, ty): (&Expr, &SqlType)| match key(arg, *ty) {
         Some((_, key)) => Some(key.clone()),
         None => Some(ScalarExpr::literal(datum(literal(arg)?.0, *ty)?, *ty)),
     };
     let args = args.into_iter().zip(types).map(argument).collect::<Option<_>>()?;
     Some(ScalarExpr::Call { function: name.to_owned(), args, ty: SqlType::Bool.into() })
+}
+
+/// A cast that keeps the bytes, such as from `text[]` to `citext[]`, leaves no node in a filter. Only
+/// the type of the argument shows that it is compared differently than the key.
+fn compare_alike(key: SqlType, argument: SqlType) -> bool {
+    let is_text =
+        |ty: SqlType| matches!(ty.element().unwrap_or(ty), SqlType::Text | SqlType::Varchar);
+    key == argument || is_text(key) && is_text(argument)
 }
 
 /// An expression over the row as one over the table's columns by name.

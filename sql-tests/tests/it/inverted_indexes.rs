@@ -187,6 +187,22 @@ fn only_exact_searches_skip_the_check_of_the_rows() -> Result<()> {
 }
 
 #[test]
+fn cast_to_a_type_with_another_equality_finds_all_rows() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple(
+        r#"CREATE EXTENSION citext; CREATE TABLE t (a text[], b varchar[], c citext[]);
+           INSERT INTO t VALUES ('{a}', '{a}', '{a}'), ('{A}', '{"a "}', '{A}');
+           CREATE INDEX ON t USING gin (a, b, (c::text[])); SET cortex.row_executor = off"#,
+    )?;
+    for key in ["a::citext[]", "b::bpchar[]", "c"] {
+        let found = client.simple(&format!("SELECT 1 FROM t WHERE {key} && '{{a}}'"))?.text();
+        ensure!(found.len() == 2, "{key}: {found:?}");
+    }
+    Ok(())
+}
+
+#[test]
 fn an_index_filters_a_vector_search_and_serves_parameters() -> Result<()> {
     let server = CortexServer::start(2)?;
     let mut client = server.connect()?;
