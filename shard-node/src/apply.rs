@@ -149,7 +149,7 @@ impl<'a> Applier<'a> {
             other => StorageError::Corrupt(other.to_string()),
         };
         let n_found = Cell::new(0);
-        let chunks = self.log.replay(range).filter_map(|entry| {
+        let mut chunks = self.log.replay(range).filter_map(|entry| {
             let decoded = entry.map_err(log_error).and_then(|it| Ok(Entry::decode(&it.payload)?));
             match decoded {
                 Ok(Entry::Chunk { ops, .. }) => {
@@ -174,29 +174,32 @@ impl<'a> Applier<'a> {
             }
             return check_number();
         }
-        let on_change = &mut self.on_change;
-        let ops = chunks.flat_map(|ops: Result<StoredOps, StorageError>| {
-            let (ops, error) = match ops {
-                Ok(ops) => (Some(ops), None),
-                Err(error) => (None, Some(Err(error))),
-            };
-            ops.into_iter().flatten().map(|op| op.map_err(StorageError::from)).chain(error)
-        });
-        let ops = ops.inspect(|op| {
-            if let (Some(on_change), Ok(op)) = (&mut *on_change, op) {
-                on_change(index, op);
+        // Nested iterator adapters would copy each of millions of operations several times.
+        let mut current: Option<StoredOps> = None;
+        let mut next_op = || loop {
+            if let Some(op) = current.as_mut().and_then(Iterator::next) {
+                let op = op?;
+                if let Some(on_change) = &mut self.on_change {
+                    on_change(index, &op);
+                }
+                return Ok(Some(op));
             }
-        });
-        let mut ops = ops.peekable();
-        while let Some(head) = ops.peek() {
-            let keyspace = match head {
-                Ok(op) => op.keyspace,
-                Err(error) => return Err(error.clone()),
-            };
-            let mut of_keyspace = std::iter::from_fn(|| {
-                ops.next_if(|op| op.as_ref().map_or(true, |op| op.keyspace == keyspace))
+            current = chunks.next().transpose()?;
+            if current.is_none() {
+                return Ok::<_, StorageError>(None);
+            }
+        };
+        let mut head = next_op()?;
+        while let Some(first) = head.take() {
+            let keyspace = first.keyspace;
+            let rest = std::iter::from_fn(|| match next_op() {
+                Ok(Some(op)) if op.keyspace != keyspace => {
+                    head = Some(op);
+                    None
+                }
+                op => op.transpose(),
             });
-            self.storage.ingest(keyspace, &mut of_keyspace)?;
+            self.storage.ingest(keyspace, &mut std::iter::once(Ok(first)).chain(rest.fuse()))?;
         }
         check_number()
     }

@@ -86,8 +86,7 @@ pub fn each_term_entry(
         };
         cortex_limits::guard(|| match (index.bm25(), key.ty(table)) {
             (Some(spec), _) => terms::bm25::each_entry(spec, value, add),
-            (None, Some(ty)) => terms::of_value(value, ty)
-                .map(|all| all.iter().for_each(|it| add(it, Bytes::new()))),
+            (None, Some(ty)) => terms::each_term(value, ty, |term| add(term, Bytes::new())),
             (None, None) => Ok(()),
         })??;
     }

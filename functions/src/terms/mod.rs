@@ -22,27 +22,36 @@ pub use self::plan::{TermPlan, TermSearch, gin_indexes, search_clauses, uncast};
 use self::search::Search;
 use crate::kernels::values::text;
 
-/// Returns the terms of a value, possibly with duplicates.
-pub(crate) fn of_value(value: &Datum, ty: SqlType) -> Result<Vec<Vec<u8>>, ValueError> {
-    Ok(match (value, ty) {
-        (Datum::Null, _) => Vec::new(),
+/// Passes the terms of a value to `found`, possibly with duplicates.
+pub(crate) fn each_term(
+    value: &Datum,
+    ty: SqlType,
+    mut found: impl FnMut(&[u8]),
+) -> Result<(), ValueError> {
+    match (value, ty) {
+        (Datum::Null, _) => {}
         (Datum::Array(array), SqlType::Array(ty)) => {
-            array.elements.iter().filter(|it| !it.is_null()).map(|it| of_element(it, *ty)).collect()
+            let elements = array.elements.iter().filter(|it| !it.is_null());
+            elements.for_each(|it| found(&of_element(it, *ty)));
         }
         (_, SqlType::Tsvector) => {
-            let mut terms = Vec::new();
             Vector::parse_some(text(value)?, |lexeme| {
-                terms.push(lexeme.into());
+                found(lexeme.as_bytes());
                 false
             })?;
-            terms
         }
-        (_, SqlType::Jsonb) => json::of_document(text(value)?, true)?,
-        (_, SqlType::Hstore) => hstore::pairs(text(value)?)
-            .flat_map(|(key, value)| [of_key(&key), of_pair(&key, value.as_deref())])
-            .collect(),
-        _ => trigrams::of_text(text(value)?).into_iter().map(of_trigram).collect(),
-    })
+        (_, SqlType::Jsonb) => {
+            json::of_document(text(value)?, true)?.iter().for_each(|it| found(it))
+        }
+        (_, SqlType::Hstore) => {
+            for (key, value) in hstore::pairs(text(value)?) {
+                found(&of_key(&key));
+                found(&of_pair(&key, value.as_deref()));
+            }
+        }
+        _ => trigrams::of_text(text(value)?).into_iter().for_each(|it| found(&of_trigram(it))),
+    }
+    Ok(())
 }
 
 fn of_element(element: &Datum, ty: SqlType) -> Vec<u8> {

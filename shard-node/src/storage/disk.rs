@@ -22,6 +22,7 @@ use bytes::Bytes;
 use either::Either;
 use fjall::{
     AbstractTree, CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable,
+    config::PartitioningPolicy,
 };
 
 use parking_lot::Mutex;
@@ -157,11 +158,16 @@ impl DiskStorage {
                 Keyspace::Index => INDEX_MEMTABLE_BYTES,
                 Keyspace::Kv | Keyspace::Meta => SMALL_MEMTABLE_BYTES,
             };
-            database.keyspace(keyspace.name(), || {
-                KeyspaceCreateOptions::default()
-                    .max_memtable_size(memtable)
-                    .manual_journal_persist(true)
-            })
+            let mut options = KeyspaceCreateOptions::default()
+                .max_memtable_size(memtable)
+                .manual_journal_persist(true);
+            if keyspace == Keyspace::Index {
+                // Below level 0, a file has millions of entries. Writing one filter for all of them misses
+                // the processor's cache for every bit.
+                options = options
+                    .filter_block_partitioning_policy(PartitioningPolicy::new([false, true]));
+            }
+            database.keyspace(keyspace.name(), || options)
         };
         let keyspaces = [
             open(Keyspace::Rows)?,

@@ -128,6 +128,25 @@ proptest! {
 }
 
 #[test]
+fn partitioned_filter_admits_every_key() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let storage = open(&directory);
+    let key = |n: u32| Bytes::from([1, n].map(u32::to_be_bytes).concat());
+    // Each key has a block of its own, so each read asks the filter. A partition has about 3,300 keys.
+    let (n_keys, value) = (7_000, Some(Bytes::from(vec![0; 4 << 10])));
+    let op = |n: u32| Ok(Op { keyspace: Keyspace::Index, key: key(2 * n), value: value.clone() });
+    storage.ingest(Keyspace::Index, &mut (0..n_keys).map(op)).expect("a file");
+    let snapshot = storage.snapshot();
+    for n in 0..2 * n_keys {
+        assert_eq!(
+            snapshot.get(Keyspace::Index, &key(n)).expect("a read").is_some(),
+            n % 2 == 0,
+            "{n}"
+        );
+    }
+}
+
+#[test]
 fn a_flush_asks_for_a_new_snapshot_and_a_write_does_not() {
     let directory = tempfile::tempdir().expect("a directory");
     let storage = open(&directory);
