@@ -170,9 +170,9 @@ impl Run<'_> {
                 continue;
             }
             cursor.has_matched = true;
-            if self.holds(&step.filter).await? {
+            if step.filter.is_empty() || self.holds(&step.filter).await? {
                 let Some(next) = steps.get(depth) else { return Ok(true) };
-                cursors.push(self.open(next, None).await?);
+                cursors.push(Box::pin(self.open(next, None)).await?);
             }
         }
     }

@@ -87,7 +87,7 @@ impl<'p> Groups<'p> {
         }
         for (aggregate, state) in grouping.aggregates.iter().zip(&mut self.groups[position].states)
         {
-            if run.holds(aggregate.filter.as_slice()).await? {
+            if aggregate.filter.is_none() || run.holds(aggregate.filter.as_slice()).await? {
                 state.add(aggregate, run).await?;
             }
         }
@@ -141,6 +141,12 @@ impl State {
         self.value = match &aggregate.function {
             Function::Count => known,
             _ if self.count == 1 => value,
+            Function::Sum { .. }
+                if let (Datum::Int8(known), Datum::Int8(value)) = (&known, &value)
+                    && let Some(sum) = known.checked_add(*value) =>
+            {
+                Datum::Int8(sum)
+            }
             Function::Sum { add, .. } => scalar::evaluate(add, &[known, value], &[], &run.eval)?,
             Function::Least if scalar::compare(&value, &known, ty).is_lt() => value,
             Function::Greatest if scalar::compare(&value, &known, ty).is_gt() => value,

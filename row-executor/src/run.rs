@@ -244,7 +244,8 @@ impl<'a> Run<'a> {
     async fn prepare(&mut self, expr: &Expr) -> Result<(), Halt> {
         for subquery in &expr.subqueries {
             if subquery.is_correlated || !self.computed.contains(&subquery.register) {
-                self.registers[subquery.register] = self.subquery(subquery).await?;
+                // A future is copied when it is created, so those of each row box their rare parts.
+                self.registers[subquery.register] = Box::pin(self.subquery(subquery)).await?;
                 self.computed.extend((!subquery.is_correlated).then_some(subquery.register));
             }
         }

@@ -352,12 +352,7 @@ impl<'p> Scan<'p> {
         let (access, stream @ Stream { path, shard, reads_entries, .. }) =
             (self.access, &self.streams[position]);
         if *reads_entries && !path.is_index_only {
-            let (client, context) = run.reach(*shard).await?;
-            let request =
-                GetRequest { context, table: access.table.clone(), keys: vec![stored.key] };
-            let found = client.get(request).await?.pop().flatten();
-            stored = found.ok_or_else(|| Halt::internal("an index has an entry without a row"))?;
-            run.charge(stored.value.len() / BYTES_PER_UNIT)?;
+            stored = Box::pin(fetch_row(run, access, *shard, stored.key)).await?;
         }
         let registers = &mut run.registers[self.first_register..];
         if access.needs_identity {
@@ -527,6 +522,20 @@ impl Stream<'_> {
         let (edge, is_backward) = (self.edge(last), self.is_backward());
         cut(&mut self.unread, &edge, is_backward);
     }
+}
+
+/// Reads the row of an index entry.
+async fn fetch_row(
+    run: &mut Run<'_>,
+    access: &TableAccess,
+    shard: ShardId,
+    key: Bytes,
+) -> Result<StoredRow, Halt> {
+    let (client, context) = run.reach(shard).await?;
+    let request = GetRequest { context, table: access.table.clone(), keys: vec![key] };
+    let found = client.get(request).await?.pop().flatten();
+    let stored = found.ok_or_else(|| Halt::internal("an index has an entry without a row"))?;
+    run.charge(stored.value.len() / BYTES_PER_UNIT).map(|()| stored)
 }
 
 /// Keeps the keys below `edge`, or the others.

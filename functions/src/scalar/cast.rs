@@ -31,6 +31,10 @@ pub fn cast(
     if matches!(value, Datum::Null) {
         return Ok(Datum::Null);
     }
+    // Sums and comparisons widen an integer for every row.
+    if let (Datum::Int4(value), SqlType::Int4, SqlType::Int8) = (&value, from.ty, to.ty) {
+        return Ok(Datum::Int8(i64::from(*value)));
+    }
     if from != to && RowTypeId::of(to).is_some() {
         return cortex_limits::guard(|| {
             super::rows::to_row_type(value, from, to, explicit, context)

@@ -59,8 +59,16 @@ pub fn evaluate(
                 return value;
             }
             let call = bound_call(function).ok_or_else(|| unknown_signature(function))?;
-            let args = args.iter().map(eval).collect::<Result<Vec<_>, _>>()?;
-            dispatch(&call, &args, context)
+            if let [ScalarExpr::Column { position, .. }] = args[..]
+                && let Some(value) = row.get(position..=position)
+            {
+                return dispatch(&call, value, context);
+            }
+            let mut values = Vec::with_capacity(args.len());
+            for arg in args {
+                values.push(eval(arg)?);
+            }
+            dispatch(&call, &values, context)
         }
         ScalarExpr::Cast { arg, to, explicit } => {
             cast(eval(arg)?, arg.ty(), *to, *explicit, context)

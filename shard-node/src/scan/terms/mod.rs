@@ -27,8 +27,8 @@ use crate::txn::snapshot::ReadView;
 const SORTED_BYTES_MAX: usize = 32 << 20;
 
 /// Each term has a chunk of its row keys in memory. With thousands of terms, the chunks are smaller.
-const CHUNK_BYTES_MAX: usize = 32 << 10;
-const ALL_CHUNKS_BYTES_MAX: usize = 16 << 20;
+const CHUNK_KEYS_MAX: usize = 1 << 10;
+const ALL_CHUNKS_KEYS_MAX: usize = 1 << 18;
 
 /// The rows that satisfy one clause.
 struct Matches {
@@ -129,9 +129,9 @@ pub(crate) fn row_keys(
 ) -> Result<Option<RowKeys>, ShardError> {
     usable_index(table, index, shard)?;
     let n_terms: usize = clauses.iter().map(|it| it.terms.len()).sum();
-    let chunk_bytes_max = CHUNK_BYTES_MAX.min(ALL_CHUNKS_BYTES_MAX.div_ceil(n_terms.max(1)));
+    let chunk_keys_max = CHUNK_KEYS_MAX.min(ALL_CHUNKS_KEYS_MAX.div_ceil(n_terms.max(1)));
     let (source, mut budget, mut usable) = (
-        Source { view: view.clone(), table: table.clone(), index, shard, chunk_bytes_max },
+        Source { view: view.clone(), table: table.clone(), index, shard, chunk_keys_max },
         SORTED_BYTES_MAX,
         Vec::new(),
     );

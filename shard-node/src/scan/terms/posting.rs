@@ -16,8 +16,22 @@ pub(super) struct Posting {
 }
 
 impl Posting {
-    /// Takes the bytes of `key` from `at` on.
+    /// Like `new`, but faster. Returns `None` for more than 16 bytes, and for a very short key.
     #[inline(always)]
+    pub fn short(key: &[u8], at: usize) -> Option<Posting> {
+        let (bytes, last) = (key.get(at..)?, u64::from_be_bytes(*key.last_chunk()?));
+        let length = bytes.len() as u64;
+        let words = match length {
+            1..=8 => (last << (8 * (8 - length)), 0, length),
+            9..=16 => {
+                (u64::from_be_bytes(*bytes.first_chunk()?), last << (8 * (16 - length)), length)
+            }
+            _ => return None,
+        };
+        Some(Posting { words, rest: None })
+    }
+
+    /// Takes the bytes of `key` from `at` on.
     pub fn new(key: &[u8], at: usize) -> Posting {
         let length = key.len().saturating_sub(at);
         let last = word_at(key, at + 16) & !0xff | length.min(INLINE_BYTES) as u64;
@@ -73,6 +87,10 @@ mod tests {
         for key in &keys {
             let mut posting = Posting::new(key, 1);
             assert_eq!(posting.to_key(&[7]), key);
+            assert_eq!(
+                Posting::short(key, 1).as_ref(),
+                (8..=17).contains(&key.len()).then_some(&posting)
+            );
             for other in &keys {
                 assert_eq!(posting.cmp(&Posting::new(other, 1)), key.cmp(other));
             }

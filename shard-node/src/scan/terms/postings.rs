@@ -23,7 +23,7 @@ pub(super) struct Source {
     pub index: usize,
     pub shard: ShardId,
     /// At least 1.
-    pub chunk_bytes_max: usize,
+    pub chunk_keys_max: usize,
 }
 
 /// Row keys without their storage prefix. They are read in chunks, which grow while the search
@@ -33,6 +33,8 @@ pub(super) struct Postings {
     /// `None` if no entry follows the chunk.
     term: Option<Term>,
     chunk: Vec<Posting>,
+    /// The size at which the chunk is full. Long keys reduce it.
+    n_keys_max: usize,
     at: usize,
     /// Seeks that the chunk has answered.
     n_hits: usize,
@@ -78,21 +80,37 @@ impl Postings {
         Ok(self.chunk.get(self.at))
     }
 
+    fn is_full(&self) -> bool {
+        self.chunk.len() >= self.n_keys_max
+    }
+
+    /// Adds a key of any length. Inlining it would slow down the loop over short keys.
+    #[inline(never)]
+    fn push(&mut self, entry: &[u8], at: usize) {
+        let posting = Posting::new(entry, at);
+        self.n_keys_max =
+            self.n_keys_max.saturating_sub(posting.memory() / size_of::<Posting>() - 1);
+        self.chunk.push(posting);
+    }
+
     fn read_chunk(&mut self, source: &Source, from: &Posting) -> Result<(), ShardError> {
         cortex_limits::check().map_err(ValueError::from)?;
         let Some(term) = self.term.take() else { return Ok(()) };
-        let n_wanted = STEPS_PER_SEEK * self.n_hits.max(1) * size_of::<Posting>();
-        let mut n_bytes_left = n_wanted.min(source.chunk_bytes_max);
+        self.n_keys_max = (STEPS_PER_SEEK * self.n_hits.max(1)).min(source.chunk_keys_max);
         self.chunk.clear();
         (self.at, self.n_hits) = (0, 0);
         let range = KeyRange { start: from.to_key(&term.start), end: key::prefix_end(&term.start) };
-        let read = source.view.visit_entries(range, &mut |entry, _| {
-            let posting = Posting::new(entry, term.start.len());
-            n_bytes_left = n_bytes_left.saturating_sub(posting.memory());
-            self.chunk.push(posting);
-            if n_bytes_left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        let (list, at) = (&mut *self, term.start.len());
+        let read = source.view.visit_entries(range, &mut move |entry, _| {
+            match Posting::short(entry, at) {
+                Some(posting) if list.chunk.len() < list.chunk.capacity() => {
+                    list.chunk.push(posting)
+                }
+                _ => list.push(entry, at),
+            }
+            if list.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
-        self.term = (n_bytes_left == 0).then_some(term);
+        self.term = self.is_full().then_some(term);
         read.map_err(|error| storage_error(source.shard, error))
     }
 }

@@ -17,7 +17,7 @@ const LOADED_LINES_MAX: usize = 4;
 /// Starts loading the first bytes into the processor's cache.
 fn preload(bytes: &[u8]) {
     let lines = bytes.iter().step_by(CACHE_LINE_BYTES).take(LOADED_LINES_MAX);
-    black_box(lines.fold(0, |all, byte| all ^ byte));
+    black_box(lines.chain(bytes.last()).fold(0, |all, byte| all ^ byte));
 }
 
 impl Sources {
@@ -46,9 +46,15 @@ impl Sources {
             }
             for (page, ..) in &pages {
                 black_box((
-                    page.len().checked_sub(1).map(|last| page.key_range(last)),
+                    page.len()
+                        .checked_sub(1)
+                        .map(|last| (page.key_range(0), page.value_range(last))),
                     page.data().first().copied(),
                 ));
+            }
+            for (page, ..) in &pages {
+                let keys_end = page.len().checked_sub(1).map_or(0, |last| page.key_range(last).end);
+                preload(&page.data()[..keys_end]);
             }
             let places = Vec::from_iter(pages.iter().map(|(page, key, _)| page.find(key)));
             for ((page, ..), place) in pages.iter().zip(&places) {
