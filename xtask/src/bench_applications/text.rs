@@ -4,6 +4,7 @@ use std::{
     fmt::Write,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     path::Path,
+    time::Duration,
 };
 
 use anyhow::{Result, ensure};
@@ -17,6 +18,9 @@ use crate::{
 
 /// The words have the frequencies of Zipf's law, without the ranks that stop words would have.
 const RANKS: std::ops::Range<f64> = 10.0..100_000.0;
+
+/// CortexDB deletes a dropped index after 10 seconds. That work must not count for the next build.
+const DELETION_WAIT: Duration = Duration::from_secs(11);
 
 const MATCHES: &str = "FROM documents WHERE words @@ plainto_tsquery('english', $1)";
 /// CortexDB's index contains the primary key, so only the second value needs the rows.
@@ -110,8 +114,12 @@ fn load(servers: &Servers, plan: &Plan, input: &str) -> Result<()> {
             .measure(&["CHECKPOINT"], || side.execute(&[sql]).map(|()| plan.documents))?
             .cpu_us())
     };
-    compare_cpu("GIN build, per document", POSTGRES_AND_US, 1, |side| {
-        build(side, "CREATE INDEX ON documents USING gin (words)")
+    compare_cpu("GIN build, per document", POSTGRES_AND_US, plan.runs, |side| {
+        servers.sides[side].execute(&["DROP INDEX IF EXISTS by_words"])?;
+        if side == 1 {
+            std::thread::sleep(DELETION_WAIT);
+        }
+        build(side, "CREATE INDEX by_words ON documents USING gin (words)")
     })?;
     let micros =
         build(1, "CREATE INDEX ON documents USING bm25 (body) WITH (text_config = 'english')")?;
