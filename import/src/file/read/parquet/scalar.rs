@@ -63,18 +63,18 @@ pub enum Scalar {
 impl Scalar {
     pub fn of(field: &Type) -> Result<Scalar> {
         let (info, physical) = (field.get_basic_info(), field.get_physical_type());
-        let tick = |unit| match unit {
-            TimeUnit::MILLIS(_) => 1_000_000,
-            TimeUnit::MICROS(_) => 1000,
-            TimeUnit::NANOS(_) => 1,
+        let tick = |unit: &TimeUnit| match unit {
+            TimeUnit::MILLIS => 1_000_000,
+            TimeUnit::MICROS => 1000,
+            TimeUnit::NANOS => 1,
         };
         use ConvertedType as C;
-        Ok(match (info.logical_type(), info.converted_type()) {
-            (Some(LogicalType::Timestamp { is_adjusted_to_u_t_c: is_utc, unit }), _) => {
-                Scalar::Timestamp { tick: tick(unit), is_utc }
+        Ok(match (info.logical_type_ref(), info.converted_type()) {
+            (Some(LogicalType::Timestamp(it)), _) => {
+                Scalar::Timestamp { tick: tick(&it.unit), is_utc: it.is_adjusted_to_u_t_c }
             }
-            (Some(LogicalType::Time { is_adjusted_to_u_t_c: is_utc, unit }), _) => {
-                Scalar::Time { tick: tick(unit), is_utc }
+            (Some(LogicalType::Time(it)), _) => {
+                Scalar::Time { tick: tick(&it.unit), is_utc: it.is_adjusted_to_u_t_c }
             }
             (Some(LogicalType::Uuid), _) => Scalar::Uuid,
             (Some(LogicalType::Float16), _) => Scalar::Half,
