@@ -35,6 +35,8 @@ use crate::{
 const SHARDS: usize = 3;
 /// The folder whose data has a second database and a second role.
 const WITH_ROLES: &str = "format2-8fe4873";
+/// The folder in which that role has only the privileges that it was granted.
+const WITH_PRIVILEGES: &str = "format3-7a5e2ad";
 /// A debug build opens the directory in about a second.
 const KILLED_AFTER: [Duration; 5] = [
     Duration::from_millis(60),
@@ -68,13 +70,13 @@ pub(crate) fn unpack(archive: &Path, to: &Path) -> Result<()> {
 }
 
 /// Runs all of the release's recorded queries in one session.
-fn ask(format: &Path, target: &Target, label: &'static str) -> Result<()> {
+fn ask(format: &Path, target: &Target, labels: &[&'static str]) -> Result<()> {
     let answers = format.join("answers.slt");
     let case = Case {
         target: target.clone(),
         protocol: Protocol::Simple,
         engine: "cortexdb",
-        labels: vec![label],
+        labels: labels.to_vec(),
         setup: vec!["SET timezone = 'UTC'".into()],
         tables: Arc::default(),
     };
@@ -87,16 +89,46 @@ fn ask(format: &Path, target: &Target, label: &'static str) -> Result<()> {
         outcome.failures.iter().map(|(line, error)| format!("line {line}: {error}")).collect();
     ensure!(failures.is_empty(), "{}\n{}", answers.display(), failures.join("\n"));
     if format.ends_with(WITH_ROLES) {
-        ask_other_logins(target)?;
+        ask_second_database(target)?;
+        ask_as_superuser_role(target)?;
+    } else if format.ends_with(WITH_PRIVILEGES) {
+        ask_second_database(target)?;
+        ask_as_restricted_role(target)?;
     }
     Ok(())
 }
 
-/// The second database keeps its rows, and a role keeps its password, settings and access.
-fn ask_other_logins(target: &Target) -> Result<()> {
+fn ask_second_database(target: &Target) -> Result<()> {
     let second = Target { database: "second".into(), ..target.clone() };
     let people = Client::connect(&second)?.simple("select count(*), max(note) from people")?;
     ensure!(people.text() == [[Some("300".to_owned()), Some("second 99".to_owned())]]);
+    Ok(())
+}
+
+/// Checks that a role keeps its password, settings, privileges and policy, and gains no access.
+fn ask_as_restricted_role(target: &Target) -> Result<()> {
+    let worker = Target { user: "worker".into(), ..target.clone() };
+    let visible =
+        "select concat_ws('|', count(id), min(tenant), max(tenant), all_notes()) from notes3";
+    for (sql, expected) in [
+        ("show statement_timeout", "77s"),
+        ("show is_superuser", "off"),
+        (visible, "150|3|3|2970"),
+        ("select count(*) from kid", "permission denied for table kid"),
+        ("update app.t set v = 'w' where id = 1", "permission denied for schema app"),
+        ("select doc from notes3", "permission denied for table notes3"),
+    ] {
+        match ask_with_password(&worker, "w0rker", sql) {
+            Ok(found) => ensure!(found.as_deref() == Some(expected), "{sql}: {found:?}"),
+            Err(error) => ensure!(format!("{error:#}").ends_with(expected), "{sql}: {error:#}"),
+        }
+    }
+    ensure!(ask_with_password(&worker, "other", "select 1")?.is_none());
+    Ok(())
+}
+
+/// Checks that a role from before privileges keeps its password, settings and access.
+fn ask_as_superuser_role(target: &Target) -> Result<()> {
     let worker = Target { user: "worker".into(), ..target.clone() };
     for (sql, expected) in [
         ("show statement_timeout", "77s"),
@@ -139,7 +171,7 @@ fn a_released_data_directory_opens_whole() -> Result<()> {
             open_and_kill(&data, after)?;
         }
         let mut server = CortexServer::open(directory, SHARDS)?;
-        ask(&format, &server.target, "embedded").with_context(|| server.log())?;
+        ask(&format, &server.target, &["embedded"]).with_context(|| server.log())?;
         let before = counts(&mut server.connect()?)?;
         server.stop()?;
         server.restart()?;
@@ -225,7 +257,7 @@ fn a_released_cluster_opens_whole() -> Result<()> {
             ..ClusterOptions::new(SHARDS, 1)?
         };
         let mut cluster = ClusterServer::start_with(options)?;
-        ask(&format, &cluster.target(1)?, "cluster").with_context(|| cluster.logs())?;
+        ask(&format, &cluster.target(1)?, &["cluster"]).with_context(|| cluster.logs())?;
         let before = counts(&mut cluster.connect(1)?)?;
         cluster.kill(Node::Shard(2))?;
         cluster.restart(Node::Shard(2))?;
@@ -243,7 +275,7 @@ fn released_backup_restores_whole() -> Result<()> {
         let (backup, data) = (directory.path().join("backup"), directory.path().join("data"));
         done(program("restore")?.arg(backup).arg(data))?;
         let server = CortexServer::open(directory, SHARDS)?;
-        ask(&format, &server.target, "embedded").with_context(|| server.log())?;
+        ask(&format, &server.target, &["embedded", "backup"]).with_context(|| server.log())?;
     }
     Ok(())
 }
@@ -257,7 +289,8 @@ fn released_backup_restores_whole_as_a_cluster() -> Result<()> {
         done(program("restore")?.arg(backup).arg(&nodes).arg("--cluster"))?;
         let options = ClusterOptions { directory: Some(nodes), ..ClusterOptions::new(SHARDS, 1)? };
         let mut cluster = ClusterServer::start_with(options)?;
-        ask(&format, &cluster.target(1)?, "cluster").with_context(|| cluster.logs())?;
+        ask(&format, &cluster.target(1)?, &["cluster", "backup"])
+            .with_context(|| cluster.logs())?;
         cluster.stop_all()?;
     }
     Ok(())

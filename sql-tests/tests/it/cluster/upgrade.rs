@@ -82,7 +82,7 @@ fn a_cluster_is_upgraded_in_the_reverse_order() -> Result<()> {
     upgrade(&before, &order, "async").map(drop)
 }
 
-/// The previous release applied entries before their commit. Such an entry is no acknowledged
+/// A leader of the previous release may hold an uncommitted entry. That entry is no acknowledged
 /// commit, so the old leader must give it up, and not report its new leader as outdated.
 #[test]
 #[ignore = "needs the previous release: part of .ci/nightly"]
