@@ -156,7 +156,19 @@ impl Default for RoutineOptions {
 
 /// Caches the compiled body. A clone is empty, because a routine is cloned to be changed.
 #[derive(Debug, Default)]
-pub struct CompiledBody(OnceLock<Result<Arc<Program>, PlanError>>);
+pub struct CompiledBody(OnceLock<Result<Box<dyn HiddenProgram>, PlanError>>);
+
+/// Hides the syntax trees of a program. Otherwise the compiler proves `Send` for the whole SQL
+/// syntax again for each future that holds a catalog, which takes seconds.
+trait HiddenProgram: std::fmt::Debug + Send + Sync {
+    fn program(&self) -> &Arc<Program>;
+}
+
+impl HiddenProgram for Arc<Program> {
+    fn program(&self) -> &Arc<Program> {
+        self
+    }
+}
 
 impl Clone for CompiledBody {
     fn clone(&self) -> CompiledBody {
@@ -227,11 +239,10 @@ impl Routine {
 
     /// Returns the compiled body.
     pub fn program(&self) -> Result<&Arc<Program>, PlanError> {
-        self.compiled
-            .0
-            .get_or_init(|| self.compile().map(Arc::new))
-            .as_ref()
-            .map_err(PlanError::clone)
+        match self.compiled.0.get_or_init(|| Ok(Box::new(Arc::new(self.compile()?)))) {
+            Ok(hidden) => Ok(hidden.program()),
+            Err(error) => Err(error.clone()),
+        }
     }
 
     fn compile(&self) -> Result<Program, PlanError> {
