@@ -6,7 +6,7 @@ use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 
 use cortex_shard_api::{Oid, ScalarExpr, expr::children_mut, types::type_by_name};
 use cortex_sql_parser::{
-    fold_ident, parse_stored_expr, parse_stored_query, print_expr, print_query,
+    fold_ident, parse_stored_expr, parse_stored_query, print_expr, print_query, walk,
 };
 use sqlparser::ast::{
     ArrayElemTypeDef, DataType, Expr, Ident, ObjectName, TableFactor, VisitMut, VisitorMut,
@@ -115,7 +115,7 @@ impl TypeNames {
     /// Qualifies the hidden type names in a syntax tree. Returns true if there were any.
     fn qualify(&self, schema: Oid, tree: &mut impl VisitMut) -> bool {
         let mut qualifier = Qualifier { types: self, schema, is_changed: false };
-        let ControlFlow::Continue(()) = VisitMut::visit(tree, &mut qualifier);
+        let ControlFlow::Continue(()) = walk::visit_mut(tree, &mut qualifier);
         qualifier.is_changed
     }
 }

@@ -11,7 +11,7 @@ use sqlparser::ast::{
     Statement, TableFactor, VisitMut, VisitorMut,
 };
 
-use crate::{ParseError, ParseErrorKind, identifiers::fold_ident};
+use crate::{ParseError, ParseErrorKind, identifiers::fold_ident, walk};
 
 /// A name as it was written, before its database was removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub fn may_name_database(sql: &str) -> bool {
 /// Removes the database from all names in the tree and returns those names.
 pub fn take_database_names(node: &mut impl VisitMut) -> Vec<DatabaseName> {
     let mut taker = Taker(Vec::new());
-    let ControlFlow::Continue(()) = node.visit(&mut taker);
+    let ControlFlow::Continue(()) = walk::visit_mut(node, &mut taker);
     taker.0
 }
 

@@ -25,6 +25,8 @@ mod print;
 
 mod equality;
 
+pub mod walk;
+
 mod ast;
 
 mod language;

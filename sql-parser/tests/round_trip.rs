@@ -8,11 +8,11 @@ use std::{
 
 use cortex_sql_parser::{
     Ast, in_quotes, parse, parse_expr, parse_query, parse_stored_query, print_ast, print_expr,
-    print_query, quote_literal,
+    print_query, quote_literal, walk,
 };
 use cortexql::Preference;
 use proptest::prelude::*;
-use sqlparser::ast::{DollarQuotedString, Expr, Ident, Value, visit_expressions};
+use sqlparser::ast::{DollarQuotedString, Expr, Ident, Value};
 
 /// Statements with a name at `@` and a string at `#`, in every position that the grammar has.
 const TEMPLATES: [&str; 9] = [
@@ -190,7 +190,7 @@ fn long_chain_of_terms_is_shallow_and_keeps_its_order() {
     let query = parse_query(&sql).expect("the query parses");
     assert_eq!(print_query(&query.clone()), sql);
     let mut nodes = 0;
-    let _: ControlFlow<()> = visit_expressions(&query, |_| {
+    let _: ControlFlow<()> = walk::expressions(&query, |_| {
         nodes += 1;
         ControlFlow::Continue(())
     });

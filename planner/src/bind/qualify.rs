@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use cortex_shard_api::Oid;
+use cortex_sql_parser::walk;
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Query, VisitMut, VisitorMut, With};
 
 use super::{names::fold_ident, write::split_name};
@@ -12,7 +13,7 @@ use crate::catalog::{Namespace, Relation};
 pub(crate) fn qualify(namespace: &Namespace, query: &mut impl VisitMut) -> Vec<Oid> {
     let mut qualifier =
         Qualifier { namespace, in_sight: Vec::new(), around: Vec::new(), relations: Vec::new() };
-    let _ = VisitMut::visit(query, &mut qualifier);
+    let _ = walk::visit_mut(query, &mut qualifier);
     let mut relations = qualifier.relations;
     relations.sort_unstable();
     relations.dedup();
@@ -50,7 +51,7 @@ impl VisitorMut for Qualifier<'_> {
             for cte in &mut with.cte_tables {
                 let name = fold_ident(&cte.alias.name);
                 self.in_sight.extend(with.recursive.then(|| name.clone()));
-                VisitMut::visit(&mut cte.query, self)?;
+                walk::visit_mut(&mut cte.query, self)?;
                 self.in_sight.push(name);
             }
         }

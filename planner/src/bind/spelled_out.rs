@@ -20,13 +20,13 @@ use std::{
 };
 
 use cortex_shard_api::{Oid, SqlType, TypeMod, value::ValueSettings};
-use cortex_sql_parser::{parse_stored_expr, parse_stored_query, print_expr, print_query};
+use cortex_sql_parser::{parse_stored_expr, parse_stored_query, print_expr, print_query, walk};
 use sqlparser::{
     ast::{
         AccessExpr, DataType, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
         GroupByExpr, Ident, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem,
         SelectItemQualifiedWildcardKind, SetExpr, Spanned, TableFactor, Value, ValueWithSpan,
-        VisitMut, VisitorMut,
+        VisitorMut,
     },
     keywords::ALL_KEYWORDS,
 };
@@ -101,7 +101,7 @@ impl Change<'_> {
         let mut query = parse_stored_query(&sql)?;
         let resolution = Resolution::of_query(self.before, self.settings, &sql, &query)?;
         let mut speller = Speller::new(self, &resolution);
-        let ControlFlow::Continue(()) = VisitMut::visit(&mut query, &mut speller);
+        let ControlFlow::Continue(()) = walk::visit_mut(&mut query, &mut speller);
         let Constants { mut uses, unresolved, .. } = speller.constants;
         uses.extend(relations.iter().copied().map(Object::Relation));
         for table in &resolution.grouped_by_key {
@@ -119,7 +119,7 @@ impl Change<'_> {
             binder.bind_predicate(&expr, &value_alone(&stand_in(0, base)), Clause::Check).map(drop)
         })?;
         let mut speller = Speller::new(self, &resolution);
-        let ControlFlow::Continue(()) = VisitMut::visit(&mut expr, &mut speller);
+        let ControlFlow::Continue(()) = walk::visit_mut(&mut expr, &mut speller);
         Ok(print_expr(&expr))
     }
 }

@@ -5,13 +5,14 @@
 use std::{collections::HashSet, ops::ControlFlow, sync::Arc};
 
 use cortex_shard_api::{Datum, SqlType};
+use cortex_sql_parser::walk;
 use datafusion::{
     common::Column,
     logical_expr::{Expr as PlanExpr, lit},
 };
 use sqlparser::ast::{
     DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, JoinOperator, ObjectName,
-    TableFactor, TableWithJoins, Visit, visit_expressions,
+    TableFactor, TableWithJoins, Visit,
 };
 
 use super::{
@@ -275,7 +276,7 @@ fn has_outer_join(from: &TableWithJoins) -> bool {
 fn lone_names(clauses: &impl Visit) -> HashSet<String> {
     let mut names = HashSet::new();
     let last = |name: &ObjectName| name.0.last().and_then(|part| part.as_ident()).map(fold_ident);
-    let _: ControlFlow<()> = visit_expressions(clauses, |expr| {
+    let _: ControlFlow<()> = walk::expressions(clauses, |expr| {
         match expr {
             Expr::Identifier(ident) => names.extend([fold_ident(ident)]),
             Expr::QualifiedWildcard(name, _) => names.extend(last(name)),

@@ -6,10 +6,11 @@
 
 use std::ops::ControlFlow;
 
+use cortex_sql_parser::walk;
 use cortexql::{ErrorClass, Span, SyntaxError};
 use sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Query, Spanned, Statement, TableAlias,
-    TableFactor, Value, Visit, VisitMut, Visitor, VisitorMut,
+    TableFactor, Value, Visit, Visitor, VisitorMut,
 };
 
 use super::{Context, DEFAULT_KEYSPACE, Lowered, lower, verb, wants_default_keyspace};
@@ -185,7 +186,7 @@ pub(crate) fn expand(query: &mut Query, context: &Context<'_>) -> Result<(), Pla
             ControlFlow::Continue(())
         }
     }
-    match query.visit(&mut Expander(context)) {
+    match walk::visit_mut(query, &mut Expander(context)) {
         ControlFlow::Break(error) => Err(error),
         ControlFlow::Continue(()) => Ok(()),
     }
@@ -211,5 +212,5 @@ pub fn reads_missing_default_keyspace(statement: &impl Visit, context: &Context<
         }
     }
     context.namespace.relation(None, DEFAULT_KEYSPACE).is_none()
-        && statement.visit(&mut Finder(context)).is_break()
+        && walk::visit(statement, &mut Finder(context)).is_break()
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cortex_functions::registry::CastContext;
 use cortex_shard_api::{Datum, SqlType, TypeMod, ValueErrorKind, client::RowLock};
-use cortex_sql_parser::marks;
+use cortex_sql_parser::{marks, walk};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use sqlparser::ast::{
     Expr as AstExpr, LimitClause, LockClause, LockType, NonBlock, Query, Spanned,
@@ -375,7 +375,7 @@ fn check_ties(n_keys: usize, locks: &[LockClause]) -> Result<(), PlanError> {
 
 fn names_column(expr: &AstExpr) -> bool {
     let mut found = false;
-    let _ = sqlparser::ast::visit_expressions(expr, |inner| {
+    let _ = walk::expressions(expr, |inner| {
         found |= matches!(inner, AstExpr::Identifier(_) | AstExpr::CompoundIdentifier(_));
         std::ops::ControlFlow::<()>::Continue(())
     });

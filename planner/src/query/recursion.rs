@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, ops::ControlFlow, ptr};
 
+use cortex_sql_parser::walk;
 use sqlparser::{
     ast::{
         Expr, FunctionArguments, JoinOperator, Query, Select, SetExpr, SetOperator, SetQuantifier,
@@ -98,7 +99,7 @@ impl Binder<'_> {
         places.refuse(&**left, "within its non-recursive term");
         if !self.is_in_view() {
             places.set_operations(right);
-            let ControlFlow::Continue(()) = right.visit(&mut places);
+            let ControlFlow::Continue(()) = walk::visit(right, &mut places);
         }
         if let Some((place, span)) = places.found {
             return Err(misplaced(place, span));
@@ -136,7 +137,7 @@ struct Reference {
 /// Returns the FROM items in `part` that read `name`, except where an inner WITH redefines it.
 fn references(part: &impl Visit, name: &str) -> Vec<Reference> {
     let mut finder = Finder { name, hidden_depth: 0, found: Vec::new() };
-    let ControlFlow::Continue(()) = part.visit(&mut finder);
+    let ControlFlow::Continue(()) = walk::visit(part, &mut finder);
     finder.found
 }
 
@@ -201,7 +202,8 @@ impl Places<'_> {
             }
         }
         if self.found.is_none() {
-            self.found = part.visit(&mut Search(self.all)).break_value().map(|span| (place, span));
+            self.found =
+                walk::visit(part, &mut Search(self.all)).break_value().map(|span| (place, span));
         }
     }
 

@@ -10,7 +10,7 @@ use sqlparser::{
     ast::{
         Cte, Expr, Ident, JoinConstraint, JoinOperator, Select, SelectItem,
         SelectItemQualifiedWildcardKind, SetExpr, SetOperator, TableAliasColumnDef, TableFactor,
-        TableWithJoins, visit_relations,
+        TableWithJoins,
     },
     parser::Parser,
     tokenizer::{Span, Token, TokenWithSpan},
@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     ParseErrorKind, identifiers::fold_ident, marks::SEARCH_BRANCH, print_expr, print_type, tokens,
+    walk,
 };
 
 /// A column that a clause adds.
@@ -41,7 +42,7 @@ pub(super) fn expand(parser: &mut Parser, cte: &mut Cte, recursive: bool) -> Par
     }
     let start = parser.ahead(0).clone();
     let name = fold_ident(&cte.alias.name);
-    let is_recursive = visit_relations(&cte.query, |relation| match &relation.0[..] {
+    let is_recursive = walk::relations(&cte.query, |relation| match &relation.0[..] {
         [only] if only.as_ident().is_some_and(|it| fold_ident(it) == name) => {
             ControlFlow::Break(())
         }

@@ -7,8 +7,8 @@ use cortex_planner::{
     bind::ddl::{AlterAction, AlterTable, ColumnDefinition, DdlCommand, SourceExpr},
     catalog::{Namespace, Relation, Table},
 };
-use cortex_sql_parser::{fold_ident, in_quotes, print_expr};
-use sqlparser::ast::{Expr, Ident, visit_expressions};
+use cortex_sql_parser::{fold_ident, in_quotes, print_expr, walk};
+use sqlparser::ast::{Expr, Ident};
 
 use super::change_schema;
 use crate::{
@@ -24,7 +24,7 @@ fn calls_routine(namespace: &Namespace, value: &SourceExpr) -> bool {
         let name = function.name.0.last().and_then(|it| it.as_ident()).map(fold_ident);
         name.is_some_and(|name| namespace.catalog.routines_named(&name).next().is_some())
     };
-    visit_expressions(&value.expr, |it| {
+    walk::expressions(&value.expr, |it| {
         if is_call(it) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })
     .is_break()

@@ -11,8 +11,8 @@ use cortex_planner::bind::{
     types::{Target, data_type},
 };
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::text};
-use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal};
-use sqlparser::ast::{self, Expr, Value, visit_expressions_mut};
+use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal, walk};
+use sqlparser::ast::{self, Expr, Value};
 
 use super::{plan::PreparedPlan, prepare::prepare_now};
 use crate::{
@@ -107,7 +107,7 @@ pub(crate) fn with_prepared_query(
         let literal = if is_null { "NULL".to_owned() } else { quote_literal(&written) };
         constants.push(parse_expr(&format!("{literal}::{}", in_quotes(ty.catalog_name())))?);
     }
-    let ControlFlow::Continue(()) = visit_expressions_mut(&mut query, |expr| {
+    let ControlFlow::Continue(()) = walk::expressions_mut(&mut query, |expr| {
         if let Expr::Value(value) = expr
             && let Value::Placeholder(name) = &value.value
             && let Some(Ok(number)) = name.strip_prefix('$').map(str::parse::<usize>)

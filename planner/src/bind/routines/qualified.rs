@@ -3,9 +3,9 @@
 
 use std::ops::ControlFlow;
 
-use cortex_sql_parser::{Ast, print_ast, print_statement};
+use cortex_sql_parser::{Ast, print_ast, print_statement, walk};
 use sqlparser::ast::{
-    ArrayElemTypeDef, DataType, Expr, ObjectName, ObjectNamePart, TableFactor, VisitMut, VisitorMut,
+    ArrayElemTypeDef, DataType, Expr, ObjectName, ObjectNamePart, TableFactor, VisitorMut,
 };
 
 use crate::{
@@ -86,7 +86,7 @@ pub fn qualified_body(namespace: &Namespace, routine: &Routine) -> Result<String
             Ast::Sql(statement) => {
                 let mut statement = sqlparser::ast::Statement::clone(statement);
                 qualify(namespace, &mut statement);
-                let _ = statement.visit(&mut Qualifier(namespace));
+                let _ = walk::visit_mut(&mut statement, &mut Qualifier(namespace));
                 print_statement(&statement)
             }
             other => print_ast(other),

@@ -3,11 +3,11 @@
 use std::{convert::Infallible, ops::ControlFlow};
 
 use cortex_shard_api::Oid;
-use cortex_sql_parser::{parse_expr, print_expr, print_query};
+use cortex_sql_parser::{parse_expr, print_expr, print_query, walk};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use sqlparser::{
     ast,
-    ast::{Query, SetExpr, Visit, Visitor},
+    ast::{Query, SetExpr, Visitor},
 };
 
 use crate::{
@@ -55,7 +55,7 @@ impl Visitor for FindQuery {
 /// Replaces each `x IN (subquery)` by `x = ANY (ARRAY(subquery))`.
 fn with_arrays(condition: &ast::Expr) -> ast::Expr {
     let mut condition = condition.clone();
-    let ControlFlow::Continue(()) = ast::visit_expressions_mut(&mut condition, |expr| {
+    let ControlFlow::Continue(()) = walk::expressions_mut(&mut condition, |expr| {
         if let ast::Expr::InSubquery { expr: value, subquery, negated: false } = expr
             && !matches!(**value, ast::Expr::Tuple(_))
             && let Ok(parsed) = parse_expr(&format!(
@@ -161,7 +161,7 @@ impl Binder<'_> {
             PlanError::new(PlanErrorKind::Internal, "could not read the condition of a policy")
         })?;
         if self.security.expanding.contains(&descriptor.oid)
-            && selection.visit(&mut FindQuery).is_break()
+            && walk::visit(selection, &mut FindQuery).is_break()
         {
             let message = format!(
                 "infinite recursion detected in policy for relation \"{}\"",

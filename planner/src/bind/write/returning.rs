@@ -3,8 +3,9 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use cortex_shard_api::ScalarExpr;
+use cortex_sql_parser::walk;
 use sqlparser::ast::{
-    Query, SelectItem, SelectItemQualifiedWildcardKind, Visit, Visitor, WildcardAdditionalOptions,
+    Query, SelectItem, SelectItemQualifiedWildcardKind, Visitor, WildcardAdditionalOptions,
 };
 
 use super::{Returning, WriteTarget};
@@ -172,7 +173,7 @@ fn has_subquery(item: &SelectItem) -> bool {
             ControlFlow::Break(())
         }
     }
-    item.visit(&mut Search).is_break()
+    walk::visit(item, &mut Search).is_break()
 }
 
 fn is_plain(options: &WildcardAdditionalOptions) -> bool {

@@ -8,10 +8,10 @@ use cortex_shard_api::{
     Oid, SqlType, TypeMod,
     value::{ValueSettings, text},
 };
-use cortex_sql_parser::print_expr;
+use cortex_sql_parser::{print_expr, walk};
 use sqlparser::ast::{
     AccessExpr, ArrayElemTypeDef, BinaryOperator, CaseWhen, DataType, Expr, Ident, Query,
-    SelectItem, SetExpr, Subscript, UnaryOperator, Value, ValueWithSpan, visit_expressions,
+    SelectItem, SetExpr, Subscript, UnaryOperator, Value, ValueWithSpan,
 };
 
 use super::{
@@ -438,7 +438,7 @@ impl QueryPrinter<'_> {
 
     /// True if an expression reads a column of its own query.
     pub fn reads_own_column(&self, expr: &Expr) -> bool {
-        let found = visit_expressions(expr, |inner| {
+        let found = walk::expressions(expr, |inner| {
             let first = match inner {
                 Expr::Identifier(name) => Some(name),
                 Expr::CompoundIdentifier(parts) => parts.first(),

@@ -4,10 +4,8 @@
 use std::ops::ControlFlow;
 
 use cortex_shard_api::value::ValueSettings;
-use cortex_sql_parser::{Ast, plpgsql::Sql, print_query, print_statement};
-use sqlparser::ast::{
-    Expr, Insert, SelectItem, SetExpr, Statement, TableObject, Value, visit_relations,
-};
+use cortex_sql_parser::{Ast, plpgsql::Sql, print_query, print_statement, walk};
+use sqlparser::ast::{Expr, Insert, SelectItem, SetExpr, Statement, TableObject, Value};
 
 use super::{
     layout::{Style, Text},
@@ -75,7 +73,7 @@ fn statement(
         Some(_) => binder.bind_write(statement, false).map(drop),
         None => binder.bind_subselect(query).map(drop),
     });
-    let has_tables = visit_relations(&**statement, |_| ControlFlow::Break(())).is_break();
+    let has_tables = walk::relations(&**statement, |_| ControlFlow::Break(())).is_break();
     let printer = QueryPrinter {
         namespace,
         settings,

@@ -3,12 +3,11 @@
 use std::{collections::HashSet, convert::Infallible, ops::ControlFlow};
 
 use cortex_shard_api::value::ValueSettings;
-use cortex_sql_parser::{parse_stored_query, print_ident, print_query, print_select_item};
+use cortex_sql_parser::{parse_stored_query, print_ident, print_query, print_select_item, walk};
 use sqlparser::{
     ast::{
         ArrayElemTypeDef, BinaryOperator, DataType, Expr, Function, FunctionArguments, Ident,
-        ObjectName, ObjectNamePart, Query, Select, SelectItem, SetExpr, Visit, Visitor,
-        visit_expressions_mut, visit_relations_mut,
+        ObjectName, ObjectNamePart, Query, Select, SelectItem, SetExpr, Visitor,
     },
     keywords::{RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_IDENTIFIER, RESERVED_FOR_TABLE_ALIAS},
     tokenizer::Token,
@@ -111,7 +110,7 @@ fn has_columns(namespace: &Namespace, settings: &ValueSettings, sql: &str, view:
 /// Returns the names of all WITH queries.
 pub(super) fn with_names(query: &Query) -> HashSet<String> {
     let mut names = WithNames::default();
-    let ControlFlow::Continue(()) = Visit::visit(query, &mut names);
+    let ControlFlow::Continue(()) = walk::visit(query, &mut names);
     names.0
 }
 
@@ -135,7 +134,7 @@ fn qualify_extensions(query: &mut Query, printer: &QueryPrinter<'_>) {
             name.0.insert(0, ObjectNamePart::Identifier(Ident::new("public")));
         }
     };
-    let ControlFlow::Continue(()) = visit_expressions_mut(query, |expr| {
+    let ControlFlow::Continue(()) = walk::expressions_mut(query, |expr| {
         match expr {
             Expr::BinaryOp { left, op, right } => {
                 let name = operator_name(op);
@@ -177,7 +176,7 @@ pub fn view_definition(view: &View) -> String {
 }
 
 fn as_stored(view: &View, mut query: Box<Query>) -> String {
-    let ControlFlow::Continue(()) = visit_relations_mut(&mut query, |name| {
+    let ControlFlow::Continue(()) = walk::relations_mut(&mut query, |name| {
         for part in &mut name.0 {
             if let ObjectNamePart::Identifier(part) = part
                 && part.quote_style.is_some()

@@ -6,9 +6,10 @@
 
 use std::{collections::HashSet, ops::ControlFlow};
 
+use cortex_sql_parser::walk;
 use sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, JoinConstraint, JoinOperator,
-    ObjectName, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins, Visit, Visitor,
+    ObjectName, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins, Visitor,
 };
 
 use crate::bind::names::fold_ident;
@@ -16,7 +17,7 @@ use crate::bind::names::fold_ident;
 /// Returns the names in a query, or `None` if it can use columns without naming them: `*`, NATURAL.
 pub(crate) fn mentioned_names(query: &Query) -> Option<Names> {
     let mut names = Names::default();
-    query.visit(&mut names).is_continue().then_some(names)
+    walk::visit(query, &mut names).is_continue().then_some(names)
 }
 
 /// See `mentioned_names`.
