@@ -292,7 +292,9 @@ impl Run<'_> {
                     match outcome {
                         LockedRow::Same(_) => {}
                         LockedRow::Changed if !skips_changed => return Err(Halt::Changed),
-                        LockedRow::Changed | LockedRow::Skipped => is_kept[position] = false,
+                        LockedRow::Changed | LockedRow::Skipped | LockedRow::Written(_) => {
+                            is_kept[position] = false
+                        }
                     }
                 }
             }

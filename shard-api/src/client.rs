@@ -88,6 +88,15 @@ pub struct RequestContext {
     /// Set for the writes of a statement that changes several tables, or one in several ways.
     #[serde(default, with = "Since::<13>")]
     pub part: Option<StatementPart>,
+    /// The command number of a statement that can contain others: the first mark that it uses.
+    /// Writes with this mark or a later one are its own or nested in it (docs/adr/0029).
+    ///
+    /// - Reads and new snapshots do not see these writes.
+    /// - `lock_rows` reports such a row as `LockedRow::Written`.
+    /// - ON CONFLICT DO UPDATE fails on such a row.
+    /// - `check_deferred` checks the foreign keys of these writes only.
+    #[serde(default, with = "Since::<14>")]
+    pub command: Option<u32>,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.
@@ -109,6 +118,10 @@ impl StatementPart {
 }
 
 impl RequestContext {
+    /// First protocol version with `command` and `OnConflict::Lock`. From this version on, shards
+    /// also reject an update that changes a shard key.
+    pub const COMMANDS_SINCE: u32 = 14;
+
     #[inline]
     pub fn sent_trace(&self) -> Option<TraceIds> {
         self.trace.as_deref().copied()
@@ -498,6 +511,8 @@ pub enum OnConflict {
         predicate: Option<ScalarExpr>,
         parameters: Arc<[Datum]>,
     },
+    /// Locks the existing row and returns it unchanged. It does not count as affected.
+    Lock { arbiter: Arbiter },
 }
 
 /// The unique constraint that decides what a conflict is.
@@ -600,6 +615,8 @@ pub enum LockedRow {
     Changed,
     /// Skipped under `SkipLocked`.
     Skipped,
+    /// Updated or deleted since `RequestContext::command` began, by the write with this mark.
+    Written(u32),
 }
 
 /// Maximum number of rows that `scan_rows` returns, so that it stays fast. Longer scans use

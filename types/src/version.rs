@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The newest version that this release supports. It increases when a serialized type or a message
 /// changes.
-pub const VERSION: u32 = 13;
+pub const VERSION: u32 = 14;
 
 /// The oldest version that this release supports.
 pub const VERSION_MIN: u32 = 9;

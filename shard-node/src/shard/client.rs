@@ -462,6 +462,13 @@ impl Admitted<'_> {
         }
         let mut locked = Vec::with_capacity(request.rows.len());
         for (key, seen) in &request.rows {
+            if let Some(command) = context.command
+                && let Some(mark) =
+                    txn.written_since(key, command).map_err(|it| self.core.storage_error(it))?
+            {
+                locked.push(LockedRow::Written(mark));
+                continue;
+            }
             let current = || {
                 let row = self.live_view(&txn, context).row(&request.table, key);
                 row.map_err(|error| self.core.storage_error(error))

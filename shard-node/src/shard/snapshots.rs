@@ -78,9 +78,11 @@ impl Shard {
         let writes = txn.as_deref().and_then(Txn::written);
         let Some(base) = context.base else {
             let published = self.core.published.load_full();
-            return Ok(ReadView::pin(published, writes, context.statement_micros));
+            let view = ReadView::pin(published, writes, context.statement_micros);
+            return Ok(view.before(context.command));
         };
-        let view = self.base_lease(base.snapshot)?.view.with_writes_so_far(writes);
+        let view =
+            self.base_lease(base.snapshot)?.view.with_writes_so_far(writes).before(context.command);
         Ok(match &txn {
             Some(txn) => self.without_outdated(view, txn),
             None => view,

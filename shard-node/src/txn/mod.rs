@@ -49,6 +49,7 @@ use crate::{
     core::Core,
     fences::{FenceKey, Used},
     moves::Step,
+    storage::{Keyspace, StorageError},
 };
 
 /// A transaction's state in one shard.
@@ -149,6 +150,15 @@ impl TxnState {
 }
 
 impl Txn {
+    /// Returns the mark of the row's last write, if it is `first` or later.
+    pub(crate) fn written_since(
+        &self,
+        key: &[u8],
+        first: u32,
+    ) -> Result<Option<u32>, StorageError> {
+        Ok(self.writes.read().last_mark(Keyspace::Rows, key)?.filter(|mark| *mark >= first))
+    }
+
     pub(crate) fn new(id: TxnId, tenure: u64, spill_directory: &Path, budget: usize) -> Txn {
         let writes = WriteSet::new(spill_directory.to_owned(), budget);
         Txn {

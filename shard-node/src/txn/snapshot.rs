@@ -18,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{
     read_set::{ReadSet, TrackedScan},
-    write_set::{NEWEST, WriteCursor, WriteSet},
+    write_set::{NEWEST, Visibility, WriteCursor, WriteSet},
 };
 use crate::{
     expiry::{Expiry, has_expired},
@@ -127,7 +127,7 @@ impl States {
 #[derive(Clone)]
 pub(crate) struct ReadView {
     published: Arc<Published>,
-    own: Option<(Arc<RwLock<WriteSet>>, u64)>,
+    own: Option<(Arc<RwLock<WriteSet>>, Visibility)>,
     /// Rows that have expired by this time are invisible. Microseconds since 1970.
     at_micros: i64,
     /// Receives the reads of a SERIALIZABLE transaction.
@@ -169,6 +169,14 @@ impl ReadView {
     /// Replaces the view's own writes with those of a transaction as of each read.
     pub(crate) fn with_live_writes(self, writes: &Arc<RwLock<WriteSet>>) -> ReadView {
         ReadView { own: Some((writes.clone(), NEWEST)), ..self }
+    }
+
+    /// Hides the transaction's writes from this command number on.
+    pub(crate) fn before(self, command: Option<u32>) -> ReadView {
+        ReadView {
+            own: self.own.map(|(set, visibility)| (set, visibility.before(command))),
+            ..self
+        }
     }
 
     /// Records the reads of this view and of all views that are derived from it.
@@ -251,8 +259,8 @@ impl ReadView {
 
     /// A row as it is stored, expired or not.
     pub(crate) fn stored_row(&self, key: &Bytes) -> Result<Option<StoredRow>, StorageError> {
-        if let Some((set, epoch)) = &self.own
-            && let Some(own) = set.read().get(Keyspace::Rows, key, *epoch)?
+        if let Some((set, visibility)) = &self.own
+            && let Some(own) = set.read().get(Keyspace::Rows, key, *visibility)?
         {
             let row = |value| StoredRow { key: key.clone(), value, version: LogIndex(0) };
             return Ok(own.map(row));
@@ -284,8 +292,8 @@ impl ReadView {
 
     /// Whether the transaction itself wrote a row under a key (`true`) or deleted it (`false`).
     pub(crate) fn own_row(&self, key: &Bytes) -> Result<Option<bool>, StorageError> {
-        let Some((set, epoch)) = &self.own else { return Ok(None) };
-        Ok(set.read().get(Keyspace::Rows, key, *epoch)?.map(|value| value.is_some()))
+        let Some((set, visibility)) = &self.own else { return Ok(None) };
+        Ok(set.read().get(Keyspace::Rows, key, *visibility)?.map(|value| value.is_some()))
     }
 
     /// Returns the transaction's own writes in a range of row keys, in key order. A deleted row is
@@ -301,9 +309,9 @@ impl ReadView {
 
     fn written(&self, keyspace: Keyspace, range: KeyRange) -> Written {
         let own = self.own.as_ref();
-        Written(
-            own.map(|(set, epoch)| WriteCursor::new(set.clone(), *epoch, keyspace, range, false)),
-        )
+        Written(own.map(|(set, visibility)| {
+            WriteCursor::new(set.clone(), *visibility, keyspace, range, false)
+        }))
     }
 
     /// Keys in a range that the transaction itself wrote or deleted. `None`: more than `n_max`.
@@ -312,8 +320,8 @@ impl ReadView {
         range: KeyRange,
         n_max: usize,
     ) -> Result<Option<Vec<Bytes>>, StorageError> {
-        let Some((set, epoch)) = &self.own else { return Ok(Some(Vec::new())) };
-        let mut cursor = WriteCursor::new(set.clone(), *epoch, Keyspace::Rows, range, false);
+        let Some((set, visibility)) = &self.own else { return Ok(Some(Vec::new())) };
+        let mut cursor = WriteCursor::new(set.clone(), *visibility, Keyspace::Rows, range, false);
         let mut keys = Vec::new();
         while cursor.peek()?.is_some() {
             if keys.len() == n_max {
@@ -374,8 +382,8 @@ impl ReadView {
 
     /// The value of an index entry.
     pub(crate) fn index_entry(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        if let Some((set, epoch)) = &self.own
-            && let Some(own) = set.read().get(Keyspace::Index, key, *epoch)?
+        if let Some((set, visibility)) = &self.own
+            && let Some(own) = set.read().get(Keyspace::Index, key, *visibility)?
         {
             return Ok(own);
         }
@@ -432,8 +440,8 @@ impl ReadView {
     }
 
     fn merged(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Merged {
-        let own = self.own.as_ref().map(|(set, epoch)| {
-            WriteCursor::new(set.clone(), *epoch, keyspace, range.clone(), reverse)
+        let own = self.own.as_ref().map(|(set, visibility)| {
+            WriteCursor::new(set.clone(), *visibility, keyspace, range.clone(), reverse)
         });
         let tracked = self.reads.as_ref().map(|it| Box::new(it.begin_scan(range.clone(), reverse)));
         let committed = self.published.snapshot.range(keyspace, range, reverse);

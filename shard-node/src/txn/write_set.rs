@@ -38,8 +38,26 @@ const KEYS_BYTES_MAX: usize = 32 << 10;
 /// Entries that a cursor copies under the lock at a time.
 const CURSOR_ENTRIES: usize = 256;
 
-/// "Everything written so far."
-pub(crate) const NEWEST: u64 = u64::MAX;
+/// The part of a write set that a reader sees.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Visibility {
+    epoch: u64,
+    /// The first mark that is hidden.
+    command: Option<u32>,
+}
+
+impl Visibility {
+    pub(crate) fn before(self, command: Option<u32>) -> Visibility {
+        Visibility { command, ..self }
+    }
+
+    fn shows(self, version: &Version) -> bool {
+        version.epoch <= self.epoch && self.command.is_none_or(|command| version.mark < command)
+    }
+}
+
+/// Shows all writes, also later ones.
+pub(crate) const NEWEST: Visibility = Visibility { epoch: u64::MAX, command: None };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
@@ -58,8 +76,8 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    fn visible(&self, epoch: u64) -> Option<&Version> {
-        self.versions.iter().rev().find(|version| version.epoch <= epoch)
+    fn visible(&self, visibility: Visibility) -> Option<&Version> {
+        self.versions.iter().rev().find(|version| visibility.shows(version))
     }
 }
 
@@ -131,11 +149,11 @@ impl WriteSet {
     }
 
     /// Pins the writes that a new reader may see, even while the transaction continues.
-    pub(crate) fn pin(&mut self) -> u64 {
+    pub(crate) fn pin(&mut self) -> Visibility {
         // Always a new epoch for later writes: a statement that writes while it reads must never meet its own rows.
         let epoch = self.epoch;
         self.epoch += 1;
-        epoch
+        Visibility { epoch, command: None }
     }
 
     /// Writes one key. `committed` is the stored size of what is committed under it; it counts the first time only.
@@ -265,15 +283,15 @@ impl WriteSet {
         &self,
         keyspace: Keyspace,
         key: &[u8],
-        epoch: u64,
+        visibility: Visibility,
     ) -> Result<Option<Option<Bytes>>, StorageError> {
         let written = self.maps.get(slot(keyspace)).and_then(|map| map.get(key));
-        if let Some(version) = written.and_then(|written| written.visible(epoch)) {
+        if let Some(version) = written.and_then(|written| written.visible(visibility)) {
             return Ok(Some(version.value.clone()));
         }
         for run in self.runs.iter().rev() {
             if let Some(written) = run.get(keyspace, key)?
-                && let Some(version) = written.visible(epoch)
+                && let Some(version) = written.visible(visibility)
             {
                 return Ok(Some(version.value.clone()));
             }
@@ -439,7 +457,7 @@ impl Iterator for Merge<'_> {
 /// Walks a pinned write set in key order, a chunk at a time, also while its transaction writes on.
 pub(crate) struct WriteCursor {
     set: Arc<RwLock<WriteSet>>,
-    epoch: u64,
+    visibility: Visibility,
     keyspace: Keyspace,
     start: Bound<Bytes>,
     end: Bound<Bytes>,
@@ -453,7 +471,7 @@ pub(crate) struct WriteCursor {
 impl WriteCursor {
     pub(crate) fn new(
         set: Arc<RwLock<WriteSet>>,
-        epoch: u64,
+        visibility: Visibility,
         keyspace: Keyspace,
         range: KeyRange,
         reverse: bool,
@@ -461,7 +479,7 @@ impl WriteCursor {
         WriteCursor {
             is_done: range.is_empty(),
             set,
-            epoch,
+            visibility,
             keyspace,
             start: Bound::Included(range.start),
             end: range.end.map_or(Bound::Unbounded, Bound::Excluded),
@@ -501,7 +519,7 @@ impl WriteCursor {
         let mut last = None;
         let mut n_seen = 0;
         let mut visit = |key: &Bytes, written: &Written| {
-            if let Some(version) = written.visible(self.epoch) {
+            if let Some(version) = written.visible(self.visibility) {
                 self.ready.push_back((key.clone(), version.value.clone()));
             }
             last = Some(key.clone());
@@ -571,7 +589,7 @@ impl WriteCursor {
             if at != keyspace || matches!(&self.end, Bound::Excluded(end) if key >= *end) {
                 break;
             }
-            if let Some(version) = written.visible(self.epoch) {
+            if let Some(version) = written.visible(self.visibility) {
                 let entry = (key.clone(), version.value.clone());
                 if self.reverse {
                     self.ready.push_front(entry);

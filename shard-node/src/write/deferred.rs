@@ -14,9 +14,11 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, Oid, ShardError, TableDescriptor,
     client::{CheckDeferredRequest, StoredRow},
+    descriptor::ReferentialAction,
     key, row,
 };
 
@@ -25,6 +27,7 @@ use super::{
         NeedsNoChildren, NeedsParent, STEP_ROWS, Unindexed, encode, has_null, references_row,
         values_of,
     },
+    isolation::concurrent_update,
     statement::{Effect, Statement, internal},
 };
 use crate::{shard::Shard, storage::KeyRange};
@@ -78,9 +81,12 @@ impl PutOff {
         self.0.get(&(constraint, side)).is_some_and(Waiting::is_waiting)
     }
 
-    pub(super) fn checked(&mut self, constraint: Oid, mark: u32) {
+    /// Ends a pending check. The check of one `command` does not cover earlier writes.
+    pub(super) fn checked(&mut self, constraint: Oid, mark: u32, command: Option<u32>) {
         for side in [Side::Child, Side::Parent, Side::Alike] {
-            if let Some(waiting) = self.0.get_mut(&(constraint, side)) {
+            if let Some(waiting) = self.0.get_mut(&(constraint, side))
+                && waiting.turns.last().map(|(since, _)| *since) >= command
+            {
                 waiting.turn(mark, false);
             }
         }
@@ -147,7 +153,8 @@ pub(crate) async fn check_deferred(
                 let statement = Statement::new(shard, &txn, &context, child, &tables, &[]);
                 statement.check_children(position).await?;
                 if sides.iter().any(|(side, _)| *side == Side::Parent) {
-                    statement.check_parents(position).await?;
+                    let checked = statement.check_parents(position).await;
+                    checked.map_err(|error| statement.explain_children(position, error))?;
                 }
             }
             None => {
@@ -160,7 +167,7 @@ pub(crate) async fn check_deferred(
                 }
             }
         }
-        txn.state.lock().put_off.checked(oid, context.mark);
+        txn.state.lock().put_off.checked(oid, context.mark, context.command);
     }
     Ok(txn.state.lock().put_off.tables())
 }
@@ -188,6 +195,29 @@ impl Statement<'_> {
         Ok(())
     }
 
+    /// Returns true for a row that the check of one command leaves to the statements around it.
+    fn is_of_earlier_command(&self, key: &Bytes) -> Result<bool, ShardError> {
+        Ok(self.context.command.is_some() && !self.is_written_by_this_statement(key)?)
+    }
+
+    /// Reports children that an action has missed as 40001, if they can be newer than the
+    /// transaction's snapshot. An action that the gateway runs reads that snapshot.
+    fn explain_children(&self, position: usize, error: ShardError) -> ShardError {
+        let key = &self.table.foreign_keys[position];
+        let has_action = [key.on_delete, key.on_update]
+            .iter()
+            .any(|it| !matches!(it, ReferentialAction::NoAction | ReferentialAction::Restrict));
+        let history = &self.shard.core.history;
+        let is_outdated =
+            self.base().is_some_and(|it| history.has_changed(self.table.oid, it.applied()));
+        match error {
+            ShardError::ForeignKeyViolation { .. } if has_action && is_outdated => {
+                concurrent_update()
+            }
+            error => error,
+        }
+    }
+
     /// Looks for the parents of all rows of the table that the transaction wrote.
     async fn check_children(&self, position: usize) -> Result<(), ShardError> {
         let child = self.table;
@@ -200,6 +230,9 @@ impl Statement<'_> {
                 tokio::task::yield_now().await;
             }
             let (key, Some(value)) = self.storage(written)? else { continue };
+            if self.is_of_earlier_command(&key)? {
+                continue;
+            }
             let stored = StoredRow { key, value, version: LogIndex(0) };
             if self.storage(view.has_expired(child, &stored))? {
                 continue;
@@ -229,6 +262,8 @@ impl Statement<'_> {
         let parent = parent.ok_or_else(|| internal(self.shard, "a check lacks parent tables"))?;
         let columns = &foreign_key.parent_columns;
         let view = self.view();
+        // A row has been locked since it was changed, so its committed state is the earlier one.
+        let before = view.clone().before(Some(self.context.command.unwrap_or(0)));
         let mut unindexed = Unindexed::default();
         let written = view.own_rows(KeyRange::prefix(&key::storage_prefix(parent.storage)));
         for (n, written) in written.enumerate() {
@@ -236,8 +271,10 @@ impl Statement<'_> {
                 tokio::task::yield_now().await;
             }
             let (key, value) = self.storage(written)?;
-            // Locked since it was changed, so what is committed is what was there before.
-            let Some(old) = self.storage(view.committed_row(&key))? else { continue };
+            if self.is_of_earlier_command(&key)? {
+                continue;
+            }
+            let Some(old) = self.storage(before.stored_row(&key))? else { continue };
             let old = self.decode(parent, &old)?;
             let new = value.map(|value| row::decode(parent, &value)).transpose()?;
             let effect = Effect { table: parent.clone(), old: Some(old), new };

@@ -52,7 +52,7 @@ impl Statement<'_> {
                     && self.txn.state.lock().put_off.is_waiting(index.oid, Side::Alike);
                 if waits {
                     self.refuse_all_alike(table, position).await?;
-                    self.txn.state.lock().put_off.checked(index.oid, mark);
+                    self.txn.state.lock().put_off.checked(index.oid, mark, None);
                 }
             }
         }

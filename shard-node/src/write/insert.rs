@@ -81,7 +81,9 @@ impl Statement<'_> {
         // ON CONFLICT usually meets an existing row, whose children it must not block.
         let mode = match on_conflict {
             OnConflict::Fail => LockMode::Update,
-            OnConflict::DoNothing { .. } | OnConflict::DoUpdate { .. } => LockMode::NoKeyUpdate,
+            OnConflict::DoNothing { .. }
+            | OnConflict::DoUpdate { .. }
+            | OnConflict::Lock { .. } => LockMode::NoKeyUpdate,
         };
         self.lock_keys(table.oid, keys, mode).await?;
         if table.ttl.is_some() {
@@ -98,7 +100,7 @@ impl Statement<'_> {
                 self.free_ground(table, &view, &new_rows)?
             }
             // A row that is updated instead may get the very key of a later one.
-            OnConflict::DoUpdate { .. } => AbsentKeys::default(),
+            OnConflict::DoUpdate { .. } | OnConflict::Lock { .. } => AbsentKeys::default(),
         };
         let has_free_keys = free.of_committed && free.of_own;
         let is_batch = has_free_keys && !table.indexes.iter().any(IndexDescriptor::is_distinct);
@@ -119,6 +121,10 @@ impl Statement<'_> {
                     if returning {
                         returned.push(Row::new());
                     }
+                    continue;
+                }
+                Placed::Locked(existing) => {
+                    returned.extend(returning.then_some(existing));
                     continue;
                 }
                 Placed::Updated { old, new } => Some((old, new)),
@@ -180,7 +186,9 @@ impl Statement<'_> {
             let wanted = match on_conflict {
                 OnConflict::Fail | OnConflict::DoNothing { arbiter: None } => None,
                 OnConflict::DoNothing { arbiter } => *arbiter,
-                OnConflict::DoUpdate { arbiter, .. } => Some(*arbiter),
+                OnConflict::DoUpdate { arbiter, .. } | OnConflict::Lock { arbiter } => {
+                    Some(*arbiter)
+                }
             };
             let Some(conflict) = self.find_conflict(table, &view, free, new, wanted)? else {
                 self.put_new(table, new)?;
@@ -192,8 +200,8 @@ impl Statement<'_> {
                     self.require_key_seen(&view, table, &conflict.existing)?;
                     return Ok(Placed::Skipped);
                 }
-                OnConflict::DoUpdate { .. } if is_arbiter => {}
-                OnConflict::Fail | OnConflict::DoNothing { .. } | OnConflict::DoUpdate { .. } => {
+                OnConflict::DoUpdate { .. } | OnConflict::Lock { .. } if is_arbiter => {}
+                _ => {
                     return Err(violation(table, conflict.arbiter, &new.row, &self.eval));
                 }
             }
@@ -310,13 +318,13 @@ impl Statement<'_> {
         new: &NewRow,
         on_conflict: &OnConflict,
     ) -> Result<Placed, ShardError> {
-        let OnConflict::DoUpdate { assignments, predicate, parameters, .. } = on_conflict else {
-            return Ok(Placed::Skipped);
-        };
         if self.is_written_by_this_statement(&existing.key)? {
             return Err(ShardError::CardinalityViolation);
         }
         let old_row = self.decode(table, &existing)?;
+        let OnConflict::DoUpdate { assignments, predicate, parameters, .. } = on_conflict else {
+            return Ok(Placed::Locked(old_row));
+        };
         let mut both = old_row.clone();
         both.extend(new.row.iter().cloned());
         if let Some(predicate) = predicate
@@ -336,6 +344,7 @@ impl Statement<'_> {
 enum Placed {
     Inserted,
     Skipped,
+    Locked(Row),
     Updated { old: Row, new: Row },
 }
 

@@ -330,10 +330,10 @@ impl<'a> Statement<'a> {
         Ok(())
     }
 
-    /// The mark with which the transaction last wrote a row.
+    /// Returns true if this statement, or one nested in it, has written the row.
     pub(super) fn is_written_by_this_statement(&self, key: &Bytes) -> Result<bool, ShardError> {
-        let mark = self.storage(self.txn.writes.read().last_mark(Keyspace::Rows, key))?;
-        Ok(mark == Some(self.context.mark))
+        let first = self.context.command.unwrap_or(self.context.mark);
+        Ok(self.storage(self.txn.written_since(key, first))?.is_some())
     }
 
     pub(super) fn put(

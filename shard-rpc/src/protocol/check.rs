@@ -120,7 +120,8 @@ pub(crate) fn write(request: &WriteRequest) -> Result<(), Wrong> {
             rows(inserted, n)?;
             match on_conflict {
                 OnConflict::Fail | OnConflict::DoNothing { arbiter: None } => Ok(()),
-                OnConflict::DoNothing { arbiter: Some(one) } => arbiter(one),
+                OnConflict::DoNothing { arbiter: Some(one) }
+                | OnConflict::Lock { arbiter: one } => arbiter(one),
                 OnConflict::DoUpdate { arbiter: one, assignments, .. } => {
                     arbiter(one)?;
                     assigns(assignments)

@@ -136,7 +136,7 @@ impl Argument for HoldRanges {
 
 /// The number of requests in each earlier protocol version. New requests are appended, and the
 /// newest version has all.
-const REQUESTS: [(u32, usize); 4] = [(9, 23), (10, 25), (11, 25), (12, 26)];
+const REQUESTS: [(u32, usize); 5] = [(9, 23), (10, 25), (11, 25), (12, 26), (13, 32)];
 
 /// Whether a version has the request with this number, counted from 0.
 pub(crate) fn is_known(version: u32, number: usize) -> bool {

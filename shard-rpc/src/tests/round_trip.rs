@@ -48,6 +48,7 @@ fn context() -> RequestContext {
         base: None,
         tracks_reads: false,
         part: None,
+        command: None,
         cancel: None,
     }
 }

@@ -308,7 +308,7 @@ async fn lock_targets(
         for ((position, _, _), outcome) in targets.iter().zip(locked) {
             match outcome {
                 LockedRow::Same(_) => {}
-                LockedRow::Skipped => mask[*position] = false,
+                LockedRow::Skipped | LockedRow::Written(_) => mask[*position] = false,
                 LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
                     mask[*position] = false;
                 }

@@ -132,6 +132,7 @@ pub(crate) fn request_base(
         base: None,
         tracks_reads: false,
         part: None,
+        command: None,
         cancel: None,
     }
 }
