@@ -155,6 +155,25 @@ pub fn shard_of_row(table: &TableDescriptor, row: &[Datum]) -> ShardId {
     }
 }
 
+/// Fails with 0A000 if an update changes the shard key, even if the row would stay on its shard.
+pub fn check_same_shard_key(
+    table: &TableDescriptor,
+    old: &[Datum],
+    new: &[Datum],
+) -> Result<(), ValueError> {
+    let is_changed = |at: &&usize| {
+        let (old, new) = (value_at(old, **at), value_at(new, **at));
+        // Equal values such as 1.0 and 1.00 are not identical.
+        !old.is_identical(new)
+            && encode_columns(table, &[**at], |_| old) != encode_columns(table, &[**at], |_| new)
+    };
+    let Some(at) = table.shard_key().iter().find(is_changed) else { return Ok(()) };
+    let (column, table) = (&table.columns[*at].name, &table.name);
+    let message = format!("cannot change shard key column \"{column}\" of table \"{table}\"");
+    Err(ValueError::new(ValueErrorKind::Unsupported, message)
+        .with_hint("Delete the row and insert it again: UPDATE does not move rows between shards."))
+}
+
 /// Returns true if the shard owns the row with this key. Home and reference tables are never split,
 /// so any shard that has them owns all rows.
 pub fn is_owned(table: &TableDescriptor, key: &[u8], shard: ShardId) -> bool {

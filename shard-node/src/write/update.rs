@@ -204,6 +204,7 @@ impl Statement<'_> {
         for update in planned {
             let eval = self.check_eval()?;
             check_changed_row(table, Some(&update.old_row[..]), &update.new_row, &eval)?;
+            key::check_same_shard_key(table, &update.old_row, &update.new_row)?;
             let new_key = if table.primary_key.is_empty() {
                 update.old.key.clone()
             } else {

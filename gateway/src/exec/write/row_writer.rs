@@ -176,17 +176,8 @@ impl RowWriter {
         if !event.fire_for_row(session, &triggers).await? {
             return Ok(false);
         }
-        if let (Some(old), Some(new)) = (&event.old, &event.new)
-            && let Some(at) =
-                self.run.table.shard_key().iter().find(|it| !old[**it].is_identical(&new[**it]))
-        {
-            return Err(PgError::unsupported(
-                format!(
-                    "cannot change shard key column \"{}\" of table \"{}\"",
-                    self.run.table.columns[*at].name, self.run.table.name
-                ),
-                "Delete the row and insert it again: UPDATE does not move rows between shards.",
-            ));
+        if let (Some(old), Some(new)) = (&event.old, &event.new) {
+            key::check_same_shard_key(&self.run.table, old, new)?;
         }
         if let (Some(check), Some(new)) = (policy_check, &event.new) {
             Box::pin(check_rows(session, check, &self.run, vec![new.clone()])).await?;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use cortex_functions::registry;
-use cortex_shard_api::{ScalarExpr, SqlType, TypeMod, descriptor::Placement};
+use cortex_shard_api::{
+    ScalarExpr, SqlType, TypeMod, client::RequestContext, version::is_spoken_by_all,
+};
 use sqlparser::ast::{Ident, ObjectName};
 
 use super::updatable::{NO_COLUMNS, SimpleView, ViewChain, table_position};
@@ -255,21 +257,15 @@ fn equality(table: &Table, term: &TypedExpr) -> Option<(usize, ScalarExpr)> {
     Some((position, wider))
 }
 
-/// A shard key cannot be assigned: the row would have to move.
+/// Rejects the assignment of a shard key while a shard may not check that its value is unchanged.
 pub(crate) fn refuse_shard_key(table: &Table, position: usize) -> Result<(), PlanError> {
-    let key = match &table.descriptor.placement {
-        Placement::Hash { key, .. } | Placement::Range { key, .. } => key,
-        Placement::Home(_) | Placement::Reference(_) => return Ok(()),
-    };
-    if !key.contains(&position) {
+    let table = &table.descriptor;
+    if is_spoken_by_all(RequestContext::COMMANDS_SINCE) || !table.shard_key().contains(&position) {
         return Ok(());
     }
-    let column = &table.descriptor.columns[position].name;
+    let (column, table) = (&table.columns[position].name, &table.name);
     Err(PlanError::unsupported(
-        format!(
-            "cannot change shard key column \"{column}\" of table \"{}\"",
-            table.descriptor.name
-        ),
-        "Delete the row and insert it again: UPDATE does not move rows between shards.",
+        format!("cannot assign shard key column \"{column}\" of table \"{table}\""),
+        "Leave the column out of SET until every process of the cluster is upgraded.",
     ))
 }
