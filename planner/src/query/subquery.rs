@@ -750,6 +750,7 @@ fn one_row(
     column: &Column,
     correlated: bool,
 ) -> Result<LogicalPlan, PlanError> {
+    let only = cortex_functions::lower::single_value(Expr::Column(column.clone()));
     // For a single row, taking the first row or the distinct rows changes nothing.
     while let LogicalPlan::Distinct(Distinct::All(input)) = &plan
         && yields_one_row(input)
@@ -764,7 +765,9 @@ fn one_row(
             return Ok(limit.input.as_ref().clone());
         }
         if !correlated {
-            return Ok(plan);
+            // DataFusion gives a subquery the nullability of its column, although it may have no
+            // row. The result of an aggregate is nullable.
+            return aggregate_as(plan, only, &column.name);
         }
         let (rows, order_by) = ordered_rows(binder, limit.input.as_ref().clone())?;
         let first = Expr::AggregateFunction(AggregateFunction::new_udf(
@@ -780,11 +783,7 @@ fn one_row(
     if yields_one_row(&plan) {
         return Ok(plan);
     }
-    aggregate_as(
-        plan,
-        cortex_functions::lower::single_value(Expr::Column(column.clone())),
-        &column.name,
-    )
+    aggregate_as(plan, only, &column.name)
 }
 
 fn aggregate_as(plan: LogicalPlan, aggregate: Expr, name: &str) -> Result<LogicalPlan, PlanError> {
