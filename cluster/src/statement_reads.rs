@@ -1,7 +1,7 @@
 //! Shard clients that serve several queries of one statement from one snapshot per shard.
 //!
-//! A snapshot is opened by the first read of its shard. The statement must call `pin` before it
-//! writes there, so that its later queries do not see those writes.
+//! A snapshot is opened by the first read of its shard. The statement calls `pin` before it can wait
+//! there, so that its later queries do not see the commit that it has waited for.
 
 use std::sync::Arc;
 
@@ -60,7 +60,8 @@ impl PinnedShard {
     }
 
     async fn at_snapshot(&self, context: RequestContext) -> Result<RequestContext, ShardError> {
-        Ok(RequestContext { snapshot: Some(self.snapshot().await?), ..context })
+        let any_replica = self.context.any_replica;
+        Ok(RequestContext { snapshot: Some(self.snapshot().await?), any_replica, ..context })
     }
 }
 

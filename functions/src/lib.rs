@@ -27,6 +27,8 @@ pub mod lower;
 
 pub mod condition;
 
+pub mod effects;
+
 pub mod failure;
 
 pub mod leaf;

@@ -134,6 +134,17 @@ pub fn may_write(expr: &Expr) -> bool {
     expr.exists(writes).unwrap_or(true)
 }
 
+/// True if the function makes a call whose signature passes the test.
+pub(crate) fn function_calls(function: &ScalarUDF, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+    let inner: &dyn std::any::Any = function.inner().as_ref();
+    match inner.downcast_ref::<row_by_row::RowByRow>() {
+        Some(whole) => crate::scalar::calls(&whole.expr, is_wanted),
+        None => {
+            inner.downcast_ref::<udf::KernelUdf>().is_some_and(|it| is_wanted(&it.call.signature))
+        }
+    }
+}
+
 /// See `is_volatile`.
 pub(crate) fn is_volatile_function(function: &ScalarUDF) -> bool {
     let inner: &dyn std::any::Any = function.inner().as_ref();

@@ -34,7 +34,7 @@ pub fn row_by_row(expr: ScalarExpr, inputs: Vec<(Expr, SqlType)>) -> Expr {
 
 #[derive(Debug)]
 pub(crate) struct RowByRow {
-    expr: ScalarExpr,
+    pub expr: ScalarExpr,
     args: Vec<SqlType>,
     signature: Signature,
     /// Which expression it is: values have no equality of their own.

@@ -28,6 +28,9 @@ pub fn is_routine(signature: &str) -> bool {
 }
 
 impl RoutineCall {
+    /// Stands for a subquery of the running statement. The first argument is its number.
+    pub const SUBPLAN: Oid = Oid::INVALID;
+
     /// Reads a signature of the form `routine:oid:flags:result(arguments)`.
     pub fn of(signature: &str) -> Option<RoutineCall> {
         let (head, args) = signature.strip_prefix(PREFIX)?.strip_suffix(')')?.split_once('(')?;
@@ -59,7 +62,7 @@ impl RoutineCall {
     pub(super) fn bound(&self, signature: &str) -> BoundCall {
         BoundCall {
             signature: signature.to_owned(),
-            name: "user_function",
+            name: if self.routine == RoutineCall::SUBPLAN { "subplan" } else { "user_function" },
             args: self.args.iter().map(|it| it.ty).collect(),
             returns: self.returns.ty,
             strict: false,

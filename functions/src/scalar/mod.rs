@@ -30,8 +30,9 @@ pub use compiled::Compiled;
 
 pub use index::{each_term_entry, index_entry, term_entries};
 pub use placement::{
-    calls_routine, children, children_mut, columns_of, computes_of_parameters, has_parameter,
-    is_immutable, is_volatile, replace_columns, runs_in_shard, settle, settle_all, waits,
+    calls, calls_routine, children, children_mut, columns_of, computes_of_parameters,
+    has_parameter, is_immutable, is_volatile, replace_columns, runs_in_shard, settle, settle_all,
+    waits,
 };
 
 /// Maximum nesting depth of scalar expressions.

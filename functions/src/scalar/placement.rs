@@ -156,7 +156,8 @@ pub fn waits(expr: &ScalarExpr) -> bool {
     calls(expr, &|function| WAITING.iter().any(|name| function.starts_with(name)))
 }
 
-fn calls(expr: &ScalarExpr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+/// True if the expression has a call whose signature passes the test.
+pub fn calls(expr: &ScalarExpr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
     matches!(expr, ScalarExpr::Call { function, .. } if is_wanted(function))
         || children(expr).into_iter().any(|child| calls(child, is_wanted))
 }

@@ -1,6 +1,4 @@
-//! Rejects schema changes of tables that have pending deferred constraint checks.
-
-use std::collections::BTreeSet;
+//! Rejects schema changes of tables that a running statement uses, or that have pending checks.
 
 use cortex_planner::{
     bind::ddl::{
@@ -11,16 +9,18 @@ use cortex_planner::{
 };
 use cortex_shard_api::Oid;
 
+use super::DdlContext;
 use crate::error::{PgError, SqlState};
 
-/// Fails with 55006 if the command changes one of these tables, other than by renaming.
-pub fn refuse_waiting(
+/// Fails with 55006 if the command changes such a table, other than by renaming.
+pub fn refuse_in_use(
     command: &DdlCommand,
     before: &Catalog,
     plan: &DdlPlan,
-    waiting: &BTreeSet<Oid>,
+    context: &DdlContext<'_>,
 ) -> Result<(), PgError> {
-    if waiting.is_empty() {
+    let (waiting, active) = (context.waiting, context.host.active_tables());
+    if waiting.is_empty() && active.is_empty() {
         return Ok(());
     }
     let renames = |action: &AlterAction| {
@@ -56,21 +56,22 @@ pub fn refuse_waiting(
         DdlCommand::Truncate { .. } => "TRUNCATE",
         other => other.tag(),
     };
-    for oid in waiting {
+    for oid in active.union(waiting) {
         let Some(table) = before.tables.get(oid) else { continue };
         let storage = plan.catalog.tables.get(oid).map(|table| table.descriptor.storage);
         if named == Some(*oid)
             || storage != Some(table.descriptor.storage)
             || is_named && loses_key(*oid)
         {
-            return Err(PgError::new(
-                SqlState::OBJECT_IN_USE,
-                format!(
-                    "cannot {} \"{}\" because it has pending trigger events",
-                    what, table.descriptor.name
+            let (cause, hint) = match active.contains(oid) {
+                true => (
+                    "is being used by active queries in this session",
+                    "Change the table in a statement that does not read or write it.",
                 ),
-            )
-            .with_hint("Run SET CONSTRAINTS ALL IMMEDIATE first."));
+                false => ("has pending trigger events", "Run SET CONSTRAINTS ALL IMMEDIATE first."),
+            };
+            let message = format!("cannot {what} \"{}\" because it {cause}", table.descriptor.name);
+            return Err(PgError::new(SqlState::OBJECT_IN_USE, message).with_hint(hint));
         }
     }
     Ok(())

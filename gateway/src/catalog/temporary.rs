@@ -175,6 +175,7 @@ impl TemporaryObjects {
         }
         let before = Arc::new(objects.over(&below));
         let plan = plan::plan(command, &before, &context.environment)?;
+        super::in_use::refuse_in_use(command, &before, &plan, &context)?;
         let changed = objects.changed_by(&plan, command);
         self.fresh.extend(changed.storages());
         for item in &plan.work {

@@ -44,7 +44,7 @@ use cortex_shard_api::{
 use futures::future::try_join_all;
 
 use super::{
-    in_use::refuse_waiting,
+    in_use::refuse_in_use,
     temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work},
     work,
 };
@@ -68,6 +68,11 @@ pub trait DdlHost: Send + Sync {
         catalog: &Arc<Catalog>,
         sql: &str,
     ) -> Result<Option<Vec<Option<String>>>, PgError>;
+
+    /// Returns the tables of the running statements whose functions or triggers issue the command.
+    fn active_tables(&self) -> BTreeSet<Oid> {
+        BTreeSet::new()
+    }
 
     /// Locks a catalog object until the transaction ends. Without `waits`, takes the lock only if
     /// it is free.
@@ -255,7 +260,7 @@ impl CatalogTransaction {
     ) -> Result<DdlOutcome, PgError> {
         self.store.reserve_ids(&self.current.ids).await?;
         let (plan, shared, objects) = self.plan(command, temporary, &context).await?;
-        refuse_waiting(command, &temporary.over(self.current.clone()), &plan, context.waiting)?;
+        refuse_in_use(command, &temporary.over(self.current.clone()), &plan, &context)?;
         let [_, added] = self.current.changed_storages(&shared);
         self.fresh.extend(added);
         work::expect_new_tables(&self.current, &shared, &self.store).await?;

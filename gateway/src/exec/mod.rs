@@ -12,6 +12,8 @@ pub mod settings;
 
 pub(crate) mod transaction;
 
+pub(crate) mod command;
+
 mod row_executor;
 
 pub(crate) mod write;

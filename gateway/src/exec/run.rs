@@ -31,6 +31,7 @@ use futures::future::BoxFuture;
 
 use super::{
     administration::run_administration,
+    command::run_command,
     ddl::{
         index_build::await_index,
         keyspaces::{ensure_default_keyspace, run_use},
@@ -58,7 +59,7 @@ use super::{
         election::{Rerun, awaited_leader, run_when_led, take_back},
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
-    routines::{self, triggers::with_triggers},
+    routines,
     session::{Session, privileges::hide_values},
     settings::PlanCache,
     transaction::{
@@ -522,7 +523,7 @@ impl Session {
         self.advisory().begin_statement(open.map_or(0, |it| it.mark), has_written)?;
         check_parameters(&prepared, &parameters)?;
         self.begin_statement(&plan.parsed.sql);
-        share_read_tables(self, &plan.plan);
+        share_read_tables(self, plan);
         choose_readers(self, &plan.plan, &plan.parsed.ast).await;
         let execution = self.dispatch(&prepared, plan, parameters, autocommit).await?;
         let transaction = self.transaction.as_mut();
@@ -633,14 +634,19 @@ impl Session {
             (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,
             (own, _) => own,
         };
-        let result = match running.trigger_events(plan.access.code) {
-            None => self.run_plan(prepared, plan, parameters, autocommit).await,
-            Some(events) => {
-                with_triggers(self, events, |session, _| {
-                    Box::pin(session.run_plan(prepared, plan, parameters, false))
-                })
-                .await
-            }
+        let result = if plan.access.command.is_some() {
+            let statement = (running, &plan.access);
+            run_command(
+                self,
+                statement,
+                parameters.clone(),
+                Box::new(move |session, _| {
+                    Box::pin(session.run_plan(prepared, plan, parameters.clone(), false))
+                }),
+            )
+            .await
+        } else {
+            self.run_plan(prepared, plan, parameters, autocommit).await
         };
         result.map_err(|error| {
             let cause = self.functions.shard_error.lock().take();
@@ -711,6 +717,7 @@ impl Session {
             await_tables(self, &tables).await?;
             let held = next_attempt(self, &mut attempts).await?;
             self.look_at_catalog();
+            self.command.renew_snapshot();
             let fresh = refreshed(self, prepared)?;
             let plan = PreparedPlan::of(&fresh)?;
             tables = tables_to_await(self, &plan.plan);

@@ -59,7 +59,7 @@ mod whole_row;
 mod fields;
 
 /// Row values and their fields.
-mod records;
+pub(crate) mod records;
 
 // Functions that convert between rows and JSON or hstore.
 mod populate;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use cortex_functions::{
+    effects::Calls,
     registry::{self, ResolvedAggregate, ResolvedCall, over_elements},
     scalar::repeated::{again, once},
 };
@@ -375,6 +376,14 @@ impl TypedExpr {
     /// Whether this expression or one inside it satisfies `test`. Subqueries are not entered.
     pub fn any(&self, test: &mut dyn FnMut(&TypedExpr) -> bool) -> bool {
         test(self) || self.children().into_iter().any(|child| child.any(test))
+    }
+
+    /// True if the expression has a call of this class, outside of its subqueries.
+    pub(crate) fn has(&self, calls: Calls) -> bool {
+        self.any(&mut |it| {
+            matches!(&it.kind, Kind::Call { call, .. }
+            if call.volatility != registry::Volatility::Immutable && calls.contain(&call.signature))
+        })
     }
 
     pub fn has_aggregate(&self) -> bool {

@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     operators::{
-        InOrderExec, RowWiseExec, ShardFragmentExec,
+        InOrderExec, RebatchExec, RowWiseExec, ShardFragmentExec,
         for_each_row::{ForEachRowExec, RUNS},
         once::OnceExec,
         scatter::SHARD_TIME,
@@ -151,7 +151,8 @@ fn build(plan: &Arc<dyn ExecutionPlan>, counted: MetricsSource<'_>, names: &Name
     };
     let mut children: Vec<Node> =
         plan.children().into_iter().map(|child| build(child, counted, names)).collect();
-    let is_silent = plan.is::<CooperativeExec>()
+    let is_silent = plan.is::<RebatchExec>()
+        || plan.is::<CooperativeExec>()
         || plan.is::<KeyTapExec>()
         || plan.downcast_ref::<OnceExec>().is_some_and(|once| !once.is_shared());
     if is_silent && let Some(only) = children.pop() {

@@ -16,12 +16,13 @@ use datafusion::{
         stream::RecordBatchStreamAdapter,
     },
 };
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 
 /// Batches that a partition may have ready before its turn.
 const BATCHES_AHEAD: usize = 1;
 
-/// Gathers partitions in order. They run concurrently, each up to `BATCHES_AHEAD` batches ahead.
+/// Gathers partitions in order. They run concurrently, each up to `BATCHES_AHEAD` batches ahead,
+/// unless they make calls with effects.
 #[derive(Debug)]
 pub struct InOrderExec {
     /// The equivalent operator without the order guarantee.
@@ -73,12 +74,17 @@ impl ExecutionPlan for InOrderExec {
     ) -> Result<SendableRecordBatchStream> {
         let input = self.gather.input();
         let partitions = 0..input.output_partitioning().partition_count();
-        let running = partitions.map(|partition| {
-            let rows = input.execute(partition, context.clone())?;
-            Ok(spawn_buffered(rows, BATCHES_AHEAD))
-        });
-        let running = running.collect::<Result<Vec<_>>>()?;
-        let rows = RecordBatchStreamAdapter::new(self.schema(), stream::iter(running).flatten());
+        let start = {
+            let input = input.clone();
+            move |partition| input.execute(partition, context.clone())
+        };
+        let rows = if super::RowWiseExec::is_in(input) {
+            stream::iter(partitions.map(start)).try_flatten().boxed()
+        } else {
+            let running = partitions.map(|it| Ok(spawn_buffered(start(it)?, BATCHES_AHEAD)));
+            stream::iter(running.collect::<Result<Vec<_>>>()?).flatten().boxed()
+        };
+        let rows = RecordBatchStreamAdapter::new(self.schema(), rows);
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         Ok(Box::pin(LimitStream::new(Box::pin(rows), 0, self.fetch(), baseline)))
     }

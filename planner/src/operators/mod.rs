@@ -52,6 +52,9 @@ mod in_order;
 /// Projections that are computed one row at a time.
 mod row_wise;
 
+/// Batches of those rows.
+mod rebatch;
+
 /// Limits inside a fragment.
 mod limit;
 
@@ -65,6 +68,8 @@ pub use failure::{Failure, find_error};
 pub use in_order::InOrderExec;
 pub use lookup_joins::add_lookups;
 pub use open::open_shards;
+pub(crate) use rebatch::RebatchExec;
+pub use rebatch::in_batches;
 pub use row_wise::RowWiseExec;
 pub use scatter::ShardFragmentExec;
 pub use session::{

@@ -20,7 +20,8 @@ use datafusion::{
     arrow::record_batch::RecordBatch,
     catalog::Session,
     common::{
-        DFSchemaRef, internal_err, tree_node::TreeNodeRecursion,
+        DFSchemaRef, internal_err,
+        tree_node::{Transformed, TreeNodeRecursion},
         utils::memory::RecordBatchMemoryCounter,
     },
     error::{DataFusionError, Result},
@@ -125,12 +126,36 @@ impl UserDefinedLogicalNodeCore for Once {
     }
 }
 
-/// Counts the nodes with each name.
+/// Begins the names of rows that several queries of a statement read.
+const OF_STATEMENT: &str = "statement ";
+
+/// Marks the nodes with these names as shared with the statement's other queries.
+pub(crate) fn share_in_statement(
+    plan: LogicalPlan,
+    names: &HashSet<String>,
+) -> Result<LogicalPlan> {
+    if names.is_empty() {
+        return Ok(plan);
+    }
+    let shared = plan.transform_up_with_subqueries(|plan| {
+        Ok(match Once::of(&plan) {
+            Some(once @ Once { name: Some(name), .. }) if names.contains(name) => {
+                let name = Some(format!("{OF_STATEMENT}{name}"));
+                Transformed::yes(Once { name, ..once.clone() }.into_plan())
+            }
+            _ => Transformed::no(plan),
+        })
+    });
+    Ok(shared?.data)
+}
+
+/// Counts the nodes with each name. Other queries of the statement count as one reader.
 pub fn readers(plan: &LogicalPlan) -> Result<HashMap<String, usize>> {
     let mut readers: HashMap<String, usize> = HashMap::new();
     plan.apply_with_subqueries(|plan| {
         if let Some(name) = Once::of(plan).and_then(|once| once.name.clone()) {
-            *readers.entry(name).or_default() += 1;
+            let n_others = usize::from(name.starts_with(OF_STATEMENT));
+            *readers.entry(name).or_insert(n_others) += 1;
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
@@ -158,7 +183,7 @@ impl ExtensionPlanner for OncePlanner {
         node: &dyn UserDefinedLogicalNode,
         _logical_inputs: &[&LogicalPlan],
         inputs: &[Arc<dyn ExecutionPlan>],
-        _state: &dyn Session,
+        state: &dyn Session,
         _context: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let once = node.as_any().downcast_ref::<Once>();
@@ -167,7 +192,13 @@ impl ExtensionPlanner for OncePlanner {
         else {
             return Ok(None);
         };
-        let shared = once.and_then(|it| self.shared.get(it.name.as_ref()?)).cloned();
+        let statement = state.config().get_extension::<super::StatementContext>();
+        let shared = once.and_then(|it| it.name.as_ref()).and_then(|name| {
+            match statement.as_ref().and_then(|it| it.part_rows.get()) {
+                Some(rows) if name.starts_with(OF_STATEMENT) => Some(rows.shared(name)),
+                _ => self.shared.get(name).cloned(),
+            }
+        });
         let order = input.output_ordering().filter(|_| is_sorted(input)).cloned();
         Ok(Some(Arc::new(OnceExec::new(input.clone(), shared, order))))
     }
@@ -214,7 +245,7 @@ pub struct OnceExec {
 }
 
 impl OnceExec {
-    fn new(
+    pub(crate) fn new(
         input: Arc<dyn ExecutionPlan>,
         shared: Option<Arc<SharedRows>>,
         order: Option<LexOrdering>,

@@ -35,8 +35,8 @@ use datafusion::{
 use futures::future::join_all;
 
 use super::{
-    InOrderExec, RowWiseExec, ShardFragmentExec, StatementContext, scatter::external,
-    shuffle::shuffles_of,
+    InOrderExec, RebatchExec, RowWiseExec, ShardFragmentExec, StatementContext, once::OnceExec,
+    scatter::external, shuffle::shuffles_of,
 };
 
 /// The tables that a plan reads on each shard.
@@ -119,6 +119,8 @@ pub(super) fn runs_inputs_once(plan: &dyn ExecutionPlan) -> bool {
         || plan.is::<CooperativeExec>()
         || plan.is::<ProjectionExec>()
         || plan.is::<RowWiseExec>()
+        || plan.is::<RebatchExec>()
+        || plan.is::<OnceExec>()
         || plan.is::<FilterExec>()
         || plan.is::<AggregateExec>()
         || plan.is::<SortExec>()

@@ -14,15 +14,29 @@ use datafusion::{
 };
 use parking_lot::Mutex;
 
-use super::StatementContext;
+use super::{StatementContext, once::SharedRows};
 
-/// The results of the parts that have run, by their position in `BoundParts::parts`.
+/// The rows that the queries of one statement pass to each other.
 #[derive(Debug, Default)]
-pub struct PartRows(Mutex<BTreeMap<usize, Vec<RecordBatch>>>);
+pub struct PartRows {
+    /// The results of the parts that have run, by their position in `BoundParts::parts`.
+    parts: Mutex<BTreeMap<usize, Vec<RecordBatch>>>,
+    /// The WITH queries that subplans read.
+    shared: Mutex<BTreeMap<String, Arc<SharedRows>>>,
+}
 
 impl PartRows {
     pub fn insert(&self, part: usize, rows: Vec<RecordBatch>) {
-        self.0.lock().insert(part, rows);
+        self.parts.lock().insert(part, rows);
+    }
+
+    pub(super) fn shared(&self, name: &str) -> Arc<SharedRows> {
+        self.shared.lock().entry(name.to_owned()).or_default().clone()
+    }
+
+    /// Called when the statement ends. A WITH query that was interrupted refers to this value.
+    pub fn close(&self) {
+        self.shared.lock().clear();
     }
 }
 
@@ -52,7 +66,8 @@ impl TableProvider for PartTable {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let context = state.config().get_extension::<StatementContext>();
         let results = context.as_ref().and_then(|it| it.part_rows.get());
-        let rows = results.and_then(|it| it.0.lock().get(&self.part).cloned()).unwrap_or_default();
+        let rows =
+            results.and_then(|it| it.parts.lock().get(&self.part).cloned()).unwrap_or_default();
         let rows = rows.iter().map(|batch| leaf::rename(batch, &self.schema));
         let table = MemTable::try_new(self.schema.clone(), vec![rows.collect::<Result<_>>()?])?;
         table.scan(state, projection, filters, limit).await

@@ -1,59 +1,61 @@
-//! A projection that finishes each row before it begins the next.
+//! A projection that computes each row only when its consumer asks for it.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 
-use arrow::{array::RecordBatch, compute::concat_batches, datatypes::SchemaRef};
-use cortex_functions::operator;
+use arrow::{
+    array::{RecordBatch, RecordBatchOptions, UInt32Array},
+    compute::take,
+    datatypes::SchemaRef,
+};
+use cortex_functions::{leaf, operator};
 use datafusion::{
     common::tree_node::TreeNodeRecursion,
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
-    physical_expr::PhysicalExpr,
+    physical_expr::{Distribution, PhysicalExpr},
     physical_plan::{
         DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+        coop::make_cooperative,
         metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet},
         projection::{ProjectionExec, ProjectionExpr},
         stream::RecordBatchStreamAdapter,
     },
 };
-use futures::TryStreamExt;
-use parking_lot::Mutex;
+use futures::{StreamExt, TryStreamExt};
 
-/// Rows between two yields. A whole batch would keep other tasks off the thread for too long.
-const ROWS_AT_ONCE: usize = 256;
-
-const TURN_POLL: Duration = Duration::from_millis(1);
-
-/// Computes the columns of a projection one row at a time. See `rules::KeepCallOrder`.
+/// Returns batches of one row, in one partition. See `rules::KeepCallOrder`.
 #[derive(Debug)]
 pub struct RowWiseExec {
     projection: ProjectionExec,
-    /// Held while rows are computed: the partitions run concurrently, and share the session.
-    turn: Arc<Mutex<()>>,
+    properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
 
 impl RowWiseExec {
     pub fn new(projection: ProjectionExec) -> RowWiseExec {
-        RowWiseExec { projection, turn: Arc::default(), metrics: ExecutionPlanMetricsSet::new() }
+        // Without an ordering or equivalences, no rule moves a sort across the calls.
+        let properties = Arc::new(leaf::properties(&projection.schema(), 1, None));
+        RowWiseExec { projection, properties, metrics: ExecutionPlanMetricsSet::new() }
     }
 
     pub fn projection(&self) -> &ProjectionExec {
         &self.projection
     }
+
+    /// Returns true if the plan contains this operator, and so must not be read ahead.
+    pub(crate) fn is_in(plan: &Arc<dyn ExecutionPlan>) -> bool {
+        plan.is::<RowWiseExec>() || plan.children().into_iter().any(RowWiseExec::is_in)
+    }
 }
 
-fn project(
-    batch: &RecordBatch,
-    exprs: &[ProjectionExpr],
-    schema: &SchemaRef,
-) -> Result<RecordBatch> {
-    let rows = (0..batch.num_rows()).map(|index| -> Result<RecordBatch> {
-        let row = batch.slice(index, 1);
-        let columns = exprs.iter().map(|it| it.expr.evaluate(&row)?.into_array(1));
-        Ok(RecordBatch::try_new(schema.clone(), columns.collect::<Result<_>>()?)?)
-    });
-    Ok(concat_batches(schema, &rows.collect::<Result<Vec<_>>>()?)?)
+fn project(row: &RecordBatch, exprs: &[ProjectionExpr], schema: &SchemaRef) -> Result<RecordBatch> {
+    // Values are copied, because a slice counts as its whole batch in memory budgets.
+    let first = UInt32Array::from(vec![0]);
+    let value =
+        |it: &ProjectionExpr| Ok(take(&it.expr.evaluate(row)?.into_array(1)?, &first, None)?);
+    let columns = exprs.iter().map(value).collect::<Result<_>>()?;
+    let options = RecordBatchOptions::new().with_row_count(Some(1));
+    Ok(RecordBatch::try_new_with_options(schema.clone(), columns, &options)?)
 }
 
 impl DisplayAs for RowWiseExec {
@@ -66,15 +68,15 @@ impl ExecutionPlan for RowWiseExec {
     operator!("RowWiseExec");
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.projection.properties()
+        &self.properties
     }
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
         self.projection.children()
     }
 
-    fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
+    fn required_input_distribution(&self) -> Vec<Distribution> {
+        vec![Distribution::SinglePartition]
     }
 
     fn apply_expressions(
@@ -100,29 +102,14 @@ impl ExecutionPlan for RowWiseExec {
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
         let (exprs, schema) = (self.projection.expr().to_vec(), self.schema());
-        let (metrics, turn) = (BaselineMetrics::new(&self.metrics, partition), self.turn.clone());
-        let try_project = Arc::new(move |slice: &RecordBatch| {
-            // The holder may wait for a sequence, so no thread may block on the lock.
-            let _turn = turn.try_lock()?;
-            let _timer = metrics.elapsed_compute().timer();
-            metrics.record_output(slice.num_rows());
-            Some(project(slice, &exprs, &schema))
-        });
+        let metrics = BaselineMetrics::new(&self.metrics, partition);
         let input = self.projection.input().execute(partition, context)?;
-        let slices = input.map_ok(|batch| super::slices(batch, ROWS_AT_ONCE)).try_flatten();
-        let batches = slices.and_then(move |slice| {
-            let try_project = try_project.clone();
-            async move {
-                tokio::task::yield_now().await;
-                loop {
-                    if let Some(projected) = try_project(&slice) {
-                        return projected;
-                    }
-                    tokio::time::sleep(TURN_POLL).await;
-                }
-            }
+        let rows = input.map_ok(|batch| super::slices(batch, 1)).try_flatten().map(move |row| {
+            let _timer = metrics.elapsed_compute().timer();
+            metrics.record_output(1);
+            project(&row?, &exprs, &schema)
         });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+        Ok(make_cooperative(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows))))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {

@@ -322,6 +322,9 @@ impl Binder<'_> {
         let original_calls = calls.clone();
         calls.iter_mut().for_each(filter_volatile);
         let order = match calls.iter().any(lists_rows) {
+            true if calls.iter().any(super::input_order::joins_subquery) => {
+                self.order_before_joins(&plan)?
+            }
             true => self.input_order(&plan)?,
             false => None,
         };

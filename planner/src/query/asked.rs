@@ -6,17 +6,18 @@
 //! CASE branch or a later operand of COALESCE, AND or OR, these are only the rows that reach the
 //! subquery.
 
-use cortex_functions::lower::{can_refuse, may_write};
+use cortex_functions::lower::can_refuse;
 use cortex_shard_api::{Datum, SqlType};
 use datafusion::{
-    common::{
-        JoinType,
-        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
-    },
-    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit},
+    common::tree_node::TreeNodeRecursion,
+    logical_expr::{Expr, LogicalPlan},
 };
 
-use super::{engine_error, expr::lower_all, filtered, volatile::any_node};
+use super::{
+    expr::lower_all,
+    filtered,
+    volatile::{any_node, is_volatile_plan},
+};
 use crate::{
     PlanError,
     bind::{
@@ -25,7 +26,7 @@ use crate::{
     },
 };
 
-/// True if the subquery can fail or write for an inner row that no outer row needs.
+/// True if the subquery is volatile, or can fail for an inner row that no outer row needs.
 pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
     let mut refuses = |plan: &LogicalPlan| {
         let mut found = false;
@@ -36,42 +37,12 @@ pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
         Ok(found)
     };
     !subquery.outer.is_empty() && any_node(&subquery.plan, &mut refuses).unwrap_or(true)
-        || writes(&subquery.plan)
+        || differs_by_row(subquery)
 }
 
-/// True if the plan calls a function of the user that may write.
-pub(super) fn writes(plan: &LogicalPlan) -> bool {
-    any_node(plan, &mut |node| Ok(node_writes(node))).unwrap_or(true)
-}
-
-fn node_writes(node: &LogicalPlan) -> bool {
-    let step = |expr: &Expr| {
-        Ok(if may_write(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    };
-    !matches!(node.apply_expressions(step), Ok(TreeNodeRecursion::Continue))
-}
-
-/// Returns the subquery in a form that writes only if `outer` has a row. `name` must be unique.
-pub(super) fn writing_only_for(
-    subquery: LogicalPlan,
-    outer: &LogicalPlan,
-    name: &str,
-) -> Result<LogicalPlan, PlanError> {
-    let guard = |input| {
-        let any = LogicalPlanBuilder::from(outer.clone())
-            .project([lit(true).alias(name)])?
-            .limit(0, Some(1))?
-            .build()?;
-        LogicalPlanBuilder::from(input)
-            .join_on(any, JoinType::LeftSemi, [lit(true)])?
-            .build()
-            .map(Transformed::yes)
-    };
-    let guarded = subquery.transform_up(|node| match node_writes(&node) {
-        true => node.map_children(guard),
-        false => Ok(Transformed::no(node)),
-    });
-    guarded.data().map_err(engine_error)
+/// True if equal outer rows must not share a result of the subquery.
+fn differs_by_row(subquery: &SubqueryExpr) -> bool {
+    !subquery.outer.is_empty() && is_volatile_plan(&subquery.plan).unwrap_or(true)
 }
 
 /// Returns how many scalar subqueries in a correlated subquery, itself included, can fail with
@@ -109,7 +80,7 @@ pub(super) fn is_careful_term(term: &TypedExpr) -> bool {
         Kind::Not(inner) => is_careful_term(inner),
         Kind::Subquery(subquery) => {
             !matches!(subquery.kind, SubqueryKind::Exists) && needs_care(subquery)
-                || writes(&subquery.plan)
+                || differs_by_row(subquery)
         }
         _ => false,
     }
@@ -119,16 +90,9 @@ pub(super) fn is_careful_term(term: &TypedExpr) -> bool {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Asked {
     conditions: Vec<TypedExpr>,
-    /// True if the expression may write. Its subqueries then become columns, for use in conditions.
-    pub writes: bool,
 }
 
 impl Asked {
-    pub fn of(expr: &TypedExpr) -> Asked {
-        let writes = expr.any(&mut |it| matches!(&it.kind, Kind::Subquery(it) if writes(&it.plan)));
-        Asked { conditions: Vec::new(), writes }
-    }
-
     /// Returns true if some rows may not reach the expression.
     pub fn is_conditional(&self) -> bool {
         !self.conditions.is_empty()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cortex_functions::registry::CastContext;
+use cortex_functions::{effects::Calls, registry::CastContext};
 use cortex_shard_api::{Datum, SqlType, TypeMod, ValueErrorKind, client::RowLock};
 use cortex_sql_parser::{marks, walk};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
@@ -17,6 +17,7 @@ use super::{
     locked_inside::UNLOCKABLE_CLAUSES,
     select::Stage,
     set_returning::limit_series,
+    volatile::computed_once,
     with_ties::with_ties,
 };
 use crate::{
@@ -173,8 +174,19 @@ impl Binder<'_> {
         } else if !locks && !counts.has_subquery() {
             self.search_index(&mut stage, &counts)?;
         }
-        let shape = stage.shape.take().filter(|_| !counts.with_ties);
+        if counts.limit.is_some() && !counts.with_ties && !counts.has_subquery() {
+            self.stop_calls_at_limit(&mut stage)?;
+        }
+        // As in PostgreSQL, the select list is also computed for the rows that OFFSET skips.
+        let skips_calls = counts.offset.is_some()
+            && !counts.with_ties
+            && !counts.has_subquery()
+            && stage.items.iter().any(|item| item.expr.has(Calls::WithEffects));
+        let shape = stage.shape.take().filter(|_| !counts.with_ties && !skips_calls);
         let mut relational = self.finish(stage, targets, locks)?;
+        if skips_calls {
+            relational.plan = computed_once(relational.plan);
+        }
         if let Some(mut shape) = shape {
             (shape.limit, shape.offset) = (counts.limit.clone(), counts.offset.clone());
             relational.shape = self.complete_shape(shape, targets, &locking);

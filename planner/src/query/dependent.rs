@@ -33,10 +33,11 @@ use datafusion::{
 };
 
 use super::{
-    asked::{writes, writing_only_for},
     correlated::only_matched,
-    distinct_rows, engine_error,
-    finish::row_number,
+    distinct_rows,
+    effects::has_effects,
+    engine_error,
+    finish::{ARRIVAL, row_number},
     project,
     volatile::is_volatile_plan,
     window::WindowParts,
@@ -95,20 +96,21 @@ struct Pushed {
 
 impl Binder<'_> {
     /// Decorrelates a subquery, or returns `None` if it has an unsupported operator. References to
-    /// queries outside `outer` remain.
+    /// queries outside `outer` remain. A volatile subquery needs a `key` that identifies each outer row.
     pub(super) fn dependent(
         &mut self,
         outer: &LogicalPlan,
         subquery: &LogicalPlan,
+        key: Option<Column>,
     ) -> Result<Option<Dependent>, PlanError> {
-        let named = columns_of(outer, subquery);
+        let mut named = columns_of(outer, subquery);
         if named.is_empty() {
-            let plan = match writes(subquery) && !is_volatile_plan(outer)? {
-                true => writing_only_for(subquery.clone(), outer, &self.fresh("asked"))?,
-                false => subquery.clone(),
-            };
-            return Ok(Some(Dependent { plan, keys: Vec::new() }));
+            return Ok(Some(Dependent { plan: subquery.clone(), keys: Vec::new() }));
         }
+        if is_volatile_plan(subquery)? && (key.is_none() || has_effects(subquery)) {
+            return Ok(None);
+        }
+        named.extend(key.filter(|key| !named.contains(key)));
         if is_volatile_plan(outer)? {
             // The outer plan is evaluated twice and could return different rows. `steady` prevents
             // that where possible.
@@ -145,6 +147,9 @@ impl Binder<'_> {
         outer: &LogicalPlan,
         subquery: &LogicalPlan,
     ) -> Result<Option<LogicalPlan>, PlanError> {
+        if has_effects(subquery) {
+            return Ok(None);
+        }
         let named = columns_of(outer, subquery);
         let columns = carried(&named, outer);
         let domain = Domain::Rows(Some(outer.clone()));
@@ -527,7 +532,10 @@ impl Push<'_, '_> {
         for (call, column) in window.window_expr.iter().zip(names.into_iter().skip(n_inputs)) {
             let call = self.replace(call.clone().unalias(), &input.domain)?;
             let Expr::WindowFunction(mut call) = call else { return Ok(None) };
-            call.params.partition_by.extend(domain_exprs(&input.domain));
+            // Partitioning would sort the rows, and only the relative order of these numbers counts.
+            if !column.name.starts_with(ARRIVAL) {
+                call.params.partition_by.extend(domain_exprs(&input.domain));
+            }
             let computed = calls.add(self.binder, &Expr::WindowFunction(call));
             exprs.push(renamed(Expr::Column(computed), column));
         }

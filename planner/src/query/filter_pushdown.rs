@@ -13,7 +13,10 @@
 
 use std::sync::Arc;
 
-use cortex_functions::lower::{balanced, is_volatile};
+use cortex_functions::{
+    effects::Calls,
+    lower::{balanced, can_fail, is_volatile},
+};
 use datafusion::{
     common::tree_node::{Transformed, TreeNode, TreeNodeRecursion},
     error::Result,
@@ -24,7 +27,7 @@ use datafusion::{
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule, push_down_filter::PushDownFilter},
 };
 
-use crate::operators::once::Once;
+use crate::operators::{for_each_row::ForEachRow, once::Once};
 
 /// A condition may grow by so many expression nodes when it moves below one projection.
 const COPIED_NODES_MAX: usize = 1_000;
@@ -67,7 +70,13 @@ impl OptimizerRule for FilterPushdown {
         if is_shared || has_row_for_nothing(input) || joins_volatile(input) {
             return Ok(Transformed::no(plan));
         }
+        if let Some(each) = ForEachRow::of(input) {
+            return Ok(
+                below_subquery(each, terms(&plan))?.map_or(Transformed::no(plan), Transformed::yes)
+            );
+        }
         let stays = |term: &Expr| match &**input {
+            _ if Calls::WithEffects.in_logical(term) => true,
             LogicalPlan::Projection(below) => copied_nodes(term, below) > COPIED_NODES_MAX,
             other => !is_row_by_row(other) && is_volatile(term),
         };
@@ -93,6 +102,29 @@ impl OptimizerRule for FilterPushdown {
             Filter::try_new(balanced(Operator::And, all), input).map(LogicalPlan::Filter)
         })
     }
+}
+
+/// Moves the terms that read only the outer rows below the node, so that its subquery does not run
+/// for the rows that they reject. Returns `None` if there are no such terms.
+fn below_subquery(each: &ForEachRow, terms: Vec<&Expr>) -> Result<Option<LogicalPlan>> {
+    let (moving, staying): (Vec<Expr>, Vec<Expr>) = terms.into_iter().cloned().partition(|term| {
+        let is_outer = term.column_refs().iter().all(|it| each.input().schema().has_column(it));
+        is_outer
+            && !is_volatile(term)
+            && (each.is_volatile() || !can_fail(term))
+            && !term.exists(|it| Ok(super::optimizer::is_subquery(it))).unwrap_or(true)
+    });
+    let filtered = |plan, terms: Vec<Expr>| match terms.is_empty() {
+        true => Ok(plan),
+        false => {
+            Filter::try_new(balanced(Operator::And, terms), Arc::new(plan)).map(LogicalPlan::Filter)
+        }
+    };
+    if moving.is_empty() {
+        return Ok(None);
+    }
+    let each = each.over(filtered(each.input().clone(), moving)?, Ok)?;
+    filtered(each.into_plan(), staying).map(Some)
 }
 
 /// An aggregation that gives a row for no input.

@@ -21,7 +21,9 @@ use datafusion::{
 use super::{
     PlanColumn, Relational, distinct_rows, engine_error,
     expr::{key, lower},
-    grouped, project,
+    grouped,
+    input_order::joins_subquery,
+    project,
     select::{Item, SortTarget, Stage, StageDistinct, StageSort, sorted, source_of, target_expr},
     ties::tie_breakers,
     volatile::computed_once,
@@ -37,6 +39,9 @@ use crate::{
     },
 };
 
+/// Begins the names of the columns that `number_rows` adds.
+pub(super) const ARRIVAL: &str = "arrival number";
+
 impl Binder<'_> {
     /// Computes the select list, DISTINCT and ORDER BY. `targets`: columns that the rows are stored
     /// in. Identity columns of the stage follow the items if `keep_identities`.
@@ -48,13 +53,26 @@ impl Binder<'_> {
     ) -> Result<Relational, PlanError> {
         self.settle_types(&mut stage, targets)?;
         self.check_distinct(&stage)?;
+        let mut input_keys = Vec::new();
+        if stage.order_by.is_empty()
+            && matches!(stage.distinct, StageDistinct::No)
+            && stage.items.iter().any(|item| joins_subquery(&item.expr))
+            && let Some(ordered) = self.order_before_joins(&stage.plan)?
+        {
+            (stage.plan, input_keys) = ordered;
+        }
+        let is_sorted = !stage.order_by.is_empty() || !input_keys.is_empty();
         // As in PostgreSQL, `SELECT nextval('s'), a FROM t ORDER BY a` counts in the order of `a`.
-        let is_late: Vec<bool> =
-            (0..stage.items.len()).map(|index| is_behind_sort(&stage, index)).collect();
+        let is_late: Vec<bool> = (0..stage.items.len())
+            .map(|index| is_sorted && is_behind_sort(&stage, index))
+            .collect();
         let rows = stage.rows.as_ref().and_then(|rows| {
             rows.projected(stage.items.iter().map(|item| &item.expr)).map(Arc::new)
         });
         let constants = constants(&stage);
+        let late = stage.items.iter_mut().zip(&is_late).filter(|(_, is_late)| **is_late);
+        let mut late: Vec<_> = late.map(|(item, _)| &mut item.expr).collect();
+        stage.plan = self.project_subqueries(stage.plan, &mut late)?;
         let mut exprs: Vec<&mut TypedExpr> =
             stage.items.iter_mut().map(|item| &mut item.expr).collect();
         exprs.extend(stage.order_by.iter_mut().filter_map(|key| target_expr(&mut key.target)));
@@ -92,7 +110,7 @@ impl Binder<'_> {
         }
         if matches!(stage.distinct, StageDistinct::No) {
             let sorted = stage.order_by.iter().map(|key| sorted(&stage.items, key));
-            for mut key in tie_breakers(&plan, sorted) {
+            for mut key in tie_breakers(&plan, sorted).into_iter().chain(input_keys) {
                 let name = self.fresh("tie");
                 projection.push(key.expr.alias(&name));
                 key.expr = Expr::Column(Column::from_name(name));
@@ -156,16 +174,6 @@ impl Binder<'_> {
                 Some(target) if expr.ty.ty == SqlType::Unknown => self.assign(expr, *target)?,
                 Some(_) | None => self.default_to_text(expr)?,
             };
-            let is_key = stage
-                .order_by
-                .iter()
-                .any(|key| matches!(key.target, SortTarget::Output(at) if at == index));
-            if targets.is_some()
-                && !is_key
-                && let Some(call) = self.defer_calls(&mut item.expr, index)?
-            {
-                self.routines.deferred.insert(index, call);
-            }
         }
         Ok(())
     }
@@ -259,7 +267,7 @@ impl Binder<'_> {
         &mut self,
         plan: LogicalPlan,
     ) -> Result<(LogicalPlan, Column), PlanError> {
-        let name = self.fresh("number");
+        let name = self.fresh(ARRIVAL);
         let numbered = LogicalPlanBuilder::from(plan)
             .window([row_number(Vec::new(), Vec::new()).alias(&name)])
             .and_then(|builder| builder.build());
@@ -321,9 +329,7 @@ fn is_behind_sort(stage: &Stage, index: usize) -> bool {
     let Some(item) = stage.items.get(index) else { return false };
     let sorts = |key: &StageSort| matches!(key.target, SortTarget::Output(it) if it == index);
     !is_stable(&item.expr)
-        && !item.expr.has_subquery()
         && matches!(stage.distinct, StageDistinct::No)
-        && !stage.order_by.is_empty()
         && !stage.order_by.iter().any(sorts)
 }
 

@@ -15,12 +15,63 @@ use datafusion::{
 };
 
 use super::engine_error;
-use crate::{PlanError, bind::Binder};
+use crate::{
+    PlanError,
+    bind::{
+        Binder, TypedExpr,
+        typed::{Kind, SubqueryKind},
+    },
+    operators::{once::Once, tables_read},
+};
 
 /// A plan, possibly with extra columns, and its sort keys over those columns.
 type Ordered = (LogicalPlan, Vec<SortExpr>);
 
+/// Returns true if the expression has a subquery that becomes a join, which may reorder the rows.
+pub(super) fn joins_subquery(expr: &TypedExpr) -> bool {
+    let has_branches = expr.any(&mut |it| matches!(it.kind, Kind::Case { .. } | Kind::Coalesce(_)));
+    expr.any(&mut |it| {
+        let Kind::Subquery(subquery) = &it.kind else { return false };
+        has_branches
+            || !subquery.outer.is_empty()
+            || !matches!(subquery.kind, SubqueryKind::Scalar | SubqueryKind::Array)
+    })
+}
+
+/// Returns true if the rows arrive in an order that the statement defines without sort keys.
+fn is_sequence(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Unnest(_)
+        | LogicalPlan::Values(_)
+        | LogicalPlan::RecursiveQuery(_)
+        | LogicalPlan::Sort(_) => true,
+        LogicalPlan::Union(_) => tables_read(plan).is_empty(),
+        LogicalPlan::Projection(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Extension(_) => {
+            plan.inputs().first().is_some_and(|input| is_sequence(input))
+        }
+        _ => false,
+    }
+}
+
 impl Binder<'_> {
+    /// Like `input_order`, for rows that are about to be joined with subqueries. It also numbers
+    /// the rows of functions and of VALUES.
+    pub(super) fn order_before_joins(
+        &mut self,
+        plan: &LogicalPlan,
+    ) -> Result<Option<Ordered>, PlanError> {
+        let sorted = self.input_order(plan)?;
+        if sorted.is_some() || !is_sequence(plan) {
+            return Ok(sorted);
+        }
+        let (plan, number) = self.number_rows(plan.clone())?;
+        Ok(Some((plan, vec![SortExpr::new(Expr::Column(number), true, false)])))
+    }
+
     /// `None` if the rows come in no order.
     pub(super) fn input_order(&mut self, plan: &LogicalPlan) -> Result<Option<Ordered>, PlanError> {
         Ok(match plan {
@@ -54,6 +105,9 @@ impl Binder<'_> {
                 Some(ordered) => Some(self.order_through(projection, ordered)?),
                 None => None,
             },
+            _ if let Some(once @ Once { name: None, .. }) = Once::of(plan) => self
+                .input_order(&once.input)?
+                .map(|(input, keys)| (Once { input, ..once.clone() }.into_plan(), keys)),
             _ => None,
         })
     }

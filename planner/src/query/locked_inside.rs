@@ -38,7 +38,8 @@ impl Binder<'_> {
         is_locked: bool,
     ) -> Result<(Relational, Vec<Arc<Table>>), PlanError> {
         if !is_locked || !query.locks.is_empty() {
-            return Ok((self.bind_subselect(query)?, Vec::new()));
+            let rows = self.bind_subselect(query)?;
+            return Ok((self.rows_on_demand(rows)?, Vec::new()));
         }
         let (in_sight, mut tables) = (self.ctes.len(), Vec::new());
         let bound = self.deeper(|it| it.bind_parts(query, None, Some(&mut tables)));

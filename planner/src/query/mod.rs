@@ -90,6 +90,12 @@ pub mod distinct_groups;
 /// Volatile columns.
 mod volatile;
 
+/// Conditions with effects.
+mod effects;
+
+/// Subqueries that run on demand.
+pub(crate) mod subplan;
+
 /// Typed expressions as DataFusion expressions.
 pub(crate) mod expr;
 
@@ -161,6 +167,8 @@ use datafusion::{
         utils::columnize_expr,
     },
 };
+pub use effects::has_effects;
+pub use subplan::{Subplan, SubplanResult};
 pub use target::TargetQuery;
 pub use volatile::is_volatile_plan;
 
@@ -168,7 +176,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{Binder, OutputColumn, TypedExpr, collation::Collated, search::TableRows},
     catalog::Table,
-    operators::barrier::without_barriers,
+    operators::{barrier::without_barriers, once::share_in_statement},
     rows::Shape,
 };
 
@@ -354,6 +362,8 @@ impl Binder<'_> {
     /// Removes the barriers of a finished query if that is safe. Otherwise the query loses its
     /// shape, because the row executor has no barriers.
     fn settle_barriers(&self, mut query: BoundQuery) -> Result<BoundQuery, PlanError> {
+        let shared = &self.routines.subplans.shared_rows;
+        query.plan = share_in_statement(query.plan, shared).map_err(engine_error)?;
         if self.security.has_barriers {
             match without_barriers(&query.plan).map_err(engine_error)? {
                 Some(plan) => query.plan = plan,

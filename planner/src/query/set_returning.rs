@@ -4,6 +4,7 @@
 //! lockstep, and shorter results are padded with NULL, as in PostgreSQL.
 
 use cortex_functions::{
+    effects::Calls,
     lower as functions, registry,
     series::{self, ORDINALITY_COLUMN, SERIES_COLUMN},
 };
@@ -31,6 +32,7 @@ use crate::{
         typed::{Kind, TypedExpr},
         write::is_stable,
     },
+    operators::once::Once,
 };
 
 /// Adds the columns of calls to each row of `input`; rows multiply where a call returns a set. `outer` keeps rows for which all
@@ -105,9 +107,11 @@ pub(super) fn expand(
         lists.push((Column::from_name(&column), list));
         Expr::Column(Column::from_name(column))
     });
-    if !calls.iter().all(is_stable) {
-        // A volatile function runs exactly once for each row, even if nothing reads its column.
-        input = computed_once(project(input, exprs)?);
+    if calls.iter().any(|call| !is_stable(call) || !call.has_set() && call.has(Calls::Ordered)) {
+        // The function runs once for each row, even if nothing reads its column: it may raise an
+        // error on purpose.
+        let kept = found.iter().map(|(column, _)| column.name.clone()).collect();
+        input = Once { kept, name: None, input: project(input, exprs)? }.into_plan();
         exprs = input.schema().columns().into_iter().map(Expr::Column).collect();
         for (column, list) in &mut lists {
             *list = Expr::Column(column.clone());

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use cortex_functions::{
+    effects::Calls,
     lower::{aggregate, array_of_list, balanced, literal},
     registry,
 };
@@ -27,13 +28,14 @@ use sqlparser::ast::{Expr as AstExpr, Query, Spanned};
 
 use super::{
     PlanColumn, Relational,
-    asked::{Asked, any_needs_care, is_careful_term, needs_care, row_count_checks, writes},
+    asked::{Asked, any_needs_care, is_careful_term, needs_care, row_count_checks},
     correlated::{is_native, is_native_predicate, predicate_rows},
     dependent::{join_on_domain, looks_further},
     distinct_rows, engine_error,
     expr::{lower, lower_native_subquery, subquery_node},
     filtered, project,
     set_returning::limit_series,
+    subplan::run_keys_first,
     volatile::is_volatile_plan,
 };
 use crate::{
@@ -42,6 +44,7 @@ use crate::{
         Binder, Clause, Scope,
         expr::no_array_type,
         outer_aggregates::refuse_outer_aggregates,
+        search::conjuncts,
         typed::{Kind, OuterColumn, SubqueryExpr, SubqueryKind, TypedExpr},
     },
 };
@@ -102,11 +105,17 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         let nested = self.bind_nested(query, scope, clause)?;
         let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
-        let plan = one_row(self, nested.relational.plan, &column, !nested.outer.is_empty())?;
-        let (kind, outer, shape) = (SubqueryKind::Scalar, nested.outer, nested.relational.shape);
+        let Relational { plan, shape, .. } = nested.relational;
+        let (kind, outer) = (SubqueryKind::Scalar, nested.outer);
         let subquery = SubqueryExpr { kind, plan: Arc::new(plan), outer, shape };
         let value = TypedExpr::new(Kind::Subquery(Box::new(subquery)), ty);
-        Ok(value.with_collation(collated).at(self.position(query.span())))
+        let value = value.with_collation(collated).at(self.position(query.span()));
+        let mut value = self.on_demand(value, clause)?;
+        if let Kind::Subquery(joined) = &mut value.kind {
+            let rows = LogicalPlan::clone(&joined.plan);
+            joined.plan = Arc::new(one_row(self, rows, &column, !joined.outer.is_empty())?);
+        }
+        Ok(value)
     }
 
     /// The columns of the only row of a subquery.
@@ -118,6 +127,11 @@ impl Binder<'_> {
     ) -> Result<Vec<TypedExpr>, PlanError> {
         let position = self.position(query.span());
         let Nested { relational, outer } = self.bind_nested(query, scope, clause)?;
+        if self.needs_subplan(&relational.plan, clause)
+            && let Some(fields) = self.fields_on_demand(&relational, &outer)?
+        {
+            return Ok(fields);
+        }
         let Relational { plan, columns, .. } = relational;
         // These names show whether the outer rows already have the columns.
         let names: Vec<String> = columns.iter().map(|_| self.fresh("field")).collect();
@@ -191,11 +205,9 @@ impl Binder<'_> {
             outer: nested.outer,
             shape: None,
         };
-        Ok(TypedExpr::new(
-            Kind::Subquery(Box::new(subquery)),
-            TypeMod { ty: array, typmod: ty.typmod },
-        )
-        .with_collation(collated))
+        let ty = TypeMod { ty: array, typmod: ty.typmod };
+        let value = TypedExpr::new(Kind::Subquery(Box::new(subquery)), ty);
+        self.on_demand(value.with_collation(collated), clause)
     }
 
     pub(crate) fn bind_exists(
@@ -211,7 +223,8 @@ impl Binder<'_> {
             outer: nested.outer,
             shape: nested.relational.shape,
         };
-        Ok(TypedExpr::boolean(Kind::Subquery(Box::new(subquery))).at(self.position(query.span())))
+        let exists = TypedExpr::boolean(Kind::Subquery(Box::new(subquery)));
+        self.on_demand(exists.at(self.position(query.span())), clause)
     }
 
     /// `left op ANY (query)`, `left op ALL (query)`, `left IN (query)`.
@@ -266,7 +279,7 @@ impl Binder<'_> {
             SubqueryKind::Quantified { left: bound_left, comparisons, right: bound_right, all };
         let Relational { plan, shape, .. } = nested.relational;
         let subquery = SubqueryExpr { kind, plan: Arc::new(plan), outer: nested.outer, shape };
-        Ok(TypedExpr::boolean(Kind::Subquery(Box::new(subquery))).at(position))
+        self.on_demand(TypedExpr::boolean(Kind::Subquery(Box::new(subquery))).at(position), clause)
     }
 
     /// Rows of a plan for which the predicate is true.
@@ -275,10 +288,14 @@ impl Binder<'_> {
         mut plan: LogicalPlan,
         predicate: TypedExpr,
     ) -> Result<LogicalPlan, PlanError> {
-        let terms = match predicate.kind {
+        let mut terms = match predicate.kind {
             Kind::And(terms) => terms,
             kind => vec![TypedExpr { kind, ..predicate }],
         };
+        terms.iter_mut().for_each(run_keys_first);
+        if terms.iter().any(|term| term.has(Calls::WithEffects)) {
+            return self.filter_in_order(plan, terms.into_iter().flat_map(conjuncts).collect());
+        }
         let mut plain = Vec::new();
         let mut others = Vec::new();
         for term in terms {
@@ -315,7 +332,7 @@ impl Binder<'_> {
             if !has_no_rows(&plan) {
                 plan = self.join_conditional_subqueries(plan, expr, false)?;
             }
-            let asked = any_needs_care(expr).then(|| Asked::of(expr));
+            let asked = any_needs_care(expr).then(Asked::default);
             plan = self.mark_in(plan, expr, asked.as_ref())?;
         }
         Ok(plan)
@@ -345,7 +362,7 @@ impl Binder<'_> {
         }
         let Kind::Subquery(subquery) = &expr.kind else { return Ok(plan) };
         let reached = asked.filter(|asked| asked.is_conditional());
-        let asked = asked.filter(|it| it.writes || needs_care(subquery));
+        let asked = asked.filter(|_| needs_care(subquery));
         match &subquery.kind {
             SubqueryKind::Scalar | SubqueryKind::Array => {
                 if let Some(asked) = asked {
@@ -410,7 +427,7 @@ impl Binder<'_> {
                     (false, None) => condition.clone(),
                 };
                 let mut inner = subquery.plan.as_ref().clone();
-                if writes(&inner) {
+                if is_volatile_plan(&inner)? {
                     inner = self.steady(inner)?;
                 }
                 let decides = filtered(inner.clone(), vec![decided])?;
@@ -498,8 +515,8 @@ impl Binder<'_> {
         subquery: &LogicalPlan,
         asked: &Asked,
     ) -> Result<LogicalPlan, PlanError> {
-        let plan = self.steady(plan)?;
-        match self.dependent(&asked.rows(&plan)?, subquery)? {
+        let (plan, key) = self.steady_for(plan, subquery)?;
+        match self.dependent(&asked.rows(&plan)?, subquery, key)? {
             Some(rows) => join_on_domain(plan, rows.plan, &rows.keys, JoinType::Left, None),
             None => self.for_each_row(plan, subquery.clone(), JoinType::Left),
         }
@@ -512,9 +529,9 @@ impl Binder<'_> {
         subquery: &LogicalPlan,
         asked: &Asked,
     ) -> Result<(LogicalPlan, Expr), PlanError> {
-        let plan = self.steady(plan)?;
+        let (plan, key) = self.steady_for(plan, subquery)?;
         let own = self.fresh("mark");
-        let Some(rows) = self.dependent(&asked.rows(&plan)?, subquery)? else {
+        let Some(rows) = self.dependent(&asked.rows(&plan)?, subquery, key)? else {
             let any = LogicalPlanBuilder::from(subquery.clone())
                 .project(vec![lit(true).alias(&own)])
                 .and_then(|builder| builder.limit(0, Some(1)))

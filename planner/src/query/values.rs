@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cortex_functions::effects::Calls;
 use cortex_shard_api::{SqlType, TypeMod, value::arrow::arrow_type};
 use datafusion::{
     common::DFSchema,
@@ -60,7 +61,9 @@ impl Binder<'_> {
                 .collect::<Result<Vec<_>, _>>()?;
             types.push(ty);
         }
-        if columns.is_empty() || columns.iter().flatten().any(TypedExpr::has_subquery) {
+        // DataFusion computes the other rows while it plans, column by column.
+        let is_computed = |it: &TypedExpr| it.has_subquery() || it.has(Calls::WithEffects);
+        if columns.is_empty() || columns.iter().flatten().any(is_computed) {
             let rows = (0..values.rows.len())
                 .map(|row| columns.iter().map(|column| column[row].clone()).collect())
                 .collect();
@@ -126,7 +129,13 @@ impl Binder<'_> {
             .into_iter()
             .map(|column| OutputColumn { name: column.name, ty: column.ty, source: column.source })
             .collect();
-        Ok(BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape: None })
+        self.settle_barriers(BoundQuery {
+            plan,
+            columns,
+            collated: Vec::new(),
+            locking: Vec::new(),
+            shape: None,
+        })
     }
 
     /// Concatenates rows of equal types as a balanced tree, because plans are walked recursively.

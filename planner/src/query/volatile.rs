@@ -16,7 +16,7 @@ use datafusion::{
     optimizer::{OptimizerConfig, OptimizerRule},
 };
 
-use super::{engine_error, expr::lower, project};
+use super::{effects::has_effects, engine_error, expr::lower, project};
 use crate::{
     PlanError,
     bind::{Binder, TypedExpr, typed::Kind, write::is_stable},
@@ -102,6 +102,11 @@ pub(super) fn any_node(
 
 /// True if the plan depends on its context: it references an outer row or an enclosing recursion.
 pub(super) fn is_open(plan: &LogicalPlan) -> bool {
+    !plan.all_out_ref_exprs().is_empty() || reads_recursion(plan)
+}
+
+/// True if the plan reads the previous step of an enclosing recursion.
+pub(super) fn reads_recursion(plan: &LogicalPlan) -> bool {
     fn reads_step(plan: &LogicalPlan, inside: &mut Vec<String>) -> bool {
         match plan {
             LogicalPlan::TableScan(scan) => {
@@ -117,7 +122,7 @@ pub(super) fn is_open(plan: &LogicalPlan) -> bool {
             _ => plan.inputs().into_iter().any(|input| reads_step(input, inside)),
         }
     }
-    !plan.all_out_ref_exprs().is_empty() || reads_step(plan, &mut Vec::new())
+    reads_step(plan, &mut Vec::new())
 }
 
 pub(super) fn is_work_table(scan: &TableScan) -> bool {
@@ -166,6 +171,27 @@ impl Binder<'_> {
             return Ok(plan);
         }
         Ok(Once { kept: Vec::new(), name: Some(self.fresh("rows")), input: plan }.into_plan())
+    }
+
+    /// Like `steady`, for the outer rows of a subquery. If the subquery is volatile and correlated,
+    /// also returns a column that numbers the rows, so that equal rows do not share a result.
+    pub(super) fn steady_for(
+        &mut self,
+        plan: LogicalPlan,
+        subquery: &LogicalPlan,
+    ) -> Result<(LogicalPlan, Option<Column>), PlanError> {
+        if has_effects(subquery) {
+            // `ForEachRow` reads the outer rows once.
+            return Ok((plan, None));
+        }
+        if !is_volatile_plan(subquery)? || !is_open(subquery) || is_open(&plan) {
+            return Ok((self.steady(plan)?, None));
+        }
+        let (input, number) = self.number_rows(plan)?;
+        Ok((
+            Once { kept: Vec::new(), name: Some(self.fresh("rows")), input }.into_plan(),
+            Some(number),
+        ))
     }
 
     /// Rewrites a volatile expression to run after a sort, in row order. Its columns pass through

@@ -314,6 +314,10 @@ impl Resolver {
                     return Some(());
                 }
             },
+            // Only the session can run a routine.
+            Kind::Call { call, .. } if cortex_functions::registry::is_routine(&call.signature) => {
+                return None;
+            }
             Kind::Aggregate(call) => register(self.aggregate(call)?),
             Kind::Subquery(subquery) => self.subquery(subquery)?,
             kind => {

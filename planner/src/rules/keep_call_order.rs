@@ -1,48 +1,57 @@
-//! Calls that share a sequence or a setting run in the order of the rows.
+//! Calls with effects run one row at a time, and only for the rows that are read (docs/adr/0030).
 //!
 //! DataFusion computes one expression for a whole batch before the next one. In
-//! `SELECT nextval('s'), currval('s') FROM t`, every `currval` would then return the last value
-//! of the batch. Such a projection becomes a `RowWiseExec`. A single call, and calls of `nextval`
-//! for different sequences, keep the faster path.
+//! `SELECT nextval('s'), currval('s') FROM t LIMIT 1`, that would take a batch of values and return
+//! the last one. The operators below such calls stay vectorized.
 
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
+use cortex_functions::effects::Calls;
 use datafusion::{
     common::{
         config::ConfigOptions,
         tree_node::{Transformed, TransformedResult, TreeNode},
     },
     error::Result,
-    physical_expr::{PhysicalExpr, ScalarFunctionExpr, utils::collect_columns},
+    physical_expr::expressions::Column,
     physical_optimizer::PhysicalOptimizerRule,
-    physical_plan::{ExecutionPlan, projection::ProjectionExec},
+    physical_plan::{
+        ExecutionPlan,
+        aggregates::AggregateExec,
+        filter::FilterExec,
+        joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec},
+        projection::{ProjectionExec, ProjectionExpr},
+        sorts::sort::SortExec,
+        windows::WindowAggExec,
+    },
 };
 
-use crate::operators::RowWiseExec;
+use super::with_children;
+use crate::operators::{RowWiseExec, in_batches, once::OnceExec};
 
-/// Functions that change the state of the session. `row_by_row` may contain any of them.
-const WRITERS: [&str; 4] = ["nextval", "setval", "set_config", "row_by_row"];
+type Plan = Arc<dyn ExecutionPlan>;
 
-/// Functions that only read this state.
-const READERS: [&str; 3] = ["currval", "lastval", "current_setting"];
-
-/// Replaces the projections whose calls depend on each other.
+/// Gives each projection and filter with effects a `RowWiseExec`. It runs before the other rules,
+/// which cannot look through that operator.
 #[derive(Debug)]
 pub struct KeepCallOrder;
 
 impl PhysicalOptimizerRule for KeepCallOrder {
-    fn optimize(
-        &self,
-        plan: Arc<dyn ExecutionPlan>,
-        _config: &ConfigOptions,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
+    fn optimize(&self, plan: Plan, _config: &ConfigOptions) -> Result<Plan> {
         plan.transform_up(|node| {
-            Ok(match node.downcast_ref::<ProjectionExec>().filter(|it| order_matters(it)) {
-                Some(projection) => {
-                    Transformed::yes(Arc::new(RowWiseExec::new(projection.clone())) as _)
-                }
-                None => Transformed::no(node),
-            })
+            if let Some(projection) = node.downcast_ref::<ProjectionExec>()
+                && projection.expr().iter().any(|it| Calls::WithEffects.in_physical(&it.expr))
+            {
+                return row_wise(projection.expr().to_vec(), projection.input())
+                    .map(Transformed::yes);
+            }
+            if let Some(filter) = node.downcast_ref::<FilterExec>()
+                && Calls::WithEffects.in_physical(filter.predicate())
+            {
+                let rows = row_wise(columns(filter.input()), filter.input())?;
+                return with_children(node, vec![rows]).map(Transformed::yes);
+            }
+            Ok(Transformed::no(node))
         })
         .data()
     }
@@ -56,24 +65,77 @@ impl PhysicalOptimizerRule for KeepCallOrder {
     }
 }
 
-fn order_matters(projection: &ProjectionExec) -> bool {
-    let mut pending: Vec<&Arc<dyn PhysicalExpr>> =
-        projection.expr().iter().map(|it| &it.expr).collect();
-    let mut calls = Vec::new();
-    while let Some(expr) = pending.pop() {
-        let call = expr.downcast_ref::<ScalarFunctionExpr>();
-        calls
-            .extend(call.filter(|it| WRITERS.contains(&it.name()) || READERS.contains(&it.name())));
-        pending.extend(expr.children());
+fn columns(plan: &Plan) -> Vec<ProjectionExpr> {
+    let schema = plan.schema();
+    let names = schema.fields().iter().map(|field| field.name()).enumerate();
+    names
+        .map(|(at, name)| ProjectionExpr {
+            expr: Arc::new(Column::new(name, at)),
+            alias: name.clone(),
+        })
+        .collect()
+}
+
+fn row_wise(exprs: Vec<ProjectionExpr>, input: &Plan) -> Result<Plan> {
+    Ok(Arc::new(RowWiseExec::new(ProjectionExec::try_new(exprs, with_kept_sort(input)?)?)))
+}
+
+/// Protects the sort that orders the plan's rows. DataFusion removes a sort that no operator
+/// requires.
+fn with_kept_sort(plan: &Plan) -> Result<Plan> {
+    if let Some(sort) = plan.downcast_ref::<SortExec>() {
+        return Ok(Arc::new(OnceExec::new(plan.clone(), None, Some(sort.expr().clone()))));
     }
-    let mut sequences = HashSet::new();
-    let mut has_own_sequence = |call: &&ScalarFunctionExpr| match (call.name(), call.args()) {
-        ("nextval", [name]) => {
-            collect_columns(name).is_empty() && sequences.insert(name.to_string())
+    match plan.children()[..] {
+        [input] if plan.maintains_input_order() == [true] || plan.is::<OnceExec>() => {
+            with_children(plan.clone(), vec![with_kept_sort(input)?])
         }
-        _ => false,
-    };
-    calls.len() > 1
-        && calls.iter().any(|call| WRITERS.contains(&call.name()))
-        && !calls.iter().all(&mut has_own_sequence)
+        _ => Ok(plan.clone()),
+    }
+}
+
+/// Adapts the operators above a `RowWiseExec`: filters pass each row on at once, and operators that
+/// read their whole input get it in batches.
+#[derive(Debug)]
+pub(super) struct PassSingleRows;
+
+impl PhysicalOptimizerRule for PassSingleRows {
+    fn optimize(&self, plan: Plan, _config: &ConfigOptions) -> Result<Plan> {
+        if RowWiseExec::is_in(&plan) { Ok(pass_rows(&plan)?.0) } else { Ok(plan) }
+    }
+
+    fn name(&self) -> &'static str {
+        "PassSingleRows"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Returns the adapted plan, and whether it produces single rows on demand.
+fn pass_rows(plan: &Plan) -> Result<(Plan, bool)> {
+    let (mut children, mut is_single) = (Vec::new(), plan.is::<RowWiseExec>());
+    for (position, child) in plan.children().into_iter().enumerate() {
+        let (child, has_single_rows) = pass_rows(child)?;
+        let is_collected = position == 0 && reads_first_input_whole(plan);
+        is_single |= has_single_rows && !is_collected;
+        children.push(if has_single_rows && is_collected { in_batches(child) } else { child });
+    }
+    let is_same = children.iter().zip(plan.children()).all(|(new, old)| Arc::ptr_eq(new, old));
+    let plan = if is_same { plan.clone() } else { with_children(plan.clone(), children)? };
+    match plan.downcast_ref::<FilterExec>().filter(|_| is_single) {
+        Some(filter) => Ok((Arc::new(filter.with_batch_size(1)?), true)),
+        None => Ok((plan, is_single)),
+    }
+}
+
+fn reads_first_input_whole(plan: &Plan) -> bool {
+    plan.is::<SortExec>()
+        || plan.is::<AggregateExec>()
+        || plan.is::<WindowAggExec>()
+        || plan.is::<HashJoinExec>()
+        || plan.is::<NestedLoopJoinExec>()
+        || plan.is::<CrossJoinExec>()
+        || plan.downcast_ref::<OnceExec>().is_some_and(OnceExec::is_shared)
 }

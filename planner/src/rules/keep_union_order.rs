@@ -33,7 +33,7 @@ use datafusion::{
     },
 };
 
-use crate::operators::InOrderExec;
+use crate::operators::{InOrderExec, RowWiseExec};
 
 /// Rule that preserves the branch order of UNION ALL.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl PhysicalOptimizerRule for KeepUnionOrder {
             let Some(gather) = node.downcast_ref::<CoalescePartitionsExec>() else {
                 return Ok(Transformed::no(node));
             };
-            if !has_arms(gather.input()) {
+            if !needs_order(gather.input()) {
                 return Ok(Transformed::no(node));
             }
             let in_order = InOrderExec::new(gather.input().clone(), gather.fetch());
@@ -57,7 +57,7 @@ impl PhysicalOptimizerRule for KeepUnionOrder {
         })?;
         let plan = rewritten.data;
         // The caller would otherwise gather the partitions in any order.
-        Ok(if has_arms(&plan) { Arc::new(InOrderExec::new(plan, None)) } else { plan })
+        Ok(if needs_order(&plan) { Arc::new(InOrderExec::new(plan, None)) } else { plan })
     }
 
     fn name(&self) -> &'static str {
@@ -67,6 +67,11 @@ impl PhysicalOptimizerRule for KeepUnionOrder {
     fn schema_check(&self) -> bool {
         true
     }
+}
+
+/// Partitions that make calls with effects must not run concurrently either.
+fn needs_order(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    has_arms(plan) || plan.output_partitioning().partition_count() > 1 && RowWiseExec::is_in(plan)
 }
 
 /// True if the partitions are a union's branches, possibly after per-partition operators.

@@ -55,7 +55,7 @@ mod where_needed;
 /// The arms of UNION ALL come out in the order in which they are written.
 mod keep_union_order;
 
-/// Calls that share a sequence or a setting run in the order of the rows.
+/// Calls with effects run one row at a time.
 mod keep_call_order;
 
 /// A merge gets inputs whose order DataFusion can prove.
@@ -94,6 +94,7 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     }
     rules.insert(0, Arc::new(AskClosely));
     rules.insert(0, Arc::new(exact_search::ExactSearch));
+    rules.insert(0, Arc::new(KeepCallOrder));
     rules.insert(0, Arc::new(StreamSeries));
     let position = |rules: &[Arc<dyn PhysicalOptimizerRule + Send + Sync>], name: &str| {
         rules.iter().position(|rule| rule.name() == name)
@@ -109,13 +110,13 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules.insert(end + 2, Arc::new(PushGroupsToShards));
     rules.insert(end + 3, Arc::new(KeepUnionOrder));
     rules.insert(end + 4, Arc::new(SortMergeInputs));
-    rules.insert(end + 5, Arc::new(KeepCallOrder));
+    rules.insert(end + 5, Arc::new(keep_call_order::PassSingleRows));
     rules.into_iter().map(|rule| Arc::new(Interruptible(rule)) as _).collect()
 }
 
 /// Returns only the rules that a plan needs to be correct, to run and to terminate.
 pub fn local_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
-    const NEEDED: [&str; 10] = [
+    const NEEDED: [&str; 11] = [
         "StreamSeries",
         "AskClosely",
         "OutputRequirements",
@@ -125,6 +126,7 @@ pub fn local_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
         "OptimizeAggregateOrder",
         "KeepUnionOrder",
         "KeepCallOrder",
+        "PassSingleRows",
         "EnsureCooperative",
     ];
     let mut rules = physical_rules();

@@ -86,6 +86,8 @@ pub(super) async fn copy_from(
         autocommit: false,
         outbox: session.functions.outbox.clone(),
         parts: None,
+        command: None,
+        reads: None,
     };
     let (run, width) = (new_run(session), table.descriptor.columns.len());
     let fires = table.triggers.iter().any(|it| {

@@ -15,6 +15,7 @@ use crate::{
     cursor::{KeptRows, batch_of},
     error::PgError,
     exec::{
+        command::{CommandPlan, begin_command, end_command},
         routines::{
             UserCode,
             nested::Rows,
@@ -79,15 +80,21 @@ impl PendingCopy {
         })?;
         session.routines.code = UserCode {
             ranks_text: false,
+            is_row_wise: false,
             calls: self.exprs.iter().any(cortex_functions::scalar::calls_routine),
             fires: true,
         };
         let (copy, events) =
             (&self, vec![Event::of_statement(&self.table, TriggerEvent::Insert, &[])]);
-        with_triggers(session, events, |session, _| {
+        let tables = [self.table.descriptor.oid].into();
+        let plan = Arc::new(CommandPlan { tables, ..CommandPlan::default() });
+        let outer = begin_command(session, &plan, Arc::default(), 0);
+        let n_rows = with_triggers(session, events, |session, _| {
             Box::pin(insert_copied(session, &copy.table, &copy.run, &copy.exprs, rows))
         })
-        .await
+        .await;
+        end_command(session, outer);
+        n_rows
     }
 }
 

@@ -26,6 +26,7 @@ use crate::{
     encode::{self, rows::check_row_width, text::TextContext},
     error::{PgError, SqlState},
     exec::{
+        command::run_command,
         plans::{plan::Plan, prepare::bind_copied},
         read::{
             fast::{run_calling_row, run_fast_row, run_fast_select},
@@ -34,7 +35,6 @@ use crate::{
             rows::BatchRows,
         },
         retry::schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of},
-        routines::triggers::with_triggers,
         session::{Session, functions::SessionHandle},
         transaction::snapshots::schema_changed,
         write::{parts::run_parts, run_write},
@@ -123,15 +123,14 @@ async fn run_copied(
     let mut attempts = Attempts::new(session.catalog().version, BTreeSet::new());
     let (mut reruns, mut held) = (0, None);
     loop {
-        let (plan, code) = bind_copied(session, sql, query)?;
-        session.routines.code = code;
-        attempts.tables = tables_of(session, &plan);
-        let run = match plan.trigger_events(code) {
-            Some(events) => with_triggers(session, events, |session, _| {
-                Box::pin(run_copied_once(session, plan, false))
-            }),
-            None => Box::pin(run_copied_once(session, plan, autocommit)),
-        };
+        let (plan, access) = &bind_copied(session, sql, query)?;
+        attempts.tables = tables_of(session, plan);
+        let run = run_command(
+            session,
+            (plan, access),
+            Arc::default(),
+            Box::new(move |session, _| Box::pin(run_copied_once(session, plan, autocommit))),
+        );
         match run_holding(held, attempts.hold_limit(), run).await {
             Err(error) if error.is_stale && session.snapshot().is_some() => {
                 return Err(schema_changed());
@@ -146,22 +145,22 @@ async fn run_copied(
 /// The rows of a query that COPY is to send.
 async fn run_copied_once(
     session: &mut Session,
-    plan: Plan,
+    plan: &Plan,
     autocommit: bool,
 ) -> Result<Execution, PgError> {
     match plan {
         Plan::FastRow(fast) if session.routines.code.calls => {
-            run_calling_row(session, &fast, &[]).await
+            run_calling_row(session, fast, &[]).await
         }
-        Plan::FastRow(fast) => run_fast_row(session, &fast, &[]),
-        Plan::FastSelect(fast) => run_fast_select(session, &fast, &[]).await,
-        Plan::FastSearch(search) => run_fast_search(session, &search, &[], &[]).await,
-        Plan::Query(query) => run_select(session, &query, &[], &[]).await,
+        Plan::FastRow(fast) => run_fast_row(session, fast, &[]),
+        Plan::FastSelect(fast) => run_fast_select(session, fast, &[]).await,
+        Plan::FastSearch(search) => run_fast_search(session, search, &[], &[]).await,
+        Plan::Query(query) => run_select(session, query, &[], &[]).await,
         Plan::Write(write) if write.bound.result_columns().is_some() => {
-            run_write(session, &write, &[], Arc::from(Vec::new()), autocommit).await
+            run_write(session, write, &[], Arc::from(Vec::new()), autocommit).await
         }
         Plan::Parts(plan) if plan.columns().is_some() => {
-            run_parts(session, &plan, &[], Arc::from(Vec::new())).await
+            run_parts(session, plan, &[], Arc::from(Vec::new())).await
         }
         _ => Err(PgError::new(
             SqlState::FEATURE_NOT_SUPPORTED,

@@ -46,8 +46,10 @@ use sqlparser::ast::{Query, Statement};
 
 use self::databases::change_databases;
 use super::{
+    command::run_command,
     plans::{
-        plan::{QueryPlan, WritePlan},
+        plan::{Plan, QueryPlan, WritePlan},
+        prepare::bound_by,
         prepared::with_prepared_query,
     },
     read::{
@@ -55,7 +57,7 @@ use super::{
         rows::BatchRows,
     },
     routines::{
-        Lent, UserCode,
+        Lent,
         triggers::{Event, pending_tables, with_triggers},
     },
     session::{Session, functions::SessionHandle, shared::Gateway},
@@ -307,6 +309,13 @@ pub(crate) async fn change_schema(
     let namespace = session.namespace_of(&catalog);
     let shards = session.gateway.store.cluster().placeable(&catalog);
     let host = Host {
+        active_tables: session
+            .routines
+            .commands
+            .iter()
+            .flat_map(|it| &it.tables)
+            .copied()
+            .collect(),
         gateway: session.gateway.clone(),
         functions: session.functions.clone(),
         settings: session.settings.clone(),
@@ -387,13 +396,10 @@ async fn fill_table(
         Origin::Statement(None) => {}
     }
     binder.enforce(session.settings.principal());
+    binder.enable_subplans();
     let bound = binder.bind_query(query)?;
-    binder.take_requirements().check(&namespace.catalog)?;
-    let code =
-        UserCode { calls: binder.routines.has_calls, fires: false, ranks_text: binder.ranks_text };
-    let parameters = binder.routines.read.iter().map(|slot| values[*slot].clone()).collect();
-    let types: &Vec<SqlType> =
-        &binder.parameters.iter().map(|it| it.unwrap_or(SqlType::Text)).collect();
+    let parameters: Arc<[_]> =
+        binder.routines.read.iter().map(|slot| values[*slot].clone()).collect();
     let row = bound.columns.iter().enumerate();
     let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });
     let insert = BoundInsert {
@@ -405,11 +411,20 @@ async fn fill_table(
         policy_check: None,
         returning: None,
     };
-    let plan = &WritePlan::new(BoundWrite::Insert(insert));
-    session.routines.code = code;
-    let written = with_triggers(session, Vec::new(), |session, _| {
-        Box::pin(run_write(session, plan, types, parameters, false))
-    })
+    let (plan, types, access) =
+        &bound_by(binder, Plan::Write(WritePlan::new(BoundWrite::Insert(insert))), None)?;
+    access.check(session)?;
+    let Plan::Write(write) = plan else {
+        return Err(PgError::internal("a table is filled without a write"));
+    };
+    let written = run_command(
+        session,
+        (plan, access),
+        parameters.clone(),
+        Box::new(move |session, _| {
+            Box::pin(run_write(session, write, types, parameters.clone(), false))
+        }),
+    )
     .await?;
     match written {
         Execution::Command(tag) => {
@@ -466,6 +481,7 @@ fn needs_new_records(command: &DdlCommand) -> bool {
 
 /// Runs the queries that check existing rows, inside the session's transaction.
 struct Host {
+    active_tables: BTreeSet<Oid>,
     gateway: Arc<Gateway>,
     functions: Arc<SessionHandle>,
     settings: Settings,
@@ -474,6 +490,10 @@ struct Host {
 }
 
 impl DdlHost for Host {
+    fn active_tables(&self) -> BTreeSet<Oid> {
+        self.active_tables.clone()
+    }
+
     fn lock_object<'a: 'f, 'f>(
         &'a self,
         lock: AdvisoryLock,

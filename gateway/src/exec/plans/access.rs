@@ -15,6 +15,8 @@ pub(crate) struct Access {
     requirements: Arc<Requirements>,
     denial: Option<PgError>,
     pub code: crate::exec::routines::UserCode,
+    /// Set if the statement runs as a command.
+    pub command: Option<Arc<crate::exec::command::CommandPlan>>,
     /// The variables of the routine that contains the statement.
     pub variables: Option<Arc<cortex_planner::bind::routines::Variables>>,
     /// The variable that each parameter stands for.
@@ -49,6 +51,10 @@ impl Access {
             }
         }
         Ok(())
+    }
+
+    pub fn has_subplans(&self) -> bool {
+        self.command.as_ref().is_some_and(|it| !it.subplans.is_empty())
     }
 
     pub fn hides_rows(&self, catalog: &Catalog) -> bool {

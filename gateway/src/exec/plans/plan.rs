@@ -16,7 +16,7 @@ use cortex_planner::{
     },
     catalog::{Catalog, Namespace},
     operators::tables_read,
-    query::{BoundQuery, Locking, locked::LockedSubquery, locked_per_row},
+    query::{BoundQuery, Locking, has_effects, locked::LockedSubquery, locked_per_row},
 };
 use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
 use datafusion::logical_expr::LogicalPlan;
@@ -80,6 +80,7 @@ pub(crate) struct QueryPlan {
     pub costed: Option<CostedPlans>,
     pub columns: Arc<[OutputColumn]>,
     tables_read: OnceLock<BTreeSet<Oid>>,
+    has_effects: OnceLock<bool>,
     /// Whether `optimized` has conditions with values of the session.
     pub has_session_values: OnceLock<bool>,
 }
@@ -98,12 +99,21 @@ impl QueryPlan {
             bound,
             optimized: OnceLock::new(),
             tables_read: OnceLock::new(),
+            has_effects: OnceLock::new(),
             has_session_values: OnceLock::new(),
         }
     }
 
     pub fn tables_read(&self) -> &BTreeSet<Oid> {
         self.tables_read.get_or_init(|| tables_read(&self.bound.plan))
+    }
+
+    /// Returns true if the query or one of its locking subqueries makes calls with effects.
+    pub fn has_effects(&self) -> bool {
+        *self.has_effects.get_or_init(|| {
+            has_effects(&self.bound.plan)
+                || self.locked.iter().any(|it| has_effects(&it.query.plan))
+        })
     }
 
     /// Returns a copy of the query with another logical plan.
@@ -350,12 +360,25 @@ impl PreparedPlan {
 impl Plan {
     /// Returns the events of the statement triggers, if the plan is a write that runs user code.
     pub(crate) fn trigger_events(&self, code: UserCode) -> Option<Vec<Event>> {
-        let writes: Vec<_> = match self {
-            _ if !code.is_any() => return None,
-            Plan::Write(write) => vec![write],
-            Plan::Parts(parts) => parts.writes().collect(),
-            _ => return None,
-        };
-        Some(writes.into_iter().flat_map(|it| statement_events(&it.bound)).collect())
+        match self {
+            _ if !code.is_any() => None,
+            Plan::Write(write) => Some(statement_events(&write.bound)),
+            // Each part fires its own.
+            Plan::Parts(_) => Some(Vec::new()),
+            _ => None,
+        }
+    }
+
+    /// Returns the tables that the statement reads or writes.
+    pub fn tables_used(&self) -> BTreeSet<Oid> {
+        let mut tables =
+            self.query().map_or_else(|| self.tables_read(), |it| it.tables_read().clone());
+        let written = |write: &WritePlan| write.bound.table().descriptor.oid;
+        match self {
+            Plan::Write(write) => tables.extend([written(write)]),
+            Plan::Parts(parts) => tables.extend(parts.writes().map(written)),
+            _ => {}
+        }
+        tables
     }
 }

@@ -27,6 +27,7 @@ use crate::{
     error::{PgError, SqlState},
     exec::{
         administration::{AdministrationPlan, Call},
+        command::{CommandPlan, subplans::SubplanQuery},
         read::cursor::{check_declared, missing},
         routines::UserCode,
         session::Session,
@@ -138,7 +139,7 @@ fn bind_plan(
                 variables.as_deref(),
             );
             let plan = Plan::Call(Box::new(binder.bind_procedure(call)?));
-            bound_by(binder, plan, variables)
+            bound_by(binder, plan, variables)?
         }
         Ast::Explain { statement, .. } => {
             let inner = bind_plan(session, parsed, statement, parameters)?;
@@ -221,7 +222,12 @@ fn new_binder<'a>(
     binder
 }
 
-fn bound_by(mut binder: Binder<'_>, plan: Plan, variables: Option<Arc<Variables>>) -> Bound {
+/// Completes a plan with what its binder has found.
+pub(crate) fn bound_by(
+    mut binder: Binder<'_>,
+    plan: Plan,
+    variables: Option<Arc<Variables>>,
+) -> Result<Bound, PgError> {
     let mut access = Access::new(binder.take_requirements(), &binder.namespace.catalog);
     let state = &binder.routines;
     access.rows.clone_from(&state.row_parameters);
@@ -233,12 +239,26 @@ fn bound_by(mut binder: Binder<'_>, plan: Plan, variables: Option<Arc<Variables>
         UserCode {
             calls: state.has_calls,
             fires: state.fires_triggers,
+            is_row_wise: state.is_row_wise
+                || plan.query().is_some_and(|it| it.locks_rows() && it.has_effects()),
             ranks_text: binder.ranks_text,
         },
         state.read.as_slice().into(),
         variables,
     );
-    (plan, types, access)
+    let has_parts = matches!(plan, Plan::Parts(_));
+    // A procedure may end its transaction.
+    if (access.code.is_any() || has_parts) && !matches!(plan, Plan::Call(_)) {
+        let subplans: Vec<SubplanQuery> =
+            binder.take_subplans(types.len())?.into_iter().map(Into::into).collect();
+        let in_subplans: Vec<_> =
+            subplans.iter().flat_map(|it| it.query.tables_read()).copied().collect();
+        let is_pinned = has_parts || binder.routines.has_stable_calls || !in_subplans.is_empty();
+        let tables = plan.tables_used().into_iter().chain(in_subplans).collect();
+        access.command =
+            Some(Arc::new(CommandPlan { subplans, types: types.clone(), tables, is_pinned }));
+    }
+    Ok((plan, types, access))
 }
 
 fn bind_statement(
@@ -257,6 +277,7 @@ fn bind_statement(
     let settings = session.eval_context().settings;
     let mut binder =
         new_binder(session, (namespace, &settings), sql, parameters, variables.as_deref());
+    binder.enable_subplans();
     let plan = match statement {
         Statement::Query(query) if has_writes_in_with(query) => {
             let parts = binder.bind_writes_in_with(query)?;
@@ -299,7 +320,7 @@ fn bind_statement(
             .into());
         }
     };
-    Ok(bound_by(binder, plan, variables))
+    bound_by(binder, plan, variables)
 }
 
 fn write_plan(write: BoundWrite, binder: &mut Binder<'_>) -> Plan {
@@ -377,6 +398,7 @@ pub(crate) fn with_unlocked_identities(
     let locking = prepare_in(session, &parsed, Vec::new(), plan.access.variables.clone()).ok()?;
     let PreparedPlan { plan: bound, access, .. } = PreparedPlan::of(&locking).ok()?;
     let is_same = access.read == plan.access.read
+        && !access.has_subplans()
         && access.check(session).is_ok()
         && !access.hides_rows(&session.catalog());
     let mut query =
@@ -398,7 +420,7 @@ pub(crate) fn bind_copied(
     session: &Session,
     sql: &Arc<str>,
     query: &Ast,
-) -> Result<(Plan, crate::exec::routines::UserCode), PgError> {
+) -> Result<(Plan, Access), PgError> {
     session.look_at_catalog();
     let (plan, parameters, access) = match query {
         Ast::Sql(statement) => {
@@ -414,7 +436,7 @@ pub(crate) fn bind_copied(
         );
     }
     access.check(session)?;
-    Ok((plan, access.code))
+    Ok((plan, access))
 }
 
 /// Returns the bound fallback query of a fast-path statement. `types` are the parameter types.

@@ -94,6 +94,11 @@ fn plan_again(
 ) -> Option<CacheEntry> {
     let exact = prepare_text(session, text, Vec::new())?;
     let plan = &*PreparedPlan::of(&exact).ok()?.plan;
+    // `Conversion::prove` compares neither subplans nor the calls that a write defers.
+    let access = &PreparedPlan::of(&exact).ok()?.access;
+    if access.has_subplans() || access.code.is_row_wise {
+        return Some(CacheEntry::Unfit);
+    }
     let prove = |prepared: Prepared, partial: Option<Partial>| {
         let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
         let eval = session.eval_context();

@@ -14,7 +14,7 @@ use arrow::{
 use cortex_planner::{
     bind::parameters::param_values,
     query::{
-        LockStrength, LockWait, Locking, is_volatile_plan,
+        LockStrength, LockWait, Locking,
         locked::LockedSubquery,
         locked_per_row::recording,
         row_count::{RowCounts, compute_row_counts},
@@ -38,7 +38,9 @@ use super::{
 use crate::{
     error::PgError,
     exec::{
+        command::Checkpoint,
         plans::plan::QueryPlan,
+        routines::served::ServedQuery,
         session::{Session, scope::lock_error},
         write::{RETRIES_MAX, concurrent_update},
     },
@@ -147,6 +149,7 @@ async fn read_rows(
     let query = query.with_plan(plan);
     let mut n_retries = 0;
     while n_retries < RETRIES_MAX {
+        let checkpoint = Checkpoint::new(session)?;
         let found = collect(read_once(session, &query, statement).await?, LOCKED_ROWS_MAX).await?;
         let (mut is_changed, mut skips) = (false, false);
         for rows in &tables {
@@ -176,6 +179,9 @@ async fn read_rows(
         }
         if !is_changed && !skips {
             return Ok(Box::pin(stream::iter(found.into_iter().map(Ok))));
+        }
+        if query.has_effects() {
+            checkpoint.restore(session).await?;
         }
         n_retries += usize::from(is_changed);
     }
@@ -211,8 +217,13 @@ async fn read_and_lock(
     let counted = counted(session, query, statement)?;
     let (offset, n_wanted) =
         counted.as_ref().map_or((0, usize::MAX), |it| (it.offset, it.n_wanted));
-    // Volatile functions such as `nextval` are called for each row that is read.
-    let ahead = if is_volatile_plan(&query.bound.plan)? { 0 } else { ROWS_AHEAD };
+    if query.has_effects() && query.locked_per_row.is_empty() && session.command.running.is_some() {
+        let unlimited = counted.map(|it| query.with_plan(LogicalPlan::clone(&it.rows)));
+        let locked =
+            lock_each(session, unlimited.as_ref().unwrap_or(query), statement, n_wanted).await?;
+        return shown(query, locked, offset);
+    }
+    let ahead = if query.has_effects() { 0 } else { ROWS_AHEAD };
     let mut n_asked = n_wanted.saturating_add(ahead);
     for attempt in 0..RETRIES_MAX {
         let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
@@ -229,13 +240,37 @@ async fn read_and_lock(
     Err(concurrent_update())
 }
 
+/// Locks each row before the query computes the next, so that no call runs for a row that is not
+/// needed.
+async fn lock_each(
+    session: &mut Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+    mut n_wanted: usize,
+) -> Result<Vec<RecordBatch>, PgError> {
+    let mut rows = ServedQuery::new(session, query, statement.types, statement.parameters).await?;
+    let mut locked = Vec::new();
+    while n_wanted > 0
+        && let Some(batch) = rows.next(session).await?
+    {
+        cortex_limits::check()?;
+        let found = lock_first(session, query, &[batch], n_wanted, true).await?;
+        let found = found.ok_or_else(concurrent_update)?;
+        n_wanted -= n_rows(&found);
+        locked.extend(found);
+    }
+    Ok(locked)
+}
+
 /// Returns `None` if the query's plan can apply LIMIT and OFFSET itself.
 fn counted(
     session: &Session,
     query: &QueryPlan,
     statement: &Statement<'_>,
 ) -> Result<Option<LimitAndOffset>, PgError> {
-    let skips = query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
+    // A row that a function of the query has written is skipped too.
+    let skips =
+        query.has_effects() || query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
     let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
     let values = ParamValues::from(param_values(statement.parameters, statement.types)?);
     let plan = query.bound.plan.clone().replace_params_with_values(&values);
@@ -327,8 +362,28 @@ pub(crate) async fn lock_rows(
     rows: Vec<(Key, LogIndex)>,
     (strength, wait): (LockStrength, LockWait),
 ) -> Result<Vec<LockedRow>, PgError> {
+    let mut locked = request_locks(session, shard, table, rows, (strength, wait)).await?;
+    if let Some(command) = &session.command.running {
+        command.check_locked(&mut locked, wait)?;
+    }
+    Ok(locked)
+}
+
+/// Like `lock_rows`, but a changed row does not end the running command.
+pub(crate) async fn request_locks(
+    session: &mut Session,
+    shard: ShardId,
+    table: &Arc<TableDescriptor>,
+    rows: Vec<(Key, LogIndex)>,
+    (strength, wait): (LockStrength, LockWait),
+) -> Result<Vec<LockedRow>, PgError> {
+    let mut context = session.scope().write_context(shard)?;
+    if let Some(command) = &session.command.running {
+        // Locks with the first mark outlast the undo before a retry.
+        (context.mark, context.command) = (command.number, Some(command.number));
+    }
     let request = LockRowsRequest {
-        context: session.scope().write_context(shard)?,
+        context: context.clone(),
         table: Arc::clone(table),
         rows,
         lock: strength.into(),
@@ -338,14 +393,8 @@ pub(crate) async fn lock_rows(
             LockWait::SkipLocked => WaitPolicy::SkipLocked,
         },
     };
-    let (context, wait) = (request.context.clone(), request.wait);
     let locked = session.gateway.shards.get(shard)?.lock_rows(request).await;
-    let mut locked =
-        locked.map_err(|error| lock_error(&session.settings, shard, &context, error))?;
-    if let Some(parts) = &session.parts {
-        parts.check_locked(&mut locked, wait)?;
-    }
-    Ok(locked)
+    locked.map_err(|error| lock_error(&session.settings, shard, &context, error))
 }
 
 impl LimitAndOffset {

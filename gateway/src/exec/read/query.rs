@@ -33,7 +33,7 @@ use cortex_planner::{
 use cortex_shard_api::{Datum, ShardId, SqlType, client::RequestContext};
 use datafusion::{
     common::ParamValues,
-    execution::{SessionState, TaskContext, runtime_env::RuntimeEnv},
+    execution::{SendableRecordBatchStream, SessionState, TaskContext, runtime_env::RuntimeEnv},
     logical_expr::LogicalPlan,
     physical_plan::{ExecutionPlan, execute_stream},
 };
@@ -51,6 +51,7 @@ use crate::{
     cluster::{Shards, clock::now_micros},
     error::{PgError, SqlState},
     exec::{
+        command::snapshot::open_everywhere,
         plans::{counters::Counters, plan::QueryPlan},
         row_executor::try_rows,
         session::{Session, shared::Gateway},
@@ -74,7 +75,7 @@ pub(crate) struct QueryRun {
     counters: Arc<Counters>,
     shuffle: ShuffleMode,
     stop: Stop,
-    monitor: Arc<Monitor>,
+    pub monitor: Arc<Monitor>,
 }
 
 impl QueryRun {
@@ -119,8 +120,8 @@ impl QueryRun {
 
     /// Lets the query read the results of its statement's earlier parts.
     pub fn with_parts_of(self, session: &Session) -> QueryRun {
-        if let Some(parts) = &session.parts {
-            self.context.part_rows.get_or_init(|| parts.rows.clone());
+        if let Some(command) = &session.command.running {
+            self.context.part_rows.get_or_init(|| command.rows.clone());
         }
         self
     }
@@ -162,7 +163,7 @@ impl QueryRun {
         self.context.cut_short().into_iter().map(|(found, wanted)| cut_short(found, wanted))
     }
 
-    fn task(&self) -> Arc<TaskContext> {
+    pub fn task(&self) -> Arc<TaskContext> {
         operators::task_context(&self.state, self.runtime.clone())
     }
 
@@ -187,16 +188,24 @@ impl QueryRun {
     }
 }
 
+/// Opens the plan's reads on all shards, and returns its rows.
+pub(crate) async fn start(
+    physical: Arc<dyn ExecutionPlan>,
+    task: Arc<TaskContext>,
+) -> Result<SendableRecordBatchStream, PgError> {
+    open_shards(&physical, &task).await.map_err(|errors| match errors.into_iter().next() {
+        Some(error) => query_error(error),
+        None => PgError::internal("a shard failed without an error"),
+    })?;
+    execute_stream(physical, task).map_err(query_error)
+}
+
 async fn send_batches(
     physical: Arc<dyn ExecutionPlan>,
     task: Arc<TaskContext>,
     sender: &mpsc::Sender<Result<RecordBatch, PgError>>,
 ) -> Result<(), PgError> {
-    open_shards(&physical, &task).await.map_err(|errors| match errors.into_iter().next() {
-        Some(error) => query_error(error),
-        None => PgError::internal("a shard failed without an error"),
-    })?;
-    let mut batches = execute_stream(physical, task).map_err(query_error)?;
+    let mut batches = start(operators::in_batches(physical), task).await?;
     while let Some(batch) = batches.next().await {
         let batch = batch.map_err(query_error)?;
         cortex_limits::count_bytes(-batch_bytes(&batch).cast_signed());
@@ -227,7 +236,7 @@ pub(crate) fn query_run_without(
 pub(crate) fn reads_primary_only(session: &Session) -> bool {
     let wrote = session.transaction.as_ref().is_some_and(|it| !it.references().is_empty());
     // In a snapshot, copies on other shards may lag the primary copy.
-    wrote || session.ddl.is_some() || session.snapshot().is_some() || session.parts.is_some()
+    wrote || session.ddl.is_some() || session.snapshot().is_some() || session.command.is_pinned
 }
 
 /// Chooses the copies to read. A transaction sees its own changes of reference tables only on
@@ -247,6 +256,9 @@ pub(crate) async fn run_select(
     types: &[SqlType],
     parameters: &[Datum],
 ) -> Result<Execution, PgError> {
+    if session.command.is_pinned && query.has_effects() {
+        Box::pin(open_everywhere(session)).await;
+    }
     match try_rows(session, query, parameters).await? {
         Some(rows) => Ok(Execution::Rows {
             columns: query.columns.clone(),

@@ -41,7 +41,7 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// Chooses the replicas to read from, before the statement runs.
 pub(crate) async fn choose_readers(session: &mut Session, plan: &Plan, ast: &Ast) {
-    (session.observed, session.parts) = (None, None);
+    session.observed = None;
     choose_replicas(session, plan, ast).await;
     let footprint = session.transaction.as_ref().and_then(|it| it.footprint.clone());
     if let Some(footprint) = footprint {
@@ -53,7 +53,7 @@ pub(crate) async fn choose_readers(session: &mut Session, plan: &Plan, ast: &Ast
 }
 
 fn observe(session: &mut Session, observer: Arc<dyn ReadObserver>) {
-    session.observed = Some(observed(session.readers(), &observer));
+    session.observed = Some(observed(session.unpinned_readers(), &observer));
 }
 
 async fn choose_replicas(session: &mut Session, plan: &Plan, ast: &Ast) {

@@ -23,7 +23,10 @@ use super::{
 };
 use crate::{
     error::{PgError, SqlState},
-    exec::session::Session,
+    exec::{
+        command::{CommandState, subplans::run_subplan},
+        session::Session,
+    },
     statement::{Execution, RowSource, RowsTag},
 };
 
@@ -74,7 +77,10 @@ pub(super) fn enter<'a>(
             may_commit && is_plain && routine.language == Language::PlPgSql,
         );
         session.routines.depth += 1;
+        let own = CommandState::of_routine(session, routine.is_volatile());
+        let caller = std::mem::replace(&mut session.command, own);
         let value = run_body(session, routine, key, result, fill).await;
+        session.command = caller;
         session.routines.depth -= 1;
         session.routines.may_commit = could_commit;
         let changed = session.take_setting_changes();
@@ -169,13 +175,16 @@ async fn call(
     .await
 }
 
-/// Calls a function. A set is returned as an array.
+/// Calls a function or a subplan. A set is returned as an array.
 pub(super) async fn call_function(
     session: &mut Session,
     function: &RoutineCall,
     args: Vec<Datum>,
 ) -> Result<Datum, PgError> {
-    call(session, function, args, false).await
+    match function.routine {
+        RoutineCall::SUBPLAN => run_subplan(session, function, args).await,
+        _ => call(session, function, args, false).await,
+    }
 }
 
 /// True if the code of a CALL or DO may end the transaction: no block and no function is open.

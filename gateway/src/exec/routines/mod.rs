@@ -11,7 +11,7 @@ mod interpreter;
 mod loops;
 pub(crate) mod nested;
 mod reports;
-mod served;
+pub(crate) mod served;
 mod statements;
 pub(crate) mod triggers;
 mod values;
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::{
     call::{call_columns, run_call, run_do},
-    evaluate::{evaluate, evaluate_all},
+    evaluate::{evaluate, evaluate_all, needs_session},
     served::served_rows,
 };
 use crate::error::{PgError, SqlState};
@@ -37,13 +37,15 @@ const BLOCK_SAVEPOINT: &str = "\0";
 pub(crate) struct UserCode {
     pub calls: bool,
     pub fires: bool,
+    /// True if built-in functions need the same treatment, because of their effects.
+    pub is_row_wise: bool,
     /// True if its expressions read the statistics of a BM25 index.
     pub ranks_text: bool,
 }
 
 impl UserCode {
     pub fn is_any(self) -> bool {
-        self.calls || self.fires
+        self.calls || self.fires || self.is_row_wise
     }
 }
 
@@ -65,6 +67,8 @@ pub(crate) struct Routines {
     pub n_writes: u64,
     /// The rows of a COPY that wait for their triggers.
     pub copy: Option<Box<super::copy::PendingCopy>>,
+    /// The running commands, outermost first.
+    pub commands: Vec<Arc<super::command::CommandPlan>>,
     pub levels: Vec<triggers::Level>,
     /// True while the next statement is a foreign key's action, which joins the current level.
     pub is_cascade: bool,
@@ -114,6 +118,7 @@ impl Routines {
 pub(crate) fn abandon(session: &mut Session) {
     let Routines { instances, n_portals, .. } = std::mem::take(&mut session.routines);
     session.routines = Routines { instances, n_portals, ..Routines::default() };
+    session.command = Default::default();
     session.functions.trigger_depth.store(0, std::sync::atomic::Ordering::Relaxed);
     while session.transaction.as_mut().is_some_and(|it| it.release(BLOCK_SAVEPOINT).is_ok()) {}
 }

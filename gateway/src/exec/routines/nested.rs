@@ -36,10 +36,15 @@ pub(crate) async fn run_nested(
         ));
     }
     session.advisory().begin_statement(mark, has_written)?;
+    // The action of a foreign key comes from a command, whose writes it must see.
+    let own = match session.command.running {
+        Some(_) => Default::default(),
+        None => session.command.clone(),
+    };
     let outer = (
         session.readers.take(),
         session.observed.take(),
-        session.parts.take(),
+        std::mem::replace(&mut session.command, own),
         session.routines.code,
         session.functions.written(),
     );
@@ -47,10 +52,10 @@ pub(crate) async fn run_nested(
         session.routines.n_writes += 1;
     }
     session.look_at_catalog();
-    share_read_tables(session, &plan.plan);
+    share_read_tables(session, plan);
     choose_readers(session, &plan.plan, &plan.parsed.ast).await;
     let execution = session.dispatch(prepared, plan, parameters, false).await;
-    (session.readers, session.observed, session.parts, session.routines.code) =
+    (session.readers, session.observed, session.command, session.routines.code) =
         (outer.0, outer.1, outer.2, outer.3);
     outer.4.into_iter().for_each(|table| session.functions.begin_write(table));
     execution.map_err(|error| session.functions.hide_values(error))

@@ -157,7 +157,7 @@ impl Frame {
             _ => return Ok(prepared),
         };
         let plan = PreparedPlan::of(&prepared)?;
-        if matches!(&*plan.plan, Plan::Query(query) if query.locks_rows() || plan.access.code.calls)
+        if matches!(&*plan.plan, Plan::Query(query) if query.locks_rows() || query.has_effects() || plan.access.code.calls)
             && let Ast::Sql(statement) = Arc::make_mut(&mut parsed.ast)
             && let ast::Statement::Query(query) = &mut **statement
             && query.limit_clause.is_none()
@@ -205,7 +205,12 @@ impl Frame {
                 Form::Calling(expr, ty, access) => {
                     access.check(session)?;
                     session.routines.stack.push(self.caller(None));
+                    // The STABLE functions of one expression read one snapshot.
+                    let snapshot =
+                        crate::exec::command::snapshot::StatementSnapshot::current(session);
+                    let outer = session.command.snapshot.replace(snapshot);
                     let value = evaluate(session, expr, &[], &self.values, &self.eval).await;
+                    session.command.snapshot = outer;
                     session.routines.stack.pop();
                     self.follow_session(session)?;
                     Ok((value?, ty.clone()))

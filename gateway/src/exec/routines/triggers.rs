@@ -18,6 +18,7 @@ use cortex_planner::{
 use cortex_shard_api::{
     Datum, Oid, SqlType,
     client::Row,
+    expr::columns_of,
     value::{ArrayValue, record, row_type::RowTypeId},
 };
 use datafusion::{
@@ -56,6 +57,8 @@ pub(crate) struct Event {
 pub(crate) enum Queued {
     Trigger(Arc<Event>, Oid),
     Cascade(Cascade),
+    /// The AFTER STATEMENT triggers of an event, with the position in `Level::ended`.
+    Statement(Event, usize),
 }
 
 /// A trigger that waits for the end of the transaction.
@@ -76,16 +79,20 @@ pub(crate) struct Level {
     pub transitions: Vec<Arc<Event>>,
     /// The constraints whose checks wait for the end of the statement.
     pub unchecked: BTreeSet<Oid>,
-    /// The statement events whose AFTER triggers have not been queued.
-    statements: Vec<Event>,
-    /// For each write, its mark and the lengths of `queue` and `transitions` before it.
-    marks: Vec<(u32, usize, usize)>,
+    /// The events whose BEFORE STATEMENT triggers have fired.
+    begun: Vec<(Oid, TriggerEvent)>,
+    /// The events of the writes that have ended. The last write of each event fires its triggers.
+    ended: Vec<(Oid, TriggerEvent)>,
     tables: BTreeMap<(Oid, TriggerEvent, bool), TransitionTable>,
 }
 
 impl Event {
     pub fn of_statement(table: &Arc<Table>, kind: TriggerEvent, assigned: &[usize]) -> Event {
         Event { table: table.clone(), kind, assigned: assigned.into(), old: None, new: None }
+    }
+
+    fn subject(&self) -> (Oid, TriggerEvent) {
+        (self.table.descriptor.oid, self.kind)
     }
 
     /// Returns the enabled triggers of the event, in the order in which they fire.
@@ -96,8 +103,19 @@ impl Event {
         timing: TriggerTiming,
         is_for_each_row: bool,
     ) -> Vec<&'t Trigger> {
-        let is_assigned =
-            |it: &usize| self.assigned.contains(it) || table.descriptor.generation(*it).is_some();
+        // A BEFORE trigger can change any input of a generated column.
+        let changes_row = |it: &Trigger| {
+            it.timing == TriggerTiming::Before
+                && it.is_for_each_row
+                && it.events.contains(&self.kind)
+        };
+        let is_assigned = |it: &usize| {
+            self.assigned.contains(it)
+                || table.descriptor.generation(*it).is_some_and(|expr| {
+                    columns_of(expr).iter().any(|it| self.assigned.contains(it))
+                        || table.triggers.iter().any(changes_row)
+                })
+        };
         let fits = |it: &&Trigger| {
             (it.timing, it.is_for_each_row) == (timing, is_for_each_row)
                 && it.events.contains(&self.kind)
@@ -120,7 +138,7 @@ impl Event {
         };
         let (mut rows, eval) =
             ([padded(&self.old), padded(&self.new)].concat(), session.eval_context());
-        if cortex_shard_api::expr::columns_of(&condition.expr).iter().any(|it| *it >= rows.len()) {
+        if columns_of(&condition.expr).iter().any(|it| *it >= rows.len()) {
             rows.extend([self.record(&self.old)?, self.record(&self.new)?]);
         }
         Ok(matches!(
@@ -226,21 +244,15 @@ impl Event {
         Ok(true)
     }
 
-    /// Queues the AFTER triggers of a changed row or of a statement.
+    /// Queues the AFTER triggers of a changed row.
     pub async fn queue(self, session: &mut Session) -> Result<(), PgError> {
-        let (event, is_row) = {
-            let is_row = self.old.is_some() || self.new.is_some();
-            (Arc::new(self), is_row)
-        };
-        if is_row
-            && event.table.triggers.iter().any(|it| {
-                it.events.contains(&event.kind)
-                    && (it.old_table.is_some() || it.new_table.is_some())
-            })
-        {
+        let event = Arc::new(self);
+        if event.table.triggers.iter().any(|it| {
+            it.events.contains(&event.kind) && (it.old_table.is_some() || it.new_table.is_some())
+        }) {
             level(session)?.transitions.push(event.clone());
         }
-        for trigger in event.triggers(&event.table, session, TriggerTiming::After, is_row) {
+        for trigger in event.triggers(&event.table, session, TriggerTiming::After, true) {
             if event.satisfies(session, trigger).await? {
                 level(session)?.queue.push_back(Queued::Trigger(event.clone(), trigger.oid));
             }
@@ -269,18 +281,24 @@ pub(crate) fn level(session: &mut Session) -> Result<&mut Level, PgError> {
 }
 
 impl Level {
-    /// Forgets the rows that were written with this mark or a later one.
-    pub fn undo(&mut self, mark: u32) {
-        let place = self.marks.partition_point(|it| it.0 < mark);
-        if let Some((_, n_queued, n_transitions)) = self.marks.drain(place..).next() {
-            self.queue.truncate(n_queued);
-            self.transitions.truncate(n_transitions);
-        }
+    fn lengths(&self) -> [usize; 4] {
+        [self.queue.len(), self.transitions.len(), self.begun.len(), self.ended.len()]
     }
 
-    /// Notes the state before a write with this mark.
-    pub fn begin_write(&mut self, mark: u32) {
-        self.marks.push((mark, self.queue.len(), self.transitions.len()));
+    /// Forgets what was added since `lengths`.
+    fn truncate(&mut self, [n_queued, n_transitions, n_begun, n_ended]: [usize; 4]) {
+        self.queue.truncate(n_queued);
+        self.transitions.truncate(n_transitions);
+        self.begun.truncate(n_begun);
+        self.ended.truncate(n_ended);
+    }
+
+    /// Queues the AFTER STATEMENT triggers of a write that has ended.
+    pub fn end_write(&mut self, events: Vec<Event>) {
+        for event in events.into_iter().rev() {
+            self.ended.push(event.subject());
+            self.queue.push_back(Queued::Statement(event, self.ended.len() - 1));
+        }
     }
 
     /// Returns the old or new rows of all changes like this event.
@@ -361,13 +379,12 @@ fn run_with_triggers<'a>(
     Box::pin(async move {
         let (is_cascade, n_levels) =
             (std::mem::take(&mut session.routines.is_cascade), session.routines.levels.len());
-        let start = session.ensure_transaction().next_mark();
         session.routines.levels.extend((!is_cascade).then(Level::default));
+        let lengths = level(session)?.lengths();
         let result = async {
-            for event in events {
-                begin_statement(session, event).await?;
-            }
+            begin_write(session, &events).await?;
             run(session, &&()).await?;
+            level(session)?.end_write(events);
             if !is_cascade {
                 end_statement(session).await?;
             }
@@ -375,58 +392,85 @@ fn run_with_triggers<'a>(
         }
         .await;
         session.routines.levels.truncate(n_levels);
-        if result.as_ref().is_err_and(|error| error.is_stale) {
-            // The statement runs again, and so do its triggers.
-            crate::exec::write::undo_from(session, start).await?;
-            session.routines.is_cascade = is_cascade;
+        if is_cascade && result.is_err() {
+            // The action may run again.
+            level(session)?.truncate(lengths);
+            session.routines.is_cascade = true;
         }
         result
     })
 }
 
-async fn begin_statement(session: &mut Session, event: Event) -> Result<(), PgError> {
-    let statements = &mut level(session)?.statements;
-    if statements
-        .iter()
-        .any(|it| (it.table.descriptor.oid, it.kind) == (event.table.descriptor.oid, event.kind))
-    {
-        return Ok(());
-    }
-    statements.push(event.clone());
-    for trigger in event.triggers(&event.table, session, TriggerTiming::Before, false) {
-        if event.satisfies(session, trigger).await? {
-            event.call(session, trigger, Vec::new()).await?;
+/// Fires the BEFORE STATEMENT triggers of a write, unless an earlier write of the statement has.
+pub(crate) async fn begin_write(session: &mut Session, events: &[Event]) -> Result<(), PgError> {
+    for event in events {
+        let begun = &mut level(session)?.begun;
+        if begun.contains(&event.subject()) {
+            continue;
+        }
+        begun.push(event.subject());
+        for trigger in event.triggers(&event.table, session, TriggerTiming::Before, false) {
+            if event.satisfies(session, trigger).await? {
+                event.call(session, trigger, Vec::new()).await?;
+            }
         }
     }
     Ok(())
 }
 
+/// Runs the actions of foreign keys and the AFTER triggers, in the order of their rows.
 async fn end_statement(session: &mut Session) -> Result<(), PgError> {
-    // The actions of foreign keys add rows and events to this statement, so they come first.
-    let mut triggers = Vec::new();
-    while let Some(queued) = level(session)?.queue.pop_front() {
-        match queued {
-            Queued::Trigger(..) => triggers.push(queued),
-            Queued::Cascade(cascade) => {
-                session.routines.is_cascade = true;
-                let done = cascade.run(session).await;
-                session.routines.is_cascade = false;
-                done?;
-            }
+    let is_action = |it: &Queued| matches!(it, Queued::Cascade(_));
+    let mut n_actions = level(session)?.queue.iter().filter(|it| is_action(it)).count();
+    // A transition table must have the rows of all actions, so its triggers wait for them.
+    let mut waiting = VecDeque::new();
+    while n_actions > 0
+        && let Some(queued) = level(session)?.queue.pop_front()
+    {
+        if !is_action(&queued) && !level(session)?.transitions.is_empty() {
+            waiting.push_back(queued);
+            continue;
         }
+        n_actions -= usize::from(is_action(&queued));
+        let n_queued = level(session)?.queue.len();
+        run_queued(session, queued).await?;
+        n_actions += level(session)?.queue.range(n_queued..).filter(|it| is_action(it)).count();
     }
     let unchecked = Vec::from_iter(std::mem::take(&mut level(session)?.unchecked));
     if !unchecked.is_empty() {
         Box::pin(check_deferred(session, Some(&unchecked))).await?;
     }
-    level(session)?.queue = triggers.into();
-    for event in std::mem::take(&mut level(session)?.statements).into_iter().rev() {
-        event.queue(session).await?;
-    }
-    while let Some(Queued::Trigger(event, trigger)) = level(session)?.queue.pop_front() {
-        fire_queued(session, event, trigger, true).await?;
+    for queued in waiting.into_iter().chain(std::mem::take(&mut level(session)?.queue)) {
+        run_queued(session, queued).await?;
     }
     Ok(())
+}
+
+async fn run_queued(session: &mut Session, queued: Queued) -> Result<(), PgError> {
+    match queued {
+        Queued::Trigger(event, trigger) => fire_queued(session, event, trigger, true).await,
+        Queued::Cascade(cascade) => {
+            // In PostgreSQL, an action is a trigger.
+            session.functions.trigger_depth.fetch_add(1, Ordering::Relaxed);
+            session.routines.is_cascade = true;
+            let done = cascade.run(session).await;
+            session.routines.is_cascade = false;
+            session.functions.trigger_depth.fetch_sub(1, Ordering::Relaxed);
+            done
+        }
+        Queued::Statement(event, position) => {
+            if level(session)?.ended[position + 1..].contains(&event.subject()) {
+                return Ok(());
+            }
+            let event = Arc::new(event);
+            for trigger in event.triggers(&event.table, session, TriggerTiming::After, false) {
+                if event.satisfies(session, trigger).await? {
+                    fire_queued(session, event.clone(), trigger.oid, true).await?;
+                }
+            }
+            Ok(())
+        }
+    }
 }
 
 async fn fire_queued(

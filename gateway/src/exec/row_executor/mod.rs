@@ -65,8 +65,7 @@ fn row_attempts<'q>(
     parameters: &[Datum],
 ) -> Option<Attempts<'q>> {
     let mode = session.settings.row_executor();
-    let fixed =
-        query.rows.as_ref().filter(|_| mode != RowExecutor::Off && !session.routines.code.calls)?;
+    let fixed = query.rows.as_ref().filter(|_| mode != RowExecutor::Off)?;
     let costed = costed_plan(session, query.costed.as_ref()?, &fixed.plan, parameters);
     let first = costed.as_ref().map_or(fixed, |it| &it.compiled);
     let is_tried = first.plan.is_promising || mode == RowExecutor::Always;

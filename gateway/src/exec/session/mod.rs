@@ -41,6 +41,7 @@ use self::{
     shared::Gateway,
 };
 use super::{
+    command::CommandState,
     plans::{repeated_queries::RepeatedQueries, statement_cache::RecentStatements},
     settings::{Definition, Kind, Modes, Settings, without_effect},
     transaction::{Block, Transaction, exported::Snapshot},
@@ -87,8 +88,7 @@ pub(crate) struct Session {
     pub(super) readers: Option<Shards>,
     /// The clients for the running statement's reads, if a rule observes them. They wrap `readers`.
     pub(super) observed: Option<Shards>,
-    /// Set while a statement of several parts runs.
-    pub(super) parts: Option<Arc<super::write::parts::Parts>>,
+    pub(super) command: CommandState,
     /// The table on which CREATE INDEX CONCURRENTLY has a hidden index.
     pub(super) unfinished_index: Option<cortex_planner::bind::ddl::QualifiedName>,
     /// Set while the session listens on any channel.
@@ -146,7 +146,7 @@ impl Session {
             unconfirmed: Vec::new(),
             readers: None,
             observed: None,
-            parts: None,
+            command: CommandState::default(),
             unfinished_index: None,
             subscription: None,
             at_least: Position::new(),
@@ -286,7 +286,8 @@ impl Session {
     pub fn read_base(&self) -> RequestContext {
         let txn = self.transaction.as_ref().filter(|it| !it.touched().is_empty()).map(|it| it.id);
         let any_replica = self.readers.is_some() || self.settings.is_standby();
-        RequestContext { txn, any_replica, ..self.request_base() }
+        let command = self.command.snapshot.as_ref().map(|it| it.command);
+        RequestContext { txn, any_replica, command, ..self.request_base() }
     }
 
     /// Prepared statements and portals.
@@ -377,8 +378,12 @@ impl Session {
 
     /// Clients of the shards that the running statement reads from.
     pub fn readers(&self) -> &Shards {
-        let pinned = self.parts.as_ref().map(|parts| &parts.reads.shards);
-        pinned.or(self.observed.as_ref()).or(self.readers.as_ref()).unwrap_or(&self.gateway.shards)
+        self.command.pinned().map_or_else(|| self.unpinned_readers(), |it| &it.reads(self).shards)
+    }
+
+    /// Like `readers`, without the snapshot that the queries of a command share.
+    pub fn unpinned_readers(&self) -> &Shards {
+        self.observed.as_ref().or(self.readers.as_ref()).unwrap_or(&self.gateway.shards)
     }
 
     /// Whether later statements share the transaction: after BEGIN, or in a simple query with
@@ -440,6 +445,15 @@ impl Session {
     /// Queues notices for the client.
     pub fn tell(&mut self, notices: impl IntoIterator<Item = Notice>) {
         self.notices.extend(notices);
+    }
+
+    pub fn n_notices(&self) -> usize {
+        self.notices.len()
+    }
+
+    /// Discards the notices of work that was undone.
+    pub fn truncate_notices(&mut self, n_kept: usize) {
+        self.notices.truncate(n_kept);
     }
 
     /// Queues a NOTICE that explains why a statement had no effect or only a partial one.

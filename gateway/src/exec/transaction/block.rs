@@ -98,19 +98,20 @@ fn check_end_of_block(session: &mut Session, statement: &str, chain: bool) -> Re
 
 fn run_savepoint(session: &mut Session, name: &str) -> Result<Execution, PgError> {
     session.require_block("SAVEPOINT")?;
-    let portals = session.names().opened_portals();
-    if let Some(transaction) = &mut session.transaction {
-        let saved = SavepointState {
-            settings: session.settings.mark(),
-            constraints: transaction.constraints.clone(),
-            ddl: session.ddl.as_ref().map(|ddl| ddl.savepoint()),
-            temporary: session.temporary.savepoint(),
-            portals,
-            notifications: session.functions.outbox.len(),
-        };
-        transaction.savepoint(name, saved)?;
-    }
+    let saved = saved_state(session);
+    session.ensure_transaction().savepoint(name, saved)?;
     Ok(Execution::command("SAVEPOINT"))
+}
+
+pub(crate) fn saved_state(session: &mut Session) -> SavepointState {
+    SavepointState {
+        constraints: session.ensure_transaction().constraints.clone(),
+        settings: session.settings.mark(),
+        ddl: session.ddl.as_ref().map(|ddl| ddl.savepoint()),
+        temporary: session.temporary.savepoint(),
+        portals: session.names().opened_portals(),
+        notifications: session.functions.outbox.len(),
+    }
 }
 
 async fn run_rollback_to(session: &mut Session, name: &str) -> Result<Execution, PgError> {
@@ -120,10 +121,14 @@ async fn run_rollback_to(session: &mut Session, name: &str) -> Result<Execution,
     };
     let (mark, saved) = transaction.rollback_to(name, &session.gateway.shards).await?;
     session.functions.advisory().return_to(mark).await;
+    restore_state(session, saved).map(|()| Execution::command("ROLLBACK"))
+}
+
+pub(crate) fn restore_state(session: &mut Session, saved: SavepointState) -> Result<(), PgError> {
     session.functions.names.close_portals_after(saved.portals);
     session.functions.outbox.truncate(saved.notifications);
     session.settings.return_to(saved.settings);
-    transaction.constraints = saved.constraints;
+    session.ensure_transaction().constraints = saved.constraints;
     session.temporary.rollback_to(saved.temporary);
     match (&mut session.ddl, saved.ddl) {
         (Some(ddl), Some(savepoint)) => ddl.rollback_to(&savepoint),
@@ -133,7 +138,7 @@ async fn run_rollback_to(session: &mut Session, name: &str) -> Result<Execution,
         (None, None) => {}
         // A cancelled schema change discarded the transaction's catalog version.
         (None, Some(_)) => {
-            transaction.failed = true;
+            session.ensure_transaction().failed = true;
             return Err(PgError::new(
                 SqlState::IN_FAILED_SQL_TRANSACTION,
                 "the transaction's schema changes were lost when a statement was canceled",
@@ -142,7 +147,7 @@ async fn run_rollback_to(session: &mut Session, name: &str) -> Result<Execution,
         }
     }
     session.sync_settings();
-    Ok(Execution::command("ROLLBACK"))
+    Ok(())
 }
 
 /// SET SESSION CHARACTERISTICS AS TRANSACTION

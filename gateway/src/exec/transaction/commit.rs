@@ -110,7 +110,7 @@ impl Session {
 
     /// Closes the snapshots of a transaction that has ended. Shards keep old versions for them.
     fn forget_snapshots(&mut self) {
-        (self.readers, self.observed, self.parts) = (None, None, None);
+        (self.readers, self.observed) = (None, None);
     }
 
     /// Runs the work that statements deferred to the end of the transaction.

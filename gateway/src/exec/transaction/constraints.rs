@@ -211,6 +211,8 @@ async fn check_deferred_once(
         let context = RequestContext {
             base: transaction.base_on(shard)?,
             txn: Some(transaction.id),
+            // The statements around a command are unfinished, and check their rows when they end.
+            command: session.command.running.as_ref().map(|it| it.number),
             lock_timeout: session.settings.lock_limit(transaction.touches_another(shard)),
             ..session.request_base()
         };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use cortex_functions::{scalar, session::EvalContext};
+use cortex_functions::{effects::Calls, scalar, session::EvalContext};
 use cortex_planner::catalog::Sequence;
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType,
@@ -38,6 +38,10 @@ impl RowMaker {
             if let Some(sequence) = sequence_of(expr) {
                 let count = wanted.entry(sequence).or_default();
                 *count = count.saturating_add(1);
+            } else if Calls::WithEffects.in_scalar(expr) {
+                // This call may use one of the sequences between two of the reserved values.
+                wanted.clear();
+                break;
             }
         }
         let mut reserved = BTreeMap::new();

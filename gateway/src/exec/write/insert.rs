@@ -55,7 +55,7 @@ pub(super) async fn attempt_insert(
         }
         InsertSource::Query { row, .. } => {
             let mut found = source(session, plan.read()?, run, false).await?;
-            while let Some(rows) = found.next_rows().await? {
+            while let Some(rows) = found.next_rows(session).await? {
                 let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
                 let mut maker = RowMaker::new(&session.functions, exprs).await?;
                 let made = rows
@@ -254,7 +254,7 @@ impl InsertSender {
         }
         self.returned.sort_unstable_by_key(|(place, _)| *place);
         let rows = self.returned.into_iter().map(|(_, row)| row).collect();
-        Ok(Attempt::Done(Written { affected: self.affected, rows }))
+        Ok(Attempt::Done(Written { affected: self.affected, rows, lists: Vec::new() }))
     }
 }
 

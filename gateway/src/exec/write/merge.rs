@@ -32,8 +32,11 @@ pub(super) async fn attempt_merge(
 ) -> Result<Attempt, PgError> {
     let mut found = source(session, plan.read()?, run, true).await?;
     let (mut changed, mut affected) = (HashSet::new(), 0);
-    while let Some(rows) = found.next_rows().await? {
-        let by_action = sort_by_action(merge, rows, &mut changed)?;
+    while let Some(rows) = found.next_rows(session).await? {
+        let mut by_action = vec![Vec::new(); merge.actions.len()];
+        for row in rows {
+            by_action[checked_action(merge, &row, &mut changed)?].push(row);
+        }
         let mut steps: Vec<_> = merge.actions.iter().zip(by_action).collect();
         // Keys are freed before they are taken.
         steps.sort_by_key(|(action, _)| match action.change {
@@ -48,36 +51,30 @@ pub(super) async fn attempt_merge(
             }
         }
     }
-    Ok(Attempt::Done(Written { affected, rows: Vec::new() }))
+    Ok(Attempt::Done(Written { affected, ..Written::default() }))
 }
 
-/// Returns the rows of each action. Fails if one violates a policy or repeats a target row.
-pub(super) fn sort_by_action(
+/// Returns the position of a row's action. Fails if it violates a policy or repeats a target row.
+pub(super) fn checked_action(
     merge: &BoundMerge,
-    rows: Vec<Row>,
+    row: &Row,
     changed: &mut HashSet<Key>,
-) -> Result<Vec<Vec<Row>>, PgError> {
-    let mut by_action = vec![Vec::new(); merge.actions.len()];
-    for row in rows {
-        let Datum::Int4(number) = row[ACTION_COLUMN] else {
-            return Err(PgError::internal("a row of MERGE has no action"));
-        };
-        let number = number.unsigned_abs() as usize;
-        let action = &merge.actions[number];
-        let is_violated =
-            |(column, _): &&(usize, String)| !matches!(row[*column], Datum::Bool(true));
-        if let Some((_, message)) = action.required.iter().find(is_violated) {
-            return Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
-        }
-        if !matches!(action.change, MergeChange::Insert(_)) && !changed.insert(identity(&row)?.0) {
-            let message = "MERGE command cannot affect row a second time";
-            return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, message).with_hint(
-                "Ensure that not more than one source row matches any one target row.",
-            ));
-        }
-        by_action[number].push(row);
+) -> Result<usize, PgError> {
+    let Datum::Int4(number) = row[ACTION_COLUMN] else {
+        return Err(PgError::internal("a row of MERGE has no action"));
+    };
+    let number = number.unsigned_abs() as usize;
+    let action = &merge.actions[number];
+    let is_violated = |(column, _): &&(usize, String)| !matches!(row[*column], Datum::Bool(true));
+    if let Some((_, message)) = action.required.iter().find(is_violated) {
+        return Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
     }
-    Ok(by_action)
+    if !matches!(action.change, MergeChange::Insert(_)) && !changed.insert(identity(row)?.0) {
+        let message = "MERGE command cannot affect row a second time";
+        return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, message)
+            .with_hint("Ensure that not more than one source row matches any one target row."));
+    }
+    Ok(number)
 }
 
 async fn apply(

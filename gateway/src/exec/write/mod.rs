@@ -34,11 +34,13 @@ mod returning;
 
 mod session_checks;
 
-mod source;
+pub(super) mod source;
 
 pub(super) mod table_lock;
 
 mod update;
+
+mod upsert;
 
 pub(crate) mod defaults;
 
@@ -141,7 +143,9 @@ fn new_run(
         joined: write.returning().map_or(0, |returning| returning.joined),
         autocommit: false,
         outbox: session.functions.outbox.clone(),
-        parts: session.parts.clone(),
+        parts: None,
+        command: None,
+        reads: session.command.pinned().map(|it| it.reads(session).clone()),
     }
 }
 
@@ -163,6 +167,12 @@ async fn attempts(
     plan: &WritePlan,
     run: &WriteRun,
 ) -> Result<Written, PgError> {
+    if let Some(command) = session.command.running.clone() {
+        return match attempt(session, plan, run).await? {
+            Attempt::Done(written) => Ok(written),
+            Attempt::Retry => Err(command.retry()),
+        };
+    }
     let n_notifications = run.outbox.len();
     for _ in 0..RETRIES_MAX {
         run.outbox.truncate(n_notifications);
@@ -190,11 +200,6 @@ pub(super) fn concurrent_update() -> PgError {
 
 /// Undoes an attempt's writes on all shards, and keeps its locks.
 pub(crate) async fn undo_from(session: &mut Session, start: u32) -> Result<(), PgError> {
-    if session.routines.code.is_any()
-        && let Some(level) = session.routines.levels.last_mut()
-    {
-        level.undo(start);
-    }
     match &mut session.transaction {
         Some(transaction) => {
             super::routines::triggers::undo_deferred(&mut transaction.triggers, start);

@@ -3,7 +3,7 @@
 //! The parts run one after another, and behave as one statement:
 //!
 //! - They read one snapshot of each shard, so none sees the changes of another.
-//! - They share one mark. A row that changed concurrently undoes and repeats all of them.
+//! - They are one command. A row that changed concurrently undoes and repeats all of them.
 //! - A row is changed at most once.
 //! - Foreign keys are checked, and their actions run, after the last part.
 
@@ -18,30 +18,30 @@ use std::{
 use arrow::record_batch::RecordBatch;
 use cortex_planner::{
     bind::OutputColumn,
-    operators::part_rows::PartRows,
     query::parts::{BoundPart, BoundParts},
 };
 use cortex_shard_api::{
     Datum, Oid, ShardId, SqlType, TableDescriptor,
-    client::{Key, LockedRow, OnConflict, RequestContext, StatementPart, WaitPolicy, WriteOp},
+    client::{Key, OnConflict, StatementPart, WriteOp},
 };
 use futures::{TryStreamExt, future::BoxFuture, stream};
 use parking_lot::Mutex;
 
 use super::{
-    RETRIES_MAX, attempt, concurrent_update, new_run, related,
+    attempt, new_run, related,
     request::{Attempt, Part, WriteRun},
     returning::{answer, open_returning},
+    row_wise::statement_events,
     table_lock::share_table,
-    undo_from,
 };
 use crate::{
-    cluster::statement_reads::StatementReads,
     cursor::{KeptRows, batch_of},
     error::PgError,
     exec::{
+        command::running,
         plans::plan::{QueryPlan, WritePlan},
-        read::{locking::RECHECKS_MAX, query::run_select},
+        read::query::run_select,
+        routines::triggers::{begin_write, level},
         session::{Session, shared::needs_upgrade},
     },
     statement::{Execution, RowSource},
@@ -98,18 +98,12 @@ impl PartPlan {
 /// The state that the parts share during one attempt.
 #[derive(Debug)]
 pub(crate) struct Parts {
-    pub reads: StatementReads,
-    pub rows: Arc<PartRows>,
     /// The rows that UPDATE and DELETE have changed. `None` for a statement of one part.
     changed: Option<Mutex<HashSet<Key>>>,
     /// The shards that hold back foreign keys, each with a table that was written there. `None` if
     /// no written table has a foreign key in either direction.
     held: Option<Mutex<BTreeMap<ShardId, Oid>>>,
     is_ending: AtomicBool,
-    /// True once a row to lock has changed since the snapshot.
-    is_outdated: AtomicBool,
-    /// See `RECHECKS_MAX`.
-    skips_changed: bool,
 }
 
 impl Parts {
@@ -118,42 +112,15 @@ impl Parts {
         self.changed.as_ref().is_none_or(|changed| changed.lock().insert(key.clone()))
     }
 
-    /// Prepares a shard for a write request, and returns the request's place in the statement.
-    pub async fn before_write(
-        &self,
-        shard: ShardId,
-        table: &TableDescriptor,
-    ) -> Result<Option<StatementPart>, PgError> {
-        self.reads.pin(shard).await?;
-        let Some(held) = &self.held else { return Ok(None) };
-        held.lock().insert(shard, table.oid);
+    /// Registers a write request, and returns its place in the statement.
+    pub fn before_write(&self, shard: ShardId, table: &TableDescriptor) -> Option<StatementPart> {
+        self.held.as_ref()?.lock().insert(shard, table.oid);
         let is_ending = self.is_ending.load(Ordering::Relaxed);
-        Ok(Some(if is_ending { StatementPart::Last } else { StatementPart::More }))
-    }
-
-    /// Ends the attempt if a row to lock has changed. A query cannot repeat itself, because it
-    /// would read the same snapshot.
-    pub fn check_locked(&self, rows: &mut [LockedRow], wait: WaitPolicy) -> Result<(), PgError> {
-        for row in rows.iter_mut().filter(|row| matches!(row, LockedRow::Changed)) {
-            if wait != WaitPolicy::SkipLocked || !self.skips_changed {
-                self.is_outdated.store(true, Ordering::Relaxed);
-                return Err(concurrent_update());
-            }
-            *row = LockedRow::Skipped;
-        }
-        Ok(())
+        Some(if is_ending { StatementPart::Last } else { StatementPart::More })
     }
 }
 
-/// The inputs of a statement.
-struct Statement<'a> {
-    plan: &'a PartsPlan,
-    types: &'a [SqlType],
-    parameters: Arc<[Datum]>,
-    /// The written tables and all that their foreign keys reach.
-    related: Arc<[Arc<TableDescriptor>]>,
-}
-
+/// Runs the parts within the session's command.
 pub(crate) fn run_parts<'a>(
     session: &'a mut Session,
     plan: &'a PartsPlan,
@@ -161,34 +128,11 @@ pub(crate) fn run_parts<'a>(
     parameters: Arc<[Datum]>,
 ) -> BoxFuture<'a, Result<Execution, PgError>> {
     // A `dyn` future keeps the compiler's `Send` check short.
-    Box::pin(async move {
-        let related = lock_tables(session, plan).await?;
-        let statement = Statement { plan, types, parameters, related };
-        let n_notifications = session.functions.outbox.len();
-        for number in 0..RETRIES_MAX {
-            session.functions.outbox.truncate(n_notifications);
-            let parts = begin_attempt(session, &statement, number);
-            let start = session.ensure_transaction().mark;
-            session.parts = Some(parts.clone());
-            let result = run_attempt(session, &statement, &parts).await;
-            session.parts = None;
-            match result {
-                Ok(Some(execution)) => return Ok(execution),
-                Ok(None) => undo_from(session, start).await?,
-                Err(_) if parts.is_outdated.load(Ordering::Relaxed) => {
-                    undo_from(session, start).await?;
-                }
-                Err(error) if error.is_stale => {
-                    return undo_from(session, start).await.and(Err(error));
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Err(concurrent_update())
-    })
+    Box::pin(run_attempt(session, plan, types, parameters))
 }
 
-/// Locks the written tables for the transaction, and returns `Statement::related`.
+/// Locks the written tables for the transaction, and returns them with all that their foreign keys
+/// reach.
 async fn lock_tables(
     session: &mut Session,
     plan: &PartsPlan,
@@ -212,40 +156,40 @@ async fn lock_tables(
     Ok(all.into_values().collect())
 }
 
-fn begin_attempt(session: &mut Session, statement: &Statement<'_>, number: usize) -> Arc<Parts> {
-    let transaction = session.ensure_transaction();
-    transaction.next_mark();
-    let txn = Some(transaction.id);
-    let context = RequestContext { txn, ..session.read_base() };
-    Arc::new(Parts {
-        reads: StatementReads::new(session.readers(), &context),
-        rows: Arc::default(),
-        changed: (statement.plan.parts.len() > 1).then(Mutex::default),
-        held: (!statement.related.is_empty()).then(Mutex::default),
-        is_ending: AtomicBool::new(false),
-        is_outdated: AtomicBool::new(false),
-        skips_changed: number >= RECHECKS_MAX,
-    })
-}
-
-/// Returns the result of the main part, or `None` if a row has changed concurrently.
 async fn run_attempt(
     session: &mut Session,
-    statement: &Statement<'_>,
-    parts: &Parts,
-) -> Result<Option<Execution>, PgError> {
-    let Statement { plan, types, parameters, related } = statement;
+    plan: &PartsPlan,
+    types: &[SqlType],
+    parameters: Arc<[Datum]>,
+) -> Result<Execution, PgError> {
+    let (related, command) = (lock_tables(session, plan).await?, running(session)?);
+    let parts = Arc::new(Parts {
+        changed: (plan.parts.len() > 1).then(Mutex::default),
+        held: (!related.is_empty()).then(Mutex::default),
+        is_ending: AtomicBool::new(false),
+    });
+    let fires = session.routines.code.fires;
+    if fires && let PartPlan::Write(main) = &plan.parts[plan.main] {
+        // In PostgreSQL, the main part starts first, and runs the others as it reads their rows.
+        begin_write(session, &statement_events(&main.bound)).await?;
+    }
     let (mut result, mut runs) = (None, Vec::new());
     for (position, part) in plan.parts.iter().enumerate() {
         let execution = match part {
-            PartPlan::Query(query) => run_select(session, query, types, parameters).await?,
+            PartPlan::Query(query) => run_select(session, query, types, &parameters).await?,
             PartPlan::Write(write) => {
+                let events = if fires { statement_events(&write.bound) } else { Vec::new() };
+                begin_write(session, &events).await?;
                 let (catalog, related) = (session.catalog(), related.clone());
-                let run = new_run(session, &catalog, write, related, types, parameters.clone());
+                let mut run = new_run(session, &catalog, write, related, types, parameters.clone());
+                run.parts = Some(parts.clone());
                 let subqueries = open_returning(session, write.bound.returning()).await?;
                 let Attempt::Done(written) = Box::pin(attempt(session, write, &run)).await? else {
-                    return Ok(None);
+                    return Err(command.retry());
                 };
+                if fires {
+                    level(session)?.end_write(events);
+                }
                 let returning = write.bound.returning();
                 let execution =
                     answer(session, write.verb, returning, &run, written, subqueries).await?;
@@ -266,13 +210,13 @@ async fn run_attempt(
             }
             execution if position == plan.main => result = Some(execution),
             Execution::Rows { columns, rows, .. } => {
-                parts.rows.insert(position, batches_of(&columns, rows).await?);
+                command.rows.insert(position, batches_of(&columns, rows).await?);
             }
             _ => {}
         }
     }
-    follow_foreign_keys(session, parts, &runs).await?;
-    result.map(Some).ok_or_else(|| PgError::internal("a statement without its main part"))
+    follow_foreign_keys(session, &parts, &runs).await?;
+    result.ok_or_else(|| PgError::internal("a statement without its main part"))
 }
 
 async fn batches_of(

@@ -9,17 +9,13 @@ use cortex_planner::{
 };
 use cortex_shard_api::{Datum, ScalarExpr, client::Row};
 
-use super::{WriteRun, returning::open_returning};
+use super::{
+    WriteRun,
+    returning::{list_batches, open_returning},
+};
 use crate::{
     error::{PgError, SqlState},
-    exec::{
-        plans::plan::QueryPlan,
-        read::{
-            query::{collect, physical_plan},
-            rows::BatchRows,
-        },
-        session::Session,
-    },
+    exec::{plans::plan::QueryPlan, read::rows::BatchRows, session::Session},
 };
 
 /// Fails with 42501 if a row violates a policy. The rows have the table's columns by position.
@@ -87,16 +83,8 @@ async fn with_subqueries(
     };
     let (n_rows, query) = (inputs.len(), Box::new(QueryPlan::new(query.over(inputs)?)));
     let types: Vec<_> = query.columns.iter().map(|column| column.ty.ty).collect();
-    let batches = match session.routines.code.calls {
-        true => {
-            crate::exec::routines::served_rows(session, &query, &run.types, &run.parameters).await?
-        }
-        false => subqueries.stream(
-            Box::pin(physical_plan(&subqueries, &query, &run.types, &run.parameters)).await?,
-        ),
-    };
     let mut lists = Vec::with_capacity(n_rows);
-    for batch in collect(batches, n_rows).await? {
+    for batch in list_batches(session, &subqueries, &query, run, n_rows).await? {
         let rows = BatchRows::new(&batch, &types);
         for index in 0..batch.num_rows() {
             lists.push(rows.row(index)?);

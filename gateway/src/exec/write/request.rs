@@ -11,6 +11,7 @@ use cortex_shard_api::{
 };
 
 use crate::{
+    cluster::statement_reads::StatementReads,
     error::PgError,
     exec::{
         notifications::outbox::Outbox, session::scope::Scope, transaction::constraints::Deferred,
@@ -35,6 +36,10 @@ pub(in crate::exec) struct WriteRun {
     pub outbox: Arc<Outbox>,
     /// Set if the write is one of several in its statement.
     pub parts: Option<Arc<super::parts::Parts>>,
+    /// See `RequestContext::command`. Set if the statement's requests have different marks.
+    pub command: Option<u32>,
+    /// The snapshots that the statement's queries share.
+    pub reads: Option<Arc<StatementReads>>,
 }
 
 impl WriteRun {
@@ -74,6 +79,8 @@ pub(in crate::exec) struct Written {
     /// RETURNING rows: in insertion order for INSERT, otherwise in the order in which the shards
     /// returned them.
     pub rows: Vec<Row>,
+    /// The RETURNING list of each row, if it was computed as the rows were written.
+    pub lists: Vec<Row>,
 }
 
 impl Written {
@@ -137,9 +144,11 @@ impl Scope<'_> {
             true => RequestContext { process_id: self.activity.process_id, ..self.request_base() },
             false => self.write_context(shard)?,
         };
-        if let Some(parts) = &run.parts {
-            context.part = Box::pin(parts.before_write(shard, &run.table)).await?;
+        if let Some(reads) = &run.reads {
+            Box::pin(reads.pin(shard)).await?;
         }
+        context.part = run.parts.as_ref().and_then(|parts| parts.before_write(shard, &run.table));
+        context.command = run.command;
         let deferred = match part {
             _ if commit => Arc::default(),
             Part::More => run.deferred.but_last.clone(),

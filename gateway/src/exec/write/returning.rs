@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use arrow::record_batch::RecordBatch;
 use cortex_functions::scalar;
 use cortex_planner::{
     bind::write::Returning,
@@ -19,6 +20,7 @@ use crate::{
     exec::{
         plans::plan::QueryPlan,
         read::query::{QueryRun, collect, physical_plan},
+        routines::served_rows,
         session::Session,
     },
     statement::{Execution, RowSource, RowsTag},
@@ -57,6 +59,24 @@ pub(super) async fn open_returning(
     Ok(Some(Box::new(run)))
 }
 
+/// Runs the query of a list with subqueries over `n_rows` rows.
+pub(super) async fn list_batches(
+    session: &mut Session,
+    subqueries: &QueryRun,
+    query: &QueryPlan,
+    run: &WriteRun,
+    n_rows: usize,
+) -> Result<Vec<RecordBatch>, PgError> {
+    let (types, parameters) = (&run.types, &run.parameters);
+    let batches = match session.routines.code.calls {
+        true => served_rows(session, query, types, parameters).await?,
+        false => {
+            subqueries.stream(Box::pin(physical_plan(subqueries, query, types, parameters)).await?)
+        }
+    };
+    collect(batches, n_rows).await
+}
+
 /// Returns the tag and RETURNING's rows. `subqueries` is the result of `open_returning`.
 pub(super) async fn answer(
     session: &mut Session,
@@ -70,21 +90,8 @@ pub(super) async fn answer(
     let tag_only = || Ok(Execution::Command(format!("{prefix} {}", written.affected)));
     let Some(returning) = returning else { return tag_only() };
     let checked = CheckedRows { returning, run, written: &written.rows };
-    let mut rows = Vec::with_capacity(written.rows.len());
-    for row in &written.rows {
-        if session.routines.code.calls {
-            rows.push(
-                Box::pin(crate::exec::routines::evaluate_all(
-                    session,
-                    &returning.exprs,
-                    row,
-                    &run.parameters,
-                    &run.eval,
-                ))
-                .await?,
-            );
-            continue;
-        }
+    let mut rows = written.lists;
+    for row in &written.rows[rows.len()..] {
         let values =
             returning.exprs.iter().map(|it| scalar::evaluate(it, row, &run.parameters, &run.eval));
         rows.push(values.collect::<Result<Row, _>>()?);
@@ -93,9 +100,8 @@ pub(super) async fn answer(
         None => RowSource::Rows(checked.rows(rows)?.into_iter()),
         Some((query, subqueries)) => {
             let (n_rows, query) = (rows.len(), Box::new(QueryPlan::new(query.over(rows)?)));
-            let physical = physical_plan(&subqueries, &query, &run.types, &run.parameters);
-            let physical = Box::pin(physical).await?;
-            let batches = checked.batches(collect(subqueries.stream(physical), n_rows).await?)?;
+            let batches =
+                checked.batches(list_batches(session, &subqueries, &query, run, n_rows).await?)?;
             RowSource::Batches(Box::pin(futures::stream::iter(batches.into_iter().map(Ok))))
         }
     };

@@ -1,41 +1,43 @@
-//! Runs the writes that fire triggers or call the user's functions.
+//! Runs the writes that fire triggers or make calls with effects.
 //!
-//! All target rows are locked before the first row trigger fires, so a retry repeats none.
+//! A row is locked before its triggers and the calls in SET run. It is written before those of the
+//! next row, unless they cannot read tables.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     sync::Arc,
 };
 
-use cortex_functions::scalar::{self, calls_routine};
 use cortex_planner::{
     bind::write::{
         BoundConflict, BoundInsert, BoundWrite, InsertSource, Returning,
-        merge::{ACTION_COLUMN, BoundMerge, MergeChange},
+        merge::{BoundMerge, MergeChange},
     },
     catalog::{Table, triggers::TriggerEvent},
     query::{LockStrength, LockWait, target::IDENTITY_COLUMNS},
 };
 use cortex_row_executor::identity;
 use cortex_shard_api::{
-    Datum, LogIndex, ScalarExpr, ShardId, SqlType,
-    client::{Key, LockedRow, OnConflict, Row, StoredRow, WriteOp},
+    Datum, LogIndex, ScalarExpr, ShardId,
+    client::{Key, LockedRow, OnConflict, Row, StoredRow},
     key, row,
 };
 
 use super::{
     defaults::RowMaker,
+    merge::checked_action,
     request::{Attempt, WriteRun},
-    row_writer::{RowWriter, changed_columns},
-    source::source,
+    row_writer::{RowWriter, already_modified},
+    source::{Source, source},
+    upsert::Upsert,
 };
 use crate::{
-    error::{PgError, SqlState},
+    error::PgError,
     exec::{
         plans::plan::WritePlan,
-        read::locking::lock_rows,
+        read::locking::{RECHECKS_MAX, request_locks},
         routines::{
-            evaluate, evaluate_all,
+            evaluate, evaluate_all, needs_session,
             triggers::{Event, table_row},
         },
         session::Session,
@@ -44,10 +46,18 @@ use crate::{
 
 const LOCKS_PER_REQUEST: usize = 512;
 
+/// So many rows are locked before the first of them is written. A smaller statement therefore meets
+/// any concurrent change before it has used a sequence value, which a retry cannot undo.
+const ROWS_PER_ROUND: usize = 10_000;
+
 /// A change that a query has computed.
 struct Change<'p> {
     event: Event,
     target: Option<(Key, LogIndex)>,
+    /// The target row, once it is locked.
+    stored: Option<StoredRow>,
+    /// The values of an INSERT action, and the row that they read.
+    inserted: Option<(&'p [ScalarExpr], Row)>,
     joined: Row,
     policy_check: Option<&'p Returning>,
 }
@@ -107,171 +117,182 @@ pub(super) async fn attempt_row_wise(
     plan: &WritePlan,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
-    let mut writer = RowWriter::new(session, plan.bound.table(), run)?;
+    let mut writer = RowWriter::new(session, plan.bound.table(), run, plan.bound.returning())?;
     if let BoundWrite::Insert(insert) = &plan.bound {
         insert_all(session, &mut writer, insert, plan, run).await?;
     } else {
-        let start = session.ensure_transaction().mark;
-        let changes = find_changes(session, plan, run).await?;
-        let Some(stored) = lock_targets(session, &mut writer, &changes, start).await? else {
-            return Ok(Attempt::Retry);
-        };
-        for (Change { mut event, target, joined, policy_check }, stored) in
-            changes.into_iter().zip(stored)
-        {
-            event.old = match (&stored, target) {
-                (Some(stored), _) => Some(row::decode(&run.table, &stored.value)?),
-                (None, Some((key, _))) => Some(table_row(
-                    &writer.table,
-                    &Datum::Text(String::from_utf8_lossy(&key).into()),
-                )),
-                (None, None) => None,
-            };
-            if let (BoundWrite::Update(update), Some(new)) = (&plan.bound, &mut event.new) {
-                for (at, value) in &update.deferred {
-                    new[*at] = evaluate(session, value, new, &run.parameters, &run.eval).await?;
+        let source = source(session, plan.read()?, run, true).await?;
+        let mut found =
+            Changes { plan, run, source, is_view: writer.is_view, seen: HashSet::new() };
+        // The calls for the next row must see the write of this one.
+        let n_rows = if plan.read()?.has_effects() { 1 } else { ROWS_PER_ROUND };
+        while let Some(mut changes) = found.next(session, n_rows).await? {
+            if !lock_targets(session, &mut writer, &mut changes).await? {
+                // Under heavy contention, each attempt would only get a few rows further.
+                while (n_rows > 1 || writer.command.attempt >= RECHECKS_MAX)
+                    && let Some(mut changes) = found.next(session, ROWS_PER_ROUND).await?
+                {
+                    lock_targets(session, &mut writer, &mut changes).await?;
                 }
+                return Ok(Attempt::Retry);
             }
-            writer.write(session, event, stored, joined, policy_check).await?;
+            for change in changes {
+                apply(session, &mut writer, &plan.bound, change).await?;
+            }
         }
     }
     writer.flush(session).await?;
     Ok(Attempt::Done(writer.written))
 }
 
-async fn find_changes<'p>(
+/// Makes the remaining calls for a locked row, and writes it.
+async fn apply(
     session: &mut Session,
-    plan: &'p WritePlan,
-    run: &WriteRun,
-) -> Result<Vec<Change<'p>>, PgError> {
-    let (table, statement) = (plan.bound.table(), statement_events(&plan.bound));
-    let is_view = !session.catalog().tables.contains_key(&table.descriptor.oid);
-    let (mut found, mut changes, mut seen) =
-        (source(session, plan.read()?, run, true).await?, Vec::new(), HashSet::new());
-    while let Some(rows) = found.next_rows().await? {
-        for mut values in rows {
-            let change = match &plan.bound {
-                BoundWrite::Merge(merge) => {
-                    merge_change(session, merge, values, run, &mut seen).await?
-                }
-                write => {
-                    let (target, joined) =
-                        (identity(&values)?, values.split_off(values.len() - run.joined));
-                    if !is_view && !seen.insert(target.0.clone()) {
-                        continue;
-                    }
-                    let update = match write {
-                        BoundWrite::Update(update) => Some(update),
-                        _ => None,
-                    };
-                    let event = Event {
-                        new: update.map(|_| laid_out(table, values.drain(IDENTITY_COLUMNS..))),
-                        ..statement[0].clone()
-                    };
-                    Change {
-                        event,
-                        target: Some(target),
-                        joined,
-                        policy_check: update.and_then(|it| it.policy_check.as_deref()),
-                    }
-                }
-            };
-            if is_view
-                || run
-                    .parts
-                    .as_ref()
-                    .zip(change.target.as_ref())
-                    .is_none_or(|(parts, target)| parts.claim(&target.0))
-            {
-                changes.push(change);
-            }
+    writer: &mut RowWriter,
+    write: &BoundWrite,
+    change: Change<'_>,
+) -> Result<(), PgError> {
+    let Change { mut event, target, stored, inserted, joined, policy_check } = change;
+    let WriteRun { table, parameters, eval, .. } = &writer.run;
+    event.old = match (&stored, target) {
+        (Some(stored), _) => Some(row::decode(table, &stored.value)?),
+        (None, Some((key, _))) if writer.is_view => {
+            Some(table_row(&writer.table, &Datum::Text(String::from_utf8_lossy(&key).into())))
+        }
+        // Another part of the statement has written the row.
+        (None, Some(_)) => return Ok(()),
+        (None, None) => None,
+    };
+    if let Some((exprs, row)) = inserted {
+        event.new = Some(evaluate_all(session, exprs, &row, parameters, eval).await?);
+    }
+    if let (BoundWrite::Update(update), Some(new)) = (write, &mut event.new) {
+        for (at, value) in &update.deferred {
+            new[*at] = evaluate(session, value, new, parameters, eval).await?;
         }
     }
-    Ok(changes)
+    writer.write(session, event, stored, joined, policy_check).await
 }
 
-async fn merge_change<'p>(
-    session: &mut Session,
+/// The changes that the query of an UPDATE, DELETE or MERGE finds.
+struct Changes<'p> {
+    plan: &'p WritePlan,
+    run: &'p WriteRun,
+    source: Source,
+    is_view: bool,
+    seen: HashSet<Key>,
+}
+
+impl<'p> Changes<'p> {
+    /// Reads until it has `n_wanted` changes or more. Returns `None` at the end.
+    async fn next(
+        &mut self,
+        session: &mut Session,
+        n_wanted: usize,
+    ) -> Result<Option<Vec<Change<'p>>>, PgError> {
+        let (mut changes, events) = (Vec::new(), statement_events(&self.plan.bound));
+        while changes.len() < n_wanted
+            && let Some(rows) = self.source.next_rows(session).await?
+        {
+            for row in rows {
+                changes.extend(match &self.plan.bound {
+                    BoundWrite::Merge(merge) => Some(merge_change(merge, row, &mut self.seen)?),
+                    _ => self.change(row, &events[0])?,
+                });
+            }
+        }
+        Ok(Some(changes).filter(|it| !it.is_empty()))
+    }
+
+    /// Returns `None` for a row that a join has found before.
+    fn change(
+        &mut self,
+        mut values: Row,
+        statement: &Event,
+    ) -> Result<Option<Change<'p>>, PgError> {
+        let (target, joined) =
+            (identity(&values)?, values.split_off(values.len() - self.run.joined));
+        if !self.is_view && !self.seen.insert(target.0.clone()) {
+            return Ok(None);
+        }
+        let update = match &self.plan.bound {
+            BoundWrite::Update(update) => Some(update),
+            _ => None,
+        };
+        let new = update.map(|it| laid_out(&it.table, values.drain(IDENTITY_COLUMNS..)));
+        Ok(Some(Change {
+            event: Event { new, ..statement.clone() },
+            target: Some(target),
+            stored: None,
+            inserted: None,
+            joined,
+            policy_check: update.and_then(|it| it.policy_check.as_deref()),
+        }))
+    }
+}
+
+fn merge_change<'p>(
     merge: &'p BoundMerge,
     row: Row,
-    run: &WriteRun,
     seen: &mut HashSet<Key>,
 ) -> Result<Change<'p>, PgError> {
-    let Datum::Int4(number) = row[ACTION_COLUMN] else {
-        return Err(PgError::internal("a row of MERGE has no action"));
+    let action = &merge.actions[checked_action(merge, &row, seen)?];
+    let event = |kind, assigned: &[usize]| Event::of_statement(&merge.table, kind, assigned);
+    let (event, target, inserted) = match &action.change {
+        MergeChange::Insert(exprs) => {
+            (event(TriggerEvent::Insert, &[]), None, Some((&exprs[..], row)))
+        }
+        MergeChange::Update { values, .. } => {
+            let new = Some(laid_out(&merge.table, values.iter().map(|it| row[*it].clone())));
+            (
+                Event { new, ..event(TriggerEvent::Update, &assigned_by(merge)) },
+                Some(identity(&row)?),
+                None,
+            )
+        }
+        MergeChange::Delete => (event(TriggerEvent::Delete, &[]), Some(identity(&row)?), None),
     };
-    let action = &merge.actions[number.unsigned_abs() as usize];
-    let row = super::merge::sort_by_action(merge, vec![row], seen)?.concat().concat();
-    let (kind, assigned, new) = match &action.change {
-        MergeChange::Insert(exprs) => (
-            TriggerEvent::Insert,
-            Vec::new(),
-            Some(evaluate_all(session, exprs, &row, &run.parameters, &run.eval).await?),
-        ),
-        MergeChange::Update { values, .. } => (
-            TriggerEvent::Update,
-            assigned_by(merge),
-            Some(laid_out(&merge.table, values.iter().map(|it| row[*it].clone()))),
-        ),
-        MergeChange::Delete => (TriggerEvent::Delete, Vec::new(), None),
-    };
-    let target = (kind != TriggerEvent::Insert).then(|| identity(&row)).transpose()?;
-    Ok(Change {
-        event: Event { new, ..Event::of_statement(&merge.table, kind, &assigned) },
-        target,
-        joined: Vec::new(),
-        policy_check: action.policy_check.as_deref(),
-    })
+    let policy_check = action.policy_check.as_deref();
+    Ok(Change { event, target, stored: None, inserted, joined: Vec::new(), policy_check })
 }
 
-/// Locks the rows and returns them, or `None` if one has changed since the query read it.
+/// Locks the rows and sets `Change::stored`. Returns false if a row has changed concurrently.
 async fn lock_targets(
     session: &mut Session,
     writer: &mut RowWriter,
-    changes: &[Change<'_>],
-    start: u32,
-) -> Result<Option<Vec<Option<StoredRow>>>, PgError> {
-    let (table, mut stored) = (writer.run.table.clone(), vec![None; changes.len()]);
-    let mut by_shard: BTreeMap<(ShardId, bool), Vec<_>> = BTreeMap::new();
+    changes: &mut [Change<'_>],
+) -> Result<bool, PgError> {
+    let (table, mut is_current) = (writer.run.table.clone(), true);
+    let mut by_shard: BTreeMap<(ShardId, TriggerEvent), Vec<_>> = BTreeMap::new();
     for (place, change) in changes.iter().enumerate().filter(|_| !writer.is_view) {
-        let Some(target) = &change.target else { continue };
-        by_shard
-            .entry((
-                key::shard_of_key(&table, &target.0),
-                change.event.kind == TriggerEvent::Delete,
-            ))
-            .or_default()
-            .push((target, place));
+        let Some(target) = change.target.clone() else { continue };
+        if writer.claims.as_ref().is_none_or(|parts| parts.claim(&target.0)) {
+            let group = (key::shard_of_key(&table, &target.0), change.event.kind);
+            by_shard.entry(group).or_default().push((target, place));
+        }
     }
-    // A function of the query may have written one of the rows. That is no reason for a retry.
-    let has_nested_writes =
-        session.routines.n_writes != writer.n_writes && session.ensure_transaction().mark != start;
-    for ((shard, deletes), mut targets) in by_shard {
-        targets.sort_by_key(|it| &it.0.0);
+    for ((shard, kind), mut targets) in by_shard {
+        targets.sort();
+        let strength = match kind {
+            TriggerEvent::Delete => LockStrength::Update,
+            _ => LockStrength::NoKeyUpdate,
+        };
         for targets in targets.chunks(LOCKS_PER_REQUEST) {
-            let strength = if deletes { LockStrength::Update } else { LockStrength::NoKeyUpdate };
-            let locked = lock_rows(
-                session,
-                shard,
-                &table,
-                targets.iter().map(|it| it.0.clone()).collect(),
-                (strength, LockWait::Wait),
-            )
-            .await?;
-            for ((target, place), row) in targets.iter().zip(locked) {
-                let LockedRow::Same(row) = row else { return Ok(None) };
-                if has_nested_writes && row.version != target.1 {
-                    return Err(PgError::new(
-                        SqlState::TRIGGERED_DATA_CHANGE_VIOLATION,
-                        "the row was already modified by a function of the current command",
-                    ));
+            let rows = targets.iter().map(|it| it.0.clone()).collect();
+            let locked =
+                request_locks(session, shard, &table, rows, (strength, LockWait::Wait)).await?;
+            for ((_, place), row) in targets.iter().zip(locked) {
+                match row {
+                    LockedRow::Same(row) => changes[*place].stored = Some(row),
+                    LockedRow::Written(mark) if writer.command.owns(mark) => {}
+                    LockedRow::Written(_) => return Err(already_modified(kind)),
+                    LockedRow::Changed | LockedRow::Skipped => is_current = false,
                 }
-                stored[*place] = Some(row);
             }
         }
     }
     writer.n_writes = session.routines.n_writes;
-    Ok(Some(stored))
+    Ok(is_current)
 }
 
 async fn insert_all(
@@ -287,12 +308,22 @@ async fn insert_all(
         }
         None => insert.on_conflict.clone(),
     };
-    let mut inserter = Inserter {
-        conflict,
-        policy_check: insert.policy_check.as_deref(),
-        conflict_checks: insert.conflict_checks.as_deref(),
-        upserted: HashSet::new(),
-    };
+    let mut inserter = Inserter { policy_check: insert.policy_check.as_deref(), upsert: None };
+    match &conflict {
+        BoundConflict::Fail => {}
+        BoundConflict::DoNothing { arbiter } => {
+            writer.on_conflict = OnConflict::DoNothing { arbiter: *arbiter }
+        }
+        BoundConflict::DoUpdate { arbiter, assignments, predicate } => {
+            inserter.upsert = Some(Upsert {
+                arbiter: *arbiter,
+                assignments,
+                predicate: predicate.as_ref(),
+                checks: insert.conflict_checks.as_deref(),
+                written: HashSet::new(),
+            });
+        }
+    }
     match &insert.source {
         InsertSource::Values(rows) => {
             inserter
@@ -301,7 +332,7 @@ async fn insert_all(
         }
         InsertSource::Query { row, .. } => {
             let mut found = source(session, plan.read()?, run, false).await?;
-            while let Some(rows) = found.next_rows().await? {
+            while let Some(rows) = found.next_rows(session).await? {
                 inserter
                     .insert(session, writer, rows.into_iter().map(|it| (&row[..], it)).collect())
                     .await?;
@@ -311,151 +342,43 @@ async fn insert_all(
     }
 }
 
-pub(super) struct Inserter<'p> {
-    pub conflict: BoundConflict,
-    pub policy_check: Option<&'p Returning>,
-    pub conflict_checks: Option<&'p [Returning; 2]>,
-    /// The encoded rows that ON CONFLICT DO UPDATE has written.
-    pub upserted: HashSet<String>,
+#[derive(Default)]
+struct Inserter<'p> {
+    policy_check: Option<&'p Returning>,
+    upsert: Option<Upsert<'p>>,
 }
 
 impl Inserter<'_> {
     /// Inserts rows, each given as expressions and the row that they read.
-    pub async fn insert(
+    async fn insert(
         &mut self,
         session: &mut Session,
         writer: &mut RowWriter,
         rows: Vec<(&[ScalarExpr], Row)>,
     ) -> Result<(), PgError> {
-        if let BoundConflict::DoNothing { arbiter } = self.conflict {
-            writer.on_conflict = OnConflict::DoNothing { arbiter };
-        }
-        // A trigger may use the same sequence, so values are reserved only for whole batches.
-        let batched: Vec<&[ScalarExpr]> =
-            rows.iter().map(|it| it.0).filter(|_| writer.is_batched).collect();
+        // Other code may use the same sequence, so values are reserved only for whole batches.
+        let reserves = writer.is_batched && self.upsert.is_none();
+        let batched: Vec<&[ScalarExpr]> = rows.iter().map(|it| it.0).filter(|_| reserves).collect();
         let mut maker = RowMaker::new(&session.functions, batched.into_iter()).await?;
-        // Functions that are not volatile must not see the rows of their own statement.
-        let is_stable_call = |it: &ScalarExpr| calls_routine(it) && !scalar::is_volatile(it);
-        let mut settled = Vec::with_capacity(rows.len());
         for (exprs, source) in rows {
-            let (mut exprs, run) = (std::borrow::Cow::Borrowed(exprs), &writer.run);
-            while let Some(at) = exprs.iter().position(is_stable_call) {
-                let value =
-                    evaluate(session, &exprs[at], &source, &run.parameters, &run.eval).await?;
-                exprs.to_mut()[at] = ScalarExpr::Literal { value, ty: exprs[at].ty() };
-            }
-            settled.push((exprs, source));
-        }
-        for (exprs, source) in settled {
-            let (exprs, run) = (&*exprs, &writer.run);
-            let new = match exprs.iter().any(calls_routine) {
+            let run = &writer.run;
+            let new = match exprs.iter().any(needs_session) {
                 true => evaluate_all(session, exprs, &source, &run.parameters, &run.eval).await?,
                 false => maker.row(exprs, &source, &run.parameters, &run.eval)?,
             };
-            let event = Event {
+            let mut event = Event {
                 new: Some(new),
                 ..Event::of_statement(&writer.table, TriggerEvent::Insert, &[])
             };
-            match self.conflict {
-                BoundConflict::DoUpdate { .. } => {
-                    Box::pin(self.upsert(session, writer, event)).await?
-                }
-                _ => writer.write(session, event, None, Vec::new(), self.policy_check).await?,
+            let Some(upsert) = &mut self.upsert else {
+                writer.write(session, event, None, Vec::new(), self.policy_check).await?;
+                continue;
+            };
+            if writer.admit(session, &mut event, self.policy_check).await? {
+                Box::pin(upsert.write(session, writer, event)).await?;
             }
         }
         Ok(())
-    }
-
-    /// Runs ON CONFLICT DO UPDATE for one row. The gateway decides, because triggers run between
-    /// the steps: insert the row or lock its rival, read the rival, and change it.
-    async fn upsert(
-        &mut self,
-        session: &mut Session,
-        writer: &mut RowWriter,
-        mut event: Event,
-    ) -> Result<(), PgError> {
-        let BoundConflict::DoUpdate { arbiter, assignments, predicate } = &self.conflict else {
-            return Ok(());
-        };
-        if !writer.admit(session, &mut event, self.policy_check).await? {
-            return Ok(());
-        }
-        let (proposed, table) = (event.new.clone().unwrap_or_default(), writer.run.table.clone());
-        let shard = key::shard_of_row(&table, &proposed);
-        let op = |assignments, applies| {
-            let predicate = Some(ScalarExpr::literal(Datum::Bool(applies), SqlType::Bool));
-            WriteOp::Insert {
-                rows: vec![proposed.clone()],
-                on_conflict: OnConflict::DoUpdate {
-                    arbiter: *arbiter,
-                    assignments,
-                    predicate,
-                    parameters: Arc::default(),
-                },
-            }
-        };
-        let mut row = writer.send(session, shard, op(Vec::new(), false)).await?.concat();
-        if row.is_empty() {
-            let old = writer.send(session, shard, op(Vec::new(), true)).await?.concat();
-            let (image, n_writes) = (format!("{old:?}"), session.routines.n_writes);
-            if self.upserted.contains(&image) {
-                return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, "ON CONFLICT DO UPDATE command cannot affect row a second time")
-                    .with_hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
-            }
-            let (mut excluded, mut new, run) = (proposed.clone(), old.clone(), &writer.run);
-            for generated in &table.generated {
-                excluded[generated.column] =
-                    scalar::evaluate(&generated.expr, &proposed, &[], &run.eval)?;
-            }
-            if let Some([using, _]) = self.conflict_checks {
-                Box::pin(super::policy::check_rows(session, using, run, vec![old.clone()])).await?;
-            }
-            let both = [&old[..], &excluded].concat();
-            if let Some(predicate) = predicate
-                && !matches!(
-                    evaluate(session, predicate, &both, &run.parameters, &run.eval).await?,
-                    Datum::Bool(true)
-                )
-            {
-                return Ok(());
-            }
-            for (at, value) in assignments {
-                new[*at] = evaluate(session, value, &both, &run.parameters, &run.eval).await?;
-            }
-            event = Event {
-                kind: TriggerEvent::Update,
-                assigned: assignments.iter().map(|it| it.0).collect(),
-                old: Some(old),
-                new: Some(new),
-                ..event
-            };
-            if !writer.admit(session, &mut event, self.conflict_checks.map(|[_, new]| new)).await? {
-                return Ok(());
-            }
-            // If the rival is gone, the first request inserts a row, which the error removes.
-            if session.routines.n_writes != n_writes
-                && (!writer.send(session, shard, op(Vec::new(), false)).await?.is_empty()
-                    || format!(
-                        "{:?}",
-                        writer.send(session, shard, op(Vec::new(), true)).await?.concat()
-                    ) != image)
-            {
-                return Err(super::row_writer::already_modified("updated"));
-            }
-            let literal = |at: usize| {
-                Some((
-                    at,
-                    ScalarExpr::Literal {
-                        value: event.new.as_ref()?[at].clone(),
-                        ty: table.columns[at].ty,
-                    },
-                ))
-            };
-            let change = op(changed_columns(&event).filter_map(literal).collect(), true);
-            row = writer.send(session, shard, change).await?.concat();
-        }
-        self.upserted.insert(format!("{row:?}"));
-        writer.done(session, Event { new: Some(row), ..event }, Vec::new()).await
     }
 }
 
@@ -467,13 +390,8 @@ pub(in crate::exec) async fn insert_copied(
     exprs: &[ScalarExpr],
     mut rows: crate::exec::routines::nested::Rows,
 ) -> Result<u64, PgError> {
-    let mut writer = RowWriter::new(session, table, run)?;
-    let mut inserter = Inserter {
-        conflict: BoundConflict::Fail,
-        policy_check: None,
-        conflict_checks: None,
-        upserted: HashSet::new(),
-    };
+    let mut writer = RowWriter::new(session, table, run, None)?;
+    let mut inserter = Inserter::default();
     loop {
         let mut batch = Vec::new();
         while batch.len() < LOCKS_PER_REQUEST

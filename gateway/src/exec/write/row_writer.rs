@@ -8,17 +8,19 @@ use std::{
     sync::Arc,
 };
 
+use cortex_functions::effects::Calls;
 use cortex_planner::{
     bind::write::{Returning, cascades_to_triggers},
     catalog::{
         Catalog, Table,
         triggers::{Trigger, TriggerEvent, TriggerTiming},
     },
+    query::{LockStrength, LockWait},
 };
 use cortex_shard_api::{
-    Datum, Oid, ShardId,
+    Datum, Oid, ScalarExpr, ShardId,
     client::{
-        GetRequest, OnConflict, RequestContext, Row, RowUpdate, StoredRow, WriteOp, WriteOutcome,
+        LockedRow, OnConflict, RequestContext, Row, RowUpdate, StoredRow, WriteOp, WriteOutcome,
     },
     key,
 };
@@ -26,13 +28,19 @@ use cortex_sql_parser::plpgsql::Op;
 
 use super::{
     cascade::{Cascade, without_actions},
+    parts::Parts,
     policy::check_rows,
     request::{Part, WriteRun, Written},
 };
 use crate::{
     error::{PgError, SqlState},
     exec::{
-        routines::triggers::{Event, Queued, level},
+        command::{Command, running},
+        read::locking::request_locks,
+        routines::{
+            evaluate_all,
+            triggers::{Event, Queued, level},
+        },
         session::Session,
         transaction::constraints::Deferred,
     },
@@ -56,6 +64,11 @@ pub(super) struct RowWriter {
     /// True for a view, whose INSTEAD OF triggers do the writing.
     pub is_view: bool,
     returns_rows: bool,
+    /// The RETURNING list, if it must be computed before the next row is written.
+    list: Option<Vec<ScalarExpr>>,
+    pub command: Arc<Command>,
+    /// Tracks the rows of the other parts, while a shard may lack `RequestContext::command`.
+    pub claims: Option<Arc<Parts>>,
     pub is_batched: bool,
     cascades: bool,
     pending: Vec<Pending>,
@@ -102,16 +115,24 @@ impl RowWriter {
         session: &mut Session,
         table: &Arc<Table>,
         outer: &WriteRun,
+        returning: Option<&Returning>,
     ) -> Result<RowWriter, PgError> {
         let (catalog, oid) = (session.catalog(), table.descriptor.oid);
         let before = table
             .triggers
             .iter()
             .filter(|it| it.is_for_each_row && it.timing != TriggerTiming::After);
-        let is_batched = !session.routines.code.calls
-            && before.into_iter().all(|it| is_self_contained(&catalog, it));
+        let is_observed = session.routines.code.calls
+            || !before.into_iter().all(|it| is_self_contained(&catalog, it));
+        let list = returning
+            .map(|it| &it.exprs)
+            .filter(|it| it.iter().any(|it| Calls::Ordered.in_scalar(it)))
+            .cloned();
+        let (command, is_batched) = (running(session)?, !is_observed && list.is_none());
         let has_keys = !session.settings.is_replica_role() && !table.triggers_disabled;
-        let cascades = has_keys && cascades_to_triggers(&catalog, table);
+        // A shard would run the actions after each request, where later rows could see them.
+        let is_early = is_observed || table.descriptor.refers_to_itself() || outer.parts.is_some();
+        let cascades = has_keys && (is_early || cascades_to_triggers(&catalog, table));
         let adapted = |it: &Arc<_>| if cascades { without_actions(it, oid) } else { it.clone() };
         // The rows arrive in several requests, so their keys are checked when the statement ends.
         let keys = outer.related.iter().chain([&outer.table]).flat_map(|it| {
@@ -125,8 +146,6 @@ impl RowWriter {
         level(session)?
             .unchecked
             .extend(deferred.iter().filter(|it| !outer.deferred.whole.contains(it)));
-        let mark = session.ensure_transaction().mark;
-        level(session)?.begin_write(mark);
         let deferred: Arc<[Oid]> = deferred.into_iter().collect();
         let run = WriteRun {
             table: adapted(&outer.table),
@@ -140,14 +159,22 @@ impl RowWriter {
             autocommit: false,
             outbox: outer.outbox.clone(),
             parts: None,
+            command: session
+                .gateway
+                .supports(RequestContext::COMMANDS_SINCE)
+                .then_some(command.number),
+            reads: outer.reads.clone(),
         };
         Ok(RowWriter {
             table: table.clone(),
+            claims: outer.parts.clone().filter(|_| run.command.is_none()),
             run,
             on_conflict: OnConflict::Fail,
             written: Written::default(),
             is_view: !catalog.tables.contains_key(&oid),
             returns_rows: outer.returning,
+            list,
+            command,
             is_batched,
             cascades,
             pending: Vec::new(),
@@ -232,23 +259,14 @@ impl RowWriter {
         let Some(stored) = stored.filter(|_| session.routines.n_writes != self.n_writes) else {
             return Ok(());
         };
-        let context =
-            RequestContext { txn: Some(session.ensure_transaction().id), ..session.request_base() };
-        let request =
-            GetRequest { context, table: self.run.table.clone(), keys: vec![stored.key.clone()] };
-        let current = session
-            .gateway
-            .shards
-            .get(key::shard_of_key(&self.run.table, &stored.key))?
-            .get(request)
-            .await?
-            .pop()
-            .flatten();
-        if current.is_some_and(|it| it.value == stored.value) {
-            return Ok(());
+        let (table, rows) = (&self.run.table, vec![(stored.key.clone(), stored.version)]);
+        let (shard, mode) =
+            (key::shard_of_key(table, &stored.key), (LockStrength::NoKeyUpdate, LockWait::Wait));
+        match request_locks(session, shard, table, rows, mode).await?.pop() {
+            // A shard of version 0.3 does not report a second write of the transaction.
+            Some(LockedRow::Same(now)) if now.value == stored.value => Ok(()),
+            _ => Err(already_modified(event.kind)),
         }
-        let verb = if event.kind == TriggerEvent::Delete { "deleted" } else { "updated" };
-        Err(already_modified(verb))
     }
 
     /// Sends one request under a new mark, which follows those of the nested statements.
@@ -257,14 +275,13 @@ impl RowWriter {
         session: &mut Session,
         shard: ShardId,
         op: WriteOp,
-    ) -> Result<Vec<Row>, PgError> {
-        if let Some(parts) = &session.parts {
-            parts.reads.pin(shard).await?;
-        }
-        session.ensure_transaction().next_mark();
+    ) -> Result<Written, PgError> {
+        self.command.add_mark(session.ensure_transaction().next_mark());
         match session.scope().send_request(&self.run, shard, op, Part::Only).await? {
-            WriteOutcome::Done { rows, .. } => Ok(rows),
-            WriteOutcome::Retry => Err(super::concurrent_update()),
+            WriteOutcome::Done { affected, rows } => {
+                Ok(Written { affected, rows, lists: Vec::new() })
+            }
+            WriteOutcome::Retry => Err(self.command.retry()),
         }
     }
 
@@ -282,7 +299,7 @@ impl RowWriter {
         let mut results = vec![Row::new(); pending.len()];
         for (shard, places) in by_shard {
             let op = self.operation(places.iter().map(|it| &pending[*it]).collect());
-            let rows = self.send(session, shard, op).await?;
+            let rows = self.send(session, shard, op).await?.rows;
             if rows.len() != places.len() {
                 return Err(PgError::new(
                     SqlState::TRIGGERED_DATA_CHANGE_VIOLATION,
@@ -356,7 +373,13 @@ impl RowWriter {
             let actions = Cascade::all_of(&session.catalog(), &event);
             level(session)?.queue.extend(actions.into_iter().map(Queued::Cascade));
         }
-        event.queue(session).await
+        event.queue(session).await?;
+        if let (Some(list), Some(row)) = (&self.list, self.written.rows.last()) {
+            let list =
+                evaluate_all(session, list, row, &self.run.parameters, &self.run.eval).await?;
+            self.written.lists.push(list);
+        }
+        Ok(())
     }
 }
 
@@ -371,7 +394,8 @@ pub(super) fn changed_columns(event: &Event) -> impl Iterator<Item = usize> + '_
         .map(|it| it.0)
 }
 
-pub(super) fn already_modified(verb: &str) -> PgError {
+pub(super) fn already_modified(event: TriggerEvent) -> PgError {
+    let verb = if event == TriggerEvent::Delete { "deleted" } else { "updated" };
     let message = format!(
         "tuple to be {verb} was already modified by an operation triggered by the current command"
     );

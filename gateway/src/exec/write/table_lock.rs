@@ -7,7 +7,7 @@ use cortex_shard_api::{Oid, TableDescriptor, TableMode, TxnId, client::TableLock
 use crate::{
     cluster::catalog::CatalogStore,
     error::{PgError, SqlState},
-    exec::{plans::plan::Plan, session::Session, transaction::Block},
+    exec::{plans::plan::PreparedPlan, session::Session, transaction::Block},
 };
 
 /// Releases the lock of a write that is its own transaction.
@@ -67,13 +67,15 @@ pub(in crate::exec) async fn share_table(
 /// Takes shared locks on the tables that a transaction reads. As in PostgreSQL, a schema change
 /// waits for such transactions. A change on another gateway also waits, if they last more than
 /// a moment. Readers never wait: during a change they see the old table.
-pub(in crate::exec) fn share_read_tables(session: &Session, plan: &Plan) {
+pub(in crate::exec) fn share_read_tables(session: &Session, plan: &PreparedPlan) {
     let Some(transaction) = &session.transaction else { return };
     if transaction.block != Block::Explicit || transaction.failed {
         return;
     }
     let (store, lock) = (&session.gateway.store, TableLock::Mode(TableMode::AccessShare));
-    let mut fresh = plan.tables_read();
+    let mut fresh = plan.plan.tables_read();
+    let subplans = plan.access.command.iter().flat_map(|it| &it.subplans);
+    fresh.extend(subplans.flat_map(|it| it.query.tables_read()));
     fresh.retain(|table| {
         let is_known = store.locks().is_held(transaction.id, *table);
         store.locks().try_lock(transaction.id, *table, lock) && !is_known

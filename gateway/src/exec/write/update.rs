@@ -114,7 +114,7 @@ async fn write_found<T: Item>(
     let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
     let mut seen_keys = std::collections::HashSet::new();
     let mut written = Written::default();
-    while let Some(rows) = source.next_rows().await? {
+    while let Some(rows) = source.next_rows(session).await? {
         if let Some(check) = policy_check {
             Box::pin(super::policy::check_updated(session, check, run, &rows)).await?;
         }

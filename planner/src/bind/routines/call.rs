@@ -306,6 +306,8 @@ impl Binder<'_> {
             args.push(row);
         }
         self.routines.has_calls = true;
+        self.routines.has_stable_calls |=
+            routine.options.volatility == crate::catalog::routines::RoutineVolatility::Stable;
         Ok(TypedExpr::new(Kind::Call { call: Arc::new(call.resolved()), args }, ty))
     }
 

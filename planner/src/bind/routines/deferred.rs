@@ -1,7 +1,5 @@
-//! Calls of volatile functions whose results a statement writes. Such a function sees the rows
-//! that the statement has written so far, so it cannot run in the query that finds all rows first.
+//! Moves the calls in SET out of the query of an UPDATE, so that they run once the row is locked.
 
-use cortex_functions::registry::RoutineCall;
 use cortex_shard_api::SqlType;
 
 use crate::{
@@ -10,19 +8,13 @@ use crate::{
 };
 
 impl Binder<'_> {
-    /// Replaces a value that calls a volatile function with a record of its inputs. Returns the
+    /// Replaces a value with a record of its inputs. Returns the
     /// expression that computes the value from that record, which it reads at `position`.
     pub(crate) fn defer_calls(
         &mut self,
         value: &mut TypedExpr,
         position: usize,
     ) -> Result<Option<TypedExpr>, PlanError> {
-        let is_deferred = self.routines.has_calls && value.any(&mut |it| {
-            matches!(&it.kind, Kind::Call { call, .. } if RoutineCall::of(&call.signature).is_some_and(|it| it.is_volatile))
-        });
-        if !is_deferred {
-            return Ok(None);
-        }
         let (mut rest, mut fields) = (value.clone(), Vec::new());
         self.take_inputs(&mut rest, position, &mut fields)?;
         if rest.to_row_scalar().is_none() {

@@ -32,8 +32,11 @@ pub struct RoutineState {
     pub is_maintenance: bool,
     /// The client's parameters that have a named row type, by index. Their values arrive as text.
     pub row_parameters: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
-    /// The results of `defer_calls` for the query of an INSERT, by column.
-    pub(crate) deferred: std::collections::BTreeMap<usize, TypedExpr>,
+    /// True if it calls a STABLE routine, which reads the statement's snapshot.
+    pub has_stable_calls: bool,
+    /// True if the gateway must process the rows of a write one at a time, even without user code.
+    pub is_row_wise: bool,
+    pub(crate) subplans: crate::query::subplan::Subplans,
     /// The values of the variables while a body is inlined.
     values: Option<Vec<Option<TypedExpr>>>,
     /// The routines whose bodies are being inlined.

@@ -204,14 +204,13 @@ impl Binder<'_> {
         target: &WriteTarget,
         conflict: &BoundConflict,
     ) -> Result<Option<Box<[Returning; 2]>>, PlanError> {
-        if !matches!(conflict, BoundConflict::DoUpdate { .. })
-            || self.namespace.catalog.routines.is_empty()
-        {
+        if !matches!(conflict, BoundConflict::DoUpdate { .. }) {
             return Ok(None);
         }
         let old = self.row_check(target, PolicyCommand::Update, Side::Using)?;
         let checks = old.zip(self.row_check(target, PolicyCommand::Update, Side::Check)?);
-        let runs_code = self.routines.fires_triggers || self.routines.has_calls;
+        let runs_code =
+            self.routines.fires_triggers || self.routines.has_calls || self.routines.is_row_wise;
         Ok(checks.filter(|_| runs_code).map(|(old, new)| Box::new([*old, *new])))
     }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use cortex_functions::scalar::runs_in_shard;
 use cortex_shard_api::{Datum, ScalarExpr, TypeMod, client::Arbiter};
 use cortex_sql_parser::marks::target_subscripts;
 use sqlparser::ast::{
@@ -13,6 +12,7 @@ use sqlparser::ast::{
 use super::{
     BoundConflict, BoundInsert, InsertSource, WriteTarget,
     conflict_target::IndexTarget,
+    effects::is_pushable,
     overriding::Overriding,
     parts::{Part, check_parts},
     target::{Verb, assigned_twice, refuse_shard_key},
@@ -100,6 +100,7 @@ impl Binder<'_> {
         };
         self.note_written(&target, Privileges::INSERT, &targets[..n_values.min(targets.len())]);
         let mut on_conflict = self.bind_on_conflict(&target, insert)?;
+        self.routines.is_row_wise |= !on_conflict.exprs().into_iter().all(is_pushable);
         let conflict_checks = self.conflict_checks(&target, &on_conflict)?;
         let conflict_values = match conflict_checks {
             Some(_) => None,
@@ -150,6 +151,7 @@ impl Binder<'_> {
             let value = self.bind_value_for(table, *position, expr, scope, Clause::Values)?;
             bound.extend(is_taken.then_some((*position, value)));
         }
+        bound.sort_by_key(|(position, _)| *position);
         Ok(bound)
     }
 
@@ -339,12 +341,7 @@ impl Binder<'_> {
         for (index, (position, output)) in targets.iter().zip(query.columns.iter()).enumerate() {
             let is_taken = takes_value(table, *position, overriding)?;
             let column = &table.descriptor.columns[*position];
-            let value = match self.routines.deferred.remove(&index) {
-                Some(call) => shard_scalar(
-                    &self.assign(call, Target { column: &column.name, ty: column.ty })?,
-                )?,
-                None => self.cast_column(index, output.ty, &column.name, column.ty)?,
-            };
+            let value = self.cast_column(index, output.ty, &column.name, column.ty)?;
             if is_taken {
                 row[*position] = value;
             }
@@ -414,12 +411,16 @@ impl Binder<'_> {
             self.bind_assignments(target, &update.assignments, &scope, Clause::OnConflict)?
         {
             refuse_shard_key(&target.table, position)?;
-            assignments.push((position, shard_scalar(&value)?));
+            assignments.push((position, conflict_scalar(&value)?));
         }
+        // PostgreSQL computes the values in the order of the columns.
+        assignments.sort_by_key(|(position, _)| *position);
         let predicate = match &update.selection {
-            Some(selection) => {
-                Some(shard_scalar(&self.bind_predicate(selection, &scope, Clause::OnConflict)?)?)
-            }
+            Some(selection) => Some(conflict_scalar(&self.bind_predicate(
+                selection,
+                &scope,
+                Clause::OnConflict,
+            )?)?),
             None => None,
         };
         Ok(BoundConflict::DoUpdate { arbiter, assignments, predicate })
@@ -528,22 +529,14 @@ fn check_width(into: Destination<'_>, values: usize) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// An expression over the conflicting rows: the shard evaluates it under the row's lock.
-fn shard_scalar(expr: &TypedExpr) -> Result<ScalarExpr, PlanError> {
-    let scalar = expr.to_row_scalar().ok_or_else(no_subquery)?;
-    if runs_in_shard(&scalar) || cortex_functions::scalar::calls_routine(&scalar) {
-        return Ok(scalar);
-    }
-    Err(PlanError::unsupported(
-        "ON CONFLICT DO UPDATE cannot combine a row's columns with functions of the session",
-        "Pass the session's value as a parameter or a constant.",
-    )
-    .at(expr.position))
+/// Returns an expression over the existing and the proposed row.
+fn conflict_scalar(expr: &TypedExpr) -> Result<ScalarExpr, PlanError> {
+    expr.to_row_scalar().ok_or_else(no_subquery)
 }
 
 fn no_subquery() -> PlanError {
     PlanError::unsupported(
-        "subqueries in ON CONFLICT DO UPDATE are not supported",
+        "this subquery is not supported in ON CONFLICT DO UPDATE",
         "Compute the value first, or use UPDATE ... FROM.",
     )
 }

@@ -8,6 +8,7 @@
 
 pub mod conflict_target;
 pub mod current_of;
+mod effects;
 mod insert;
 pub mod merge;
 pub use cortex_sql_parser::overriding;
@@ -54,13 +55,15 @@ impl Binder<'_> {
         statement: &Statement,
         by_key: bool,
     ) -> Result<BoundWrite, PlanError> {
-        self.bind_secured(|binder| match statement {
+        let write = self.bind_secured(|binder| match statement {
             Statement::Insert(insert) => Ok(BoundWrite::Insert(binder.bind_insert(insert)?)),
             Statement::Update(update) => binder.bind_update(update, by_key),
             Statement::Delete(delete) => binder.bind_delete(delete, by_key),
             Statement::Merge(merge) => Ok(BoundWrite::Merge(binder.bind_merge(merge)?)),
             _ => Err(PlanError::new(PlanErrorKind::Internal, "not a write statement")),
-        })
+        })?;
+        self.routines.is_row_wise |= write.has_ordered_effects();
+        Ok(write)
     }
 
     /// Binds a write preceded by WITH queries, which are visible in the whole statement.

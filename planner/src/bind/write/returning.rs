@@ -2,6 +2,7 @@
 
 use std::{ops::ControlFlow, sync::Arc};
 
+use cortex_functions::effects::Calls;
 use cortex_shard_api::ScalarExpr;
 use cortex_sql_parser::walk;
 use sqlparser::ast::{
@@ -65,6 +66,10 @@ impl Binder<'_> {
         }
         let check = |it: &ScopeColumn| Item { name: it.name.clone(), expr: it.expr.clone() };
         items_bound.extend(checks.iter().map(check));
+        if items_bound.iter().any(|item| item.expr.has(Calls::WithEffects)) {
+            // The list is computed after each row, so it cannot be one query over all rows.
+            items_bound.iter_mut().try_for_each(|item| self.subplans_in(&mut item.expr))?;
+        }
         let (query, values) = if items_bound.iter().any(|item| item.expr.has_subquery()) {
             let (query, inputs) = self.returning_query(items_bound)?;
             (Some(Arc::new(query)), inputs)

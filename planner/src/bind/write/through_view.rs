@@ -40,7 +40,15 @@ impl Binder<'_> {
     /// Returns the scope of ON CONFLICT DO UPDATE: the existing row, then `excluded`.
     pub(super) fn conflict_scope(&mut self, target: &WriteTarget) -> Result<Scope, PlanError> {
         if target.views.is_empty() {
-            let mut scope = Scope::with_excluded(&target.table, target.alias.as_deref());
+            let (mut scope, table) = (Scope::empty(), &target.table);
+            for (index, alias) in
+                [target.alias.as_deref(), Some("excluded")].into_iter().enumerate()
+            {
+                // A subquery tells the two rows apart by their qualifiers.
+                let (qualifier, offset) =
+                    (self.qualifier("conflict"), index * table.descriptor.columns.len());
+                scope.relations.push(table_relation(table, alias, index, offset, Some(&qualifier)));
+            }
             scope.relations.iter_mut().for_each(|relation| self.mark_target(relation, 0));
             scope.visible.clone_from(&scope.relations[0].columns);
             return Ok(scope);

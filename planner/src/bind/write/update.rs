@@ -1,5 +1,6 @@
 //! UPDATE and DELETE: by primary key where the predicate gives it, through a query otherwise.
 
+use cortex_functions::effects::Calls;
 use cortex_shard_api::{Datum, ScalarExpr};
 use sqlparser::ast::{
     Assignment, AssignmentTarget, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr,
@@ -10,6 +11,7 @@ use sqlparser::ast::{
 use super::{
     BoundDelete, BoundDeleteByKey, BoundUpdate, BoundUpdateByKey, BoundWrite, Direct, Returning,
     TargetRow, WriteTarget,
+    effects::is_pushable,
     insert::is_default,
     key_of,
     parts::{Part, check_parts},
@@ -92,7 +94,12 @@ impl Binder<'_> {
             let mut values =
                 binder.bind_assignments(&target, &update.assignments, scope, Clause::Update)?;
             deferred.clear();
-            for (position, value) in &mut values {
+            // PostgreSQL computes the values in the order of the columns.
+            values.sort_by_key(|(position, _)| *position);
+            let has_effects = values.iter().any(|(_, value)| value.has(Calls::WithEffects));
+            for (position, value) in
+                values.iter_mut().filter(|(_, value)| has_effects && value.has(Calls::Ordered))
+            {
                 deferred.extend(
                     binder
                         .defer_calls(value, *position)?
@@ -471,11 +478,6 @@ fn new_row(
             (column.name.clone(), value)
         })
         .collect()
-}
-
-/// Whether a shard can evaluate the expression: session functions are the gateway's.
-fn is_pushable(expr: &ScalarExpr) -> bool {
-    cortex_functions::scalar::runs_in_shard(expr)
 }
 
 /// Fails with 428C9 if a GENERATED ALWAYS column gets a value other than DEFAULT.

@@ -1,7 +1,7 @@
 //! The physical operator for `ForEachRow`.
 //!
 //! Rows with the same correlated values have the same subquery result, so results are cached up to
-//! a limit.
+//! a limit. Volatile subqueries are not cached.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
@@ -50,6 +50,8 @@ pub struct ForEachRowSpec {
     pub row: Arc<OuterRow>,
     /// True if input rows without a subquery row are kept.
     pub is_outer: bool,
+    /// True if the subquery runs for every row, and only when that row is read.
+    pub is_volatile: bool,
     pub schema: SchemaRef,
 }
 
@@ -195,7 +197,10 @@ impl Running {
                     None => return Ok(None),
                 },
             };
-            let rows_max = self.context.session_config().batch_size();
+            let rows_max = match self.each.is_volatile {
+                true => 1,
+                false => self.context.session_config().batch_size(),
+            };
             let mut pending = Pending::default();
             while asking.next < asking.keys.len() && pending.places.len() < rows_max {
                 let place = asking.next;
@@ -228,7 +233,9 @@ impl Running {
             return Ok(known.clone());
         }
         let answer = self.run(&asking.asked, place).await?;
-        self.answers.remember(key, &answer);
+        if !self.each.is_volatile {
+            self.answers.remember(key, &answer);
+        }
         Ok(answer)
     }
 

@@ -109,6 +109,10 @@ impl ForEachRow {
         }
     }
 
+    pub(crate) fn is_volatile(&self) -> bool {
+        crate::query::is_volatile_plan(&self.subquery).unwrap_or(true)
+    }
+
     pub fn input(&self) -> &LogicalPlan {
         &self.input
     }
@@ -156,7 +160,7 @@ pub(super) fn about_to_run(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
 
 /// Maps the plan's expressions and keeps their output names. Subqueries inside expressions
 /// reference the plan's own columns and are unchanged.
-fn map_exprs(
+pub(crate) fn map_exprs(
     plan: LogicalPlan,
     change: &mut dyn FnMut(Expr) -> Result<Transformed<Expr>>,
 ) -> Result<LogicalPlan> {
@@ -273,8 +277,9 @@ impl ExtensionPlanner for ForEachRowPlanner {
             .map(|expr| planner.create_physical_expr(expr, schema, state, context))
             .collect::<Result<Vec<_>>>()?;
         let schema = Arc::new(node.schema.as_arrow().clone());
-        let each =
-            exec::ForEachRowSpec { asked, row, is_outer: node.join_type == JoinType::Left, schema };
+        let is_volatile = node.is_volatile();
+        let is_outer = node.join_type == JoinType::Left;
+        let each = exec::ForEachRowSpec { asked, row, is_outer, is_volatile, schema };
         Ok(Some(Arc::new(ForEachRowExec::new(Arc::new(each), input.clone(), subquery.clone()))))
     }
 }

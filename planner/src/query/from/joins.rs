@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cortex_functions::effects::Calls;
 use cortex_sql_parser::marks::using_columns;
 use datafusion::{
     common::{Column, DFSchema, JoinType},
@@ -29,6 +30,7 @@ use crate::{
         dependent::{join_on_domain, outer_columns},
         engine_error,
         expr::lower,
+        is_volatile_plan,
     },
 };
 
@@ -235,7 +237,7 @@ impl Binder<'_> {
         if !matches!(join_type, JoinType::Inner | JoinType::Left) {
             return Err(lateral_unsupported());
         }
-        let left = FromItem { plan: self.steady(left.plan)?, ..left };
+        let key = only_key(&left.scope);
         let scope = left.scope.clone().join(right.scope);
         let predicate = match constraint {
             JoinConstraint::None => None,
@@ -258,14 +260,14 @@ impl Binder<'_> {
         let plan = if join_type == JoinType::Inner {
             let joined = match self.dependent_rows(&left.plan, &right.plan)? {
                 Some(joined) => joined,
-                None => self.join_dependent_rows(left.plan, right.plan, join_type, None)?,
+                None => self.join_dependent_rows((left.plan, key), right.plan, join_type, None)?,
             };
             match predicate {
                 Some(predicate) => self.filter(joined, predicate)?,
                 None => joined,
             }
         } else {
-            self.join_dependent_rows(left.plan, right.plan, join_type, predicate)?
+            self.join_dependent_rows((left.plan, key), right.plan, join_type, predicate)?
         };
         Ok(FromItem { plan, scope })
     }
@@ -273,7 +275,7 @@ impl Binder<'_> {
     /// Joins a plan with a correlated one.
     fn join_dependent_rows(
         &mut self,
-        left: LogicalPlan,
+        (left, key): (LogicalPlan, Option<Column>),
         mut right: LogicalPlan,
         join_type: JoinType,
         mut predicate: Option<TypedExpr>,
@@ -281,7 +283,12 @@ impl Binder<'_> {
         if let Some(condition) = predicate.take_if(|it| it.has_subquery()) {
             right = self.filter(right, seen_from_inside(condition, left.schema()))?;
         }
-        match (self.dependent(&left, &right)?, predicate) {
+        // Numbered rows are collected, so no condition would narrow their scan.
+        let (left, key) = match key {
+            Some(key) if is_volatile_plan(&right)? => (self.steady(left)?, Some(key)),
+            _ => self.steady_for(left, &right)?,
+        };
+        match (self.dependent(&left, &right, key)?, predicate) {
             (Some(rows), predicate) => {
                 let condition = predicate.as_ref().map(lower).transpose()?;
                 join_on_domain(left, rows.plan, &rows.keys, join_type, condition)
@@ -431,7 +438,7 @@ impl Binder<'_> {
                 .and_then(|builder| builder.build())
                 .map_err(engine_error);
         };
-        if !predicate.has_subquery() {
+        if !predicate.has_subquery() && (is_outer || !predicate.has(Calls::WithEffects)) {
             return joined_on(left, right, join_type, &predicate);
         }
         match join_type {
@@ -476,7 +483,7 @@ impl Binder<'_> {
             }
         };
         let kept = self.steady(kept)?;
-        self.join_dependent_rows(kept, other, JoinType::Left, Some(predicate))
+        self.join_dependent_rows((kept, None), other, JoinType::Left, Some(predicate))
     }
 }
 
@@ -561,4 +568,14 @@ fn cross_join(left: FromItem, right: FromItem) -> Result<FromItem, PlanError> {
 fn common_columns(left: &Scope, right: &Scope) -> Vec<String> {
     let names = left.visible.iter().map(|column| &column.name);
     names.filter(|name| right.visible.iter().any(|other| other.name == **name)).cloned().collect()
+}
+
+/// Returns the primary key if it is one column, and its table is the scope's only relation.
+fn only_key(scope: &Scope) -> Option<Column> {
+    let [relation] = &scope.relations[..] else { return None };
+    let [key] = relation.table.as_ref()?.descriptor.primary_key[..] else { return None };
+    relation.columns.iter().find_map(|it| match &it.expr.kind {
+        Kind::Column { column, level: 0 } if column.position == key => Some(column.column.clone()),
+        _ => None,
+    })
 }

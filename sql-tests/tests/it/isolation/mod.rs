@@ -5,6 +5,7 @@
 //! line without a statement gives its result. `ours | theirs` marks a result that differs from
 //! PostgreSQL's. A line without `=>` must succeed.
 
+mod commands;
 mod cycles;
 mod levels;
 mod notifications;

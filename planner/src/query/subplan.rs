@@ -1,0 +1,345 @@
+//! Turns subqueries into calls, which the session runs when their value is needed (docs/adr/0030).
+//!
+//! A join computes a subquery in advance, and once for equal outer values. That is wrong if the
+//! subquery has effects. Such a subquery becomes a query of its own, whose last parameters are the
+//! outer values. Its place in the expression is taken by a call of `RoutineCall::SUBPLAN`.
+
+use std::{collections::HashSet, sync::Arc};
+
+use cortex_functions::{
+    lower::{self as functions, balanced},
+    registry::RoutineCall,
+};
+use cortex_shard_api::{Datum, SqlType, TypeMod, value::arrow::plan_field};
+use datafusion::{
+    common::{
+        Column,
+        tree_node::{Transformed, TreeNode},
+    },
+    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Operator, expr::Placeholder},
+};
+
+use super::{
+    BoundQuery, PlanColumn, Relational,
+    effects::{has_effects, is_indexed},
+    engine_error,
+    expr::lower,
+    project,
+    set_returning::expand,
+    volatile::{any_node, reads_recursion},
+};
+use crate::{
+    PlanError,
+    bind::{
+        Binder, Clause, OutputColumn, TypedExpr,
+        records::Constructor,
+        typed::{Kind, OuterColumn, SubqueryExpr, SubqueryKind},
+    },
+    operators::{
+        for_each_row::map_exprs,
+        once::{Once, readers},
+    },
+};
+
+/// A subquery of one column that runs on demand.
+#[derive(Clone, Debug)]
+pub struct Subplan {
+    pub query: BoundQuery,
+    pub result: SubplanResult,
+    /// The outer references that the call passes. Without any, the subplan runs at most once.
+    arguments: Vec<Expr>,
+}
+
+/// The value of a subplan's call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubplanResult {
+    /// The value of the only row, or NULL.
+    Scalar,
+    /// This value if a row has it. Otherwise NULL if a row has NULL, and else the opposite value.
+    DecidedBy(bool),
+    /// An array of all values.
+    All,
+}
+
+/// The subplans of the statement that is being bound.
+#[derive(Debug, Default)]
+pub(crate) struct Subplans {
+    is_enabled: bool,
+    plans: Vec<Subplan>,
+    /// The `Once` nodes whose rows the statement shares with its subplans.
+    pub shared_rows: HashSet<String>,
+}
+
+/// An outer reference in a plan, and its value in the enclosing query.
+type Argument = (Expr, TypedExpr);
+
+fn value_of(column: &PlanColumn) -> TypedExpr {
+    TypedExpr::new(Kind::Plan(Expr::Column(column.column.clone())), column.ty)
+}
+
+/// Changes the description of a subplan's call.
+fn change_call(expr: &mut TypedExpr, change: impl FnOnce(&mut RoutineCall)) {
+    if let Kind::Call { call, .. } = &mut expr.kind
+        && let Some(mut routine) = RoutineCall::of(&call.signature)
+        && routine.routine == RoutineCall::SUBPLAN
+    {
+        change(&mut routine);
+        *call = Arc::new(routine.resolved());
+    }
+}
+
+/// Lets an uncorrelated subplan in a term of WHERE run before the scan, which its value can then
+/// narrow. PostgreSQL does the same with an index or a join.
+pub(super) fn run_keys_first(term: &mut TypedExpr) {
+    fn run_first(value: &mut TypedExpr) {
+        match &mut value.kind {
+            Kind::Cast { arg, .. } => run_first(arg),
+            _ => change_call(value, |call| call.is_volatile = call.args.len() > 1),
+        }
+    }
+    match &mut term.kind {
+        Kind::Quantified { left, array, all: false, .. } if is_indexed(left) => run_first(array),
+        Kind::Call { args, .. } if args.len() == 2 && args.iter().any(is_indexed) => {
+            args.iter_mut().for_each(run_first);
+        }
+        _ => {}
+    }
+}
+
+impl Binder<'_> {
+    /// Allows subplans. The caller must run the result of `take_subplans` with the statement.
+    pub fn enable_subplans(&mut self) {
+        self.routines.subplans.is_enabled = true;
+    }
+
+    /// Returns the subplans by their numbers. Their arguments follow the statement's parameters.
+    pub fn take_subplans(&mut self, n_parameters: usize) -> Result<Vec<Subplan>, PlanError> {
+        let mut plans = std::mem::take(&mut self.routines.subplans.plans);
+        for Subplan { query, arguments, .. } in &mut plans {
+            let mut as_parameters = |expr: Expr| {
+                expr.transform(|expr| {
+                    Ok(match (arguments.iter().position(|it| *it == expr), expr) {
+                        (Some(at), Expr::OuterReferenceColumn(field, _)) => {
+                            let id = format!("${}", n_parameters + at + 1);
+                            Transformed::yes(Expr::Placeholder(Placeholder {
+                                id,
+                                field: Some(field),
+                            }))
+                        }
+                        (_, expr) => Transformed::no(expr),
+                    })
+                })
+            };
+            query.plan = map_exprs(std::mem::take(&mut query.plan), &mut as_parameters)
+                .map_err(engine_error)?;
+        }
+        Ok(plans)
+    }
+
+    /// Returns true if a subquery must become a subplan. ON CONFLICT has no query to join it with.
+    pub(super) fn needs_subplan(&self, plan: &LogicalPlan, clause: Clause) -> bool {
+        self.routines.subplans.is_enabled
+            && (matches!(clause, Clause::OnConflict) || has_effects(plan))
+    }
+
+    /// Returns a subquery expression as a call if it needs a subplan, and otherwise unchanged.
+    pub(super) fn on_demand(
+        &mut self,
+        mut expr: TypedExpr,
+        clause: Clause,
+    ) -> Result<TypedExpr, PlanError> {
+        if matches!(&expr.kind, Kind::Subquery(it) if self.needs_subplan(&it.plan, clause)) {
+            self.subplans_in(&mut expr)?;
+        }
+        Ok(expr)
+    }
+
+    /// Replaces the subqueries of an expression with calls.
+    pub(crate) fn subplans_in(&mut self, expr: &mut TypedExpr) -> Result<(), PlanError> {
+        expr.children_mut().into_iter().try_for_each(|child| self.subplans_in(child))?;
+        if let Kind::Subquery(subquery) = &expr.kind
+            && let Some(call) = self.call_of(subquery, expr.ty)?
+        {
+            *expr = call.with_collation(expr.collation()).at(expr.position);
+        }
+        Ok(())
+    }
+
+    fn call_of(
+        &mut self,
+        subquery: &SubqueryExpr,
+        ty: TypeMod,
+    ) -> Result<Option<TypedExpr>, PlanError> {
+        let mut plan = LogicalPlan::clone(&subquery.plan);
+        let Some(mut arguments) = self.outer_arguments(&plan, &subquery.outer) else {
+            return Ok(None);
+        };
+        let result = match &subquery.kind {
+            SubqueryKind::Scalar | SubqueryKind::Array => SubplanResult::Scalar,
+            SubqueryKind::Exists => SubplanResult::DecidedBy(true),
+            SubqueryKind::Field(_) => return Ok(None),
+            SubqueryKind::Quantified { left, comparisons, right, all } => {
+                if let ([left], [call], [right], []) =
+                    (&left[..], &comparisons[..], &right[..], &arguments[..])
+                    && right.ty.ty.element().is_none()
+                    && let Some(array) = right.ty.ty.array()
+                {
+                    let plan = project(plan, [lower(right)?.alias(self.fresh("element"))])?;
+                    let mut values =
+                        self.add_subplan(plan, right.ty, SubplanResult::All, arguments)?;
+                    values.ty = array.into();
+                    change_call(&mut values, |call| call.returns = array.into());
+                    let (left, array, call) =
+                        (Box::new(left.clone()), Box::new(values), call.clone());
+                    return Ok(Some(TypedExpr::boolean(Kind::Quantified {
+                        left,
+                        array,
+                        call,
+                        all: *all,
+                    })));
+                }
+                if arguments.is_empty() {
+                    // Only the comparison repeats for each outer row.
+                    let name = self.fresh("rows");
+                    self.routines.subplans.shared_rows.insert(name.clone());
+                    plan = Once { kept: Vec::new(), name: Some(name), input: plan }.into_plan();
+                }
+                let mut terms = Vec::new();
+                for ((left, right), call) in left.iter().zip(right).zip(comparisons) {
+                    let name = self.fresh("compared");
+                    let field = Arc::new(plan_field(&name, left.ty, true));
+                    let outer = Expr::OuterReferenceColumn(field, Column::from_name(name));
+                    terms.push(functions::call(
+                        call,
+                        vec![(outer.clone(), left.ty), (lower(right)?, right.ty)],
+                    ));
+                    arguments.push((outer, left.clone()));
+                }
+                let compared = balanced(Operator::And, terms).alias(self.fresh("compared"));
+                plan = project(super::volatile::computed_once(plan), [compared])?;
+                SubplanResult::DecidedBy(!all)
+            }
+        };
+        self.add_subplan(plan, ty, result, arguments).map(Some)
+    }
+
+    /// Returns the columns of a subquery's only row as calls, unless each would repeat its effects.
+    pub(super) fn fields_on_demand(
+        &mut self,
+        rows: &Relational,
+        outer: &[OuterColumn],
+    ) -> Result<Option<Vec<TypedExpr>>, PlanError> {
+        let arguments = self.outer_arguments(&rows.plan, outer);
+        let Some(arguments) = arguments.filter(|it| it.is_empty() || !has_effects(&rows.plan))
+        else {
+            return Ok(None);
+        };
+        let record = self.add_record_subplan(rows, SubplanResult::Scalar, arguments)?;
+        self.fields_of_record(&record, &rows.columns).map(Some)
+    }
+
+    /// Returns a correlated subquery in FROM as the set that a subplan returns, if it has effects.
+    /// A subplan finds its rows by the outer values, whereas `ForEachRow` would scan its tables.
+    pub(super) fn rows_on_demand(&mut self, rows: Relational) -> Result<Relational, PlanError> {
+        let mut is_costly =
+            |it: &LogicalPlan| Ok(matches!(it, LogicalPlan::TableScan(_) | LogicalPlan::Limit(_)));
+        if self.outer.is_empty()
+            || !has_effects(&rows.plan)
+            || !any_node(&rows.plan, &mut is_costly)?
+        {
+            return Ok(rows);
+        }
+        let Some(arguments) = self.outer_arguments(&rows.plan, &[]).filter(|it| !it.is_empty())
+        else {
+            return Ok(rows);
+        };
+        let mut call = self.add_record_subplan(&rows, SubplanResult::All, arguments)?;
+        change_call(&mut call, |call| call.returns_set = true);
+        let one_row = LogicalPlanBuilder::empty(true).build().map_err(engine_error)?;
+        let (plan, records) = expand(self, one_row, &[call], false, false, "record", true)?;
+        let fields = self.fields_of_record(&value_of(&records[0]), &rows.columns)?;
+        let named = fields.iter().zip(&rows.columns).map(|(field, it)| {
+            Ok(lower(field)?.alias_qualified(it.column.relation.clone(), &it.column.name))
+        });
+        let plan = project(plan, named.collect::<Result<Vec<_>, PlanError>>()?)?;
+        Ok(Relational { plan, columns: rows.columns, rows: None, constants: None, shape: None })
+    }
+
+    fn add_record_subplan(
+        &mut self,
+        rows: &Relational,
+        result: SubplanResult,
+        arguments: Vec<Argument>,
+    ) -> Result<TypedExpr, PlanError> {
+        let (names, fields) = rows.columns.iter().map(|it| (String::new(), value_of(it))).unzip();
+        let record = Constructor { names, fields, exists: None }.into_record(-1)?;
+        let plan = project(rows.plan.clone(), [lower(&record)?.alias(self.fresh("record"))])?;
+        self.add_subplan(plan, record.ty, result, arguments)
+    }
+
+    fn fields_of_record(
+        &mut self,
+        record: &TypedExpr,
+        columns: &[PlanColumn],
+    ) -> Result<Vec<TypedExpr>, PlanError> {
+        let field = |(at, column): (usize, &PlanColumn)| {
+            Ok(self.field_at(record.clone(), at, column.ty)?.with_collation(column.collated))
+        };
+        columns.iter().enumerate().map(field).collect()
+    }
+
+    /// Returns the outer values of a plan, or `None` if it cannot run apart from its statement.
+    /// `own` are the columns that it reads of the query which is being bound.
+    fn outer_arguments(&self, plan: &LogicalPlan, own: &[OuterColumn]) -> Option<Vec<Argument>> {
+        if !self.routines.subplans.is_enabled || reads_recursion(plan) {
+            return None;
+        }
+        let argument = |reference: Expr| {
+            let Expr::OuterReferenceColumn(_, name) = &reference else { return None };
+            let levels = [own].into_iter().chain(self.outer_used.iter().rev().map(Vec::as_slice));
+            let (level, outer) = levels.enumerate().find_map(|(level, used)| {
+                Some((level, used.iter().find(|it| it.column.column == *name)?))
+            })?;
+            let value = match outer.aggregate.as_deref().filter(|_| level == 0) {
+                Some(aggregate) => aggregate.clone(),
+                None => {
+                    TypedExpr::new(Kind::Column { column: outer.column.clone(), level }, outer.ty)
+                }
+            };
+            Some((reference, value.at(outer.position)))
+        };
+        plan.all_out_ref_exprs().into_iter().map(argument).collect()
+    }
+
+    /// Registers a plan with one column of type `ty`, and returns its call.
+    fn add_subplan(
+        &mut self,
+        plan: LogicalPlan,
+        ty: TypeMod,
+        result: SubplanResult,
+        arguments: Vec<Argument>,
+    ) -> Result<TypedExpr, PlanError> {
+        let read = readers(&plan).map_err(engine_error)?;
+        for cte in self.ctes.iter().filter(|_| !read.is_empty()) {
+            let names = readers(&cte.relational.plan).map_err(engine_error)?.into_keys();
+            self.routines.subplans.shared_rows.extend(names.filter(|it| read.contains_key(it)));
+        }
+        let columns = vec![OutputColumn { name: String::new(), ty, source: (0, 0) }];
+        let query =
+            BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape: None };
+        let query = self.settle_barriers(query)?;
+        let (arguments, mut args): (Vec<_>, Vec<_>) = arguments.into_iter().unzip();
+        let plans = &mut self.routines.subplans.plans;
+        args.insert(0, TypedExpr::literal(Datum::Int8(plans.len() as i64), SqlType::Int8));
+        plans.push(Subplan { query, result, arguments });
+        self.routines.has_calls = true;
+        let call = RoutineCall {
+            routine: RoutineCall::SUBPLAN,
+            args: args.iter().map(|it| it.ty).collect(),
+            returns: ty,
+            returns_set: false,
+            is_volatile: true,
+        };
+        Ok(TypedExpr::new(Kind::Call { call: Arc::new(call.resolved()), args }, ty))
+    }
+}

@@ -1,0 +1,82 @@
+//! Statements that call functions while other sessions change their rows.
+
+use anyhow::Result;
+
+use super::check;
+
+const SETUP: &str = "
+    z: CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 10), (2, 20)
+    z: CREATE TABLE log (n int); CREATE SEQUENCE q
+    z: CREATE FUNCTION put(k int) RETURNS int LANGUAGE sql AS 'INSERT INTO log VALUES (k) RETURNING n'
+    z: CREATE FUNCTION total() RETURNS int STABLE LANGUAGE sql AS 'SELECT sum(v) FROM t'
+    z: CREATE FUNCTION newest() RETURNS int LANGUAGE sql AS 'SELECT sum(v) FROM t'";
+
+#[test]
+fn a_stable_function_reads_the_snapshot_of_its_statement() -> Result<()> {
+    check(
+        SETUP,
+        &["a: BEGIN; SELECT pg_advisory_xact_lock(1); UPDATE t SET v = v + 1
+           b: SELECT pg_advisory_xact_lock(1) IS NULL, total(), newest() => waits
+           a: COMMIT
+           b: => f 30 32"],
+    )
+}
+
+/// PostgreSQL evaluates the changed row twice, and keeps the effects of both evaluations.
+#[test]
+fn a_repeated_statement_undoes_its_first_attempt() -> Result<()> {
+    check(
+        SETUP,
+        &[
+            "a: BEGIN; UPDATE t SET v = 21 WHERE id = 2
+             b: SELECT put(v) FROM t ORDER BY id FOR UPDATE => waits
+             a: COMMIT
+             b: => 10, 21
+             b: SELECT n FROM log ORDER BY n => 10, 21 | 10, 20, 21",
+            "a: BEGIN; UPDATE t SET v = 21 WHERE id = 2
+             b: UPDATE t SET v = v + 1 WHERE put(v) > 0 => waits
+             a: COMMIT
+             b: => UPDATE 2
+             b: SELECT v FROM t ORDER BY id => 11, 22
+             b: SELECT n FROM log ORDER BY n => 10, 21 | 10, 20, 21",
+        ],
+    )
+}
+
+#[test]
+fn new_values_are_computed_under_the_lock_of_their_row() -> Result<()> {
+    let scripts = [
+        "UPDATE t SET v = nextval('q') WHERE id = 1",
+        "INSERT INTO t VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET v = nextval('q')",
+    ]
+    .map(|write| {
+        format!(
+            "a: BEGIN; UPDATE t SET v = 0 WHERE id = 1
+             b: {write} RETURNING v > 100 => waits
+             a: UPDATE t SET v = setval('q', 100) WHERE id = 1; COMMIT
+             b: => t"
+        )
+    });
+    check(SETUP, &scripts.each_ref().map(String::as_str))
+}
+
+#[test]
+fn workers_on_advisory_locks_take_one_job_each() -> Result<()> {
+    let take = "SELECT id FROM (SELECT id FROM t ORDER BY id OFFSET 0) jobs \
+                WHERE pg_try_advisory_xact_lock(id) LIMIT 1";
+    let script = format!("a: BEGIN\nb: BEGIN\na: {take} => 1\nb: {take} => 2");
+    check(SETUP, &[&script])
+}
+
+#[test]
+fn a_cascade_that_misses_a_newer_child_is_a_serialization_failure() -> Result<()> {
+    check(
+        SETUP,
+        &["z: CREATE TABLE child (parent int REFERENCES t ON DELETE CASCADE)
+           z: CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN OLD; END'
+           z: CREATE TRIGGER pass AFTER DELETE ON child FOR EACH ROW EXECUTE FUNCTION pass()
+           a: BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM t
+           b: INSERT INTO child VALUES (1)
+           a: DELETE FROM t WHERE id = 1 => 40001"],
+    )
+}
