@@ -251,6 +251,19 @@ pub(crate) struct PreparedPlan {
     pub access: super::access::Access,
     /// The entry in `pg_stat_statements`, from the first execution on. Copies share it.
     pub statistics: Arc<OnceLock<Arc<Entry>>>,
+    pub successor: Successor,
+}
+
+/// The newest plan of a statement whose own plan is outdated. Whoever prepared the statement still
+/// holds the old plan, and would otherwise bind it again at every execution.
+#[derive(Debug, Default)]
+pub(crate) struct Successor(pub parking_lot::Mutex<Option<Arc<Prepared>>>);
+
+impl Clone for Successor {
+    /// A plan is copied in order to change it, and the successor would lack that change.
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 impl Plan {

@@ -60,6 +60,13 @@ pub(crate) fn refreshed(
     if is_current(session, plan) {
         return Ok(prepared.clone());
     }
+    let successor = plan.successor.0.lock().clone();
+    if let Some(successor) = successor
+        && is_current(session, PreparedPlan::of(&successor)?)
+    {
+        session.gateway.counters.count_reused_plan();
+        return Ok(successor);
+    }
     let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
     let bind = || prepare_in(session, &plan.parsed, types, plan.access.variables.clone());
     let fresh = with_row_parameters(session, &prepared.rows, bind)?;
@@ -77,7 +84,9 @@ pub(crate) fn refreshed(
         // Drivers recognize this routine name and prepare the statement again.
         .with_routine("RevalidateCachedQuery"));
     }
-    Ok(Arc::new(fresh))
+    let fresh = Arc::new(fresh);
+    *plan.successor.0.lock() = Some(fresh.clone());
+    Ok(fresh)
 }
 
 /// Whether catalog and search path are still those that a plan was bound against.
@@ -163,6 +172,7 @@ fn bind_plan(
         temporary: session.temporary.generation(),
         in_ddl: session.ddl.is_some(),
         statistics: Arc::default(),
+        successor: Default::default(),
         search_path: session.settings.search_path().clone(),
         keyspace: session.settings.keyspace().to_owned(),
         principal: session.settings.principal(),

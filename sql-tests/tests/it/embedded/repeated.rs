@@ -55,6 +55,26 @@ fn the_second_time_nothing_is_planned() -> Result<()> {
 }
 
 #[test]
+fn a_prepared_statement_is_planned_once_after_a_schema_change() -> Result<()> {
+    let (database, mut client) = start()?;
+    client.prepare("read", "SELECT v FROM t WHERE id = 1", &[])?;
+    for (change, answer) in [
+        ("CREATE TABLE other (id int)", "one"),
+        ("ALTER TABLE t DROP v, ADD v text DEFAULT 'new'", "new"),
+    ] {
+        client.simple(change)?;
+        let before = database.counters.reused_plans();
+        for _ in 0..4 {
+            let rows = client.prepared("read", &[], false)?.text();
+            ensure!(rows == [[Some(answer.to_owned())]], "{change}: {rows:?}");
+        }
+        let reused = database.counters.reused_plans() - before;
+        ensure!(reused == 3, "{change}: {reused} times");
+    }
+    Ok(())
+}
+
+#[test]
 fn what_has_changed_is_seen() -> Result<()> {
     let (_database, mut client) = start()?;
     let sql = "SELECT * FROM t WHERE id = $1";
