@@ -157,7 +157,8 @@ impl Graph {
                 Kind::Normal,
                 types
                     .chain([Object::Schema(routine.schema)])
-                    .chain(without_implied(routine.uses.clone())),
+                    .chain(without_implied(routine.uses.clone()))
+                    .filter(|it| *it != Object::Routine(oid)),
             );
         }
         for trigger in catalog.triggers_of(oid) {
@@ -340,10 +341,10 @@ impl Graph {
         &self.edges[start..self.edges.partition_point(|edge| edge.on <= last)]
     }
 
-    /// Returns the edges to an object and, for a relation, to its columns.
+    /// Returns the edges to an object and, for a relation or a composite type, to its columns.
     pub fn dependents(&self, object: Object) -> impl Iterator<Item = &Dependency> {
         let to_columns = match object {
-            Object::Relation(oid) => {
+            Object::Relation(oid) | Object::Type(oid) => {
                 self.edges_to(Object::Column(oid, 0), Object::Column(oid, usize::MAX))
             }
             _ => &[],
@@ -397,6 +398,13 @@ impl Graph {
         }
         found
     }
+}
+
+/// Returns the types, relations and routines that a bound expression names.
+pub fn named_in(expr: &ScalarExpr) -> Vec<Object> {
+    let mut graph = Graph::default();
+    graph.add_expression(Object::Rule(Oid::INVALID), expr);
+    graph.edges.into_iter().map(|edge| edge.on).collect()
 }
 
 /// Omits the relations of which a column is used. An edge to a column implies one to its relation.

@@ -64,7 +64,7 @@ pub struct Parameter {
     pub name: Option<String>,
     pub mode: ParameterMode,
     pub ty: DeclaredType,
-    /// The default as SQL text, with the names of other schemas than `public` spelled out.
+    /// The default as SQL text, with qualified names.
     pub default: Option<String>,
 }
 
@@ -117,7 +117,8 @@ pub struct Routine {
     pub form: BodyForm,
     pub body: String,
     pub options: RoutineOptions,
-    /// The objects that the defaults and a body without quotes refer to.
+    /// The objects that the defaults and a body without quotes refer to. From 0.4 on, the list also
+    /// has the routine itself, which shows that the privileges of the creator were checked.
     pub uses: Vec<Object>,
     pub grants: Grants,
     #[serde(skip)]
@@ -263,7 +264,11 @@ impl Routine {
         Ok(match self.language {
             Language::PlPgSql => plpgsql::compile(&self.body, &header)?,
             Language::Sql => {
-                plpgsql::compile_sql(&self.body, &header, self.form != BodyForm::Quoted)?
+                let is_standard = self.form != BodyForm::Quoted;
+                let mut program = plpgsql::compile_sql(&self.body, &header, is_standard)?;
+                program.resolved_in =
+                    Some(self.oid).filter(|it| is_standard && *it != Oid::INVALID);
+                program
             }
         })
     }

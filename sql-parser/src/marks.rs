@@ -195,6 +195,15 @@ pub fn target_subscripts(insert: &Insert, column: usize) -> Option<&[AccessExpr]
     }
 }
 
+/// Returns the subscripts of a target column for a change.
+pub fn target_subscripts_mut(insert: &mut Insert, column: usize) -> Option<&mut [AccessExpr]> {
+    let (settings, key) = (insert.settings.as_mut()?, subscripts_key(column));
+    match &mut settings.iter_mut().find(|setting| setting.key.value == key)?.value {
+        Expr::CompoundFieldAccess { access_chain, .. } => Some(access_chain),
+        _ => None,
+    }
+}
+
 /// Name of the call in `VALUES (mark('name', arguments))`, which stands for `EXECUTE name (...)`.
 pub(crate) const EXECUTE: &str = "$ execute";
 

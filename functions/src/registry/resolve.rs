@@ -483,11 +483,24 @@ pub fn choose_overload(
     has_built_ins: bool,
     given: &[SqlType],
 ) -> Result<Option<usize>, ResolveError> {
-    let built_ins = facts().named(name).filter(|_| has_built_ins).flat_map(|it| expand(it, given));
+    choose_overload_in_path(name, forms, has_built_ins.then_some(0), given)
+}
+
+/// Chooses as `choose_overload` does. `n_leading` is the number of forms that precede `pg_catalog`
+/// in the search path, or `None` if the call cannot mean a built-in function.
+pub fn choose_overload_in_path(
+    name: &str,
+    forms: &[Vec<ArgType>],
+    n_leading: Option<usize>,
+    given: &[SqlType],
+) -> Result<Option<usize>, ResolveError> {
+    let built_ins = facts().named(name).flat_map(|it| expand(it, given));
+    let built_ins = built_ins
+        .filter(|it| n_leading.is_some_and(|n| forms.iter().take(n).all(|form| *form != it.args)));
     let mut candidates: Vec<Candidate<'_, ()>> =
         built_ins.map(|it| Candidate { item: &(), args: it.args, variadic: it.variadic }).collect();
     let n_built_ins = candidates.len();
-    // `pg_catalog` comes first in the search path, so it hides a form with the same arguments.
+    // A built-in function hides a later form with the same arguments.
     let is_hidden = |form: &[ArgType]| candidates.iter().any(|it| it.args == form);
     let shown: Vec<usize> = (0..forms.len()).filter(|it| !is_hidden(&forms[*it])).collect();
     let candidate = |at: &usize| Candidate { item: &(), args: forms[*at].clone(), variadic: false };

@@ -10,6 +10,7 @@ use super::{
     Binder, Clause, Scope, TypedExpr,
     collation::Collated,
     ddl::plan::{BoundQuery, DdlBinder},
+    definition::Definition,
     spelled_out::{Change, SpelledOut},
     syntax_marks::mark_syntax,
     types::Target,
@@ -48,10 +49,7 @@ impl DdlBinder for StatementBinder<'_> {
         expr: &Expr,
     ) -> Result<ScalarExpr, PlanError> {
         self.over_row(namespace, table, "check constraint", |binder, scope| {
-            binder.marks_syntax = true;
-            let mut condition = binder.bind_predicate(expr, scope, Clause::Check)?;
-            mark_syntax(&mut condition);
-            Ok(condition)
+            binder.bind_check(expr, scope)
         })
     }
 
@@ -134,13 +132,8 @@ impl DdlBinder for StatementBinder<'_> {
         let mut query = query.clone();
         let keyspace = &namespace.keyspace;
         expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
-        let change = Change {
-            before: namespace,
-            settings: self.settings,
-            after: &namespace.catalog,
-            is_stored: false,
-        };
-        let SpelledOut { sql, relations, uses, unresolved, .. } = change.query(query)?;
+        let change = Change::creating(namespace, self.settings);
+        let SpelledOut { sql, relations, uses, unresolved, .. } = change.query(&query)?;
         let has_unresolved_names = unresolved.is_some();
         let collated = bound.collated;
         let bound = BoundQuery { columns, collated, relations, uses, sql, has_unresolved_names };
@@ -175,6 +168,33 @@ impl StatementBinder<'_> {
         }
         scalar(&binder, bound, clause)
     }
+}
+
+impl Binder<'_> {
+    /// Binds a condition that is printed later.
+    pub(crate) fn bind_check(
+        &mut self,
+        expr: &Expr,
+        scope: &Scope,
+    ) -> Result<TypedExpr, PlanError> {
+        self.marks_syntax = true;
+        let mut condition = self.bind_predicate(expr, scope, Clause::Check)?;
+        mark_syntax(&mut condition);
+        Ok(condition)
+    }
+}
+
+/// Binds an expression that is stored as text, without inlining its calls.
+pub(crate) fn bind_for_printing(
+    namespace: &Namespace,
+    settings: &ValueSettings,
+    definition: Definition,
+    bind: impl FnOnce(&mut Binder<'_>) -> Result<TypedExpr, PlanError>,
+) -> Option<ScalarExpr> {
+    let mut binder = Binder::new(namespace, settings, "".into(), Vec::new());
+    binder.routines.keeps_calls = true;
+    let bound = binder.in_definition(definition, bind).ok()?;
+    scalar(&binder, bound, "stored expression").ok()
 }
 
 /// Converts an expression for evaluation over one row.

@@ -616,6 +616,7 @@ impl Binder<'_> {
                 AccessExpr::Subscript(subscript) => subscript,
                 AccessExpr::Dot(Expr::Identifier(name)) => {
                     let at = self.position(name.span);
+                    self.note_field(value.ty, name);
                     value = self.select_field(value, &super::names::fold_ident(name), at)?;
                     continue;
                 }

@@ -132,8 +132,8 @@ mod variadic;
 /// What the names of a stored query resolved to.
 pub(crate) mod resolution;
 
+pub(crate) mod definition;
 pub(crate) mod object_names;
-pub(crate) mod qualify;
 /// Stored SQL that keeps its meaning.
 pub(crate) mod spelled_out;
 

@@ -443,6 +443,7 @@ impl Binder<'_> {
             }
         }
         if let Some(row) = self.bind_variable(&names).transpose()? {
+            self.note_parameter(parts, &names);
             return Ok(self
                 .all_fields(&row)?
                 .into_iter()

@@ -11,7 +11,7 @@ use cortex_shard_api::{
     Datum, SqlType, TypeMod,
     value::{
         record,
-        row_type::{RowTypeId, RowTypes},
+        row_type::{RowField, RowTypeId, RowTypes},
     },
 };
 use sqlparser::ast::{
@@ -23,7 +23,7 @@ use super::{
     names::{Clause, Scope},
     typed::{Kind, TypedExpr},
 };
-use crate::{PlanError, PlanErrorKind};
+use crate::{PlanError, PlanErrorKind, catalog::Catalog};
 
 /// Modifier of the first entry of `Binder::row_types`. The registry uses other ranges.
 const FIRST_MODIFIER: i32 = 1 << 24;
@@ -446,4 +446,22 @@ impl Binder<'_> {
         let row = Constructor { names, fields, exists: None }.into_record(row.ty.typmod)?;
         self.with_field_domains(row)
     }
+}
+
+/// Returns the fields of a row type with their numbers, which stay the same across changes.
+pub(crate) fn numbered_fields(catalog: &Catalog, id: RowTypeId) -> Vec<(usize, RowField)> {
+    let numbers: Vec<usize> = match catalog.types.get(&id.owner()).and_then(|it| it.composite()) {
+        Some(composite) => composite.live().map(|it| it.0).collect(),
+        None => catalog.relation_columns(id.owner()).into_iter().flatten().map(|it| it.0).collect(),
+    };
+    numbers.into_iter().zip(catalog.row_fields(id).into_iter().flatten()).collect()
+}
+
+/// Returns the field of this name with its number.
+pub(crate) fn field_named(
+    catalog: &Catalog,
+    id: RowTypeId,
+    name: &str,
+) -> Option<(usize, RowField)> {
+    numbered_fields(catalog, id).into_iter().find(|it| it.1.name == name)
 }

@@ -5,21 +5,32 @@
 //! Names are keyed by their source position. Other nodes are keyed by their address, so the record
 //! is valid only for the syntax tree that was bound.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    ops::ControlFlow,
+    sync::Arc,
+};
 
-use cortex_shard_api::{Oid, SqlType, TypeMod, value::ValueSettings};
-use cortex_sql_parser::marks::is_rows_from;
+use cortex_functions::registry::ArgType;
+use cortex_shard_api::{
+    Oid, SqlType, TypeMod,
+    value::{ValueSettings, row_type::RowTypeId},
+};
+use cortex_sql_parser::{marks::is_rows_from, walk};
 use sqlparser::{
     ast::{
-        Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Query, TableAlias, TableFactor,
-        TableWithJoins, Value, ValueWithSpan, WildcardAdditionalOptions,
+        Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Query, Spanned, Statement,
+        TableAlias, TableFactor, TableWithJoins, Value, ValueWithSpan, Visitor,
+        WildcardAdditionalOptions,
     },
     tokenizer::Span,
 };
 
 use super::{
     Binder, Clause, Scope, TypedExpr,
+    definition::Definition,
     names::{ScopeColumn, ScopeRelation, fold_ident},
+    records::{field_named, numbered_fields},
     typed::Kind,
 };
 use crate::{
@@ -62,7 +73,7 @@ pub(crate) struct Reference {
 }
 
 /// A table, view, subquery, function or aliased join in FROM.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct FromRelation {
     /// `None` without columns.
     pub instance: Option<usize>,
@@ -73,11 +84,56 @@ pub(crate) struct FromRelation {
     pub columns: Vec<FromColumn>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct FromColumn {
     pub position: usize,
     pub name: String,
     pub ty: TypeMod,
+}
+
+/// The columns of a FROM item that are the fields of one function's result.
+#[derive(Debug)]
+pub(crate) struct FunctionRow {
+    pub id: RowTypeId,
+    pub numbers: Vec<usize>,
+    /// The number of the item's columns after these.
+    pub n_after: usize,
+}
+
+/// A call of a user's routine.
+#[derive(Debug)]
+pub(crate) struct CalledRoutine {
+    pub oid: Oid,
+    /// The types of the written arguments.
+    pub given: Vec<SqlType>,
+    /// The types that the arguments are converted to.
+    pub wanted: Vec<SqlType>,
+}
+
+/// The relation that a name means.
+#[derive(Debug)]
+pub(crate) struct Source {
+    /// `None` for a system relation.
+    pub oid: Option<Oid>,
+    pub schema: String,
+}
+
+impl Source {
+    pub fn of(namespace: &Namespace, name: &ObjectName) -> Option<Source> {
+        let (schema, name) = super::write::split_name(name).ok()?;
+        let (oid, schema) = match namespace.relation(schema.as_deref(), &name)? {
+            Relation::Table(table) => (table.descriptor.oid, table.schema),
+            Relation::View(view) => (view.oid, view.schema),
+            Relation::Sequence(sequence) => (sequence.oid, sequence.schema),
+            Relation::System(system) => {
+                return Some(Source { oid: None, schema: system.schema.to_owned() });
+            }
+        };
+        Some(Source {
+            oid: Some(oid),
+            schema: namespace.catalog.schemas.get(&schema)?.name.clone(),
+        })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -96,7 +152,21 @@ pub(crate) struct Resolution {
     pub grouped_by_key: BTreeSet<Oid>,
     pub output_types: Vec<SqlType>,
     /// The user-defined routine of each call, by the position of its name.
-    pub routines: HashMap<Span, Oid>,
+    pub routines: HashMap<Span, CalledRoutine>,
+    /// The relation of each name that is no WITH query, by the position of the name.
+    pub sources: HashMap<Span, Source>,
+    /// The name of the relation that has each of `references`.
+    pub owners: HashMap<Span, String>,
+    /// For each name of a routine's parameter: the `n` of `$n`, and the number of its parts.
+    pub parameters: HashMap<Span, (usize, usize)>,
+    /// The named row type and the number of each selected field, by the position of its name.
+    pub fields: HashMap<Span, (RowTypeId, usize)>,
+    /// The named row type of each parameter that has one, by the `n` of `$n`.
+    pub parameter_rows: HashMap<usize, RowTypeId>,
+    /// The calls in a FROM item that return a named row type, last to first, by instance.
+    pub function_rows: HashMap<usize, Vec<FunctionRow>>,
+    /// The items of `relations`, by the position of their name.
+    named_relations: HashMap<Span, FromRelation>,
     /// The type of each string constant, by position and text; `None` if it has several.
     constants: HashMap<(usize, String), Option<TypeMod>>,
     /// By the address of the `Expr`.
@@ -134,6 +204,16 @@ pub(crate) fn alias_of(factor: &TableFactor) -> Option<&TableAlias> {
     }
 }
 
+/// Returns the source position that identifies a FROM item.
+fn name_span(factor: &TableFactor) -> Option<Span> {
+    let span = match (alias_of(factor), factor) {
+        (Some(alias), _) => alias.name.span,
+        (None, TableFactor::Table { name, .. } | TableFactor::Function { name, .. }) => name.span(),
+        (None, other) => other.span(),
+    };
+    Some(span).filter(|it| *it != Span::empty())
+}
+
 /// Returns the parts of a name, folded.
 pub(crate) fn name_parts(name: &ObjectName) -> Vec<String> {
     name.0.iter().filter_map(|part| part.as_ident()).map(fold_ident).collect()
@@ -151,6 +231,8 @@ impl Resolution {
         let starts = lengths.scan(0, |sum, length| Some(std::mem::replace(sum, *sum + length)));
         let mut binder = Binder::new(namespace, settings, sql.into(), Vec::new());
         binder.describes_only = true;
+        // The target of a write and `excluded` can have the instances 0 and 1.
+        binder.instances = 1;
         binder.resolution =
             Some(Box::new(Resolution { line_starts: starts.collect(), ..Resolution::default() }));
         bind(&mut binder)?;
@@ -164,10 +246,12 @@ impl Resolution {
         settings: &ValueSettings,
         sql: &str,
         query: &Query,
+        stored: Option<&Definition>,
     ) -> Result<Resolution, PlanError> {
         let mut output_types = Vec::new();
         let resolution = Resolution::record(namespace, settings, sql, |binder| {
             binder.is_stored_query = true;
+            binder.routines.definition = stored.cloned().map(Arc::new);
             let bound = binder.bind_subselect(query)?;
             output_types.extend(bound.columns.iter().map(|column| column.ty.ty));
             Ok(())
@@ -188,8 +272,26 @@ impl Resolution {
         });
         relations
             .map(Object::Relation)
-            .chain(self.routines.values().copied().map(Object::Routine))
+            .chain(self.routines.values().map(|it| Object::Routine(it.oid)))
             .collect()
+    }
+
+    /// Keys the FROM items by the nodes of this tree. The binder binds copies of some parts of a write.
+    pub fn attach_to(&mut self, statement: &Statement) {
+        struct Attach<'a>(&'a mut Resolution);
+        impl Visitor for Attach<'_> {
+            type Break = ();
+
+            fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
+                if let Some(relation) =
+                    name_span(factor).and_then(|it| self.0.named_relations.get(&it))
+                {
+                    self.0.relations.insert(address(factor), relation.clone());
+                }
+                ControlFlow::Continue(())
+            }
+        }
+        let _ = walk::visit(statement, &mut Attach(self));
     }
 
     pub fn relation(&self, factor: &TableFactor) -> Option<&FromRelation> {
@@ -229,19 +331,22 @@ impl Resolution {
 
 impl Binder<'_> {
     /// Returns `None` unless a record is requested, and inside the texts of other views.
-    fn recording(&mut self) -> Option<&mut Resolution> {
+    pub(super) fn recording(&mut self) -> Option<&mut Resolution> {
         self.resolution.as_deref_mut().filter(|_| self.view_depth == 0)
     }
 
     /// Records the relations of one item of a FROM list. They are the last ones of `scope`.
     pub(crate) fn note_from(&mut self, item: &TableWithJoins, scope: &Scope) {
-        let namespace = self.namespace;
-        let Some(resolution) = self.recording() else { return };
-        let factors = item.joins.iter().map(|join| &join.relation);
-        for factor in std::iter::once(&item.relation).chain(factors) {
-            if let Some(relation) = from_relation(factor, scope, namespace) {
-                resolution.relations.insert(address(factor), relation);
-            }
+        self.note_factor(&item.relation, scope);
+        item.joins.iter().for_each(|join| self.note_factor(&join.relation, scope));
+    }
+
+    pub(crate) fn note_factor(&mut self, factor: &TableFactor, scope: &Scope) {
+        if let Some(resolution) = self.recording()
+            && let Some(relation) = from_relation(factor, scope, &resolution.sources)
+        {
+            resolution.named_relations.extend(name_span(factor).map(|it| (it, relation.clone())));
+            resolution.relations.insert(address(factor), relation);
         }
     }
 
@@ -256,10 +361,64 @@ impl Binder<'_> {
         let scopes = std::iter::once(scope).chain(self.outer.iter().rev().map(|it| &**it));
         let found = scopes.enumerate().find_map(|(level, scope)| {
             let meaning = look_up(&names, scope)?;
-            Some(Reference { meaning, n_parts: parts.len(), is_outer: level > 0 })
+            let reference = Reference { meaning, n_parts: parts.len(), is_outer: level > 0 };
+            Some((reference, owner(&names, scope)))
         });
-        if let (Some(reference), Some(resolution)) = (found, self.recording()) {
+        // `f.x` is a parameter even beside a relation `f`, unless that has the column.
+        let is_column =
+            found.as_ref().is_some_and(|it| !matches!(it.0.meaning, Some(Meaning::System(_))));
+        if !is_column && self.note_parameter(parts, &names).is_some() {
+            return;
+        }
+        if let (Some((reference, owner)), Some(resolution)) = (found, self.recording()) {
             resolution.references.insert(first.span, reference);
+            resolution.owners.extend(owner.map(|it| (first.span, it)));
+        }
+    }
+
+    /// Records a name of a routine's parameter with its fields. Returns `None` for other names.
+    pub(super) fn note_parameter(&mut self, parts: &[Ident], names: &[String]) -> Option<()> {
+        self.recording()?;
+        let variables = self.routines.variables.as_ref()?;
+        let find = |names: &[String]| variables.program.variable(variables.scope?, names);
+        let (slot, n_parts) = find(names)?;
+        let number = (1..=slot + 1).find(|it| find(&[format!("${it}")]) == Some((slot, 1)))?;
+        let ty = variables.types.get(slot)?.ty;
+        self.recording()?.parameters.insert(parts[0].span, (number, n_parts));
+        self.recording()?.parameter_rows.extend(RowTypeId::of(ty).map(|it| (number, it)));
+        let _ = parts[n_parts..].iter().try_fold(ty, |ty, field| self.note_field(ty, field));
+        Some(())
+    }
+
+    /// Records a field of a named row type. Returns the type of the field.
+    pub(super) fn note_field(&mut self, row: TypeMod, name: &Ident) -> Option<TypeMod> {
+        let namespace = self.namespace;
+        let resolution = self.recording().filter(|_| name.span != Span::empty())?;
+        let id = RowTypeId::of(row)?;
+        let (number, field) = field_named(&namespace.catalog, id, &fold_ident(name))?;
+        resolution.fields.insert(name.span, (id, number));
+        Some(field.ty)
+    }
+
+    /// Records the row types of the calls in the only relation of `scope`, each with `n_after`.
+    pub(crate) fn note_function_rows(&mut self, scope: &Scope, rows: &[(TypeMod, usize)]) {
+        let (namespace, instance) =
+            (self.namespace, scope.relations.first().and_then(ScopeRelation::instance));
+        let (Some(resolution), Some(instance)) = (self.recording(), instance) else { return };
+        let rows = rows.iter().filter_map(|&(ty, n_after)| {
+            let id = RowTypeId::of(ty)?;
+            let numbers =
+                numbered_fields(&namespace.catalog, id).into_iter().map(|it| it.0).collect();
+            Some(FunctionRow { id, numbers, n_after })
+        });
+        resolution.function_rows.insert(instance, rows.collect());
+    }
+
+    /// Records the table, view, sequence or system relation of a name.
+    pub(crate) fn note_source(&mut self, name: &ObjectName) {
+        let namespace = self.namespace;
+        if let Some(resolution) = self.recording().filter(|_| name.span() != Span::empty()) {
+            resolution.sources.extend(Source::of(namespace, name).map(|it| (name.span(), it)));
         }
     }
 
@@ -318,7 +477,7 @@ impl Binder<'_> {
 fn from_relation(
     factor: &TableFactor,
     scope: &Scope,
-    namespace: &Namespace,
+    sources: &HashMap<Span, Source>,
 ) -> Option<FromRelation> {
     let written = match factor {
         // Without an alias, ROWS FROM has the name of its first function.
@@ -332,26 +491,20 @@ fn from_relation(
         TableFactor::UNNEST { .. } => vec!["unnest".to_owned()],
         _ => Vec::new(),
     };
-    let stored = match (factor, written.as_slice()) {
-        (TableFactor::Table { args: None, .. }, [.., schema, name]) => Some((schema, name)),
+    let stored = match factor {
+        TableFactor::Table { name, args: None, .. } => sources.get(&name.span()),
         _ => None,
     };
     let (schema, name) = match alias_of(factor) {
         Some(alias) => (None, fold_ident(&alias.name)),
-        None => (stored.map(|(schema, _)| schema), written.last()?.clone()),
+        None => (stored.map(|it| &it.schema), written.last()?.clone()),
     };
     let is_it = |relation: &&ScopeRelation| {
         relation.name == name
             && (schema.is_none() || relation.schema.is_none() || relation.schema.as_ref() == schema)
     };
     let relation = scope.relations.iter().rfind(is_it)?;
-    let source =
-        stored.and_then(|(schema, name)| match namespace.relation(Some(schema), name)? {
-            Relation::Table(table) => Some(table.descriptor.oid),
-            Relation::View(view) => Some(view.oid),
-            Relation::Sequence(sequence) => Some(sequence.oid),
-            Relation::System(_) => None,
-        });
+    let source = stored.and_then(|it| it.oid);
     let columns = relation.columns.iter().map(|column| {
         let position = first_column(&column.expr)?.position;
         Some(FromColumn { position, name: column.name.clone(), ty: column.expr.ty })
@@ -386,6 +539,14 @@ fn look_up(names: &[String], scope: &Scope) -> Option<Option<Meaning>> {
     Some(in_columns(&relation.columns).unwrap_or_else(|| relation.instance().map(Meaning::System)))
 }
 
+/// Returns the name of the relation that has a column, or whose whole row the name is.
+fn owner(names: &[String], scope: &Scope) -> Option<String> {
+    let (name, qualifier) = names.split_last()?;
+    let has_column = |it: &&ScopeRelation| it.columns.iter().any(|it| it.name == *name);
+    let by_column = || scope.relations.iter().find(has_column).map(|it| &it.name);
+    Some(qualifier.last().or_else(by_column).unwrap_or(name).clone())
+}
+
 fn meaning_of(expr: &TypedExpr) -> Option<Meaning> {
     let first = first_column(expr)?;
     Some(match &expr.kind {
@@ -407,9 +568,22 @@ fn first_column(expr: &TypedExpr) -> Option<ColumnId> {
 }
 
 impl Binder<'_> {
-    pub(super) fn note_routine(&mut self, name: &ObjectName, routine: Oid) {
+    pub(super) fn note_routine(
+        &mut self,
+        name: &ObjectName,
+        oid: Oid,
+        given: &[SqlType],
+        declared: &[ArgType],
+    ) {
         if let Some(resolution) = self.recording() {
-            resolution.routines.insert(sqlparser::ast::Spanned::span(name), routine);
+            let wanted = given.iter().zip(declared).map(|(given, declared)| match declared {
+                ArgType::Type(ty) => *ty,
+                _ => *given,
+            });
+            resolution.routines.insert(
+                name.span(),
+                CalledRoutine { oid, given: given.to_vec(), wanted: wanted.collect() },
+            );
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Rewrites stored SQL so that it keeps its meaning, and lists the objects that it uses.
 //!
-//! A view is stored as text and bound whenever it is read. By then its tables may have more
-//! columns, and the reader may have another search path or DateStyle. So the stored text leaves
-//! nothing open:
+//! Views, policies, SQL-standard bodies and parameter defaults are stored as text. When that is
+//! read, its tables may have more columns, and the reader may have another search path or
+//! DateStyle. So the stored text leaves nothing open:
 //!
 //! ```text
 //!   SELECT * FROM a NATURAL JOIN b WHERE v = 'ok'::mood AND d > '1/2/26'
@@ -17,33 +17,39 @@ use std::{
     collections::{BTreeSet, HashSet},
     convert::Infallible,
     ops::ControlFlow,
+    sync::Arc,
 };
 
-use cortex_shard_api::{Oid, SqlType, TypeMod, value::ValueSettings};
+use cortex_shard_api::{
+    Oid, SqlType, TypeMod,
+    value::{ValueSettings, row_type::RowTypeId},
+};
 use cortex_sql_parser::{parse_stored_expr, parse_stored_query, print_expr, print_query, walk};
 use sqlparser::{
     ast::{
         AccessExpr, DataType, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
         GroupByExpr, Ident, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem,
-        SelectItemQualifiedWildcardKind, SetExpr, Spanned, TableFactor, Value, ValueWithSpan,
-        VisitorMut,
+        SelectItemQualifiedWildcardKind, SetExpr, Spanned, Statement, TableFactor, Value,
+        ValueWithSpan, VisitMut, VisitorMut,
     },
     keywords::ALL_KEYWORDS,
+    tokenizer::Span,
 };
 
 use self::{
     constants::Constants,
-    from_names::{FromClause, Names, Taken},
+    from_names::{FromClause, Names, Renaming, Taken},
 };
 use super::{
-    Clause,
+    Binder, Clause, TypedExpr,
+    definition::Definition,
     names::{fold_ident, stand_in},
-    qualify::qualify,
     records::expanded_row,
     resolution::{
         ColumnId, FromRelation, Meaning, Resolution, address, name_parts, untyped_string,
     },
     user_types::value_alone,
+    write::is_write,
 };
 use crate::{
     PlanError,
@@ -52,7 +58,7 @@ use crate::{
         deparse::{identifier, relation_parts},
         dependencies::Object,
     },
-    query::output::column_name,
+    query::{output::column_name, parts::has_writes_in_with},
 };
 
 /// Constants and type names.
@@ -60,6 +66,10 @@ mod constants;
 
 /// Names of relations and columns.
 mod from_names;
+
+mod calls;
+mod fields;
+mod writes;
 
 pub(crate) use self::{
     constants::reads_clock,
@@ -75,52 +85,99 @@ pub(crate) struct Change<'a> {
     pub settings: &'a ValueSettings,
     /// The version that the new text is written for.
     pub after: &'a Catalog,
-    /// True if the text is stored already. Constants such as `'today'` then stay as they are:
-    /// an earlier release stored them, and reads the clock at each use.
-    pub is_stored: bool,
+    /// The definition, if the text is stored already. Constants such as `'today'` then stay as they
+    /// are: an earlier release stored them, and reads the clock at each use.
+    pub stored: Option<&'a Definition>,
 }
 
 /// Stored SQL and the objects that it uses.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SpelledOut {
     pub sql: String,
     /// The relations that it reads, ascending.
     pub relations: Vec<Oid>,
     pub uses: Vec<Object>,
+    /// The types of `uses` that the text names. The others are the types of constants.
+    pub named_types: Vec<Object>,
+    /// The routine of each call, in a fixed order.
+    pub calls: Vec<Oid>,
     pub output_types: Vec<SqlType>,
     /// The error for a `regclass` constant that names no relation.
     pub unresolved: Option<PlanError>,
 }
 
-impl Change<'_> {
+impl SpelledOut {
+    /// Adds the objects of another text of the same definition, and returns that text.
+    pub fn merge(&mut self, other: SpelledOut) -> String {
+        self.uses.extend(other.uses);
+        self.uses.sort_unstable();
+        self.uses.dedup();
+        self.named_types.extend(other.named_types);
+        self.calls.extend(other.calls);
+        self.unresolved = self.unresolved.take().or(other.unresolved);
+        other.sql
+    }
+}
+
+impl<'a> Change<'a> {
+    /// Returns the change that resolves a new text as the session does.
+    pub fn creating(namespace: &'a Namespace, settings: &'a ValueSettings) -> Change<'a> {
+        Change { before: namespace, settings, after: &namespace.catalog, stored: None }
+    }
+
+    pub fn enter(&self, binder: &mut Binder<'_>) {
+        binder.routines.definition = self.stored.cloned().map(Arc::new);
+    }
+
     /// Rewrites the query of a view.
-    pub fn query(&self, mut query: Query) -> Result<SpelledOut, PlanError> {
-        let relations = qualify(self.before, &mut query);
+    pub fn query(&self, query: &Query) -> Result<SpelledOut, PlanError> {
         // In the printed text, each name has a source position of its own.
-        let sql = print_query(&query);
+        let sql = print_query(query);
         let mut query = parse_stored_query(&sql)?;
-        let resolution = Resolution::of_query(self.before, self.settings, &sql, &query)?;
-        let mut speller = Speller::new(self, &resolution);
-        let ControlFlow::Continue(()) = walk::visit_mut(&mut query, &mut speller);
-        let Constants { mut uses, unresolved, .. } = speller.constants;
-        uses.extend(relations.iter().copied().map(Object::Relation));
-        for table in &resolution.grouped_by_key {
-            let key = self.before.catalog.tables.get(table).and_then(|it| it.primary_key_oids);
-            uses.extend(key.map(|(constraint, _)| Object::Constraint(*table, constraint)));
-        }
-        let (sql, uses) = (print_query(&query), uses.into_iter().collect());
-        Ok(SpelledOut { sql, relations, uses, output_types: resolution.output_types, unresolved })
+        let resolution =
+            Resolution::of_query(self.before, self.settings, &sql, &query, self.stored)?;
+        let spelled = Speller::new(self, &resolution).rewrite(&mut query);
+        Ok(SpelledOut { sql: print_query(&query), ..spelled })
+    }
+
+    /// Rewrites an expression that reads no relation.
+    pub fn expression(
+        &self,
+        sql: &str,
+        bind: impl FnOnce(&mut Binder<'_>, &Expr) -> Result<TypedExpr, PlanError>,
+    ) -> Result<SpelledOut, PlanError> {
+        let mut expr = Box::new(parse_stored_expr(sql)?);
+        let resolution = Resolution::record(self.before, self.settings, sql, |binder| {
+            self.enter(binder);
+            bind(binder, &expr).map(drop)
+        })?;
+        let spelled = Speller::new(self, &resolution).rewrite(&mut expr);
+        Ok(SpelledOut { sql: print_expr(&expr), ..spelled })
     }
 
     /// Rewrites a check of a domain whose values have type `base`.
     pub fn domain_check(&self, sql: &str, base: TypeMod) -> Result<String, PlanError> {
-        let mut expr = Box::new(parse_stored_expr(sql)?);
-        let resolution = Resolution::record(self.before, self.settings, sql, |binder| {
-            binder.bind_predicate(&expr, &value_alone(&stand_in(0, base)), Clause::Check).map(drop)
-        })?;
+        let scope = value_alone(&stand_in(0, base));
+        Ok(self
+            .expression(sql, |binder, expr| binder.bind_predicate(expr, &scope, Clause::Check))?
+            .sql)
+    }
+
+    /// Rewrites a statement of a routine in place. `returns` is the row type of the routine's result.
+    pub fn statement(
+        &self,
+        statement: &mut Statement,
+        mut resolution: Resolution,
+        returns: Option<RowTypeId>,
+    ) -> SpelledOut {
+        if !matches!(statement, Statement::Query(query) if !is_write(query) && !has_writes_in_with(query))
+        {
+            resolution.attach_to(statement);
+        }
         let mut speller = Speller::new(self, &resolution);
-        let ControlFlow::Continue(()) = walk::visit_mut(&mut expr, &mut speller);
-        Ok(print_expr(&expr))
+        speller.result_star =
+            returns.and_then(|row_type| speller.star_of_result(statement, row_type));
+        speller.rewrite(statement)
     }
 }
 
@@ -153,6 +210,11 @@ struct Speller<'a> {
     levels: Vec<Level<'a>>,
     /// For each enclosing SELECT: whether it added a level.
     selects: Vec<bool>,
+    /// The target of each enclosing statement, innermost last. A query has none.
+    targets: Vec<Option<writes::Target>>,
+    calls: Vec<Oid>,
+    /// The position of a star that is not expanded: see `star_of_result`.
+    result_star: Option<Span>,
 }
 
 impl<'a> Speller<'a> {
@@ -167,14 +229,58 @@ impl<'a> Speller<'a> {
         Speller {
             resolution,
             after: change.after,
-            constants: Constants { change, uses: BTreeSet::new(), unresolved: None },
+            constants: Constants {
+                change,
+                uses: BTreeSet::new(),
+                named_types: Vec::new(),
+                unresolved: None,
+            },
             names: Names::default(),
             column_names,
             has_outer_merged: references
                 .any(|it| it.is_outer && matches!(it.meaning, Some(Meaning::Merged { .. }))),
             levels: Vec::new(),
             selects: Vec::new(),
+            targets: Vec::new(),
+            calls: Vec::new(),
+            result_star: None,
         }
+    }
+
+    /// Rewrites the tree that was resolved. The caller prints it.
+    fn rewrite(mut self, tree: &mut impl VisitMut) -> SpelledOut {
+        let ControlFlow::Continue(()) = walk::visit_mut(tree, &mut self);
+        let Constants { change, mut uses, named_types, unresolved } = self.constants;
+        let relations: BTreeSet<Oid> =
+            self.resolution.sources.values().filter_map(|it| it.oid).collect();
+        uses.extend(relations.iter().copied().map(Object::Relation));
+        for table in &self.resolution.grouped_by_key {
+            let key = change.before.catalog.tables.get(table).and_then(|it| it.primary_key_oids);
+            uses.extend(key.map(|(constraint, _)| Object::Constraint(*table, constraint)));
+        }
+        SpelledOut {
+            sql: String::new(),
+            relations: relations.into_iter().collect(),
+            uses: uses.into_iter().collect(),
+            named_types,
+            calls: self.calls,
+            output_types: self.resolution.output_types.clone(),
+            unresolved,
+        }
+    }
+
+    fn before(&self) -> &'a Catalog {
+        &self.constants.change.before.catalog
+    }
+
+    /// Returns the qualified name that a relation has now.
+    fn current_name(&self, written: &ObjectName) -> Option<ObjectName> {
+        let source = self.resolution.sources.get(&written.span())?;
+        let (schema, name) = match source.oid.and_then(|it| relation_parts(self.after, it)) {
+            Some((schema, name)) => (&self.after.schemas.get(&schema)?.name, name),
+            None => (&source.schema, name_parts(written).pop()?),
+        };
+        Some(vec![in_front(schema), identifier(&name)].into())
     }
 
     fn inner_level(&self) -> Level<'a> {
@@ -185,18 +291,23 @@ impl<'a> Speller<'a> {
         Level { taken, ..Level::default() }
     }
 
+    /// Names the items of a FROM clause, and makes `level` the innermost one.
+    fn enter_level(&mut self, mut level: Level<'a>, clause: FromClause<'_>) -> Renaming {
+        let renaming = clause.choose(&mut level.taken, &self.column_names, &mut self.names);
+        self.constants.uses.extend(&renaming.reads);
+        let (items, relations) = (renaming.items.iter(), &self.resolution.relations);
+        level.relations =
+            items.filter_map(|(at, name)| Some((relations.get(at)?, name.clone()))).collect();
+        self.levels.push(level);
+        renaming
+    }
+
     /// Names the FROM items of a SELECT, expands its stars and fixes its output names.
     fn enter_select(&mut self, select: &mut Select, order_by: Option<&mut OrderBy>) {
-        let mut level = Level { select: Some(address(&*select)), ..self.inner_level() };
-        let clause = FromClause::new(&select.from, self.resolution, self.after);
-        let renaming = clause.choose(&mut level.taken, &self.column_names, &mut self.names);
+        let level = Level { select: Some(address(&*select)), ..self.inner_level() };
+        let renaming =
+            self.enter_level(level, FromClause::new(&select.from, self.resolution, self.after));
         select.from.iter_mut().for_each(|item| renaming.apply(item));
-        self.constants.uses.extend(renaming.reads);
-        let items = renaming.items.into_iter();
-        let relations = &self.resolution.relations;
-        level.relations =
-            items.filter_map(|(at, name)| Some((relations.get(&at)?, name))).collect();
-        self.levels.push(level);
         let outputs = self.fix_outputs(&mut select.projection);
         // A star that is not expanded leaves the ordinals unknown.
         if outputs.len() < select.projection.len() {
@@ -246,9 +357,11 @@ impl<'a> Speller<'a> {
                 SelectItem::Wildcard(ref star) | SelectItem::QualifiedWildcard(_, ref star) => {
                     let columns = self.resolution.stars.get(&star.wildcard_token.0.span);
                     names.extend(columns.into_iter().flatten().map(|(name, _)| name.clone()));
-                    let items = columns.and_then(|columns| {
+                    let is_kept = self.result_star == Some(star.wildcard_token.0.span);
+                    let items = columns.filter(|_| !is_kept).and_then(|columns| {
                         let items = columns.iter().map(|(name, meaning)| {
-                            Some(aliased(self.reference((*meaning)?, name)?, name))
+                            let column = meaning.and_then(|it| self.reference(it, name));
+                            Some(aliased(column.or_else(|| self.returned_column(name))?, name))
                         });
                         items.collect::<Option<Vec<_>>>()
                     });
@@ -311,6 +424,9 @@ impl<'a> Speller<'a> {
 
     /// Rewrites a column reference. Returns `None` if `parts` is no complete reference.
     fn column(&mut self, parts: &[Ident]) -> Option<Expr> {
+        if let Some(expr) = self.parameter(parts).or_else(|| self.target_reference(parts)) {
+            return Some(expr);
+        }
         let found = self.resolution.references.get(&parts.first()?.span)?;
         let meaning = found.meaning.filter(|_| found.n_parts == parts.len())?;
         self.reference(meaning, &fold_ident(parts.last()?))
@@ -357,11 +473,16 @@ impl<'a> Speller<'a> {
     fn rename_relation(&self, name: &mut ObjectName) {
         if let Some((_, current)) = self.relation(name) {
             *name = vec![in_front(current)].into();
+        } else if let Some(current) = name_parts(name).last().and_then(|it| self.target_name(it)) {
+            *name = vec![current].into();
         }
     }
 
     /// Returns the columns of `t.*` in a row constructor.
     fn fields(&mut self, name: &ObjectName) -> Option<Vec<Expr>> {
+        if let Some(fields) = self.parameter_fields(name) {
+            return Some(fields.into_iter().map(|it| it.1).collect());
+        }
         let relation = self.relation(name)?.0;
         self.columns_of(relation)
     }
@@ -435,7 +556,8 @@ impl<'a> Speller<'a> {
 
     fn constant(&mut self, value: &mut ValueWithSpan, ty: Option<TypeMod>) {
         if let (Some(ty), Some(text)) = (ty, untyped_string(&value.value))
-            && let Some(text) = self.constants.string(text, ty)
+            && let Some(text) =
+                self.reshape_constant(text, ty).or_else(|| self.constants.string(text, ty))
         {
             *value = Value::SingleQuotedString(text).with_empty_span();
         }
@@ -463,7 +585,12 @@ impl VisitorMut for Speller<'_> {
         ControlFlow::Continue(())
     }
 
-    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<Infallible> {
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<Infallible> {
+        if let SetExpr::Values(values) = &mut *query.body {
+            for row in &mut values.rows {
+                self.expand_rows(&mut row.content, |it| Some(it), |it| it);
+            }
+        }
         self.levels.pop();
         ControlFlow::Continue(())
     }
@@ -481,34 +608,57 @@ impl VisitorMut for Speller<'_> {
         if self.selects.pop() == Some(true) {
             self.levels.pop();
         }
-        let items = std::mem::take(&mut select.projection).into_iter().map(|item| match item {
-            SelectItem::ExprWithAlias { expr, alias }
-                if column_name(&expr) == fold_ident(&alias) =>
-            {
-                SelectItem::UnnamedExpr(expr)
-            }
-            other => other,
-        });
-        select.projection = items.collect();
+        self.expand_row_items(&mut select.projection);
+        drop_implied_aliases(&mut select.projection);
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<Infallible> {
+        self.enter_write(statement);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<Infallible> {
+        self.leave_write(statement);
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<Infallible> {
+        if let Some(current) = self.current_name(name) {
+            *name = current;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Infallible> {
+        self.table_call(factor);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+        self.expand_constructor(expr);
+        if let Expr::Function(function) = expr
+            && let FunctionArguments::List(list) = &mut function.args
+        {
+            self.call(&mut function.name, &mut list.args);
+        }
+        if let Expr::Cast { expr: row, data_type, .. } = expr
+            && !self.resolution.cast_rows.contains(&address(&**row))
+            && let Some(row_type) = self.constants.type_name(data_type).and_then(RowTypeId::of)
+        {
+            self.reshape_row(row, row_type);
+        }
         ControlFlow::Continue(())
     }
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Infallible> {
-        let source = self.resolution.relation(factor).and_then(|relation| relation.source);
-        if let TableFactor::Table { name, .. } | TableFactor::Function { name, .. } = factor {
-            self.routine(name);
-        }
-        if let TableFactor::Table { name, .. } = factor
-            && let Some((schema, current)) = source.and_then(|it| relation_parts(self.after, it))
-            && let Some(schema) = self.after.schemas.get(&schema)
-        {
-            *name = vec![in_front(&schema.name), identifier(&current)].into();
-        }
         if let TableFactor::Table { alias: Some(alias), .. }
         | TableFactor::Function { alias: Some(alias), .. } = factor
         {
             let types = alias.columns.iter_mut().filter_map(|it| it.data_type.as_mut());
-            types.for_each(|ty| self.constants.type_name(ty));
+            for ty in types {
+                self.constants.type_name(ty);
+            }
         }
         ControlFlow::Continue(())
     }
@@ -516,9 +666,15 @@ impl VisitorMut for Speller<'_> {
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
         let mut replacement = None;
         match expr {
+            Expr::Identifier(ident)
+                if let Some(&(id, number)) = self.resolution.fields.get(&ident.span) =>
+            {
+                replacement = self.field(id, number).map(Expr::Identifier)
+            }
             Expr::Identifier(ident) => replacement = self.column(std::slice::from_ref(ident)),
             Expr::CompoundIdentifier(parts) => replacement = self.column(parts),
             Expr::CompoundFieldAccess { root, access_chain } => {
+                self.parameter_in_front(root, access_chain);
                 let is_column = self.column_with_fields(root, access_chain).is_some();
                 if is_column && access_chain.is_empty() {
                     replacement = Some(Expr::clone(root));
@@ -527,7 +683,6 @@ impl VisitorMut for Speller<'_> {
             Expr::QualifiedWildcard(name, _) => self.rename_relation(name),
             Expr::Tuple(items) => self.expand_items(items),
             Expr::Function(function) => {
-                self.routine(&mut function.name);
                 if let FunctionArguments::List(list) = &mut function.args {
                     self.star_arguments(&mut list.args, name_parts(&function.name) == ["row"]);
                 }
@@ -538,7 +693,6 @@ impl VisitorMut for Speller<'_> {
             {
                 *data_type = DataType::Custom(vec![Ident::new("record")].into(), Vec::new());
             }
-            Expr::Cast { data_type, .. } => self.constants.type_name(data_type),
             Expr::TypedString(literal) => {
                 self.constants.type_name(&mut literal.data_type);
                 let ty = self.resolution.constant_type(&literal.value);
@@ -562,16 +716,13 @@ impl VisitorMut for Speller<'_> {
     }
 }
 
-impl Speller<'_> {
-    /// Gives the call of a user's routine its schema and its current name.
-    fn routine(&mut self, name: &mut ObjectName) {
-        let routine =
-            self.resolution.routines.get(&name.span()).and_then(|it| self.after.routines.get(it));
-        if let Some((routine, schema)) =
-            routine.and_then(|it| Some((it, self.after.schemas.get(&it.schema)?)))
-        {
-            self.constants.uses.insert(Object::Routine(routine.oid));
-            *name = vec![in_front(&schema.name), identifier(&routine.name)].into();
+/// Removes the aliases that repeat the name that a column has anyway.
+fn drop_implied_aliases(items: &mut Vec<SelectItem>) {
+    let plain = std::mem::take(items).into_iter().map(|item| match item {
+        SelectItem::ExprWithAlias { expr, alias } if column_name(&expr) == fold_ident(&alias) => {
+            SelectItem::UnnamedExpr(expr)
         }
-    }
+        other => other,
+    });
+    *items = plain.collect();
 }

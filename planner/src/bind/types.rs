@@ -475,6 +475,7 @@ impl Binder<'_> {
         }
         if ty.names_object() || ty == SqlType::Void {
             // Names are looked up by the session when the statement runs.
+            let literal = self.stored_object_name(&literal, to.ty).map_or(literal, Into::into);
             let arg = TypedExpr::literal(Datum::Text(literal), SqlType::Text).at(position);
             let kind = Kind::Cast { arg: Box::new(arg), explicit: true };
             return Ok(TypedExpr::new(kind, to).at(position));

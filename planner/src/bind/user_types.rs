@@ -13,6 +13,7 @@ use sqlparser::ast::{
 use super::{
     Binder, Clause, Scope, TypedExpr,
     collation::Collated,
+    definition::Definition,
     names::{ScopeColumn, ScopeRelation, fold_ident},
     repeated::Repeated,
     typed::Kind,
@@ -27,6 +28,8 @@ use crate::{
 impl Binder<'_> {
     /// A type as a statement names it, and its OID if it is a domain or an array of one.
     pub(crate) fn named_type(&self, ty: &DataType) -> Result<(TypeMod, Option<Oid>), PlanError> {
+        let stored = self.definition().and_then(|it| it.qualified_type(self.namespace, ty));
+        let ty = stored.as_ref().unwrap_or(ty);
         let error = match data_type(ty) {
             Ok(ty) => return Ok((ty, None)),
             Err(error) => error,
@@ -88,9 +91,14 @@ impl Binder<'_> {
             let args = vec![is_there, text(level.reported_as)];
             conditions.push(self.call("domain_not_null", args, None, Clause::Select)?);
         }
+        let schema =
+            self.namespace.catalog.types.get(&level.oid).map_or(Oid::INVALID, |it| it.schema);
         for check in &level.domain.checks {
-            let holds =
-                self.bind_predicate(&parsed(&check.sql)?, &value_alone(value), Clause::Check)?;
+            let (expr, scope) = (parsed(&check.sql)?, value_alone(value));
+            let holds = self
+                .in_definition(Definition::of_domain_check(schema, &check.expr), |it| {
+                    it.apart(|it| it.bind_predicate(&expr, &scope, Clause::Check))
+                })?;
             let args = vec![holds, text(level.reported_as), text(&check.name)];
             conditions.push(self.call("domain_check", args, None, Clause::Select)?);
         }

@@ -124,6 +124,7 @@ impl Binder<'_> {
             }
         }
         if let Some(row) = self.bind_variable(std::slice::from_ref(&name)) {
+            ident.and_then(|it| self.note_parameter(std::slice::from_ref(it), &[name]));
             return row;
         }
         let message = format!("missing FROM-clause entry for table \"{name}\"");

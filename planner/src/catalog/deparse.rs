@@ -1,6 +1,6 @@
 //! Typed expressions and definitions as SQL text, the way PostgreSQL prints them.
 
-use std::{borrow::Cow, cell::Cell, collections::HashMap, sync::LazyLock};
+use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
 
 use cortex_functions::registry;
 use cortex_shard_api::{
@@ -16,7 +16,10 @@ pub use self::index::{
     IndexPart, include_clause, index_column_name, index_columns, index_definition, index_key,
     index_key_list,
 };
-pub use self::view::{ViewFormat, identifier, parse_view, print_view, view_definition};
+pub use self::names::{with_schemas, with_search_path};
+pub use self::view::{
+    ViewFormat, identifier, parse_view, print_scalar_condition, print_view, view_definition,
+};
 use super::{Catalog, ColumnDefault, Deferral, Table, UserType};
 
 /// Bound expressions.
@@ -47,22 +50,10 @@ mod index;
 /// Views.
 mod view;
 
+pub(crate) mod names;
+
 /// Begins a column name that is printed as it is. No identifier contains the character.
 const VERBATIM: char = '\0';
-
-thread_local! {
-    /// Whether operators of extensions are named with their schema.
-    static NAMES_SCHEMAS: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Runs `work` so that it prints names for a session without `public` in its search path, such as a
-/// dump or a restore.
-pub fn with_schemas<T>(names_schemas: bool, work: impl FnOnce() -> T) -> T {
-    let before = NAMES_SCHEMAS.replace(names_schemas);
-    let done = work();
-    NAMES_SCHEMAS.set(before);
-    done
-}
 
 /// An operator, and whether an extension has it.
 #[derive(Clone, Copy)]
@@ -146,7 +137,7 @@ fn operator_of(function: &str) -> Option<OperatorName> {
 }
 
 fn spelled(operator: OperatorName) -> Cow<'static, str> {
-    match operator.is_of_extension && NAMES_SCHEMAS.get() {
+    match operator.is_of_extension && !names::extension_prefix().is_empty() {
         true => format!("OPERATOR(public.{})", operator.name).into(),
         false => operator.name.into(),
     }
@@ -161,26 +152,18 @@ fn quote_function(name: &str) -> String {
     }
 }
 
-/// Returns a user relation's name, qualified unless it is in `public`. Returns the OID as text if
+/// Returns a user relation's name for the reader's search path. Returns the OID as text if
 /// the relation does not exist.
 pub fn relation_name(catalog: &Catalog, oid: Oid) -> String {
     match relation_parts(catalog, oid) {
-        Some((schema, name)) => qualified(catalog, schema, &name),
+        Some((schema, name)) => names::relation(catalog, schema, &name),
         None => oid.to_string(),
     }
 }
 
-/// Returns a user-defined type's name, qualified unless it is in `public`.
+/// Returns a user-defined type's name for the reader's search path.
 pub fn user_type_name(catalog: &Catalog, ty: &UserType) -> String {
-    qualified(catalog, ty.schema, &ty.name)
-}
-
-/// Every database has a schema `public`.
-fn qualified(catalog: &Catalog, schema: Oid, name: &str) -> String {
-    match catalog.schemas.get(&schema).filter(|schema| schema.name != "public") {
-        Some(schema) => format!("{}.{}", quote(&schema.name), quote(name)),
-        None => quote(name),
-    }
+    names::user_type(catalog, ty.schema, &ty.name)
 }
 
 /// Schema and name of a user's relation or index.

@@ -1,11 +1,16 @@
-//! Binds the stored query of a view, to find the objects that it uses or to follow a rename.
+//! Binds stored SQL, to find the objects that it uses or to follow a rename.
 
 use cortex_shard_api::value::ValueSettings;
 
-use super::{Catalog, Namespace, View, deparse::parse_view, dependencies::Object};
+use super::{
+    Catalog, Namespace, View, deparse::parse_view, dependencies::Object, routines::Routine,
+};
 use crate::{
     PlanError,
-    bind::spelled_out::{Change, SpelledOut},
+    bind::{
+        definition::Definition,
+        spelled_out::{Change, SpelledOut},
+    },
 };
 
 /// Resolves the query of a view in `before`, and rewrites it for `after`.
@@ -15,12 +20,37 @@ pub(crate) fn spelled_out(
     settings: &ValueSettings,
     after: &Catalog,
 ) -> Result<SpelledOut, PlanError> {
+    let query = parse_view(&view.sql)?;
+    following(&Definition::of_view(view), before, settings, after, |change| change.query(&query))
+}
+
+/// Resolves the defaults and the body of a routine in `before`, and rewrites them for `after`.
+pub(crate) fn spelled_out_routine(
+    routine: &Routine,
+    before: &Namespace,
+    settings: &ValueSettings,
+    after: &Catalog,
+) -> Result<(Routine, SpelledOut), PlanError> {
+    following(&Definition::of_routine(routine), before, settings, after, |change| {
+        change.routine(routine)
+    })
+}
+
+/// Runs `work` with the change that takes a stored text from one catalog version to another.
+pub(crate) fn following<T>(
+    definition: &Definition,
+    before: &Namespace,
+    settings: &ValueSettings,
+    after: &Catalog,
+    work: impl FnOnce(&Change<'_>) -> T,
+) -> T {
     let settings = &ValueSettings { enums: before.catalog.enums.clone(), ..settings.clone() };
-    // Earlier releases left some names to the reader's search path.
-    let mut before = before.clone();
-    before.search_path.extend(before.catalog.schemas.get(&view.schema).map(|it| it.name.clone()));
-    before.search_path.push("public".to_owned());
-    Change { before: &before, settings, after, is_stored: true }.query(*parse_view(&view.sql)?)
+    work(&Change {
+        before: &definition.namespace(before),
+        settings,
+        after,
+        stored: Some(definition),
+    })
 }
 
 /// Returns the objects that a view uses. The query of an earlier release is bound for this.

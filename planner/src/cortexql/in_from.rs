@@ -16,7 +16,7 @@ use sqlparser::ast::{
 use super::{Context, DEFAULT_KEYSPACE, Lowered, lower, verb, wants_default_keyspace};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{names::fold_ident, qualify::qualify, write::is_write},
+    bind::{names::fold_ident, resolution::Source, write::is_write},
 };
 
 /// The function that takes a statement of CortexQL.
@@ -148,7 +148,17 @@ fn query(part: Span, context: &Context<'_>) -> Result<Box<Query>, PlanError> {
     };
     match lowered {
         Some(Statement::Query(mut query)) if !is_write(&query) => {
-            qualify(context.namespace, &mut query);
+            let _: ControlFlow<()> = walk::relations_mut(&mut query, |name| {
+                if let (1, Some(source)) = (name.0.len(), Source::of(context.namespace, name)) {
+                    name.0.insert(
+                        0,
+                        sqlparser::ast::ObjectNamePart::Identifier(
+                            crate::catalog::deparse::identifier(&source.schema),
+                        ),
+                    );
+                }
+                ControlFlow::Continue(())
+            });
             Ok(query)
         }
         _ => Err(PlanError::unsupported(
@@ -172,7 +182,10 @@ fn syntax_error(error: &SyntaxError, source: &str) -> PlanError {
 }
 
 /// Replaces the calls by subqueries in a query that will be stored.
-pub(crate) fn expand(query: &mut Query, context: &Context<'_>) -> Result<(), PlanError> {
+pub(crate) fn expand(
+    query: &mut impl sqlparser::ast::VisitMut,
+    context: &Context<'_>,
+) -> Result<(), PlanError> {
     struct Expander<'a>(&'a Context<'a>);
     impl VisitorMut for Expander<'_> {
         type Break = PlanError;

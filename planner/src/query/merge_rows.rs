@@ -65,6 +65,7 @@ impl Binder<'_> {
         let n_own = scope.visible.len();
         let FromItem { plan, scope } =
             self.right_join(FromItem { plan, scope }, &merge.source, &merge.on)?;
+        self.note_factor(&merge.source, &scope);
         let mut not_matched = scope.clone();
         not_matched.relations.remove(0);
         not_matched.visible.drain(..n_own);

@@ -83,6 +83,8 @@ pub struct Program {
     pub prints_strict_parameters: Option<bool>,
     /// True if the body is written in SQL.
     pub is_sql: bool,
+    /// The routine, if its body has no quotes. The names in such a body are already resolved.
+    pub resolved_in: Option<cortex_shard_api::Oid>,
 }
 
 #[derive(Clone, Debug)]

@@ -389,7 +389,12 @@ async fn fill_table(
     let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
     let mut values = Vec::new();
     match origin {
-        Origin::Catalog => binder.is_stored_query = true,
+        Origin::Catalog => namespace
+            .catalog
+            .views
+            .get(&created)
+            .into_iter()
+            .for_each(|view| binder.enter_view(view)),
         Origin::Statement(Some(lent)) => {
             (binder.routines.variables, values) = (Some(lent.variables), lent.values)
         }

@@ -94,8 +94,9 @@ fn is_outdated(table: &TableDescriptor, index: &IndexDescriptor) -> bool {
 fn renewal(catalog: &Catalog, table: &Table, position: usize) -> String {
     let index = &table.descriptor.indexes[position];
     let name = format!("{}.{}", quote(&table.descriptor.schema), quote(&index.name));
-    let definition =
-        deparse::index_definition(catalog, table, Some(position), IndexPart::default());
+    let definition = deparse::with_schemas(true, || {
+        deparse::index_definition(catalog, table, Some(position), IndexPart::default())
+    });
     let comment = CommentKey { class: class::RELATION, object: index.oid, column: 0 };
     let comment = catalog.comments.get(&comment).map_or(String::new(), |comment| {
         format!("; COMMENT ON INDEX {name} IS {}", quote_literal(comment))

@@ -20,19 +20,19 @@ impl Call<'_> {
                 let column = self.integer(1).unwrap_or(0).max(0) as usize;
                 let part = IndexPart { column, pretty: self.boolean(2) };
                 catalog.index(oid).map(|(table, position)| {
-                    deparse::with_schemas(!self.sees_public(), || {
+                    deparse::with_search_path(self.session.search_path(), || {
                         deparse::index_definition(&catalog, table, position, part)
                     })
                 })
             }
             "pg_get_constraintdef" => {
                 let name_of = |oid| relation_name(self.session, &catalog, oid).unwrap_or_default();
-                deparse::with_schemas(!self.sees_public(), || {
+                deparse::with_search_path(self.session.search_path(), || {
                     deparse::constraint_definition(&catalog, oid, self.boolean(1), &name_of)
                 })
             }
-            // The system relations already hold expressions as SQL text.
-            "pg_get_expr" => self.text(0).map(|text| self.with_names_in_sight(text)),
+            // The system relations already hold expressions as SQL text, for this search path.
+            "pg_get_expr" => self.text(0).map(str::to_owned),
             "pg_get_viewdef" => {
                 let oid = match self.text(0) {
                     Some(name) => relation_by_name(self.session, &split_name(name)?)?,
@@ -50,7 +50,7 @@ impl Call<'_> {
             "pg_get_ruledef" => return Ok(maybe_text(self.rule_text(oid, self.boolean(1)))),
             _ => None,
         };
-        Ok(maybe_text(definition.map(|text| self.with_types_in_sight(&text))))
+        Ok(maybe_text(definition))
     }
 
     fn view_text(&self, oid: Oid, format: ViewFormat) -> Option<String> {

@@ -25,8 +25,6 @@ mod routines;
 
 mod definitions;
 
-mod in_sight;
-
 mod privileges;
 
 mod sequences;

@@ -1,7 +1,11 @@
 //! The catalog functions for the user's routines and triggers.
 
 use cortex_planner::catalog::{
-    deparse::{routine as text_of, sql_body::with_printed_body, with_schemas},
+    deparse::{
+        routine as text_of,
+        sql_body::{with_printed_body, with_printed_defaults},
+        with_schemas, with_search_path,
+    },
     naming::split_qualified,
 };
 use cortex_shard_api::{Datum, Oid, ValueError, ValueErrorKind};
@@ -16,7 +20,7 @@ impl Call<'_> {
             || matches!(self.signature, "text(regproc)" | "text(regprocedure)")
             || matches!(name, "pg_function_is_visible" | "pg_get_triggerdef");
         let (oid, catalog) = (self.oid(0).filter(|_| is_about_routine)?, &self.session.catalog());
-        with_schemas(!self.sees_public(), || {
+        with_search_path(self.session.search_path(), || {
             if name == "pg_get_triggerdef" {
                 let (relation, trigger) = catalog.all_triggers().find(|it| it.1.oid == oid)?;
                 return Some(text(text_of::trigger_definition(
@@ -37,19 +41,20 @@ impl Call<'_> {
                     })
                 }
             };
-            let printed = || {
-                let namespace = describing_namespace(catalog.clone(), self.session.search_path());
-                with_printed_body(&namespace, &self.session.value_settings(), routine)
-            };
+            let namespace = || describing_namespace(catalog.clone(), self.session.search_path());
+            let printed =
+                || with_printed_body(&namespace(), &self.session.value_settings(), routine);
+            let header =
+                || with_printed_defaults(&namespace(), &self.session.value_settings(), routine);
             Some(match name {
-                "pg_get_function_arguments" => text(text_of::arguments(catalog, routine, true)),
+                "pg_get_function_arguments" => text(text_of::arguments(catalog, &header(), true)),
                 "pg_get_function_identity_arguments" => {
                     text(text_of::arguments(catalog, routine, false))
                 }
                 "pg_get_function_result" => maybe_text(text_of::result(catalog, routine)),
                 "pg_get_function_sqlbody" => maybe_text(text_of::sql_body(&printed())),
                 "pg_get_function_arg_default" => maybe_text(
-                    routine
+                    header()
                         .parameters
                         .get(usize::try_from(self.integer(1)? - 1).ok()?)?
                         .default

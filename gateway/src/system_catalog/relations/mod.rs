@@ -14,7 +14,9 @@ use arrow::{
     datatypes::{Schema, SchemaRef},
     record_batch::RecordBatch,
 };
-use cortex_planner::catalog::{Catalog, SystemRelation, SystemRelations};
+use cortex_planner::catalog::{
+    Catalog, SystemRelation, SystemRelations, deparse::with_search_path,
+};
 use cortex_shard_api::{Oid, ValueError, value::arrow::plan_field};
 use datafusion::{
     catalog::{Session, TableProvider, memory::MemorySourceConfig},
@@ -164,9 +166,12 @@ pub struct SystemCatalog {
     made: Arc<MadeRows>,
 }
 
-/// Cache of the batches built from one catalog version, by relation.
+/// A relation is cached for this many search paths. Each tenant may have a path of its own.
+const CACHED_PATHS_MAX: usize = 4;
+
+/// Cache of the batches built from one catalog version, by relation and search path.
 #[derive(Debug, Default)]
-pub struct MadeRows(Mutex<HashMap<(&'static str, &'static str), RecordBatch>>);
+pub struct MadeRows(Mutex<HashMap<(Oid, Vec<String>), RecordBatch>>);
 
 impl SystemCatalog {
     /// Creates the view of one session. Sessions with the same catalog version (the same `Arc`) may
@@ -238,20 +243,23 @@ impl SystemTable {
         let content = CONTENTS.get(&key).copied().unwrap_or(Content::Empty);
         let mut rows = Rows::new(self.facts, &self.catalog);
         let source = Source { catalog: &self.catalog, session: &*self.session };
+        let path = views::printing_path(self.facts.name, &source);
         match content {
             Content::Empty => {}
             Content::Live(view) => view.fill(&source, filters, &mut rows).await?,
-            Content::Session(fill) => fill(&source, &mut rows)?,
-            Content::Catalog(fill) if views::depends_on_search_path(self.facts.name, &source) => {
-                fill(&source, &mut rows)?;
-            }
+            Content::Session(fill) => with_search_path(path, || fill(&source, &mut rows))?,
             Content::Catalog(fill) => {
+                let key = (self.facts.oid, path.clone());
                 if let Some(batch) = self.made.0.lock().get(&key) {
                     return Ok(batch.clone());
                 }
-                fill(&source, &mut rows)?;
+                with_search_path(path, || fill(&source, &mut rows))?;
                 let batch = rows.finish(self.schema.clone())?;
-                self.made.0.lock().insert(key, batch.clone());
+                let mut made = self.made.0.lock();
+                if made.keys().filter(|it| it.0 == key.0).count() >= CACHED_PATHS_MAX {
+                    made.retain(|it, _| it.0 != key.0);
+                }
+                made.insert(key, batch.clone());
                 return Ok(batch);
             }
         }

@@ -2,15 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use cortex_planner::{
-    bind::{ddl::plan::DdlBinder, ddl_binder::StatementBinder},
-    catalog::{
-        Catalog, Namespace, Table,
-        deparse::{self, ViewFormat},
-        edit::{EVERYBODY, class},
-        security::{
-            Acl, AclItem, PolicyCommand, PolicyCondition, Privileges, Securable, SecurableKind,
-        },
+use cortex_planner::catalog::{
+    Catalog, Namespace, Table,
+    deparse::{self, ViewFormat},
+    edit::{EVERYBODY, class},
+    security::{
+        Acl, AclItem, PolicyCommand, PolicyCondition, Privileges, Securable, SecurableKind,
     },
 };
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, value::ValueSettings};
@@ -184,12 +181,8 @@ fn condition_text(
     let query = deparse::parse_view(&condition.sql).ok()?;
     let SetExpr::Select(select) = &*query.body else { return None };
     let selection = select.selection.as_ref()?;
-    if let Ok(expr) = (StatementBinder { settings }).check(namespace, table, selection) {
-        let columns = deparse::column_names(table);
-        return Some(
-            deparse::Deparser { catalog: &namespace.catalog, columns: &columns, pretty: false }
-                .top(&expr),
-        );
+    if let Some(text) = deparse::print_scalar_condition(namespace, settings, table, condition) {
+        return Some(text);
     }
     let printed =
         deparse::print_view(namespace, settings, &condition.as_view(table), ViewFormat::default());
@@ -209,7 +202,7 @@ fn as_condition(clause: &str, table: &str) -> String {
     while let Some(next) = rest.chars().next() {
         if text.ends_with(['(', ' ', '['])
             && !open.contains(&true)
-            && let Some(column) = rest.strip_prefix(&prefix)
+            && let Some(column) = rest.strip_prefix(&prefix).filter(|it| !it.starts_with('*'))
         {
             rest = column;
         } else if let Some(line) = rest.strip_prefix("\n        ") {

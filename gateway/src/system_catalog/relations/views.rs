@@ -50,14 +50,31 @@ pub fn describing_namespace(catalog: Arc<Catalog>, search_path: Vec<String>) -> 
     Namespace { catalog, search_path, keyspace: String::new(), system: Arc::new(SystemColumns) }
 }
 
-/// True if a relation has definitions of views that other sessions would see differently.
-pub(super) fn depends_on_search_path(relation: &str, source: &Source<'_>) -> bool {
-    if !matches!(relation, "pg_views" | "pg_matviews" | "views" | "pg_policy" | "pg_policies") {
-        return false;
+/// Returns the search path for which a relation prints its definitions. Sessions with equal results
+/// can share the rows.
+pub(super) fn printing_path(relation: &str, source: &Source<'_>) -> Vec<String> {
+    let has_definitions = match relation {
+        "pg_type" => source
+            .catalog
+            .types
+            .values()
+            .any(|it| it.domain().is_some_and(|it| it.default.is_some())),
+        "pg_attrdef" | "pg_constraint" | "pg_index" | "pg_indexes" | "pg_trigger" => true,
+        "pg_views" | "pg_matviews" | "pg_policy" | "pg_policies" => true,
+        other => {
+            matches!(other, "check_constraints" | "columns" | "domains" | "triggers" | "views")
+        }
+    };
+    if !has_definitions {
+        return vec!["public".to_owned()];
     }
     let mut path = source.session.search_path();
     path.retain(|schema| source.catalog.schema_by_name(schema).is_some());
-    path != ["public"]
+    // Vector types and operator classes are found in every path, so only dumps need their schema.
+    if relation == "pg_indexes" && !path.is_empty() {
+        path.push("public".to_owned());
+    }
+    path
 }
 
 /// Returns a function that prints views for the session's search path.

@@ -13,17 +13,14 @@ use sqlparser::ast::{
     helpers::attached_token::AttachedToken,
 };
 
-use super::signature::{actual_type, arg_type, output_fields, parameter_types};
+use super::signature::{actual_type, arg_type, output_fields, parameter_types, precedes_built_ins};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
-        Binder, Clause, Scope, TypedExpr, names::fold_ident, resolution::name_parts, typed::Kind,
-        user_types::parsed,
+        Binder, Clause, Scope, TypedExpr, definition::Definition, names::fold_ident,
+        resolution::name_parts, typed::Kind, user_types::parsed,
     },
-    catalog::{
-        Namespace,
-        routines::{DeclaredType, ParameterMode, Routine, TRIGGER},
-    },
+    catalog::routines::{DeclaredType, ParameterMode, Routine, TRIGGER},
 };
 
 /// An argument as it is written.
@@ -95,6 +92,15 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
     })
 }
 
+/// Removes each candidate that needs more defaults than another with the same argument types. A
+/// stored call was unique, so such a candidate got its defaults later.
+fn drop_later_defaults(candidates: &mut Vec<Candidate>) {
+    let width = |it: &Candidate| it.routine.passed().count();
+    let all: Vec<_> = candidates.iter().map(|it| (it.types.clone(), width(it))).collect();
+    candidates
+        .retain(|it| !all.iter().any(|(types, other)| *types == it.types && *other < width(it)));
+}
+
 fn written(arg: &FunctionArg) -> Option<(Option<String>, Expr)> {
     let (name, value) = match arg {
         FunctionArg::Unnamed(value) => (None, value),
@@ -141,7 +147,9 @@ impl Binder<'_> {
             }
             // The resolution of a view knows expressions by their addresses.
             let expr = match arg {
-                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => expr,
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))
+                | FunctionArg::Named { arg: FunctionArgExpr::Expr(expr), .. }
+                | FunctionArg::ExprNamed { arg: FunctionArgExpr::Expr(expr), .. } => expr,
                 _ => &copy,
             };
             let array = variadic_array(expr);
@@ -167,13 +175,16 @@ impl Binder<'_> {
         }
         let mut parts = name_parts(name);
         let (last, schema) = (parts.pop().unwrap_or_default(), parts.pop());
-        // The text of a view names the schema of each routine.
-        let is_stored = self.view_depth > 0 && self.routines.values.is_none();
-        let routines = self.namespace.routines(schema.as_deref(), &last);
-        if routines.is_empty()
-            || is_stored && schema.is_none()
-            || args.iter().any(|it| written(it).is_none())
-        {
+        let definition = self.definition();
+        let routines = match &definition {
+            Some(definition) => definition.routines(self.namespace, schema.as_deref(), &last),
+            // SQL that the server generates calls only built-in functions.
+            None if self.view_depth > 0 && self.routines.values.is_none() && schema.is_none() => {
+                Vec::new()
+            }
+            None => self.namespace.routines(schema.as_deref(), &last),
+        };
+        if routines.is_empty() || args.iter().any(|it| written(it).is_none()) {
             return Ok(None);
         }
         self.check_schema(schema.as_deref())?;
@@ -185,20 +196,27 @@ impl Binder<'_> {
         let fixed: Vec<Vec<ArgType>> =
             candidates.iter().filter(|it| !it.is_spread).map(|it| it.types.clone()).collect();
         candidates.retain(|it| !it.is_spread || !fixed.contains(&it.types));
+        if definition.is_some() {
+            drop_later_defaults(&mut candidates);
+        }
         let forms: Vec<Vec<ArgType>> = candidates.iter().map(|it| it.types.clone()).collect();
         let given: Vec<SqlType> = args.iter().map(|it| it.value.ty.ty).collect();
         let has_built_ins = schema.is_none()
             || schema.as_deref() == Some("public") && registry::is_in_extension(&last);
         let position =
             name.0.first().and_then(|it| it.as_ident()).and_then(|it| self.position(it.span));
-        let chosen = match registry::choose_overload(&last, &forms, has_built_ins, &given) {
+        let path = if definition.is_some() { &[][..] } else { &self.namespace.search_path[..] };
+        let is_leading =
+            |it: &&Candidate| precedes_built_ins(&self.namespace.catalog, path, &it.routine);
+        let n_leading = has_built_ins.then(|| candidates.iter().take_while(is_leading).count());
+        let chosen = match registry::choose_overload_in_path(&last, &forms, n_leading, &given) {
             Ok(Some(at)) => candidates.swap_remove(at),
             Err(error) if !has_built_ins || !forms.is_empty() && !registry::is_aggregate(&last) => {
                 return Err(PlanError::from(error).at(position));
             }
             Ok(None) | Err(_) => return Ok(None),
         };
-        self.note_routine(name, chosen.routine.oid);
+        self.note_routine(name, chosen.routine.oid, &given, &chosen.types);
         self.require_execute(chosen.routine.oid);
         self.complete_arguments(chosen, args, clause).map(Some).map_err(|it| it.at(position))
     }
@@ -216,13 +234,12 @@ impl Binder<'_> {
         for (place, parameter) in routine.passed().enumerate().filter(|it| !places.contains(&it.0))
         {
             let default = parsed(parameter.default.as_deref().unwrap_or("NULL"))?;
-            let namespace =
-                Namespace { search_path: vec!["public".to_owned()], ..self.namespace.clone() };
-            let mut binder = self.with_namespace(&namespace);
-            binder.depth = self.depth + 1;
-            given.push((place, binder.bind_expr(&default, &Scope::empty(), Clause::Values)?));
-            self.routines.has_calls |= binder.routines.has_calls;
-            self.require(binder.take_requirements());
+            let expected_row = self.routines.expected_row.take();
+            let value = self.in_definition(Definition::of_routine(&routine), |it| {
+                it.apart(|it| it.bind_expr(&default, &Scope::empty(), Clause::Values))
+            });
+            self.routines.expected_row = expected_row;
+            given.push((place, value?));
             types.push(arg_type(parameter.ty));
         }
         let actual: Vec<TypeMod> = given.iter().map(|it| it.1.ty).collect();

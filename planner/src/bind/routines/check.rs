@@ -48,7 +48,7 @@ pub fn check_body(
         let mut columns = None;
         let resolution = resolve(namespace, settings, routine, sql, |binder| {
             binder.enforce(Principal { role: SUPERUSER, ..Principal::default() });
-            columns = columns_of(binder, sql, routine.form)?;
+            columns = columns_of(binder, &*sql.ast.clone()?, routine.form)?;
             uses.extend(binder.take_requirements().objects(&namespace.catalog));
             Ok(())
         });
@@ -97,20 +97,19 @@ pub fn default_uses(
         let sql = format!("SELECT {default}");
         let query = cortex_sql_parser::parse_stored_query(&sql)?;
         uses.extend(
-            Resolution::of_query(namespace, settings, &sql, &query)?.named_objects(namespace),
+            Resolution::of_query(namespace, settings, &sql, &query, None)?.named_objects(namespace),
         );
     }
     Ok(uses)
 }
 
 /// Returns the types of a statement's result, or `None` for a statement that is not bound.
-fn columns_of(
+pub(super) fn columns_of(
     binder: &mut Binder<'_>,
-    sql: &Sql,
+    ast: &Ast,
     form: BodyForm,
 ) -> Result<Option<Option<Vec<TypeMod>>>, PlanError> {
-    let ast = sql.ast.clone()?;
-    let write = match &*ast {
+    let write = match ast {
         Ast::Sql(statement) => match &**statement {
             Statement::Query(query) if has_writes_in_with(query) => {
                 return binder.bind_writes_in_with(query).map(|_| None);

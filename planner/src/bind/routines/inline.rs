@@ -93,9 +93,11 @@ impl Binder<'_> {
         };
         let outer =
             (self.routines.variables.replace(variables), self.routines.values.replace(values));
+        let definition = self.routines.definition.take();
         self.routines.inlining.push(routine.oid);
         let bound = self.as_caller(|it| it.apart(|it| bind(it, program)));
         self.routines.inlining.pop();
+        self.routines.definition = definition;
         (self.routines.variables, self.routines.values) = outer;
         bound
     }

@@ -4,14 +4,14 @@ mod call;
 pub(crate) mod check;
 mod deferred;
 mod inline;
-mod qualified;
 pub mod signature;
+pub(crate) mod stored;
 mod variables;
 
 pub use self::{
     call::BoundProcedure,
     check::{check_body, default_uses},
-    qualified::qualified_body,
+    stored::qualified_body,
     variables::{TransitionTable, VariableType, Variables, stable_type},
 };
 use super::TypedExpr;
@@ -45,6 +45,8 @@ pub struct RoutineState {
     pub(crate) expected_row: Option<TypedExpr>,
     /// True for an expression that is stored, which must not copy a routine's body.
     pub(crate) keeps_calls: bool,
+    /// See `Binder::definition`.
+    pub(crate) definition: Option<std::sync::Arc<super::definition::Definition>>,
 }
 
 impl super::Binder<'_> {

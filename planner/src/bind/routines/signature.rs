@@ -10,7 +10,7 @@ use cortex_sql_parser::ddl::routine::TypeName;
 use crate::{
     PlanError, PlanErrorKind,
     catalog::{
-        Namespace, Relation,
+        Catalog, Namespace, Relation,
         routines::{DeclaredType, PSEUDO_TYPES, ParameterMode, Routine},
     },
 };
@@ -153,4 +153,10 @@ pub fn output_fields(routine: &Routine, types: &[TypeMod]) -> Vec<RowField> {
             }
         };
     outputs.zip(1..).map(field).collect()
+}
+
+/// True if the search path lists `pg_catalog` after the schema of the routine.
+pub(crate) fn precedes_built_ins(catalog: &Catalog, path: &[String], routine: &Routine) -> bool {
+    let end = path.iter().position(|it| it == "pg_catalog").unwrap_or(0);
+    catalog.schemas.get(&routine.schema).is_some_and(|it| path[..end].contains(&it.name))
 }

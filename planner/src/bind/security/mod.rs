@@ -119,7 +119,9 @@ impl<'a> Binder<'a> {
 
     /// Runs `work` on the query of a view.
     pub(crate) fn inside_view<T>(&mut self, view: &View, work: impl FnOnce(&mut Self) -> T) -> T {
-        self.as_role(self.role_inside(view), work)
+        self.as_role(self.role_inside(view), |it| {
+            it.in_definition(super::definition::Definition::of_view(view), work)
+        })
     }
 
     /// Runs `work` only to inspect stored SQL, so that it adds no requirement.
@@ -134,7 +136,13 @@ impl<'a> Binder<'a> {
     pub(crate) fn check_schema(&self, schema: Option<&str>) -> Result<(), PlanError> {
         match (schema, self.authority()) {
             (Some(schema), Some(authority)) if self.security.acting.is_none() => {
-                authority.require_usage(schema)
+                authority.require_usage(schema).or_else(|denied| {
+                    // The names in stored SQL were checked for its creator.
+                    let owner = self.definition().ok_or(denied)?.unchecked_owner;
+                    owner.map_or(Ok(()), |it| {
+                        self.namespace.catalog.authority(it).require_usage(schema)
+                    })
+                })
             }
             _ => Ok(()),
         }

@@ -14,6 +14,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope, TypedExpr,
+        definition::Definition,
         names::{ScopeRelation, fold_ident},
         resolution::alias_of,
         search::conjuncts,
@@ -135,9 +136,12 @@ impl Binder<'_> {
         }
         let mut terms = Vec::new();
         for (policy, conditions) in groups {
-            let bind = |condition| {
+            let bind = |condition: &PolicyCondition| {
+                let definition = Definition::new(table.schema, &condition.uses);
                 self.as_role(Some(role), |it| {
-                    it.apart(|it| it.bind_policy(table, relation, condition))
+                    it.in_definition(definition, |it| {
+                        it.apart(|it| it.bind_policy(table, relation, condition))
+                    })
                 })
             };
             let expr = TypedExpr::or(conditions.into_iter().map(bind).collect::<Result<_, _>>()?);

@@ -16,13 +16,14 @@ use sqlparser::ast::{ArrayElemTypeDef, DataType, ObjectNamePart};
 use super::{Change, in_front};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{types::data_type, write::split_name},
+    bind::{Binder, types::data_type, write::split_name},
     catalog::{
         Catalog,
-        deparse::{identifier, quote, relation_parts},
+        deparse::{identifier, quote, relation_parts, routine::identity, with_schemas},
         dependencies::Object,
         earlier_releases::new_builtin_name,
         naming::split_qualified,
+        routines::DeclaredType,
     },
 };
 
@@ -31,6 +32,7 @@ pub(super) struct Constants<'a> {
     pub change: &'a Change<'a>,
     /// The objects that they refer to.
     pub uses: BTreeSet<Object>,
+    pub named_types: Vec<Object>,
     /// The error for the first `regclass` constant that names no relation.
     pub unresolved: Option<PlanError>,
 }
@@ -39,8 +41,9 @@ impl Constants<'_> {
     /// Returns the new text of a string constant of a type; `None` if it stays as it is.
     pub fn string(&mut self, text: &str, ty: TypeMod) -> Option<String> {
         let mut value = match ty.ty.element().unwrap_or(ty.ty) {
+            SqlType::Regproc | SqlType::Regprocedure => return self.routine_name(text),
             _ if ty.ty.names_object() => return self.object_name(text, ty.ty),
-            _ if self.change.is_stored && reads_clock(text, ty.ty) => return None,
+            _ if self.change.stored.is_some() && reads_clock(text, ty.ty) => return None,
             SqlType::Enum(known) => {
                 self.uses.insert(Object::Type(Oid(known.oid)));
                 parse_for(ty, text, self.change.settings).ok()?
@@ -56,6 +59,35 @@ impl Constants<'_> {
         let mut printed = String::new();
         format(&value, ty.ty, &ValueSettings::default(), &mut printed);
         Some(printed)
+    }
+
+    /// Returns the current text of a `regproc` or `regprocedure` that names a user's routine.
+    fn routine_name(&mut self, text: &str) -> Option<String> {
+        let (before, after) = (self.change.before, self.change.after);
+        let signature = text.trim_end().strip_suffix(')').and_then(|it| it.split_once('('));
+        let mut parts = split_qualified(signature.map_or(text, |it| it.0))?;
+        let (name, schema) = (parts.pop()?, parts.pop());
+        let mut found = match self.change.stored {
+            Some(definition) => definition.routines(before, schema.as_deref(), &name),
+            None => before.routines(schema.as_deref(), &name),
+        };
+        if let Some((_, types)) = signature {
+            let binder = Binder::new(before, self.change.settings, "".into(), Vec::new());
+            let types = types.split_terminator(',').map(|name| {
+                let (ty, domain) =
+                    binder.named_type(&cortex_sql_parser::parse_type(name).ok()?).ok()?;
+                self.uses.extend(crate::catalog::dependencies::type_object(ty, domain));
+                Some(DeclaredType::Value(ty, domain).oid())
+            });
+            let types = types.collect::<Option<Vec<u32>>>()?;
+            found.retain(|it| it.inputs().map(|it| it.ty.oid()).eq(types.iter().copied()));
+        }
+        let routine = after.routines.get(&found.first().filter(|_| found.len() == 1)?.oid)?;
+        self.uses.insert(Object::Routine(routine.oid));
+        match signature {
+            Some(_) => Some(with_schemas(true, || identity(after, routine))),
+            None => qualified(after, routine.schema, &routine.name),
+        }
     }
 
     /// Returns the qualified name of the object that a `regclass` or similar constant names.
@@ -98,18 +130,26 @@ impl Constants<'_> {
         }
     }
 
-    /// Replaces the name of a user's type by its current, qualified name.
-    pub fn type_name(&mut self, ty: &mut DataType) {
+    /// Replaces the name of a user's type by its current, qualified name. Returns that type,
+    /// unless the name is that of an array.
+    pub fn type_name(&mut self, ty: &mut DataType) -> Option<TypeMod> {
+        if let Some(qualified) =
+            self.change.stored.and_then(|it| it.qualified_type(self.change.before, ty))
+        {
+            *ty = qualified;
+        }
         // Without its schema, the name would be taken for one that an earlier release stored.
         if let Some(name) = new_builtin_name(ty) {
             name.0.insert(0, ObjectNamePart::Identifier(identifier("pg_catalog")));
         }
         if data_type(ty).is_ok() {
-            return;
+            return None;
         }
         let (before, after) = (self.change.before, self.change.after);
         match ty {
-            DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => self.type_name(element),
+            DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => {
+                self.type_name(element).and(None)
+            }
             DataType::Custom(written, _)
                 if let Ok((schema, name)) = split_name(written)
                     && let Ok(Some((ty, domain))) =
@@ -120,8 +160,10 @@ impl Constants<'_> {
             {
                 self.uses.insert(object);
                 *written = vec![in_front(&schema.name), identifier(found.name)].into();
+                self.named_types.push(object);
+                Some(ty)
             }
-            _ => {}
+            _ => None,
         }
     }
 }

@@ -19,8 +19,9 @@ use sqlparser::ast::{
 
 use super::in_front;
 use crate::{
+    bind::records::numbered_fields,
     bind::resolution::{
-        ColumnId, FromRelation, Meaning, Resolution, address, alias_of, name_parts,
+        ColumnId, FromRelation, FunctionRow, Meaning, Resolution, address, alias_of, name_parts,
     },
     catalog::{
         Catalog,
@@ -151,6 +152,13 @@ impl<'a> FromClause<'a> {
         clause
     }
 
+    /// Adds the source of a MERGE.
+    pub fn with_source(mut self, source: &TableFactor) -> Self {
+        self.add_factor(source, false);
+        self.joins.reverse();
+        self
+    }
+
     /// `is_hidden`: an alias around the joins qualifies their merged columns.
     fn add_joins(&mut self, item: &TableWithJoins, is_hidden: bool) -> Vec<Output> {
         let first_item = self.items.len();
@@ -239,6 +247,10 @@ impl<'a> FromClause<'a> {
         let mut slots = self.resolved_slots(resolved, alias);
         if let Some(source) = resolved.source {
             self.follow_source(source, &mut slots);
+        } else if let Some(rows) =
+            resolved.instance.and_then(|it| self.resolution.function_rows.get(&it))
+        {
+            rows.iter().rev().for_each(|row| self.follow_row_type(row, &mut slots));
         } else if inputs.iter().filter_map(|it| self.resolved(it)).count() == slots.len() {
             slots = self.join_slots(slots, inputs);
         }
@@ -291,6 +303,18 @@ impl<'a> FromClause<'a> {
             slot.reads = vec![Object::Column(source, id.position)];
         }
         slots.extend(current.into_values().map(|name| Slot::added(Some(name.to_owned()))));
+    }
+
+    /// Updates the slots of a function that returns a named row type, as `follow_source` does.
+    fn follow_row_type(&self, row: &FunctionRow, slots: &mut Vec<Slot>) {
+        let mut current = BTreeMap::from_iter(numbered_fields(self.catalog, row.id));
+        let after = slots.split_off(slots.len().saturating_sub(row.n_after));
+        for (slot, number) in slots.iter_mut().rev().zip(row.numbers.iter().rev()) {
+            slot.own_name = current.remove(number).map(|it| it.name);
+            slot.is_dropped = slot.own_name.is_none();
+            slot.reads = vec![Object::Column(row.id.owner(), *number)];
+        }
+        slots.extend(current.into_values().map(|it| Slot::added(Some(it.name))).chain(after));
     }
 
     /// Returns the slots of an aliased join, one for each column of its result.
@@ -462,7 +486,7 @@ impl Renaming {
         }
     }
 
-    fn apply_to_factor(&self, factor: &mut TableFactor) {
+    pub fn apply_to_factor(&self, factor: &mut TableFactor) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = factor {
             self.apply(table_with_joins);
         }

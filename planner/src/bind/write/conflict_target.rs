@@ -28,7 +28,16 @@ impl Binder<'_> {
         conflict: &OnConflict,
         target: Option<IndexTarget>,
     ) -> Result<Option<Arbiter>, PlanError> {
-        let arbiter = self.named_arbiter(written, conflict, target)?;
+        let arbiter = match self.named_arbiter(written, conflict, target) {
+            // The body of a routine needs the index only when it runs. A dump creates it later.
+            Err(error)
+                if error.kind == PlanErrorKind::InvalidColumnReference
+                    && self.recording().is_some() =>
+            {
+                Some(Arbiter::PrimaryKey)
+            }
+            found => found?,
+        };
         let indexes = &written.table.descriptor.indexes;
         let is_deferrable = match arbiter {
             Some(Arbiter::PrimaryKey) => false,

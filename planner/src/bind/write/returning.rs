@@ -103,6 +103,7 @@ impl Binder<'_> {
                 SelectItem::UnnamedExpr(expr) => (column_name(expr), expr),
                 SelectItem::ExprWithAlias { expr, alias } => (fold_ident(alias), expr),
                 SelectItem::Wildcard(options) if is_plain(options) => {
+                    self.note_star(options, &scope.visible);
                     self.note_reads(&scope.visible);
                     returned.extend(scope.visible.iter().cloned());
                     continue;
@@ -113,7 +114,9 @@ impl Binder<'_> {
                 ) if is_plain(options) => {
                     let parts: Vec<_> =
                         name.0.iter().filter_map(|part| part.as_ident()).cloned().collect();
-                    returned.extend(self.star_columns(&parts, scope)?);
+                    let columns = self.star_columns(&parts, scope)?;
+                    self.note_star(options, &columns);
+                    returned.extend(columns);
                     continue;
                 }
                 SelectItem::Wildcard(_)

@@ -93,6 +93,7 @@ impl Binder<'_> {
     ) -> Result<WriteTarget, PlanError> {
         let (schema, relation) = split_name(name)?;
         let position = name_position(self, name);
+        self.note_source(name);
         self.check_schema(schema.as_deref()).map_err(|error| error.at(position))?;
         let Some(named) = self.namespace.relation(schema.as_deref(), &relation) else {
             let shown = match &schema {

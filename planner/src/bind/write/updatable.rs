@@ -137,8 +137,11 @@ impl Binder<'_> {
             Ok(found) => found,
             Err(reason) => return Ok(Err(reason)),
         };
-        let stage = self
-            .unchecked(|it| it.apart(|it| it.bind_select(select, order_by, Identity::Without)))?;
+        let stage = self.unchecked(|it| {
+            it.inside_view(view, |it| {
+                it.apart(|it| it.bind_select(select, order_by, Identity::Without))
+            })
+        })?;
         if let Some(feature) = stage.unlockable {
             return Ok(Err(if feature.starts_with("window") {
                 "Views that return window functions are not automatically updatable."

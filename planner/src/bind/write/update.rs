@@ -401,14 +401,15 @@ impl Binder<'_> {
         position: usize,
         default: &ScalarExpr,
     ) -> Result<TypedExpr, PlanError> {
-        // The text names what is in `public` without its schema.
-        let namespace =
-            Namespace { search_path: vec!["public".to_owned()], ..self.namespace.clone() };
-        let sql =
-            Deparser { catalog: &namespace.catalog, columns: &[], pretty: false }.top(default);
+        let namespace = Namespace { search_path: Vec::new(), ..self.namespace.clone() };
+        let sql = Deparser { catalog: &namespace.catalog, columns: &[], pretty: false }
+            .rebindable(default);
         self.routines.has_calls |= cortex_functions::scalar::calls_routine(default);
         let mut binder = Binder::new(&namespace, self.settings, "".into(), Vec::new());
-        binder.bind_value_for(table, position, &parsed(&sql)?, &Scope::empty(), Clause::Update)
+        let definition = crate::bind::definition::Definition::of_expression(table.schema, default);
+        binder.in_definition(definition, |it| {
+            it.bind_value_for(table, position, &parsed(&sql)?, &Scope::empty(), Clause::Update)
+        })
     }
 
     /// Positions that SET names. 42601 when one is named twice, unless for parts of it.

@@ -11,19 +11,15 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Deparser, NAMES_SCHEMAS, OperatorName, clock_word, is_subscript, key_of_string,
+    Deparser, OperatorName, clock_word, is_subscript, key_of_string,
     layout::{Shape, Style, Text, deeper},
-    operator_of,
+    names, operator_of,
     query_expr::string,
     quote, quote_function, relation_name, spelled, user_type_name, with_schemas,
 };
 use crate::{
     bind::syntax_marks::marked_collation,
-    catalog::{
-        UserType,
-        domain_casts::DomainCast,
-        routines::{DeclaredType, ParameterMode},
-    },
+    catalog::{domain_casts::DomainCast, routines::ParameterMode},
 };
 
 impl Deparser<'_> {
@@ -204,10 +200,10 @@ impl Deparser<'_> {
             {
                 Text::from(format!("EXTRACT({field} FROM ")).then(self.expr(arg)).then(")")
             }
-            _ if NAMES_SCHEMAS.get() && is_extension_overload(name, args) => {
-                Text::call(&format!("public.{name}"), self.all(args))
+            _ => {
+                let prefix = names::function_prefix(self.catalog, name, &types_of(args));
+                Text::call(&format!("{prefix}{}", quote_function(name)), self.all(args))
             }
-            _ => Text::call(&quote_function(name), self.all(args)),
         }
     }
 
@@ -240,7 +236,7 @@ impl Deparser<'_> {
         let DomainCast { domain, value } = DomainCast::of(expr)?;
         // A domain without constraints can be dropped while the predicate of an index names it.
         let Some(ty) = self.catalog.type_by_oid(domain) else { return Some(self.expr(value)) };
-        let name = self.user_type(ty) + if ty.oid == domain { "" } else { "[]" };
+        let name = user_type_name(self.catalog, ty) + if ty.oid == domain { "" } else { "[]" };
         // The cast to the domain implies the cast to its base type.
         let operand = match value {
             ScalarExpr::Cast { arg, to, .. }
@@ -253,25 +249,8 @@ impl Deparser<'_> {
         Some(self.style().cast(self.expr(operand), &name, true))
     }
 
-    /// Returns the name of a user's type, with `public` if the name alone could mean another type.
-    fn user_type(&self, ty: &UserType) -> String {
-        let name = user_type_name(self.catalog, ty);
-        let is_hidden = NAMES_SCHEMAS.get() || registry::type_by_name(&ty.name).is_some();
-        if is_hidden && name == quote(&ty.name) { format!("public.{name}") } else { name }
-    }
-
-    /// Returns the name of a type. A user's type has its current name.
     fn type_name(&self, ty: TypeMod) -> String {
-        let element = ty.ty.element().unwrap_or(ty.ty);
-        match element {
-            SqlType::Enum(known) if let Some(known) = self.catalog.types.get(&Oid(known.oid)) => {
-                self.user_type(known) + if element == ty.ty { "" } else { "[]" }
-            }
-            _ if self.catalog.row_type_name(ty).is_some() => {
-                super::routine::type_name(self.catalog, DeclaredType::Value(ty, None))
-            }
-            _ => text::type_name(ty),
-        }
+        names::value_type(self.catalog, ty)
     }
 
     fn literal(&self, value: &Datum, ty: TypeMod) -> String {
@@ -305,10 +284,8 @@ impl Deparser<'_> {
     }
 }
 
-/// True for a call such as `strpos(citext, citext)`, whose name alone does not show its schema.
-fn is_extension_overload(name: &str, args: &[ScalarExpr]) -> bool {
-    let types: Vec<SqlType> = args.iter().map(|arg| arg.ty().ty).collect();
-    !registry::is_of_extension(name) && registry::selects_extension(name, &types)
+fn types_of(args: &[ScalarExpr]) -> Vec<SqlType> {
+    args.iter().map(|arg| arg.ty().ty).collect()
 }
 
 /// Removes implicit casts.
@@ -362,19 +339,20 @@ fn extreme(branches: &[(ScalarExpr, ScalarExpr)]) -> Option<&'static str> {
 }
 
 impl Deparser<'_> {
+    fn routine_call(&self, routine: Oid, args: &[ScalarExpr]) -> Option<Text> {
+        let routine = self.catalog.routines.get(&routine)?;
+        let printed = routine.inputs().zip(args).map(|(parameter, arg)| match parameter.mode {
+            ParameterMode::Variadic => Text::from("VARIADIC ").then(self.expr(arg)),
+            _ => self.expr(arg),
+        });
+        Some(Text::call(&names::routine(self.catalog, routine, &types_of(args)), printed))
+    }
+
     /// Prints the call of a user's function, the constructor of a named row, or a field of one.
     fn routine_or_row(&self, function: &str, args: &[ScalarExpr], ty: TypeMod) -> Option<Text> {
         use cortex_shard_api::value::row_type::{RowTypeId, RowTypes};
         if let Some(call) = registry::RoutineCall::of(function) {
-            let routine = self.catalog.routines.get(&call.routine)?;
-            let args = routine.inputs().zip(args).map(|(parameter, arg)| match parameter.mode {
-                ParameterMode::Variadic => Text::from("VARIADIC ").then(self.expr(arg)),
-                _ => self.expr(arg),
-            });
-            return Some(Text::call(
-                &super::routine::in_schema(self.catalog, routine.schema, &routine.name),
-                args,
-            ));
+            return self.routine_call(call.routine, args);
         }
         match args {
             [row, ScalarExpr::Literal { value: Datum::Int4(at), .. }, _]

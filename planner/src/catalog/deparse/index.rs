@@ -8,7 +8,8 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Catalog, Deparser, Table, column_names, is_subscript, operator_of, quote, quote_literal,
+    Catalog, Deparser, Table, column_names, is_subscript, names::extension_prefix, operator_of,
+    quote, quote_literal,
 };
 use crate::catalog::vector_classes::{VectorMethod, class_of};
 
@@ -63,11 +64,7 @@ pub fn index_definition(
     }
     let class = |place: usize| {
         let class = index.and_then(|index| table.operator_class(index.oid, place));
-        let schema = if class == Some("gin_trgm_ops") && super::NAMES_SCHEMAS.get() {
-            "public."
-        } else {
-            ""
-        };
+        let schema = if class == Some("gin_trgm_ops") { extension_prefix() } else { "" };
         class.map_or(String::new(), |name| format!(" {schema}{name}"))
     };
     let collation = |place: usize| {
@@ -149,7 +146,7 @@ fn vector_index(
     let method = VectorMethod::of(spec);
     let class = match class_of(spec) {
         class if method.default_class(spec.vector.ty().ty) == Some(class) => String::new(),
-        class => format!(" {class}"),
+        class => format!(" {}{class}", extension_prefix()),
     };
     let mut definition = format!(
         "CREATE INDEX {} ON {} USING {} ({vector}{class})",

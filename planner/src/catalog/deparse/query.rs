@@ -14,7 +14,7 @@ use sqlparser::ast::{
     CteAsMaterialized, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
     GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, LimitClause, NamedWindowExpr, NonBlock,
     ObjectName, OrderByExpr, OrderByKind, Query, Select, SelectItem, SetExpr, SetOperator,
-    SetQuantifier, TableFactor, TableWithJoins, Value, Values, With,
+    SetQuantifier, Spanned, TableFactor, TableWithJoins, Value, Values, With,
 };
 
 use super::{
@@ -450,7 +450,23 @@ impl QueryPrinter<'_> {
         let relation = self.resolution.relation(factor)?;
         let mut args = calls.iter().flat_map(|(_, args)| args);
         let is_lateral = is_lateral || args.any(|arg| self.reads_own_column(arg));
-        let call = self.table_calls(&calls)?;
+        let is_routine = |name: &ObjectName| self.resolution.routines.contains_key(&name.span());
+        let calls_routine =
+            |it: &&Expr| matches!(it, Expr::Function(call) if is_routine(&call.name));
+        let call = match factor {
+            TableFactor::Table { name, args: Some(args), .. } if is_routine(name) => {
+                self.routine_call(name, &args.args)?
+            }
+            TableFactor::Function { name, args, .. } if is_routine(name) => {
+                self.routine_call(name, args)?
+            }
+            TableFactor::Function { name, args, .. }
+                if is_rows_from(name) && positional(args)?.iter().any(calls_routine) =>
+            {
+                Text::call("ROWS FROM", self.all_as(positional(args)?, None)?)
+            }
+            _ => self.table_calls(&calls)?,
+        };
         let list = alias_of(factor).map_or(&[][..], |alias| &alias.columns);
         let columns = relation.columns.iter().enumerate().map(|(index, column)| {
             let is_defined = list.get(index).is_some_and(|it| it.data_type.is_some());

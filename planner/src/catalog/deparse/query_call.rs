@@ -5,11 +5,13 @@ use cortex_shard_api::{SqlType, TypeMod};
 use cortex_sql_parser::marks::{Exclusion, exclusion_of, variadic_array};
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
-    FunctionArguments, TrimWhereField, WindowFrame, WindowFrameBound, WindowSpec, WindowType,
+    FunctionArguments, ObjectName, Spanned, TrimWhereField, WindowFrame, WindowFrameBound,
+    WindowSpec, WindowType,
 };
 
 use super::{
     layout::Text,
+    names,
     query::{QueryPrinter, name_of, positional, without_parentheses},
     quote,
 };
@@ -133,9 +135,33 @@ impl QueryPrinter<'_> {
 
     /// True if these arguments select a function of an extension that the search path lacks.
     pub fn is_hidden_function(&self, name: &str, args: &[&Expr]) -> bool {
-        !self.sees_extensions()
-            && (registry::is_of_extension(name)
-                || registry::selects_extension(name, &self.parameter_types(name, args)))
+        self.function_prefix(name, args) == "public."
+    }
+
+    fn function_prefix(&self, name: &str, args: &[&Expr]) -> &'static str {
+        names::function_prefix(&self.namespace.catalog, name, &self.parameter_types(name, args))
+    }
+
+    /// Prints the call of a user's routine. Returns `None` for a built-in function.
+    pub fn routine_call(&self, name: &ObjectName, args: &[FunctionArg]) -> Option<Text> {
+        let (called, catalog) =
+            (self.resolution.routines.get(&name.span())?, &self.namespace.catalog);
+        let printed = args.iter().zip(&called.wanted).map(|(arg, wanted)| {
+            let (label, value) = match arg {
+                FunctionArg::Unnamed(value) => (String::new(), value),
+                FunctionArg::Named { name, arg, .. }
+                | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
+                    (name_of(name) + " => ", arg)
+                }
+                FunctionArg::ExprNamed { .. } => return None,
+            };
+            Some(Text::from(label).then(match value {
+                FunctionArgExpr::Expr(value) => self.arguments(&[value], &[*wanted])?.pop()?,
+                row => Text::from(row.to_string()),
+            }))
+        });
+        let name = names::routine(catalog, catalog.routines.get(&called.oid)?, &called.wanted);
+        Some(Text::call(&name, printed.collect::<Option<Vec<_>>>()?))
     }
 
     fn function_name(&self, name: &str, args: &[&Expr]) -> Option<String> {
@@ -145,8 +171,7 @@ impl QueryPrinter<'_> {
         }
         Some(match name {
             "_pg_expandarray" => format!("information_schema.{name}"),
-            _ if self.is_hidden_function(name, args) => format!("public.{name}"),
-            _ => quote(name),
+            _ => format!("{}{}", self.function_prefix(name, args), quote(name)),
         })
     }
 
@@ -156,8 +181,9 @@ impl QueryPrinter<'_> {
     }
 
     fn function(&self, function: &Function, whole: &Expr) -> Option<Text> {
-        if self.resolution.routines.contains_key(&sqlparser::ast::Spanned::span(&function.name)) {
-            return None;
+        if self.resolution.routines.contains_key(&function.name.span()) {
+            let FunctionArguments::List(list) = &function.args else { return None };
+            return self.routine_call(&function.name, &list.args);
         }
         let name = name_parts(&function.name).pop()?;
         let list = match &function.args {

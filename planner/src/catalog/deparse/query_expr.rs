@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use cortex_functions::registry::{self, CastContext};
 use cortex_shard_api::{
-    Oid, SqlType, TypeMod,
+    SqlType, TypeMod,
     value::{ValueSettings, text},
 };
 use cortex_sql_parser::{print_expr, walk};
@@ -16,7 +16,7 @@ use sqlparser::ast::{
 
 use super::{
     layout::{Shape, Text, deeper},
-    operator_of,
+    names, operator_of,
     query::{Labels, QueryPrinter, name_of, quoted, without_parentheses},
     relation_parts,
 };
@@ -27,7 +27,7 @@ use crate::{
         spelled_out::reads_clock,
         types::{data_type, has_interval_fields, number_literal},
     },
-    catalog::{UserType, naming::split_qualified},
+    catalog::naming::split_qualified,
 };
 
 impl QueryPrinter<'_> {
@@ -282,37 +282,11 @@ impl QueryPrinter<'_> {
     }
 
     pub fn sees_extensions(&self) -> bool {
-        self.namespace.search_path.iter().any(|schema| schema == "public")
+        names::extension_prefix().is_empty()
     }
 
     pub fn type_name(&self, ty: TypeMod) -> String {
-        let element = ty.ty.element().unwrap_or(ty.ty);
-        if let SqlType::Enum(known) = element
-            && let Some(known) = self.namespace.catalog.types.get(&Oid(known.oid))
-        {
-            return self.user_type_name(known) + if element == ty.ty { "" } else { "[]" };
-        }
-        if self.namespace.catalog.row_type_name(ty).is_some() {
-            return super::with_schemas(!self.sees_extensions(), || {
-                super::routine::type_name(
-                    &self.namespace.catalog,
-                    crate::catalog::routines::DeclaredType::Value(ty, None),
-                )
-            });
-        }
-        match element.is_of_extension() && !self.sees_extensions() {
-            true => format!("public.{}", text::type_name(ty)),
-            false => text::type_name(ty),
-        }
-    }
-
-    fn user_type_name(&self, ty: &UserType) -> String {
-        let is_visible = registry::type_by_name(&ty.name).is_none()
-            && self.namespace.user_type(None, &ty.name).is_some_and(|it| it.oid == ty.oid);
-        match self.namespace.catalog.schemas.get(&ty.schema).filter(|_| !is_visible) {
-            Some(schema) => format!("{}.{}", quoted(&schema.name), quoted(&ty.name)),
-            None => quoted(&ty.name),
-        }
+        names::value_type(&self.namespace.catalog, ty)
     }
 
     /// Returns the printed name if `ty` names a domain or an array of a domain.
@@ -325,7 +299,7 @@ impl QueryPrinter<'_> {
                 let mut parts = name_parts(name);
                 let name = parts.pop()?;
                 let found = self.namespace.user_type(parts.pop().as_deref(), &name)?;
-                found.domain().map(|_| self.user_type_name(&found))
+                found.domain().map(|_| super::user_type_name(&self.namespace.catalog, &found))
             }
             _ => None,
         }

@@ -1,8 +1,8 @@
 //! Prints the definitions of routines and triggers.
 
-use cortex_shard_api::{Oid, SqlType, quoting::quote_literal, value::text};
+use cortex_shard_api::{Oid, quoting::quote_literal};
 
-use super::{Deparser, NAMES_SCHEMAS, quote, relation_parts};
+use super::{Deparser, names, quote, relation_parts};
 use crate::catalog::{
     Catalog, Deferral,
     routines::{
@@ -11,12 +11,9 @@ use crate::catalog::{
     triggers::{Trigger, TriggerEvent},
 };
 
-/// Returns a name with its schema, unless that is `public` and in the reader's search path.
+/// Returns the name of a relation for the reader's search path.
 pub fn in_schema(catalog: &Catalog, schema: Oid, name: &str) -> String {
-    match catalog.schemas.get(&schema).filter(|it| it.name != "public" || NAMES_SCHEMAS.get()) {
-        Some(schema) => format!("{}.{}", quote(&schema.name), quote(name)),
-        None => quote(name),
-    }
+    names::relation(catalog, schema, name)
 }
 
 pub fn type_name(catalog: &Catalog, ty: DeclaredType) -> String {
@@ -26,18 +23,11 @@ pub fn type_name(catalog: &Catalog, ty: DeclaredType) -> String {
         }
         DeclaredType::Value(value, domain) => (value, domain),
     };
-    let element = value.ty.element().unwrap_or(value.ty);
-    let own = domain
-        .or(matches!(element, SqlType::Enum(_)).then(|| Oid(ty.oid())))
-        .and_then(|it| catalog.type_by_oid(it));
-    match own.map(|it| (it.schema, it.name.as_str())).or_else(|| catalog.row_type_name(value)) {
-        Some((schema, name)) => {
-            in_schema(catalog, schema, name) + if ty.oid() % 2 == 1 { "[]" } else { "" }
+    match domain.and_then(|it| catalog.type_by_oid(it)) {
+        Some(domain) => {
+            super::user_type_name(catalog, domain) + if ty.oid() % 2 == 1 { "[]" } else { "" }
         }
-        None if element.is_of_extension() && NAMES_SCHEMAS.get() => {
-            format!("public.{}", text::type_name(value))
-        }
-        None => text::type_name(value),
+        None => names::value_type(catalog, value),
     }
 }
 
@@ -51,11 +41,7 @@ pub fn signature(
 
 /// Returns the name and the input types, as `regprocedure` prints them.
 pub fn identity(catalog: &Catalog, routine: &Routine) -> String {
-    signature(
-        catalog,
-        &in_schema(catalog, routine.schema, &routine.name),
-        routine.inputs().map(|it| it.ty),
-    )
+    signature(catalog, &names::declared_routine(catalog, routine), routine.inputs().map(|it| it.ty))
 }
 
 fn named(catalog: &Catalog, parameter: &Parameter) -> String {
@@ -164,9 +150,11 @@ pub fn trigger_definition(
 ) -> String {
     let relation_name = |oid| {
         relation_parts(catalog, oid).map_or(String::new(), |(schema, name)| {
-            super::with_schemas(!pretty || NAMES_SCHEMAS.get(), || {
-                in_schema(catalog, schema, &name)
-            })
+            if pretty {
+                names::relation(catalog, schema, &name)
+            } else {
+                names::qualified(catalog, schema, &name)
+            }
         })
     };
     let known = catalog.relation_columns(relation).unwrap_or_default();
@@ -227,7 +215,7 @@ pub fn trigger_action(catalog: &Catalog, trigger: &Trigger) -> String {
     let function = catalog
         .routines
         .get(&trigger.function)
-        .map_or(String::new(), |it| in_schema(catalog, it.schema, &it.name));
+        .map_or(String::new(), |it| names::routine(catalog, it, &[]));
     format!(
         "EXECUTE FUNCTION {function}({})",
         trigger.arguments.iter().map(|it| quote_literal(it)).collect::<Vec<_>>().join(", ")

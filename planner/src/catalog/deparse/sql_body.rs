@@ -3,33 +3,74 @@
 
 use std::ops::ControlFlow;
 
-use cortex_shard_api::value::ValueSettings;
-use cortex_sql_parser::{Ast, plpgsql::Sql, print_query, print_statement, walk};
+use cortex_shard_api::{Oid, value::ValueSettings};
+use cortex_sql_parser::{Ast, parse_stored_expr, plpgsql::Sql, print_query, print_statement, walk};
 use sqlparser::ast::{Expr, Insert, SelectItem, SetExpr, Statement, TableObject, Value};
 
 use super::{
+    Deparser,
     layout::{Style, Text},
     query::{Labels, QueryPrinter, quoted},
     view::{first_select, with_names},
+    with_search_path,
 };
 use crate::{
     bind::{
+        Clause, Scope,
+        ddl_binder::bind_for_printing,
+        definition::Definition,
         names::fold_ident,
         resolution::name_parts,
         routines::check::{check_body, resolve},
+        types::Target,
     },
     catalog::{
         Namespace,
-        routines::{BodyForm, Routine},
+        routines::{BodyForm, DeclaredType, Routine},
+        stored_views::spelled_out_routine,
     },
 };
 
-/// Returns the routine with its body as a session with this search path reads it.
+/// Returns the routine with its defaults as a session with this search path reads them.
+pub fn with_printed_defaults(
+    namespace: &Namespace,
+    settings: &ValueSettings,
+    routine: &Routine,
+) -> Routine {
+    let (mut printed, catalog) = (routine.clone(), &namespace.catalog);
+    let settings = &ValueSettings { enums: catalog.enums.clone(), ..settings.clone() };
+    for parameter in &mut printed.parameters {
+        if let (Some(default), DeclaredType::Value(ty, _)) = (&mut parameter.default, parameter.ty)
+            && let Some(expr) =
+                bind_for_printing(namespace, settings, Definition::of_routine(routine), |binder| {
+                    binder.bind_assignment(
+                        &parse_stored_expr(default)?,
+                        &Scope::empty(),
+                        Clause::Default,
+                        Target { column: "argument", ty },
+                    )
+                })
+        {
+            let deparser = Deparser { catalog, columns: &[], pretty: false };
+            *default = with_search_path(namespace.search_path.clone(), || deparser.top(&expr));
+        }
+    }
+    printed
+}
+
+/// Returns the routine with its defaults and its body as a session with this search path reads it.
 pub fn with_printed_body(
     namespace: &Namespace,
     settings: &ValueSettings,
     routine: &Routine,
 ) -> Routine {
+    let current = spelled_out_routine(routine, namespace, settings, &namespace.catalog).ok();
+    let routine =
+        with_printed_defaults(namespace, settings, current.as_ref().map_or(routine, |it| &it.0));
+    with_search_path(namespace.search_path.clone(), || printed_body(namespace, settings, &routine))
+}
+
+fn printed_body(namespace: &Namespace, settings: &ValueSettings, routine: &Routine) -> Routine {
     let Some(program) =
         (routine.form != BodyForm::Quoted).then(|| routine.program().ok()).flatten()
     else {
@@ -50,9 +91,11 @@ pub fn with_printed_body(
         compiled: Default::default(),
         ..routine.clone()
     });
-    // A dump must restore, so a text is used only if it is valid.
+    // A dump must restore, so a text is used only if it is valid for a new routine.
     printed
-        .filter(|it| check_body(namespace, settings, it).is_ok())
+        .filter(|it| {
+            check_body(namespace, settings, &Routine { oid: Oid::INVALID, ..it.clone() }).is_ok()
+        })
         .unwrap_or_else(|| routine.clone())
 }
 

@@ -14,20 +14,26 @@ use sqlparser::{
 };
 
 use super::{
+    Deparser, column_names,
     layout::Style,
     query::{Labels, QueryPrinter, positional},
-    quote,
+    quote, with_search_path,
 };
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
-        Binder,
+        Binder, Scope,
+        ddl_binder::bind_for_printing,
+        definition::Definition,
         names::fold_ident,
         operators::operator_name,
         resolution::{Resolution, name_parts},
         types::data_type,
     },
-    catalog::{Namespace, View, stored_views::spelled_out},
+    catalog::{
+        Namespace, Table, View, dependencies::Object, security::PolicyCondition,
+        stored_views::spelled_out,
+    },
     query::output::column_name,
 };
 
@@ -68,12 +74,44 @@ pub fn print_view(
     view: &View,
     format: ViewFormat,
 ) -> String {
+    with_search_path(namespace.search_path.clone(), || view_text(namespace, settings, view, format))
+}
+
+/// Prints the condition of a policy like a check. Returns `None` if it has a subquery.
+pub fn print_scalar_condition(
+    namespace: &Namespace,
+    settings: &ValueSettings,
+    table: &Table,
+    condition: &PolicyCondition,
+) -> Option<String> {
+    let query = parse_view(&condition.sql).ok()?;
+    let selection = first_select(&query.body)?.selection.as_ref()?;
+    let definition = Definition::new(table.schema, &condition.uses);
+    let scope = Scope::of_table(&std::sync::Arc::new(table.clone()), None);
+    let expr = bind_for_printing(namespace, settings, definition, |binder| {
+        binder.bind_check(selection, &scope)
+    })?;
+    let deparser =
+        Deparser { catalog: &namespace.catalog, columns: &column_names(table), pretty: false };
+    Some(with_search_path(namespace.search_path.clone(), || deparser.top(&expr)))
+}
+
+fn view_text(
+    namespace: &Namespace,
+    settings: &ValueSettings,
+    view: &View,
+    format: ViewFormat,
+) -> String {
     let settings = &ValueSettings { enums: namespace.catalog.enums.clone(), ..settings.clone() };
-    let migrated =
-        view.uses.is_none().then(|| spelled_out(view, namespace, settings, &namespace.catalog));
+    // A call needs casts if its routine has been overloaded since.
+    let is_outdated =
+        view.uses.as_ref().is_none_or(|it| it.iter().any(|it| matches!(it, Object::Routine(_))));
+    let migrated = is_outdated.then(|| spelled_out(view, namespace, settings, &namespace.catalog));
     let sql = migrated.and_then(Result::ok).map_or_else(|| view.sql.clone(), |it| it.sql);
     let Ok(mut query) = parse_view(&sql) else { return view_definition(view) };
-    let Ok(resolution) = Resolution::of_query(namespace, settings, &sql, &query) else {
+    let Ok(resolution) =
+        Resolution::of_query(namespace, settings, &sql, &query, Some(&Definition::of_view(view)))
+    else {
         return view_definition(view);
     };
     let (resolution, style) = (&resolution, Style { pretty: format.pretty });

@@ -281,9 +281,11 @@ impl Binder<'_> {
             true => self.result_fields(&columns[0], function.alias)?,
             false => None,
         };
+        let mut row_types = Vec::new();
         if let Some(records) = &records {
             plan = self.json_members(plan, &mut columns, records)?;
         } else if let Some(fields) = &fields {
+            row_types.push((columns[0].ty, columns.len() - 1));
             plan = self.project_fields(plan, &mut columns, fields)?;
         } else if single
             && scalar_columns == 1
@@ -291,7 +293,7 @@ impl Binder<'_> {
                 || columns[0].name == "value" && !matches!(calls[0].kind, Kind::Call { .. }))
         {
             columns[0].name =
-                self.output_name(function).or(alias_name).unwrap_or_else(|| function.name.clone());
+                self.output_name(&calls[0]).or(alias_name).unwrap_or_else(|| function.name.clone());
         } else if scalar_columns == calls.len() {
             for (place, listed) in function
                 .rows_from
@@ -301,11 +303,12 @@ impl Binder<'_> {
                 .filter(|_| function.rows_from.len() == calls.len())
             {
                 let mut rest = columns.split_off(place);
+                row_types.push((rest[0].ty, rest.len() - 1));
                 match self.result_fields(&rest[0], None)? {
                     Some(fields) => plan = self.project_fields(plan, &mut rest, &fields)?,
                     None if rest[0].name.contains(':') => {
                         rest[0].name =
-                            self.output_name(listed).unwrap_or_else(|| listed.name.clone())
+                            self.output_name(&calls[place]).unwrap_or_else(|| listed.name.clone())
                     }
                     None => {}
                 }
@@ -330,6 +333,9 @@ impl Binder<'_> {
         for relation in &mut right.scope.relations {
             relation.scalar = relation.columns.len() == 1 && records.is_none() && fields.is_none();
         }
+        if !is_defined {
+            self.note_function_rows(&right.scope, &row_types);
+        }
         if !scope.relations.is_empty() {
             self.check_aliases(&scope, &right.scope)?;
         }
@@ -339,10 +345,10 @@ impl Binder<'_> {
 
 impl Binder<'_> {
     /// Returns the name of the only output parameter of a user's function.
-    fn output_name(&self, function: &TableFunction<'_>) -> Option<String> {
-        let mut parts = crate::bind::resolution::name_parts(function.call?.0);
-        let (name, schema) = (parts.pop()?, parts.pop());
-        self.namespace.routines(schema.as_deref(), &name).first()?.outputs().next()?.name.clone()
+    fn output_name(&self, call: &TypedExpr) -> Option<String> {
+        let Kind::Call { call, .. } = &call.kind else { return None };
+        let routine = cortex_functions::registry::RoutineCall::of(&call.signature)?.routine;
+        self.namespace.catalog.routines.get(&routine)?.outputs().next()?.name.clone()
     }
 
     /// Binds a user's function as its query, if it can be inlined.
@@ -362,7 +368,7 @@ impl Binder<'_> {
             function.alias.map_or_else(|| function.name.clone(), |alias| fold_ident(&alias.name));
         let is_scalar = !matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.ty == cortex_shard_api::SqlType::Record)
             && rows.columns.len() == 1;
-        if is_scalar && self.output_name(function).is_none() {
+        if is_scalar && chosen.routine.outputs().all(|it| it.name.is_none()) {
             rows.columns[0].name.clone_from(&shown);
         }
         let rows = super::plan_alias(self, rows, &shown)?;

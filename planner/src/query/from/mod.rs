@@ -323,6 +323,7 @@ impl Binder<'_> {
             return self.derived_item(rows, shown, alias, None);
         }
         self.check_schema(schema).map_err(|error| error.at(position))?;
+        self.note_source(name);
         match self.namespace.relation(schema, relation) {
             Some(Relation::Table(table)) => {
                 let definition = self.namespace.catalog.materialized(table.descriptor.oid);
@@ -511,9 +512,8 @@ impl Binder<'_> {
     ) -> Result<(Relational, Vec<Arc<Table>>), PlanError> {
         self.check_view_access(view)?;
         let query = stored_query(&view.sql, &view.name)?;
-        let (mut relational, tables) = self.without_variables(|it| {
-            it.inside_view(view, |it| it.apart(|it| it.bind_lockable(&query, is_locked)))
-        })?;
+        let (mut relational, tables) =
+            self.inside_view(view, |it| it.apart(|it| it.bind_lockable(&query, is_locked)))?;
         if view.is_barrier == Some(true) {
             relational.plan = self.barrier(computed_once(relational.plan));
             relational.rows =

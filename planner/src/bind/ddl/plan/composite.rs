@@ -7,7 +7,7 @@ use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
     value::{
         record,
-        row_type::{RowField, RowTypeId, RowTypes},
+        row_type::{RowTypeId, RowTypes},
     },
 };
 
@@ -16,10 +16,12 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         ddl::{AttributeChange, AttributeDefinition, QualifiedName},
+        records::numbered_fields,
         routines::signature::resolve_type,
     },
     catalog::{
         Catalog, TypeDefinition, UserType,
+        dependencies::Object,
         routines::DeclaredType,
         row_types::{Attribute, Composite},
     },
@@ -46,19 +48,10 @@ pub(super) fn contains(
     false
 }
 
-/// Returns the fields of a row type with their numbers, which stay the same across changes.
-fn numbered(catalog: &Catalog, id: RowTypeId) -> Vec<(usize, RowField)> {
-    let numbers: Vec<usize> = match catalog.types.get(&id.owner()).and_then(|it| it.composite()) {
-        Some(composite) => composite.live().map(|it| it.0).collect(),
-        None => catalog.relation_columns(id.owner()).into_iter().flatten().map(|it| it.0).collect(),
-    };
-    numbers.into_iter().zip(catalog.row_fields(id).into_iter().flatten()).collect()
-}
-
 /// Returns the argument of `cortex_reshape` for values of a type, or NULL if they stay as they are.
 fn mapping(before: &Catalog, after: &Catalog, ty: TypeMod) -> Result<Datum, PlanError> {
     let Some(id) = RowTypeId::of(ty) else { return Ok(Datum::Null) };
-    let (old, new) = (numbered(before, id), numbered(after, id));
+    let (old, new) = (numbered_fields(before, id), numbered_fields(after, id));
     let (mut rules, mut differs) = (Vec::new(), old != new);
     for (number, field) in &new {
         let source = old.iter().position(|it| it.0 == *number);
@@ -168,8 +161,11 @@ impl Ddl<'_> {
                 AttributeChange::Add(written) => {
                     composite.attributes.push(self.attribute(written)?)
                 }
-                AttributeChange::Drop { name, if_exists, .. } => match find(name) {
-                    Ok(at) => composite.attributes[at].is_dropped = true,
+                AttributeChange::Drop { name, if_exists, cascade } => match find(name) {
+                    Ok(at) => {
+                        self.drop_with_dependents(&[Object::Column(ty.oid, at)], *cascade)?;
+                        composite.attributes[at].is_dropped = true;
+                    }
                     Err(error) if *if_exists => {
                         self.notice("00000", format!("{}, skipping", error.message))
                     }
@@ -181,6 +177,11 @@ impl Ddl<'_> {
                 }
                 AttributeChange::SetType(written) => {
                     let at = find(&written.name)?;
+                    self.refuse_used_column(
+                        Object::Column(ty.oid, at),
+                        &written.name,
+                        "cannot alter type of a column used by a view or rule",
+                    )?;
                     composite.attributes[at] = self.attribute(written)?;
                 }
             }

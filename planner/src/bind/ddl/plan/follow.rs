@@ -4,20 +4,26 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
+use cortex_shard_api::{Oid, value::ValueSettings};
 
 use super::Ddl;
 use crate::{
     PlanError,
-    bind::spelled_out::Change,
+    bind::{
+        definition::Definition,
+        spelled_out::{Change, SpelledOut},
+    },
     catalog::{
-        Catalog, Namespace, TypeDefinition, UserType, View, deparse::relation_parts,
-        dependencies::Object, stored_views::spelled_out,
+        Catalog, Namespace, TypeDefinition, UserType, View,
+        deparse::relation_parts,
+        dependencies::Object,
+        routines::Routine,
+        stored_views::{following, spelled_out, spelled_out_routine},
     },
 };
 
 impl Ddl<'_> {
-    /// Rewrites the views and domain checks whose text would have another meaning now.
+    /// Rewrites the definitions whose text would have another meaning now.
     pub(super) fn follow_changes(&mut self, before: &Arc<Catalog>) -> Result<(), PlanError> {
         let changed = changed_objects(before, &self.catalog);
         let namespace = Namespace {
@@ -30,9 +36,8 @@ impl Ddl<'_> {
         if changed.is_empty() {
             return Ok(());
         }
-        self.follow_in_policies(&namespace, |oid| changed.contains(&oid))?;
+        let mut affected = self.follow_in_policies(&namespace, |oid| changed.contains(&oid))?;
         let is_affected = |uses: &[Object]| uses.iter().any(|it| changed.contains(&it.owner()));
-        let mut affected = Vec::new();
         for old in before.views.values() {
             let Some(view) = self.catalog.views.get(&old.oid).filter(|it| it.sql == old.sql) else {
                 continue;
@@ -48,31 +53,102 @@ impl Ddl<'_> {
             if !is_affected(&new.uses) {
                 continue;
             }
-            affected.push((old.oid, new.output_types));
-            let uses = self.recorded(new.uses).filter(|_| new.unresolved.is_none());
-            if new.sql != view.sql || uses != view.uses {
-                let (sql, depends_on) = (new.sql, new.relations);
-                self.catalog.put_view(View { sql, depends_on, uses, ..View::clone(view) });
+            let uses = self.recorded(new.uses.clone()).filter(|_| new.unresolved.is_none());
+            let (sql, depends_on) = (new.sql.clone(), new.relations.clone());
+            let rewritten = View { sql, depends_on, uses, ..View::clone(view) };
+            if rewritten.sql != view.sql || rewritten.uses != view.uses {
+                self.catalog.put_view(rewritten.clone());
             }
+            affected.push((Object::Relation(old.oid), rewritten, new));
         }
-        self.verify_views(&affected)
+        for (oid, old) in self.follow_in_routines(&namespace, &changed) {
+            let new = spelled_out_routine(
+                &self.catalog.routines[&oid],
+                &self.namespace(),
+                &self.env.eval.settings,
+                &self.catalog,
+            );
+            self.verify_meaning(Object::Routine(oid), &old, new.map(|it| it.1))?;
+        }
+        affected.iter().try_for_each(|(object, view, old)| self.verify_query(*object, view, old))
     }
 
-    /// Fails with 0A000 unless each view still has its column types. The fields of a row that
-    /// passes through a subquery are selected by name, and cannot follow a change.
-    fn verify_views(&self, views: &[(Oid, Vec<SqlType>)]) -> Result<(), PlanError> {
-        let after = self.namespace();
-        for (oid, types) in views {
-            let Some(view) = self.catalog.views.get(oid) else { continue };
-            let bound = spelled_out(view, &after, &self.env.eval.settings, &self.catalog);
-            if !bound.is_ok_and(|bound| bound.output_types == *types) {
-                return Err(PlanError::unsupported(
-                    format!("this change would invalidate {}", self.describe_relation(*oid)),
-                    "Drop the view, make the change, and create the view again.",
-                ));
+    /// Fails with 0A000 unless the rewritten query has the column types and calls of the old one. The
+    /// fields of an anonymous row are selected by name, and cannot follow a change.
+    fn verify_query(&self, object: Object, view: &View, old: &SpelledOut) -> Result<(), PlanError> {
+        let new = spelled_out(view, &self.namespace(), &self.env.eval.settings, &self.catalog);
+        self.verify_meaning(object, old, new)
+    }
+
+    fn verify_meaning(
+        &self,
+        object: Object,
+        old: &SpelledOut,
+        new: Result<SpelledOut, PlanError>,
+    ) -> Result<(), PlanError> {
+        // An expanded star repeats its calls.
+        let calls = |it: &SpelledOut| BTreeSet::from_iter(it.calls.clone());
+        let is_same = |new: SpelledOut| {
+            new.output_types == old.output_types
+                && match new.calls.len() == old.calls.len() {
+                    true => new.calls == old.calls,
+                    false => calls(&new) == calls(old),
+                }
+        };
+        if new.is_ok_and(is_same) { Ok(()) } else { Err(self.invalidates(object)) }
+    }
+
+    pub(super) fn invalidates(&self, object: Object) -> PlanError {
+        let name = match object {
+            Object::Relation(oid) => self.describe_relation(oid),
+            other => self.describe(other),
+        };
+        PlanError::unsupported(
+            format!("this change would invalidate {name}"),
+            "Drop that object, make the change, and create the object again.",
+        )
+    }
+
+    /// Rewrites the defaults and bodies that use a changed object. Returns their old meanings.
+    fn follow_in_routines(
+        &mut self,
+        before: &Namespace,
+        changed: &BTreeSet<Oid>,
+    ) -> Vec<(Oid, SpelledOut)> {
+        let mut affected = Vec::new();
+        for old in before.catalog.routines.values() {
+            let this = Object::Routine(old.oid);
+            let is_affected = |uses: &[Object]| uses.iter().any(|it| changed.contains(&it.owner()));
+            // The list of a routine from 0.3 lacks types and fields.
+            let is_complete = old.uses.contains(&this);
+            if is_complete && !is_affected(&old.uses) {
+                continue;
             }
+            let Some(current) = self.catalog.routines.get(&old.oid) else { continue };
+            // A body that is already invalid does not stop the command.
+            let Ok((new, spelled)) =
+                spelled_out_routine(old, before, &self.env.eval.settings, &self.catalog)
+            else {
+                continue;
+            };
+            if !is_affected(&spelled.uses) && !is_affected(&[this]) {
+                continue;
+            }
+            let others = spelled.uses.iter().copied().filter(|it| *it != this);
+            let uses: Vec<Object> = others.chain(is_complete.then_some(this)).collect();
+            let defaults =
+                |it: &Routine| Vec::from_iter(it.parameters.iter().map(|it| it.default.clone()));
+            if (&new.body, &uses, defaults(&new)) != (&old.body, &old.uses, defaults(old)) {
+                self.catalog.put_routine(Routine {
+                    body: new.body,
+                    parameters: new.parameters,
+                    uses,
+                    ..Routine::clone(current)
+                });
+            }
+            affected.push((old.oid, spelled));
         }
-        Ok(())
+        affected
     }
 
     /// Spells out new checks, and the existing ones too if `has_changes`.
@@ -87,11 +163,23 @@ impl Ddl<'_> {
         for old in domains {
             let mut ty = UserType::clone(&old);
             let TypeDefinition::Domain(domain) = &mut ty.definition else { continue };
-            let change =
-                Change { before, settings, after: &self.catalog, is_stored: !is_new(&old) };
+            let stored = before.catalog.types.get(&old.oid).and_then(|it| it.domain());
             let mut is_changed = false;
             for check in &mut domain.checks {
-                if let Ok(sql) = change.domain_check(&check.sql, domain.base) {
+                let rewrite = |change: &Change<'_>| change.domain_check(&check.sql, domain.base);
+                let sql = if stored.is_some_and(|it| it.checks.iter().any(|it| it.oid == check.oid))
+                {
+                    following(
+                        &Definition::of_domain_check(old.schema, &check.expr),
+                        before,
+                        settings,
+                        &self.catalog,
+                        rewrite,
+                    )
+                } else {
+                    rewrite(&Change::creating(before, settings))
+                };
+                if let Ok(sql) = sql {
                     is_changed |= sql != check.sql;
                     check.sql = sql;
                 }
@@ -114,14 +202,17 @@ fn changed_objects(before: &Catalog, after: &Catalog) -> BTreeSet<Oid> {
     let renamed_schemas = changed.clone();
     for (oid, old) in &before.types {
         let Some(new) = after.types.get(oid) else { continue };
-        let has_lost_value = match (&old.definition, &new.definition) {
+        let has_other_members = match (&old.definition, &new.definition) {
             (TypeDefinition::Enum(old), TypeDefinition::Enum(new)) => {
                 old.len() == new.len() && old != new
+            }
+            (TypeDefinition::Composite(old), TypeDefinition::Composite(new)) => {
+                old.attributes != new.attributes
             }
             _ => false,
         };
         let is_renamed = (old.schema, &old.name) != (new.schema, &new.name);
-        if has_lost_value || is_renamed || renamed_schemas.contains(&old.schema) {
+        if has_other_members || is_renamed || renamed_schemas.contains(&old.schema) {
             changed.insert(*oid);
         }
     }

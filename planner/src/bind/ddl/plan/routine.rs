@@ -18,6 +18,7 @@ use crate::{
             },
         },
         routines::signature::{arg_type, resolve_type, unmodified},
+        spelled_out::Change,
     },
     catalog::{
         deparse::{Deparser, routine::signature},
@@ -266,10 +267,7 @@ impl Ddl<'_> {
             }
             None => routine.oid = self.catalog.ids.oid()?,
         }
-        if form != BodyForm::Quoted {
-            routine.body = crate::bind::routines::qualified_body(&self.namespace(), &routine)?;
-            routine.compiled = Default::default();
-        }
+        let routine = self.with_resolved_names(routine)?;
         // The body may call the routine itself.
         self.catalog.put_routine(routine.clone());
         let setting = self.env.eval.session.as_ref().and_then(|it| {
@@ -282,22 +280,31 @@ impl Ddl<'_> {
         if form != BodyForm::Quoted
             || !matches!(setting, Some(cortex_shard_api::Datum::Text(value)) if &*value == "off")
         {
-            let uses = crate::bind::routines::check_body(
+            crate::bind::routines::check_body(
                 &self.namespace(),
                 &self.env.eval.settings,
                 &routine,
             )?;
-            routine.uses = if form == BodyForm::Quoted { Vec::new() } else { uses };
         }
-        let defaults = crate::bind::routines::default_uses(
-            &self.namespace(),
-            &self.env.eval.settings,
-            &routine,
-        )?;
-        let uses: std::collections::BTreeSet<_> = routine.uses.drain(..).chain(defaults).collect();
-        routine.uses = uses.into_iter().filter(|it| it.owner() != routine.oid).collect();
-        self.catalog.put_routine(routine);
         Ok(())
+    }
+
+    /// Resolves the names in the defaults and in a body without quotes, as the creator sees them.
+    fn with_resolved_names(&mut self, routine: Routine) -> Result<Routine, PlanError> {
+        let resolve = |ddl: &Self| {
+            Change::creating(&ddl.namespace(), &ddl.env.eval.settings).routine(&routine)
+        };
+        // A call means the new routine only if no existing function fits.
+        let (resolved, spelled) = resolve(self).or_else(|_| {
+            self.catalog.put_routine(routine.clone());
+            resolve(self)
+        })?;
+        let is_named =
+            |it: &&Object| !matches!(it, Object::Type(_)) || spelled.named_types.contains(it);
+        self.authorize_uses(spelled.uses.iter().filter(is_named), &[])?;
+        let this = Object::Routine(routine.oid);
+        let uses = spelled.uses.into_iter().filter(|it| *it != this).chain([this]).collect();
+        Ok(Routine { uses, ..resolved })
     }
 
     /// Returns another routine with this one's schema, name and inputs.

@@ -172,6 +172,16 @@ impl Ddl<'_> {
         message: &str,
     ) -> Result<(), PlanError> {
         let column = Object::Column(table.descriptor.oid, position);
+        self.refuse_used_column(column, &table.descriptor.columns[position].name, message)
+    }
+
+    /// Fails with 0A000 and `message` if stored SQL uses the column or attribute.
+    pub(super) fn refuse_used_column(
+        &self,
+        column: Object,
+        name: &str,
+        message: &str,
+    ) -> Result<(), PlanError> {
         let graph = self.dependency_graph(&[column]);
         let mut dependents = graph.dependents(column);
         let Some(edge) = dependents.find(|edge| {
@@ -182,8 +192,7 @@ impl Ddl<'_> {
         }) else {
             return Ok(());
         };
-        let (rule, name) =
-            (self.describe(edge.dependent), &table.descriptor.columns[position].name);
+        let rule = self.describe(edge.dependent);
         Err(PlanError::new(PlanErrorKind::Unsupported, message)
             .with_detail(format!("{rule} depends on column \"{name}\""))
             .with_hint("Drop that object, change the column, and create it again."))

@@ -348,12 +348,14 @@ impl Ddl<'_> {
     }
 
     /// Checks USAGE on the schemas of newly used objects. Stored queries are not checked again.
-    pub(super) fn authorize_uses<'o>(
+    pub(in crate::bind::ddl::plan) fn authorize_uses<'o>(
         &self,
         uses: impl IntoIterator<Item = &'o Object>,
         known: &[Object],
     ) -> Result<(), PlanError> {
-        let added = uses.into_iter().filter(|it| !known.contains(it));
+        // The name of a column or a field is not looked up in a schema.
+        let added =
+            uses.into_iter().filter(|it| !known.contains(it) && !matches!(it, Object::Column(..)));
         let mut schemas = added.filter_map(|it| self.schema_of(it.owner()));
         schemas.try_for_each(|it| self.authority().require(it.oid, Privileges::USAGE))
     }

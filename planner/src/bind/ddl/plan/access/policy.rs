@@ -12,9 +12,11 @@ use crate::{
         access::PolicyDefinition,
         plan::{Ddl, Work, undefined_relation},
     },
+    bind::spelled_out::SpelledOut,
     catalog::{
-        Namespace, Table,
+        Namespace, Table, View,
         deparse::quote,
+        dependencies::Object,
         edit::EVERYBODY,
         security::{Policy, PolicyCommand, PolicyCondition, RowSecurity},
         stored_views::spelled_out,
@@ -235,12 +237,14 @@ impl Ddl<'_> {
         })
     }
 
-    /// Rewrites the conditions that use an object whose names have changed since `before`.
+    /// Rewrites the conditions that use an object whose names have changed since `before`. Returns
+    /// the policy, the new query and the old meaning of each.
     pub(in crate::bind::ddl::plan) fn follow_in_policies(
         &mut self,
         before: &Namespace,
         is_changed: impl Fn(Oid) -> bool,
-    ) -> Result<(), PlanError> {
+    ) -> Result<Vec<(Object, View, SpelledOut)>, PlanError> {
+        let mut affected = Vec::new();
         for old in before.catalog.tables.values().filter(|it| !it.row_security.policies.is_empty())
         {
             let Some(mut table) =
@@ -250,7 +254,10 @@ impl Ddl<'_> {
             };
             let policies = table.row_security.policies.iter_mut();
             let mut is_rewritten = false;
-            for condition in policies.flat_map(|it| it.using.iter_mut().chain(&mut it.check)) {
+            let conditions = policies.flat_map(|it| {
+                std::iter::repeat(it.oid).zip(it.using.iter_mut().chain(&mut it.check))
+            });
+            for (policy, condition) in conditions {
                 if condition.uses.iter().any(|it| is_changed(it.owner())) {
                     let new = spelled_out(
                         &condition.as_view(old),
@@ -259,13 +266,18 @@ impl Ddl<'_> {
                         &self.catalog,
                     )?;
                     is_rewritten |= new.sql != condition.sql;
-                    *condition = PolicyCondition { sql: new.sql, uses: new.uses };
+                    *condition = PolicyCondition { sql: new.sql.clone(), uses: new.uses.clone() };
+                    affected.push((
+                        Object::Policy(old.descriptor.oid, policy),
+                        condition.as_view(old),
+                        new,
+                    ));
                 }
             }
             if is_rewritten {
                 self.catalog.put_table(table);
             }
         }
-        Ok(())
+        Ok(affected)
     }
 }

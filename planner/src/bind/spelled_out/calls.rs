@@ -1,0 +1,120 @@
+//! Spells out the calls of functions, and the parameters of the routine that contains the text.
+
+use cortex_shard_api::value::record;
+use cortex_sql_parser::{marks::variadic_array, parse_type};
+use sqlparser::ast::{
+    AccessExpr, CastKind, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Spanned,
+    TableAlias, TableFactor, Value,
+};
+
+use super::{Speller, in_front};
+use crate::{
+    bind::resolution::{CalledRoutine, name_parts},
+    catalog::{
+        deparse::{identifier, names, with_schemas},
+        dependencies::Object,
+    },
+};
+
+/// Names that look like functions but take no schema.
+const SYNTAX: [&str; 6] = ["coalesce", "greatest", "grouping", "least", "nullif", "row"];
+
+pub(super) fn numbered(number: usize) -> Expr {
+    Expr::value(Value::Placeholder(format!("${number}")))
+}
+
+impl Speller<'_> {
+    /// Gives the call of a user's routine its schema and its current name.
+    pub(super) fn call(&mut self, name: &mut ObjectName, args: &mut [FunctionArg]) {
+        let after = self.after;
+        let Some(called) = self.resolution.routines.get(&name.span()) else {
+            if let [only] = &name_parts(name)[..]
+                && after.routines_named(only).next().is_some()
+                && !SYNTAX.contains(&only.as_str())
+            {
+                *name = vec![Ident::new("pg_catalog"), identifier(only)].into();
+            }
+            return;
+        };
+        let Some(routine) = after.routines.get(&called.oid) else { return };
+        let Some(schema) = after.schemas.get(&routine.schema) else { return };
+        self.constants.uses.insert(Object::Routine(routine.oid));
+        self.calls.push(routine.oid);
+        *name = vec![in_front(&schema.name), identifier(&routine.name)].into();
+        if after
+            .routines_named(&routine.name)
+            .any(|it| it.schema == routine.schema && it.oid != routine.oid)
+        {
+            self.cast_arguments(called, args);
+        }
+    }
+
+    /// Writes out the implicit casts, so that the call matches one overload exactly.
+    fn cast_arguments(&self, called: &CalledRoutine, args: &mut [FunctionArg]) {
+        for (arg, (given, wanted)) in args.iter_mut().zip(called.given.iter().zip(&called.wanted)) {
+            let (FunctionArg::Unnamed(arg)
+            | FunctionArg::Named { arg, .. }
+            | FunctionArg::ExprNamed { arg, .. }) = arg;
+            if let FunctionArgExpr::Expr(value) = arg
+                && given != wanted
+                && !record::is_in(*wanted)
+                && variadic_array(value).is_none()
+                && let Ok(data_type) = parse_type(&with_schemas(true, || {
+                    names::value_type(self.after, (*wanted).into())
+                }))
+            {
+                let expr = Box::new(value.clone());
+                *value = Expr::Cast {
+                    kind: CastKind::Cast,
+                    expr,
+                    data_type,
+                    array: false,
+                    format: None,
+                };
+            }
+        }
+    }
+
+    /// Spells out a function in FROM. The relation keeps its name if the function is renamed.
+    pub(super) fn table_call(&mut self, factor: &mut TableFactor) {
+        let (name, args, alias) = match factor {
+            TableFactor::Table { name, args: Some(args), alias, .. } => {
+                (name, &mut args.args, alias)
+            }
+            TableFactor::Function { name, args, alias, .. } => (name, args, alias),
+            _ => return,
+        };
+        let written = name_parts(name).pop().unwrap_or_default();
+        self.call(name, args);
+        if alias.is_none() && name_parts(name).last() != Some(&written) {
+            *alias = Some(TableAlias {
+                explicit: true,
+                name: in_front(&written),
+                columns: Vec::new(),
+                at: None,
+            });
+        }
+    }
+
+    /// Returns `$n` for the name of a parameter, which a new column would hide.
+    pub(super) fn parameter(&self, parts: &[Ident]) -> Option<Expr> {
+        let &(number, n_parts) = self.resolution.parameters.get(&parts.first()?.span)?;
+        let fields = parts.get(n_parts..)?.iter().cloned();
+        let access_chain: Vec<_> = fields.map(|it| AccessExpr::Dot(Expr::Identifier(it))).collect();
+        if access_chain.is_empty() {
+            return Some(numbered(number));
+        }
+        let root = Box::new(Expr::Nested(Box::new(numbered(number))));
+        Some(Expr::CompoundFieldAccess { root, access_chain })
+    }
+
+    /// Rewrites the parameter of `p[1]` or `f.p[1]`.
+    pub(super) fn parameter_in_front(&self, root: &mut Expr, chain: &mut Vec<AccessExpr>) {
+        if let Expr::Identifier(first) = root
+            && let Some(&(number, n_parts)) = self.resolution.parameters.get(&first.span)
+        {
+            chain.drain(..chain.len().min(n_parts - 1));
+            *root = Expr::Nested(Box::new(numbered(number)));
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Names of objects in printed SQL. A name has its schema unless the reader's search path finds
+//! that same object without it.
+
+use std::cell::RefCell;
+
+use cortex_functions::registry::{self, ArgType};
+use cortex_shard_api::{Oid, SqlType, TypeMod, value::text};
+
+use super::quote;
+use crate::{
+    bind::routines::signature::{arg_type, precedes_built_ins},
+    catalog::{
+        Catalog,
+        edit::TEMPORARY_SCHEMA,
+        routines::{ParameterMode, Routine},
+    },
+};
+
+thread_local! {
+    /// The search path of the reader. Messages are printed for the default path.
+    static SEARCH_PATH: RefCell<Vec<String>> = RefCell::new(vec!["public".to_owned()]);
+}
+
+/// Runs `work` so that it prints names for a session with this search path.
+pub fn with_search_path<T>(path: Vec<String>, work: impl FnOnce() -> T) -> T {
+    // A cancellation unwinds through `work`.
+    struct Restore(Vec<String>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            SEARCH_PATH.set(std::mem::take(&mut self.0));
+        }
+    }
+    let _restore = Restore(SEARCH_PATH.replace(path));
+    work()
+}
+
+/// Runs `work` so that it prints names for an empty search path, as in a dump, or else for the
+/// default path.
+pub fn with_schemas<T>(names_schemas: bool, work: impl FnOnce() -> T) -> T {
+    with_search_path(Vec::from_iter((!names_schemas).then(|| "public".to_owned())), work)
+}
+
+/// Returns the qualifier that the objects of extensions need. They are in `public`.
+pub(super) fn extension_prefix() -> &'static str {
+    if SEARCH_PATH.with_borrow(|path| path.iter().any(|it| it == "public")) {
+        ""
+    } else {
+        "public."
+    }
+}
+
+pub(super) fn qualified(catalog: &Catalog, schema: Oid, name: &str) -> String {
+    match catalog.schemas.get(&schema) {
+        Some(schema) => format!("{}.{}", quote(&schema.name), quote(name)),
+        None => quote(name),
+    }
+}
+
+/// Returns a name that no earlier schema of the search path hides.
+fn shortest(catalog: &Catalog, schema: Oid, name: &str, has_name: impl Fn(Oid) -> bool) -> String {
+    let first = SEARCH_PATH.with_borrow(|path| {
+        let mut schemas = path.iter().filter_map(|it| Some(catalog.schema_by_name(it)?.oid));
+        schemas.find(|it| *it == schema || has_name(*it))
+    });
+    if first == Some(schema) { quote(name) } else { qualified(catalog, schema, name) }
+}
+
+pub(super) fn relation(catalog: &Catalog, schema: Oid, name: &str) -> String {
+    shortest(catalog, schema, name, |it| catalog.names.contains_key(&(it, name.to_owned())))
+}
+
+/// Returns the name of a user's type or of a relation's row type.
+pub(super) fn user_type(catalog: &Catalog, schema: Oid, name: &str) -> String {
+    if registry::type_by_name(name).is_some() {
+        return qualified(catalog, schema, name);
+    }
+    shortest(catalog, schema, name, |it| {
+        catalog.type_by_name(it, name).is_some()
+            || catalog.names.contains_key(&(it, name.to_owned()))
+    })
+}
+
+pub(crate) fn value_type(catalog: &Catalog, ty: TypeMod) -> String {
+    let element = ty.ty.element().unwrap_or(ty.ty);
+    let own = match element {
+        SqlType::Enum(known) => {
+            catalog.types.get(&Oid(known.oid)).map(|it| (it.schema, it.name.as_str()))
+        }
+        _ => catalog.row_type_name(ty),
+    };
+    match own {
+        Some((schema, name)) => {
+            user_type(catalog, schema, name) + if element == ty.ty { "" } else { "[]" }
+        }
+        None if element.is_of_extension() => {
+            format!("{}{}", extension_prefix(), text::type_name(ty))
+        }
+        None => text::type_name(ty),
+    }
+}
+
+/// Returns the name of a user's routine in a call with arguments of these types.
+pub(super) fn routine(catalog: &Catalog, routine: &Routine, args: &[SqlType]) -> String {
+    match unqualified_call(catalog, &routine.name, args) == Some(routine.oid) {
+        true => quote(&routine.name),
+        false => qualified(catalog, routine.schema, &routine.name),
+    }
+}
+
+/// Returns the name of a routine before the list of its parameter types.
+pub(super) fn declared_routine(catalog: &Catalog, routine: &Routine) -> String {
+    shortest(catalog, routine.schema, &routine.name, |schema| {
+        catalog
+            .routines_named(&routine.name)
+            .any(|it| it.schema == schema && it.has_same_inputs(routine))
+    })
+}
+
+/// Returns the qualifier that a built-in function needs in a call with arguments of these types.
+pub(super) fn function_prefix(catalog: &Catalog, name: &str, args: &[SqlType]) -> &'static str {
+    let is_of_extension =
+        registry::is_of_extension(name) || registry::selects_extension(name, args);
+    match (is_of_extension, unqualified_call(catalog, name, args)) {
+        (true, None) => extension_prefix(),
+        (true, Some(_)) => "public.",
+        (false, None) => "",
+        (false, Some(_)) => "pg_catalog.",
+    }
+}
+
+/// Returns the user's routine that the reader would call by this name.
+fn unqualified_call(catalog: &Catalog, name: &str, args: &[SqlType]) -> Option<Oid> {
+    catalog.routines_named(name).next()?;
+    let path = SEARCH_PATH.with_borrow(Vec::clone);
+    let (mut routines, mut forms): (Vec<&Routine>, _) = (Vec::new(), Vec::new());
+    for schema in
+        path.iter().filter(|it| *it != TEMPORARY_SCHEMA).filter_map(|it| catalog.schema_by_name(it))
+    {
+        for routine in catalog.routines_named(name).filter(|it| it.schema == schema.oid) {
+            if let Some(form) = form(routine, args)
+                && !routines.iter().any(|it| it.has_same_inputs(routine))
+            {
+                routines.push(routine);
+                forms.push(form);
+            }
+        }
+    }
+    let n_leading = routines.iter().take_while(|it| precedes_built_ins(catalog, &path, it)).count();
+    Some(
+        routines[registry::choose_overload_in_path(name, &forms, Some(n_leading), args).ok()??].oid,
+    )
+}
+
+/// Returns the parameter types of a routine for these positional arguments.
+fn form(routine: &Routine, args: &[SqlType]) -> Option<Vec<ArgType>> {
+    let variadic = routine.passed().find(|it| it.mode == ParameterMode::Variadic);
+    let types = args.iter().enumerate().map(|(at, given)| {
+        let parameter = routine.passed().nth(at).or(variadic)?;
+        let is_element = parameter.mode == ParameterMode::Variadic && given.element().is_none();
+        Some(if is_element {
+            arg_type(parameter.ty).variadic_element()
+        } else {
+            arg_type(parameter.ty)
+        })
+    });
+    let is_complete = routine.passed().skip(args.len()).all(|it| it.default.is_some());
+    types.collect::<Option<Vec<_>>>().filter(|_| is_complete)
+}
