@@ -14,8 +14,10 @@ use cortex_shard_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Catalog, Sequence, Table, UserType, View, domain_casts::DomainCast,
+    Catalog, Sequence, Table, UserType, View,
+    domain_casts::DomainCast,
     expressions::index_expressions,
+    written_calls::{WrittenCall, unmarked},
 };
 
 /// Returns the objects that a view uses. A view of an earlier release must be bound for this.
@@ -200,6 +202,12 @@ impl Graph {
 
     /// Adds the edges to the types and relations that an expression names.
     fn add_expression(&mut self, dependent: Object, expr: &ScalarExpr) {
+        if let Some(WrittenCall { routine: Some(routine), args, body }) = WrittenCall::of(expr) {
+            self.add(dependent, Kind::Normal, [Object::Routine(routine)]);
+            args.into_iter().for_each(|arg| self.add_expression(dependent, arg));
+            // As in PostgreSQL, the calls inside a function's body are no dependencies of its caller.
+            return self.add_expression(dependent, &unmarked(body));
+        }
         if let Some(DomainCast { domain, value }) = DomainCast::of(expr) {
             // The constraints inside the cast have their edges from the domain.
             self.add(dependent, Kind::Normal, [Object::Type(Oid(domain.0 & !1))]);
@@ -300,6 +308,8 @@ impl Graph {
                 columns.extend(columns_of(expr));
                 self.add_expression(this, expr);
             }
+            let named = table.written_expressions(index).flat_map(named_in);
+            self.add(this, Kind::Normal, named.filter(|it| matches!(it, Object::Routine(_))));
             match table.unique_constraints.iter().find(|(_, _, at)| *at == position) {
                 Some((constraint, ..)) => {
                     let constraint = Object::Constraint(oid, *constraint);

@@ -20,10 +20,29 @@ impl Table {
         all.extend(descriptor.checks.iter_mut().map(|check| &mut check.expr));
         all.extend(descriptor.indexes.iter_mut().flat_map(index_expressions_mut));
         all.extend(self.written_predicates.values_mut());
+        all.extend(self.written_keys.values_mut().flat_map(|it| it.values_mut()));
         all.extend(
             self.triggers.iter_mut().filter_map(|it| Some(&mut it.condition.as_mut()?.expr)),
         );
         all
+    }
+
+    /// Returns the key expressions of an index as its definition shows them.
+    pub fn written_keys<'a>(&'a self, index: &'a IndexDescriptor) -> Vec<&'a ScalarExpr> {
+        let written = self.written_keys.get(&index.oid);
+        let keys =
+            index.expressions.iter().map(|it| &it.expr).chain(index.vector().map(|it| &it.vector));
+        keys.enumerate()
+            .map(|(at, key)| written.and_then(|it| it.get(&at)).unwrap_or(key))
+            .collect()
+    }
+
+    /// Returns the key expressions and the predicate of an index as its definition shows them.
+    pub fn written_expressions<'a>(
+        &'a self,
+        index: &'a IndexDescriptor,
+    ) -> impl Iterator<Item = &'a ScalarExpr> {
+        self.written_keys(index).into_iter().chain(self.written_predicate(index))
     }
 
     /// Returns the predicate of an index as its definition shows it.

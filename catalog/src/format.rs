@@ -423,6 +423,7 @@ mod tests {
             no_inherit: Default::default(),
             index_collations: BTreeMap::new(),
             written_predicates: BTreeMap::new(),
+            written_keys: BTreeMap::new(),
             grants: Default::default(),
             row_security: Default::default(),
             triggers: Vec::new(),

@@ -63,6 +63,7 @@ pub mod merge;
 pub mod routines;
 pub mod row_types;
 pub mod triggers;
+pub mod written_calls;
 
 pub use cortex_shard_api::vector_classes;
 pub use cortex_sql_parser::ddl::{Deferral, Identity};
@@ -213,6 +214,10 @@ pub struct Table {
     /// shows. An index has an entry if this differs from the predicate that queries are matched to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub written_predicates: BTreeMap<Oid, ScalarExpr>,
+    /// By the index: the key expressions that have marks (`written_calls`), by their position among
+    /// its expressions. The descriptor has them without marks, as queries do.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub written_keys: BTreeMap<Oid, BTreeMap<usize, ScalarExpr>>,
     #[serde(default, skip_serializing_if = "Grants::is_default")]
     pub grants: Grants,
     #[serde(default, skip_serializing_if = "RowSecurity::is_default")]

@@ -18,6 +18,7 @@ pub struct IndexProperties {
     pub included: Vec<usize>,
     pub collations: Vec<IndexCollation>,
     pub written_predicate: Option<ScalarExpr>,
+    pub written_keys: BTreeMap<usize, ScalarExpr>,
     /// Set if the index belongs to a DEFERRABLE constraint.
     pub deferral: Option<Deferral>,
     /// Values of SET STATISTICS, by key position.
@@ -40,6 +41,7 @@ impl Table {
             included: self.included_in(index).to_vec(),
             collations: self.index_collations.get(&index).cloned().unwrap_or_default(),
             written_predicate: self.written_predicates.get(&index).cloned(),
+            written_keys: self.written_keys.get(&index).cloned().unwrap_or_default(),
             deferral: self.deferrable.get(&index).copied(),
             statistics_targets: targets.map(|((_, place), target)| (*place, *target)).collect(),
         }
@@ -52,6 +54,7 @@ impl Table {
             included,
             collations,
             written_predicate,
+            written_keys,
             deferral,
             statistics_targets,
         } = properties;
@@ -59,6 +62,7 @@ impl Table {
         put(&mut self.included, index, non_empty(included));
         put(&mut self.index_collations, index, non_empty(collations));
         put(&mut self.written_predicates, index, written_predicate);
+        put(&mut self.written_keys, index, Some(written_keys).filter(|it| !it.is_empty()));
         put(&mut self.deferrable, index, deferral);
         self.statistics_targets.retain(|(relation, _), _| *relation != index);
         let targets = statistics_targets.into_iter();

@@ -33,7 +33,13 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
-        let bound = self.deeper(|binder| binder.bind_form(expr, scope, clause))?;
+        let mut bound = self.deeper(|binder| binder.bind_form(expr, scope, clause))?;
+        if (self.marks_syntax || clause == Clause::Default)
+            && self.view_depth == 0
+            && super::syntax_marks::is_keyword_call(expr)
+        {
+            bound = super::syntax_marks::mark_call(None, &[], bound);
+        }
         self.note_type(expr, bound.ty);
         match bound.collated {
             Collated::Contradictory(left, right) => {

@@ -3,7 +3,8 @@
 //! A mark never changes a value, and it consists of nodes that every release can evaluate.
 
 use cortex_functions::{collation::Collation, quoting::quote_identifier};
-use cortex_shard_api::{Datum, ScalarExpr, SqlType};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType};
+use sqlparser::ast::Expr;
 
 use super::{TypedExpr, typed::Kind};
 
@@ -62,4 +63,43 @@ pub(super) fn unfolded(written: TypedExpr, folded: TypedExpr) -> TypedExpr {
     }
     TypedExpr::new(Kind::Cast { arg: Box::new(written), explicit: true }, folded.ty)
         .at(folded.position)
+}
+
+/// Keeps a call beside the expression that replaces it. `catalog::written_calls` reads the mark.
+pub(super) fn mark_call(routine: Option<Oid>, args: &[TypedExpr], body: TypedExpr) -> TypedExpr {
+    let (ty, position, collated) = (body.ty, body.position, body.collation());
+    let label = routine.map(|it| it.0.to_string()).unwrap_or_default();
+    let label = TypedExpr::literal(Datum::Text(label.as_str().into()), SqlType::Text);
+    let held = std::iter::once(label).chain(args.iter().cloned());
+    let held = Kind::And(held.map(|it| TypedExpr::boolean(Kind::IsNull(Box::new(it)))).collect());
+    let branches = vec![(TypedExpr::boolean(held), TypedExpr::new(Kind::Literal(Datum::Null), ty))];
+    let call = TypedExpr::new(Kind::Case { branches, otherwise: None }, ty);
+    let never = Kind::And(vec![TypedExpr::literal(Datum::Bool(false), SqlType::Bool)]);
+    let branches = vec![(TypedExpr::boolean(never), call)];
+    TypedExpr::new(Kind::Case { branches, otherwise: Some(Box::new(body)) }, ty)
+        .with_collation(collated)
+        .at(position)
+}
+
+/// Removes the marks of calls.
+pub(super) fn unmark_calls(expr: &mut TypedExpr) {
+    expr.children_mut().into_iter().for_each(unmark_calls);
+    if let Kind::Case { branches, otherwise: Some(body) } = &expr.kind
+        && let [(TypedExpr { kind: Kind::And(test), .. }, _)] = &branches[..]
+        && let [TypedExpr { kind: Kind::Literal(Datum::Bool(false)), .. }] = &test[..]
+    {
+        *expr = TypedExpr::clone(body).with_collation(expr.collation());
+    }
+}
+
+/// True for a call in keyword syntax, which PostgreSQL prints as it was written.
+pub(super) fn is_keyword_call(expr: &Expr) -> bool {
+    matches!(
+        expr,
+        Expr::Trim { .. }
+            | Expr::AtTimeZone { .. }
+            | Expr::Position { .. }
+            | Expr::Overlay { .. }
+            | Expr::Substring { special: false, shorthand: false, .. }
+    )
 }

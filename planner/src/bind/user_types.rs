@@ -44,7 +44,7 @@ impl Binder<'_> {
         };
         let (schema, name) = split_name(name)?;
         self.check_schema(schema.as_deref())?;
-        self.namespace.declared_type(schema.as_deref(), &name, is_array)?.ok_or(error)
+        self.body_namespace().declared_type(schema.as_deref(), &name, is_array)?.ok_or(error)
     }
 
     /// Returns the value, checked against a domain or an array of a domain.

@@ -455,6 +455,7 @@ impl TableBuilder {
             no_inherit: Default::default(),
             index_collations: Default::default(),
             written_predicates: Default::default(),
+            written_keys: Default::default(),
             grants: Default::default(),
             row_security: Default::default(),
             triggers: Vec::new(),

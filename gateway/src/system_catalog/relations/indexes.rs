@@ -328,8 +328,8 @@ fn ordered_keys<'a>(table: &Table, keys: impl Iterator<Item = (IndexKey<'a>, Key
 
 /// The expressions of an index, as `pg_get_expr` prints them together.
 fn expressions(catalog: &Catalog, table: &Table, index: &IndexDescriptor) -> Option<String> {
-    let all = index.expressions.iter();
-    let texts: Vec<String> = all.filter_map(|it| text_of(catalog, table, Some(&it.expr))).collect();
+    let all = table.written_keys(index).into_iter();
+    let texts: Vec<String> = all.filter_map(|it| text_of(catalog, table, Some(it))).collect();
     (!texts.is_empty()).then(|| texts.join(", "))
 }
 

@@ -17,8 +17,13 @@ use super::signature::{actual_type, arg_type, output_fields, parameter_types, pr
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
-        Binder, Clause, Scope, TypedExpr, definition::Definition, names::fold_ident,
-        resolution::name_parts, typed::Kind, user_types::parsed,
+        Binder, Clause, Scope, TypedExpr,
+        definition::Definition,
+        names::fold_ident,
+        resolution::name_parts,
+        syntax_marks::{mark_call, unmark_calls},
+        typed::Kind,
+        user_types::parsed,
     },
     catalog::routines::{DeclaredType, ParameterMode, Routine, TRIGGER},
 };
@@ -182,7 +187,7 @@ impl Binder<'_> {
             None if self.view_depth > 0 && self.routines.values.is_none() && schema.is_none() => {
                 Vec::new()
             }
-            None => self.namespace.routines(schema.as_deref(), &last),
+            None => self.body_namespace().routines(schema.as_deref(), &last),
         };
         if routines.is_empty() || args.iter().any(|it| written(it).is_none()) {
             return Ok(None);
@@ -294,7 +299,7 @@ impl Binder<'_> {
         chosen: Chosen,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
-        let Chosen { routine, mut args, .. } = chosen;
+        let Chosen { routine, mut args, places } = chosen;
         let expected_row = self.routines.expected_row.take();
         if routine.is_procedure {
             return Err(PlanError::new(
@@ -314,7 +319,15 @@ impl Binder<'_> {
             ));
         }
         let (mut call, mut ty) = self.describe_call(&routine, &args)?;
-        if let Some(body) = self.inline_value(&routine, &args, ty, clause) {
+        if self.marks_syntax {
+            // The mark has each argument with its own marks. Copies would multiply them.
+            let mut plain = args.clone();
+            plain.iter_mut().for_each(unmark_calls);
+            if let Some(body) = self.inline_value(&routine, &plain, ty, clause) {
+                let n_written = places.iter().max().map_or(0, |last| last + 1);
+                return Ok(mark_call(Some(routine.oid), &args[..n_written], body));
+            }
+        } else if let Some(body) = self.inline_value(&routine, &args, ty, clause) {
             return Ok(body);
         }
         if let Some(row) = expected_row.filter(|_| ty == SqlType::Record.into()) {

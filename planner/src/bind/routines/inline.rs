@@ -1,6 +1,6 @@
 //! Replaces calls of simple functions by their bodies, so that pruning and indexes still apply.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use cortex_functions::registry::{CastContext, Volatility};
 use cortex_shard_api::{Datum, SqlType, TypeMod};
@@ -19,7 +19,11 @@ use crate::{
         typed::{Kind, is_stable},
         write::is_write,
     },
-    catalog::routines::{DeclaredType, Routine, RoutineVolatility},
+    catalog::{
+        Namespace,
+        naming::split_qualified,
+        routines::{DeclaredType, Routine, RoutineVolatility},
+    },
     query::{Relational, parts::has_writes_in_with},
 };
 
@@ -65,7 +69,7 @@ impl Binder<'_> {
     ) -> Option<T> {
         let (options, state) = (&routine.options, &self.routines);
         let is_plain = !options.is_security_definer
-            && options.settings.is_empty()
+            && options.settings.iter().all(|it| state.must_inline && it.0 == "search_path")
             && routine.returns.domain().is_none();
         if !is_plain
             || state.keeps_calls
@@ -148,6 +152,36 @@ impl Binder<'_> {
         }
     }
 
+    /// Returns the namespace for the functions and types of the text that is being bound.
+    pub(crate) fn body_namespace(&self) -> Cow<'_, Namespace> {
+        match self.routines.body_path.clone() {
+            Some(search_path) => Cow::Owned(Namespace { search_path, ..self.namespace.clone() }),
+            None => Cow::Borrowed(self.namespace),
+        }
+    }
+
+    /// Returns the search path for a body that is copied into a stored expression. A restore has an
+    /// empty path, so the function's own schema and `public` come last.
+    fn path_inside(&self, routine: &Routine) -> Vec<String> {
+        let own = self.namespace.catalog.schemas.get(&routine.schema).map(|it| it.name.clone());
+        let mut path: Vec<String> =
+            match routine.options.settings.iter().find(|it| it.0 == "search_path") {
+                Some((_, list)) => {
+                    list.split(',').filter_map(|it| split_qualified(it)?.pop()).collect()
+                }
+                None => self
+                    .body_namespace()
+                    .search_path
+                    .iter()
+                    .cloned()
+                    .chain(own)
+                    .chain(["public".to_owned()])
+                    .collect(),
+            };
+        path.retain(|schema| self.check_schema(Some(schema)).is_ok());
+        path
+    }
+
     /// Returns the body of a function that computes one value.
     pub(super) fn inline_value(
         &mut self,
@@ -157,20 +191,31 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Option<TypedExpr> {
         let is_immutable = routine.options.volatility == RoutineVolatility::Immutable;
-        let in_shard = matches!(
-            clause,
-            Clause::Check | Clause::Generated | Clause::IndexExpression | Clause::IndexPredicate
-        );
+        let in_shard = self.routines.must_inline
+            || matches!(
+                clause,
+                Clause::Check
+                    | Clause::Generated
+                    | Clause::IndexExpression
+                    | Clause::IndexPredicate
+            );
         if routine.returns_set
             || matches!(ty.ty, SqlType::Record | SqlType::Void)
             || routine.outputs().count() > 0
         {
             return None;
         }
+        let path = in_shard.then(|| self.path_inside(routine));
+        let outer = (
+            std::mem::replace(&mut self.routines.must_inline, in_shard),
+            std::mem::replace(&mut self.routines.body_path, path),
+        );
         let body = self.inside(routine, args, |binder, program| {
             (program.is_sql || is_immutable || in_shard)
                 .then(|| binder.inline_code(program, 0, ty, &mut 64))?
-        })?;
+        });
+        (self.routines.must_inline, self.routines.body_path) = outer;
+        let body = body?;
         let is_volatile = body.any(&mut |it| matches!(&it.kind, Kind::Call { call, .. } if call.volatility == Volatility::Volatile));
         if is_volatile && !routine.is_volatile() {
             return None;

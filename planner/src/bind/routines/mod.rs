@@ -45,6 +45,10 @@ pub struct RoutineState {
     pub(crate) expected_row: Option<TypedExpr>,
     /// True for an expression that is stored, which must not copy a routine's body.
     pub(crate) keeps_calls: bool,
+    /// True inside an expression that shards evaluate, where a call is no alternative to inlining.
+    must_inline: bool,
+    /// The search path of the body that is being inlined, if it is not the session's.
+    body_path: Option<Vec<String>>,
     /// See `Binder::definition`.
     pub(crate) definition: Option<std::sync::Arc<super::definition::Definition>>,
 }

@@ -14,12 +14,13 @@ use super::{
     Deparser, OperatorName, clock_word, is_subscript, key_of_string,
     layout::{Shape, Style, Text, deeper},
     names, operator_of,
+    query_call::keyword_call,
     query_expr::string,
     quote, quote_function, relation_name, spelled, user_type_name, with_schemas,
 };
 use crate::{
     bind::syntax_marks::marked_collation,
-    catalog::{domain_casts::DomainCast, routines::ParameterMode},
+    catalog::{domain_casts::DomainCast, routines::ParameterMode, written_calls::WrittenCall},
 };
 
 impl Deparser<'_> {
@@ -89,6 +90,17 @@ impl Deparser<'_> {
                 arg => self.truth_test(arg, "IS NOT").unwrap_or_else(|| style.not(self.expr(arg))),
             },
             ScalarExpr::IsNull(arg) => style.test(self.expr(arg), "IS NULL"),
+            ScalarExpr::Case { .. }
+                if let Some(WrittenCall { routine, args, body }) = WrittenCall::of(expr) =>
+            {
+                let call = match routine {
+                    Some(routine) => {
+                        self.routine_call(routine, &Vec::from_iter(args.into_iter().cloned()))
+                    }
+                    None => self.in_keyword_syntax(body),
+                };
+                call.unwrap_or_else(|| self.expr(body))
+            }
             ScalarExpr::Case { .. } if let Some((value, collation)) = marked_collation(expr) => {
                 style.collate(self.expr(value), collation)
             }
@@ -339,6 +351,34 @@ fn extreme(branches: &[(ScalarExpr, ScalarExpr)]) -> Option<&'static str> {
 }
 
 impl Deparser<'_> {
+    /// Prints a call that was written with keywords. Its arguments show no implicit casts.
+    fn in_keyword_syntax(&self, call: &ScalarExpr) -> Option<Text> {
+        let ScalarExpr::Call { function, args, .. } = call else { return None };
+        let printed = args.iter().map(|arg| self.expr(uncast(arg)));
+        let trim = |side: &str| {
+            let start = format!("TRIM({side} {}", if args.len() == 1 { "FROM " } else { "" });
+            keyword_call(&start, printed.clone().rev(), &[" FROM "])
+        };
+        Some(match function.split(['(', '@']).next()? {
+            "btrim" => trim("BOTH"),
+            "ltrim" => trim("LEADING"),
+            "rtrim" => trim("TRAILING"),
+            "timezone" => keyword_call(
+                "(",
+                printed.rev().map(|it| self.style().operand(it)),
+                &[" AT TIME ZONE "],
+            ),
+            "position" => {
+                keyword_call("POSITION(", printed.rev().map(Text::in_parentheses), &[" IN "])
+            }
+            "overlay" => keyword_call("OVERLAY(", printed, &[" PLACING ", " FROM ", " FOR "]),
+            "substring" if args.get(1)?.ty().ty == SqlType::Int4 => {
+                keyword_call("SUBSTRING(", printed, &[" FROM ", " FOR "])
+            }
+            _ => return None,
+        })
+    }
+
     fn routine_call(&self, routine: Oid, args: &[ScalarExpr]) -> Option<Text> {
         let routine = self.catalog.routines.get(&routine)?;
         let printed = routine.inputs().zip(args).map(|(parameter, arg)| match parameter.mode {

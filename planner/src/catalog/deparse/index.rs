@@ -11,7 +11,10 @@ use super::{
     Catalog, Deparser, Table, column_names, is_subscript, names::extension_prefix, operator_of,
     quote, quote_literal,
 };
-use crate::catalog::vector_classes::{VectorMethod, class_of};
+use crate::catalog::{
+    vector_classes::{VectorMethod, class_of},
+    written_calls::WrittenCall,
+};
 
 /// Selects the part of an index to print.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,10 +40,13 @@ pub fn index_definition(
     let name = |column: usize| quote(&descriptor.columns[column].name);
     let keys: Vec<(String, &str)> = match index {
         Some(index) => {
+            let mut written = table.written_keys(index).into_iter();
             let of = |(key, order): (IndexKey<'_>, KeyOrder)| {
                 let text = match key {
                     IndexKey::Column(position) => name(position),
-                    IndexKey::Expression(it) => index_key(catalog, table, &it.expr, part),
+                    IndexKey::Expression(it) => {
+                        index_key(catalog, table, written.next().unwrap_or(&it.expr), part)
+                    }
                 };
                 let order = match (order.descending, order.nulls_first) {
                     (true, true) => " DESC",
@@ -120,7 +126,7 @@ pub fn index_key(catalog: &Catalog, table: &Table, key: &ScalarExpr, part: Index
         ScalarExpr::Call { function, .. } => {
             operator_of(function).is_none() && !is_subscript(function)
         }
-        _ => false,
+        other => WrittenCall::of(other).is_some(),
     };
     if is_plain { text } else { format!("({text})") }
 }
@@ -137,7 +143,8 @@ fn vector_index(
     spec: &VectorIndexSpec,
     part: IndexPart,
 ) -> String {
-    let vector = index_key(catalog, table, &spec.vector, part);
+    let vector =
+        index_key(catalog, table, table.written_keys(index).pop().unwrap_or(&spec.vector), part);
     match part.column {
         0 => {}
         1 => return vector,

@@ -314,7 +314,11 @@ impl QueryPrinter<'_> {
 }
 
 /// Returns a call whose arguments are separated by keywords.
-fn keyword_call(start: &str, args: impl IntoIterator<Item = Text>, keywords: &[&str]) -> Text {
+pub(super) fn keyword_call(
+    start: &str,
+    args: impl IntoIterator<Item = Text>,
+    keywords: &[&str],
+) -> Text {
     let prefixes = std::iter::once(&start).chain(keywords);
     let parts = prefixes.zip(args).map(|(prefix, arg)| Text::from(*prefix).then(arg));
     Text::join(parts, "").then(")")

@@ -304,7 +304,7 @@ impl Ddl<'_> {
                 columns: &deparse::column_names(table),
                 pretty: false
             }
-            .rebindable(&check.expr)
+            .rebindable(&crate::catalog::written_calls::unmarked(&check.expr))
         );
         let violation = Violation::Check {
             table: table.descriptor.name.clone(),

@@ -97,7 +97,11 @@ impl Ddl<'_> {
     }
 
     /// Returns the row over which domain constraints are bound. It contains only VALUE.
-    fn value_alone(&self, ty: TypeMod, collation: Option<Collation>) -> Result<Table, PlanError> {
+    pub(super) fn value_alone(
+        &self,
+        ty: TypeMod,
+        collation: Option<Collation>,
+    ) -> Result<Table, PlanError> {
         let schema = Schema {
             oid: Oid::INVALID,
             name: String::new(),
@@ -210,7 +214,7 @@ impl Ddl<'_> {
     }
 
     /// Returns the tables with a column that the domain constrains.
-    fn tables_using_domain(&self, domain: Oid) -> BTreeSet<Oid> {
+    pub(super) fn tables_using_domain(&self, domain: Oid) -> BTreeSet<Oid> {
         let uses = |column: &ColumnExtra| self.level_of(column, domain).is_some();
         let tables = self.catalog.tables.values().filter(|table| table.columns.iter().any(uses));
         tables.map(|table| table.descriptor.oid).collect()
@@ -290,7 +294,7 @@ impl Ddl<'_> {
                 Unverified::Check(expr) => {
                     let columns = std::slice::from_ref(&column);
                     let holds = Deparser { catalog: &self.catalog, columns, pretty: false }
-                        .rebindable(expr);
+                        .rebindable(&crate::catalog::written_calls::unmarked(expr));
                     (format!("NOT ({holds})"), Violation::Domain { table, column })
                 }
             };

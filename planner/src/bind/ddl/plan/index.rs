@@ -29,6 +29,7 @@ use crate::{
         expressions::index_predicate,
         naming::joined_columns,
         require_upgrade,
+        written_calls::unmarked,
     },
     query::output::column_name,
 };
@@ -93,7 +94,7 @@ impl Ddl<'_> {
         let predicate = predicate.map(|it| self.index_predicate(&table, &it.expr)).transpose()?;
         let (mut columns, mut expressions) = (Vec::new(), Vec::new());
         let mut names: Vec<String> = Vec::new();
-        let mut classes = Vec::new();
+        let (mut classes, mut written) = (Vec::new(), Vec::new());
         let mut collations = Vec::new();
         for column in &definition.columns {
             let IndexColumnDefinition { key, class, descending, nulls_first, .. } = column;
@@ -108,8 +109,11 @@ impl Ddl<'_> {
                 check_pattern_class(class, expr.ty().ty)?;
                 classes.push((columns.len().to_string(), class.clone()));
             }
+            // A function that returns its argument can get another body.
+            let may_be_call = matches!(key.expr, Expr::Function(_))
+                && self.catalog.routines_named(&expression_name(&key.expr)).next().is_some();
             let (column, name) = match expr {
-                ScalarExpr::Column { position, .. } => {
+                ScalarExpr::Column { position, .. } if !may_be_call => {
                     (Some(position), table.descriptor.columns[position].name.clone())
                 }
                 _ => (None, expression_name(&key.expr)),
@@ -118,7 +122,8 @@ impl Ddl<'_> {
             check_ordered(expr.ty().ty)?;
             if column.is_none() {
                 check_value(&name, expr.ty().ty)?;
-                expressions.push(self.described(&table, expr, name.clone()));
+                written.push(key.expr.clone());
+                expressions.push(IndexExpression { expr, name: name.clone(), sql: String::new() });
             }
             names.push(name);
             let (descending, nulls_first) = (*descending, *nulls_first);
@@ -142,6 +147,7 @@ impl Ddl<'_> {
             index.omits_slot = true;
         }
         (index.expressions, index.predicate) = (expressions, predicate);
+        self.keep_written_keys(&mut table, &mut index, &written)?;
         if let Some(predicate) = &definition.predicate {
             self.keep_written_predicate(&mut table, &index, &predicate.expr)?;
         }
@@ -232,20 +238,39 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// An expression with its text for messages.
-    fn described(&self, table: &Table, expr: ScalarExpr, name: String) -> IndexExpression {
+    /// Stores the key expressions of an index as they were written, if binding has replaced calls.
+    pub(super) fn keep_written_keys(
+        &self,
+        table: &mut Table,
+        index: &mut IndexDescriptor,
+        keys: &[Expr],
+    ) -> Result<(), PlanError> {
+        table.written_keys.remove(&index.oid);
+        let types = Vec::from_iter(table.written_keys(index).into_iter().map(ScalarExpr::ty));
+        for (at, (key, ty)) in keys.iter().zip(types).enumerate() {
+            let written =
+                self.env.binder.generation(&self.namespace(), table, &index.name, ty, key)?;
+            if !unmarked(&written).is_same(&written) {
+                table.written_keys.entry(index.oid).or_default().insert(at, written);
+            }
+        }
+        self.describe_keys(table, index);
+        Ok(())
+    }
+
+    /// Updates the texts of the key expressions, which messages show.
+    fn describe_keys(&self, table: &Table, index: &mut IndexDescriptor) {
         let part = IndexPart { pretty: true, ..IndexPart::default() };
-        let sql = deparse::index_key(&self.catalog, table, &expr, part);
-        IndexExpression { expr, name, sql }
+        let keys = table.written_keys(index).into_iter();
+        let texts =
+            Vec::from_iter(keys.map(|it| deparse::index_key(&self.catalog, table, it, part)));
+        index.expressions.iter_mut().zip(texts).for_each(|(key, sql)| key.sql = sql);
     }
 
     /// Updates the printed index expressions after a column was renamed.
     pub(super) fn describe_indexes(&self, table: &mut Table) {
         let mut indexes = table.descriptor.indexes.clone();
-        for expression in indexes.iter_mut().flat_map(|index| &mut index.expressions) {
-            let IndexExpression { expr, name, .. } = expression.clone();
-            *expression = self.described(table, expr, name);
-        }
+        indexes.iter_mut().for_each(|index| self.describe_keys(table, index));
         Arc::make_mut(&mut table.descriptor).indexes = indexes;
     }
 
@@ -254,18 +279,17 @@ impl Ddl<'_> {
         &self,
         table: &Table,
         index: &mut IndexDescriptor,
+        keys: &[Expr],
         written_predicate: Option<&Expr>,
     ) -> Result<(), PlanError> {
         let (is_inverted, method) = (index.is_inverted(), index.stored_method());
-        for expression in &mut index.expressions {
-            let text = self.reread(table, &expression.expr)?;
-            let expr = self.index_expression(table, &text)?;
+        for (expression, key) in index.expressions.iter_mut().zip(keys) {
+            let expr = self.index_expression(table, key)?;
             check_ordered(expr.ty().ty)?;
             if is_inverted && expr.ty().ty != expression.expr.ty().ty {
                 super::inverted_index::term_class(method, None, expr.ty().ty)?;
             }
-            let expr = like_before(&expression.expr, expr);
-            *expression = self.described(table, expr, expression.name.clone());
+            expression.expr = like_before(&expression.expr, expr);
         }
         if let (Some(predicate), Some(written)) = (&mut index.predicate, written_predicate) {
             let bound = self.index_predicate(table, written)?;

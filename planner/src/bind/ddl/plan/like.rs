@@ -218,6 +218,7 @@ impl Ddl<'_> {
         let mut properties = from.index_properties(index.oid);
         properties.included.iter_mut().for_each(|position| *position = source.positions[*position]);
         properties.written_predicate = properties.written_predicate.map(|it| source.moved(&it));
+        properties.written_keys.values_mut().for_each(|it| *it = source.moved(it));
         properties.statistics_targets.clear();
         table.set_index_properties(oid, properties);
         if index.constraint {

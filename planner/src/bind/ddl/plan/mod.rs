@@ -58,6 +58,9 @@ mod cascade;
 /// Stored SQL after renames and added columns.
 mod follow;
 
+mod field_numbers;
+mod inlined;
+
 /// ALTER TABLE and ALTER of other relations.
 mod alter;
 
@@ -343,6 +346,7 @@ pub fn plan(
     ddl.command(command)?;
     ddl.drop_obsolete_indexes(catalog);
     ddl.follow_row_types(catalog)?;
+    ddl.follow_field_numbers(catalog)?;
     ddl.follow_changes(catalog)?;
     ddl.follow_privileges(catalog);
     ddl.authorize_result(command, catalog)?;

@@ -151,10 +151,15 @@ fn check_replacement(old: &Routine, new: &Routine) -> Result<(), PlanError> {
 impl Ddl<'_> {
     pub(super) fn routine_command(&mut self, command: &RoutineCommand) -> Result<(), PlanError> {
         match command {
-            RoutineCommand::Create(routine) => self.create_routine(routine),
-            RoutineCommand::Alter { target, change } => self.alter_routine(target, change),
+            RoutineCommand::Create(routine) => {
+                self.change_routines(&[&routine.name.name], |it| it.create_routine(routine))
+            }
+            RoutineCommand::Alter { target, change } => {
+                self.change_routines(&[&target.name.name], |it| it.alter_routine(target, change))
+            }
             RoutineCommand::Drop { targets, if_exists, cascade } => {
-                self.drop_routines(targets, *if_exists, *cascade)
+                let names = Vec::from_iter(targets.iter().map(|it| it.name.name.as_str()));
+                self.change_routines(&names, |it| it.drop_routines(targets, *if_exists, *cascade))
             }
             RoutineCommand::CreateTrigger(trigger) => self.create_trigger(trigger),
             RoutineCommand::RenameTrigger { name, table, to } => {

@@ -473,6 +473,7 @@ pub(super) fn empty_table(
         no_inherit: Default::default(),
         index_collations: BTreeMap::new(),
         written_predicates: BTreeMap::new(),
+        written_keys: BTreeMap::new(),
         grants: Default::default(),
         row_security: Default::default(),
         triggers: Vec::new(),

@@ -51,6 +51,11 @@ impl Ddl<'_> {
         let name = self.index_name(command, &table, &column);
         let mut index = self.new_index(name, false, false, plain_column(&spec.vector))?;
         index.method = IndexMethod::Vector(Arc::new(spec));
+        self.keep_written_keys(
+            &mut table,
+            &mut index,
+            std::slice::from_ref(&definition.vector.expr),
+        )?;
         if let Some(predicate) = predicate {
             self.keep_written_predicate(&mut table, &index, predicate)?;
         }
@@ -117,27 +122,36 @@ impl Ddl<'_> {
     ) -> Result<(), PlanError> {
         let mut indexes = table.descriptor.indexes.clone();
         for index in &mut indexes {
-            if !columns_of_index(index).contains(&position) {
-                continue;
-            }
-            let predicate = table.written_predicate(index);
-            let predicate = predicate.map(|it| self.reread(table, it)).transpose()?;
-            if let Some(spec) = index.vector() {
-                let vector = self.reread(table, &spec.vector)?;
-                let (class, options) = (class_of(spec), Options::of(spec));
-                let spec =
-                    self.vector_spec(table, &vector, Some(class), predicate.as_ref(), options)?;
-                index.method = IndexMethod::Vector(Arc::new(spec));
-                index.storage = self.catalog.ids.storage()?;
-            } else {
-                self.rebind_ordered_index(table, index, predicate.as_ref())?;
-            }
-            if let Some(predicate) = &predicate {
-                self.keep_written_predicate(table, index, predicate)?;
+            if columns_of_index(index).contains(&position) {
+                self.rebind_index(table, index)?;
             }
         }
         Arc::make_mut(&mut table.descriptor).indexes = indexes;
         Ok(())
+    }
+
+    /// Binds the keys and the predicate of an index again from their text.
+    pub(super) fn rebind_index(
+        &self,
+        table: &mut Table,
+        index: &mut IndexDescriptor,
+    ) -> Result<(), PlanError> {
+        let keys = table.written_keys(index).into_iter().map(|it| self.reread(table, it));
+        let keys = keys.collect::<Result<Vec<_>, _>>()?;
+        let predicate = table.written_predicate(index);
+        let predicate = predicate.map(|it| self.reread(table, it)).transpose()?;
+        if let (Some(spec), [vector]) = (index.vector(), &keys[..]) {
+            let (class, options) = (class_of(spec), Options::of(spec));
+            let spec = self.vector_spec(table, vector, Some(class), predicate.as_ref(), options)?;
+            index.method = IndexMethod::Vector(Arc::new(spec));
+            index.storage = self.catalog.ids.storage()?;
+        } else {
+            self.rebind_ordered_index(table, index, &keys, predicate.as_ref())?;
+        }
+        if let Some(predicate) = &predicate {
+            self.keep_written_predicate(table, index, predicate)?;
+        }
+        self.keep_written_keys(table, index, &keys)
     }
 }
 
