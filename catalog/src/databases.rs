@@ -211,6 +211,9 @@ impl Catalog {
             database: oid,
             grants: Default::default(),
         });
+        let comment =
+            crate::CommentKey { class: crate::edit::class::SCHEMA, object: public, column: 0 };
+        self.comments.insert(comment, "standard public schema".into());
         self.databases.insert(oid, Arc::new(database));
     }
 

@@ -178,7 +178,8 @@ pub struct Table {
     /// `WITH (...)` as the user gave it, in order.
     pub options: Vec<(String, String)>,
     /// Options by index. For a vector index, `WITH (...)` as the user gave it. For an ordered
-    /// index, the non-default operator classes by key position (`operator_class`).
+    /// index, the non-default operator classes by key position (`operator_class`), and what
+    /// only its definition shows (`declared_method`, `storage_parameters`).
     #[serde(default)]
     pub index_options: BTreeMap<Oid, Vec<(String, String)>>,
     /// Text of each check, by position in `descriptor.checks`.
@@ -272,6 +273,24 @@ impl Table {
     pub fn index_collation(&self, index: Oid, place: usize) -> Option<IndexCollation> {
         let all = self.index_collations.get(&index)?;
         all.iter().find(|it| it.place == place).copied()
+    }
+
+    /// The name in `index_options` of an access method that a btree stands in for.
+    pub const DECLARED_METHOD: &str = "using";
+
+    /// Returns `hash` or `brin` for a btree index that was created with that access method.
+    pub fn declared_method(&self, index: Oid) -> Option<&str> {
+        let options = self.index_options.get(&index)?;
+        options.iter().find(|it| it.0 == Table::DECLARED_METHOD).map(|it| it.1.as_str())
+    }
+
+    /// Returns `WITH (...)` of an index as the user gave it.
+    pub fn storage_parameters(&self, index: Oid) -> Vec<(String, String)> {
+        let options = self.index_options.get(&index).into_iter().flatten();
+        options
+            .filter(|it| it.0 != Table::DECLARED_METHOD && it.0.parse::<usize>().is_err())
+            .cloned()
+            .collect()
     }
 
     /// Returns the non-default operator class of an ordered index at a key position, from 0. It

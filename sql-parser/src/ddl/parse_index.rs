@@ -61,9 +61,9 @@ impl Cursor<'_, '_> {
             self.expect_token(&Token::RParen)?;
         }
         let nulls_not_distinct = self.nulls_not_distinct();
-        let options =
+        let mut options =
             if method == "bm25" && self.eat("with") { self.options()? } else { Vec::new() };
-        self.index_tail()?;
+        options.extend(self.index_tail()?);
         let predicate = if self.eat("where") { Some(self.expr()?) } else { None };
         let instead_of = Some(method).filter(|method| method != "btree");
         Ok(OrderedIndexDefinition {
@@ -135,7 +135,9 @@ impl Cursor<'_, '_> {
             && !self.peek_word().is_some_and(|it| is_order(&it))
     }
 
-    fn index_tail(&mut self) -> Parsed<()> {
+    /// Reads WITH and TABLESPACE. Returns the storage parameters.
+    fn index_tail(&mut self) -> Parsed<Vec<(String, String)>> {
+        let mut options = Vec::new();
         let position = self.position();
         if self.eat("with") {
             // These parameters tune page layout, and CortexDB has no such pages.
@@ -147,8 +149,9 @@ impl Cursor<'_, '_> {
                 "fastupdate",
                 "gin_pending_list_limit",
             ];
+            options = self.options()?;
             if let Some((name, _)) =
-                self.options()?.iter().find(|(name, _)| !known.contains(&name.as_str()))
+                options.iter().find(|(name, _)| !known.contains(&name.as_str()))
             {
                 return Err(unknown_parameter(name));
             }
@@ -156,7 +159,7 @@ impl Cursor<'_, '_> {
         if self.eat("tablespace") && self.name()? != "pg_default" {
             return Err(no_tablespaces().at(position));
         }
-        Ok(())
+        Ok(options)
     }
 
     /// `(e vector_l2_ops) WITH (...) WHERE ...`

@@ -212,9 +212,9 @@ fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
         let storage = index.map_or(descriptor.storage, |index| index.storage);
         let columns = deparse::index_columns(table, oid_of_index).len();
         let method = index.and_then(|index| index.vector()).map(|spec| VectorMethod::of(spec));
-        let options = table.index_options.get(&oid_of_index).filter(|_| method.is_some());
+        let options = Some(table.storage_parameters(oid_of_index)).filter(|it| !it.is_empty());
         let of_bm25 = index.and_then(|it| it.bm25()).map(cortex_functions::terms::bm25::options);
-        let options = options.or(of_bm25.as_ref());
+        let options = options.as_ref().or(of_bm25.as_ref());
         rows.push([
             ("oid", oid(oid_of_index)),
             ("relname", text(name)),

@@ -1,8 +1,9 @@
 //! Builds the system relations for schemas, roles, databases and tablespaces.
 
 use cortex_planner::catalog::{
-    Role,
+    Catalog, Role, Schema,
     edit::{CLUSTER, EVERYBODY},
+    security::predefined,
 };
 use cortex_shard_api::{Datum, Oid, ValueError};
 
@@ -27,18 +28,27 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 const UTF8: i32 = 6;
 const DEFAULT_TABLESPACE: u32 = 1663;
 
+/// Returns `pg_database_owner` for a schema `public` that follows the owner of its database.
+pub(super) fn shown_owner(catalog: &Catalog, schema: &Schema) -> Oid {
+    let follows =
+        schema.name == "public" && schema.owner == catalog.database_owner(schema.database);
+    if follows { predefined::DATABASE_OWNER } else { schema.owner }
+}
+
 fn pg_namespace(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for schema in source.catalog.schemas.values() {
         rows.push([
             ("oid", oid(schema.oid)),
             ("nspname", text(&schema.name)),
-            ("nspowner", oid(schema.owner)),
+            ("nspowner", oid(shown_owner(source.catalog, schema))),
             (
                 "nspacl",
                 match source.catalog.securable(schema.oid) {
                     // PostgreSQL stores the default list of `public`, which differs from that of other schemas.
                     Some(object) if schema.name == "public" => {
-                        acl_items(source.catalog, &object.acl())
+                        let mut acl = object.acl().into_owned();
+                        acl.change_owner(schema.owner, shown_owner(source.catalog, schema));
+                        acl_items(source.catalog, &acl)
                     }
                     _ => acl_of(source.catalog, schema.oid),
                 },

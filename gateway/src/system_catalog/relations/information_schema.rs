@@ -44,7 +44,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 
 fn schemata(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for schema in source.catalog.schemas.values() {
-        let owner = source.catalog.role(schema.owner);
+        let owner = source.catalog.role(super::globals::shown_owner(source.catalog, schema));
         rows.push([
             ("catalog_name", rows.database()),
             ("schema_name", text(&schema.name)),

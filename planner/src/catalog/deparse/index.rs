@@ -88,7 +88,7 @@ pub fn index_definition(
         if index.is_none_or(|index| index.is_distinct()) { "UNIQUE " } else { "" },
         quote(index.map_or(primary_key, |index| &index.name)),
         on_table(catalog, table),
-        index.map_or("btree", IndexDescriptor::stored_method),
+        index.map_or("btree", |it| table.declared_method(it.oid).unwrap_or(it.stored_method())),
         keys.join(", ")
     );
     definition += &include_clause(table, included);
@@ -99,6 +99,14 @@ pub fn index_definition(
         let options = cortex_functions::terms::bm25::options(spec).into_iter();
         let options = Vec::from_iter(options.map(|(name, value)| format!("{name}='{value}'")));
         definition += &format!(" WITH ({})", options.join(", "));
+    }
+    let parameters = index.into_iter().flat_map(|it| table.storage_parameters(it.oid));
+    let parameters = Vec::from_iter(parameters.map(|(name, value)| match quote(&value) == value {
+        true => format!("{name}={value}"),
+        false => format!("{name}={}", quote_literal(&value)),
+    }));
+    if !parameters.is_empty() {
+        definition += &format!(" WITH ({})", parameters.join(", "));
     }
     if let Some(predicate) = index.and_then(|index| table.written_predicate(index)) {
         let columns = column_names(table);

@@ -173,7 +173,7 @@ impl Ddl<'_> {
         let is_plain = found.unique && !found.constraint;
         let plain = found.plain_columns().filter(|_| is_plain);
         let has_default_order = !found.columns.iter().any(|it| it.descending || it.nulls_first)
-            && !table.index_options.contains_key(&found.oid)
+            && (0..found.columns.len()).all(|it| table.operator_class(found.oid, it).is_none())
             && !table.index_collations.contains_key(&found.oid);
         let Some(plain) = plain.filter(|_| has_default_order) else {
             return Err(PlanError::new(

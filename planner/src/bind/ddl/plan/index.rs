@@ -151,6 +151,7 @@ impl Ddl<'_> {
         if let Some(predicate) = &definition.predicate {
             self.keep_written_predicate(&mut table, &index, &predicate.expr)?;
         }
+        classes.extend(declared_options(definition));
         if !classes.is_empty() {
             table.index_options.insert(index.oid, classes);
         }
@@ -308,6 +309,20 @@ impl Ddl<'_> {
             }
         }
     }
+}
+
+/// Returns the access method and the storage parameters that only the definition shows.
+fn declared_options(definition: &OrderedIndexDefinition) -> Vec<(String, String)> {
+    let mut options = definition.options.clone();
+    match definition.instead_of.as_deref() {
+        Some(method @ ("hash" | "brin")) => {
+            options.push((Table::DECLARED_METHOD.to_owned(), method.to_owned()))
+        }
+        // The descriptor has those of BM25. GiST is shown as GIN, which has other parameters.
+        Some("bm25" | "gist") => options.clear(),
+        _ => {}
+    }
+    options
 }
 
 /// Applies NULLS [NOT] DISTINCT to a new index.

@@ -219,7 +219,10 @@ impl Ddl<'_> {
     ) -> Result<Option<ColumnDefault>, PlanError> {
         let mut expr = self.env.binder.default(&self.namespace(), column, ty, &default.expr)?;
         self.resolve_relations(&mut expr)?;
-        if matches!(&expr, ScalarExpr::Literal { value: Datum::Null, .. }) {
+        // PostgreSQL keeps DEFAULT NULL where it needs a cast to the length of the column.
+        let has_length = ty.typmod >= 0
+            && !matches!(ty.ty.element().unwrap_or(ty.ty), SqlType::Record | SqlType::Interval);
+        if !has_length && matches!(&expr, ScalarExpr::Literal { value: Datum::Null, .. }) {
             return Ok(None);
         }
         Ok(Some(ColumnDefault { oid: self.catalog.ids.oid()?, expr, sql: default.sql.clone() }))
