@@ -375,3 +375,32 @@ fn released_dump_restores_views_as_they_were_written() -> Result<()> {
     ensure!(client.simple("CREATE VIEW bad AS SELECT 1 FROM u JOIN renamed").is_err());
     Ok(())
 }
+
+#[test]
+fn released_definitions_keep_their_functions_in_every_search_path() -> Result<()> {
+    let format = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/format3-7a5e2ad");
+    let directory = TempDir::new()?;
+    unpack(&format.join("late_names.tar.gz"), &directory.path().join("data"))?;
+    let server = CortexServer::open(directory, 1)?;
+    let (mut owner, mut app) = (server.connect()?, server.connect()?);
+    let fails = |client: &mut Client, sql: &str, cause: &str| {
+        let error = client.simple(sql).err().context(sql.to_owned())?;
+        ensure!(error.to_string().contains(cause), "{error}");
+        Ok(())
+    };
+    app.simple("SET ROLE app; SET search_path = app, public")?;
+    let all = "SELECT checksum(), through(), count(*) FROM docs";
+    assert_eq!(first_row(&mut app, all)?, "6own1|7|0");
+    fails(&mut app, "SELECT unchecked()", "permission denied for schema")?;
+    owner.simple("ALTER TABLE docs RENAME body TO content; ALTER TABLE docs ADD body text")?;
+    assert_eq!(first_row(&mut app, all)?, "6own2|7|0");
+    assert_eq!(first_row(&mut owner, "SELECT * FROM v")?, "f");
+
+    fails(&mut owner, "DROP FUNCTION allowed", "depend on it")?;
+    owner
+        .simple("CREATE OR REPLACE FUNCTION allowed(x int) RETURNS bool IMMUTABLE RETURN x < 10")?;
+    fails(&mut owner, "INSERT INTO limited VALUES (50, 1)", "limited_x_check")?;
+    fails(&mut owner, "INSERT INTO limited VALUES (1, 50)", "small_check")?;
+    assert_eq!(first_row(&mut owner, "INSERT INTO limited VALUES (1, 1, 50) RETURNING g")?, "f");
+    Ok(())
+}
