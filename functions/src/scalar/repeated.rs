@@ -129,6 +129,26 @@ pub fn value_of(expr: &ScalarExpr) -> Option<&ScalarExpr> {
     parts(function, args).map(|[_, value, _]| value)
 }
 
+/// Returns the checks for the elements of `array`, if `once` has built the expression with
+/// `EACH_ELEMENT`.
+pub fn element_checks(expr: &ScalarExpr, array: &Datum) -> Option<Vec<ScalarExpr>> {
+    let ScalarExpr::Call { function, args, .. } = expr else { return None };
+    let [ScalarExpr::Literal { value: Datum::Int4(EACH_ELEMENT), .. }, value, body] =
+        parts(function, args)?
+    else {
+        return None;
+    };
+    let Datum::Array(array) = array else { return Some(Vec::new()) };
+    let TypeMod { ty, typmod } = value.ty();
+    let ty = TypeMod { ty: ty.element().unwrap_or(ty), typmod };
+    let check = |element: &Datum| {
+        let mut check = body.clone();
+        replace(&mut check, EACH_ELEMENT, &ScalarExpr::Literal { value: element.clone(), ty });
+        check
+    };
+    Some(array.elements.iter().map(check).collect())
+}
+
 /// Returns an expression that `once` has built, with its repeated value known.
 pub fn with_value(expr: &ScalarExpr, value: Datum) -> ScalarExpr {
     let ScalarExpr::Call { function, args, .. } = expr else { return expr.clone() };

@@ -46,11 +46,12 @@ pub(crate) fn evaluate<'a>(
             return Ok(scalar::evaluate(expr, row, parameters, eval)?);
         }
         if let Some(value) = repeated::value_of(expr) {
-            let known =
-                repeated::with_value(expr, evaluate(session, value, row, parameters, eval).await?);
-            if repeated::value_of(&known).is_some() {
-                return Ok(scalar::evaluate(&known, row, parameters, eval)?);
+            let value = evaluate(session, value, row, parameters, eval).await?;
+            if let Some(checks) = repeated::element_checks(expr, &value) {
+                evaluate_all(session, &checks, row, parameters, eval).await?;
+                return Ok(Datum::Bool(true));
             }
+            let known = repeated::with_value(expr, value);
             return evaluate(session, &known, row, parameters, eval).await;
         }
         match expr {
