@@ -18,6 +18,7 @@ use datafusion::{
     physical_plan::{
         ExecutionPlan,
         aggregates::AggregateExec,
+        empty::EmptyExec,
         filter::FilterExec,
         joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec},
         projection::{ProjectionExec, ProjectionExpr},
@@ -115,6 +116,11 @@ impl PhysicalOptimizerRule for PassSingleRows {
 
 /// Returns the adapted plan, and whether it produces single rows on demand.
 fn pass_rows(plan: &Plan) -> Result<(Plan, bool)> {
+    // A limit reads one batch before it counts.
+    if plan.fetch() == Some(0) {
+        let n_partitions = plan.properties().partitioning.partition_count();
+        return Ok((Arc::new(EmptyExec::new(plan.schema()).with_partitions(n_partitions)), false));
+    }
     let (mut children, mut is_single) = (Vec::new(), plan.is::<RowWiseExec>());
     for (position, child) in plan.children().into_iter().enumerate() {
         let (child, has_single_rows) = pass_rows(child)?;
