@@ -3,13 +3,14 @@
 use std::{fmt, sync::Arc};
 
 use arrow::{array::RecordBatch, compute::concat_batches};
-use cortex_functions::{bounded::batch_bytes, operator};
+use cortex_functions::{bounded::batch_bytes, effects::Calls, operator};
 use datafusion::{
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
+    physical_expr::{PhysicalExpr, ScalarFunctionExpr},
     physical_plan::{
-        DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
-        stream::RecordBatchStreamAdapter,
+        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
+        ReplaceChildrenOptions, projection::ProjectionExec, stream::RecordBatchStreamAdapter,
     },
 };
 use futures::{
@@ -17,7 +18,7 @@ use futures::{
     stream::{self, Fuse},
 };
 
-use super::RowWiseExec;
+use super::{RowWiseExec, once::OnceExec};
 
 /// A batch ends at either limit. Both keep the single rows that wait for it small.
 const BATCH_ROWS: usize = 1_024;
@@ -25,7 +26,31 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// Returns the plan in a form whose batches have many rows. It calls functions ahead of its reader.
 pub fn in_batches(plan: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
-    if RowWiseExec::is_in(&plan) { Arc::new(RebatchExec(plan)) } else { plan }
+    if !RowWiseExec::is_in(&plan) {
+        return plan;
+    }
+    vectorized(&plan).unwrap_or_else(|| Arc::new(RebatchExec(plan)))
+}
+
+/// Returns the plan without its `RowWiseExec` if that only numbers the rows, as bulk loads do. A
+/// single `nextval` for all rows gives the same values in batches.
+fn vectorized(plan: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
+    let [input] = plan.children()[..] else { return None };
+    let is_ordered = |it: &Arc<dyn PhysicalExpr>| Calls::Ordered.in_physical(it);
+    if let Some(rows) = plan.downcast_ref::<RowWiseExec>() {
+        let mut calls = rows.projection().expr().iter().filter(|it| is_ordered(&it.expr));
+        let call = calls.next()?.expr.downcast_ref::<ScalarFunctionExpr>()?;
+        let is_alone = calls.next().is_none() && !call.args().iter().any(is_ordered);
+        return (call.name() == "nextval" && is_alone && !RowWiseExec::is_in(input))
+            .then(|| Arc::new(rows.projection().clone()) as Arc<dyn ExecutionPlan>);
+    }
+    let is_transparent = match plan.downcast_ref::<ProjectionExec>() {
+        Some(projection) => !projection.expr().iter().any(|it| is_ordered(&it.expr)),
+        None => plan.is::<OnceExec>(),
+    };
+    let input = is_transparent.then(|| vectorized(input))??;
+    let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
+    plan.clone().replace_children(vec![input], options).ok()
 }
 
 #[derive(Debug)]
