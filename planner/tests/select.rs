@@ -89,7 +89,13 @@ fn load() -> Arc<Tables> {
                 let source = insert.source.expect("rows");
                 let ast::SetExpr::Values(values) = *source.body else { panic!("not VALUES") };
                 for row in &values.rows {
-                    let mut binder = Binder::new(&empty, &settings, "".into(), Vec::new());
+                    let mut binder = Binder::for_principal(
+                        cortex_planner::bind::security::Principal::SERVER,
+                        &empty,
+                        &settings,
+                        "".into(),
+                        Vec::new(),
+                    );
                     let data = row.content.iter().zip(&shape.1).map(|(expr, (column, ty))| {
                         let target = Target { column, ty: *ty };
                         let bound = binder
@@ -192,7 +198,13 @@ async fn answer(sql: &str, tables: &Arc<Tables>, state: &SessionState) -> Answer
         Err(error) => return Answer { lines: vec![format!("error: {error}")], ordered: true },
     };
     let ordered = query.order_by.is_some();
-    let mut binder = Binder::new(&namespace, &settings, sql.into(), Vec::new());
+    let mut binder = Binder::for_principal(
+        cortex_planner::bind::security::Principal::SERVER,
+        &namespace,
+        &settings,
+        sql.into(),
+        Vec::new(),
+    );
     let bound = match binder.bind_query(&query) {
         Ok(bound) => bound,
         Err(error) => return Answer { lines: vec![plan_failure(&error)], ordered: true },

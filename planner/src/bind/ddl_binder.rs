@@ -11,6 +11,7 @@ use super::{
     collation::Collated,
     ddl::plan::{BoundQuery, DdlBinder},
     definition::Definition,
+    security::Principal,
     spelled_out::{Change, SpelledOut},
     syntax_marks::mark_syntax,
     types::Target,
@@ -25,6 +26,8 @@ use crate::{
 #[derive(Debug)]
 pub struct StatementBinder<'a> {
     pub settings: &'a ValueSettings,
+    /// The role that runs the schema change.
+    pub principal: Principal,
 }
 
 impl DdlBinder for StatementBinder<'_> {
@@ -35,7 +38,8 @@ impl DdlBinder for StatementBinder<'_> {
         ty: TypeMod,
         expr: &Expr,
     ) -> Result<ScalarExpr, PlanError> {
-        let mut binder = Binder::new(namespace, self.settings, "".into(), Vec::new());
+        let mut binder =
+            Binder::for_principal(self.principal, namespace, self.settings, "".into(), Vec::new());
         binder.routines.keeps_calls = true;
         let target = Target { column, ty };
         let bound = binder.bind_assignment(expr, &Scope::empty(), Clause::Default, target)?;
@@ -70,7 +74,8 @@ impl DdlBinder for StatementBinder<'_> {
         table: &Table,
         expr: &Expr,
     ) -> Result<Collated, PlanError> {
-        let mut binder = Binder::new(namespace, self.settings, "".into(), Vec::new());
+        let mut binder =
+            Binder::for_principal(self.principal, namespace, self.settings, "".into(), Vec::new());
         let scope = Scope::of_table(&Arc::new(table.clone()), None);
         Ok(binder.bind_expr(expr, &scope, Clause::IndexExpression)?.collation())
     }
@@ -115,7 +120,8 @@ impl DdlBinder for StatementBinder<'_> {
 
     fn query(&self, namespace: &Namespace, query: &Query) -> Result<BoundQuery, PlanError> {
         let sql: Arc<str> = cortex_sql_parser::print_query(query).into();
-        let mut binder = Binder::new(namespace, self.settings, sql, Vec::new());
+        let mut binder =
+            Binder::for_principal(self.principal, namespace, self.settings, sql, Vec::new());
         binder.describes_only = true;
         let is_restore = is_restore_path(&namespace.search_path);
         binder.is_stored_query = is_restore;
@@ -150,7 +156,8 @@ impl StatementBinder<'_> {
         clause: &str,
         bind: impl FnOnce(&mut Binder<'_>, &Scope) -> Result<TypedExpr, PlanError>,
     ) -> Result<ScalarExpr, PlanError> {
-        let mut binder = Binder::new(namespace, self.settings, "".into(), Vec::new());
+        let mut binder =
+            Binder::for_principal(self.principal, namespace, self.settings, "".into(), Vec::new());
         let scope = Scope::of_table(&Arc::new(table.clone()), None);
         let bound = bind(&mut binder, &scope)?;
         let is_call = |it: &TypedExpr| match &it.kind {
@@ -166,6 +173,8 @@ impl StatementBinder<'_> {
                  has only IF and RETURN.",
             ));
         }
+        // Shards evaluate the inlined functions, and check no privilege.
+        binder.check_requirements()?;
         scalar(&binder, bound, clause)
     }
 }
@@ -191,7 +200,8 @@ pub(crate) fn bind_for_printing(
     definition: Definition,
     bind: impl FnOnce(&mut Binder<'_>) -> Result<TypedExpr, PlanError>,
 ) -> Option<ScalarExpr> {
-    let mut binder = Binder::new(namespace, settings, "".into(), Vec::new());
+    let mut binder =
+        Binder::for_principal(Principal::SERVER, namespace, settings, "".into(), Vec::new());
     binder.routines.keeps_calls = true;
     let bound = binder.in_definition(definition, bind).ok()?;
     scalar(&binder, bound, "stored expression").ok()
@@ -214,22 +224,24 @@ fn scalar(binder: &Binder<'_>, expr: TypedExpr, clause: &str) -> Result<ScalarEx
             "Use no subqueries, and nest expressions at most {DEPTH_MAX} levels deep."
         ))
     })?;
-    resolve_relations(binder.namespace, &mut expr);
+    resolve_relations(binder, &mut expr)?;
     Ok(expr)
 }
 
 /// Replaces the names in `regclass` constants by OIDs, which survive a rename.
-fn resolve_relations(namespace: &Namespace, expr: &mut ScalarExpr) {
+fn resolve_relations(binder: &Binder<'_>, expr: &mut ScalarExpr) -> Result<(), PlanError> {
+    let namespace = binder.namespace;
     if let ScalarExpr::Cast { arg, to, .. } = expr
         && to.ty == SqlType::Regclass
         && let ScalarExpr::Literal { value: Datum::Text(name), .. } = &**arg
         && let Some(mut parts) = split_qualified(name)
         && namespace.catalog.check_database_of(&parts).is_ok()
         && let Some(name) = parts.pop()
-        && let Some(oid) = namespace.relation_oid(parts.pop().as_deref(), &name)
+        && let Some(oid) = namespace.relation_oid(parts.last().map(String::as_str), &name)
         && oid >= Oid::FIRST_USER
     {
+        binder.check_schema(parts.last().map(String::as_str))?;
         *expr = ScalarExpr::literal(Datum::Oid(oid.0), SqlType::Regclass);
     }
-    children_mut(expr).into_iter().for_each(|child| resolve_relations(namespace, child));
+    children_mut(expr).into_iter().try_for_each(|child| resolve_relations(binder, child))
 }

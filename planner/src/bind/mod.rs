@@ -3,7 +3,7 @@
 //! SELECT continues in `query`. INSERT, UPDATE and DELETE become a `BoundWrite`. The simplest forms
 //! become fast plans, which run without DataFusion.
 //!
-//! The entry points are `Binder::new`, `Scope::of_table`, `Binder::bind_expr`,
+//! The entry points are `Binder::for_principal`, `Scope::of_table`, `Binder::bind_expr`,
 //! `Binder::bind_predicate`, `Binder::bind_assignment`, `TypedExpr::to_scalar`,
 //! `Binder::bind_query` and `Binder::bind_target_query`.
 
@@ -211,8 +211,21 @@ pub struct Binder<'a> {
 }
 
 impl<'a> Binder<'a> {
-    /// A binder for one statement; `parameters` are the types the client gave.
+    /// Returns a binder with the privileges of PUBLIC.
+    #[deprecated(note = "name the principal with `Binder::for_principal`")]
     pub fn new(
+        namespace: &'a Namespace,
+        settings: &'a ValueSettings,
+        sql: Arc<str>,
+        parameters: Vec<Option<SqlType>>,
+    ) -> Binder<'a> {
+        Binder::for_principal(security::Principal::default(), namespace, settings, sql, parameters)
+    }
+
+    /// Returns a binder for one statement. It applies the policies of the principal, and collects
+    /// the privileges that the principal needs. `parameters` are the types that the client gave.
+    pub fn for_principal(
+        principal: security::Principal,
         namespace: &'a Namespace,
         settings: &'a ValueSettings,
         sql: Arc<str>,
@@ -247,7 +260,7 @@ impl<'a> Binder<'a> {
             records_shapes: false,
             shapes: HashMap::new(),
             lateral_joins: Vec::new(),
-            security: security::Security::default(),
+            security: security::Security::new(principal),
             inner_tables: HashMap::new(),
             cursor: None,
             routines: routines::RoutineState::default(),

@@ -229,7 +229,13 @@ impl Resolution {
     ) -> Result<Resolution, PlanError> {
         let lengths = sql.split_inclusive('\n').map(|line| line.chars().count());
         let starts = lengths.scan(0, |sum, length| Some(std::mem::replace(sum, *sum + length)));
-        let mut binder = Binder::new(namespace, settings, sql.into(), Vec::new());
+        let mut binder = Binder::for_principal(
+            crate::bind::security::Principal::SERVER,
+            namespace,
+            settings,
+            sql.into(),
+            Vec::new(),
+        );
         binder.describes_only = true;
         // The target of a write and `excluded` can have the instances 0 and 1.
         binder.instances = 1;

@@ -71,7 +71,13 @@ impl Scope {
     pub fn logical(&self, sql: &str) -> LogicalPlan {
         let query = cortex_sql_parser::parse_query(sql).expect(sql);
         let settings = ValueSettings::default();
-        let mut binder = Binder::new(&self.namespace, &settings, sql.into(), vec![]);
+        let mut binder = Binder::for_principal(
+            cortex_planner::bind::security::Principal::SERVER,
+            &self.namespace,
+            &settings,
+            sql.into(),
+            vec![],
+        );
         binder.uses_vector_indexes = self.uses_vector_indexes;
         let bound = binder.bind_query(&query).unwrap_or_else(|error| panic!("{sql}: {error}"));
         let plan = bound.plan.transform_up_with_subqueries(|plan| Ok(self.replaced(plan)));

@@ -109,7 +109,13 @@ async fn sample_vectors(
     );
     let query = parsed_query(&sql)?;
     let eval = session.eval_context();
-    let mut binder = Binder::new(&namespace, &eval.settings, sql.into(), Vec::new());
+    let mut binder = Binder::for_principal(
+        cortex_planner::bind::security::Principal::SERVER,
+        &namespace,
+        &eval.settings,
+        sql.into(),
+        Vec::new(),
+    );
     let plan = QueryPlan::new(binder.bind_query(&query)?);
     let run = query_run(session, session.read_base())?;
     let mut batches = run.stream(physical_plan(&run, &plan, &[], &[]).await?);

@@ -87,8 +87,15 @@ fn bind_filter(
     parsed: &Parsed,
 ) -> Result<ScalarExpr, PgError> {
     let (namespace, settings) = (session.namespace(), session.eval_context().settings);
-    let mut binder = Binder::new(&namespace, &settings, parsed.sql.clone(), Vec::new());
+    let mut binder = Binder::for_principal(
+        session.settings.principal(),
+        &namespace,
+        &settings,
+        parsed.sql.clone(),
+        Vec::new(),
+    );
     let bound = binder.bind_predicate(filter, &Scope::of_table(table, None), Clause::Where)?;
+    binder.check_requirements()?;
     if !binder.parameters.is_empty() {
         let message = format!("there is no parameter ${}", binder.parameters.len());
         return Err(PlanError::new(PlanErrorKind::UndefinedParameter, message).into());

@@ -105,13 +105,20 @@ pub(super) fn column_values(
     positions: &[usize],
 ) -> Result<Vec<ScalarExpr>, PgError> {
     let (namespace, settings) = (session.namespace(), session.eval_context().settings);
-    let mut binder =
-        cortex_planner::bind::Binder::new(&namespace, &settings, "".into(), Vec::new());
+    let mut binder = cortex_planner::bind::Binder::for_principal(
+        session.settings.principal(),
+        &namespace,
+        &settings,
+        "".into(),
+        Vec::new(),
+    );
     let columns = table.descriptor.columns.iter().enumerate();
-    columns
+    let values = columns
         .map(|(at, column)| match positions.contains(&at) {
             true => Ok(binder.bind_checked_column(at, column.ty)?),
             false => Ok(table.default_of(at)),
         })
-        .collect()
+        .collect();
+    binder.check_requirements()?;
+    values
 }

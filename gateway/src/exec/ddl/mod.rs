@@ -32,6 +32,7 @@ use cortex_planner::{
             },
         },
         ddl_binder::StatementBinder,
+        security::Principal,
         write::{BoundConflict, BoundInsert, BoundWrite, InsertSource},
     },
     catalog::{Catalog, Namespace, edit::TEMPORARY_SCHEMA},
@@ -200,7 +201,8 @@ fn as_temporary(
         && session.catalog().schema_by_name(TEMPORARY_SCHEMA).is_some()
     {
         let settings = session.eval_context().settings;
-        let binder = StatementBinder { settings: &settings };
+        let binder =
+            StatementBinder { settings: &settings, principal: session.settings.principal() };
         let bound = binder.query(&session.namespace(), &view.query)?;
         is_temporary = bound.relations.iter().any(|oid| session.temporary.contains(*oid));
         if is_temporary {
@@ -243,13 +245,18 @@ fn with_query_columns(
     let Some(query) = &table.as_query else { return Ok(None) };
     let namespace = session.namespace();
     let settings = session.eval_context().settings;
-    let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
+    let mut binder = Binder::for_principal(
+        session.settings.principal(),
+        &namespace,
+        &settings,
+        sql.clone(),
+        Vec::new(),
+    );
     binder.describes_only = true;
     binder.routines.variables = lent.map(|it| it.variables.clone());
-    binder.enforce(session.settings.principal());
     let (bound, domains) = binder.bind_query_with_domains(&query.query)?;
     if query.with_data {
-        binder.take_requirements().check(&namespace.catalog)?;
+        binder.check_requirements()?;
     }
     let columns = bound.columns.into_iter().map(|column| (column.name, column.ty));
     let columns: Vec<_> = columns.collect();
@@ -322,7 +329,8 @@ pub(crate) async fn change_schema(
         eval: Arc::new(eval.clone()),
         request: request.clone(),
     };
-    let binder = StatementBinder { settings: &eval.settings };
+    let binder =
+        StatementBinder { settings: &eval.settings, principal: session.settings.principal() };
     let setting = |name: &str| session.settings.get(name).unwrap_or_default();
     let whole_catalog = session.gateway.catalog();
     let environment = DdlEnvironment {
@@ -386,7 +394,13 @@ async fn fill_table(
     catalog.forget_table_names(created);
     let namespace = session.namespace_of(&Arc::new(catalog));
     let settings = session.eval_context().settings;
-    let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
+    let mut binder = Binder::for_principal(
+        session.settings.principal(),
+        &namespace,
+        &settings,
+        sql.clone(),
+        Vec::new(),
+    );
     let mut values = Vec::new();
     match origin {
         Origin::Catalog => namespace
@@ -400,7 +414,6 @@ async fn fill_table(
         }
         Origin::Statement(None) => {}
     }
-    binder.enforce(session.settings.principal());
     binder.enable_subplans();
     let bound = binder.bind_query(query)?;
     let parameters: Arc<[_]> =
@@ -587,7 +600,8 @@ impl Host {
             system: self.functions.system_relations(catalog),
         };
         let settings = self.eval.settings.clone();
-        let mut binder = Binder::new(&namespace, &settings, sql.into(), Vec::new());
+        let mut binder =
+            Binder::for_principal(Principal::SERVER, &namespace, &settings, sql.into(), Vec::new());
         Ok(QueryPlan::new(binder.bind_query(&query)?))
     }
 }

@@ -192,9 +192,9 @@ impl SpareQuery {
         types: &[SqlType],
     ) -> Result<&QueryPlan, PgError> {
         let types = types.iter().map(|ty| Some(*ty)).collect();
-        let mut binder = Binder::new(namespace, settings, self.sql.clone(), types);
+        let mut binder =
+            Binder::for_principal(self.principal, namespace, settings, self.sql.clone(), types);
         binder.uses_vector_indexes = false;
-        binder.enforce(self.principal);
         let plan = Box::new(QueryPlan::new(binder.bind_query(&self.query)?));
         Ok(self.plan.get_or_init(|| plan))
     }

@@ -217,13 +217,13 @@ fn new_binder<'a>(
     parameters: Vec<Option<SqlType>>,
     variables: Option<&Variables>,
 ) -> Binder<'a> {
-    let mut binder = Binder::new(
+    let mut binder = Binder::for_principal(
+        session.settings.principal(),
         namespace,
         settings,
         sql.clone(),
         if variables.is_some() { Vec::new() } else { parameters },
     );
-    binder.enforce(session.settings.principal());
     binder.allows_views = session.settings.allows_views();
     binder.records_shapes = session.settings.row_executor() != RowExecutor::Off;
     binder.routines.variables = variables.cloned();

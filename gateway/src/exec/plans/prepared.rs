@@ -133,11 +133,18 @@ fn argument_values(
     let namespace = session.namespace();
     let eval = session.eval_context();
     let sql = PreparedPlan::of(prepared)?.parsed.sql.clone();
-    let mut binder = Binder::new(&namespace, &eval.settings, sql, Vec::new());
+    let mut binder = Binder::for_principal(
+        session.settings.principal(),
+        &namespace,
+        &eval.settings,
+        sql,
+        Vec::new(),
+    );
     let mut values = Vec::with_capacity(arguments.len());
     for (argument, ty) in arguments.iter().zip(&prepared.parameters) {
         let target = Target { column: "parameter", ty: TypeMod::plain(*ty) };
         let bound = binder.bind_assignment(argument, &Scope::empty(), Clause::Values, target)?;
+        binder.check_requirements()?;
         let Some(scalar) = bound.to_scalar() else {
             return Err(PgError::unsupported(
                 "EXECUTE takes constant arguments",

@@ -133,7 +133,7 @@ async fn call(
     may_commit: bool,
 ) -> Result<Datum, PgError> {
     let routine = routine_of(session, call.routine)?;
-    // Defaults and the conditions of triggers are bound without a role.
+    // Defaults and the conditions of triggers were bound for their creator.
     session
         .catalog()
         .authority(session.settings.principal().role)

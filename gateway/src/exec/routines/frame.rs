@@ -266,8 +266,14 @@ impl Frame {
         let Some(domain) = domain else { return Ok(()) };
         if !self.instance.domains.contains_key(&domain) {
             let namespace = session.namespace();
-            let check = Binder::new(&namespace, &self.eval.settings, "".into(), Vec::new())
-                .bind_domain_check(ty, domain)?;
+            let check = Binder::for_principal(
+                session.settings.principal(),
+                &namespace,
+                &self.eval.settings,
+                "".into(),
+                Vec::new(),
+            )
+            .bind_domain_check(ty, domain)?;
             self.instance.domains.insert(domain, Arc::new(check));
         }
         let check = self.instance.domains[&domain].clone();

@@ -85,8 +85,13 @@ impl Frame {
         let Ast::Sql(statement) = &**sql.ast.as_ref().ok()? else { return None };
         let ast::Statement::Query(query) = &**statement else { return None };
         let namespace = session.namespace();
-        let mut binder = Binder::new(&namespace, &self.eval.settings, sql.text.clone(), Vec::new());
-        binder.enforce(session.settings.principal());
+        let mut binder = Binder::for_principal(
+            session.settings.principal(),
+            &namespace,
+            &self.eval.settings,
+            sql.text.clone(),
+            Vec::new(),
+        );
         binder.routines.variables = Some(self.variables(session, Some(sql)));
         let (mut expr, ty) = cortex_limits::guard(|| binder.bind_simple_expression(query, wanted))
             .ok()?

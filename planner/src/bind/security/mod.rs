@@ -36,6 +36,18 @@ pub struct Principal {
     pub is_replica: bool,
 }
 
+impl Principal {
+    /// The principal of SQL that the server generates or only prints. No privilege or policy
+    /// applies, so it must not bind text from a client.
+    pub const SERVER: Principal =
+        Principal { role: Oid(u32::MAX), row_security: true, is_replica: false };
+
+    /// Returns a role with the default settings.
+    pub(crate) fn of_role(role: Oid) -> Principal {
+        Principal { role, row_security: true, is_replica: false }
+    }
+}
+
 /// A column of a `RelationUse`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
@@ -46,7 +58,7 @@ pub(crate) struct Origin {
 /// The part of a binder's state that concerns privileges.
 #[derive(Debug, Default)]
 pub(crate) struct Security {
-    /// `None` for statements that only describe, or that the system runs for itself.
+    /// `None` for `Principal::SERVER`.
     principal: Option<Principal>,
     /// The role whose privileges apply inside a view or policy.
     acting: Option<Oid>,
@@ -66,10 +78,19 @@ pub(crate) struct Security {
     is_blind_write: bool,
 }
 
+impl Security {
+    pub(super) fn new(principal: Principal) -> Security {
+        Security {
+            principal: Some(principal).filter(|it| *it != Principal::SERVER),
+            ..Security::default()
+        }
+    }
+}
+
 impl<'a> Binder<'a> {
-    /// Binds for a role: applies its policies, and collects the privileges that it needs.
+    /// Replaces the principal.
     pub fn enforce(&mut self, principal: Principal) {
-        self.security.principal = Some(principal);
+        self.security.principal = Security::new(principal).principal;
     }
 
     /// Returns a binder for a part of the statement that has another namespace. The caller passes
@@ -78,10 +99,15 @@ impl<'a> Binder<'a> {
     where
         'a: 'n,
     {
-        let mut binder =
-            Binder::new(namespace, self.settings, self.sql.clone(), self.parameters.clone());
-        (binder.security.principal, binder.allows_views) =
-            (self.security.principal, self.allows_views);
+        let principal = self.security.principal.unwrap_or(Principal::SERVER);
+        let mut binder = Binder::for_principal(
+            principal,
+            namespace,
+            self.settings,
+            self.sql.clone(),
+            self.parameters.clone(),
+        );
+        binder.allows_views = self.allows_views;
         binder
     }
 
@@ -92,6 +118,11 @@ impl<'a> Binder<'a> {
     /// Returns the privileges that the bound statement needs.
     pub fn take_requirements(&mut self) -> Requirements {
         Requirements(std::mem::take(&mut self.security.uses))
+    }
+
+    /// Fails with 42501 unless the principal has the privileges for what was bound so far.
+    pub fn check_requirements(&mut self) -> Result<(), PlanError> {
+        self.take_requirements().check(&self.namespace.catalog)
     }
 
     fn acting_role(&self) -> Option<Oid> {

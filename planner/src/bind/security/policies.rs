@@ -80,7 +80,7 @@ impl Binder<'_> {
         table: &Table,
         role: Option<Oid>,
     ) -> Result<bool, PlanError> {
-        let applies = role.is_some_and(|role| {
+        let applies = role.filter(|_| !self.describes_only).is_some_and(|role| {
             table.row_security.is_enabled
                 && self.namespace.catalog.authority(role).is_under_policies(table)
                 && !(self.routines.is_maintenance

@@ -72,7 +72,13 @@ impl Constants<'_> {
             None => before.routines(schema.as_deref(), &name),
         };
         if let Some((_, types)) = signature {
-            let binder = Binder::new(before, self.change.settings, "".into(), Vec::new());
+            let binder = Binder::for_principal(
+                crate::bind::security::Principal::SERVER,
+                before,
+                self.change.settings,
+                "".into(),
+                Vec::new(),
+            );
             let types = types.split_terminator(',').map(|name| {
                 let (ty, domain) =
                     binder.named_type(&cortex_sql_parser::parse_type(name).ok()?).ok()?;

@@ -92,7 +92,13 @@ pub(crate) fn update_obstacle(
 /// Runs `work` with a binder whose plans will not run.
 fn describe<T>(namespace: &Namespace, work: impl FnOnce(&mut Binder<'_>) -> T) -> T {
     let settings = ValueSettings { enums: namespace.catalog.enums.clone(), ..Default::default() };
-    let mut binder = Binder::new(namespace, &settings, "".into(), Vec::new());
+    let mut binder = Binder::for_principal(
+        crate::bind::security::Principal::SERVER,
+        namespace,
+        &settings,
+        "".into(),
+        Vec::new(),
+    );
     binder.describes_only = true;
     work(&mut binder)
 }

@@ -405,11 +405,13 @@ impl Binder<'_> {
         let sql = Deparser { catalog: &namespace.catalog, columns: &[], pretty: false }
             .rebindable(default);
         self.routines.has_calls |= cortex_functions::scalar::calls_routine(default);
-        let mut binder = Binder::new(&namespace, self.settings, "".into(), Vec::new());
+        let mut binder = self.with_namespace(&namespace);
         let definition = crate::bind::definition::Definition::of_expression(table.schema, default);
-        binder.in_definition(definition, |it| {
+        let value = binder.in_definition(definition, |it| {
             it.bind_value_for(table, position, &parsed(&sql)?, &Scope::empty(), Clause::Update)
-        })
+        });
+        self.require(binder.take_requirements());
+        value
     }
 
     /// Positions that SET names. 42601 when one is named twice, unless for parts of it.

@@ -137,7 +137,13 @@ fn view_text(
 }
 
 fn has_columns(namespace: &Namespace, settings: &ValueSettings, sql: &str, view: &View) -> bool {
-    let mut binder = Binder::new(namespace, settings, sql.into(), Vec::new());
+    let mut binder = Binder::for_principal(
+        crate::bind::security::Principal::SERVER,
+        namespace,
+        settings,
+        sql.into(),
+        Vec::new(),
+    );
     binder.describes_only = true;
     parse_view(sql).and_then(|query| binder.bind_query(&query)).is_ok_and(|bound| {
         let columns = bound.columns.iter().map(|column| (&column.name, column.ty.ty));

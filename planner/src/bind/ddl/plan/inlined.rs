@@ -13,7 +13,7 @@ use sqlparser::ast::Expr;
 use super::{Ddl, DdlEnvironment, Work, domain::is_of_domain};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::ddl_binder::StatementBinder,
+    bind::{ddl_binder::StatementBinder, security::Principal},
     catalog::{
         Table, TypeDefinition, UserType,
         dependencies::{Object, named_in},
@@ -252,7 +252,8 @@ impl Ddl<'_> {
         let first = schemas.into_iter().filter_map(|it| Some(&self.catalog.schemas.get(&it)?.name));
         let rest = self.env.search_path.iter().filter(|it| *it != "pg_catalog");
         let search_path = Vec::from_iter(first.chain(rest).cloned());
-        let binder = StatementBinder { settings: &self.env.eval.settings };
+        let binder =
+            StatementBinder { settings: &self.env.eval.settings, principal: Principal::SERVER };
         let env = DdlEnvironment { search_path: &search_path, binder: &binder, ..*self.env };
         bind(&Ddl {
             env: &env,

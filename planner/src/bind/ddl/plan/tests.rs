@@ -160,11 +160,13 @@ impl Fixture {
         let command = cortex_sql_parser::ddl_from_tokens(sql, cortex_sql_parser::tokenize(sql)?)?;
         let system: Arc<dyn SystemRelations> = Arc::new(NoSystem);
         let settings = &ValueSettings::default();
+        let binder =
+            StatementBinder { settings, principal: crate::bind::security::Principal::SERVER };
         let env = DdlEnvironment {
             search_path: &["public".to_owned()],
             keyspace: "kv",
             system: &system,
-            binder: if self.binds { &StatementBinder { settings } } else { &TestBinder },
+            binder: if self.binds { &binder } else { &TestBinder },
             eval: &EvalContext::default(),
             current_role: SUPERUSER,
             shards: &[ShardId(1), ShardId(2), ShardId(3), ShardId(4)],

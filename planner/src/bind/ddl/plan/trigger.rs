@@ -165,7 +165,14 @@ impl Ddl<'_> {
             ..Scope::empty()
         };
         let namespace = self.namespace();
-        let mut binder = Binder::new(&namespace, &self.env.eval.settings, "".into(), Vec::new());
+        let principal = crate::bind::security::Principal::of_role(self.env.current_role);
+        let mut binder = Binder::for_principal(
+            principal,
+            &namespace,
+            &self.env.eval.settings,
+            "".into(),
+            Vec::new(),
+        );
         binder.routines.keeps_calls = true;
         let expr = binder.bind_predicate(&condition.expr, &scope, Clause::Where)?.to_row_scalar();
         let expr = expr.ok_or_else(|| {
