@@ -93,6 +93,9 @@ pub struct Catalog {
     pub version: u64,
     /// The database to whose objects this view is restricted; `None` for the whole catalog.
     pub view_of: Option<Oid>,
+    /// The published version whose roles, owners and grants apply, if a snapshot transaction reads
+    /// this older version. See `Catalog::authoritative`.
+    pub newest: Option<Arc<Catalog>>,
     pub databases: Objects<Database>,
     /// By database. A database without an entry has the default privileges.
     pub database_access: Objects<DatabaseAccess>,

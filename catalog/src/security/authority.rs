@@ -1,12 +1,18 @@
-//! Decides what one role may do in one catalog version.
+//! Decides what one role may do.
+//!
+//! Names resolve in the version that a transaction reads. Roles, owners and grants always come from
+//! the newest version, so a snapshot keeps no revoked privilege.
 
 use std::collections::BTreeSet;
 
 use cortex_errors::{PlanError, PlanErrorKind};
 use cortex_shard_api::Oid;
 
-use super::{Privileges, RoleAttributes, Securable, SecurableKind, predefined};
-use crate::{Catalog, Table, edit::EVERYBODY};
+use super::{Privileges, RoleAttributes, Securable, SecurableKind, objects::NO_GRANTS, predefined};
+use crate::{
+    Catalog, Table,
+    edit::{EVERYBODY, TEMPORARY_SCHEMA},
+};
 
 /// The views of the schema `cortex` that show the addresses and the state of processes.
 const CLUSTER_VIEWS: [&str; 5] = ["gateways", "nodes", "replicas", "shards", "snapshots"];
@@ -47,6 +53,21 @@ impl Securable<'_> {
 }
 
 impl Catalog {
+    /// Returns the version whose roles, owners and grants apply to the readers of this version.
+    pub fn authoritative(&self) -> &Catalog {
+        self.newest.as_deref().unwrap_or(self)
+    }
+
+    /// Returns true if the object of this version has been dropped in the authoritative version.
+    pub fn is_dropped_since(&self, oid: Oid) -> bool {
+        // No published version has temporary objects.
+        let is_permanent = |it: Securable<'_>| {
+            self.schemas.get(&it.schema.unwrap_or(oid)).is_none_or(|it| it.name != TEMPORARY_SCHEMA)
+        };
+        self.newest.as_ref().is_some_and(|it| it.securable(oid).is_none())
+            && self.securable(oid).is_some_and(is_permanent)
+    }
+
     /// Returns the authority of a role. A role that does not exist has the privileges of PUBLIC.
     pub fn authority(&self, role: Oid) -> Authority<'_> {
         let is_superuser = self.is_superuser(role);
@@ -56,6 +77,25 @@ impl Catalog {
 }
 
 impl Authority<'_> {
+    /// Returns the object with its newest owner and grants. A dropped object has lost its grants.
+    fn current<'o>(&'o self, object: &Securable<'o>) -> Securable<'o> {
+        match self.catalog.newest.as_ref().and_then(|it| it.securable(object.oid)) {
+            Some(newest) => newest,
+            // The default list of these kinds grants nothing to PUBLIC.
+            None if matches!(object.kind, SecurableKind::Table | SecurableKind::Sequence)
+                && self.catalog.is_dropped_since(object.oid) =>
+            {
+                Securable { grants: &NO_GRANTS, ..*object }
+            }
+            None => *object,
+        }
+    }
+
+    /// Returns true if the role has the privileges of the object's owner.
+    pub fn owns(&self, object: &Securable<'_>) -> bool {
+        self.acts_as(self.current(object).owner)
+    }
+
     /// Returns true if the role has the privileges of `role` without SET ROLE.
     pub fn acts_as(&self, role: Oid) -> bool {
         self.is_superuser || role == EVERYBODY || self.inherited.contains(&role)
@@ -64,7 +104,11 @@ impl Authority<'_> {
     /// Returns true if the role is a superuser or has the attribute. Attributes are not inherited.
     pub fn has_attribute(&self, attribute: impl FnOnce(RoleAttributes) -> bool) -> bool {
         self.is_superuser
-            || self.catalog.role(self.role).is_some_and(|it| attribute(it.attributes()))
+            || self
+                .catalog
+                .authoritative()
+                .role(self.role)
+                .is_some_and(|it| attribute(it.attributes()))
     }
 
     /// Returns the privileges on the whole object, or on one of its columns.
@@ -72,6 +116,7 @@ impl Authority<'_> {
         if self.is_superuser {
             return object.kind.privileges();
         }
+        let object = &self.current(object);
         let mut held = object.acl().held(|role| self.acts_as(role)).0;
         if let Some(acl) = column.and_then(|it| object.grants.columns.get(&it)) {
             held = held | acl.held(|role| self.acts_as(role)).0;
@@ -95,13 +140,18 @@ impl Authority<'_> {
 
     /// Returns the privileges on the object or on at least one column.
     pub fn any_column_privileges(&self, object: &Securable<'_>) -> Privileges {
-        let columns =
-            object.grants.columns.values().map(|acl| acl.held(|role| self.acts_as(role)).0);
+        let columns = self
+            .current(object)
+            .grants
+            .columns
+            .values()
+            .map(|acl| acl.held(|role| self.acts_as(role)).0);
         columns.fold(self.privileges(object, None), |all, held| all | held)
     }
 
     /// Returns the privileges that the role may grant on the object, or on one of its columns.
     pub fn grant_options(&self, object: &Securable<'_>, column: Option<usize>) -> Privileges {
+        let object = &self.current(object);
         if self.acts_as(object.owner) {
             return object.kind.privileges();
         }
@@ -139,7 +189,7 @@ impl Authority<'_> {
     pub fn require_owner(&self, oid: Oid) -> Result<(), PlanError> {
         let table = self.catalog.index(oid).map(|(table, _)| table);
         let object = self.catalog.securable(table.map_or(oid, |it| it.descriptor.oid));
-        let Some(object) = object.filter(|it| !self.acts_as(it.owner)) else { return Ok(()) };
+        let Some(object) = object.filter(|it| !self.owns(it)) else { return Ok(()) };
         let index = table.and_then(|it| it.relation_names().into_iter().find(|it| it.0 == oid));
         Err(denied(match index {
             Some((_, name)) => format!("must be owner of index {name}"),
@@ -171,6 +221,9 @@ impl Authority<'_> {
 
     /// Returns true if the policies of the table apply to the role.
     pub fn is_under_policies(&self, table: &Table) -> bool {
+        let newest =
+            self.catalog.newest.as_ref().and_then(|it| it.tables.get(&table.descriptor.oid));
+        let table = newest.map_or(table, |it| &**it);
         let security = &table.row_security;
         security.is_enabled
             && !self.has_attribute(|it| it.bypass_rls)

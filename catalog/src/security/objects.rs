@@ -24,7 +24,7 @@ pub struct Grants {
     pub columns: BTreeMap<usize, Acl>,
 }
 
-static NO_GRANTS: Grants = Grants { acl: None, columns: BTreeMap::new() };
+pub(super) static NO_GRANTS: Grants = Grants { acl: None, columns: BTreeMap::new() };
 
 impl Grants {
     pub fn is_default(&self) -> bool {

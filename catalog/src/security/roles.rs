@@ -124,16 +124,17 @@ impl Catalog {
     }
 
     pub fn is_superuser(&self, role: Oid) -> bool {
-        self.roles.get(&role).is_some_and(|role| role.superuser)
+        self.authoritative().roles.get(&role).is_some_and(|role| role.superuser)
     }
 
     /// Returns a role and the roles of which it is a direct or indirect member. With
     /// `only_inherited`, the memberships of NOINHERIT roles are left out.
     pub fn memberships(&self, member: Oid, only_inherited: bool) -> BTreeSet<Oid> {
-        let database_owner = self.database_owner(self.current_database());
+        let catalog = self.authoritative();
+        let database_owner = catalog.database_owner(self.current_database());
         let (mut found, mut pending) = (BTreeSet::new(), vec![member]);
         while let Some(oid) = pending.pop() {
-            let Some(role) = self.role(oid).filter(|_| found.insert(oid)) else { continue };
+            let Some(role) = catalog.role(oid).filter(|_| found.insert(oid)) else { continue };
             if role.attributes().inherit || !only_inherited {
                 pending.extend(role.member_of.iter().map(|it| it.role));
                 pending.extend((oid == database_owner).then_some(predefined::DATABASE_OWNER));
@@ -149,7 +150,10 @@ impl Catalog {
 
     /// Returns true if `member` has the admin option on `role`.
     pub fn is_admin(&self, member: Oid, role: Oid) -> bool {
-        let holders = self.memberships(member, false).into_iter().filter_map(|it| self.role(it));
+        let holders = self
+            .memberships(member, false)
+            .into_iter()
+            .filter_map(|it| self.authoritative().role(it));
         let mut memberships = holders.flat_map(|holder| &holder.member_of);
         self.is_superuser(member) || memberships.any(|it| it.role == role && it.is_admin)
     }

@@ -576,7 +576,7 @@ impl Session {
     }
 
     /// Merges published schema changes into the transaction's own catalog, if it has one.
-    fn see_published(&mut self) -> Result<(), PgError> {
+    pub(super) fn see_published(&mut self) -> Result<(), PgError> {
         self.ddl.as_mut().map_or(Ok(()), CatalogTransaction::see_published)
     }
 

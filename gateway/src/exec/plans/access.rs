@@ -36,19 +36,23 @@ impl Access {
 
     /// Fails with 42501 if the statement may not run now.
     pub fn check(&self, session: &Session) -> Result<(), PgError> {
-        if let Some(denial) = &self.denial {
-            return Err(denial.clone());
+        let outdated = session.snapshot().map(|it| (it, session.catalog()));
+        let Some((snapshot, catalog)) = outdated.filter(|it| it.1.newest.is_some()) else {
+            return self.denial.clone().map_or(Ok(()), Err);
+        };
+        // Definitions also restrict a role, and the plan has those of the snapshot.
+        if !self.requirements.has_same_definitions(&catalog) {
+            return Err(PgError::schema_changed(
+                "An object of the statement was dropped or replaced.",
+            ));
         }
-        // A snapshot transaction keeps its catalog version, but must not keep a revoked privilege.
-        // After a schema change, it binds against the newest catalog.
-        if let Some(snapshot) = session.snapshot().filter(|_| session.ddl.is_none()) {
-            let newest = session.gateway.catalog_of(session.database);
-            self.requirements.check(&session.temporary.over(newest.clone()))?;
-            if !self.requirements.has_same_policies(&snapshot.catalog, &newest) {
-                return Err(PgError::schema_changed(
-                    "The row-level security policies of a table have changed.",
-                ));
-            }
+        self.requirements.check(&catalog)?;
+        let is_same =
+            |old: &Catalog| self.requirements.has_same_policies(old, catalog.authoritative());
+        if !is_same(&snapshot.catalog) || !is_same(&catalog) {
+            return Err(PgError::schema_changed(
+                "The row-level security policies of a table have changed.",
+            ));
         }
         Ok(())
     }

@@ -242,6 +242,8 @@ pub(crate) struct PreparedPlan {
     pub parameters: Vec<SqlType>,
     /// The catalog version at bind time, which `prepare::is_current` compares.
     pub catalog_version: u64,
+    /// The version whose grants were checked. It is newer only in a snapshot transaction.
+    pub authority_version: u64,
     /// The value of `TemporaryObjects::generation` at bind time.
     pub temporary: u64,
     pub in_ddl: bool,

@@ -94,10 +94,12 @@ pub(crate) fn is_current(session: &Session, plan: &PreparedPlan) -> bool {
     if matches!(*plan.plan, Plan::Utility) || matches!(*plan.parsed.ast, Ast::Ddl(_)) {
         return true;
     }
+    let catalog = session.shared_catalog();
     // A transaction's own catalog changes without a new version number.
     !plan.in_ddl
         && session.ddl.is_none()
-        && plan.catalog_version == session.shared_catalog().version
+        && plan.catalog_version == catalog.version
+        && plan.authority_version == catalog.authoritative().version
         && plan.temporary == session.temporary.generation()
         && plan.search_path == *session.settings.search_path()
         && plan.keyspace == session.settings.keyspace()
@@ -169,6 +171,7 @@ fn bind_plan(
         plan: Arc::new(plan),
         parameters,
         catalog_version: catalog.version,
+        authority_version: catalog.authoritative().version,
         temporary: session.temporary.generation(),
         in_ddl: session.ddl.is_some(),
         statistics: Arc::default(),

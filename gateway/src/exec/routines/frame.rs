@@ -196,6 +196,7 @@ impl Frame {
     /// Follows what a nested statement may have changed: the catalog, the role and the settings.
     pub fn follow_session(&mut self, session: &mut Session) -> Result<(), PgError> {
         session.take_setting_changes()?;
+        session.see_published()?;
         let bound_in = BindContext::of(session);
         let is_same = self.instance.bound_in.is_same(&bound_in);
         if !is_same {

@@ -353,10 +353,8 @@ impl Frame {
                 .keep()
                 .await;
         let rows = rows.map_err(|error| add_context(error, &sql.context))?;
-        // A query calls `set_config` only while its rows are read.
-        if session.functions.has_changes() {
-            self.follow_session(session)?;
-        }
+        // While the rows were read, the query may have called `set_config` or waited for a REVOKE.
+        self.follow_session(session)?;
         Ok(rows)
     }
 

@@ -412,9 +412,4 @@ impl SessionHandle {
     pub fn written(&self) -> Option<Oid> {
         self.state().written
     }
-
-    /// True if `set_config` has made changes that the session has not applied.
-    pub fn has_changes(&self) -> bool {
-        !self.state().changes.is_empty()
-    }
 }

@@ -210,7 +210,9 @@ impl Session {
     pub fn shared_catalog(&self) -> Arc<Catalog> {
         match (&self.ddl, self.snapshot()) {
             (Some(ddl), _) => ddl.catalog().clone(),
-            (None, Some(snapshot)) => snapshot.catalog.clone(),
+            (None, Some(snapshot)) => {
+                snapshot.catalog_under(self.gateway.catalog_of(self.database))
+            }
             (None, None) => self.gateway.catalog_of(self.database),
         }
     }

@@ -27,10 +27,11 @@ pub(crate) fn require_checkpoint(session: &Session) -> Result<(), PgError> {
 pub(crate) fn may_maintain(session: &mut Session, table: Oid, verb: &str) -> bool {
     let catalog = session.catalog();
     let authority = catalog.authority(session.settings.current_role());
-    let is_own = |owner| {
-        authority.acts_as(owner) || authority.acts_as(catalog.database_owner(session.database))
+    let owns_database = authority.require_owner(session.database).is_ok();
+    let Some(object) = catalog.securable(table).filter(|it| !owns_database && !authority.owns(it))
+    else {
+        return true;
     };
-    let Some(object) = catalog.securable(table).filter(|it| !is_own(it.owner)) else { return true };
     session.warning(
         SqlState::WARNING.0,
         format!("skipping \"{}\" --- only table or database owner can {verb} it", object.name),

@@ -130,6 +130,7 @@ impl Settings {
         value: Option<&str>,
         local: bool,
     ) -> Result<(), PgError> {
+        let catalog = catalog.authoritative();
         let find = |name: &str| {
             catalog.role_by_name(name).map(|it| it.oid).ok_or_else(|| {
                 PgError::new(

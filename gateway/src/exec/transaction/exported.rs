@@ -18,9 +18,25 @@ pub(crate) struct Snapshot {
     pub held: Held,
     /// False while a process of an earlier release runs.
     pub allows_writes: bool,
+    /// The last result of `catalog_under`.
+    pub governed: Mutex<Option<Arc<Catalog>>>,
 }
 
 impl Snapshot {
+    /// Returns the snapshot's catalog with the roles, owners and grants of `newest`.
+    pub fn catalog_under(&self, newest: Arc<Catalog>) -> Arc<Catalog> {
+        if newest.version <= self.catalog.version {
+            return self.catalog.clone();
+        }
+        let mut cached = self.governed.lock();
+        cached.take_if(|it| it.authoritative().version < newest.version);
+        cached
+            .get_or_insert_with(|| {
+                Arc::new(Catalog { newest: Some(newest), ..Catalog::clone(&self.catalog) })
+            })
+            .clone()
+    }
+
     /// Fails with 40001 for a shard that was added later.
     pub fn id_on(&self, shard: ShardId) -> Result<SnapshotId, PgError> {
         let added =

@@ -48,7 +48,12 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
         match snapshot_reads::open(&session.gateway.shards, &context, &tables, allows_writes).await
         {
             Ok(held) => {
-                let snapshot = Arc::new(Snapshot { catalog, held, allows_writes });
+                let snapshot = Arc::new(Snapshot {
+                    catalog,
+                    held,
+                    allows_writes,
+                    governed: Default::default(),
+                });
                 keep_snapshot(session, snapshot, tracks_reads.then(Footprint::default));
                 return Ok(());
             }
@@ -100,6 +105,12 @@ pub(crate) fn import_snapshot(session: &mut Session, name: &str) -> Result<(), P
         )
         .with_hint("A snapshot lasts as long as its transaction, on the gateway that exported it.")
     })?;
+    if snapshot.catalog.current_database() != session.database {
+        return Err(PgError::unsupported(
+            "cannot import a snapshot from a different database",
+            "Connect to the database of the exporting transaction.",
+        ));
+    }
     let footprint = may_need_validation(session).then(Footprint::imported);
     keep_snapshot(session, snapshot, footprint);
     Ok(())

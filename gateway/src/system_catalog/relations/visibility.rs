@@ -74,7 +74,7 @@ impl RowOf<'_> {
                 Some(column) => self.authority.privileges(&object, Some(column)),
                 None => self.authority.any_column_privileges(&object),
             };
-            !held.is_empty() || self.authority.acts_as(object.owner)
+            !held.is_empty() || self.authority.owns(&object)
         })
     }
 
@@ -122,8 +122,7 @@ pub(super) fn visible_rows(
             }),
         ),
         ("information_schema", "views") => {
-            let is_own =
-                rows_where(&|row| row.relation().is_some_and(|it| authority.acts_as(it.owner)));
+            let is_own = rows_where(&|row| row.relation().is_some_and(|it| authority.owns(&it)));
             filter_record_batch(
                 &shown_where("view_definition", is_own)?,
                 &rows_where(&|row| row.is_accessible()),

@@ -119,6 +119,27 @@ impl Requirements {
         })
     }
 
+    /// Returns false if the authoritative version has dropped an object, or replaced a view or
+    /// routine, that a role other than a superuser uses.
+    pub fn has_same_definitions(&self, catalog: &Catalog) -> bool {
+        let newest = catalog.authoritative();
+        let is_same = |oid: Oid| {
+            let views = catalog.views.get(&oid).zip(newest.views.get(&oid));
+            let routines = catalog.routines.get(&oid).zip(newest.routines.get(&oid));
+            !catalog.is_dropped_since(oid)
+                && views.is_none_or(|(old, new)| {
+                    (old.owner, old.is_invoker, old.is_barrier, old.check_option, &old.sql)
+                        == (new.owner, new.is_invoker, new.is_barrier, new.check_option, &new.sql)
+                })
+                && routines.is_none_or(|(old, new)| {
+                    (old.owner, old.options.is_security_definer, &old.body)
+                        == (new.owner, new.options.is_security_definer, &new.body)
+                })
+        };
+        self.0.iter().all(|it| catalog.is_superuser(it.role))
+            || self.0.iter().all(|it| is_same(it.relation))
+    }
+
     /// Fails with 42501 for the first relation on which a privilege is missing.
     pub fn check(&self, catalog: &Catalog) -> Result<(), PlanError> {
         let mut restricted = self.0.iter().filter(|it| !catalog.is_superuser(it.role));
