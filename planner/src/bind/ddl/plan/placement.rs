@@ -407,6 +407,7 @@ impl Ddl<'_> {
     /// Like `bring_family_home`, but also moves explicitly sharded tables, at the user's request.
     pub(super) fn undistribute_family(&mut self, start: Oid) -> Result<(), PlanError> {
         let family = self.foreign_key_family(start);
+        family.iter().try_for_each(|oid| self.authority().require_owner(*oid))?;
         // Lock all tables before moving any row, to avoid waiting partway through.
         for oid in &family {
             let table = self.table_by_oid(*oid)?;
@@ -436,6 +437,7 @@ impl Ddl<'_> {
         if matches!(table.descriptor.placement, Placement::Home(_)) {
             return Ok(());
         }
+        self.authority().require_owner(oid)?;
         let name = &table.descriptor.name;
         self.notice("00000", format!("table \"{name}\" moves to its home shard, {why}"));
         let from = table.descriptor.clone();
