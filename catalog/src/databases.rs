@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use cortex_errors::PlanError;
+use cortex_errors::{PlanError, PlanErrorKind};
 use cortex_shard_api::{Oid, ShardId};
 use cortex_sql_parser::database_names::DatabaseName;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use super::{
     edit::{CORTEX, DATABASE, DATABASE_NAME, Grouped, INFORMATION_SCHEMA, PG_CATALOG},
     links::Link,
 };
-use crate::{CommentKey, edit::class};
+use crate::{CommentKey, edit::class, security::DatabaseAccess};
 
 /// An additional database. The first database has no entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -215,6 +215,56 @@ impl Catalog {
             crate::CommentKey { class: crate::edit::class::SCHEMA, object: public, column: 0 };
         self.comments.insert(comment, "standard public schema".into());
         self.databases.insert(oid, Arc::new(database));
+    }
+
+    /// Applies CONNECTION LIMIT and ALLOW_CONNECTIONS among the options of CREATE or ALTER DATABASE.
+    pub fn set_connection_options(
+        &mut self,
+        database: Oid,
+        options: &[(String, String)],
+    ) -> Result<(), PlanError> {
+        let (mut limit, mut is_closed) = self.connection_options(database);
+        for (name, value) in options {
+            match (name.as_str(), value.to_ascii_lowercase().as_str()) {
+                ("connection", "-1" | "default") => limit = None,
+                ("connection", number) => {
+                    let number = number.parse::<i32>().ok().and_then(|it| u32::try_from(it).ok());
+                    limit = Some(number.ok_or_else(|| {
+                        PlanError::new(
+                            PlanErrorKind::State("22023"),
+                            format!("invalid connection limit: {value}"),
+                        )
+                    })?);
+                }
+                ("allow_connections", "true" | "on" | "1" | "default") => is_closed = false,
+                ("allow_connections", "false" | "off" | "0") => is_closed = true,
+                ("allow_connections", _) => {
+                    return Err(PlanError::new(
+                        PlanErrorKind::Syntax,
+                        "allow_connections requires a Boolean value",
+                    ));
+                }
+                _ => {}
+            }
+        }
+        if (limit, is_closed) == self.connection_options(database) {
+            return Ok(());
+        }
+        if !DatabaseAccess::stores_options() {
+            let message = "cannot limit connections until the whole cluster is upgraded";
+            return Err(PlanError::new(PlanErrorKind::WrongState, message).with_hint(
+                "Upgrade the processes that cortex.nodes lists with the earlier release.",
+            ));
+        }
+        self.edit_database(database, |it| (it.connection_limit, it.is_closed) = (limit, is_closed));
+        Ok(())
+    }
+
+    /// Returns the connection limit of a database, and true if it accepts no connections.
+    pub fn connection_options(&self, database: Oid) -> (Option<u32>, bool) {
+        self.database_access
+            .get(&database)
+            .map_or((None, false), |it| (it.connection_limit, it.is_closed))
     }
 
     /// Removes a database with all its objects.

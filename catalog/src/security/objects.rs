@@ -36,12 +36,25 @@ impl Grants {
     }
 }
 
-/// The privileges of a database. Unlike `Database`, it changes inside transactions, and exists for
-/// the first database too.
+/// The privileges and options of a database. Unlike `Database`, it changes inside transactions, and
+/// exists for the first database too.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DatabaseAccess {
     pub grants: Grants,
     pub defaults: Vec<DefaultPrivileges>,
+    /// Maximum sessions on one gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection_limit: Option<u32>,
+    /// ALLOW_CONNECTIONS false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_closed: bool,
+}
+
+impl DatabaseAccess {
+    /// Returns false while a process runs that would lose all fields except the privileges.
+    pub fn stores_options() -> bool {
+        cortex_shard_api::version::is_spoken_by_all(14)
+    }
 }
 
 /// A result of ALTER DEFAULT PRIVILEGES.
@@ -213,8 +226,7 @@ impl Catalog {
         } else if let Some(it) = self.routines.get_mut(&oid) {
             Arc::make_mut(it).grants = grants;
         } else if self.database_name(oid).is_some() {
-            let defaults = self.default_privileges(oid).to_vec();
-            self.database_access.insert(oid, Arc::new(DatabaseAccess { grants, defaults }));
+            self.edit_database(oid, |it| it.grants = grants);
         }
     }
 
@@ -272,10 +284,14 @@ impl Catalog {
 
     /// Replaces the default privileges of the current database.
     pub fn set_default_privileges(&mut self, defaults: Vec<DefaultPrivileges>) {
-        let database = self.current_database();
-        let grants =
-            self.database_access.get(&database).map(|it| it.grants.clone()).unwrap_or_default();
-        self.database_access.insert(database, Arc::new(DatabaseAccess { grants, defaults }));
+        self.edit_database(self.current_database(), |it| it.defaults = defaults);
+    }
+
+    /// Changes the privileges or options of a database.
+    pub fn edit_database(&mut self, database: Oid, edit: impl FnOnce(&mut DatabaseAccess)) {
+        let mut access = self.database_access.get(&database).cloned().unwrap_or_default();
+        edit(Arc::make_mut(&mut access));
+        self.database_access.insert(database, access);
     }
 
     /// Returns the roles that must exist as long as an object does.

@@ -17,9 +17,7 @@ const ORDER: &str = "Text is ordered by code point unless a column or query name
 
 /// Options that change nothing here: the name, the values that ask for nothing else, and the
 /// reason.
-const WITHOUT_EFFECT: [(&str, &[&str], &str); 6] = [
-    ("connection", &["-1"], "Connections are limited for each gateway, not for each database."),
-    ("allow_connections", &["true", "on", "1"], "Every database accepts connections."),
+const WITHOUT_EFFECT: [(&str, &[&str], &str); 4] = [
     ("is_template", &["false", "off", "0"], "A database cannot be used as a template."),
     ("tablespace", &["pg_default"], "All databases share the data directories of the shards."),
     ("locale_provider", &["libc"], ORDER),
@@ -63,7 +61,6 @@ impl DatabaseOptions {
         for (name, neutral, reason) in WITHOUT_EFFECT {
             let is_neutral = |value: &str| neutral.iter().any(|it| it.eq_ignore_ascii_case(value));
             if given(name).is_some_and(|value| !is_neutral(value)) {
-                let name = if name == "connection" { "connection limit" } else { name };
                 read.notices.push((format!("{} has no effect", name.to_uppercase()), reason));
             }
         }

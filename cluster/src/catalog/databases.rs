@@ -101,6 +101,10 @@ impl CatalogStore {
                 let DatabaseOptions { collate, ctype, .. } = DatabaseOptions::read(options)?;
                 let database = Database { oid, name: name.clone(), owner, collate, ctype };
                 next.create_database(database, base.ids.oid()?, home);
+                next.set_connection_options(oid, options)?;
+            }
+            DatabaseCommand::Options { name, options } => {
+                next.set_connection_options(find(&base, name)?, options)?;
             }
             DatabaseCommand::Drop { name, if_exists: true, .. } if find(&base, name).is_err() => {
                 return Ok(());
@@ -196,7 +200,9 @@ pub fn authorize(catalog: &Catalog, command: &DatabaseCommand, role: Oid) -> Res
     let authority = catalog.authority(role);
     let (existing, action, owner) = match command {
         DatabaseCommand::Create { owner, .. } => (None, Some("create"), owner.as_ref()),
-        DatabaseCommand::Drop { name, .. } => (Some(name), None, None),
+        DatabaseCommand::Drop { name, .. } | DatabaseCommand::Options { name, .. } => {
+            (Some(name), None, None)
+        }
         DatabaseCommand::Rename { name, .. } => (Some(name), Some("rename"), None),
         DatabaseCommand::Owner { name, owner } => {
             (Some(name), Some("change owner of"), Some(owner))

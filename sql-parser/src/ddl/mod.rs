@@ -221,6 +221,11 @@ pub enum DatabaseCommand {
         name: String,
         owner: String,
     },
+    /// ALTER DATABASE with options as in `Create`.
+    Options {
+        name: String,
+        options: Vec<(String, String)>,
+    },
 }
 
 /// `ALTER ROLE ... SET`, `ALTER DATABASE ... SET`, `ALTER SYSTEM SET` and their RESET.

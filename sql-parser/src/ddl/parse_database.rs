@@ -77,6 +77,28 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::Database(DatabaseCommand::Drop { name, if_exists, force }))
     }
 
+    /// Parses the options of ALTER DATABASE, if any follow.
+    fn connection_options(&mut self) -> Parsed<Vec<(String, String)>> {
+        const NAMES: [(&str, &str); 3] = [
+            ("connection limit", "connection"),
+            ("allow_connections", "allow_connections"),
+            ("is_template", "is_template"),
+        ];
+        self.eat("with");
+        let mut options: Vec<(String, String)> = Vec::new();
+        while let Some((_, name)) = NAMES.into_iter().find(|it| self.eat(it.0)) {
+            if options.iter().any(|it| it.0 == name) {
+                return Err(ParseError::new(
+                    ParseErrorKind::Syntax,
+                    "conflicting or redundant options",
+                ));
+            }
+            self.eat_token(&Token::Eq);
+            options.push((name.to_owned(), self.option_value()?));
+        }
+        Ok(options)
+    }
+
     /// Parses the rest of ALTER DATABASE.
     pub fn alter_database(&mut self) -> Parsed<DdlCommand> {
         let name = self.name()?;
@@ -87,6 +109,10 @@ impl Cursor<'_, '_> {
         if self.eat("owner to") {
             let owner = self.role_name()?;
             return Ok(DdlCommand::Database(DatabaseCommand::Owner { name, owner }));
+        }
+        let options = self.connection_options()?;
+        if !options.is_empty() {
+            return Ok(DdlCommand::Database(DatabaseCommand::Options { name, options }));
         }
         if !self.at_defaults() {
             return Err(self.no_such_command("ALTER DATABASE"));

@@ -44,9 +44,10 @@ pub(super) fn with_named_owner(session: &Session, command: &DatabaseCommand) -> 
 /// of the session's database.
 pub(super) fn is_transactional(session: &Session, command: &DatabaseCommand) -> bool {
     let is_own = |name| session.catalog().database_by_name(name) == Some(session.database);
-    session.transaction.is_some()
-        && session.database != DATABASE
-        && matches!(command, DatabaseCommand::Owner { name, .. } if is_own(name))
+    matches!(command, DatabaseCommand::Options { .. })
+        || session.transaction.is_some()
+            && session.database != DATABASE
+            && matches!(command, DatabaseCommand::Owner { name, .. } if is_own(name))
 }
 
 pub(crate) async fn change_databases(
@@ -65,12 +66,24 @@ pub(crate) async fn change_databases(
     match command {
         DatabaseCommand::Drop { name, force, .. } => await_unused(session, name, *force).await,
         DatabaseCommand::Rename { name, .. } => await_unused(session, name, false).await,
-        DatabaseCommand::Create { .. } | DatabaseCommand::Owner { .. } => {}
+        DatabaseCommand::Create { .. }
+        | DatabaseCommand::Owner { .. }
+        | DatabaseCommand::Options { .. } => {}
     }
 
     let in_use = |database| sessions_in(&session.gateway, database).len();
     session.gateway.store.change_databases(command, session.database, role, in_use).await?;
-    if let DatabaseCommand::Create { options, .. } = command {
+    Ok(())
+}
+
+/// Sends a NOTICE for each option of the command that has no effect.
+pub(super) fn report_options(
+    session: &mut Session,
+    command: &DatabaseCommand,
+) -> Result<(), PgError> {
+    if let DatabaseCommand::Create { options, .. } | DatabaseCommand::Options { options, .. } =
+        command
+    {
         for (message, detail) in DatabaseOptions::read(options)?.notices {
             session.notice(message, detail, None);
         }

@@ -125,6 +125,7 @@ async fn run_ddl(
         } else {
             change_databases(session, change, command.tag()).await?;
         }
+        databases::report_options(session, change)?;
         return Ok(Execution::command(command.tag()));
     }
     if let DdlCommand::CreateIndex(index) = command

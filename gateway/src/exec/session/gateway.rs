@@ -126,6 +126,16 @@ impl Service {
                     format!("too many connections for role \"{user}\""),
                 ));
             }
+            if let (Some(limit), false) = (catalog.connection_options(database).0, role.superuser)
+                && self.0.activities.list().iter().filter(|it| it.database == database).count()
+                    > limit as usize
+            {
+                let name = catalog.database_name(database).unwrap_or_default();
+                return Err(PgError::fatal(
+                    SqlState::TOO_MANY_CONNECTIONS,
+                    format!("too many connections for database \"{name}\""),
+                ));
+            }
             Ok(Box::new(session) as Box<dyn SqlSession>)
         })
     }
@@ -145,6 +155,13 @@ fn admitted_role<'c>(catalog: &'c Catalog, user: &str) -> Result<&'c Role, PgErr
         return Err(refused("is not permitted to log in"));
     }
     let database = catalog.current_database();
+    if catalog.connection_options(database).1 {
+        let name = catalog.database_name(database).unwrap_or_default();
+        return Err(PgError::fatal(
+            SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+            format!("database \"{name}\" is not currently accepting connections"),
+        ));
+    }
     if catalog.authority(role.oid).require(database, Privileges::CONNECT).is_err() {
         let message = format!(
             "permission denied for database \"{}\"",

@@ -89,14 +89,15 @@ fn pg_db_role_setting(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueE
 fn pg_database(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for (database, name) in source.catalog.all_databases() {
         let (collate, ctype) = source.catalog.database_locale(database);
+        let (limit, is_closed) = source.catalog.connection_options(database);
         rows.push([
             ("oid", oid(database)),
             ("datname", text(name)),
             ("datdba", oid(source.catalog.database_owner(database))),
             ("encoding", Datum::Int4(UTF8)),
             ("datlocprovider", letter('c')),
-            ("datallowconn", Datum::Bool(true)),
-            ("datconnlimit", Datum::Int4(-1)),
+            ("datallowconn", Datum::Bool(!is_closed)),
+            ("datconnlimit", Datum::Int4(limit.map_or(-1, u32::cast_signed))),
             ("dattablespace", Datum::Oid(DEFAULT_TABLESPACE)),
             ("datcollate", text(collate)),
             ("datctype", text(ctype)),

@@ -9,13 +9,10 @@ impl Printer {
             DatabaseCommand::Create { name, owner, options } => {
                 self.text("CREATE DATABASE ").label(name);
                 self.optional(" OWNER ", owner, |it, owner| it.string(owner));
-                self.separated(options, "", |it, (option, value)| {
-                    match option.as_str() {
-                        "connection" => it.text(" CONNECTION LIMIT"),
-                        option => it.text(" ").label(option),
-                    };
-                    it.text(" = ").string(value)
-                })
+                self.database_options(options)
+            }
+            DatabaseCommand::Options { name, options } => {
+                self.text("ALTER DATABASE ").label(name).database_options(options)
             }
             DatabaseCommand::Drop { name, if_exists, force } => {
                 self.text("DROP DATABASE ").if_exists(*if_exists).label(name);
@@ -28,6 +25,16 @@ impl Printer {
                 self.text("ALTER DATABASE ").label(name).text(" OWNER TO ").role(owner)
             }
         }
+    }
+
+    fn database_options(&mut self, options: &[(String, String)]) -> &mut Self {
+        self.separated(options, "", |it, (option, value)| {
+            match option.as_str() {
+                "connection" => it.text(" CONNECTION LIMIT"),
+                option => it.text(" ").label(option),
+            };
+            it.text(" = ").string(value)
+        })
     }
 
     /// Appends the name of a role, or the keyword that stands for one.

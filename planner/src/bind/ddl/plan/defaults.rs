@@ -1,4 +1,4 @@
-//! Plans changes to the default settings of new sessions: per role, per database and global.
+//! Plans changes to what new sessions get: their default settings, and the limits of a database.
 
 use std::sync::Arc;
 
@@ -13,6 +13,31 @@ use crate::{
 };
 
 impl Ddl<'_> {
+    pub(super) fn alter_connections(
+        &mut self,
+        name: &str,
+        options: &[(String, String)],
+    ) -> Result<(), PlanError> {
+        let database = self.catalog.database_by_name(name).ok_or_else(|| {
+            PlanError::new(
+                PlanErrorKind::State("3D000"),
+                format!("database \"{name}\" does not exist"),
+            )
+        })?;
+        self.authority().require_owner(database)?;
+        self.catalog.set_connection_options(database, options)?;
+        if database == self.catalog.current_database()
+            && self.catalog.connection_options(database).1
+        {
+            return Err(PlanError::new(
+                PlanErrorKind::State("22023"),
+                "cannot disallow connections for current database",
+            )
+            .with_hint("Connect to another database."));
+        }
+        Ok(())
+    }
+
     pub(super) fn alter_defaults(&mut self, command: &AlterDefaults) -> Result<(), PlanError> {
         let name = command.database.as_deref();
         let database = match name.map(|name| (name, self.catalog.database_by_name(name))) {

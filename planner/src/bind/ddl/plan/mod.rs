@@ -385,6 +385,9 @@ impl Ddl<'_> {
                 self.catalog.set_database_owner(database, owner);
                 Ok(())
             }
+            DdlCommand::Database(super::DatabaseCommand::Options { name, options }) => {
+                self.alter_connections(name, options)
+            }
             DdlCommand::Database(_) => Err(PlanError::new(
                 PlanErrorKind::Internal,
                 "cannot change a database inside a transaction",
