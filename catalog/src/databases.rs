@@ -97,6 +97,7 @@ impl Catalog {
             constraints.chain(policies.map(|it| it.oid)).chain(checks.map(|it| it.oid)).collect()
         });
         let is_own = move |&CommentKey { class, object, .. }: &CommentKey| match class {
+            class::EXTENSION => self.own_extensions().is_none(),
             class::SCHEMA => self.schemas.contains_key(&object),
             _ if object < Oid::FIRST_USER => true,
             class::RELATION => {
@@ -112,7 +113,12 @@ impl Catalog {
             class::TRIGGER => self.all_triggers().any(|it| it.1.oid == object),
             _ => true,
         };
-        self.comments.iter().filter(move |(key, _)| is_wanted(key) && is_own(key))
+        let extensions = self.own_extensions().into_iter().flatten();
+        let extensions: Vec<_> = extensions
+            .filter(|it| is_wanted(&it.key))
+            .filter_map(|it| Some((&it.key, it.comment.as_ref()?)))
+            .collect();
+        self.comments.iter().filter(move |(key, _)| is_wanted(key) && is_own(key)).chain(extensions)
     }
 
     /// Returns the view for sessions of a database. It has only the system schemas if the database
@@ -215,6 +221,9 @@ impl Catalog {
             crate::CommentKey { class: crate::edit::class::SCHEMA, object: public, column: 0 };
         self.comments.insert(comment, "standard public schema".into());
         self.databases.insert(oid, Arc::new(database));
+        if DatabaseAccess::stores_options() {
+            self.edit_database(oid, |it| it.extensions = Some(Vec::new()));
+        }
     }
 
     /// Applies CONNECTION LIMIT and ALLOW_CONNECTIONS among the options of CREATE or ALTER DATABASE.

@@ -83,8 +83,7 @@ pub const OPTIONAL_EXTENSIONS: [&str; 8] = [
     "pg_textsearch",
 ];
 
-/// Returns the key of an extension's comment. CREATE EXTENSION stores the description there, as in
-/// PostgreSQL, so the comment shows that the extension was created.
+/// Returns the key of an extension's comment.
 pub fn extension_comment(extension: Oid) -> CommentKey {
     CommentKey { class: class::EXTENSION, object: extension, column: 0 }
 }

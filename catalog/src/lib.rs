@@ -43,6 +43,8 @@ pub mod edit;
 
 pub mod expressions;
 
+pub mod extensions;
+
 pub mod ids;
 
 pub mod links;

@@ -298,7 +298,9 @@ impl Call<'_> {
         if let Some((_, comment)) = found.next() {
             return Ok(text(comment));
         }
-        Ok(maybe_text(names::builtin_description(object, wanted)))
+        Ok(maybe_text(
+            names::builtin_description(object, wanted).filter(|_| !catalog.has_extension(object)),
+        ))
     }
 
     fn column_description(&self) -> Result<Datum> {

@@ -93,7 +93,10 @@ fn pg_description(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError
     // COMMENT ON replaces an object's built-in description.
     let is_replaced = |class: u32, object: u32| {
         let key = CommentKey { class: Oid(class), object: Oid(object), column: 0 };
-        source.catalog.comments.contains_key(&key)
+        match key.class {
+            class::EXTENSION => source.catalog.has_extension(key.object),
+            _ => source.catalog.comments.contains_key(&key),
+        }
     };
     let is_first = |fields: &[&str]| {
         let number = |place: usize| fields.get(place).and_then(|field| field.parse().ok());

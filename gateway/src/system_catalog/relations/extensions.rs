@@ -6,10 +6,7 @@
 use cortex_functions::registry;
 use cortex_planner::catalog::{
     Catalog, Table,
-    edit::{
-        self, CORTEX, EXTENSION_DESCRIPTIONS, OPTIONAL_EXTENSIONS, SUPERUSER, class,
-        extension_comment,
-    },
+    edit::{self, CORTEX, EXTENSION_DESCRIPTIONS, OPTIONAL_EXTENSIONS, SUPERUSER, class},
 };
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, types::SCALARS};
 
@@ -135,7 +132,7 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
                 .any(|it| name == "unaccent" && mentions(&it.sql))
     };
     let mut domains = catalog.types.values().filter_map(|ty| ty.domain());
-    let is_used = catalog.comments.contains_key(&extension_comment(known))
+    let is_used = catalog.has_extension(known)
         || catalog.tables.values().any(|table| needs(table))
         || domains.any(|domain| is_of(domain.base.ty))
         || catalog.views.values().any(|view| mentions(&view.sql));

@@ -9,9 +9,7 @@ use super::Ddl;
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::Drop,
-    catalog::edit::{
-        EXTENSION_DESCRIPTIONS, EXTENSIONS, OPTIONAL_EXTENSIONS, extension, extension_comment,
-    },
+    catalog::edit::{EXTENSION_DESCRIPTIONS, EXTENSIONS, OPTIONAL_EXTENSIONS, extension},
 };
 
 impl Ddl<'_> {
@@ -30,11 +28,10 @@ impl Ddl<'_> {
             ));
         };
         let description = EXTENSION_DESCRIPTIONS.iter().find(|(known, ..)| *known == name);
-        let created = extension_comment(oid);
         let is_optional = OPTIONAL_EXTENSIONS.contains(&name);
-        if is_optional && !self.catalog.comments.contains_key(&created) {
+        if is_optional && !self.catalog.has_extension(oid) {
             let (_, _, description) = description.copied().unwrap_or_default();
-            self.catalog.comments.insert(created, description.into());
+            self.catalog.put_extension(oid, Some(description));
             return Ok(());
         }
         let message = format!("extension \"{name}\" already exists");
@@ -65,12 +62,12 @@ impl Ddl<'_> {
     pub(super) fn drop_extensions(&mut self, command: &Drop) -> Result<(), PlanError> {
         for name in &command.names {
             let name_of_type = name.name.as_str();
-            let created = extension(name_of_type).map(extension_comment);
+            let created = extension(name_of_type);
             if OPTIONAL_EXTENSIONS.contains(&name_of_type)
-                && created.is_some_and(|key| self.catalog.comments.contains_key(&key))
+                && let Some(oid) = created.filter(|it| self.catalog.has_extension(*it))
             {
                 self.refuse_used_type(name_of_type)?;
-                self.catalog.comments.retain(|key, _| Some(*key) != created);
+                self.catalog.remove_extension(oid);
                 continue;
             }
             if created.is_some() && !OPTIONAL_EXTENSIONS.contains(&name_of_type) {

@@ -174,6 +174,10 @@ impl Ddl<'_> {
         text: Option<&str>,
     ) -> Result<(), PlanError> {
         let key = self.comment_key(target)?;
+        if key.class == class::EXTENSION {
+            self.catalog.put_extension(key.object, text);
+            return Ok(());
+        }
         match text {
             Some(text) => self.catalog.comments.insert(key, Arc::from(text)),
             None => self.catalog.comments.remove(&key),
