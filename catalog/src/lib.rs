@@ -572,7 +572,26 @@ impl Catalog {
     /// Returns the default settings for sessions of a role. Later entries override earlier ones.
     pub fn defaults_of(&self, role: Oid) -> impl Iterator<Item = &SessionDefaults> {
         let of = [edit::CLUSTER, edit::EVERYBODY, self.current_database(), role];
-        of.into_iter().filter_map(|of| self.session_defaults.get(&of)).map(|it| &**it)
+        of.into_iter()
+            .filter_map(|of| self.session_defaults.get(&of))
+            .map(|it| &**it)
+            .chain(self.role_settings(self.current_database(), role))
+    }
+
+    /// Returns the default settings of a role in one database.
+    pub fn role_settings(&self, database: Oid, role: Oid) -> Option<&SessionDefaults> {
+        self.database_access.get(&database)?.role_settings.iter().find(|it| it.of == role)
+    }
+
+    /// Replaces the default settings of a role in one database.
+    pub fn set_role_settings(&mut self, database: Oid, of: Oid, values: Vec<(String, String)>) {
+        if !values.is_empty() || self.role_settings(database, of).is_some() {
+            self.edit_database(database, |it| {
+                it.role_settings.retain(|it| it.of != of);
+                it.role_settings
+                    .extend((!values.is_empty()).then_some(SessionDefaults { of, values }));
+            });
+        }
     }
 
     /// Returns the tables and positions of indexes that use functions whose meaning has changed.

@@ -48,6 +48,9 @@ pub struct DatabaseAccess {
     /// ALLOW_CONNECTIONS false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_closed: bool,
+    /// The results of `ALTER ROLE ... IN DATABASE ... SET`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub role_settings: Vec<crate::SessionDefaults>,
     /// `None` in a database of an earlier release: see `extensions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extensions: Option<Vec<crate::extensions::Extension>>,

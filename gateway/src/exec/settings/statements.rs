@@ -146,8 +146,15 @@ fn stored_defaults<'c>(
         DefaultsOf::Database => alter.database.as_ref().and_then(|it| catalog.database_by_name(it)),
         DefaultsOf::EveryRole | DefaultsOf::System => None,
     };
+    let database = alter
+        .database
+        .as_ref()
+        .and_then(|it| catalog.database_by_name(it))
+        .unwrap_or(cortex_planner::catalog::edit::DATABASE);
     of.and_then(|of| catalog.session_defaults.get(&of))
         .into_iter()
+        .map(|it| &**it)
+        .chain(of.and_then(|of| catalog.role_settings(database, of)))
         .flat_map(|it| &it.values)
         .map(|it| &it.0)
 }

@@ -83,6 +83,16 @@ fn pg_db_role_setting(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueE
             ("setconfig", session_defaults(source, *of)),
         ]);
     }
+    for (database, access) in &source.catalog.database_access {
+        for settings in &access.role_settings {
+            let values = settings.values.iter().map(|(name, value)| format!("{name}={value}"));
+            rows.push([
+                ("setdatabase", oid(*database)),
+                ("setrole", oid(settings.of)),
+                ("setconfig", text_array(values)),
+            ]);
+        }
+    }
     Ok(())
 }
 

@@ -8,7 +8,8 @@ use crate::{
     bind::ddl::{AlterDefaults, DefaultsChange, DefaultsOf},
     catalog::{
         SessionDefaults,
-        edit::{CLUSTER, EVERYBODY},
+        edit::{CLUSTER, DATABASE, EVERYBODY},
+        security::DatabaseAccess,
     },
 };
 
@@ -50,11 +51,26 @@ impl Ddl<'_> {
         };
         let of = match &command.of {
             DefaultsOf::Role(name) => self.role(name)?,
-            DefaultsOf::EveryRole => EVERYBODY,
-            DefaultsOf::Database => database,
+            DefaultsOf::EveryRole if name.is_none() => EVERYBODY,
+            DefaultsOf::EveryRole | DefaultsOf::Database => database,
             DefaultsOf::System => CLUSTER,
         };
-        let before = self.catalog.session_defaults.get(&of);
+        let is_role = matches!(command.of, DefaultsOf::Role(_));
+        let is_local = is_role && name.is_some() && DatabaseAccess::stores_options();
+        if is_role && name.is_some() && !is_local {
+            self.notice(
+                "00000",
+                "the setting applies to all databases, because the cluster is being upgraded",
+            );
+        }
+        // Scripts for earlier releases, which had one list for each role, rely on this.
+        if is_role && name.is_none() && command.change == DefaultsChange::ResetAll {
+            self.catalog.set_role_settings(DATABASE, of, Vec::new());
+        }
+        let before = match is_local {
+            true => self.catalog.role_settings(database, of),
+            false => self.catalog.session_defaults.get(&of).map(|it| &**it),
+        };
         let mut values = before.map(|it| it.values.clone()).unwrap_or_default();
         match &command.change {
             DefaultsChange::Set { name, values: new } => {
@@ -67,7 +83,9 @@ impl Ddl<'_> {
             DefaultsChange::Reset(name) => values.retain(|(other, _)| other != name),
             DefaultsChange::ResetAll => values.clear(),
         }
-        if values.is_empty() {
+        if is_local {
+            self.catalog.set_role_settings(database, of, values);
+        } else if values.is_empty() {
             self.catalog.session_defaults.remove(&of);
         } else {
             let defaults = Arc::new(SessionDefaults { of, values });

@@ -342,6 +342,9 @@ impl Ddl<'_> {
             }
         });
         self.catalog.session_defaults.remove(&role);
+        for database in self.catalog.database_access.clone().keys() {
+            self.catalog.set_role_settings(*database, role, Vec::new());
+        }
         self.catalog.remove_comments(role);
         Ok(())
     }
