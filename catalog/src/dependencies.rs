@@ -122,7 +122,7 @@ impl Graph {
     }
 
     /// Returns the edges that start at these tables, types, sequences and views.
-    fn of_records(catalog: &Catalog, uses: ViewUses, oids: BTreeSet<Oid>) -> Graph {
+    pub fn of_records(catalog: &Catalog, uses: ViewUses, oids: BTreeSet<Oid>) -> Graph {
         let mut graph = Graph::default();
         for oid in oids {
             graph.add_record(catalog, oid, uses);

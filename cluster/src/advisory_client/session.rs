@@ -56,11 +56,13 @@ struct HeldLock {
     n_session: u64,
     /// The mark at which the transaction first acquired the lock.
     transaction: Option<u32>,
+    /// True while a committed temporary object needs the lock.
+    is_retained: bool,
 }
 
 impl HeldLock {
     fn is_held(&self) -> bool {
-        self.n_session > 0 || self.transaction.is_some()
+        self.n_session > 0 || self.transaction.is_some() || self.is_retained
     }
 }
 
@@ -244,6 +246,15 @@ impl SessionLocks {
             self.gateway.release(vec![id]).await;
         }
         is_noted
+    }
+
+    /// Chooses the held locks that outlast transactions and `unlock_all`.
+    pub fn retain(&self, is_needed: impl Fn(&AdvisoryLock) -> bool) {
+        self.locks
+            .lock()
+            .held
+            .iter_mut()
+            .for_each(|(lock, held)| held.is_retained = is_needed(lock));
     }
 
     /// Releases the locks of the transaction that has ended.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use cortex_catalog::{
     Catalog, Objects, Table,
-    dependencies::Object,
+    dependencies::{Dependency, Object},
     edit::{Grouped, SUPERUSER, class},
     expressions::nextval_sequence,
 };
@@ -27,6 +27,68 @@ const NAME: u8 = 4;
 /// Lock on the whole catalog. Every schema change shares it. Shard moves and the search for
 /// unreferenced storage hold it exclusively.
 const CATALOG: u8 = 5;
+/// Shared lock that records a `TemporaryUse`. It blocks no request.
+const TEMPORARY_USE: u8 = 6;
+
+/// A dependency of a temporary object on a permanent object. No catalog version has temporary
+/// objects, so their session holds a lock for each dependency, which ends with the session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TemporaryUse {
+    /// A relation, type, routine or schema.
+    pub object: Oid,
+    pub part: UsedPart,
+    /// Equal for all uses of one temporary object.
+    pub dependent: u32,
+}
+
+/// The part of a permanent object that a temporary object needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UsedPart {
+    Whole,
+    Column(usize),
+    /// The format of a type's values, which a temporary table stores.
+    Values,
+}
+
+impl TemporaryUse {
+    pub fn of(edge: &Dependency) -> TemporaryUse {
+        let part = match (edge.on, edge.dependent) {
+            (Object::Column(_, position), _) => UsedPart::Column(position),
+            (_, Object::Column(..)) => UsedPart::Values,
+            _ => UsedPart::Whole,
+        };
+        let dependent = xxh3_64(format!("{:?}", edge.dependent).as_bytes()) as u32;
+        TemporaryUse { object: edge.on.owner(), part, dependent }
+    }
+
+    pub fn lock(self) -> AdvisoryLock {
+        let object = match self.part {
+            UsedPart::Whole => 0,
+            UsedPart::Values => 1,
+            UsedPart::Column(position) => position as u32 + 2,
+        };
+        AdvisoryLock {
+            key: AdvisoryKey {
+                class: self.object.0,
+                object,
+                form: TEMPORARY_USE,
+                database: self.dependent,
+            },
+            is_shared: true,
+        }
+    }
+
+    /// Returns the use that a lock records, or `None` for any other lock.
+    pub fn of_lock(lock: &AdvisoryLock) -> Option<TemporaryUse> {
+        let key = Some(lock.key).filter(|it| it.form == TEMPORARY_USE)?;
+        let part = match key.object {
+            0 => UsedPart::Whole,
+            1 => UsedPart::Values,
+            number => UsedPart::Column(number as usize - 2),
+        };
+        Some(TemporaryUse { object: Oid(key.class), part, dependent: key.database })
+    }
+}
 
 /// Returns the lock on the whole catalog; see `CATALOG`.
 pub const fn catalog(is_shared: bool) -> AdvisoryLock {
@@ -56,13 +118,14 @@ fn name(schema: Oid, name: &str) -> AdvisoryLock {
 
 /// Returns true if the lock only orders schema changes, so that guards detect its loss.
 pub(crate) fn is_guarded(lock: &AdvisoryLock) -> bool {
-    matches!(lock.key.form, OBJECT | NAME) || lock.key.form == CATALOG && lock.is_shared
+    matches!(lock.key.form, OBJECT | NAME | TEMPORARY_USE)
+        || lock.key.form == CATALOG && lock.is_shared
 }
 
 /// Returns true if losing the lock must end the session. Read locks on tables are exempt: the next
-/// statement sees the table's new state.
+/// statement sees the table's new state. So are the uses of temporary objects.
 pub(crate) fn is_relied_on(lock: &AdvisoryLock) -> bool {
-    !(lock.is_shared && relation(lock).is_some())
+    !(lock.is_shared && relation(lock).is_some() || lock.key.form == TEMPORARY_USE)
 }
 
 /// The table, view or sequence that a lock is on.

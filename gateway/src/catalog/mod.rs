@@ -8,6 +8,8 @@ pub mod transaction;
 
 pub mod temporary;
 
+mod temporary_uses;
+
 mod in_use;
 
 mod work;

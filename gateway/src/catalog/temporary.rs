@@ -3,12 +3,16 @@
 //! No published catalog version contains them: the session overlays them on the version that it
 //! sees. Their rows are on the gateway's local shard. Creating one therefore needs no other
 //! process, and they disappear when the session or the gateway ends.
+//!
+//! Other sessions learn of their dependencies through locks (`TemporaryUse`). The objects follow
+//! the renames and cascading drops of other sessions when they are overlaid on a newer version.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
+use cortex_functions::session::EvalContext;
 use cortex_planner::{
     bind::ddl::{
         CommentTarget, DdlCommand, ObjectKind, OnCommit, QualifiedName,
@@ -16,17 +20,23 @@ use cortex_planner::{
         routine::RoutineCommand,
     },
     catalog::{
-        Catalog, CommentKey, Schema, Sequence, Table, View,
+        Catalog, CommentKey, Namespace, Schema, Sequence, Table, View,
+        dependencies::{Dependency, Graph, Object},
         edit::{SUPERUSER, TEMPORARY_SCHEMA},
     },
 };
-use cortex_shard_api::{Oid, ShardId, StorageId};
+use cortex_shard_api::{Oid, ShardId, StorageId, advisory::AdvisoryLock, value::ValueSettings};
 use parking_lot::Mutex;
 
-use super::{DdlContext, DdlOutcome, transaction::notices_of, work};
+use super::{DdlContext, DdlOutcome, temporary_uses::used_object, transaction::notices_of, work};
 use crate::{
-    cluster::catalog::CatalogStore,
+    cluster::{
+        advisory_client::{Wait, session::Scope},
+        catalog::{CatalogStore, objects::TemporaryUse},
+        clock::ANSWER_WAIT,
+    },
     error::{PgError, SqlState},
+    exec::session::functions::SessionHandle,
 };
 
 /// An immutable snapshot of the objects. It is cheap to retain, because a change creates a new one.
@@ -41,6 +51,18 @@ struct Objects {
     routines: BTreeMap<Oid, Arc<cortex_planner::catalog::routines::Routine>>,
     /// The ON COMMIT action of each table whose rows do not outlive a transaction.
     on_commit: BTreeMap<Oid, OnCommit>,
+    /// The edges to permanent objects.
+    uses: Vec<Dependency>,
+    /// The catalog version in which the definitions are valid. `None` if `uses` is empty.
+    base: Option<Arc<Catalog>>,
+}
+
+/// The temporary objects on top of one catalog version.
+#[derive(Clone, Debug)]
+struct Overlay {
+    below: Arc<Catalog>,
+    objects: Arc<Objects>,
+    catalog: Arc<Catalog>,
 }
 
 /// The state of the temporary objects at a savepoint.
@@ -61,7 +83,8 @@ pub struct TemporaryObjects {
     /// Counts changes of `current`.
     generation: u64,
     /// The last overlaid catalog, cached with its underlying version.
-    seen: Mutex<Option<(Arc<Catalog>, Arc<Catalog>)>>,
+    seen: Mutex<Option<Overlay>>,
+    session: Weak<SessionHandle>,
 }
 
 impl TemporaryObjects {
@@ -74,7 +97,14 @@ impl TemporaryObjects {
             reached: BTreeSet::new(),
             generation: 0,
             seen: Mutex::default(),
+            session: Weak::new(),
         }
+    }
+
+    pub(crate) fn of_session(session: &Arc<SessionHandle>) -> TemporaryObjects {
+        let mut objects = TemporaryObjects::new(session.gateway.store.clone());
+        objects.session = Arc::downgrade(session);
+        objects
     }
 
     /// Returns a counter that changes with the objects. Plans of an earlier generation may be
@@ -88,15 +118,60 @@ impl TemporaryObjects {
         if self.current.schema.is_none() {
             return below;
         }
-        let mut seen = self.seen.lock();
-        if let Some((known, over)) = &*seen
-            && Arc::ptr_eq(known, &below)
-        {
-            return over.clone();
+        self.overlay(below).catalog
+    }
+
+    fn overlay(&self, below: Arc<Catalog>) -> Overlay {
+        if let Some(known) = self.seen.lock().as_ref().filter(|it| Arc::ptr_eq(&it.below, &below)) {
+            return known.clone();
         }
-        let over = Arc::new(self.current.over(&below));
-        *seen = Some((below, over.clone()));
-        over
+        let objects = self.followed(&below).map_or_else(|| self.current.clone(), Arc::new);
+        let overlay = Overlay { catalog: Arc::new(objects.over(&below)), objects, below };
+        self.seen.lock().insert(overlay).clone()
+    }
+
+    /// Returns the objects after the changes of other sessions, or `None` if there were no changes.
+    fn followed(&self, below: &Arc<Catalog>) -> Option<Objects> {
+        let objects = &self.current;
+        let base = objects.base.as_ref().filter(|it| it.version != below.version)?;
+        let catalog = Arc::new(objects.over(base));
+        let settings = ValueSettings {
+            enums: catalog.enums.clone(),
+            row_types: Some(catalog.clone()),
+            ..Default::default()
+        };
+        let eval = EvalContext { settings, ..Default::default() };
+        let system = self.session.upgrade()?.system_relations(&catalog);
+        let before =
+            Namespace { catalog, search_path: Vec::new(), keyspace: String::new(), system };
+        let is_broken = |it: &&Dependency| used_object(below, TemporaryUse::of(it)).is_none();
+        let broken: Vec<Object> =
+            objects.uses.iter().filter(is_broken).map(|it| it.dependent).collect();
+        let carry = |catalog: &Catalog| objects.taken_from(catalog).over(below);
+        let followed = match plan::temporary::follow(&before, &eval, &broken, carry) {
+            Ok(catalog) => objects.taken_from(&catalog),
+            Err(error) => {
+                // Their text could now name other objects.
+                tracing::warn!(%error, "could not adapt temporary views to a schema change; dropping them");
+                Objects { views: BTreeMap::new(), ..Objects::clone(objects) }
+            }
+        };
+        Some(followed.based_on(below))
+    }
+
+    /// Tells other sessions which permanent objects the temporary objects need. Temporary objects
+    /// also work without the meta process; a DROP then acts as with CASCADE.
+    pub(crate) async fn announce_uses(&self) {
+        let Some(session) = self.session.upgrade() else { return };
+        let locks: Vec<_> = self
+            .current
+            .locks()
+            .into_iter()
+            .map(|it| session.advisory().lock(it, Scope::Transaction, Wait::AtMost(ANSWER_WAIT)))
+            .collect();
+        if let Err(error) = futures::future::try_join_all(locks).await {
+            tracing::warn!(?error, "could not announce the dependencies of temporary objects");
+        }
     }
 
     fn set(&mut self, objects: Arc<Objects>) {
@@ -129,9 +204,10 @@ impl TemporaryObjects {
                 | DdlCommand::CreateView(_)
                 | DdlCommand::CreateSequence { .. }
         ) || matches!(command, DdlCommand::Routine(it) if matches!(**it, RoutineCommand::Create(_)));
+        let objects = self.seen.lock().as_ref().map_or(&self.current, |it| &it.objects).clone();
         let is_temporary = |name: &&QualifiedName| match name.schema.as_deref() {
             Some(schema) => schema == TEMPORARY_SCHEMA,
-            None => !makes && self.current.has(&name.name),
+            None => !makes && objects.has(&name.name),
         };
         !names.is_empty() && names.iter().all(is_temporary)
     }
@@ -162,7 +238,7 @@ impl TemporaryObjects {
     ) -> Result<DdlOutcome, PgError> {
         self.store.cluster().shards.open_temporary().await?;
         self.store.reserve_ids(&below.ids).await?;
-        let mut objects = Objects::clone(&self.current);
+        let mut objects = Objects::clone(&self.overlay(below.clone()).objects);
         if objects.schema.is_none() {
             objects.schema = Some(Arc::new(Schema {
                 oid: below.ids.oid()?,
@@ -176,7 +252,7 @@ impl TemporaryObjects {
         let before = Arc::new(objects.over(&below));
         let plan = plan::plan(command, &before, &context.environment)?;
         super::in_use::refuse_in_use(command, &before, &plan, &context)?;
-        let changed = objects.changed_by(&plan, command);
+        let changed = objects.changed_by(&plan, command).based_on(&below);
         self.fresh.extend(changed.storages());
         for item in &plan.work {
             self.run(item, &plan.catalog, &context).await?;
@@ -210,7 +286,8 @@ impl TemporaryObjects {
         shared.rebuild_names();
         objects.refuse_dependents(&shared, schema)?;
         self.fresh.extend(objects.storages());
-        Ok((Arc::new(shared), TemporarySavepoint(Arc::new(objects))))
+        let shared = Arc::new(shared);
+        Ok((shared.clone(), TemporarySavepoint(Arc::new(objects.based_on(&shared)))))
     }
 
     /// Installs the temporary part that `split` returned.
@@ -245,7 +322,10 @@ impl TemporaryObjects {
     /// Commits the changes and applies the ON COMMIT actions.
     pub fn commit(&mut self) {
         if !self.current.on_commit.is_empty() {
-            let ended = self.current.after_commit(&self.store.current());
+            let mut ended = self.current.after_commit(&self.store.current());
+            if let Some(base) = &self.current.base {
+                ended = ended.based_on(base);
+            }
             self.fresh.extend(ended.storages());
             self.set(Arc::new(ended));
         }
@@ -271,6 +351,10 @@ impl TemporaryObjects {
         let mut storages = std::mem::take(&mut self.fresh);
         storages.append(&mut self.committed.storages());
         self.committed = self.current.clone();
+        if let Some(session) = self.session.upgrade() {
+            let locks = self.current.locks();
+            session.advisory().retain(|it| locks.contains(it));
+        }
         let unused = storages.difference(&self.current.storages()).copied().collect();
         drop_storages(&self.store, unused);
     }
@@ -323,9 +407,35 @@ impl Objects {
         over
     }
 
-    /// Extracts the session's temporary objects from a planned catalog version.
+    /// Records the dependencies on the version in which the definitions are valid.
+    fn based_on(mut self, base: &Arc<Catalog>) -> Objects {
+        let records = self.tables.keys().chain(self.views.keys()).chain(self.routines.keys());
+        let uses = |view: &View| view.uses.clone().unwrap_or_default();
+        let graph = Graph::of_records(&self.over(base), &uses, records.copied().collect());
+        let is_permanent = |it: &&Dependency| used_object(base, TemporaryUse::of(it)).is_some();
+        self.uses = graph.edges().iter().filter(is_permanent).copied().collect();
+        self.base = (!self.uses.is_empty()).then(|| base.clone());
+        self
+    }
+
+    fn locks(&self) -> BTreeSet<AdvisoryLock> {
+        self.uses.iter().map(|it| TemporaryUse::of(it).lock()).collect()
+    }
+
+    /// Returns the objects after a planned command.
     fn changed_by(&self, plan: &DdlPlan, command: &DdlCommand) -> Objects {
-        let catalog = &plan.catalog;
+        let mut objects = self.taken_from(&plan.catalog);
+        if let (DdlCommand::CreateTable(table), Some(created)) = (command, plan.created)
+            && let Some(on_commit) = table.on_commit
+            && objects.tables.contains_key(&created)
+        {
+            objects.on_commit.insert(created, on_commit);
+        }
+        objects
+    }
+
+    /// Extracts the session's temporary objects from a catalog version.
+    fn taken_from(&self, catalog: &Catalog) -> Objects {
         let schema = self.schema.as_ref().map(|schema| schema.oid);
         let is_ours = |of: Oid| Some(of) == schema;
         let mut objects = Objects {
@@ -346,15 +456,13 @@ impl Objects {
                 .map(entry)
                 .collect(),
             on_commit: self.on_commit.clone(),
+            uses: Vec::new(),
+            base: None,
         };
         let own = objects.commentable();
         let comments = catalog.comments.iter().filter(|(key, _)| own.contains(&key.object));
         objects.comments = comments.map(|(key, text)| (*key, text.clone())).collect();
-        if let (DdlCommand::CreateTable(table), Some(created)) = (command, plan.created)
-            && let Some(on_commit) = table.on_commit
-        {
-            objects.on_commit.insert(created, on_commit);
-        }
+
         objects.on_commit.retain(|table, _| objects.tables.contains_key(table));
         objects
     }

@@ -261,6 +261,7 @@ impl CatalogTransaction {
         self.store.reserve_ids(&self.current.ids).await?;
         let (plan, shared, objects) = self.plan(command, temporary, &context).await?;
         refuse_in_use(command, &temporary.over(self.current.clone()), &plan, &context)?;
+        super::temporary_uses::refuse_used(&self.store, &self.current, &plan, &context).await?;
         let [_, added] = self.current.changed_storages(&shared);
         self.fresh.extend(added);
         work::expect_new_tables(&self.current, &shared, &self.store).await?;

@@ -365,6 +365,7 @@ pub(crate) async fn change_schema(
         None => Err(PgError::internal("a schema change without its transaction")),
     };
     session.note_changed_shards();
+    session.temporary.announce_uses().await;
     // The rest of the statement must see the new version, for example the defaults of a table
     // that CREATE TABLE AS fills.
     session.look_at_catalog();

@@ -127,10 +127,11 @@ impl Session {
         let (shield, copied) = (Arc::<CommitShield>::default(), settings.clone());
         let functions =
             SessionHandle::new(gateway.clone(), user, database, process_id, copied, shield.clone());
+        let functions = Arc::new(functions);
         Session {
             activity: Arc::new(ActivityHandle::new(gateway.activities.clone(), activity)),
-            functions: Arc::new(functions),
-            temporary: TemporaryObjects::new(gateway.store.clone()),
+            temporary: TemporaryObjects::of_session(&functions),
+            functions,
             recorder: Recorder::new(gateway.monitoring.clone(), shield.monitor().clone(), database),
             gateway,
             database,

@@ -68,6 +68,9 @@ pub async fn pg_locks(session: &dyn SessionInfo, rows: &mut Rows) -> Result<(), 
         }
     }
     for AdvisoryEntry { gateway, request, is_granted } in session.advisory_locks().await {
+        if objects::TemporaryUse::of_lock(&request.lock).is_some() {
+            continue;
+        }
         let key = request.lock.key;
         let (kind, class, object, form) = match objects::shown(&key) {
             Some((kind, class, object)) => (kind, class.0, object.0, 0),

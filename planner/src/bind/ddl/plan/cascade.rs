@@ -44,6 +44,9 @@ impl Ddl<'_> {
             self.report_dependents(&reported, targets, cascade)?;
         }
         let all = dependents.iter().map(|it| it.object).chain(targets.iter().copied());
+        if !cascade {
+            self.restricted.extend(all.clone());
+        }
         let whole: BTreeSet<Object> = all.filter(|it| self.is_standalone(*it)).collect();
         let going: BTreeSet<Oid> = whole.iter().map(|it| it.owner()).collect();
         let triggers = dependents
@@ -125,7 +128,7 @@ impl Ddl<'_> {
     }
 
     /// True for an object with a catalog record of its own.
-    fn is_standalone(&self, object: Object) -> bool {
+    pub(super) fn is_standalone(&self, object: Object) -> bool {
         match object {
             Object::Schema(_) | Object::Type(_) | Object::Routine(_) => true,
             Object::Relation(oid) => self.catalog.relation_by_oid(oid).is_some(),
@@ -155,7 +158,11 @@ impl Ddl<'_> {
     }
 
     /// Removes a column, default, constraint or index from its table or domain.
-    fn remove_part(&mut self, part: Object, going: &BTreeSet<Oid>) -> Result<(), PlanError> {
+    pub(super) fn remove_part(
+        &mut self,
+        part: Object,
+        going: &BTreeSet<Oid>,
+    ) -> Result<(), PlanError> {
         if let Object::Constraint(domain, check) = part
             && self.catalog.types.contains_key(&domain)
         {

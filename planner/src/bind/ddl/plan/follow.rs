@@ -39,7 +39,12 @@ impl Ddl<'_> {
         let mut affected = self.follow_in_policies(&namespace, |oid| changed.contains(&oid))?;
         let is_affected = |uses: &[Object]| uses.iter().any(|it| changed.contains(&it.owner()));
         for old in before.views.values() {
-            let Some(view) = self.catalog.views.get(&old.oid).filter(|it| it.sql == old.sql) else {
+            let Some(view) = self
+                .catalog
+                .views
+                .get(&old.oid)
+                .filter(|it| it.sql == old.sql && self.follows(it.schema))
+            else {
                 continue;
             };
             if view.uses.as_deref().is_some_and(|uses| !is_affected(uses)) {
@@ -124,7 +129,11 @@ impl Ddl<'_> {
             if is_complete && !is_affected(&old.uses) {
                 continue;
             }
-            let Some(current) = self.catalog.routines.get(&old.oid) else { continue };
+            let Some(current) =
+                self.catalog.routines.get(&old.oid).filter(|it| self.follows(it.schema))
+            else {
+                continue;
+            };
             // A body that is already invalid does not stop the command.
             let Ok((new, spelled)) =
                 spelled_out_routine(old, before, &self.env.eval.settings, &self.catalog)
@@ -156,7 +165,11 @@ impl Ddl<'_> {
         let is_new = |ty: &Arc<UserType>| {
             !before.catalog.types.get(&ty.oid).is_some_and(|old| Arc::ptr_eq(old, ty))
         };
-        let domains = self.catalog.types.values().filter(|ty| ty.domain().is_some());
+        let domains = self
+            .catalog
+            .types
+            .values()
+            .filter(|ty| ty.domain().is_some() && self.follows(ty.schema));
         let domains: Vec<_> = domains.filter(|ty| has_changes || is_new(ty)).cloned().collect();
         let enums = before.catalog.enums.clone();
         let settings = &ValueSettings { enums, ..self.env.eval.settings.clone() };

@@ -15,7 +15,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{ddl_binder::StatementBinder, security::Principal},
     catalog::{
-        Table, TypeDefinition, UserType,
+        Objects, Table, TypeDefinition, UserType,
         dependencies::{Object, named_in},
         expressions::index_expressions,
         routines::Routine,
@@ -53,12 +53,27 @@ impl Ddl<'_> {
         }
         let before = self.catalog.routines.clone();
         command(self)?;
+        let changed = self.changed_bodies(&before);
+        if changed.is_empty() { Ok(()) } else { self.refresh_all(&Refresh::Bodies(&changed)) }
+    }
+
+    fn changed_bodies(&self, before: &Objects<Routine>) -> BTreeSet<Oid> {
         let changes = before.changes(&self.catalog.routines);
         let changed = changes.filter(|(_, old, new)| {
             new.is_some_and(|new| old.is_none_or(|old| !is_inlined_alike(old, new)))
         });
-        let changed: BTreeSet<Oid> = changed.map(|it| *it.0).collect();
-        if changed.is_empty() { Ok(()) } else { self.refresh_all(&Refresh::Bodies(&changed)) }
+        changed.map(|it| *it.0).collect()
+    }
+
+    /// Gives a temporary table the function bodies and domains that other sessions have changed.
+    /// The table keeps its definition if a body cannot be inlined, or an index needs a rebuild.
+    pub(super) fn refresh_temporary(&mut self, table: &Arc<Table>, before: &Objects<Routine>) {
+        let changed = self.changed_bodies(before);
+        self.work.clear();
+        let is_refreshed = self.refresh_table(&Refresh::Bodies(&changed), table, true).is_ok();
+        if !is_refreshed || self.work.iter().any(|it| matches!(it, Work::BuildIndex { .. })) {
+            self.catalog.put_table(Table::clone(table));
+        }
     }
 
     fn refresh_all(&mut self, refresh: &Refresh<'_>) -> Result<(), PlanError> {
@@ -255,12 +270,6 @@ impl Ddl<'_> {
         let binder =
             StatementBinder { settings: &self.env.eval.settings, principal: Principal::SERVER };
         let env = DdlEnvironment { search_path: &search_path, binder: &binder, ..*self.env };
-        bind(&Ddl {
-            env: &env,
-            catalog: self.catalog.clone(),
-            work: Vec::new(),
-            notices: Vec::new(),
-            created: None,
-        })
+        bind(&Ddl::new(&env, self.catalog.clone()))
     }
 }

@@ -20,6 +20,7 @@ use crate::{
     bind::collation::Collated,
     catalog::{
         Catalog, Namespace, Relation, Schema, SystemRelations, Table,
+        dependencies::Object,
         edit::{CORTEX, INFORMATION_SCHEMA, PG_CATALOG, TEMPORARY_SCHEMA},
     },
 };
@@ -124,6 +125,8 @@ mod trigger;
 
 /// Composite types.
 mod composite;
+
+pub mod temporary;
 
 pub use constraint::columns_of;
 pub use create_table::table_for_query;
@@ -319,6 +322,8 @@ pub struct DdlPlan {
     pub tag: &'static str,
     /// The object to fill afterwards: the table of CREATE TABLE AS, or a vector index.
     pub created: Option<Oid>,
+    /// The objects that were dropped without CASCADE.
+    pub restricted: Vec<Object>,
 }
 
 /// Applies one command to a catalog.
@@ -328,6 +333,9 @@ pub(crate) struct Ddl<'a> {
     work: Vec<Work>,
     notices: Vec<DdlNotice>,
     created: Option<Oid>,
+    restricted: Vec<Object>,
+    /// True if the permanent definitions have already followed the changes.
+    follows_only_temporary: bool,
 }
 
 /// Plans a command over a version of the catalog.
@@ -336,13 +344,7 @@ pub fn plan(
     catalog: &Arc<Catalog>,
     env: &DdlEnvironment<'_>,
 ) -> Result<DdlPlan, PlanError> {
-    let mut ddl = Ddl {
-        env,
-        catalog: Catalog::clone(catalog),
-        work: Vec::new(),
-        notices: Vec::new(),
-        created: None,
-    };
+    let mut ddl = Ddl::new(env, Catalog::clone(catalog));
     ddl.command(command)?;
     ddl.drop_obsolete_indexes(catalog);
     ddl.follow_row_types(catalog)?;
@@ -356,10 +358,23 @@ pub fn plan(
         notices: ddl.notices,
         tag: command.tag(),
         created: ddl.created,
+        restricted: ddl.restricted,
     })
 }
 
-impl Ddl<'_> {
+impl<'a> Ddl<'a> {
+    fn new(env: &'a DdlEnvironment<'a>, catalog: Catalog) -> Ddl<'a> {
+        Ddl {
+            env,
+            catalog,
+            work: Vec::new(),
+            notices: Vec::new(),
+            created: None,
+            restricted: Vec::new(),
+            follows_only_temporary: false,
+        }
+    }
+
     fn command(&mut self, command: &DdlCommand) -> Result<(), PlanError> {
         self.authorize(command)?;
         match command {
@@ -537,6 +552,11 @@ impl Ddl<'_> {
     /// Whether the schema holds the session's temporary objects.
     fn is_temporary(&self, schema: Oid) -> bool {
         self.catalog.schemas.get(&schema).is_some_and(|schema| schema.name == TEMPORARY_SCHEMA)
+    }
+
+    /// Returns true if `follow_changes` rewrites the definitions in this schema.
+    fn follows(&self, schema: Oid) -> bool {
+        !self.follows_only_temporary || self.is_temporary(schema)
     }
 
     fn kind_of(&self, oid: Oid) -> ObjectKind {

@@ -247,8 +247,12 @@ impl Ddl<'_> {
         let mut affected = Vec::new();
         for old in before.catalog.tables.values().filter(|it| !it.row_security.policies.is_empty())
         {
-            let Some(mut table) =
-                self.catalog.tables.get(&old.descriptor.oid).map(|it| Table::clone(it))
+            let Some(mut table) = self
+                .catalog
+                .tables
+                .get(&old.descriptor.oid)
+                .filter(|it| self.follows(it.schema))
+                .map(|it| Table::clone(it))
             else {
                 continue;
             };
