@@ -281,9 +281,11 @@ fn native_like(call: &BoundCall, args: &[Expr]) -> Option<Expr> {
     // A pattern that ends in an open escape is an error in Postgres; case folding beyond ASCII is the kernel's.
     // Arrow's time grows with the product of both lengths, and it cannot be interrupted.
     const PATTERN_BYTES_MAX: usize = 256;
+    // Arrow folds case, and PostgreSQL lowers it. They disagree on whether İ is an i and ſ an s.
+    let folds_alike = pattern.is_ascii() && !pattern.contains(['i', 'I', 's', 'S']);
     if pattern.len() > PATTERN_BYTES_MAX
         || pattern.contains('\\')
-        || (case_insensitive && !pattern.is_ascii())
+        || (case_insensitive && !folds_alike)
     {
         return None;
     }
