@@ -130,7 +130,8 @@ impl Frame {
         }
         // The rest of the routine can be cancelled again.
         session.shield.begin_statement();
-        session.ensure_transaction();
+        let txn = session.ensure_transaction().id;
+        session.functions.running().continue_in(txn);
         if chains {
             session.settings.continue_modes(modes);
             session.sync_settings();

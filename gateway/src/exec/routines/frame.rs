@@ -197,6 +197,9 @@ impl Frame {
     pub fn follow_session(&mut self, session: &mut Session) -> Result<(), PgError> {
         session.take_setting_changes()?;
         session.see_published()?;
+        if let Some(writing) = session.transaction.as_ref().filter(|it| !it.touched().is_empty()) {
+            session.functions.running().transaction(|| writing.id);
+        }
         let bound_in = BindContext::of(session);
         let is_same = self.instance.bound_in.is_same(&bound_in);
         if !is_same {

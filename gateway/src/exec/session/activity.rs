@@ -112,6 +112,11 @@ impl Running {
         self.query = query.clone();
     }
 
+    /// Records that a routine has ended the transaction and begun another.
+    pub fn continue_in(&mut self, txn: TxnId) {
+        (self.txn, self.is_assigned) = (Some(txn), false);
+    }
+
     /// Returns the transaction ID. A statement outside a transaction is assigned one on demand.
     pub fn transaction(&mut self, next: impl FnOnce() -> TxnId) -> TxnId {
         self.is_assigned = true;
