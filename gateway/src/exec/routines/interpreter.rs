@@ -276,7 +276,9 @@ impl Frame {
         let mut rows = self.rows(session, source).await?;
         let first = rows.next().await?;
         let n_rows = u64::from(first.is_some()) + rows.finish().await?;
-        self.row_count = rows.n_changed.unwrap_or(n_rows);
+        // SELECT INTO reads one row. EXECUTE reads all rows.
+        let n_read = if is_static && into.is_some() { n_rows.min(1) } else { n_rows };
+        self.row_count = rows.n_changed.unwrap_or(n_read);
         if is_static && (rows.columns.is_some() || rows.n_changed.is_some()) {
             self.set_found(self.row_count > 0);
         }
