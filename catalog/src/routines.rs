@@ -215,6 +215,22 @@ impl Routine {
         self.options.volatility == RoutineVolatility::Volatile
     }
 
+    /// Returns true for a body in SQL that PostgreSQL parses again for each calling statement.
+    pub fn is_parsed_per_call(&self) -> bool {
+        self.language == Language::Sql && self.form == BodyForm::Quoted
+    }
+
+    /// Returns true if the body may have a constant such as 'now', whose value changes between calls.
+    pub fn has_relative_time(&self) -> bool {
+        let body = self.body.to_ascii_lowercase();
+        let is_name = |it: char| it.is_alphabetic() || it == '_' || it == '(';
+        self.is_parsed_per_call()
+            && body.contains(['\'', '$'])
+            && body
+                .split(|it| !is_name(it))
+                .any(|it| ["now", "today", "tomorrow", "yesterday"].contains(&it))
+    }
+
     /// Returns the parameters that identify the routine.
     pub fn inputs(&self) -> impl Iterator<Item = &Parameter> + Clone {
         self.parameters.iter().filter(|it| it.mode.is_input())

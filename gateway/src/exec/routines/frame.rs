@@ -14,7 +14,11 @@ use cortex_planner::{
         routines::{DeclaredType, Routine},
     },
 };
-use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod, client::Row, value::row_type};
+use cortex_shard_api::{
+    Datum, Oid, ScalarExpr, SqlType, TypeMod,
+    client::Row,
+    value::{ValueSettings, row_type},
+};
 use cortex_sql_parser::plpgsql::{Declared, Program, Slot, Target};
 
 use super::{
@@ -58,10 +62,28 @@ impl BindContext {
     }
 }
 
+/// The settings with which the constants of a body in SQL were read. PL/pgSQL keeps its constants
+/// for the session, as in PostgreSQL.
+#[derive(Clone, Debug)]
+struct Constants {
+    settings: ValueSettings,
+    has_relative_time: bool,
+}
+
+impl Constants {
+    fn are_valid_in(&self, now: &ValueSettings) -> bool {
+        let styles =
+            |it: &ValueSettings| (it.zone(), it.day_first, it.year_first, it.interval_style);
+        styles(&self.settings) == styles(now)
+            && (!self.has_relative_time || self.settings.now_micros == now.now_micros)
+    }
+}
+
 /// What the calls of a routine share.
 #[derive(Clone, Debug)]
 pub(super) struct Instance {
     bound_in: BindContext,
+    constants: Option<Arc<Constants>>,
     /// The declared type of each variable.
     declared: Arc<[VariableType]>,
     pub statements: Vec<Option<Arc<Statement>>>,
@@ -142,16 +164,24 @@ impl Frame {
         result: VariableType,
     ) -> Result<Frame, PgError> {
         let (program, bound_in) = (routine.program()?.clone(), BindContext::of(session));
+        let eval = session.eval_context();
         let instance = match session
             .routines
             .instances
             .get(&key)
             .filter(|it| it.bound_in.is_same(&bound_in))
+            .filter(|it| it.constants.as_ref().is_none_or(|it| it.are_valid_in(&eval.settings)))
         {
             Some(known) => known.clone(),
             None => Instance {
                 declared: declared_types(session, &routine, &program, &key.1, result.ty)?,
                 bound_in,
+                constants: routine.is_parsed_per_call().then(|| {
+                    Arc::new(Constants {
+                        settings: eval.settings.clone(),
+                        has_relative_time: routine.has_relative_time(),
+                    })
+                }),
                 statements: vec![None; program.n_statements],
                 domains: HashMap::new(),
             },
@@ -168,7 +198,7 @@ impl Frame {
             tables: Vec::new(),
             controls: Vec::new(),
             row_count: 0,
-            eval: session.eval_context(),
+            eval,
             next: 0,
             settings_version: session.settings.version(),
             key,

@@ -71,7 +71,11 @@ impl Binder<'_> {
         let is_plain = !options.is_security_definer
             && options.settings.iter().all(|it| state.must_inline && it.0 == "search_path")
             && routine.returns.domain().is_none();
+        // A cached plan would keep the time.
+        let is_timed =
+            options.volatility != RoutineVolatility::Immutable && routine.has_relative_time();
         if !is_plain
+            || is_timed
             || state.keeps_calls
             || self.describes_only
             || state.inlining.contains(&routine.oid)
