@@ -72,6 +72,17 @@ impl RowTypes for Catalog {
 }
 
 impl Catalog {
+    /// Returns true if a field of a named row type has a domain, at any depth.
+    pub fn has_field_domains(&self, ty: TypeMod) -> bool {
+        let fields = RowTypeId::of(ty).and_then(|id| self.row_fields(id));
+        fields.iter().flatten().any(|it| it.domain.is_some() || self.has_field_domains(it.ty))
+    }
+
+    /// Returns the domain of a result column that comes from this table and attribute number.
+    pub fn source_domain(&self, (table, number): (u32, i16)) -> Option<Oid> {
+        self.tables.get(&Oid(table))?.columns.get(usize::try_from(number - 1).ok()?)?.domain
+    }
+
     /// Returns the schema and the name of a named row type, or of the elements of an array.
     pub fn row_type_name(&self, ty: TypeMod) -> Option<(Oid, &str)> {
         let object = self.securable(RowTypeId::of(ty)?.owner())?;

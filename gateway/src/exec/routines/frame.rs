@@ -248,6 +248,10 @@ impl Frame {
         Ok(())
     }
 
+    pub fn catalog(&self) -> &Catalog {
+        &self.instance.bound_in.catalog
+    }
+
     /// True if the variable takes the type of each value.
     pub fn is_dynamic(&self, slot: Slot) -> bool {
         let declared = self.instance.declared[slot].ty;
@@ -347,7 +351,7 @@ impl Frame {
         }
         if !self.is_dynamic(slot) {
             let value = convert(value, from.ty, to.ty, &self.eval)?;
-            self.check_domain(session, &value, to.ty, to.domain).await?;
+            self.check_converted(session, &value, from, &to).await?;
             self.values[slot] = value;
             return Ok(());
         }
@@ -392,8 +396,11 @@ impl Frame {
             values::fields_of(&self.values[slot]).into_iter().map(|it| it.1).collect();
         row.resize(fields.len(), Datum::Null);
         row[place] = convert(value, from, fields[place].ty, &self.eval)?;
-        self.check_domain(session, &row[place], fields[place].ty, fields[place].domain).await?;
-        self.values[slot] = row_type::build(&fields, &row)?;
+        let to = VariableType { domain: fields[place].domain, ..fields[place].ty.into() };
+        self.check_converted(session, &row[place], &from.into(), &to).await?;
+        let (row, whole) = (row_type::build(&fields, &row)?, self.instance.declared[slot].clone());
+        self.check_domain(session, &row, whole.ty, whole.domain).await?;
+        self.values[slot] = row;
         Ok(())
     }
 
@@ -405,19 +412,30 @@ impl Frame {
         columns: &[OutputColumn],
         row: Option<Row>,
     ) -> Result<(), PgError> {
+        let is_empty = row.is_none();
         let row = row.unwrap_or_else(|| vec![Datum::Null; columns.len()]);
         if let [target @ Target { variable, field: None }] = targets
             && self.types[*variable].ty.ty == SqlType::Record
         {
             let wanted = values::row_fields(&self.instance.declared[*variable], &self.eval);
-            check_width(session, columns.len(), wanted.map_or(columns.len(), |it| it.len()))?;
+            check_width(
+                session,
+                columns.len(),
+                wanted.as_ref().map_or(columns.len(), |it| it.len()),
+            )?;
             let fields = values::column_fields(columns);
+            // The columns of views and subqueries have lost their domains, so the NULLs of an empty
+            // result would be rejected.
+            if is_empty && let Some(wanted) = wanted {
+                self.values[*variable] = values::fit(Vec::new(), &wanted, &self.eval)?;
+                return Ok(());
+            }
             return self
                 .assign(
                     session,
                     target,
                     row_type::build(&fields, &row)?,
-                    &values::anonymous(fields),
+                    &super::domains::query_row_type(self.catalog(), columns),
                 )
                 .await;
         }

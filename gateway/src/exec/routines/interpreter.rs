@@ -84,6 +84,7 @@ impl Frame {
             }
             Op::Assign { target, value }
                 if self.is_plain(target)
+                    && row_type::RowTypeId::of(self.types[target.variable].ty).is_none()
                     && let Some(computed) = self.computed(value) =>
             {
                 let (value, ty) = computed?;
@@ -229,9 +230,13 @@ impl Frame {
         };
         let Some(place) = place else { return Ok(false) };
         let (value, from) = self.value(session, value, Some(element)).await?;
+        let value = convert(value, from.ty, element, &self.eval)?;
+        if element.ty == SqlType::Record {
+            self.check_converted(session, &value, &from, &element.into()).await?;
+        }
         if let Datum::Array(array) = &mut self.values[slot] {
             array.elements.resize(array.elements.len().max(place + 1), Datum::Null);
-            array.elements[place] = convert(value, from.ty, element, &self.eval)?;
+            array.elements[place] = value;
         }
         Ok(true)
     }
@@ -360,7 +365,7 @@ impl Frame {
         sql: Option<&Sql>,
     ) -> Result<Datum, PgError> {
         let Some(sql) = sql else { return self.outputs() };
-        let VariableType { ty, domain, .. } = self.result;
+        let VariableType { ty, .. } = self.result;
         let (value, from) =
             self.value(session, sql, (ty.ty != SqlType::Record).then_some(ty)).await?;
         let value = match ty.ty {
@@ -382,7 +387,9 @@ impl Frame {
             }
             _ => convert(value, from.ty, ty, &self.eval)?,
         };
-        self.check_domain(session, &value, ty, domain).await.map(|()| value)
+        let to = self.result.clone();
+        self.check_converted(session, &value, &from, &to).await?;
+        Ok(value)
     }
 
     /// Converts a row of a query to a value of the result type.
@@ -415,11 +422,16 @@ impl Frame {
         }
     }
 
-    async fn add_rows(&mut self, mut rows: Rows) -> Result<(), PgError> {
+    async fn add_rows(&mut self, session: &mut Session, mut rows: Rows) -> Result<(), PgError> {
+        let has_domains = self.has_domains(&self.result);
         let (columns, n_before) = (rows.columns(), self.set.len());
         while let Some(row) = rows.next().await? {
             cortex_limits::check()?;
-            self.add_to_set(self.result_of(&columns, row)?)?;
+            let value = self.result_of(&columns, row)?;
+            if has_domains {
+                self.check_result(session, &value, &columns).await?;
+            }
+            self.add_to_set(value)?;
         }
         self.row_count = (self.set.len() - n_before) as u64;
         self.set_found(self.row_count > 0);
@@ -450,7 +462,7 @@ impl Frame {
                 "structure of query does not match function result type",
             )?;
         }
-        self.add_rows(rows).await
+        self.add_rows(session, rows).await
     }
 
     /// Runs the last statement of an SQL function.
@@ -463,7 +475,7 @@ impl Frame {
             {
                 Datum::Null
             }
-            true => return self.add_rows(rows).await.map(|()| Datum::Null),
+            true => return self.add_rows(session, rows).await.map(|()| Datum::Null),
             false => rows
                 .next()
                 .await?
@@ -471,6 +483,9 @@ impl Frame {
                 .transpose()?
                 .unwrap_or_default(),
         };
-        self.check_domain(session, &value, self.result.ty, self.result.domain).await.map(|()| value)
+        if self.has_domains(&self.result) {
+            self.check_result(session, &value, &rows.columns()).await?;
+        }
+        Ok(value)
     }
 }

@@ -5,6 +5,7 @@
 
 mod call;
 mod control;
+mod domains;
 mod evaluate;
 mod frame;
 mod interpreter;

@@ -3,7 +3,10 @@
 use std::{borrow::Cow, sync::Arc};
 
 use cortex_functions::registry::{CastContext, Volatility};
-use cortex_shard_api::{Datum, SqlType, TypeMod};
+use cortex_shard_api::{
+    Datum, SqlType, TypeMod,
+    value::row_type::{RowTypeId, RowTypes},
+};
 use cortex_sql_parser::{
     Ast,
     plpgsql::{Conflict, Op, Program, Source, Sql},
@@ -276,7 +279,14 @@ impl Binder<'_> {
             let is_same = |given: TypeMod, wanted: TypeMod| {
                 given == wanted || given.ty == wanted.ty && wanted.typmod < 0
             };
-            rows.columns.len() == fields.len()
+            let catalog = &self.namespace.catalog;
+            let named = RowTypeId::of(ty).and_then(|id| catalog.row_fields(id)).unwrap_or_default();
+            // Only a call checks the values that do not come from a column of the same domain.
+            let is_checked = named.iter().zip(&rows.columns).all(|(field, it)| {
+                field.domain.is_none() || field.domain == catalog.source_domain(it.source)
+            });
+            is_checked
+                && rows.columns.len() == fields.len()
                 && rows.columns.iter().zip(&fields).all(|(it, field)| is_same(it.ty, field.1))
         };
         let mut rows = rows

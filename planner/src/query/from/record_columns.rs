@@ -10,7 +10,7 @@ use sqlparser::ast::TableAlias;
 
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, TypedExpr, names::fold_ident, typed::Kind},
+    bind::{Binder, Clause, TypedExpr, names::fold_ident, typed::Kind},
     query::{PlanColumn, expr::lower, project, set_returning::plan_column},
 };
 
@@ -46,10 +46,11 @@ impl Binder<'_> {
         }
         let mut fields = Vec::new();
         for (index, (name, ty)) in defined.into_iter().enumerate() {
-            let (ty, _) = self.named_type(ty)?;
+            let (ty, domain) = self.named_type(ty)?;
             let own = known.as_ref().map(|known| known[index].1);
             let field = self.field_at(record.clone(), index, own.unwrap_or(ty))?;
-            fields.push((fold_ident(name), self.coerce(field, ty, CastContext::Implicit)?));
+            let field = self.coerce(field, ty, CastContext::Implicit)?;
+            fields.push((fold_ident(name), self.as_domain(field, domain, Clause::FromFunction)?));
         }
         Ok(Some(fields))
     }
