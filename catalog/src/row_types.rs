@@ -78,6 +78,23 @@ impl Catalog {
         fields.iter().flatten().any(|it| it.domain.is_some() || self.has_field_domains(it.ty))
     }
 
+    /// Returns the declared collation of a field of a named row type.
+    pub fn field_collation(
+        &self,
+        ty: TypeMod,
+        index: usize,
+    ) -> Option<cortex_shard_api::collation::Collation> {
+        let oid = RowTypeId::of(ty)?.owner();
+        if let Some(table) = self.tables.get(&oid) {
+            return table.columns.get(table.descriptor.live_columns().nth(index)?.0)?.collation;
+        }
+        if let Some(view) = self.views.get(&oid) {
+            return *view.collations.get(index)?;
+        }
+        let (_, attribute) = self.types.get(&oid)?.composite()?.live().nth(index)?;
+        self.domain_levels(attribute.domain?).last()?.domain.collation
+    }
+
     /// Returns the domain of a result column that comes from this table and attribute number.
     pub fn source_domain(&self, (table, number): (u32, i16)) -> Option<Oid> {
         self.tables.get(&Oid(table))?.columns.get(usize::try_from(number - 1).ok()?)?.domain

@@ -3,7 +3,7 @@
 //! The registry has no catalog, so the signature carries all that an executor must know. The
 //! session runs the routine. Defaults store such signatures, so their format must not change.
 
-use cortex_shard_api::{Oid, SqlType, TypeMod};
+use cortex_shard_api::{Oid, SqlType, TypeMod, collation::Collation};
 
 use super::{BoundCall, ResolvedCall, Volatility};
 use crate::kernels::{call::Implementation, table::Totality};
@@ -20,6 +20,8 @@ pub struct RoutineCall {
     pub returns: TypeMod,
     pub returns_set: bool,
     pub is_volatile: bool,
+    /// The collation of the arguments, unless it is the default.
+    pub collation: Option<Collation>,
 }
 
 /// True for the signature of a call of a user's routine.
@@ -31,7 +33,7 @@ impl RoutineCall {
     /// Stands for a subquery of the running statement. The first argument is its number.
     pub const SUBPLAN: Oid = Oid::INVALID;
 
-    /// Reads a signature of the form `routine:oid:flags:result(arguments)`.
+    /// Reads a signature of the form `routine:oid:flags:result[:collation](arguments)`.
     pub fn of(signature: &str) -> Option<RoutineCall> {
         let (head, args) = signature.strip_prefix(PREFIX)?.strip_suffix(')')?.split_once('(')?;
         let mut parts = head.split(':');
@@ -42,6 +44,7 @@ impl RoutineCall {
             returns: read_type(returns)?,
             returns_set: flags.contains('s'),
             is_volatile: flags.contains('v'),
+            collation: parts.next().and_then(Collation::by_name),
         })
     }
 
@@ -50,8 +53,12 @@ impl RoutineCall {
         let flags: String = flags.into_iter().filter(|it| it.0).map(|it| it.1).collect();
         let args: Vec<String> = self.args.iter().copied().map(write_type).collect();
         let (routine, returns) = (self.routine, write_type(self.returns));
+        let collation = self.collation.map(|it| format!(":{}", it.name())).unwrap_or_default();
         ResolvedCall {
-            signature: format!("{PREFIX}{routine}:{flags}:{returns}({})", args.join(",")),
+            signature: format!(
+                "{PREFIX}{routine}:{flags}:{returns}{collation}({})",
+                args.join(",")
+            ),
             arg_types: self.args.iter().map(|it| it.ty).collect(),
             returns: self.returns.ty,
             volatility: self.volatility(),

@@ -284,10 +284,12 @@ impl Binder<'_> {
             return self.default_to_text(field);
         }
         let position = value.position;
+        let declared = self.namespace.catalog.field_collation(value.ty, index);
         let index = TypedExpr::literal(Datum::Int4(index as i32), SqlType::Int4);
         let args = vec![value, index, TypedExpr::literal(Datum::Null, ty.ty)];
         let call = self.call("cortex_field", args, position, Clause::Select)?;
-        Ok(TypedExpr { ty, ..call })
+        Ok(TypedExpr { ty, ..call }
+            .with_collation(super::collation::Collated::of_column(ty.ty, declared)))
     }
 
     /// `IS NULL` holds if all fields are NULL, and `IS NOT NULL` if none is.

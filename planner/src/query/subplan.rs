@@ -339,6 +339,7 @@ impl Binder<'_> {
             returns: ty,
             returns_set: false,
             is_volatile: true,
+            collation: None,
         };
         Ok(TypedExpr::new(Kind::Call { call: Arc::new(call.resolved()), args }, ty))
     }

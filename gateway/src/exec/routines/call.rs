@@ -165,7 +165,7 @@ async fn call(
     enter(
         session,
         Entry {
-            key: (routine.oid, call.args.clone(), Oid::INVALID),
+            key: (routine.oid, call.args.clone(), Oid::INVALID, call.collation),
             routine,
             result,
             may_commit,
@@ -240,7 +240,7 @@ pub(crate) async fn run_do(
         (Arc::new(Routine::anonymous(body)), TypeMod::plain(SqlType::Void).into());
     let entry = Entry {
         routine,
-        key: (Oid::INVALID, Vec::new(), Oid::INVALID),
+        key: (Oid::INVALID, Vec::new(), Oid::INVALID, None),
         result,
         may_commit: may_commit(session),
         fill: Box::new(|_| {}),

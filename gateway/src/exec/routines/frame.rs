@@ -17,6 +17,7 @@ use cortex_planner::{
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
     client::Row,
+    collation::Collation,
     value::{ValueSettings, row_type},
 };
 use cortex_sql_parser::plpgsql::{Declared, Program, Slot, Target};
@@ -35,8 +36,8 @@ use crate::{
 /// A session keeps the bound statements of this many routines.
 const INSTANCES_MAX: usize = 1_000;
 
-/// A routine, the types of its arguments, and the relation of a trigger.
-pub(super) type InstanceKey = (Oid, Vec<TypeMod>, Oid);
+/// A routine, the types of its arguments, the relation of a trigger, and the collation of the call.
+pub(super) type InstanceKey = (Oid, Vec<TypeMod>, Oid, Option<Collation>);
 
 /// What the binding of a statement depends on.
 #[derive(Clone, Debug)]
@@ -246,6 +247,10 @@ impl Frame {
                 (session.eval_context(), session.settings.version());
         }
         Ok(())
+    }
+
+    pub fn collation(&self) -> Option<Collation> {
+        self.key.3
     }
 
     pub fn catalog(&self) -> &Catalog {

@@ -72,6 +72,7 @@ impl Frame {
             types: self.types.clone(),
             conflict,
             tables: self.tables.clone(),
+            collation: self.collation(),
         }
     }
 

@@ -212,7 +212,7 @@ impl Event {
         let returned = enter(
             session,
             Entry {
-                key: (routine.oid, Vec::new(), table.oid),
+                key: (routine.oid, Vec::new(), table.oid, None),
                 routine,
                 result,
                 may_commit: false,

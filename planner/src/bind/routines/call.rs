@@ -18,6 +18,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope, TypedExpr,
+        collation::Collated,
         definition::Definition,
         names::fold_ident,
         resolution::name_parts,
@@ -104,6 +105,11 @@ fn drop_later_defaults(candidates: &mut Vec<Candidate>) {
     let all: Vec<_> = candidates.iter().map(|it| (it.types.clone(), width(it))).collect();
     candidates
         .retain(|it| !all.iter().any(|(types, other)| *types == it.types && *other < width(it)));
+}
+
+/// Returns the collation that all string parameters of a call have.
+pub(super) fn input_collation(args: &[TypedExpr]) -> Collated {
+    args.iter().fold(Collated::Not, |all, it| all.and(it.collation()))
 }
 
 fn written(arg: &FunctionArg) -> Option<(Option<String>, Expr)> {
@@ -287,8 +293,16 @@ impl Binder<'_> {
             false => returns,
         };
         let (returns_set, is_volatile) = (routine.returns_set, routine.is_volatile());
+        let collation = input_collation(args).declared(SqlType::Text);
         Ok((
-            RoutineCall { routine: routine.oid, args: given, returns, returns_set, is_volatile },
+            RoutineCall {
+                routine: routine.oid,
+                args: given,
+                returns,
+                returns_set,
+                is_volatile,
+                collation,
+            },
             ty,
         ))
     }
@@ -319,16 +333,20 @@ impl Binder<'_> {
             ));
         }
         let (mut call, mut ty) = self.describe_call(&routine, &args)?;
+        // The result has the collation of the call, whatever the body uses.
+        let collated = Collated::of_type(ty.ty).and(input_collation(&args));
         if self.marks_syntax {
             // The mark has each argument with its own marks. Copies would multiply them.
             let mut plain = args.clone();
             plain.iter_mut().for_each(unmark_calls);
             if let Some(body) = self.inline_value(&routine, &plain, ty, clause) {
                 let n_written = places.iter().max().map_or(0, |last| last + 1);
-                return Ok(mark_call(Some(routine.oid), &args[..n_written], body));
+                return Ok(
+                    mark_call(Some(routine.oid), &args[..n_written], body).with_collation(collated)
+                );
             }
         } else if let Some(body) = self.inline_value(&routine, &args, ty, clause) {
-            return Ok(body);
+            return Ok(body.with_collation(collated));
         }
         if let Some(row) = expected_row.filter(|_| ty == SqlType::Record.into()) {
             ty = row.ty;

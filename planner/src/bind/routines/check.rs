@@ -81,6 +81,7 @@ pub(crate) fn resolve(
             types: parameter_types(routine, &[])?.into_iter().map(Into::into).collect(),
             conflict: Conflict::UseColumn,
             tables: Vec::new(),
+            collation: None,
         });
         bind(binder)
     })

@@ -18,6 +18,7 @@ use crate::{
     PlanError,
     bind::{
         Binder, Clause, Scope, TypedExpr,
+        collation::Collated,
         fast::plain_select,
         typed::{Kind, is_stable},
         write::is_write,
@@ -87,6 +88,7 @@ impl Binder<'_> {
         {
             return None;
         }
+        let collation = super::call::input_collation(args).declared(SqlType::Text);
         let (program, mut args) = (routine.program().ok()?, args.iter());
         let mut values: Vec<_> = routine
             .parameters
@@ -101,6 +103,7 @@ impl Binder<'_> {
             types: Vec::new(),
             conflict,
             tables: Vec::new(),
+            collation,
         };
         let outer =
             (self.routines.variables.replace(variables), self.routines.values.replace(values));
@@ -292,7 +295,16 @@ impl Binder<'_> {
         let mut rows = rows
             .filter(|it| !has_domain && ty != SqlType::Record.into() && is_pure(it) && fits(it));
         self.routines.has_calls |= had_calls;
-        for (column, (name, _)) in rows.iter_mut().flat_map(|it| &mut it.columns).zip(fields) {
+        for (at, (column, (name, _))) in
+            rows.iter_mut().flat_map(|it| &mut it.columns).zip(fields).enumerate()
+        {
+            let declared = match ty.ty {
+                SqlType::Record => self.namespace.catalog.field_collation(ty, at),
+                _ => super::call::input_collation(args)
+                    .known()
+                    .filter(|_| column.collated != Collated::Not),
+            };
+            column.collated = Collated::of_column(column.ty.ty, declared);
             (column.name, column.source) = (name, (0, 0));
         }
         Ok(rows)

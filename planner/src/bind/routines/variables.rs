@@ -51,6 +51,8 @@ pub struct Variables {
     pub types: Vec<VariableType>,
     pub conflict: Conflict,
     pub tables: Vec<TransitionTable>,
+    /// The collation of the call, which applies to the variables that declare none.
+    pub collation: Option<cortex_shard_api::collation::Collation>,
 }
 
 impl Binder<'_> {
@@ -66,12 +68,25 @@ impl Binder<'_> {
         let unavailable =
             || PlanError::new(PlanErrorKind::Internal, "the variable has no value here");
         if let Some(values) = &self.routines.values {
-            return values[slot].clone().ok_or_else(unavailable);
+            let value = values[slot].clone().ok_or_else(unavailable)?;
+            return Ok(match self.variables().and_then(|it| it.collation) {
+                Some(collation) => value.with_collation(Collated::Implicit(collation)),
+                None => value,
+            });
         }
         let variables = self.variables().ok_or_else(unavailable)?;
         let (known, collation) = (
             variables.types[slot].clone(),
-            variables.scope.and_then(|_| variables.program.variables[slot].collation),
+            variables.scope.and_then(|_| {
+                variables.program.variables[slot].collation.or(variables.collation).or_else(|| {
+                    self.namespace
+                        .catalog
+                        .domain_levels(variables.types[slot].domain?)
+                        .last()?
+                        .domain
+                        .collation
+                })
+            }),
         );
         let index = self.routines.read.iter().position(|it| *it == slot).unwrap_or_else(|| {
             self.routines.read.push(slot);

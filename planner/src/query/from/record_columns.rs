@@ -67,7 +67,10 @@ impl Binder<'_> {
         for (name, field) in fields {
             let own = self.fresh(name);
             exprs.push(lower(field)?.alias(&own));
-            replacements.push(plan_column(name, field.ty, Column::from_name(own)));
+            replacements.push(PlanColumn {
+                collated: field.collation().as_column(),
+                ..plan_column(name, field.ty, Column::from_name(own))
+            });
         }
         columns.splice(..1, replacements);
         project(plan, exprs)
