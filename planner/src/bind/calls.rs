@@ -286,7 +286,7 @@ impl Binder<'_> {
     }
 
     /// Binds names that are syntax. Returns the arguments for all other names.
-    fn special_form(
+    pub(crate) fn special_form(
         &mut self,
         name: &str,
         mut args: Vec<TypedExpr>,

@@ -491,6 +491,9 @@ fn from_relation(
             FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Function(first))) => {
                 name_parts(&first.name)
             }
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) => {
+                vec![crate::query::output::column_name(first)]
+            }
             _ => return None,
         },
         TableFactor::Table { name, .. } | TableFactor::Function { name, .. } => name_parts(name),

@@ -8,7 +8,7 @@ use sqlparser::{
         TableSampleSeed, TableSampleSeedModifier, TableWithJoins,
     },
     parser::Parser,
-    tokenizer::Token,
+    tokenizer::{Span, Token},
 };
 
 use super::{
@@ -140,6 +140,11 @@ fn factor(parser: &mut Parser) -> Parsing<TableFactor> {
     if parser.is(2, &Token::LParen) && parser.eat("rows from") {
         return rows_from(parser, lateral);
     }
+    if at_keyword_call(parser) {
+        let (start, call) = (parser.ahead(0).span, parser.parse_prefix()?);
+        let with_ordinality = parser.eat("with ordinality");
+        return Ok(listed(lateral, start, vec![call], with_ordinality, alias(parser)?));
+    }
     let name = relation_name(parser)?;
     if lateral || parser.is(0, &Token::LParen) {
         let args = parser.parenthesized(call::arguments)?;
@@ -155,6 +160,42 @@ fn factor(parser: &mut Parser) -> Parsing<TableFactor> {
         *clause = parser.after("tablesample", sample)?;
     }
     Ok(table)
+}
+
+/// True before a function whose call is not a name with a list of arguments.
+fn at_keyword_call(parser: &mut Parser) -> bool {
+    match parser.ahead(1).token {
+        Token::LParen => {
+            parser.at_any(&["cast", "extract", "overlay", "position", "substring", "trim"])
+        }
+        Token::Period => false,
+        _ => parser.at_any(&[
+            "current_catalog",
+            "current_date",
+            "current_role",
+            "current_schema",
+            "current_time",
+            "current_timestamp",
+            "current_user",
+            "localtime",
+            "localtimestamp",
+            "session_user",
+        ]),
+    }
+}
+
+/// Returns the node of `ROWS FROM`.
+fn listed(
+    lateral: bool,
+    start: Span,
+    calls: Vec<Expr>,
+    with_ordinality: bool,
+    alias: Option<TableAlias>,
+) -> TableFactor {
+    let args =
+        calls.into_iter().map(|it| FunctionArg::Unnamed(FunctionArgExpr::Expr(it))).collect();
+    let name = vec![Ident::with_span(start, marks::ROWS_FROM)].into();
+    TableFactor::Function { lateral, name, args, with_ordinality, alias }
 }
 
 /// Reads `t`, `t *`, `ONLY t` or `ONLY (t)`, which are equal because tables have no children.
@@ -244,18 +285,24 @@ fn definitions(parser: &mut Parser, function: &ObjectName) -> Parsing<Option<Tab
 /// Reads the rest of `ROWS FROM (f(), g())`. One function alone is an ordinary function in FROM.
 fn rows_from(parser: &mut Parser, lateral: bool) -> Parsing<TableFactor> {
     let start = parser.ahead(0).clone();
-    let mut calls = parser.parenthesized(|parser| {
+    let mut last_plain = None;
+    let calls = parser.parenthesized(|parser| {
         parser.list(|parser| {
+            if at_keyword_call(parser) {
+                return Ok((parser.parse_prefix()?, false));
+            }
             let name = parser.name()?;
             let args = parser.parenthesized(call::arguments)?;
             let definitions = definitions(parser, &name)?;
-            Ok((name, args, definitions))
+            let call = (call::plain(name.clone(), args.clone()), definitions.is_some());
+            last_plain = Some((name, args, definitions));
+            Ok(call)
         })
     })?;
     let with_ordinality = parser.eat("with ordinality");
     let alias = alias(parser)?;
     if calls.len() == 1
-        && let Some((name, args, definitions)) = calls.pop()
+        && let Some((name, args, definitions)) = last_plain
     {
         let alias = match (definitions, alias) {
             (Some(defined), Some(alias)) => {
@@ -282,17 +329,20 @@ fn rows_from(parser: &mut Parser, lateral: bool) -> Parsing<TableFactor> {
         let message = "ROWS FROM() with multiple functions cannot have a column definition list";
         return Err(syntax(message, &start));
     }
-    if calls.iter().any(|(_, _, definitions)| definitions.is_some()) {
+    if calls.iter().any(|(_, is_defined)| *is_defined) {
         return Err(unsupported(
             "column definition lists in ROWS FROM() with multiple functions are not supported",
             "Call each function WITH ORDINALITY, and join the results on the ordinality.",
             &start,
         ));
     }
-    let calls = calls.into_iter().map(|(name, args, _)| call::plain(name, args));
-    let args = calls.map(|call| FunctionArg::Unnamed(FunctionArgExpr::Expr(call))).collect();
-    let name = vec![Ident::with_span(start.span, marks::ROWS_FROM)].into();
-    Ok(TableFactor::Function { lateral, name, args, with_ordinality, alias })
+    Ok(listed(
+        lateral,
+        start.span,
+        calls.into_iter().map(|it| it.0).collect(),
+        with_ordinality,
+        alias,
+    ))
 }
 
 pub(super) fn alias(parser: &mut Parser) -> Parsing<Option<TableAlias>> {

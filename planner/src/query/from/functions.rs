@@ -1,7 +1,7 @@
 //! Functions in FROM.
 
 use cortex_sql_parser::marks;
-use datafusion::logical_expr::LogicalPlanBuilder;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned,
     TableAlias, TableFactor,
@@ -16,7 +16,9 @@ use crate::{
         stands_alone,
         typed::{Kind, TypedExpr},
     },
-    query::{Relational, engine_error, expr::function_name as function_of, set_returning},
+    query::{
+        PlanColumn, Relational, engine_error, expr::function_name as function_of, set_returning,
+    },
 };
 
 /// A function in FROM as it is written.
@@ -27,6 +29,8 @@ pub(super) struct TableFunction<'f> {
     args: Result<Vec<&'f Expr>, PlanError>,
     /// The functions of `ROWS FROM (f(), g())`; empty for one function.
     rows_from: Vec<TableFunction<'f>>,
+    /// A call with a syntax of its own, such as CAST or CURRENT_DATE.
+    keyword_call: Option<&'f Expr>,
     alias: Option<&'f TableAlias>,
     ordinality: bool,
     position: Option<usize>,
@@ -92,20 +96,33 @@ fn unnamed(args: &[FunctionArg], position: Option<usize>) -> Result<Vec<&Expr>, 
         .collect()
 }
 
+fn refuse_nested_sets(args: &[TypedExpr]) -> Result<(), PlanError> {
+    let Some(nested) = args.iter().find(|arg| arg.has_set()) else { return Ok(()) };
+    Err(PlanError::new(
+        PlanErrorKind::Unsupported,
+        "set-returning functions must appear at top level of FROM",
+    )
+    .at(nested.position))
+}
+
 /// Returns one function of `ROWS FROM`.
-fn listed_function(call: &Expr, position: Option<usize>) -> Result<TableFunction<'_>, PlanError> {
-    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = call else {
-        return Err(PlanError::new(PlanErrorKind::Internal, "ROWS FROM contains no function call"));
+fn listed_function(expr: &Expr, position: Option<usize>) -> TableFunction<'_> {
+    let call = match expr {
+        Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) => {
+            Some((name, &list.args[..]))
+        }
+        _ => None,
     };
-    Ok(TableFunction {
-        name: function_name(name),
-        call: Some((name, &list.args)),
-        args: unnamed(&list.args, position),
+    TableFunction {
+        name: crate::query::output::column_name(expr),
+        call,
+        args: unnamed(call.map_or(&[], |it| it.1), position),
         rows_from: Vec::new(),
+        keyword_call: call.is_none().then_some(expr),
         alias: None,
         ordinality: false,
         position,
-    })
+    }
 }
 
 impl Binder<'_> {
@@ -132,6 +149,7 @@ impl Binder<'_> {
                     alias: alias.as_ref(),
                     ordinality: *with_ordinality,
                     rows_from: Vec::new(),
+                    keyword_call: None,
                     position,
                 })
             }
@@ -139,8 +157,7 @@ impl Binder<'_> {
                 if marks::is_rows_from(name) =>
             {
                 let calls = unnamed(args, position)?.into_iter();
-                let rows_from: Vec<_> =
-                    calls.map(|call| listed_function(call, position)).collect::<Result<_, _>>()?;
+                let rows_from: Vec<_> = calls.map(|call| listed_function(call, position)).collect();
                 Ok(TableFunction {
                     name: rows_from.first().map(|first| first.name.clone()).unwrap_or_default(),
                     call: None,
@@ -148,6 +165,7 @@ impl Binder<'_> {
                     alias: alias.as_ref(),
                     ordinality: *with_ordinality,
                     rows_from,
+                    keyword_call: None,
                     position,
                 })
             }
@@ -158,6 +176,7 @@ impl Binder<'_> {
                 alias: alias.as_ref(),
                 ordinality: *with_ordinality,
                 rows_from: Vec::new(),
+                keyword_call: None,
                 position,
             }),
             TableFactor::UNNEST {
@@ -169,6 +188,7 @@ impl Binder<'_> {
                 alias: alias.as_ref(),
                 ordinality: *with_ordinality,
                 rows_from: Vec::new(),
+                keyword_call: None,
                 position,
             }),
             other => Err(PlanError::unsupported(
@@ -185,6 +205,11 @@ impl Binder<'_> {
         function: &TableFunction<'_>,
         scope: &Scope,
     ) -> Result<Vec<TypedExpr>, PlanError> {
+        if let Some(call) = function.keyword_call {
+            let value = self.bind_expr(call, scope, Clause::FromFunction)?;
+            refuse_nested_sets(std::slice::from_ref(&value))?;
+            return Ok(vec![self.default_to_text(value)?.into_record()?]);
+        }
         if !function.rows_from.is_empty() {
             let mut calls = Vec::new();
             for listed in &function.rows_from {
@@ -222,13 +247,7 @@ impl Binder<'_> {
             .iter()
             .map(|arg| self.bind_expr(arg, scope, Clause::FromFunction))
             .collect::<Result<Vec<_>, _>>()?;
-        if let Some(nested) = args.iter().find(|arg| arg.has_set()) {
-            return Err(PlanError::new(
-                PlanErrorKind::Unsupported,
-                "set-returning functions must appear at top level of FROM",
-            )
-            .at(nested.position));
-        }
+        refuse_nested_sets(&args)?;
         // Each array of `unnest(a, b)` is a call of its own.
         if function.name == "unnest" && args.len() > 1 {
             return args
@@ -238,12 +257,12 @@ impl Binder<'_> {
                 })
                 .collect();
         }
-        let name = match function.name.as_str() {
-            // These keywords are not function names, so they are bound as `now`.
-            "current_date" | "current_timestamp" => "now",
-            other => other,
-        };
-        Ok(vec![self.call(name, args, function.position, Clause::FromFunction)?])
+        Ok(vec![match self.special_form(&function.name, args, function.position)? {
+            Ok(form) => form,
+            Err(args) => {
+                self.call(&function.name, args, function.position, Clause::FromFunction)?
+            }
+        }])
     }
 
     /// A relation of the calls' rows; with `left`, for each of its rows.
@@ -294,26 +313,8 @@ impl Binder<'_> {
         {
             columns[0].name =
                 self.output_name(&calls[0]).or(alias_name).unwrap_or_else(|| function.name.clone());
-        } else if scalar_columns == calls.len() {
-            for (place, listed) in function
-                .rows_from
-                .iter()
-                .enumerate()
-                .rev()
-                .filter(|_| function.rows_from.len() == calls.len())
-            {
-                let mut rest = columns.split_off(place);
-                row_types.push((rest[0].ty, rest.len() - 1));
-                match self.result_fields(&rest[0], None)? {
-                    Some(fields) => plan = self.project_fields(plan, &mut rest, &fields)?,
-                    None if rest[0].name.contains(':') => {
-                        rest[0].name =
-                            self.output_name(&calls[place]).unwrap_or_else(|| listed.name.clone())
-                    }
-                    None => {}
-                }
-                columns.append(&mut rest);
-            }
+        } else if !single {
+            plan = self.listed_columns(plan, &mut columns, &calls, function, &mut row_types)?;
         }
         let is_defined =
             function.alias.is_some_and(|it| it.columns.iter().any(|it| it.data_type.is_some()));
@@ -344,6 +345,54 @@ impl Binder<'_> {
 }
 
 impl Binder<'_> {
+    /// Replaces each row value of `ROWS FROM` or `unnest(a, b)` by its fields, and names the others.
+    /// Adds the type of each value to `row_types`, with the number of columns after it.
+    fn listed_columns(
+        &mut self,
+        mut plan: LogicalPlan,
+        columns: &mut Vec<PlanColumn>,
+        calls: &[TypedExpr],
+        function: &TableFunction<'_>,
+        row_types: &mut Vec<(cortex_shard_api::TypeMod, usize)>,
+    ) -> Result<LogicalPlan, PlanError> {
+        let listed = match &function.rows_from[..] {
+            [] => std::slice::from_ref(function),
+            listed => listed,
+        };
+        let callers = listed.iter().flat_map(|it| {
+            let n_arrays = it.args.as_ref().ok().filter(|_| it.name == "unnest").map(Vec::len);
+            std::iter::repeat_n(it, n_arrays.unwrap_or(1))
+        });
+        let mut rest = std::mem::take(columns).into_iter();
+        for (call, listed) in calls.iter().zip(callers) {
+            let width = match &call.kind {
+                Kind::Call { call, .. } if call.returns_set => {
+                    cortex_functions::registry::set_columns(call).len()
+                }
+                _ => 1,
+            };
+            let mut own: Vec<PlanColumn> = rest.by_ref().take(width).collect();
+            let ty = own.first().map(|it| it.ty).filter(|_| width == 1);
+            let args = listed.args.as_deref().unwrap_or_default();
+            if let Some(records) = self.json_records(&listed.name, args, None)? {
+                plan = self.json_members(plan, &mut own, &records)?;
+            } else if let [only] = &mut own[..] {
+                match self.result_fields(only, None)? {
+                    Some(fields) => plan = self.project_fields(plan, &mut own, &fields)?,
+                    None if only.name.contains(':') || !call.has_set() => {
+                        only.name = self.output_name(call).unwrap_or_else(|| listed.name.clone())
+                    }
+                    None => {}
+                }
+            }
+            columns.append(&mut own);
+            row_types.extend(ty.map(|ty| (ty, columns.len())));
+        }
+        columns.extend(rest);
+        row_types.iter_mut().for_each(|(_, end)| *end = columns.len() - *end);
+        Ok(plan)
+    }
+
     /// Returns the name of the only output parameter of a user's function.
     fn output_name(&self, call: &TypedExpr) -> Option<String> {
         let Kind::Call { call, .. } = &call.kind else { return None };
