@@ -50,7 +50,7 @@ use crate::{
         },
     },
     parse::{Ast, ExplainFormat, ExplainOptions},
-    statement::{Execution, RowSource, RowsTag},
+    statement::{Execution, Prepared, RowSource, RowsTag},
 };
 
 /// A plan to show, with the times that ANALYZE measured.
@@ -74,21 +74,10 @@ pub(crate) fn run_explain<'a>(
         if let Ast::Execute { name, arguments } = &**statement {
             let (prepared, values) = executed(session, name, arguments)?;
             let prepared = refreshed(session, &prepared)?;
-            let inner = PreparedPlan::of(&prepared)?;
-            let ast = Ast::Explain {
-                options: options.clone(),
-                statement: Box::new(inner.parsed.ast.as_ref().clone()),
-            };
-            return run_explain(session, &ast, inner, values.into()).await;
+            return explain_prepared(session, options, &prepared, values.into()).await;
         }
-        if let Plan::Declare(query) = &*inner.plan
-            && let Ast::DeclareCursor { query: declared, .. } = &**statement
-        {
-            let ast = Ast::Explain {
-                options: options.clone(),
-                statement: Box::new(declared.ast.clone()),
-            };
-            return run_explain(session, &ast, PreparedPlan::of(query)?, parameters).await;
+        if let Plan::Declare(query) = &*inner.plan {
+            return explain_prepared(session, options, query, parameters).await;
         }
         let shows_costs = options.costs != Some(false);
         let tables = match inner.plan.query().filter(|_| shows_costs) {
@@ -173,6 +162,26 @@ pub(crate) fn run_explain<'a>(
         }
         Ok(answer(&shown, options))
     })
+}
+
+/// Explains the statement of EXECUTE or DECLARE, with its own privileges, calls and triggers.
+async fn explain_prepared(
+    session: &mut Session,
+    options: &ExplainOptions,
+    prepared: &Prepared,
+    parameters: Arc<[Datum]>,
+) -> Result<Execution, PgError> {
+    let inner = PreparedPlan::of(prepared)?;
+    let mut plan = inner.clone();
+    let statement = Box::new(Ast::clone(&inner.parsed.ast));
+    plan.parsed.ast = Arc::new(Ast::Explain { options: options.clone(), statement });
+    plan.plan = Arc::new(Plan::Explain(Box::new(inner.clone())));
+    let explained = Arc::new(Prepared {
+        plan: Arc::new(plan),
+        columns: Some(columns(options.format)),
+        ..prepared.clone()
+    });
+    session.dispatch(&explained, PreparedPlan::of(&explained)?, parameters, false).await
 }
 
 /// Returns the cached statistics of some tables with their current row counts. Tools estimate
