@@ -690,7 +690,9 @@ impl Session {
             }
             Plan::Utility => match &*plan.parsed.ast {
                 Ast::Execute { name, arguments } => {
-                    let (prepared, values) = executed(self, name, arguments)?;
+                    let (prepared, values) = Box::pin(executed(self, name, arguments)).await?;
+                    // A function among the arguments has begun a transaction.
+                    let autocommit = autocommit && self.transaction.is_none();
                     Box::pin(self.run(&prepared, values, autocommit)).await
                 }
                 Ast::Fetch { cursor, direction, discard } => {

@@ -96,10 +96,12 @@ pub(super) async fn copy_from(
     });
     let exprs = super::pending::column_values(session, table, &positions)?;
     let is_checked = |it: &usize| !matches!(exprs[*it], ScalarExpr::Column { .. });
-    let is_pending =
-        fires || exprs.iter().any(scalar::calls_routine) || positions.iter().any(is_checked);
-    let (pending, kept) =
-        is_pending.then(|| PendingCopy::new(table, exprs, new_run(session))).unzip();
+    let is_pending = fires
+        || exprs.iter().chain(&filter).any(scalar::calls_routine)
+        || positions.iter().any(is_checked);
+    let (pending, kept) = is_pending
+        .then(|| PendingCopy::new(table, exprs, filter.clone(), new_run(session)))
+        .unzip();
     session.routines.copy = pending.map(Box::new);
     let defaults = (0..width).filter(|position| !positions.contains(position));
     let defaults = defaults.map(|position| (position, table.default_of(position)));
@@ -151,16 +153,7 @@ impl Sink {
     /// Sends rows to their shards.
     async fn write(&mut self, rows: Vec<Row>) -> Result<(), PgError> {
         if let Some(kept) = &self.kept {
-            let holds = |row: &Row| {
-                self.filter
-                    .as_ref()
-                    .map_or(Ok(true), |it| scalar::holds(it, row, &[], &self.run.eval))
-            };
-            return kept.push(
-                rows.into_iter()
-                    .filter_map(|row| holds(&row).map(|it| it.then_some(row)).transpose())
-                    .collect::<Result<_, _>>()?,
-            );
+            return kept.push(rows);
         }
         let Some(sender) = &mut self.sender else {
             return Err(PgError::internal("COPY data after its end"));

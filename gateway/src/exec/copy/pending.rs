@@ -1,4 +1,4 @@
-//! Keeps the rows of a COPY whose table has triggers, or defaults that call the user's functions.
+//! Keeps the rows of a COPY whose table has triggers, or that calls the user's functions.
 //!
 //! That code needs the session, which is not available while the data arrives.
 
@@ -44,6 +44,8 @@ pub(crate) struct PendingCopy {
     table: Arc<Table>,
     run: WriteRun,
     exprs: Vec<ScalarExpr>,
+    /// The WHERE condition, over the results of `exprs`.
+    filter: Option<ScalarExpr>,
     rows: CopiedRows,
 }
 
@@ -58,6 +60,7 @@ impl PendingCopy {
     pub(super) fn new(
         table: &Arc<Table>,
         exprs: Vec<ScalarExpr>,
+        filter: Option<ScalarExpr>,
         run: WriteRun,
     ) -> (PendingCopy, CopiedRows) {
         let columns = table.descriptor.columns.iter();
@@ -67,7 +70,7 @@ impl PendingCopy {
                 .collect(),
             kept: Arc::default(),
         };
-        (PendingCopy { table: table.clone(), run, exprs, rows: rows.clone() }, rows)
+        (PendingCopy { table: table.clone(), run, exprs, filter, rows: rows.clone() }, rows)
     }
 
     /// Inserts the rows and returns their number.
@@ -81,7 +84,11 @@ impl PendingCopy {
         session.routines.code = UserCode {
             ranks_text: false,
             is_row_wise: false,
-            calls: self.exprs.iter().any(cortex_functions::scalar::calls_routine),
+            calls: self
+                .exprs
+                .iter()
+                .chain(&self.filter)
+                .any(cortex_functions::scalar::calls_routine),
             fires: true,
         };
         let (copy, events) =
@@ -90,7 +97,14 @@ impl PendingCopy {
         let plan = Arc::new(CommandPlan { tables, ..CommandPlan::default() });
         let outer = begin_command(session, &plan, Arc::default(), 0);
         let n_rows = with_triggers(session, events, |session, _| {
-            Box::pin(insert_copied(session, &copy.table, &copy.run, &copy.exprs, rows))
+            Box::pin(insert_copied(
+                session,
+                &copy.table,
+                &copy.run,
+                &copy.exprs,
+                copy.filter.as_ref(),
+                rows,
+            ))
         })
         .await;
         end_command(session, outer);

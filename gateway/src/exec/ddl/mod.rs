@@ -110,7 +110,7 @@ async fn run_ddl(
         }
         command => command,
     };
-    let executed = with_prepared_query(session, command)?;
+    let executed = Box::pin(with_prepared_query(session, command)).await?;
     let command = executed.as_ref().unwrap_or(command);
     refuse_before_upgrade(&session.gateway, command)?;
     if let DdlCommand::Database(change) = command {

@@ -38,10 +38,11 @@ use crate::{
     exec::{
         read::{
             errors::query_error,
-            fast::{run_fast_row, run_fast_select},
+            fast::{run_calling_row, run_fast_select},
             fast_search::{self, search_rows},
             query::{physical_plan, query_run},
         },
+        routines::served::ServedQuery,
         row_executor::explain::explain_row_plan,
         session::Session,
         write::{
@@ -72,7 +73,7 @@ pub(crate) fn run_explain<'a>(
             return Err(PgError::internal("EXPLAIN of another statement"));
         };
         if let Ast::Execute { name, arguments } = &**statement {
-            let (prepared, values) = executed(session, name, arguments)?;
+            let (prepared, values) = executed(session, name, arguments).await?;
             let prepared = refreshed(session, &prepared)?;
             return explain_prepared(session, options, &prepared, values.into()).await;
         }
@@ -133,7 +134,7 @@ pub(crate) fn run_explain<'a>(
         if options.analyze && shown.execution.is_none() {
             let running = Instant::now();
             match &*inner.plan {
-                Plan::FastRow(fast) => drop(run_fast_row(session, fast, &parameters)?),
+                Plan::FastRow(fast) => drop(run_calling_row(session, fast, &parameters).await?),
                 Plan::FastSelect(fast) => drop(run_fast_select(session, fast, &parameters).await?),
                 Plan::Write(write) => {
                     drop(run_write(session, write, &inner.parameters, parameters, false).await?);
@@ -265,7 +266,7 @@ async fn explain_search(
 
 /// Returns the physical plan. With `run`, executes it first so that its operators have metrics.
 async fn planned(
-    session: &Session,
+    session: &mut Session,
     query: &QueryPlan,
     types: &[SqlType],
     parameters: &[Datum],
@@ -273,6 +274,12 @@ async fn planned(
 ) -> Result<(Arc<dyn ExecutionPlan>, Option<Duration>), PgError> {
     let query_run = query_run(session, session.read_base())?;
     let query = query.with_plan(without_locks(query.bound.plan.clone()).map_err(query_error)?);
+    if run && session.routines.code.calls {
+        let served = ServedQuery::new(session, &query, types, parameters).await?;
+        let begun = Instant::now();
+        let plan = served.analyze(session).await?;
+        return Ok((plan, Some(begun.elapsed())));
+    }
     let plan = physical_plan(&query_run, &query, types, parameters).await?;
     if !run {
         return Ok((plan, None));

@@ -4,20 +4,19 @@
 
 use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 
-use cortex_functions::scalar;
 use cortex_planner::bind::{
     Binder, Clause, Scope,
     ddl::DdlCommand,
     types::{Target, data_type},
 };
-use cortex_shard_api::{Datum, SqlType, TypeMod, value::text};
+use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, value::text};
 use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal, walk};
 use sqlparser::ast::{self, Expr, Value};
 
 use super::{plan::PreparedPlan, prepare::prepare_now};
 use crate::{
     error::{PgError, SqlState},
-    exec::session::Session,
+    exec::{routines::evaluate_all, session::Session},
     names::{Statement, no_statement},
     parse::{Ast, Parsed, ParsedText, parse_type},
     statement::{Execution, Prepared},
@@ -44,8 +43,8 @@ pub(crate) fn run_prepare(
 }
 
 /// Returns the statement that EXECUTE runs, with its arguments.
-pub(crate) fn executed(
-    session: &Session,
+pub(crate) async fn executed(
+    session: &mut Session,
     name: &str,
     arguments: &[Expr],
 ) -> Result<(Arc<Prepared>, Vec<Datum>), PgError> {
@@ -74,20 +73,22 @@ pub(crate) fn executed(
             arguments.len()
         )));
     }
-    let values = argument_values(session, &prepared, arguments)?;
+    let (arguments, eval) =
+        (bind_arguments(session, &prepared, arguments)?, session.eval_context());
+    let values = evaluate_all(session, &arguments, &[], &[], &eval).await?;
     Ok((prepared, values))
 }
 
 /// Returns `CREATE TABLE ... AS EXECUTE` with the prepared query in the place of EXECUTE, or
 /// `None` for other commands. The arguments become constants in the query.
-pub(crate) fn with_prepared_query(
-    session: &Session,
+pub(crate) async fn with_prepared_query(
+    session: &mut Session,
     command: &DdlCommand,
 ) -> Result<Option<DdlCommand>, PgError> {
     let DdlCommand::CreateTable(table) = command else { return Ok(None) };
     let execute = table.as_query.as_ref().and_then(|source| marks::executed(&source.query));
     let Some((name, arguments)) = execute else { return Ok(None) };
-    let (prepared, values) = executed(session, &name, &arguments)?;
+    let (prepared, values) = executed(session, &name, &arguments).await?;
     let query = match &*PreparedPlan::of(&prepared)?.parsed.ast {
         Ast::Sql(statement) => match &**statement {
             ast::Statement::Query(query) => Some(query.clone()),
@@ -124,12 +125,12 @@ pub(crate) fn with_prepared_query(
     Ok(Some(DdlCommand::CreateTable(table)))
 }
 
-/// EXECUTE's arguments: constants, cast to the parameters' types.
-fn argument_values(
+/// Binds the arguments of EXECUTE, cast to the parameters' types.
+fn bind_arguments(
     session: &Session,
     prepared: &Prepared,
     arguments: &[Expr],
-) -> Result<Vec<Datum>, PgError> {
+) -> Result<Vec<ScalarExpr>, PgError> {
     let namespace = session.namespace();
     let eval = session.eval_context();
     let sql = PreparedPlan::of(prepared)?.parsed.sql.clone();
@@ -145,13 +146,13 @@ fn argument_values(
         let target = Target { column: "parameter", ty: TypeMod::plain(*ty) };
         let bound = binder.bind_assignment(argument, &Scope::empty(), Clause::Values, target)?;
         binder.check_requirements()?;
-        let Some(scalar) = bound.to_scalar() else {
+        let Some(scalar) = bound.to_row_scalar() else {
             return Err(PgError::unsupported(
                 "EXECUTE takes constant arguments",
                 "Compute the value first and pass it as a literal.",
             ));
         };
-        values.push(scalar::evaluate(&scalar, &[], &[], &eval)?);
+        values.push(scalar);
     }
     Ok(values)
 }

@@ -218,6 +218,16 @@ impl ServedQuery {
         })
     }
 
+    /// Runs the query to its end, and returns its plan with the metrics of EXPLAIN ANALYZE.
+    pub async fn analyze(
+        mut self,
+        session: &mut Session,
+    ) -> Result<Arc<dyn ExecutionPlan>, PgError> {
+        self.run.context.ask_for_reports();
+        while self.next(session).await?.is_some() {}
+        Ok(self.plan.clone())
+    }
+
     /// Runs the query to its end, and returns its rows.
     async fn finish(mut self, session: &mut Session) -> Result<Batches, PgError> {
         self.plan = in_batches(self.plan.clone());

@@ -388,16 +388,31 @@ pub(in crate::exec) async fn insert_copied(
     table: &Arc<Table>,
     run: &WriteRun,
     exprs: &[ScalarExpr],
+    filter: Option<&ScalarExpr>,
     mut rows: crate::exec::routines::nested::Rows,
 ) -> Result<u64, PgError> {
     let mut writer = RowWriter::new(session, table, run, None)?;
     let mut inserter = Inserter::default();
+    let columns: Vec<_> = exprs
+        .iter()
+        .enumerate()
+        .map(|(position, it)| ScalarExpr::Column { position, ty: it.ty() })
+        .collect();
+    // A condition may read the rows that the statement has inserted so far.
+    let batch_rows = if filter.is_some() { 1 } else { LOCKS_PER_REQUEST };
     loop {
         let mut batch = Vec::new();
-        while batch.len() < LOCKS_PER_REQUEST
+        while batch.len() < batch_rows
             && let Some(row) = rows.next().await?
         {
-            batch.push((exprs, row));
+            let Some(filter) = filter else {
+                batch.push((exprs, row));
+                continue;
+            };
+            let row = evaluate_all(session, exprs, &row, &[], &run.eval).await?;
+            if let Datum::Bool(true) = evaluate(session, filter, &row, &[], &run.eval).await? {
+                batch.push((&columns[..], row));
+            }
         }
         if batch.is_empty() {
             return writer.flush(session).await.map(|()| writer.written.affected);
