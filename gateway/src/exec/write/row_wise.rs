@@ -400,6 +400,7 @@ pub(in crate::exec) async fn insert_copied(
         .collect();
     // A condition may read the rows that the statement has inserted so far.
     let batch_rows = if filter.is_some() { 1 } else { LOCKS_PER_REQUEST };
+    let mut n_rows = 0;
     loop {
         let mut batch = Vec::new();
         while batch.len() < batch_rows
@@ -415,8 +416,12 @@ pub(in crate::exec) async fn insert_copied(
             }
         }
         if batch.is_empty() {
-            return writer.flush(session).await.map(|()| writer.written.affected);
+            writer.flush(session).await?;
+            // As in PostgreSQL, COPY ignores the result of an INSTEAD OF trigger.
+            let is_view = session.catalog().views.contains_key(&table.descriptor.oid);
+            return Ok(if is_view { n_rows } else { writer.written.affected });
         }
+        n_rows += batch.len() as u64;
         inserter.insert(session, &mut writer, batch).await?;
     }
 }
