@@ -224,3 +224,51 @@ fn estimates_do_not_depend_on_hidden_values() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn tables_of_other_owners_keep_their_placement() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    run(
+        &mut client,
+        "
+        CREATE ROLE app
+        CREATE SCHEMA app AUTHORIZATION app
+        CREATE TABLE r (id int PRIMARY KEY) WITH (shard_by = 'reference')
+        SET cortex.default_shard_by = 'primary_key'
+        CREATE TABLE big (id int PRIMARY KEY)
+        GRANT REFERENCES ON r, big TO app
+        SET ROLE app
+        CREATE TABLE app.c (id int PRIMARY KEY REFERENCES r) WITH (shard_by = 'hash(id)')",
+    )?;
+    assert_eq!(failure(client.simple("SELECT undistribute_table('app.c', true)"))?.code, "42501");
+    assert_eq!(
+        failure(client.simple("CREATE TABLE app.d (big int REFERENCES big)"))?.code,
+        "0A000"
+    );
+    Ok(())
+}
+
+#[test]
+fn snapshot_transaction_does_not_use_a_replaced_view_or_dropped_function() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut admin = server.connect()?;
+    run(
+        &mut admin,
+        "
+        CREATE USER app
+        CREATE VIEW v AS SELECT 1 AS n
+        CREATE FUNCTION f() RETURNS int SECURITY DEFINER RETURN 1
+        GRANT SELECT ON v TO app",
+    )?;
+    let mut app = log_in(&server, "app")?;
+    for (change, query) in [
+        ("CREATE OR REPLACE VIEW v AS SELECT 0 AS n", "TABLE v"),
+        ("DROP FUNCTION f", "SELECT f()"),
+    ] {
+        run(&mut app, "ROLLBACK\nBEGIN ISOLATION LEVEL REPEATABLE READ\nSELECT 1")?;
+        run(&mut admin, change)?;
+        assert_eq!(failure(app.simple(query))?.code, "40001");
+    }
+    Ok(())
+}

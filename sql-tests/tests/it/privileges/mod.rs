@@ -3,6 +3,7 @@
 mod cluster_access;
 mod dumps;
 mod matrix;
+mod other_sessions;
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClientError, CortexServer, Reply, postgres::Postgres};
@@ -112,6 +113,18 @@ fn role_and_grant_statements_match_postgresql() -> Result<()> {
     let Some(mut pair) = Pair::start()? else { return Ok(()) };
     statements(include_str!("grants.sql")).try_for_each(|sql| pair.compare(sql, "grants"))?;
     pair.finish()
+}
+
+#[test]
+fn expressions_outside_of_queries_need_the_privileges_of_postgresql() -> Result<()> {
+    for placement in ["none", "primary_key"] {
+        let Some(mut pair) = Pair::start()? else { return Ok(()) };
+        pair.ours.simple(&format!("SET cortex.default_shard_by = '{placement}'"))?;
+        statements(include_str!("expressions.sql"))
+            .try_for_each(|sql| pair.compare(sql, placement))?;
+        pair.finish()?;
+    }
+    Ok(())
 }
 
 #[test]

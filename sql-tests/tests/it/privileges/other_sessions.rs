@@ -1,0 +1,58 @@
+//! Compares scripts of several sessions with PostgreSQL, in one process and across gateways.
+//!
+//! A line of a script is `role@database[#number]: statement`. A session connects at its first line.
+
+use std::collections::{BTreeMap, btree_map::Entry};
+
+use anyhow::{Context, Result};
+use cortex_sql_tests::{Client, ClusterServer, client::Target};
+
+use super::{Pair, outcome, statements};
+
+/// Returns each line with its outcome. The sessions take the gateways in turn.
+fn outcomes(script: &str, gateways: &[Target]) -> Result<Vec<String>> {
+    let (mut sessions, mut outcomes) = (BTreeMap::new(), Vec::new());
+    for line in statements(script) {
+        let (session, sql) = line.split_once(": ").context("a line has no session")?;
+        let login = session.split_once('#').map_or(session, |it| it.0);
+        let (user, database) = login.split_once('@').unwrap_or((login, "postgres"));
+        let gateway = gateways[sessions.len() % gateways.len()].clone();
+        let target = Target { user: user.to_owned(), database: database.to_owned(), ..gateway };
+        let client = match sessions.entry(session) {
+            Entry::Occupied(known) => Ok(known.into_mut()),
+            Entry::Vacant(new) => Client::connect(&target).map(|it| new.insert(it)),
+        };
+        outcomes.push(format!("{line} => {}", outcome(client.and_then(|it| it.simple(sql)))?));
+    }
+    Ok(outcomes)
+}
+
+fn compare(script: &str) -> Result<()> {
+    let Some(mut pair) = Pair::start()? else { return Ok(()) };
+    let expected = outcomes(script, std::slice::from_ref(&pair.postgres.target))?;
+    let cluster = ClusterServer::start(2, 2)?;
+    cluster.connect(1)?.simple("ALTER SYSTEM SET cortex.default_shard_by = 'primary_key'")?;
+    for gateways in [vec![pair.server.target.clone()], vec![cluster.target(1)?, cluster.target(2)?]]
+    {
+        let differing =
+            outcomes(script, &gateways)?.into_iter().zip(&expected).filter(|it| it.0 != *it.1);
+        pair.differences
+            .extend(differing.map(|(ours, theirs)| format!("{ours}\n  PostgreSQL: {theirs}")));
+    }
+    pair.finish()
+}
+
+#[test]
+fn open_snapshot_follows_grants_and_revocations() -> Result<()> {
+    compare(include_str!("revocations.txt"))
+}
+
+#[test]
+fn temporary_objects_block_drops_and_follow_renames() -> Result<()> {
+    compare(include_str!("temporary_objects.txt"))
+}
+
+#[test]
+fn extensions_limits_and_role_settings_belong_to_one_database() -> Result<()> {
+    compare(include_str!("databases.txt"))
+}
