@@ -96,8 +96,13 @@ impl Catalog {
     }
 
     /// Returns the domain of a result column that comes from this table and attribute number.
-    pub fn source_domain(&self, (table, number): (u32, i16)) -> Option<Oid> {
-        self.tables.get(&Oid(table))?.columns.get(usize::try_from(number - 1).ok()?)?.domain
+    pub fn source_domain(&self, source: (u32, i16)) -> Option<Oid> {
+        self.source_column(source)?.domain
+    }
+
+    /// Returns the column with this table and attribute number.
+    pub fn source_column(&self, (table, number): (u32, i16)) -> Option<&crate::ColumnExtra> {
+        self.tables.get(&Oid(table))?.columns.get(usize::try_from(number - 1).ok()?)
     }
 
     /// Returns the schema and the name of a named row type, or of the elements of an array.

@@ -150,7 +150,7 @@ async fn call(
         true => Some(output_fields(&routine, &parameter_types(&routine, &call.args)?).into()),
         false => expected.as_ref().and_then(values::own_fields),
     };
-    let result = VariableType { ty: call.returns, domain: routine.returns.domain(), fields };
+    let result = VariableType { domain: routine.returns.domain(), fields, ..call.returns.into() };
     let fill = move |frame: &mut Frame| {
         let routine = frame.routine.clone();
         let slots = (0..routine.parameters.len())

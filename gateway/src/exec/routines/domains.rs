@@ -17,14 +17,17 @@ fn field_type(field: &RowField) -> VariableType {
     VariableType { domain: field.domain, ..field.ty.into() }
 }
 
-/// Returns the type of a query's rows, with the domains of the columns that come from tables.
+/// Returns the type of a query's rows, with the domains and collations of the tables' columns.
 pub(super) fn query_row_type(catalog: &Catalog, columns: &[OutputColumn]) -> VariableType {
     let fields = values::column_fields(columns);
     let fields = fields.iter().zip(columns).map(|(field, column)| RowField {
         domain: catalog.source_domain(column.source),
         ..field.clone()
     });
-    values::anonymous(fields.collect())
+    let collations = columns.iter().map(|it| catalog.source_column(it.source)?.collation);
+    let collations =
+        if collations.clone().any(|it| it.is_some()) { collations.collect() } else { Vec::new() };
+    VariableType { collations, ..values::anonymous(fields.collect()) }
 }
 
 impl Frame {

@@ -6,7 +6,10 @@ use cortex_functions::session::EvalContext;
 use cortex_planner::{
     bind::{
         Binder, OutputColumn,
-        routines::{TransitionTable, VariableType, signature::resolve_type},
+        routines::{
+            TransitionTable, VariableType,
+            signature::{column_collation, resolve_type},
+        },
         security::Principal,
     },
     catalog::{
@@ -144,7 +147,11 @@ fn declared_types(
             Declared::LikeVariable(other) => types[*other].clone(),
             Declared::Assigned => TypeMod::plain(SqlType::Unknown).into(),
             Declared::Type(name) => match resolve_type(&namespace, name)? {
-                DeclaredType::Value(ty, domain) => VariableType { domain, ..ty.into() },
+                DeclaredType::Value(ty, domain) => VariableType {
+                    domain,
+                    collations: Vec::from_iter(column_collation(&namespace, name).map(Some)),
+                    ..ty.into()
+                },
                 DeclaredType::Pseudo(_) => {
                     return Err(PgError::unsupported(
                         format!("variable \"{}\" has a pseudo-type", variable.name),

@@ -134,7 +134,12 @@ pub(super) fn require_fields(
 }
 
 pub(super) fn anonymous(fields: Arc<[RowField]>) -> VariableType {
-    VariableType { ty: SqlType::Record.into(), domain: None, fields: Some(fields) }
+    VariableType {
+        ty: SqlType::Record.into(),
+        domain: None,
+        fields: Some(fields),
+        collations: Vec::new(),
+    }
 }
 
 pub(super) fn column_fields(columns: &[OutputColumn]) -> Arc<[RowField]> {

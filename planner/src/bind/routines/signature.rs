@@ -160,3 +160,16 @@ pub(crate) fn precedes_built_ins(catalog: &Catalog, path: &[String], routine: &R
     let end = path.iter().position(|it| it == "pg_catalog").unwrap_or(0);
     catalog.schemas.get(&routine.schema).is_some_and(|it| path[..end].contains(&it.name))
 }
+
+/// Returns the declared collation of the column that `%TYPE` names.
+pub fn column_collation(
+    namespace: &Namespace,
+    name: &TypeName,
+) -> Option<cortex_shard_api::collation::Collation> {
+    let TypeName::OfColumn(parts) = name else { return None };
+    let [schemas @ .., relation, column] = &parts[..] else { return None };
+    let (ty, _) =
+        namespace.declared_type(schemas.last().map(String::as_str), relation, false).ok()??;
+    let fields = namespace.catalog.row_fields(RowTypeId::of(ty)?)?;
+    namespace.catalog.field_collation(ty, fields.iter().position(|it| it.name == *column)?)
+}

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use cortex_functions::registry::CastContext;
-use cortex_shard_api::{Oid, ScalarExpr, SqlType, TypeMod, value::row_type::RowField};
+use cortex_shard_api::{
+    Oid, ScalarExpr, SqlType, TypeMod, collation::Collation, value::row_type::RowField,
+};
 use cortex_sql_parser::plpgsql::{Conflict, NameScope, Program, Slot};
 use datafusion::{
     catalog::TableProvider, common::TableReference, datasource::provider_as_source,
@@ -26,11 +28,13 @@ pub struct VariableType {
     pub domain: Option<Oid>,
     /// The fields of the row in a `record` variable.
     pub fields: Option<Arc<[RowField]>>,
+    /// The collation of each of `fields`, or of the column of `%TYPE`. Empty if none is declared.
+    pub collations: Vec<Option<Collation>>,
 }
 
 impl From<TypeMod> for VariableType {
     fn from(ty: TypeMod) -> VariableType {
-        VariableType { ty, domain: None, fields: None }
+        VariableType { ty, domain: None, fields: None, collations: Vec::new() }
     }
 }
 
@@ -52,7 +56,7 @@ pub struct Variables {
     pub conflict: Conflict,
     pub tables: Vec<TransitionTable>,
     /// The collation of the call, which applies to the variables that declare none.
-    pub collation: Option<cortex_shard_api::collation::Collation>,
+    pub collation: Option<Collation>,
 }
 
 impl Binder<'_> {
@@ -78,14 +82,18 @@ impl Binder<'_> {
         let (known, collation) = (
             variables.types[slot].clone(),
             variables.scope.and_then(|_| {
-                variables.program.variables[slot].collation.or(variables.collation).or_else(|| {
-                    self.namespace
-                        .catalog
-                        .domain_levels(variables.types[slot].domain?)
-                        .last()?
-                        .domain
-                        .collation
-                })
+                variables.program.variables[slot]
+                    .collation
+                    .or(variables.collation)
+                    .or(variables.types[slot].collations.first().copied().flatten())
+                    .or_else(|| {
+                        self.namespace
+                            .catalog
+                            .domain_levels(variables.types[slot].domain?)
+                            .last()?
+                            .domain
+                            .collation
+                    })
             }),
         );
         let index = self.routines.read.iter().position(|it| *it == slot).unwrap_or_else(|| {
@@ -115,6 +123,10 @@ impl Binder<'_> {
     ) -> Option<Result<TypedExpr, PlanError>> {
         let variables = self.variables()?;
         let (slot, n_parts) = variables.program.variable(variables.scope?, names)?;
+        let field_collation = variables.types.get(slot).and_then(|it| {
+            let [name] = &names[n_parts..] else { return None };
+            *it.collations.get(it.fields.as_ref()?.iter().position(|it| it.name == *name)?)?
+        });
         let select = |binder: &mut Self| {
             let mut value = binder.variable_value(slot)?;
             for field in &names[n_parts..] {
@@ -132,6 +144,9 @@ impl Binder<'_> {
                     message: format!("record \"{record}\" has no field \"{field}\""),
                     ..error
                 })?;
+            }
+            if let Some(collation) = field_collation {
+                value = value.with_collation(Collated::Implicit(collation));
             }
             Ok(value)
         };
@@ -240,6 +255,7 @@ impl Binder<'_> {
             .filter(|_| super::signature::unmodified(value.ty).typmod < 0)
         {
             Some(fields) => VariableType {
+                collations: Vec::new(),
                 ty: SqlType::Record.into(),
                 domain: None,
                 fields: Some(
