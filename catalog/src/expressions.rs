@@ -8,7 +8,10 @@ use cortex_shard_api::{
     expr::children_mut,
 };
 
-use super::{Domain, Table};
+use super::{
+    Domain, Table,
+    dependencies::{Object, named_in},
+};
 
 impl Table {
     /// Returns the defaults, generation expressions, checks, index expressions and predicates.
@@ -43,6 +46,21 @@ impl Table {
         index: &'a IndexDescriptor,
     ) -> impl Iterator<Item = &'a ScalarExpr> {
         self.written_keys(index).into_iter().chain(self.written_predicate(index))
+    }
+
+    /// Returns the routines that the checks call for a written row. An inserted row also needs those
+    /// of the generated columns and indexes.
+    pub fn called_routines(&self, is_insert: bool) -> Vec<Oid> {
+        let generated = self.descriptor.generated.iter().map(|it| &it.expr);
+        let indexed = self.descriptor.indexes.iter().flat_map(|it| self.written_expressions(it));
+        let all = self
+            .own_checks()
+            .map(|it| &it.expr)
+            .chain(generated.chain(indexed).filter(|_| is_insert));
+        all.flat_map(named_in)
+            .filter(|it| matches!(it, Object::Routine(_)))
+            .map(Object::owner)
+            .collect()
     }
 
     /// Returns the predicate of an index as its definition shows it.

@@ -57,6 +57,10 @@ pub(crate) fn require_copy(
             return Err(object.denied().into());
         }
     }
+    table
+        .called_routines(true)
+        .into_iter()
+        .try_for_each(|it| authority.require(it, Privileges::EXECUTE))?;
     match authority.is_under_policies(table) {
         false => Ok(()),
         true if session.settings.principal().row_security => Err(PgError::unsupported(

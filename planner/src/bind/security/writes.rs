@@ -102,6 +102,13 @@ impl Binder<'_> {
             let columns = columns_at(target, level, positions);
             self.security.uses[*used].writes.push((privilege, columns));
         }
+        if [Privileges::INSERT, Privileges::UPDATE].contains(&privilege)
+            && !self.namespace.catalog.routines.is_empty()
+        {
+            for routine in target.table.called_routines(privilege == Privileges::INSERT) {
+                self.require_execute(routine);
+            }
+        }
     }
 
     /// Records that the write compares these columns of the table with the stored rows.

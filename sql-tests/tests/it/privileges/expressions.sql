@@ -12,7 +12,8 @@ REVOKE EXECUTE ON FUNCTION closed FROM PUBLIC
 CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'
 CREATE DOMAIN small AS int CHECK (private.twice(VALUE) < 10)
 CREATE TABLE given (id int PRIMARY KEY, a int DEFAULT private.twice(1), b int DEFAULT closed(1))
-GRANT ALL ON given TO app
+CREATE TABLE checked (id int PRIMARY KEY CHECK (closed(id) > 0))
+GRANT ALL ON given, checked TO app
 SET ROLE app
 CREATE TABLE t (id int PRIMARY KEY, v text)
 INSERT INTO t VALUES (1)
@@ -34,6 +35,7 @@ CREATE POLICY p ON t USING (private.peek() > '')
 CREATE VIEW v AS SELECT private.peek()
 CREATE MATERIALIZED VIEW v AS SELECT private.peek()
 CREATE FUNCTION f(a text DEFAULT private.peek()) RETURNS text RETURN a
+CREATE FUNCTION f() RETURNS text RETURN private.peek()
 -- Its user does not.
 SELECT 1::small
 DO 'DECLARE n small := 2; BEGIN END'
@@ -41,6 +43,7 @@ INSERT INTO given (id, b) VALUES (1, 0) RETURNING a
 UPDATE given SET a = DEFAULT WHERE b = 0 RETURNING a
 -- An inlined function needs EXECUTE.
 UPDATE given SET b = DEFAULT WHERE b = 0
+INSERT INTO checked VALUES (1)
 CREATE INDEX ON t (closed(id))
 ALTER TABLE t ADD g int GENERATED ALWAYS AS (closed(id)) STORED
 PREPARE echo(text) AS SELECT $1
