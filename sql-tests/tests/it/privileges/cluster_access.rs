@@ -272,3 +272,28 @@ fn snapshot_transaction_does_not_use_a_replaced_view_or_dropped_function() -> Re
     }
     Ok(())
 }
+
+#[test]
+fn copy_condition_needs_execute_and_sees_defaults() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    run(
+        &mut client,
+        "
+        CREATE ROLE app
+        CREATE TABLE t (id int PRIMARY KEY, n int DEFAULT 5) WITH (shard_by = 'hash(id)')
+        CREATE FUNCTION odd(n int) RETURNS bool SECURITY DEFINER RETURN n % 2 = 1
+        CREATE FUNCTION closed(n int) RETURNS bool RETURN n > 0
+        CREATE FUNCTION discard() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'
+        CREATE VIEW v AS SELECT id FROM t
+        CREATE TRIGGER i INSTEAD OF INSERT ON v FOR EACH ROW EXECUTE FUNCTION discard()
+        REVOKE ALL ON FUNCTION closed FROM PUBLIC
+        GRANT INSERT ON t, v TO app
+        SET ROLE app",
+    )?;
+    let mut copy = |sql: &str| outcome(client.copy_in(sql, &b"1\n2\n3\n"[..]));
+    assert_eq!(copy("COPY t (id) FROM STDIN WHERE odd(id) AND n = 5")?, "COPY 2 []");
+    assert_eq!(copy("COPY v FROM STDIN WHERE odd(id)")?, "COPY 2 []");
+    assert_eq!(copy("COPY t (id) FROM STDIN WHERE closed(id)")?, "error 42501");
+    Ok(())
+}
