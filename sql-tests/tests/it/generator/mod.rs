@@ -10,6 +10,8 @@
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
+mod absent;
+
 mod aggregates;
 
 mod guards;
@@ -21,7 +23,7 @@ mod mixtures;
 mod writes;
 
 /// Every table has these columns; `id` is the primary key.
-pub const COLUMNS: &str = "id int PRIMARY KEY, a int, b int8, s int2, c text, d numeric(10, 2), e bool, f date, g timestamp";
+pub const COLUMNS: &str = "id int PRIMARY KEY, a int, b int8, s int2, c text, d numeric(10, 2), e bool, f date, g timestamp NOT NULL, h int NOT NULL";
 pub const TABLES: [&str; 3] = ["t0", "t1", "t2"];
 /// Views with the columns of the tables, some over others; their keys are not unique.
 pub const VIEWS: [(&str, &str); 4] = [
@@ -30,7 +32,7 @@ pub const VIEWS: [(&str, &str); 4] = [
     (
         "v2",
         "SELECT max(id) AS id, a, max(b) AS b, max(s) AS s, min(c) AS c, sum(d)::numeric(10, 2) AS d, bool_or(e) AS e,
-             max(f) AS f, max(g) AS g FROM t2 GROUP BY ROLLUP (a)",
+             max(f) AS f, max(g) AS g, min(h) AS h FROM t2 GROUP BY ROLLUP (a)",
     ),
     ("v3", "SELECT x.* FROM v1 x LEFT JOIN v2 y ON x.a = y.a WHERE y.id IS NULL OR y.id > 3"),
 ];
@@ -196,6 +198,7 @@ impl Generator {
             self.below(28) + 1,
             self.below(24)
         ));
+        values.push(self.literal(Type::Int));
         format!("({})", values.join(", "))
     }
 
@@ -209,7 +212,7 @@ impl Generator {
         if depth == 0 || self.one_in(3) {
             return match ty {
                 _ if self.one_in(5) => self.operand(ty),
-                Type::Int => format!("{q}{}", self.pick(&["id", "a", "b", "s"])),
+                Type::Int => format!("{q}{}", self.pick(&["id", "a", "b", "s", "h"])),
                 Type::Text => format!("{q}c"),
                 Type::Numeric => format!("{q}d"),
                 Type::Bool => format!("{q}e"),
@@ -329,7 +332,7 @@ impl Generator {
     }
 
     pub fn statement(&mut self) -> Statement {
-        match self.below(26) {
+        match self.below(29) {
             0..=2 => self.plain(),
             3 | 4 => self.grouped(),
             5 | 6 => self.joined(),
@@ -346,6 +349,7 @@ impl Generator {
             20 => self.volatile(),
             21 | 22 => self.insert(),
             23 | 24 => self.update(),
+            25..=27 => self.absent(),
             _ => self.delete(),
         }
     }
@@ -421,7 +425,7 @@ impl Generator {
                 self.expr("", ty, 0)
             })
             // A constant in GROUP BY is a position.
-            .filter(|e| ["id", "a", "b", "s", "c", "d", "e", "f"].contains(&e.as_str()))
+            .filter(|e| ["id", "a", "b", "s", "c", "d", "e", "f", "h"].contains(&e.as_str()))
             .collect();
         let mut items = group.clone();
         items.extend((0..=self.below(3)).map(|_| self.aggregate("")));

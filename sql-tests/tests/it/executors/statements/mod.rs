@@ -450,7 +450,12 @@ impl Generator {
         let (from, not) = (format!("FROM {outer} t WHERE {few}"), self.pick(&["", "NOT "]));
         let (key, inner_few) = (self.key("u"), self.few("u"));
         let rows = format!("FROM {inner} u WHERE {link}");
-        match self.random.random_range(0..8) {
+        // These columns are NOT NULL, but a subquery without rows returns NULL.
+        let column = self.pick(&["u.id", "u.k", "u.code"]);
+        let condition = self.pick(&["u.id < 0", "u.id = 5", "u.id = -t.id", "u.id = t.a"]);
+        let absent =
+            format!("(SELECT {column} FROM {inner} u WHERE {condition} ORDER BY 1 LIMIT 1)");
+        match self.random.random_range(0..10) {
             0 => format!("SELECT t.id {from} AND {not}EXISTS (SELECT 1 {rows})"),
             1 => {
                 format!("SELECT t.id, (SELECT count(*) {rows}), (SELECT max({key}) {rows}) {from}")
@@ -464,6 +469,8 @@ impl Generator {
             6 => format!(
                 "SELECT t.* FROM {outer} t WHERE t.id = (SELECT min(u.id) FROM {inner} u WHERE {inner_few})"
             ),
+            7 => format!("SELECT t.id {from} AND {absent} IS {not}NULL"),
+            8 => format!("SELECT t.id, {absent} IS {not}NULL, coalesce({absent}, '0') {from}"),
             _ => format!(
                 "SELECT n, count(*) FROM (SELECT t.a, count(*) AS n {from} GROUP BY t.a) g \
                  WHERE a IS NOT NULL GROUP BY n"
