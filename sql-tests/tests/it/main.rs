@@ -16,6 +16,7 @@ mod databases;
 mod differential;
 mod docs;
 mod dump;
+mod effects;
 mod embedded;
 mod encodings;
 mod executors;
