@@ -2,7 +2,7 @@
 
 use std::{error::Error as _, io::ErrorKind, path::PathBuf, time::Duration};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 use tokio_postgres::{
     Client, Config,
     config::{ChannelBinding, SslMode},
@@ -37,7 +37,14 @@ impl Target {
         let port = variable("PGPORT").map(|text| text.trim().parse()).transpose();
         let port = port.context("PGPORT is not a port number")?.unwrap_or(5432);
         let address = flags.connect.as_deref().filter(|it| !it.is_empty());
-        let (host, port) = host_and_port(address.unwrap_or("127.0.0.1"), port)?;
+        let default_host = variable("PGHOST").unwrap_or_else(|| "127.0.0.1".into());
+        let (host, port) = match address {
+            Some(address) => host_and_port(address, port)?,
+            None if default_host.contains(',') => {
+                bail!("PGHOST names several hosts: choose one with --connect")
+            }
+            None => (default_host.as_str(), port),
+        };
         let name = |flag: &Option<String>, fallback| {
             flag.clone().or_else(|| variable(fallback)).unwrap_or_else(|| "postgres".into())
         };
@@ -65,6 +72,14 @@ impl Target {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
         let connected = connected.unwrap_or_else(|_| Err(anyhow!("the connection timed out")));
         connected.with_context(|| format!("could not connect to {}", self.address))
+    }
+}
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
+        let [database, user] =
+            [self.config.get_dbname(), self.config.get_user()].map(Option::unwrap_or_default);
+        write!(f, "database {database:?} at {}, as role {user:?}", self.address)
     }
 }
 
