@@ -31,7 +31,7 @@ pub struct Options {
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LoginFlags {
-    /// Address of `cortexdb start` or of a gateway [default: 127.0.0.1:5432]
+    /// Address of `cortexdb start` or of a gateway [default: PGHOST:PGPORT, or 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub connect: Option<String>,
     /// Role; password from PGPASSWORD [default: PGUSER or postgres]
@@ -63,6 +63,9 @@ pub(crate) struct FileFlags {
     /// File format [default: detected]
     #[arg(long, value_enum)]
     pub format: Option<Format>,
+    /// Key of the JSON array that contains the rows, such as `data` or `result.items`
+    #[arg(long, value_name = "KEY")]
+    pub json_array: Option<String>,
     /// Character encoding, such as windows-1252 [default: detected]
     #[arg(long, value_name = "NAME")]
     pub encoding: Option<String>,
@@ -109,6 +112,9 @@ pub(crate) struct CsvFlags {
     /// Reads quotation marks in CSV as ordinary characters
     #[arg(long)]
     pub no_quotes: bool,
+    /// Accepts quoted CSV fields whose lines look like rows
+    #[arg(long, conflicts_with = "no_quotes")]
+    pub quotes: bool,
     /// Unquoted CSV value that means NULL; repeatable [default: the empty value]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null: Vec<String>,

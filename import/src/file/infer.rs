@@ -16,6 +16,8 @@ pub struct Inference<'a> {
     /// "line" or "row".
     pub unit: &'static str,
     pub notes: &'a mut Vec<String>,
+    /// Columns that are ignored or loaded as text. Their values are no evidence for other columns.
+    pub unparsed: Vec<usize>,
 }
 
 /// Returns the reading that the values support, unless they support none or both.
@@ -41,9 +43,32 @@ impl Inference<'_> {
         }
     }
 
+    /// Returns the columns whose values all fit a reading.
+    fn witnesses(&self, of: fn(&Profile) -> &Readings) -> impl Iterator<Item = (usize, &Profile)> {
+        let columns = self.survey.profiles.iter().enumerate();
+        columns.filter(move |(at, it)| of(it).best().count == 0 && !self.unparsed.contains(at))
+    }
+
+    /// Fails if a column would be read with a decimal comma in a file that has decimal points. One
+    /// of the two then marks thousands, a list or a version.
+    fn check_decimal_comma(&self, column: usize, profile: &Profile) -> Result<()> {
+        let columns = || [(column, profile)].into_iter().chain(self.witnesses(|it| &it.numbers));
+        let comma = columns().find_map(|(at, it)| Some(self.cite(at, it.separators[1].as_ref()?)));
+        let point = columns().find_map(|(at, it)| {
+            // The column's own values with a decimal point are rejected, not misread.
+            let certain = it.separators[0].as_ref().filter(|_| at != column);
+            let likely = it.ambiguous_point.as_ref().filter(|_| self.is_comma_separated);
+            Some(self.cite(at, certain.or(likely)?))
+        });
+        if let (Some(comma), Some(point)) = (comma, point) {
+            bail!("{comma}, but {point}: use --decimal point or --decimal comma");
+        }
+        Ok(())
+    }
+
     /// Returns the reading of a column. Without evidence of its own, it follows the other columns.
-    fn reading(&self, column: usize, of: fn(&Profile) -> &Readings) -> Option<usize> {
-        let own = of(&self.survey.profiles[column]);
+    fn reading(&self, profile: &Profile, of: fn(&Profile) -> &Readings) -> Option<usize> {
+        let own = of(profile);
         if own.ambiguous.is_none() {
             // No value is misread: those of the other reading are rejected.
             return Some(usize::from(own.only[1] > own.only[0]));
@@ -51,14 +76,13 @@ impl Inference<'_> {
         if own.only != [0, 0] {
             return supported(own.only);
         }
-        let others = self.survey.profiles.iter().map(of).filter(|it| it.best().count == 0);
+        let others = self.witnesses(of).map(|it| of(it.1));
         supported(others.fold([0, 0], |sum, it| [sum[0] + it.only[0], sum[1] + it.only[1]]))
     }
 
-    fn decimal_reading(&mut self, column: usize) -> Result<usize> {
-        let profile = &self.survey.profiles[column];
+    fn decimal_reading(&mut self, column: usize, profile: &Profile) -> Result<usize> {
         let is_standard = self.is_comma_separated && !profile.has_comma_in_number;
-        let reading = self.reading(column, |it| &it.numbers).or(is_standard.then_some(0));
+        let reading = self.reading(profile, |it| &it.numbers).or(is_standard.then_some(0));
         let (ambiguous, index) = (&profile.numbers.ambiguous, reading.unwrap_or(0));
         if let (None, Some(example)) = (reading, ambiguous) {
             bail!(
@@ -66,6 +90,9 @@ impl Inference<'_> {
                  --decimal comma",
                 self.cite(column, example)
             );
+        }
+        if index == 1 {
+            self.check_decimal_comma(column, profile)?;
         }
         match (&profile.respelled[index], ambiguous) {
             _ if self.flags.decimal.is_some() => {}
@@ -80,19 +107,18 @@ impl Inference<'_> {
         Ok(index)
     }
 
-    pub fn decimal(&mut self, column: usize) -> Result<Decimal> {
-        Ok(self.survey.candidates.decimals[self.decimal_reading(column)?])
+    pub fn decimal(&mut self, column: usize, profile: &Profile) -> Result<Decimal> {
+        Ok(self.survey.candidates.decimals[self.decimal_reading(column, profile)?])
     }
 
-    pub fn date_order(&mut self, column: usize) -> Result<DateOrder> {
-        let profile = &self.survey.profiles[column];
+    pub fn date_order(&mut self, column: usize, profile: &Profile) -> Result<DateOrder> {
         if let (None, Some(example)) = (self.flags.date_order, &profile.short_year) {
             bail!(
                 "{}, a date without a full year: use --date-order dmy, mdy or ymd",
                 self.cite(column, example)
             );
         }
-        let reading = self.reading(column, |it| &it.dates);
+        let reading = self.reading(profile, |it| &it.dates);
         let order = self.survey.candidates.orders[reading.unwrap_or(0)];
         match (reading, &profile.dates.ambiguous) {
             (None, Some(example)) => bail!(
@@ -107,6 +133,9 @@ impl Inference<'_> {
             }
             _ => {}
         }
+        if let Some(example) = &profile.possible_version {
+            self.note(column, example, "which is read as a date, not a version; see --type");
+        }
         Ok(order)
     }
 
@@ -115,29 +144,50 @@ impl Inference<'_> {
         let profile = &self.survey.profiles[column];
         let fits = |misfits: &Misfits| misfits.count == 0;
         let declared = self.survey.headers[column].declared.as_deref();
-        let is_time = declared.map_or(fits(profile.dates.best()), |it| it.starts_with("time"));
-        if let Some(example) = profile.too_precise.as_ref().filter(|_| is_time && !self.flags.round)
+        let brackets = if declared.is_some_and(|it| it.ends_with("[]")) { "[]" } else { "" };
+        let has_seconds = match declared {
+            Some(name) => name.starts_with("time") || name.starts_with("interval"),
+            None => fits(profile.dates.best()) || fits(&profile.times),
+        };
+        if let Some(example) =
+            profile.elements().too_precise.as_ref().filter(|_| has_seconds && !self.flags.round)
         {
             self.note(column, example, "so its type is text; --round stores microseconds instead");
-            return Ok("text".into());
+            return Ok(format!("text{brackets}"));
         }
+        let is_vector = fits(&profile.vectors) && profile.has_float_list;
         let name = match declared {
-            Some("timestamp") if self.flags.time_zone.is_some() => "timestamptz",
+            None | Some("real[]" | "double precision[]") if is_vector => {
+                return Ok(format!("vector({})", profile.dimensions.unwrap_or(1)));
+            }
+            Some("timestamp" | "timestamp[]") if self.flags.time_zone.is_some() => {
+                return Ok(format!("timestamptz{brackets}"));
+            }
             Some(declared) => declared,
             None if profile.n_values == 0 => "text",
             None if fits(&profile.booleans) => "boolean",
             None if fits(profile.numbers.best()) && profile.has_finite_number => {
-                if profile.exceeds_bigint[self.decimal_reading(column)?] {
+                if let (Some(example), false) = (&profile.possible_code, profile.has_quantity) {
+                    self.note(
+                        column,
+                        example,
+                        "which could be an identifier, so its type is text; see --type",
+                    );
+                    "text"
+                } else if profile.exceeds_bigint[self.decimal_reading(column, profile)?] {
                     "numeric"
                 } else {
                     "bigint"
                 }
             }
-            None if is_time => self.temporal_type(column)?,
-            None if fits(&profile.uuids) => "uuid",
-            None if fits(&profile.vectors) && profile.has_float_list => {
-                return Ok(format!("vector({})", profile.dimensions.unwrap_or(1)));
+            None if fits(profile.dates.best()) => self.temporal_type(column)?,
+            None if fits(&profile.times) => {
+                if let Some(example) = &profile.short_time {
+                    self.note(column, example, "which is read as hours and minutes; see --type");
+                }
+                "time"
             }
+            None if fits(&profile.uuids) => "uuid",
             None => self.fallback(column),
         };
         Ok(name.to_owned())
@@ -164,6 +214,7 @@ impl Inference<'_> {
         let narrower = [
             (profile.numbers.best(), profile.has_finite_number, "a number"),
             (profile.dates.best(), name == "text", "a date"),
+            (&profile.times, name == "text", "a time"),
             (&profile.booleans, true, "boolean"),
             (&profile.vectors, profile.has_float_list, "a vector"),
         ];
@@ -172,6 +223,8 @@ impl Inference<'_> {
         {
             let consequence = format!("so its type is {name}, not {what}; --type overrides this");
             self.note(column, example, &consequence);
+        } else if let Some(example) = &profile.possible_version {
+            self.note(column, example, "which is read as a version; --date-order ymd reads dates");
         }
         name
     }

@@ -223,7 +223,7 @@ impl Surveyed {
     fn inference<'a>(&'a mut self, flags: &'a FileFlags, names: &'a [String]) -> Inference<'a> {
         let Surveyed { source, survey, notes } = self;
         let (is_comma_separated, unit) = (source.is_comma_separated(), source.unit());
-        Inference { survey, flags, names, is_comma_separated, unit, notes }
+        Inference { survey, flags, names, is_comma_separated, unit, notes, unparsed: Vec::new() }
     }
 }
 
@@ -247,6 +247,7 @@ async fn define(
     created.with_context(|| format!("could not create table {name}"))?;
     let table = table::describe(client, name).await?.context("the new table is not visible")?;
     let converters = plan.converters(&table, true, zone)?;
+    plan.note_names(&table::reserved_words(client).await?);
     say!("{sql}");
     Ok(converters)
 }

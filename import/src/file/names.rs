@@ -2,16 +2,31 @@
 
 use std::{collections::HashSet, path::Path};
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
+/// No column of a table can have one of these names.
+pub const SYSTEM_COLUMNS: [&str; 6] = ["tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"];
+
 /// The server truncates longer names.
 const NAME_BYTES_MAX: usize = 63;
 
 /// Returns a name in lowercase with underscores, so that queries need no quotation marks.
 pub fn normalize(header: &str) -> String {
     let lower = header.to_lowercase();
-    // Combining accents belong to their letter.
-    let is_letter = |it: char| it.is_alphanumeric() || ('\u{300}'..='\u{36f}').contains(&it);
-    let words = lower.split(|it| !is_letter(it) && it != '_').filter(|it| !it.is_empty());
+    // Combining marks and zero-width joiners belong to the letter before them.
+    let is_mark = |it: char| {
+        it.general_category_group() == GeneralCategoryGroup::Mark || "\u{200c}\u{200d}".contains(it)
+    };
+    let words = lower.split(|it: char| !it.is_alphanumeric() && !is_mark(it) && it != '_');
+    let words = words.map(|it| it.trim_start_matches(is_mark)).filter(|it| !it.is_empty());
     truncated(&words.collect::<Vec<_>>().join("_"), NAME_BYTES_MAX).to_owned()
+}
+
+/// True if two names have the same letters and digits. Version 0.3 replaced most combining marks
+/// with underscores, and its tables must still match their files.
+pub fn have_same_letters(a: &str, b: &str) -> bool {
+    let [a, b] = [a, b].map(|name| name.chars().filter(|it| it.is_alphanumeric()));
+    a.eq(b)
 }
 
 fn truncated(name: &str, bytes: usize) -> &str {
@@ -24,6 +39,7 @@ pub fn columns<'a>(headers: impl Iterator<Item = &'a str>) -> Vec<String> {
     let name = |(index, header): (usize, &str)| {
         let base = Some(normalize(header)).filter(|it| !it.is_empty());
         let base = base.unwrap_or_else(|| format!("column_{}", index + 1));
+        let base = if SYSTEM_COLUMNS.contains(&base.as_str()) { base + "_" } else { base };
         let (mut name, mut n) = (base.clone(), 1);
         while !taken.insert(name.clone()) {
             n += 1;

@@ -3,9 +3,11 @@
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    convert::{Class, Converter},
+    convert::{Class, Converter, Shape},
     infer::Inference,
-    names::normalize,
+    names::{SYSTEM_COLUMNS, have_same_letters, normalize},
+    read::Foreign,
+    survey::Profile,
     table::{Column, Table},
 };
 use crate::{
@@ -33,7 +35,34 @@ impl<'a> Plan<'a> {
         };
         plan.loaded.retain(|at| !ignored.contains(at) && !is_unused(*at));
         ensure!(!plan.loaded.is_empty(), "the file has no columns to load");
+        plan.inference.unparsed = ignored;
+        for &at in &plan.loaded {
+            let name = &plan.inference.names[at];
+            match survey.headers[at].foreign {
+                Some(Foreign::Unreadable(what)) => bail!(
+                    "column \"{name}\" contains {what}, which cannot be imported: export it as \
+                     JSON or text, or use --ignore {name}"
+                ),
+                Some(Foreign::Raw(what)) => plan.inference.notes.push(format!(
+                    "column \"{name}\" contains {what}, whose values are loaded as they are stored"
+                )),
+                None => {}
+            }
+        }
         Ok(plan)
+    }
+
+    /// Adds notes about the column names of a new table that queries cannot use as they are.
+    pub fn note_names(&mut self, reserved_words: &[String]) {
+        let Inference { survey, names, notes, .. } = &mut self.inference;
+        for &at in &self.loaded {
+            let (header, name) = (normalize(&survey.headers[at].name), &names[at]);
+            if SYSTEM_COLUMNS.contains(&header.as_str()) {
+                notes.push(format!("{header} is a system column, so the column is named {name}"));
+            } else if reserved_words.contains(name) {
+                notes.push(format!("{name} is a reserved word, so queries must write \"{name}\""));
+            }
+        }
     }
 
     /// Returns the column that a flag names, by its header or by its SQL name.
@@ -77,6 +106,8 @@ impl<'a> Plan<'a> {
     /// Returns the CREATE TABLE statement. The caller has checked the given types.
     pub fn create_table(&mut self, table: &str, shard_by: Option<&str>) -> Result<String> {
         let (given, mut lines) = (self.given_types()?, Vec::new());
+        let texts = given.iter().filter(|it| is_text(&it.1.to_lowercase()));
+        self.inference.unparsed.extend(texts.map(|it| it.0));
         for &at in &self.loaded {
             let sql_type = match given.iter().rfind(|(column, _)| *column == at) {
                 Some((_, sql_type)) => (*sql_type).to_owned(),
@@ -115,6 +146,9 @@ impl<'a> Plan<'a> {
             if matches.is_empty() || targets.iter().any(|it| it.name == *header) {
                 matches = writable().filter(|it| normalize(&it.name) == *name).collect();
             }
+            if matches.is_empty() && !name.is_ascii() {
+                matches = writable().filter(|it| have_same_letters(&it.name, name)).collect();
+            }
             let [target] = matches[..] else {
                 let names: Vec<&str> = writable().map(|it| it.name.as_str()).collect();
                 bail!(
@@ -147,35 +181,83 @@ impl<'a> Plan<'a> {
         zone: &str,
     ) -> Result<Vec<Converter>> {
         let (targets, inference) = (self.targets(table, is_new)?, &mut self.inference);
+        let texts = self.loaded.iter().zip(&targets).filter(|it| is_text(&it.1.sql_type));
+        inference.unparsed.extend(texts.map(|it| *it.0));
         let mut converters = Vec::new();
         for (&source, target) in self.loaded.iter().zip(targets) {
-            let (class, profile) =
-                (Class::of(&target.sql_type), &inference.survey.profiles[source]);
+            let (shape, whole) =
+                (Shape::of(&target.sql_type, &target.fields), &inference.survey.profiles[source]);
+            let profile = if matches!(shape, Shape::Scalar(_)) { whole } else { whole.elements() };
             let (mut decimal, mut order) = (Decimal::Point, DateOrder::Ymd);
-            match class {
-                Class::Integer | Class::Numeric { .. } | Class::Float { .. } => {
-                    decimal = inference.decimal(source)?;
+            for class in shape.classes() {
+                match class {
+                    Class::Integer
+                    | Class::Numeric { .. }
+                    | Class::Float { .. }
+                    | Class::Money
+                    | Class::Interval { .. } => {
+                        decimal = inference.decimal(source, profile)?;
+                    }
+                    Class::Date | Class::Timestamp { .. } => {
+                        order = inference.date_order(source, profile)?
+                    }
+                    _ => {}
                 }
-                Class::Date | Class::Timestamp { .. } => order = inference.date_order(source)?,
-                Class::Vector if profile.is_vector_rounded => inference.notes.push(format!(
-                    "column \"{}\" is a vector, which rounds its elements to 32-bit floats; the \
-                     type float8[] stores 64 bits",
-                    target.name
-                )),
-                _ => {}
+                note_changes(inference, source, profile, class, zone);
             }
-            if let (Class::Timestamp { has_zone: true, .. }, Some(example), None) =
-                (class, &profile.without_offset, &inference.flags.time_zone)
-            {
+            let (name, may_round) = (target.name.clone(), inference.flags.round);
+            converters.push(Converter { source, name, shape, decimal, order, may_round });
+        }
+        Ok(converters)
+    }
+}
+
+fn is_text(sql_type: &str) -> bool {
+    matches!(Class::of(sql_type), Class::Text { .. }) || sql_type.starts_with("varchar")
+}
+
+/// Adds a note if the type rounds or completes the values of a column by its nature.
+fn note_changes(
+    inference: &mut Inference,
+    column: usize,
+    profile: &Profile,
+    class: Class,
+    zone: &str,
+) {
+    let is_list_rounded = inference.survey.profiles[column].is_vector_rounded;
+    let change = match class {
+        Class::Vector if is_list_rounded => {
+            "is a vector, which rounds its elements to 32-bit floats; the type float8[] stores 64 bits"
+        }
+        Class::Float { is_double: false } if is_list_rounded => {
+            "rounds its elements to 32-bit floats"
+        }
+        Class::HalfVector => "rounds its elements to 16-bit floats",
+        Class::Interval { has_fields: true, .. } => "drops the units that its interval type lacks",
+        Class::Interval { .. } if profile.has_finite_number => {
+            "reads numbers without a unit as seconds"
+        }
+        Class::Float { is_double } => {
+            if let Some(example) = &profile.exceeds_float[usize::from(is_double)] {
                 inference.note(
-                    source,
+                    column,
+                    example,
+                    "which has more digits than its floating-point type",
+                );
+            }
+            return;
+        }
+        Class::Timestamp { has_zone: true, .. } => {
+            if let (Some(example), None) = (&profile.without_offset, &inference.flags.time_zone) {
+                inference.note(
+                    column,
                     example,
                     &format!("which is read in {zone}; see --time-zone"),
                 );
             }
-            let (name, may_round) = (target.name.clone(), inference.flags.round);
-            converters.push(Converter { source, name, class, decimal, order, may_round });
+            return;
         }
-        Ok(converters)
-    }
+        _ => return,
+    };
+    inference.notes.push(format!("column \"{}\" {change}", inference.names[column]));
 }

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::{
     read::{Cell, Header, Kind, Reader},
-    values::{datetime, number, vector},
+    values::{container, datetime, number, vector},
 };
 use crate::{
     options::{DateOrder, Decimal, FileFlags},
@@ -15,6 +15,12 @@ use crate::{
 
 /// Digits of a second that the server stores.
 pub const FRACTION_DIGITS: usize = 6;
+
+/// Levels of arrays and rows that are surveyed. Each level doubles the escapes of the next.
+const CONTAINER_DEPTH_MAX: usize = 8;
+
+/// With this many characters, an integer with a plus sign is a telephone number.
+const TELEPHONE_LENGTH_MIN: usize = 9;
 
 /// A value for a message.
 #[derive(Clone, Debug)]
@@ -91,6 +97,16 @@ pub struct Profile {
     /// A number with a decimal comma or digit groups, and its plain form, for each reading.
     pub respelled: [Option<(Example, String)>; 2],
     pub has_comma_in_number: bool,
+    /// A number that needs a decimal point, and one that needs a decimal comma.
+    pub separators: [Option<Example>; 2],
+    /// A number such as 1.250, whose point could also mark thousands.
+    pub ambiguous_point: Option<Example>,
+    /// A number such as +1 or 12E3, which is an identifier unless the column has a quantity.
+    pub possible_code: Option<Example>,
+    /// True if a number is negative or has a fraction.
+    pub has_quantity: bool,
+    /// A number that `real` rounds, and one that `double precision` rounds.
+    pub exceeds_float: [Option<Example>; 2],
 
     pub dates: Readings,
     pub has_time: bool,
@@ -98,14 +114,40 @@ pub struct Profile {
     pub without_offset: Option<Example>,
     pub short_year: Option<Example>,
     pub too_precise: Option<Example>,
+    /// A date such as 2024.10.12, which could be a version.
+    pub possible_version: Option<Example>,
+
+    pub times: Misfits,
+    /// A time such as 10:30, which could be minutes and seconds.
+    pub short_time: Option<Example>,
 
     pub vectors: Misfits,
     pub dimensions: Option<usize>,
     pub has_float_list: bool,
     pub is_vector_rounded: bool,
+
+    /// The profile of the values inside lists, arrays and rows.
+    elements: Option<Box<Profile>>,
 }
 
 impl Profile {
+    pub fn elements(&self) -> &Profile {
+        self.elements.as_deref().unwrap_or(self)
+    }
+
+    fn observe_elements(&mut self, text: &str, line: u64, candidates: Candidates, depth: usize) {
+        for cell in container::elements(text).iter().filter(|it| !it.is_blank()) {
+            let elements = self.elements.get_or_insert_default();
+            elements.observe_number(cell, line, candidates.decimals);
+            if matches!(cell.kind, Kind::Field | Kind::String) {
+                elements.observe_date(&cell.text, line, candidates.orders);
+                if depth < CONTAINER_DEPTH_MAX {
+                    self.observe_elements(&cell.text, line, candidates, depth + 1);
+                }
+            }
+        }
+    }
+
     fn observe(&mut self, cell: &Cell, line: u64, candidates: Candidates) {
         let (kind, text) = (cell.kind, cell.text.as_str());
         let is_text = matches!(kind, Kind::Field | Kind::String);
@@ -116,12 +158,36 @@ impl Profile {
         self.strings.observe(is_text, line, text);
         self.observe_number(cell, line, candidates.decimals);
         self.observe_date(if is_text { text } else { "" }, line, candidates.orders);
+        self.observe_time(text, line);
         let list = vector::parse(text).filter(|_| kind != Kind::String);
         let list = list.filter(|it| *self.dimensions.get_or_insert(it.dimensions) == it.dimensions);
         self.vectors.observe(list.is_some(), line, text);
         if let Some(list) = list {
             self.has_float_list |= list.has_floats;
             self.is_vector_rounded = self.is_vector_rounded || vector::is_rounded(text);
+        } else {
+            self.observe_elements(text, line, candidates, 1);
+        }
+    }
+
+    fn observe_time(&mut self, text: &str, line: u64) {
+        // With an offset, 09:00-12:00 would be a time. 3:16 is as often a score or a duration.
+        let is_time = datetime::parse_time(text).is_some_and(|it| it.offset.is_none());
+        self.times.observe(is_time && text.trim().len() > "3:16".len(), line, text);
+        if is_time && text.trim().len() <= "10:30".len() {
+            remember(&mut self.short_time, line, text);
+        }
+    }
+
+    fn observe_digits(&mut self, plain: &str, line: u64, text: &str) {
+        self.has_quantity |= plain.contains(['-', '.']);
+        if plain.len() > f32::DIGITS as usize {
+            let tests = [number::exceeds_real, number::exceeds_double];
+            for (example, exceeds) in self.exceeds_float.iter_mut().zip(tests) {
+                if example.is_none() && exceeds(plain) {
+                    remember(example, line, text);
+                }
+            }
         }
     }
 
@@ -129,16 +195,33 @@ impl Profile {
         let text = cell.text.as_str();
         if cell.kind == Kind::Number {
             self.has_finite_number = true;
+            self.observe_digits(text, line, text);
             if text.parse::<i64>().is_err() {
                 self.exceeds_bigint = [true; 2];
             }
             return;
         }
-        let results = decimals.map(|decimal| number::parse(text, decimal));
+        // An amount is text unless its column is `money`, which needs the decimal separator too.
+        let amount = number::without_symbol(text);
+        let results = decimals.map(|decimal| number::parse(&amount, decimal));
+        match &results {
+            [Some(_), None] => remember(&mut self.separators[0], line, text),
+            [None, Some(_)] => remember(&mut self.separators[1], line, text),
+            [Some(a), Some(b)] if a.text != b.text && text.contains('.') => {
+                remember(&mut self.ambiguous_point, line, text);
+            }
+            _ => {}
+        }
         for (index, result) in results.iter().enumerate() {
-            let fits = cell.kind == Kind::Field && result.as_ref().is_some_and(|it| !it.is_code);
+            let is_number =
+                result.as_ref().is_some_and(|it| !it.is_code || may_be_quantity(text.trim()));
+            let fits = cell.kind == Kind::Field && is_number && amount.len() == text.len();
             self.numbers.misfits[index].observe(fits, line, text);
             let Some(number) = result else { continue };
+            if number.is_code {
+                remember(&mut self.possible_code, line, text);
+            }
+            self.observe_digits(&number.text, line, text);
             self.has_finite_number |= number::is_finite(&number.text);
             self.exceeds_bigint[index] |= number.text.parse::<i64>().is_err();
             self.has_comma_in_number |= text.contains(',');
@@ -152,9 +235,19 @@ impl Profile {
 
     fn observe_date(&mut self, text: &str, line: u64, orders: [DateOrder; 2]) {
         let results = orders.map(|order| datetime::parse(text, order));
+        let mut is_version = false;
+        // The user's order declares that such values are dates.
+        if orders[0] != orders[1] && results.iter().any(Option::is_some) && text.contains('.') {
+            match text.trim().split('.').map(str::len).collect::<Vec<_>>()[..] {
+                [4, month @ ..=2, day @ ..=2] if !text.contains(". ") => {
+                    remember(&mut self.possible_version, line, text);
+                    is_version = month == 1 || day == 1;
+                }
+                // 1.2.10 is more likely a version than a date.
+                _ => is_version = text.len() < 8,
+            }
+        }
         for (misfits, result) in self.dates.misfits.iter_mut().zip(&results) {
-            // 1.2.10 is more likely a version than a date, unless the user gave an order.
-            let is_version = orders[0] != orders[1] && text.len() < 8 && text.contains('.');
             misfits.observe(result.is_some() && !is_version, line, text);
         }
         if let Some(moment) = results.iter().flatten().next() {
@@ -170,11 +263,19 @@ impl Profile {
             if time.is_some_and(|it| it.fraction.len() > FRACTION_DIGITS) {
                 remember(&mut self.too_precise, line, text);
             }
-        } else if datetime::parse_time(text).is_some_and(|it| it.fraction.len() > FRACTION_DIGITS) {
+        } else if text.contains(':') && datetime::interval_digits(text) > FRACTION_DIGITS {
             remember(&mut self.too_precise, line, text);
         }
         self.dates.vote(results, line, text);
     }
+}
+
+/// True for the spellings of identifiers that quantities also have: +1 and 1e5, but not 007.
+fn may_be_quantity(code: &str) -> bool {
+    let is_padded =
+        matches!(code.trim_start_matches(['+', '-', '−']).as_bytes(), [b'0', b'0'..=b'9', ..]);
+    let is_signed = code.starts_with('+') && code.len() < TELEPHONE_LENGTH_MIN;
+    !is_padded && (is_signed || code.contains(['e', 'E']))
 }
 
 pub struct Survey {

@@ -12,6 +12,8 @@ pub struct Column {
     pub name: String,
     /// The type as `format_type` prints it. A domain is replaced by its base type.
     pub sql_type: String,
+    /// The fields of a composite type, or of the elements of an array of that type.
+    pub fields: Vec<Column>,
     pub is_generated: bool,
     /// True if the column is NOT NULL and has no default.
     pub is_required: bool,
@@ -46,37 +48,61 @@ pub async fn check_type(client: &Client, text: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the keywords that name a column only in quotation marks.
+pub async fn reserved_words(client: &Client) -> Result<Vec<String>> {
+    let sql = "SELECT array_agg(word) FROM pg_get_keywords() WHERE catcode::text IN ('R', 'T')";
+    Ok(client.query_one(sql, &[]).await.map_err(server)?.try_get(0)?)
+}
+
 /// Returns the table with the quoted name `name`, if it exists.
 pub async fn describe(client: &Client, name: &str) -> Result<Option<Table>> {
     let sql = "SELECT oid, relkind::text FROM pg_class WHERE oid = to_regclass($1::text)";
     let Some(row) = client.query_opt(sql, &[&name]).await.map_err(server)? else { return Ok(None) };
     let (oid, kind): (u32, &str) = (row.try_get(0)?, row.try_get(1)?);
     ensure!(["r", "p"].contains(&kind), "{name} exists and is not a table");
+    let sql = "SELECT count(*) > 0 FROM pg_constraint WHERE conrelid = $1 AND confrelid = $1";
+    let references_itself = client.query_one(sql, &[&oid]).await.map_err(server)?.try_get(0)?;
+    Ok(Some(Table { columns: columns(client, oid).await?, references_itself }))
+}
+
+async fn columns(client: &Client, oid: u32) -> Result<Vec<Column>> {
     let sql = "SELECT attname::text, atttypid, atttypmod, attgenerated::text <> '', \
                    attnotnull AND NOT atthasdef AND attidentity::text = '' \
                FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped \
                ORDER BY attnum";
     let mut columns = Vec::new();
     for row in client.query(sql, &[&oid]).await.map_err(server)? {
+        let (sql_type, relation) = base_type(client, row.try_get(1)?, row.try_get(2)?).await?;
         columns.push(Column {
             name: row.try_get(0)?,
-            sql_type: base_type(client, row.try_get(1)?, row.try_get(2)?).await?,
+            sql_type,
+            fields: if relation == 0 {
+                Vec::new()
+            } else {
+                Box::pin(self::columns(client, relation)).await?
+            },
             is_generated: row.try_get(3)?,
             is_required: row.try_get(4)?,
         });
     }
-    let sql = "SELECT count(*) > 0 FROM pg_constraint WHERE conrelid = $1 AND confrelid = $1";
-    let references_itself = client.query_one(sql, &[&oid]).await.map_err(server)?.try_get(0)?;
-    Ok(Some(Table { columns, references_itself }))
+    Ok(columns)
 }
 
-async fn base_type(client: &Client, mut oid: u32, mut modifier: i32) -> Result<String> {
-    let sql = "SELECT format_type(oid, $2), typbasetype, typtypmod FROM pg_type WHERE oid = $1";
+/// Returns the name of a type without its domains, and the relation that lists its fields, or 0.
+async fn base_type(client: &Client, mut oid: u32, mut modifier: i32) -> Result<(String, u32)> {
+    let sql = "SELECT format_type(oid, $2), typbasetype, typtypmod, typelem, typrelid \
+               FROM pg_type WHERE oid = $1";
+    let mut brackets = String::new();
     loop {
         let row = client.query_one(sql, &[&oid, &modifier]).await.map_err(server)?;
-        (oid, modifier) = (row.try_get(1)?, row.try_get(2)?);
-        if oid == 0 {
-            return Ok(row.try_get(0)?);
+        let (name, base): (String, u32) = (row.try_get(0)?, row.try_get(1)?);
+        if base != 0 {
+            (oid, modifier) = (base, row.try_get(2)?);
+        } else if name.ends_with("[]") {
+            oid = row.try_get(3)?;
+            brackets += "[]";
+        } else {
+            return Ok((name + &brackets, row.try_get(4)?));
         }
     }
 }

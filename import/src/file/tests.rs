@@ -23,6 +23,17 @@ struct Imported {
     rejects: Vec<(u64, String)>,
 }
 
+/// Parses flags that are separated by spaces.
+fn flags(line: &str) -> Result<FileFlags> {
+    use clap::{Args, FromArgMatches};
+    let command = FileFlags::augment_args(clap::Command::new("import").no_binary_name(true));
+    Ok(FileFlags::from_arg_matches(&command.try_get_matches_from(line.split(' '))?)?)
+}
+
+fn rows_with(bytes: impl AsRef<[u8]>, line: &str) -> Result<String> {
+    Ok(import_with(bytes.as_ref(), &flags(line)?)?.rows)
+}
+
 fn import_with(bytes: &[u8], flags: &FileFlags) -> Result<Imported> {
     let mut temporary = tempfile::NamedTempFile::new()?;
     temporary.write_all(bytes)?;
@@ -34,7 +45,8 @@ fn import_with(bytes: &[u8], flags: &FileFlags) -> Result<Imported> {
     let definitions: Vec<&str> = definitions.map(|it| it.trim_end_matches(',')).collect();
     let column = |(name, sql_type): (&str, &str)| Column {
         name: name.to_owned(),
-        sql_type: sql_type.replace("timestamptz", "timestamp with time zone"),
+        sql_type: sql_type.replace("tz", " with time zone"),
+        fields: Vec::new(),
         is_generated: false,
         is_required: false,
     };
@@ -220,5 +232,130 @@ fn parquet_lists_and_timestamps_are_assembled() -> Result<()> {
     let imported = import(writer.into_inner()?)?;
     assert_eq!(imported.columns, "at timestamptz, v vector(2)");
     assert_eq!(imported.rows, "1970-01-01 00:00:00.000001+00:00|\\N\n\\N|[0.1,2.0]\n");
+    Ok(())
+}
+
+#[test]
+fn money_and_array_elements_follow_the_flags() -> Result<()> {
+    let file = "amount;days\n1,50;[\"01/02/03\"]\n";
+    let types = "--type amount=money --type days=date[]";
+    assert_eq!(rows_with(file, &format!("{types} --date-order dmy"))?, "1.50|{\"2003-02-01\"}\n");
+    assert!(rows_with(file, types).is_err_and(|it| it.to_string().contains("--date-order")));
+    Ok(())
+}
+
+#[test]
+fn columns_with_different_decimal_separators_need_a_flag() -> Result<()> {
+    let file = "sizes,weight\n\"1,2\",1.250\n";
+    assert_refused(file, "--decimal");
+    assert_refused("sizes;weight\n1,2;1.25\n", "--decimal");
+    assert_eq!(rows_with(file, "--decimal point")?, "1,2|1.250\n");
+    assert_eq!(rows_with(file, "--type sizes=text")?, "1,2|1.250\n");
+    assert_eq!(rows_with(file, "--ignore sizes")?, "1.250\n");
+    Ok(())
+}
+
+#[test]
+fn header_that_could_be_a_title_or_a_comment_needs_a_flag() -> Result<()> {
+    let unnamed = "name,\nRome,Italy\nOslo,Norway\n";
+    assert_refused(unnamed, "--skip-lines 0 or --skip-lines 1");
+    assert_eq!(rows_with(unnamed, "--skip-lines 0")?, "Rome|Italy\nOslo|Norway\n");
+    assert_refused("# a, b\n# c, d\nid,name\nx,y\n", "--skip-lines 0 or --skip-lines 2");
+    assert_eq!(import("# x,y\n1,2\n")?.columns, "x bigint, y bigint");
+    assert_eq!(import("Cities,\n\nname,country\nRome,Italy\n")?.rows, "Rome|Italy\n");
+    Ok(())
+}
+
+#[test]
+fn stray_quotes_that_join_rows_need_a_flag() -> Result<()> {
+    let file = "id,title,year\n1,\"Heroes,1977\n2,Single 12\",1980\n";
+    assert_refused(file, "--no-quotes");
+    assert_refused(file.replace(',', "\t"), "--no-quotes");
+    assert_eq!(rows_with(file, "--no-quotes")?.lines().count(), 2);
+    assert_eq!(rows_with(file, "--quotes")?.lines().count(), 1);
+    assert_eq!(import("id,address\n1,\"Main St\nRome, Italy\"\n")?.rows.lines().count(), 1);
+    Ok(())
+}
+
+#[test]
+fn other_values_of_a_column_separate_codes_from_quantities() -> Result<()> {
+    for (values, sql_type) in [
+        ("1e5\n2.5", "numeric"),
+        ("12E3\n4711", "text"),
+        ("+1\n-2", "bigint"),
+        ("+1\n+49", "text"),
+        ("+4930123456\n-1", "text"),
+        ("9:00:00\n10:30:00", "time"),
+        ("09:00-12:00", "text"),
+        ("2024.1.2\n2022.10.10", "text"),
+        ("2024.01.02", "date"),
+    ] {
+        assert_eq!(import(format!("v\n{values}\n"))?.columns, format!("v {sql_type}"), "{values}");
+    }
+    Ok(())
+}
+
+#[test]
+fn json_envelope_needs_the_key_of_its_array() -> Result<()> {
+    let file = r#"{"s":"[\"{","result":{"x":[1],"items":[{"id":1},{"id":2}]},"n":2}"#;
+    for file in [file.to_owned(), file.replace(":[", ":[\n"), file.replace(',', ",\n")] {
+        assert_refused(&file, "--json-array \"result.items\"");
+        assert_eq!(rows_with(&file, "--json-array result.items")?, "1\n2\n");
+        assert_eq!(rows_with(&file, "--format jsonl")?.lines().count(), 1);
+        assert!(rows_with(&file, "--json-array items").is_err());
+        assert!(rows_with(&file[..file.len() - 1], "--json-array result.items").is_err());
+    }
+    Ok(())
+}
+
+#[test]
+fn names_keep_their_marks_and_avoid_system_columns() -> Result<()> {
+    assert_eq!(import("क्षेत्र,ชื่อ,XMin\na,b,c\n")?.columns, "क्षेत्र text, ชื่อ text, xmin_ text");
+    Ok(())
+}
+
+#[test]
+fn parquet_files_of_other_writers_keep_their_values() -> Result<()> {
+    let lists = import(include_bytes!("../../testdata/lists.parquet"))?;
+    let columns = "tags text[], ids bigint[], f64 vector(2), dec numeric(10,2)[], i8 integer";
+    assert_eq!(lists.columns, columns);
+    assert!(lists.rows.contains("|{\"1234567.89\"}|"), "{lists:?}");
+    let arrow = import(include_bytes!("../../testdata/arrow-types.parquet"))?;
+    assert_eq!(arrow.columns, "month text, day date, wait interval, laps interval[], fine text");
+    let row = "2024-01|2024-01-02|00:01:30|{\"-00:00:01.5\",NULL}|00:00:00.000000001\n";
+    assert_eq!(arrow.rows, row);
+    let infinite = import(include_bytes!("../../testdata/infinity.parquet"))?;
+    assert!(infinite.rows.starts_with("infinity|infinity\n"));
+    assert_refused(include_bytes!("../../testdata/bad-checksum.parquet"), "checksum");
+    let variant = include_bytes!("../../testdata/variant.parquet");
+    assert_refused(variant, "--ignore v");
+    assert_eq!(rows_with(variant, "--ignore v")?, "1\n");
+    Ok(())
+}
+
+#[test]
+fn parquet_legacy_annotations_follow_the_specification() -> Result<()> {
+    use parquet::{
+        data_type::Int32Type, file::writer::SerializedFileWriter,
+        schema::parser::parse_message_type,
+    };
+    let schema = parse_message_type(
+        "message m {
+            optional int32 at (TIME_MILLIS);
+            required group m (MAP_KEY_VALUE) {
+                repeated group map { required int32 key; required int32 value; }
+            }
+            required group l (LIST) { repeated group element { repeated int32 n; } }
+        }",
+    )?;
+    let mut writer = SerializedFileWriter::new(Vec::new(), schema.into(), Default::default())?;
+    let mut group = writer.next_row_group()?;
+    for (value, level) in [(1000, 1), (1, 1), (2, 1), (3, 2)] {
+        let Some(mut column) = group.next_column()? else { break };
+        column.typed::<Int32Type>().write_batch(&[value], Some(&[level]), Some(&[0]))?;
+        column.close()?;
+    }
+    group.close()?;
+    assert_eq!(import(writer.into_inner()?)?.rows, "00:00:01+00:00|{\"1\":2}|[{\"n\":[3]}]\n");
     Ok(())
 }

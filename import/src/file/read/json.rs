@@ -8,9 +8,10 @@ use serde_json::Value;
 
 use super::{
     COLUMNS_MAX, Cell, Header, Kind, RECORD_BYTES_MAX, Reader, Record,
+    envelope::Envelope,
     lines::{BYTE_ORDER_MARK, Lines, content},
 };
-use crate::sql::shown;
+use crate::{options::FileFlags, sql::shown};
 
 /// Keys stay in memory for the whole file.
 const KEY_BYTES_MAX: usize = 4096;
@@ -24,18 +25,42 @@ pub fn is_json(path: &Path, start: &str) -> bool {
         || ["{\"", "{}", "[{"].contains(&first.as_str())
 }
 
+/// The position of the rows in a file.
+#[derive(PartialEq)]
+pub enum Framing {
+    /// A flag or the extension declares JSON Lines.
+    Lines,
+    /// The rows are in the array with these keys.
+    Array(String),
+    Unknown,
+}
+
+impl Framing {
+    pub fn of(path: &Path, flags: &FileFlags) -> Framing {
+        let name = path.to_string_lossy().to_lowercase();
+        let is_lines =
+            [".jsonl", ".ndjson"].iter().any(|it| name.trim_end_matches(".gz").ends_with(it));
+        match &flags.json_array {
+            Some(keys) => Framing::Array(keys.clone()),
+            None if is_lines || flags.format.is_some() => Framing::Lines,
+            None => Framing::Unknown,
+        }
+    }
+}
+
 pub struct Objects {
     lines: Lines,
     /// True if each line is one record, so that a malformed record cannot affect the next.
     is_line_based: bool,
     /// True between the brackets of an array of records.
     is_in_array: bool,
+    envelope: Option<Envelope>,
     headers: Vec<Header>,
     positions: HashMap<String, usize>,
 }
 
 impl Objects {
-    pub fn new(mut lines: Lines) -> Result<Objects> {
+    pub fn new(mut lines: Lines, framing: &Framing) -> Result<Objects> {
         if lines.buffered()?.starts_with(BYTE_ORDER_MARK) {
             for _ in BYTE_ORDER_MARK {
                 lines.byte()?;
@@ -44,9 +69,20 @@ impl Objects {
         while lines.peek()?.is_some_and(|it| it.is_ascii_whitespace()) {
             lines.byte()?;
         }
-        let is_line_based = !matches!(lines.buffered()?, [b'[', ..] | [b'{', b'\r' | b'\n', ..]);
+        let envelope =
+            if let Framing::Array(keys) = framing { Some(Envelope::new(keys)) } else { None };
+        let start = lines.buffered()?;
+        let (first, rest) = start.split_at(memchr::memchr2(b'\r', b'\n', start).unwrap_or(0));
+        let is_continued = match first.trim_ascii_end() {
+            [b'{'] | [.., b'['] => true,
+            [.., b'{' | b','] => {
+                *framing == Framing::Unknown || !rest.trim_ascii_start().starts_with(b"{")
+            }
+            _ => false,
+        };
+        let is_line_based = envelope.is_none() && !start.starts_with(b"[") && !is_continued;
         let (headers, positions) = Default::default();
-        Ok(Objects { lines, is_line_based, is_in_array: false, headers, positions })
+        Ok(Objects { lines, is_line_based, is_in_array: false, envelope, headers, positions })
     }
 
     fn next_line(&mut self) -> Result<Option<(u64, Vec<u8>)>> {
@@ -65,6 +101,9 @@ impl Objects {
     /// Returns the text from the next opening brace to its closing brace.
     fn next_braces(&mut self) -> Result<Option<(u64, Vec<u8>)>> {
         loop {
+            if let (Some(envelope), false) = (&mut self.envelope, self.is_in_array) {
+                self.is_in_array = envelope.enter(&mut self.lines)?;
+            }
             match self.lines.byte()? {
                 None if self.is_in_array => bail!("the file ends inside a JSON array"),
                 None => return Ok(None),
@@ -105,7 +144,7 @@ impl Objects {
         ensure!(position < COLUMNS_MAX, "line {line} exceeds the limit of {COLUMNS_MAX} keys");
         ensure!(key.len() <= KEY_BYTES_MAX, "a key on line {line} exceeds {KEY_BYTES_MAX} bytes");
         self.positions.insert(key.to_owned(), position);
-        self.headers.push(Header { name: key.to_owned(), declared: None });
+        self.headers.push(Header { name: key.to_owned(), ..Header::default() });
         Ok(position)
     }
 

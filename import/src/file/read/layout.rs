@@ -39,6 +39,8 @@ pub struct Layout {
     pub headers: Vec<Header>,
     /// True if a space follows each delimiter.
     pub is_padded: bool,
+    /// True if a quoted field may contain lines that look like rows.
+    pub trusts_quotes: bool,
     pub nulls: Vec<String>,
 }
 
@@ -88,7 +90,7 @@ impl Sample {
             let fields = row.fields();
             let is_one_cell = !fields.is_empty() && fields[1..].iter().all(Field::is_blank);
             let is_narrow = !fields.is_empty() && fields.len() * 2 <= self.width;
-            let is_comment = row.raw.starts_with(b"#") && fields.len() != self.width;
+            let is_comment = is_comment(row) && fields.len() != self.width;
             is_comment || (self.width > 1 && (is_one_cell || is_narrow))
         };
         let n = self.rows.iter().take_while(is_title).count();
@@ -150,25 +152,77 @@ fn best_sample(open: impl Fn() -> Result<Lines>, flags: &CsvFlags) -> Result<Sam
     Ok(samples.swap_remove(0))
 }
 
-/// Fails if the first row looks like data, or the second row like a part of the header.
-fn check_header(rows: &[Row], flags: &CsvFlags) -> Result<()> {
-    let cite =
-        |row: &Row| format!("line {} ({})", row.line, shown(&String::from_utf8_lossy(&row.raw)));
-    let [first, rest @ ..] = rows else { return Ok(()) };
+fn cite(row: &Row) -> String {
+    format!("line {} ({})", row.line, shown(&String::from_utf8_lossy(&row.raw)))
+}
+
+fn is_comment(row: &Row) -> bool {
+    ["#", "//", "-- "].iter().any(|it| row.raw.starts_with(it.as_bytes()))
+}
+
+fn is_data(row: &Row) -> bool {
     // Years are common as the names of later columns.
     let is_year = |it: &Field| matches!(it.text.trim().parse(), Ok(1900..=2100));
-    let mut names = first.fields().iter().enumerate();
+    row.fields().iter().enumerate().any(|(at, it)| is_value(it) && (at == 0 || !is_year(it)))
+}
+
+fn is_missing(field: &Field) -> bool {
+    MISSING.contains(&field.text.trim().to_lowercase().as_str())
+}
+
+/// True if the first row has a word above a column of numbers or dates.
+fn names_values(rows: &[Row]) -> bool {
+    let [first, data @ ..] = rows else { return false };
+    first.fields().iter().enumerate().any(|(at, name)| {
+        let below =
+            || data.iter().filter_map(|it| it.fields().get(at)).filter(|it| !is_missing(it));
+        !is_value(name)
+            && !is_missing(name)
+            && below().filter(|it| is_value(it)).count() * 2 > below().count()
+    })
+}
+
+/// Fails if the last title could be a header with unnamed columns, or the header a comment.
+fn check_titles(titles: &[Row], rows: &[Row]) -> Result<()> {
+    let [header, rest @ ..] = rows else { return Ok(()) };
+    let doubt = |upper: &Row, lower: &Row| {
+        bail!(
+            "the header could be {} or {}: use --skip-lines {} or --skip-lines {}",
+            cite(upper),
+            cite(lower),
+            upper.line - 1,
+            lower.line - 1
+        )
+    };
+    // `#` alone names a column of row numbers.
+    let is_marked =
+        |row: &Row| is_comment(row) && row.fields().first().is_some_and(|it| it.text != "#");
+    if is_marked(header)
+        && let Some(next) = rest.iter().find(|it| !is_marked(it))
+        && !is_data(next)
+    {
+        return doubt(header, next);
+    }
+    let Some(title) = titles.last().filter(|it| !is_comment(it)) else { return Ok(()) };
+    let spacing = rest.first().map_or(1, |it| it.line - header.line);
+    let is_apart = header.line - title.line > spacing;
+    let is_wide = title.fields().len() + 1 >= header.fields().len();
+    if is_wide && !is_apart && !names_values(rows) { doubt(title, header) } else { Ok(()) }
+}
+
+/// Fails if the first row looks like data, or the second row like a part of the header.
+fn check_header(rows: &[Row], flags: &CsvFlags) -> Result<()> {
+    let [first, rest @ ..] = rows else { return Ok(()) };
     ensure!(
-        !names.any(|(at, it)| is_value(it) && (at == 0 || !is_year(it))),
+        !is_data(first),
         "{} looks like data, not like column names: use --no-header, --header-rows 1 or \
          --skip-lines",
         cite(first)
     );
     let [second, data @ ..] = rest else { return Ok(()) };
     let is_label = |(at, field): (usize, &Field)| {
-        let is_missing = MISSING.contains(&field.text.trim().to_lowercase().as_str());
         let is_above_values = data.iter().all(|row| row.fields().get(at).is_some_and(is_value));
-        is_above_values && !is_missing && !flags.null.contains(&field.text)
+        is_above_values && !is_missing(field) && !flags.null.contains(&field.text)
     };
     let fields = second.fields();
     ensure!(
@@ -216,6 +270,9 @@ impl Layout {
             counted(fields.len() as u64, "field"),
             sample.width
         );
+        if has_header && flags.skip_lines.is_none() {
+            check_titles(titles, rows)?;
+        }
         if has_header && flags.header_rows.is_none() {
             check_header(rows, flags)?;
         }
@@ -241,8 +298,12 @@ impl Layout {
             first_line: line,
             header_rows: flags.header_rows.unwrap_or(has_header.into()),
             footer_rows: flags.footer_rows,
-            headers: fields.iter().map(|it| Header { name: name(it), declared: None }).collect(),
+            headers: fields
+                .iter()
+                .map(|it| Header { name: name(it), ..Header::default() })
+                .collect(),
             is_padded,
+            trusts_quotes: flags.quotes,
             nulls: if flags.null.is_empty() { vec![String::new()] } else { flags.null.clone() },
         })
     }

@@ -2,6 +2,7 @@
 
 mod csv;
 mod encoding;
+mod envelope;
 mod input;
 mod json;
 mod layout;
@@ -14,6 +15,7 @@ use std::{io::Read, path::Path};
 use anyhow::{Result, bail, ensure};
 use encoding_rs::Encoding;
 
+pub use self::json::cell as json_cell;
 use self::{input::Input, layout::Layout, lines::Lines};
 use crate::{
     options::{CsvFlags, FileFlags, Format},
@@ -66,11 +68,20 @@ pub struct Record {
     pub cells: Result<Vec<Cell>, String>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Header {
     pub name: String,
     /// The SQL type, if the file declares one.
     pub declared: Option<String>,
+    /// The name of a type in the column that SQL lacks.
+    pub foreign: Option<Foreign>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Foreign {
+    /// The stored values are usable without the type.
+    Raw(&'static str),
+    Unreadable(&'static str),
 }
 
 pub trait Reader: Send {
@@ -93,7 +104,7 @@ pub struct Source {
 
 enum Shape {
     Csv(&'static Encoding, Layout),
-    Json(&'static Encoding),
+    Json(&'static Encoding, json::Framing),
     Parquet,
 }
 
@@ -106,11 +117,15 @@ impl Source {
         ensure!(!start.is_empty(), "the file is empty");
         let has_csv_flags = flags.csv != CsvFlags::default();
         let only_csv = "--delimiter, --skip-lines, --header-rows, --footer-rows, --no-header, \
-                        --no-quotes and --null apply only to CSV";
+                        --quotes, --no-quotes and --null apply only to CSV";
+        let only_json = "--json-array applies only to JSON";
         if flags.format.map_or(start.starts_with(b"PAR1"), |it| it == Format::Parquet) {
             ensure!(!has_csv_flags, only_csv);
+            ensure!(flags.json_array.is_none(), only_json);
             ensure!(flags.encoding.is_none(), "--encoding does not apply to Parquet");
-            return Ok(Source { input: input.uncompressed()?, shape: Shape::Parquet });
+            let input = input.uncompressed()?;
+            notes.extend(parquet::Rows::new(input.file()?, Progress::hidden())?.note);
+            return Ok(Source { input, shape: Shape::Parquet });
         }
         refuse_other_formats(&start)?;
         let encoding = encoding::choose(&input, &start, flags.encoding.as_deref(), notes)?;
@@ -118,8 +133,14 @@ impl Source {
         let is_json = || json::is_json(path, &encoding.decode(&start).0);
         let shape = if flags.format.map_or_else(is_json, |it| it == Format::Jsonl) {
             ensure!(!has_csv_flags, only_csv);
-            Shape::Json(encoding)
+            let framing = json::Framing::of(path, flags);
+            let is_object = encoding.decode(&start).0.trim_start().starts_with('{');
+            if framing == json::Framing::Unknown && is_object {
+                envelope::check(&mut json::Objects::new(lines()?, &framing)?, notes)?;
+            }
+            Shape::Json(encoding, framing)
         } else {
+            ensure!(flags.json_array.is_none(), only_json);
             Shape::Csv(encoding, Layout::detect(lines, &flags.csv, notes)?)
         };
         Ok(Source { input, shape })
@@ -136,9 +157,10 @@ impl Source {
                 let lines = Source::lines(&self.input, encoding, progress)?;
                 Box::new(table::Table::new(layout.clone(), lines)?)
             }
-            Shape::Json(encoding) => {
-                Box::new(json::Objects::new(Source::lines(&self.input, encoding, progress)?)?)
-            }
+            Shape::Json(encoding, framing) => Box::new(json::Objects::new(
+                Source::lines(&self.input, encoding, progress)?,
+                framing,
+            )?),
             Shape::Parquet => Box::new(parquet::Rows::new(self.input.file()?, progress)?),
         })
     }

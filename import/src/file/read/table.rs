@@ -38,6 +38,12 @@ impl Table {
     /// Returns the next row that is not empty.
     fn read(&mut self) -> Result<Option<Row>> {
         while let Some(row) = self.layout.dialect.read(&mut self.lines)? {
+            ensure!(
+                self.layout.trusts_quotes || !self.layout.hides_rows(&row),
+                "a quoted field on line {} contains lines that look like rows: --no-quotes loads \
+                 them as rows, and --quotes as one value",
+                row.line
+            );
             // DOS programs end a file with Ctrl-Z.
             if !row.is_empty() && row.raw != b"\x1a" {
                 return Ok(Some(row));
@@ -90,6 +96,27 @@ fn is_total(row: &Row) -> bool {
 }
 
 impl Layout {
+    /// True if the row has several lines, and each would be a complete row without quoting.
+    fn hides_rows(&self, row: &Row) -> bool {
+        if self.headers.len() < 2 || memchr::memchr2(b'\n', b'\r', &row.raw).is_none() {
+            return false;
+        }
+        let (text, delimiter) =
+            (String::from_utf8_lossy(&row.raw), char::from(self.dialect.delimiter));
+        let mut lines = text.split(['\n', '\r']).filter(|it| !it.is_empty());
+        if lines.clone().any(|it| it.split(delimiter).count() != self.headers.len()) {
+            return false;
+        }
+        // Prose contains commas and semicolons, so the lines must also have their numbers aligned.
+        let values = |line: &str| -> Vec<bool> {
+            line.split(delimiter)
+                .map(|it| is_value(&Field { text: it.into(), is_quoted: false }))
+                .collect()
+        };
+        let first = values(lines.next().unwrap_or_default());
+        !",; ".contains(delimiter) || (first.contains(&true) && lines.all(|it| values(it) == first))
+    }
+
     fn cells(&self, mut fields: Vec<Field>) -> Result<Vec<Cell>, String> {
         let (n, width) = (fields.len(), self.headers.len());
         // A delimiter at the end of the header or of the row adds no value.

@@ -80,6 +80,15 @@ pub fn parse_time(text: &str) -> Option<Time<'_>> {
     rest.time().filter(|_| rest.0.is_empty())
 }
 
+/// Returns the digits of the fraction of a second in an interval, without trailing zeros.
+pub fn interval_digits(text: &str) -> usize {
+    let Some((before, after)) = text.rsplit_once('.') else { return 0 };
+    let mut rest = Cursor(after);
+    let (fraction, unit) = (rest.digits(), rest.0.trim_start());
+    let is_seconds = before.contains(':') || unit.is_empty() || unit.starts_with(['s', 'S']);
+    if is_seconds { fraction.trim_end_matches('0').len() } else { 0 }
+}
+
 /// The text that is not yet parsed.
 struct Cursor<'a>(&'a str);
 

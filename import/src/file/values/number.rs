@@ -77,6 +77,28 @@ pub fn is_finite(text: &str) -> bool {
     !NOT_FINITE.contains(&text)
 }
 
+/// True if a parsed number has more digits than a 32-bit float stores.
+pub fn exceeds_real(number: &str) -> bool {
+    number.parse::<f64>().is_ok_and(|wide| {
+        let narrow = wide as f32;
+        wide.is_finite() && f64::from(narrow) != wide && narrow.to_string().parse() != Ok(wide)
+    })
+}
+
+/// True if a parsed number has more than the 17 digits that identify a 64-bit float.
+pub fn exceeds_double(number: &str) -> bool {
+    let digits = split(number, &['e', 'E']).0.trim_matches(['-', '0', '.']);
+    digits.bytes().filter(u8::is_ascii_digit).count() > 17
+}
+
+/// Removes the currency symbol of the type `money`.
+pub fn without_symbol(text: &str) -> Cow<'_, str> {
+    match text.split_once('$') {
+        Some((before, after)) => [before.trim(), after.trim()].concat().into(),
+        None => text.into(),
+    }
+}
+
 /// Returns the decimal places that a parsed number needs. Trailing zeros do not count, so the
 /// result for 1200 is -2.
 pub fn places(number: &str) -> i64 {

@@ -27,11 +27,7 @@ pub fn parse(text: &str) -> Option<List> {
 
 /// True if an element has more digits than the 32-bit floats of a vector store.
 pub fn is_rounded(text: &str) -> bool {
-    let is_rounded = |wide: f64| {
-        let narrow = wide as f32;
-        f64::from(narrow) != wide && narrow.to_string().parse() != Ok(wide)
-    };
-    elements(text).is_some_and(|mut all| all.any(|it| it.parse().is_ok_and(is_rounded)))
+    elements(text).is_some_and(|mut all| all.any(super::number::exceeds_real))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! The library's row reader cuts INT96 timestamps to milliseconds and panics on some types, so rows
 //! are assembled here from its column readers.
 
+mod arrow_types;
 mod leaf;
 mod nested;
 mod scalar;
@@ -29,6 +30,8 @@ const FOOTER_BYTES_MAX: u32 = 256 << 20;
 const LEAVES_MAX: usize = 10_000;
 
 pub struct Rows {
+    /// Reports metadata that could not be used.
+    pub note: Option<String>,
     file: SerializedFileReader<File>,
     headers: Vec<Header>,
     columns: Vec<Node>,
@@ -77,9 +80,20 @@ impl Rows {
         let fields = schema.root_schema().get_fields();
         ensure!(fields.len() <= COLUMNS_MAX, "the file has more than {COLUMNS_MAX} columns");
         ensure!(schema.num_columns() <= LEAVES_MAX, "the file has more than {LEAVES_MAX} fields");
-        let columns = Node::columns(fields)?;
-        let header = |it: &Node| Header { name: it.name.clone(), declared: it.sql_type() };
+        let arrow_types = guarded(|| arrow_types::read(file.metadata().file_metadata()));
+        let note = arrow_types.as_ref().err().map(|error| {
+            format!(
+                "could not use the file's Arrow schema ({error}), so durations are read as integers"
+            )
+        });
+        let columns = Node::columns(fields, &arrow_types.unwrap_or_default())?;
+        let header = |it: &Node| Header {
+            name: it.name.clone(),
+            declared: it.sql_type(),
+            foreign: it.foreign,
+        };
         Ok(Rows {
+            note,
             headers: columns.iter().map(header).collect(),
             file,
             columns,

@@ -4,14 +4,14 @@ use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use parquet::{
-    basic::{ConvertedType, Repetition},
+    basic::{ConvertedType, LogicalType, Repetition},
     schema::types::{Type, TypePtr},
 };
 use serde_json::Value;
 
 use super::{leaf::Leaf, scalar::Scalar};
 use crate::{
-    file::read::{Cell, Kind, RECORD_BYTES_MAX, json},
+    file::read::{Cell, Foreign, Kind, RECORD_BYTES_MAX, json},
     sql::shown,
 };
 
@@ -21,6 +21,7 @@ const DEPTH_MAX: usize = 128;
 /// A field of the schema.
 pub struct Node {
     pub name: String,
+    pub foreign: Option<Foreign>,
     repetition: Repetition,
     /// The definition level from which the field is present.
     defined_at: i16,
@@ -46,19 +47,25 @@ struct Parent {
     repeated_at: i16,
     depth: usize,
     is_list: bool,
+    is_map: bool,
 }
 
 impl Node {
-    pub fn columns(fields: &[TypePtr]) -> Result<Vec<Node>> {
+    pub fn columns(fields: &[TypePtr], arrow_types: &[Option<Scalar>]) -> Result<Vec<Node>> {
         let mut n_leaves = 0;
         let column = |field: &TypePtr| {
-            Node::new(field, Parent::default(), &mut n_leaves)
+            Node::new(field, Parent::default(), arrow_types, &mut n_leaves)
                 .with_context(|| format!("could not read column {}", shown(field.name())))
         };
         fields.iter().map(column).collect()
     }
 
-    fn new(field: &Type, parent: Parent, n_leaves: &mut usize) -> Result<Node> {
+    fn new(
+        field: &Type,
+        parent: Parent,
+        arrow_types: &[Option<Scalar>],
+        n_leaves: &mut usize,
+    ) -> Result<Node> {
         ensure!(parent.depth < DEPTH_MAX, "it has more than {DEPTH_MAX} levels of nesting");
         let info = field.get_basic_info();
         let repetition =
@@ -68,20 +75,41 @@ impl Node {
             repeated_at: parent.repeated_at + i16::from(repetition == Repetition::REPEATED),
             depth: parent.depth + 1,
             is_list: info.converted_type() == ConvertedType::LIST,
+            // Older writers put the annotation of the entries on the map.
+            is_map: info.converted_type() == ConvertedType::MAP
+                || (info.converted_type() == ConvertedType::MAP_KEY_VALUE && !parent.is_map),
+        };
+        let mut foreign = match info.logical_type_ref() {
+            Some(LogicalType::Variant(_)) => Some(Foreign::Unreadable("VARIANT")),
+            Some(LogicalType::Geometry(_)) => Some(Foreign::Raw("GEOMETRY (WKB)")),
+            Some(LogicalType::Geography(_)) => Some(Foreign::Raw("GEOGRAPHY (WKB)")),
+            Some(LogicalType::_Unknown { .. }) => Some(Foreign::Raw("an unknown Parquet type")),
+            _ => None,
         };
         let first_leaf = *n_leaves;
         let shape = if field.is_primitive() {
             *n_leaves += 1;
-            Shape::Scalar(Scalar::of(field)?)
+            let scalar = match (Scalar::of(field)?, arrow_types.get(first_leaf)) {
+                (Scalar::Plain("integer" | "bigint"), Some(Some(meaning))) => *meaning,
+                (scalar, _) => scalar,
+            };
+            if matches!(scalar, Scalar::OtherPeriod) {
+                foreign = Some(Foreign::Unreadable("pandas periods of an unusual frequency"));
+            }
+            Shape::Scalar(scalar)
         } else {
-            let children = field.get_fields().iter().map(|it| Node::new(it, own, n_leaves));
+            let children =
+                field.get_fields().iter().map(|it| Node::new(it, own, arrow_types, n_leaves));
             let mut children = children.collect::<Result<Vec<_>>>()?;
             ensure!(!children.is_empty(), "it has a group without fields");
-            // In the lists of older writers, a group with such a name is the element itself.
-            let is_element = field.name() == "array" || field.name().ends_with("_tuple");
-            let is_map = info.converted_type() == ConvertedType::MAP;
+            let all = children.iter().filter_map(|it| it.foreign).chain(foreign);
+            foreign = all.max_by_key(|it| matches!(it, Foreign::Unreadable(_)));
+            // In the lists of older writers, such a group is the element itself.
+            let is_element = field.name() == "array"
+                || field.name().ends_with("_tuple")
+                || children[0].repetition == Repetition::REPEATED;
             match children.len() {
-                1 if is_map => Shape::Map(Box::new(children.remove(0))),
+                1 if own.is_map => Shape::Map(Box::new(children.remove(0))),
                 1 if own.is_list || (parent.is_list && !is_element) => {
                     Shape::Wrapper(Box::new(children.remove(0)))
                 }
@@ -90,7 +118,7 @@ impl Node {
         };
         let Parent { defined_at, repeated_at, .. } = own;
         let (name, leaves) = (field.name().to_owned(), first_leaf..*n_leaves);
-        Ok(Node { name, repetition, defined_at, repeated_at, leaves, shape })
+        Ok(Node { name, foreign, repetition, defined_at, repeated_at, leaves, shape })
     }
 
     fn scalar(&self) -> Option<Scalar> {
@@ -100,9 +128,17 @@ impl Node {
         }
     }
 
-    /// Returns the SQL type of a primitive column. The values decide the type of a nested one.
+    /// Returns the SQL type of a primitive column, or of a list of primitive values. The values
+    /// decide the type of other columns.
     pub fn sql_type(&self) -> Option<String> {
-        self.scalar().map(Scalar::sql_type)
+        match (&self.shape, self.repeated_at) {
+            (Shape::Wrapper(child), _) => child.sql_type(),
+            (Shape::Scalar(scalar), 0) => Some(scalar.sql_type()),
+            // An element that is a JSON array would become a second dimension.
+            (Shape::Scalar(Scalar::Json), _) => Some("jsonb".into()),
+            (Shape::Scalar(scalar), 1) => Some(scalar.sql_type() + "[]"),
+            _ => None,
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::file::{
     values::datetime::{Moment, Time},
 };
 
-const NANOS_PER_SECOND: i128 = 1_000_000_000;
+pub const NANOS_PER_SECOND: i128 = 1_000_000_000;
 const NANOS_PER_DAY: i128 = 86_400 * NANOS_PER_SECOND;
 
 /// The Julian day of 1970-01-01.
@@ -58,6 +58,15 @@ pub enum Scalar {
         is_utc: bool,
     },
     Interval,
+    Duration {
+        tick: i128,
+    },
+    /// Years, quarters or months since 1970.
+    Period {
+        per_year: i128,
+    },
+    /// A period of pandas that cannot be read, such as a week or a fiscal quarter.
+    OtherPeriod,
 }
 
 impl Scalar {
@@ -82,8 +91,8 @@ impl Scalar {
             (_, C::JSON) => Scalar::Json,
             (_, C::DATE) => Scalar::Date,
             (_, C::INTERVAL) => Scalar::Interval,
-            (_, C::TIME_MILLIS) => Scalar::Time { tick: 1_000_000, is_utc: false },
-            (_, C::TIME_MICROS) => Scalar::Time { tick: 1000, is_utc: false },
+            (_, C::TIME_MILLIS) => Scalar::Time { tick: 1_000_000, is_utc: true },
+            (_, C::TIME_MICROS) => Scalar::Time { tick: 1000, is_utc: true },
             (_, C::TIMESTAMP_MILLIS) => Scalar::Timestamp { tick: 1_000_000, is_utc: true },
             (_, C::TIMESTAMP_MICROS) => Scalar::Timestamp { tick: 1000, is_utc: true },
             (_, C::UINT_32) => Scalar::Unsigned("bigint"),
@@ -110,7 +119,7 @@ impl Scalar {
             Scalar::Decimal { precision, scale } => return format!("numeric({precision},{scale})"),
             Scalar::Plain(name) | Scalar::Unsigned(name) => name,
             Scalar::Half => "real",
-            Scalar::Text => "text",
+            Scalar::Text | Scalar::Period { .. } | Scalar::OtherPeriod => "text",
             Scalar::Json => "jsonb",
             Scalar::Uuid => "uuid",
             Scalar::Date => "date",
@@ -118,7 +127,7 @@ impl Scalar {
             Scalar::Time { .. } => "time",
             Scalar::Timestamp { is_utc: true, .. } => "timestamptz",
             Scalar::Timestamp { .. } => "timestamp",
-            Scalar::Interval => "interval",
+            Scalar::Interval | Scalar::Duration { .. } => "interval",
         }
         .to_owned()
     }
@@ -142,8 +151,19 @@ impl Scalar {
     }
 
     fn integer(self, n: i128) -> Result<(Kind, String)> {
+        let infinity = || Ok((Kind::String, if n < 0 { "-infinity" } else { "infinity" }.into()));
         let (nanos, is_utc) = match self {
             Scalar::Decimal { scale, .. } => return Ok((Kind::Number, decimal(n.into(), scale))),
+            Scalar::Duration { tick } => return Ok((Kind::String, duration(n * tick))),
+            Scalar::Period { per_year } => return Ok((Kind::String, period(n, per_year))),
+            // DuckDB writes infinity as the largest integer. In nanoseconds, that is a valid time.
+            Scalar::Date if n.abs() == i128::from(i32::MAX) => return infinity(),
+            Scalar::Timestamp { tick: 2.., .. } if n.abs() == i128::from(i64::MAX) => {
+                return infinity();
+            }
+            Scalar::Time { tick, is_utc: false } if n * tick == NANOS_PER_DAY => {
+                return Ok((Kind::String, "24:00:00".into()));
+            }
             Scalar::Date => (n * NANOS_PER_DAY, false),
             Scalar::Time { tick, is_utc } | Scalar::Timestamp { tick, is_utc } => {
                 (n * tick, is_utc)
@@ -200,6 +220,23 @@ impl Scalar {
     }
 }
 
+fn duration(nanos: i128) -> String {
+    let (sign, seconds) = (if nanos < 0 { "-" } else { "" }, nanos.abs() / NANOS_PER_SECOND);
+    let fraction = format!(".{:09}", nanos.abs() % NANOS_PER_SECOND);
+    let fraction = fraction.trim_end_matches(['0', '.']);
+    format!("{sign}{:02}:{:02}:{:02}{fraction}", seconds / 3600, seconds / 60 % 60, seconds % 60)
+}
+
+/// Returns a period as pandas prints it.
+fn period(n: i128, per_year: i128) -> String {
+    let (year, part) = (1970 + n.div_euclid(per_year), 1 + n.rem_euclid(per_year));
+    match per_year {
+        1 => year.to_string(),
+        4 => format!("{year}Q{part}"),
+        _ => format!("{year}-{part:02}"),
+    }
+}
+
 fn decimal(unscaled: BigInt, scale: i32) -> String {
     let scale = scale.unsigned_abs() as usize;
     let sign = if unscaled < BigInt::ZERO { "-" } else { "" };
@@ -222,7 +259,8 @@ mod tests {
         assert_eq!(text(nanos, Physical::Int64(-1))?, "1969-12-31 23:59:59.999999999+00:00");
         let legacy = Physical::Int96(vec![1000, 0, 2_440_589].into());
         assert_eq!(text(nanos, legacy)?, "1970-01-02 00:00:00.000001+00:00");
-        assert!(text(Scalar::Date, Physical::Int32(i32::MAX)).is_err());
+        assert!(text(Scalar::Date, Physical::Int32(i32::MAX - 1)).is_err());
+        assert_eq!(text(Scalar::Date, Physical::Int32(-i32::MAX))?, "-infinity");
         Ok(())
     }
 }
