@@ -99,8 +99,9 @@ async fn copy(
     } else {
         format!("({})", table.columns.join(", "))
     };
+    let from = table.source_rows();
     let (read, write) = (
-        format!("COPY {} {list} TO STDOUT", table.quoted),
+        format!("COPY (SELECT {} FROM {from}) TO STDOUT", table.columns.join(", ")),
         format!("COPY {} {list} FROM STDIN", table.quoted),
     );
     let mut rows = pin!(source.copy_out(&read).await.map_err(server)?);
@@ -130,7 +131,7 @@ async fn copy(
         anyhow::anyhow!(describe(&error))
     })?;
     *state.lock() = State::Committed(n_copied);
-    let (theirs, ours) = tokio::try_join!(count(source, "ONLY", table), count(target, "", table))?;
+    let (theirs, ours) = tokio::try_join!(count(source, &from), count(target, &table.quoted))?;
     *state.lock() = match theirs == ours {
         true => State::Verified(ours),
         false => State::Failed(format!("{}, but the source has {theirs}", counted(ours, "row"))),
@@ -138,7 +139,7 @@ async fn copy(
     Ok(())
 }
 
-async fn count(client: &Client, scope: &str, table: &Relation) -> Result<u64> {
-    let sql = format!("SELECT count(*) FROM {scope} {}", table.quoted);
+async fn count(client: &Client, from: &str) -> Result<u64> {
+    let sql = format!("SELECT count(*) FROM {from}");
     Ok(client.query_one(&sql, &[]).await.map_err(server)?.try_get::<_, i64>(0)?.unsigned_abs())
 }

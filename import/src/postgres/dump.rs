@@ -10,13 +10,26 @@ use super::url::Origin;
 /// The definitions are held in memory. 100,000 tables take about 100 MB.
 const DUMP_BYTES_MAX: u64 = 1 << 30;
 
+/// The OIDs of a catalog and of a row in it, in the source.
+pub type Id = (u32, u32);
+
+const PG_CLASS: u32 = 1259;
+
 /// The statements that define one object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object {
+    /// Identifies the object that the statements define, comment on or protect.
+    pub id: Id,
     /// pg_dump's name for the kind, such as `TABLE` or `FK CONSTRAINT`.
     pub kind: String,
     pub name: String,
     pub sql: String,
+}
+
+impl Object {
+    pub fn new(kind: &str, name: &str, sql: String) -> Object {
+        Object { id: Id::default(), kind: kind.into(), name: name.into(), sql }
+    }
 }
 
 impl std::fmt::Display for Object {
@@ -45,6 +58,8 @@ pub async fn check_version(server: u32) -> Result<()> {
 pub async fn section(origin: &Origin, snapshot: &str, section: &str) -> Result<Vec<Object>> {
     let mut command = Command::new("pg_dump");
     origin.configure(&mut command);
+    // The verbose comments contain the OIDs. `access` reads owners and privileges from the catalog.
+    command.arg("--verbose").env("LC_ALL", "C");
     command.args(["--schema-only", "--no-owner", "--no-privileges", "--no-tablespaces"]);
     command.args([
         "--no-password",
@@ -65,11 +80,9 @@ pub async fn section(origin: &Origin, snapshot: &str, section: &str) -> Result<V
     };
     let (script, output) =
         tokio::try_join!(reading, async { Ok(child.wait_with_output().await?) })?;
-    ensure!(
-        output.status.success(),
-        "pg_dump failed: {}",
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
+    let messages = String::from_utf8_lossy(&output.stderr);
+    let error = &messages[messages.find("pg_dump: error").unwrap_or(0)..];
+    ensure!(output.status.success(), "pg_dump failed: {}", error.trim());
     let is_standard = script.lines().any(|it| it == "SET standard_conforming_strings = on;");
     ensure!(is_standard, "the source must have standard_conforming_strings = on");
     Ok(split(&script))
@@ -79,13 +92,18 @@ pub async fn section(origin: &Origin, snapshot: &str, section: &str) -> Result<V
 /// never taken for such a comment.
 fn split(script: &str) -> Vec<Object> {
     let mut objects: Vec<Object> = Vec::new();
-    let mut rest = script;
-    while !rest.is_empty() {
-        let (line, after) = rest.split_at(line_length(rest));
-        rest = after;
+    let mut id = Id::default();
+    for line in lines(script) {
         // Commands of psql, and settings for storage that CortexDB does not have.
         let is_noise = ["--", "\\", "SET default_"].iter().any(|it| line.starts_with(it));
-        if let Some(object) = heading(line) {
+        if let Some(next) = entry(line) {
+            id = next;
+        } else if let Some(mut object) = heading(line) {
+            object.id = match (object.kind.as_str(), objects.last()) {
+                ("COMMENT", Some(previous)) => previous.id,
+                ("ROW SECURITY", _) => (PG_CLASS, id.1),
+                _ => id,
+            };
             objects.push(object);
         } else if let Some(object) = objects.last_mut().filter(|_| !is_noise) {
             object.sql += line;
@@ -96,12 +114,28 @@ fn split(script: &str) -> Vec<Object> {
     objects
 }
 
+/// Parses `-- TOC entry 215 (class 1259 OID 16390)`.
+fn entry(line: &str) -> Option<Id> {
+    let (_, rest) = line.strip_prefix("-- TOC entry ")?.split_once("(class ")?;
+    let (class, oid) = rest.trim_end().strip_suffix(')')?.split_once(" OID ")?;
+    Some((class.parse().ok()?, oid.parse().ok()?))
+}
+
 fn heading(line: &str) -> Option<Object> {
     let (rest, _) = line.strip_prefix("-- Name: ")?.rsplit_once("; Owner: ")?;
     let (rest, schema) = rest.rsplit_once("; Schema: ")?;
     let (name, kind) = rest.rsplit_once("; Type: ")?;
     let name = if schema == "-" { name.to_owned() } else { format!("{schema}.{name}") };
-    Some(Object { kind: kind.to_owned(), name, sql: String::new() })
+    Some(Object::new(kind, &name, String::new()))
+}
+
+/// Splits SQL after each line break outside quotes.
+pub fn lines(mut sql: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let line;
+        (line, sql) = sql.split_at(line_length(sql));
+        (!line.is_empty()).then_some(line)
+    })
 }
 
 /// Returns the length up to and including the first line break outside quotes.

@@ -1,7 +1,9 @@
 //! Copies a PostgreSQL database: checks its definitions, then copies the rows of one snapshot.
 
+mod access;
 mod copy;
 mod dump;
+mod partitions;
 mod schema;
 mod snapshot;
 mod url;
@@ -13,6 +15,7 @@ use tokio_postgres::Client;
 
 pub use self::url::is_url;
 use self::{
+    access::{PRIVILEGES, REVOCATION},
     copy::Copies,
     dump::Object,
     schema::Schema,
@@ -33,8 +36,12 @@ use crate::{
 pub async fn import(url: &str, options: &Options, target: &Target) -> Result<()> {
     let (since, origin) = (Instant::now(), Origin::parse(url)?);
     let client = target.connect().await?;
-    // pg_dump qualifies every name, and expects that no schema is searched.
-    client.batch_execute("SET search_path = ''").await.map_err(server)?;
+    // pg_dump qualifies every name, and expects that no schema is searched. It defines routines
+    // before the tables that they read.
+    client
+        .batch_execute("SET search_path = ''; SET check_function_bodies = off")
+        .await
+        .map_err(server)?;
     let snapshot = Snapshot::take(&origin).await?;
     let schema = check(&origin, &snapshot, &client, options).await?;
     if options.check {
@@ -63,8 +70,8 @@ pub async fn import(url: &str, options: &Options, target: &Target) -> Result<()>
     states.iter().for_each(|(name, state)| say!("{name}: {state}"));
     let n_rows = copies.total().context(
         "the copy is incomplete, and the list above gives the content of each table. Indexes, \
-         constraints other than primary keys, and sequence values are missing: drop the copied \
-         objects before you import again",
+         constraints other than primary keys, privileges and sequence values are missing: drop \
+         the copied objects before you import again",
     )?;
 
     let steps = last_steps(&snapshot, &schema, &created).await;
@@ -99,23 +106,38 @@ async fn check(
     let section = |name| dump::section(origin, &snapshot.id, name);
     let mut schema =
         Schema::new(section("pre-data").await?, section("post-data").await?, placements);
-    let refused = schema.remove_refused(client).await?;
+    partitions::merge(&mut schema, snapshot).await?;
+    access::add(&mut schema, &snapshot.client, client)
+        .await
+        .context("could not read the privileges")?;
+    schema.remove_refused(client).await?;
+    access::refuse_incomplete_policies(&mut schema, &snapshot.client).await?;
+    let refused = &schema.refused;
     refused.iter().for_each(|(object, reason)| say!("Refused: {object}: {reason}"));
     if snapshot.n_large_objects > 0 {
         let objects = counted(snapshot.n_large_objects.unsigned_abs(), "large object");
         say!("Refused: {objects}: only the rows of tables are copied. HINT: Use a bytea column.");
     }
-    say!("Note: roles, owners, privileges and database settings are not copied.");
+    say!("Note: roles, their memberships and database settings are not copied.");
     if !["C", "POSIX", "C.UTF-8", "C.utf8"].contains(&snapshot.collation.as_str()) {
         say!("Note: the source orders text by {}, and CortexDB by code point.", snapshot.collation);
     }
     let n_refused = refused.len() as u64 + snapshot.n_large_objects.unsigned_abs();
-    let accepted = counted((schema.before.len() + schema.after.len()) as u64, "object");
+    let definitions = schema.objects().filter(|it| it.kind != REVOCATION && it.kind != PRIVILEGES);
+    let accepted = counted(definitions.count() as u64, "object");
     say!("Checked the definitions: {accepted} accepted, {n_refused} refused.");
     ensure!(
         !refused.iter().any(|(object, _)| object.kind == "PLACEMENT"),
         "a placement of --shard-by was refused, and nothing was changed"
     );
+    let is_created = |id| schema.objects().any(|it| it.id == id);
+    for (object, _) in refused {
+        ensure!(
+            object.kind != REVOCATION && !(object.kind == "ROW SECURITY" && is_created(object.id)),
+            "the copy would be more open than the source without {object}, and nothing was \
+             changed: import as a superuser, or into a database that the role owns"
+        );
+    }
     ensure!(
         n_refused == 0 || options.skip_refused,
         "CortexDB refuses {}, and nothing was changed: change the source, or copy the rest with \
@@ -125,15 +147,14 @@ async fn check(
     Ok(schema)
 }
 
-/// Returns the statements that follow the rows: sequence values, indexes, constraints, and the rows
-/// of materialized views.
+/// Returns the statements that follow the rows: sequence values, indexes, constraints, privileges,
+/// and the rows of materialized views.
 async fn last_steps(
     snapshot: &Snapshot,
     schema: &Schema,
     created: &[&Relation],
 ) -> Result<Vec<Object>> {
-    let step =
-        |kind: &str, of: &Relation, sql| Object { kind: kind.into(), name: of.name.clone(), sql };
+    let step = |kind: &str, of: &Relation, sql| Object::new(kind, &of.name, sql);
     let mut steps = Vec::new();
     // Sequences ignore snapshots. Their current values are at least those of the copied rows.
     for sequence in created.iter().filter(|it| it.kind == Kind::Sequence) {
@@ -148,8 +169,7 @@ async fn last_steps(
     }
     steps.extend(schema.after.iter().cloned());
     // The order of the definitions refreshes a view after the views that it reads.
-    let definitions = schema.before.iter().chain(&schema.after);
-    for view in definitions.filter(|it| it.kind == "MATERIALIZED VIEW") {
+    for view in schema.objects().filter(|it| it.kind == "MATERIALIZED VIEW") {
         if let Some(view) =
             created.iter().find(|it| it.kind == Kind::FilledView && it.name == view.name)
         {
@@ -161,10 +181,11 @@ async fn last_steps(
 
 /// Runs each step in a transaction of its own, and prints the statements that remain to be run.
 async fn finish(client: &Client, steps: &[Object], interrupts: &mut Interrupts) -> Result<()> {
-    say!("Creating indexes and constraints, and setting sequences.");
-    let (mut n_missing, mut is_interrupted) = (0, false);
+    say!("Creating indexes and constraints, and setting sequences and privileges.");
+    let (mut n_missing, mut is_interrupted, mut is_unprotected) = (0, false, false);
     for step in steps {
-        let outcome = match is_interrupted {
+        let opens_data = step.kind == PRIVILEGES || step.kind == "REFRESH";
+        let outcome = match is_interrupted || (is_unprotected && opens_data) {
             true => Err("not started".to_owned()),
             false => tokio::select! {
                 result = client.batch_execute(&step.sql) => result.map_err(|it| describe(&it)),
@@ -176,6 +197,8 @@ async fn finish(client: &Client, steps: &[Object], interrupts: &mut Interrupts) 
         };
         if let Err(reason) = outcome {
             n_missing += 1;
+            is_unprotected |=
+                ["ROW SECURITY", "POLICY", "TRIGGER", PRIVILEGES].contains(&step.kind.as_str());
             say!("Failed: {step}: {reason}\n{};", step.sql.trim_end_matches(';'));
         }
     }

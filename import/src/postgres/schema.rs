@@ -1,14 +1,18 @@
 //! Finds the definitions that CortexDB refuses, in a transaction that is rolled back.
 
+use std::collections::HashSet;
+
 use anyhow::{Context, Result, bail, ensure};
-use tokio_postgres::{Client, error::SqlState};
+use tokio_postgres::{Client, Error, error::SqlState};
 
 use super::{
-    dump::Object,
+    access::{PRIVILEGES, REVOCATION},
+    dump::{Id, Object},
     snapshot::{Kind, Relation},
 };
 use crate::{
     error::{Failure, describe, server},
+    say,
     sql::literal,
 };
 
@@ -16,6 +20,8 @@ use crate::{
 pub struct Schema {
     pub before: Vec<Object>,
     pub after: Vec<Object>,
+    /// The definitions that are left out, with the reasons.
+    pub refused: Vec<(Object, String)>,
 }
 
 impl Schema {
@@ -25,39 +31,58 @@ impl Schema {
         let is_key = |it: &Object| it.kind == "CONSTRAINT" && it.sql.contains(" PRIMARY KEY (");
         let (keys, after): (Vec<_>, _) = after.into_iter().partition(is_key);
         before.extend(keys.into_iter().chain(placements));
-        Schema { before, after }
+        Schema { before, after, refused: Vec::new() }
     }
 
-    /// Tries every definition, removes those that fail, and returns them with their errors.
-    pub async fn remove_refused(&mut self, client: &Client) -> Result<Vec<(Object, String)>> {
-        let mut refused = Vec::new();
+    pub fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.before.iter().chain(&self.after)
+    }
+
+    pub fn refuse(&mut self, is_refused: impl Fn(&Object) -> bool, reason: &str) {
+        for objects in [&mut self.before, &mut self.after] {
+            let refused = objects.extract_if(.., |it| is_refused(it));
+            self.refused.extend(refused.map(|it| (it, reason.to_owned())));
+        }
+    }
+
+    /// Tries every definition, and refuses those that fail.
+    pub async fn remove_refused(&mut self, client: &Client) -> Result<()> {
+        let mut missing = HashSet::new();
         client.batch_execute("BEGIN").await.map_err(server)?;
         for objects in [&mut self.before, &mut self.after] {
             for object in std::mem::take(objects) {
-                client.batch_execute("SAVEPOINT object").await.map_err(server)?;
-                let Err(error) = client.batch_execute(&object.sql).await else {
-                    client.batch_execute("RELEASE object").await.map_err(server)?;
-                    objects.push(object);
+                let is_access = [REVOCATION, PRIVILEGES].contains(&object.kind.as_str());
+                if is_access && missing.contains(&object.id) {
                     continue;
-                };
-                // An outage or a conflict is no verdict on the object.
-                let is_outage = error.code().is_some_and(|it| {
-                    ["53", "57", "58"].iter().any(|class| it.code().starts_with(class))
-                });
-                if is_outage
-                    || matches!(Failure::of(&error), Failure::Conflict)
-                    || error.code().is_none()
-                {
-                    bail!("could not check {object}: {}", describe(&error));
                 }
-                client.batch_execute("ROLLBACK TO object; RELEASE object").await.map_err(server)?;
-                if error.code() != Some(&SqlState::DUPLICATE_SCHEMA) {
-                    refused.push((object, describe(&error)));
+                match attempt(client, &object, &object.sql).await? {
+                    None => objects.push(object),
+                    Some(error) if error.code() == Some(&SqlState::DUPLICATE_SCHEMA) => {}
+                    Some(error) => {
+                        if object.kind != "COMMENT" && object.id != Id::default() {
+                            missing.insert(object.id);
+                        }
+                        self.refused.push((object, describe(&error)));
+                    }
                 }
             }
         }
-        client.batch_execute("ROLLBACK").await.map_err(server)?;
-        Ok(refused)
+        self.check_bodies(client).await?;
+        client.batch_execute("ROLLBACK").await.map_err(server)
+    }
+
+    /// Checks the bodies of routines once all tables exist. A failure is only a note, because the
+    /// callers may have another search path or temporary tables.
+    async fn check_bodies(&self, client: &Client) -> Result<()> {
+        let settings = "SET LOCAL check_function_bodies = on; SET LOCAL search_path = public";
+        client.batch_execute(settings).await.map_err(server)?;
+        for routine in self.objects().filter(|it| it.kind == "FUNCTION" || it.kind == "PROCEDURE") {
+            let sql = routine.sql.replacen("CREATE", "CREATE OR REPLACE", 1);
+            if let Some(error) = attempt(client, routine, &sql).await? {
+                say!("Note: {routine} is copied, but calls may fail: {}", describe(&error));
+            }
+        }
+        Ok(())
     }
 
     /// Creates the objects that precede the rows, in one transaction.
@@ -70,6 +95,24 @@ impl Schema {
         let committed = client.batch_execute("COMMIT").await.map_err(server);
         committed.context("no rows were copied, but the empty tables may exist")
     }
+}
+
+/// Runs the SQL of an object in a savepoint, and returns the error with which it is refused.
+async fn attempt(client: &Client, object: &Object, sql: &str) -> Result<Option<Error>> {
+    client.batch_execute("SAVEPOINT object").await.map_err(server)?;
+    let Err(error) = client.batch_execute(sql).await else {
+        client.batch_execute("RELEASE object").await.map_err(server)?;
+        return Ok(None);
+    };
+    // An outage or a conflict is no verdict on the object.
+    let is_outage = error
+        .code()
+        .is_none_or(|it| ["53", "57", "58"].iter().any(|class| it.code().starts_with(class)));
+    if is_outage || Failure::of(&error) == Failure::Conflict {
+        bail!("could not check {object}: {}", describe(&error));
+    }
+    client.batch_execute("ROLLBACK TO object; RELEASE object").await.map_err(server)?;
+    Ok(Some(error))
 }
 
 /// Returns the relations that exist on the server.
@@ -97,5 +140,5 @@ pub fn placement(flag: &str, relations: &[Relation]) -> Result<Object> {
     let is_complete = placement.contains('(') || ["none", "reference"].contains(&placement);
     let placement = if is_complete { placement.to_owned() } else { format!("hash({placement})") };
     let sql = format!("ALTER TABLE {} SET (shard_by = {})", table.quoted, literal(&placement));
-    Ok(Object { kind: "PLACEMENT".into(), name: table.name.clone(), sql })
+    Ok(Object::new("PLACEMENT", &table.name, sql))
 }
