@@ -1,5 +1,7 @@
 //! Tests of `cortexdb import`: files into new and existing tables, failures, and PostgreSQL.
 
+mod access;
+
 use std::{
     fs,
     io::{self, Read, Write},
@@ -145,6 +147,41 @@ fn sql_in_names_and_values_stays_text() -> Result<()> {
     assert_eq!(it.rows(sql)?, ["\\.|'); --", "\\N|b"]);
     let arguments = ["a'; DROP.csv", "--table", "b", "--type", "select=text); DROP TABLE a_drop"];
     it.fails(&arguments, &["is not a type"])
+}
+
+#[test]
+fn values_inside_arrays_domains_and_rows_follow_the_flags() -> Result<()> {
+    let it = Fixture::new()?;
+    it.rows(
+        "CREATE DOMAIN due AS date; CREATE TYPE payment AS (amount numeric(5,2), day due);
+         CREATE TABLE t (amount money, days due[], last payment)",
+    )?;
+    it.write("t.csv", "amount;days;last\n1,50;{01/02/03};(\"2,5\",04/05/06)\n1;{};(1.234,)\n")?;
+    let arguments = ["t.csv", "--table", "t", "--decimal", "comma", "--date-order", "dmy"];
+    it.fails(&arguments, &["Loaded 1 row", "--round"])?;
+    assert_eq!(it.rows("TABLE t")?, ["$1.50|{2003-02-01}|(2.50,2006-05-04)"]);
+    Ok(())
+}
+
+#[test]
+fn system_column_and_reserved_word_get_a_note() -> Result<()> {
+    let it = Fixture::new()?;
+    it.write("t.csv", "xmin,user\n1,ann\n")?;
+    it.succeeds(&["t.csv"], &["is named xmin_", "must write \"user\""])?;
+    it.succeeds(&["t.csv", "--table", "t"], &["Loaded 1 row"])
+}
+
+#[test]
+fn pghost_names_the_target() -> Result<()> {
+    let it = Fixture::new()?;
+    it.write("t.csv", "n\n1\n")?;
+    let port = it.server.target.port.to_string();
+    let mut command = program("import")?;
+    command.current_dir(it.directory.path()).arg("t.csv").env_remove("PGDATABASE");
+    let out = command.env("PGHOST", "localhost").env("PGPORT", &port).output()?;
+    assert!(String::from_utf8(out.stderr)?.contains(&format!("at localhost:{port}")));
+    assert_eq!(it.rows("TABLE t")?, ["1"]);
+    Ok(())
 }
 
 /// Forwards one connection, and closes it in place of the reply to the first COPY.
