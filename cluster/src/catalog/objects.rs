@@ -160,7 +160,10 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     }
     for (old, new) in changed(&before.roles, &after.roles) {
         if let Some(role) = old {
-            locks.own.insert(object(class::ROLE, role.oid, false));
+            // Only DROP waits for the transactions that use the role. The role could otherwise delay
+            // the loss of its own privileges. The lock on its name orders the other changes.
+            locks.own.insert(object(class::ROLE, role.oid, new.is_some()));
+            locks.own.insert(name(Oid(0), &role.name));
         }
         let names = [old, new].map(|role| role.map(|role| role.name.as_str()));
         locks.names(names.map(|it| it.map(|it| vec![(Oid(0), it.to_owned())])));
