@@ -2,7 +2,7 @@
 
 use cortex_functions::registry::{CastContext, can_cast};
 use cortex_shard_api::{
-    SqlType, TypeMod,
+    Oid, SqlType, TypeMod,
     value::{ValueSettings, row_type::RowTypeId},
 };
 use cortex_sql_parser::{
@@ -33,6 +33,16 @@ pub fn check_body(
     settings: &ValueSettings,
     routine: &Routine,
 ) -> Result<Vec<Object>, PlanError> {
+    check_body_for(SUPERUSER, namespace, settings, routine)
+}
+
+/// Like `check_body`. Fails with 42501 if the body names a schema that the creator may not use.
+pub(crate) fn check_body_for(
+    creator: Oid,
+    namespace: &Namespace,
+    settings: &ValueSettings,
+    routine: &Routine,
+) -> Result<Vec<Object>, PlanError> {
     let program = routine.program()?;
     for variable in &program.variables {
         if let Declared::Type(name) = &variable.ty {
@@ -47,7 +57,7 @@ pub fn check_body(
     for (sql, _) in program.sql_statements() {
         let mut columns = None;
         let resolution = resolve(namespace, settings, routine, sql, |binder| {
-            binder.enforce(Principal { role: SUPERUSER, ..Principal::default() });
+            binder.enforce(Principal::of_role(creator));
             columns = columns_of(binder, &*sql.ast.clone()?, routine.form)?;
             uses.extend(binder.take_requirements().objects(&namespace.catalog));
             Ok(())

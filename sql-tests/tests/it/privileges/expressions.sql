@@ -36,6 +36,7 @@ CREATE VIEW v AS SELECT private.peek()
 CREATE MATERIALIZED VIEW v AS SELECT private.peek()
 CREATE FUNCTION f(a text DEFAULT private.peek()) RETURNS text RETURN a
 CREATE FUNCTION f() RETURNS text RETURN private.peek()
+CREATE FUNCTION f() RETURNS text LANGUAGE sql AS 'SELECT private.peek()'
 -- Its user does not.
 SELECT 1::small
 DO 'DECLARE n small := 2; BEGIN END'

@@ -285,7 +285,8 @@ impl Ddl<'_> {
         if form != BodyForm::Quoted
             || !matches!(setting, Some(cortex_shard_api::Datum::Text(value)) if &*value == "off")
         {
-            crate::bind::routines::check_body(
+            crate::bind::routines::check::check_body_for(
+                self.env.current_role,
                 &self.namespace(),
                 &self.env.eval.settings,
                 &routine,
