@@ -10,8 +10,8 @@ use cortex_gateway::{
     config::{
         AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, Config, DemoFlags, GatewayConfig,
         MetaFlags, NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags, RecoverFlags,
-        RestoreConfig, RestoreFlags, SessionFlags, ShardFlags, StartFlags, with_short_help,
-        without_empty_variables, wrong_variable,
+        RestoreConfig, RestoreFlags, SessionFlags, ShardFlags, StartFlags, reject_url_arguments,
+        with_short_help, without_empty_variables, wrong_variable,
     },
     embedded,
     process::{
@@ -73,8 +73,9 @@ fn main() -> ExitCode {
     let command = without_empty_variables(Cli::command().version(shown));
     // The top-level flags are those of `start`, whose help lists them.
     let command = command.mut_args(|arg| arg.hide(true)).mut_subcommands(with_short_help);
-    let cli = match command.clone().try_get_matches().and_then(|it| Cli::from_arg_matches(&it)) {
-        Ok(cli) => cli,
+    let matches = command.clone().try_get_matches();
+    let (cli, matches) = match matches.and_then(|it| Ok((Cli::from_arg_matches(&it)?, it))) {
+        Ok(parsed) => parsed,
         Err(error) => {
             let Some(wrong) = wrong_variable(&command, &error) else { error.exit() };
             say(format_args!("cortexdb: {wrong}"));
@@ -87,7 +88,8 @@ fn main() -> ExitCode {
         Command::Demo(_) => "error",
         _ => "warn,connections=info",
     };
-    match telemetry::init(log_filter).and_then(|()| run_command(command)) {
+    let ready = telemetry::init(log_filter).and_then(|()| reject_url_arguments(&matches));
+    match ready.and_then(|()| run_command(command)) {
         Ok(code) => code,
         Err(error) if telemetry::is_json() => {
             tracing::error!("{error:#}");

@@ -7,6 +7,8 @@ mod node;
 
 mod backup;
 
+mod local_paths;
+
 mod process;
 
 use std::{
@@ -21,6 +23,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail};
 pub use backup::{BackupConfig, BackupFlags, Login, Reached, RestoreConfig, RestoreFlags};
 use clap::error::{ContextKind, ContextValue};
+pub use local_paths::reject_url_arguments;
 pub use node::{
     CertsFlags, GatewayConfig, GatewayFlags, MetaFlags, NodeConfig, NodeTls, ReadyConfig,
     ReadyFlags, RecoverFlags, ShardFlags, addresses,
@@ -268,10 +271,15 @@ fn read_file(named: Option<&Path>) -> Result<File> {
         }
     };
     // The parser's own message is a multi-line diagram.
-    toml::from_str(&text).map_err(|error| {
+    let file: File = toml::from_str(&text).map_err(|error| {
         let line = error.span().map_or(0, |span| text[..span.start].lines().count().max(1));
         anyhow!("{} is invalid: line {line}: {}", path.display(), error.message())
-    })
+    })?;
+    for directory in [&file.data_dir, &file.temp_dir, &file.unix_socket_dir].into_iter().flatten() {
+        local_paths::reject_url(directory)
+            .with_context(|| format!("{} is invalid", path.display()))?;
+    }
+    Ok(file)
 }
 
 #[cfg(test)]

@@ -286,3 +286,38 @@ fn backup_over_tls_requires_a_trusted_certificate() -> Result<()> {
     refused(&mut backup(&server, "other.crt")?, &["certificate was rejected"])?;
     done(&mut backup(&server, "own.crt")?)
 }
+
+#[test]
+fn url_in_place_of_a_path_is_rejected_and_nothing_is_written() -> Result<()> {
+    let (server, directory) = (CortexServer::start(1)?, tempfile::tempdir()?);
+    let command = |line: &str| -> Result<Command> {
+        let mut words = line.split(' ');
+        let mut command = program(words.next().context("no command")?)?;
+        command.args(words).current_dir(&directory);
+        command.env("CORTEX_LISTEN", format!("127.0.0.1:{}", server.target.port));
+        Ok(command)
+    };
+    done(&mut command("backup saved")?)?;
+    fs::write(directory.path().join("url.toml"), "data_dir = 's3://bucket/data'")?;
+    let reason = ["URLs are not supported"];
+    for line in [
+        "backup s3://bucket/monday",
+        "backup S3:/bucket/monday",
+        "backup file:///monday",
+        "restore gs://bucket/monday data",
+        "restore saved s3://bucket/data",
+        "start --data-dir s3://bucket/data",
+        "start --temp-dir s3://bucket/spill",
+        "start --config url.toml",
+        "meta --data-dir az://bucket/data",
+        "recover s3://bucket/data",
+    ] {
+        refused(&mut command(line)?, &reason)?;
+    }
+    refused(command("start")?.env("CORTEX_DATA_DIR", "s3://bucket/data"), &reason)?;
+    assert_eq!(fs::read_dir(&directory)?.count(), 2);
+    // Version 0.3 wrote this directory for the URL.
+    done(&mut command("backup ./s3:/bucket/monday")?)?;
+    refused(&mut command("backup s3://bucket/tuesday")?, &reason)?;
+    done(&mut command("restore s3://bucket/monday data")?)
+}
