@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
@@ -83,8 +83,8 @@ pub(crate) struct DiskStorage {
     path: PathBuf,
     keyspaces: [fjall::Keyspace; 4],
     database: Database,
-    /// Set by `compact`, whose work fjall does not count.
-    is_compacting: AtomicBool,
+    /// Compactions outside of fjall's workers, which fjall does not count.
+    n_own_compactions: AtomicUsize,
     writer: Mutex<Writer>,
     gaps: Arc<Gaps>,
 }
@@ -181,7 +181,7 @@ impl DiskStorage {
             path: path.to_owned(),
             keyspaces,
             database,
-            is_compacting: AtomicBool::new(false),
+            n_own_compactions: AtomicUsize::new(0),
             writer: Mutex::new(Writer { hot_keys: Default::default(), trackers, layouts: None }),
             gaps: Arc::default(),
         })
@@ -210,15 +210,49 @@ impl DiskStorage {
     /// Waits until fjall's workers have caught up. A fjall commit also waits for them, but forever
     /// if they have failed, so it must find nothing to wait for.
     fn wait_for_workers(&self) -> Result<(), StorageError> {
-        let is_behind = |keyspace: &fjall::Keyspace| {
-            keyspace.tree.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
-                || keyspace.tree.l0_run_count() >= L0_RUNS_MAX
-        };
-        while self.keyspaces.iter().any(is_behind) {
-            self.check()?;
-            thread::sleep(Duration::from_millis(5));
+        for keyspace in &self.keyspaces {
+            loop {
+                // A flush adds a run, so the runs are counted last.
+                let awaits_flush = keyspace.tree.sealed_memtable_count() >= SEALED_MEMTABLES_MAX;
+                let awaits_compaction = keyspace.tree.l0_run_count() >= L0_RUNS_MAX;
+                if !awaits_flush && !awaits_compaction {
+                    break;
+                }
+                self.check()?;
+                if awaits_compaction {
+                    self.count_compaction(|| self.compact_once(keyspace))?;
+                }
+                thread::sleep(Duration::from_millis(5));
+            }
         }
         Ok(())
+    }
+
+    /// Runs the next compaction of a keyspace whose level 0 is full. fjall requests compactions
+    /// only after a flush, and discards a request if the level is busy. A waiting writer causes no
+    /// flush, so no worker may ever start this compaction.
+    fn compact_once(&self, keyspace: &fjall::Keyspace) -> Result<(), fjall::Error> {
+        let tree = &keyspace.tree;
+        let version = tree.current_version().id();
+        let oldest_read = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+        tree.compact(keyspace.config.compaction_strategy.clone(), oldest_read)?;
+        // The strategy considers only the fullest level, in which it may find no files to merge.
+        let is_stuck = self.database.active_compactions() == 0
+            && self.n_own_compactions.load(Ordering::Relaxed) == 1
+            && tree.current_version().id() == version
+            && tree.l0_run_count() >= L0_RUNS_MAX;
+        if is_stuck {
+            tracing::warn!(state = %self.path.display(), "writes wait for a full compaction");
+            keyspace.major_compact()?;
+        }
+        Ok(())
+    }
+
+    fn count_compaction<T>(&self, compact: impl FnOnce() -> T) -> T {
+        self.n_own_compactions.fetch_add(1, Ordering::Relaxed);
+        let result = compact();
+        self.n_own_compactions.fetch_sub(1, Ordering::Relaxed);
+        result
     }
 }
 
@@ -415,7 +449,7 @@ impl Storage for DiskStorage {
             flush: 2 * self.database.write_buffer_size(),
             compaction: largest.unwrap_or(0).min(COMPACTION_BYTES_MAX),
             is_compacting: self.database.active_compactions() > 0
-                || self.is_compacting.load(Ordering::Relaxed),
+                || self.n_own_compactions.load(Ordering::Relaxed) > 0,
         }
     }
 
@@ -425,10 +459,7 @@ impl Storage for DiskStorage {
     }
 
     fn compact(&self) -> Result<(), StorageError> {
-        self.is_compacting.store(true, Ordering::Relaxed);
-        let compacted = self.compact_all();
-        self.is_compacting.store(false, Ordering::Relaxed);
-        Ok(compacted?)
+        Ok(self.count_compaction(|| self.compact_all())?)
     }
 }
 
@@ -608,6 +639,30 @@ mod tests {
         let error = failed.recv_timeout(Duration::from_secs(60)).expect("an answer");
         assert!(matches!(&error, StorageError::Io(what) if what.contains("disk")), "{error:?}");
         assert!(storage.check().is_err());
+    }
+
+    #[test]
+    fn write_to_a_full_level_0_proceeds_without_a_requested_compaction() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let storage = Arc::new(DiskStorage::open(directory.path(), SMALL).expect("a storage"));
+        // Unlike fjall's ingestion, that of the tree requests no compaction.
+        for keyspace in &storage.keyspaces {
+            for n in 0..=L0_RUNS_MAX {
+                let mut file = keyspace.tree.ingestion().expect("an ingestion");
+                file.write("key", n.to_string()).expect("a row");
+                file.finish().expect("a file");
+            }
+            assert!(keyspace.tree.l0_run_count() > L0_RUNS_MAX);
+        }
+        let (before, writer) = (storage.snapshot(), storage.clone());
+        let (sender, written) = std::sync::mpsc::channel();
+        let delete = Op { keyspace: Keyspace::Rows, key: Bytes::from_static(b"key"), value: None };
+        thread::spawn(move || sender.send(writer.apply(vec![delete])).is_ok());
+        written.recv_timeout(Duration::from_secs(60)).expect("an answer").expect("written");
+        assert!(storage.keyspaces.iter().all(|it| it.tree.l0_run_count() < L0_RUNS_MAX));
+        let found =
+            [before, storage.snapshot()].map(|it| it.get(Keyspace::Rows, b"key").expect("a read"));
+        assert_eq!(found, [Some(Bytes::from(L0_RUNS_MAX.to_string())), None]);
     }
 
     /// Each flushed memtable stays in memory for as long as a snapshot from before it is open.
