@@ -32,6 +32,7 @@ use super::{
     StorageError, StorageSnapshot, Versions, Visitor,
     gaps::{Batches, Gaps, Skipping, Span},
     hot_keys::HotKeys,
+    manifests,
     sources::{Layout, PageCache, Sources, Tracker},
 };
 
@@ -127,6 +128,7 @@ impl DiskStorage {
         {
             return Err(StorageError::Corrupt(format!("{} is missing", missing.display())));
         }
+        manifests::verify(path)?;
         let opened = DiskStorage::open_parts(path, options);
         opened.map_err(|error| match error {
             fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error))

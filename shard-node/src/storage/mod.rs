@@ -23,6 +23,8 @@ mod sources;
 
 mod versions;
 
+mod manifests;
+
 #[cfg(test)]
 pub(crate) mod mirror;
 

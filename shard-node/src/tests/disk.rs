@@ -208,6 +208,37 @@ async fn a_state_that_lacks_a_part_or_is_old_is_refused() {
     assert_eq!(rows(&try_open().expect("whole"), auto.clone(), &t).await.len(), 200);
 }
 
+#[tokio::test]
+async fn flipped_bit_in_a_manifest_prevents_opening_and_deletes_no_rows() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (t, auto) = (Arc::new(table(100)), RequestContext::default);
+    let shard = open(directory.path(), StorageKind::Disk);
+    for id in 0..2 {
+        write(&shard, auto(), &t, insert(vec![int_row(id, id)])).await.expect("row");
+        shard.checkpoint().await.expect("checkpoint");
+    }
+    shard.shutdown().await.expect("shutdown");
+    drop(shard);
+    for keyspace in fs::read_dir(directory.path().join("state/keyspaces")).expect("keyspaces") {
+        let pointer = keyspace.expect("a keyspace").path().join("current");
+        let current = fs::read(&pointer).expect("a file");
+        let version = u64::from_le_bytes(*current.first_chunk().expect("a version"));
+        for file in [pointer.with_file_name(format!("v{version}")), pointer] {
+            let intact = fs::read(&file).expect("a file");
+            for at in (0..intact.len()).step_by(12) {
+                let mut damaged = intact.clone();
+                damaged[at] ^= 1;
+                fs::write(&file, damaged).expect("damaged");
+                let opened = Shard::open(ShardConfig::new(ShardId(1), directory.path()));
+                let error = opened.expect_err("damage").to_string();
+                assert!(error.contains("keyspaces") && error.contains("backup"), "{error}");
+            }
+            fs::write(&file, intact).expect("repaired");
+        }
+    }
+    assert_eq!(rows(&open(directory.path(), StorageKind::Disk), auto(), &t).await.len(), 2);
+}
+
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a folder");
     for entry in fs::read_dir(from).expect("a folder") {
