@@ -88,12 +88,21 @@ fn is_above(percent: usize) -> bool {
     if MEASURED_AT.swap(now, Ordering::Relaxed) != now {
         measure();
     }
-    if is_over() && now >= PURGED_AT.load(Ordering::Relaxed) + PURGE_MILLIS {
-        PURGED_AT.store(now, Ordering::Relaxed);
-        PURGE.get().inspect(|purge| purge());
+    if is_over() && purge() {
         measure();
     }
     is_over()
+}
+
+/// Returns the allocator's free memory to the system. Returns false if that was just done.
+pub fn purge() -> bool {
+    let now = clock::now();
+    let is_due = now >= PURGED_AT.load(Ordering::Relaxed) + PURGE_MILLIS;
+    if is_due {
+        PURGED_AT.store(now, Ordering::Relaxed);
+        PURGE.get().inspect(|purge| purge());
+    }
+    is_due
 }
 
 /// Replaces an earlier announcement of an allocation with a new one.

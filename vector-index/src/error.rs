@@ -73,8 +73,8 @@ pub enum Error {
         what: &'static str,
     },
 
-    /// Writing a snapshot failed.
-    #[error("vector index snapshot could not be written")]
+    /// Reading or writing a snapshot failed.
+    #[error("vector index snapshot could not be read or written")]
     Io(#[from] std::io::Error),
 }
 

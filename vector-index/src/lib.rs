@@ -48,7 +48,7 @@ pub use index::{
 };
 pub use kernels::kernel_name;
 pub use key_set::KeySet;
-pub use make::{Point, build, create, distance, open};
+pub use make::{Point, build, create, distance, open, open_from};
 pub use options::{
     BITS_MAX, DIM_MAX, EF_CONSTRUCTION_MAX, EF_CONSTRUCTION_MIN, EXACT_BELOW_DEFAULT, Element,
     Engine, M_MAX, M_MIN, Metric, Options, Quantization, SPARSE_DIM_MAX,

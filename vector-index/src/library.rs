@@ -99,9 +99,9 @@ impl Library {
         })
     }
 
-    pub(crate) fn open(options: Options, bytes: &[u8]) -> Result<(Self, u64)> {
+    pub(crate) fn open(options: Options, from: &mut dyn std::io::Read) -> Result<(Self, u64)> {
         let index = Self::new(options)?;
-        let opened = snapshot::read(bytes, &index.store, None)?;
+        let opened = snapshot::read(from, &index.store, None)?;
         {
             let slots = index.store.slots.read();
             for id in (0..index.store.n_slots()).filter(|&id| slots.kind(id) != Kind::Empty) {

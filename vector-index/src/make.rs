@@ -1,5 +1,7 @@
 //! Creates an index: empty, from points in parallel, or from a snapshot.
 
+use std::io::Read;
+
 use crate::{
     error::Result,
     graph::Graph,
@@ -58,15 +60,20 @@ pub fn build<'a>(
 ///
 /// If [`crate::Error::is_rebuild_needed`] is true for the error, build the index from the rows
 /// instead.
-pub fn open(options: &Options, bytes: &[u8]) -> Result<(Box<dyn VectorIndex>, u64)> {
+pub fn open(options: &Options, mut bytes: &[u8]) -> Result<(Box<dyn VectorIndex>, u64)> {
+    open_from(options, &mut bytes)
+}
+
+/// Opens a snapshot as [`open`] does, without holding all of its bytes in memory.
+pub fn open_from(options: &Options, from: &mut dyn Read) -> Result<(Box<dyn VectorIndex>, u64)> {
     Ok(match options.engine {
         Engine::Graph => {
-            let (index, applied) = Graph::open(*options, bytes)?;
+            let (index, applied) = Graph::open(*options, from)?;
             (Box::new(index), applied)
         }
         #[cfg(feature = "hnsw_rs")]
         Engine::HnswRs => {
-            let (index, applied) = crate::library::Library::open(*options, bytes)?;
+            let (index, applied) = crate::library::Library::open(*options, from)?;
             (Box::new(index), applied)
         }
         #[cfg(not(feature = "hnsw_rs"))]

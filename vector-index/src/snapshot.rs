@@ -3,7 +3,11 @@
 //! Every block has a checksum, so damage is detected before any data is used. Data that can be
 //! derived from the vectors is not stored. Inconsistent input causes an error, never a panic.
 
-use std::{collections::VecDeque, io::Write, sync::atomic::Ordering::*};
+use std::{
+    collections::VecDeque,
+    io::{Read, Write},
+    sync::atomic::Ordering::*,
+};
 
 use parking_lot::MutexGuard;
 use xxhash_rust::xxh3::xxh3_64;
@@ -30,6 +34,7 @@ const BLOCK_SLOTS: u32 = 256;
 
 /// Length of the header before its checksum.
 const HEADER_BYTES: usize = 64;
+const CHECKSUM_BYTES: usize = 8;
 
 /// A graph's part of a snapshot.
 pub(crate) struct Links<'a> {
@@ -275,14 +280,22 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Fills an empty store from a snapshot.
+/// Reads up to `n` bytes. The buffer grows only as bytes arrive, because `n` may be damaged.
+fn next_part<'a>(from: &mut dyn Read, n: usize, buffer: &'a mut Vec<u8>) -> Result<Reader<'a>> {
+    buffer.clear();
+    from.take(n as u64).read_to_end(buffer)?;
+    Ok(Reader(buffer))
+}
+
+/// Fills an empty store from a snapshot, with one block in memory at a time.
 pub(crate) fn read(
-    bytes: &[u8],
+    from: &mut dyn Read,
     store: &Store,
     level: Option<&dyn Fn(u32) -> usize>,
 ) -> Result<Opened> {
-    let mut reader = Reader(bytes);
-    if !bytes.starts_with(MAGIC) {
+    let mut buffer = Vec::new();
+    let mut reader = next_part(from, HEADER_BYTES + CHECKSUM_BYTES, &mut buffer)?;
+    if !reader.0.starts_with(MAGIC) {
         return Err(Error::Damaged { what: "invalid magic number" });
     }
     let mut header = reader.checked(HEADER_BYTES)?;
@@ -305,8 +318,8 @@ pub(crate) fn read(
     let mut graph = VecDeque::new();
     let mut n_read = 0;
     while n_read < n_slots {
-        let n_bytes = reader.u32()? as usize;
-        let mut block = reader.checked(n_bytes)?;
+        let n_bytes = next_part(from, size_of::<u32>(), &mut buffer)?.u32()? as usize;
+        let mut block = next_part(from, n_bytes + CHECKSUM_BYTES, &mut buffer)?.checked(n_bytes)?;
         for _ in 0..BLOCK_SLOTS.min(n_slots - n_read) {
             decode(&mut block, store, level, &mut graph)?;
             n_read += 1;
@@ -315,7 +328,8 @@ pub(crate) fn read(
             return Err(Error::Damaged { what: "a block holds more than its slots" });
         }
     }
-    if reader.0 != END {
+    // One more byte reveals data after the marker.
+    if next_part(from, END.len() + 1, &mut buffer)?.0 != END {
         return Err(Error::Damaged { what: "invalid end marker" });
     }
     store.restore_keys()?;

@@ -107,9 +107,9 @@ impl Graph {
     }
 
     /// The graph of a snapshot, and the log index up to which it is whole.
-    pub(crate) fn open(options: Options, bytes: &[u8]) -> Result<(Self, u64)> {
+    pub(crate) fn open(options: Options, from: &mut dyn std::io::Read) -> Result<(Self, u64)> {
         let graph = Self::new(options)?;
-        let opened = snapshot::read(bytes, &graph.store, Some(&|id: u32| level(id, options.m)))?;
+        let opened = snapshot::read(from, &graph.store, Some(&|id: u32| level(id, options.m)))?;
         graph.set_entry(opened.entry.map(|id| (id, level(id, options.m))));
         graph.root.store(opened.root, Release);
         {

@@ -48,7 +48,7 @@ const QUEUE_VECTORS: usize = 1024;
 /// A graph settles when this part of its rows has come since it did.
 const SETTLED_SHARE: usize = 4;
 
-/// Rows read between two checks of the available memory.
+/// Rows linked between two checks of the available memory.
 const ROWS_PER_CHECK: usize = 4096;
 
 /// A state is read for this long before the build switches to a newer state. A state in use keeps
@@ -239,7 +239,9 @@ impl Index {
         // The visibility start for rows that do not carry one. Rows that change after the first
         // state are indexed again, even if they were read from a newer state.
         let first = state.applied;
-        for n in 0.. {
+        // A loaded graph already has its memory, so only its growth can fail the build.
+        let mut n_unchecked = if numbers.is_empty() { ROWS_PER_CHECK } else { 0 };
+        loop {
             if since_when.elapsed() > STATE_KEPT {
                 if let Some(newer) = eye.newer_state(core) {
                     *state = newer;
@@ -253,7 +255,8 @@ impl Index {
             if self.is_stopping(core) {
                 return Ok(false);
             }
-            if n % ROWS_PER_CHECK == 0 {
+            if n_unchecked == ROWS_PER_CHECK {
+                n_unchecked = 0;
                 self.check_memory(core, graph.memory_bytes())?;
             }
             let vector = match eye.see(&stored)? {
@@ -271,6 +274,7 @@ impl Index {
             let from = since(&eye.table, &stored, first);
             match numbers.add(&stored.key, name_of(&eye.table, &stored), &stored.value) {
                 Added::New { number, .. } => {
+                    n_unchecked += 1;
                     if !take(Entry { number, from, vector }) {
                         // A linking thread has failed and reports the error.
                         return Ok(false);

@@ -3,9 +3,28 @@
 
 use cortex_limits::{machine, process};
 use cortex_shard_api::ShardError;
+use parking_lot::{Condvar, Mutex};
 
 /// Vector indexes grow until the process uses this percentage of the total memory.
 const PERCENT_MAX: usize = 80;
+
+/// A saved index loads up to this percentage. The margin lets an index that grew to `PERCENT_MAX`
+/// load again, although the log replay has used memory too.
+const LOAD_PERCENT_MAX: usize = 90;
+
+/// Bytes of the indexes that the shards of this process are loading.
+static LOADING: Mutex<usize> = Mutex::new(0);
+static LOAD_ENDED: Condvar = Condvar::new();
+
+/// Memory that other loads must leave free until this value is dropped.
+pub(super) struct Reservation(usize);
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        *LOADING.lock() -= self.0;
+        LOAD_ENDED.notify_all();
+    }
+}
 
 /// The memory check that a shard's indexes run before they grow.
 #[derive(Debug, Default)]
@@ -24,18 +43,42 @@ impl Memory {
         }
         check(more)
     }
+
+    /// Reserves the memory of a saved index, or fails before any of it is allocated.
+    pub(super) fn reserve_for_load(&self, bytes: usize) -> Result<Reservation, ShardError> {
+        let mut loading = LOADING.lock();
+        while let Err(error) = check_against(loading.saturating_add(bytes), LOAD_PERCENT_MAX) {
+            if *loading == 0 {
+                return Err(error);
+            }
+            // A running load counts twice: as reserved, and in part as resident.
+            LOAD_ENDED.wait(&mut loading);
+        }
+        *loading += bytes;
+        Ok(Reservation(bytes))
+    }
+}
+
+fn check(more: usize) -> Result<(), ShardError> {
+    check_against(more, PERCENT_MAX)
 }
 
 /// Succeeds if the system does not report its memory.
-fn check(more: usize) -> Result<(), ShardError> {
-    let (Some(used), Some(total)) = (machine::resident(), process::limit()) else {
-        return Ok(());
+fn check_against(more: usize, percent: usize) -> Result<(), ShardError> {
+    let Some(total) = process::limit() else { return Ok(()) };
+    let fits = || {
+        machine::resident().is_none_or(|used| used.saturating_add(more) <= total / 100 * percent)
     };
-    if used.saturating_add(more) <= total / 100 * PERCENT_MAX {
+    if fits() {
+        return Ok(());
+    }
+    // Resident memory includes what the allocator has not yet returned to the system.
+    process::purge();
+    if fits() {
         return Ok(());
     }
     let what = "memory of the process, vector indexes included,".to_owned();
-    let limit = format!("{PERCENT_MAX} percent of {} MiB", total >> 20);
+    let limit = format!("{percent} percent of {} MiB", total >> 20);
     Err(ShardError::LimitExceeded { what, limit })
 }
 
@@ -47,5 +90,11 @@ mod tests {
     fn more_than_there_is_is_refused() {
         check(0).expect("a test is small");
         check(usize::MAX / 2).expect_err("nobody has so much");
+    }
+
+    #[test]
+    fn load_beyond_the_limit_is_rejected_and_reserves_nothing() {
+        assert!(Memory::default().reserve_for_load(usize::MAX / 2).is_err());
+        assert!(Memory::default().reserve_for_load(1 << 20).is_ok());
     }
 }

@@ -176,6 +176,12 @@ fn write(
     Ok(())
 }
 
+/// Returns the size of the index's file, which is close to the memory of the loaded index.
+pub(super) fn size(core: &Core, index: &Index) -> Option<usize> {
+    let file = fs::metadata(path_of(core.vectors.directory(), index.id)).ok()?;
+    usize::try_from(file.len()).ok()
+}
+
 /// Loads the graph and its numbering from the index's file. Returns `None` if there is no usable
 /// file.
 pub(super) fn open(core: &Core, index: &Index) -> Option<(Arc<dyn VectorIndex>, Refill)> {
@@ -212,9 +218,7 @@ fn read(
     }
     let numbering = Bytes::from(read_part(&mut file, header.numbering_bytes)?);
     let numbers = Refill::open(&index.table.load_full(), &numbering)?;
-    let mut graph = Vec::new();
-    file.read_to_end(&mut graph)?;
-    let (graph, _) = cortex_vector_index::open(&index.options, &graph)?;
+    let (graph, _) = cortex_vector_index::open_from(&index.options, &mut file)?;
     index.progress.rows_unsettled.store(header.rows_unsettled, Ordering::Relaxed);
     Ok((Arc::from(graph), numbers))
 }

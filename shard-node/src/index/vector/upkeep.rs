@@ -156,7 +156,14 @@ impl Index {
     /// Builds the index from the snapshot file, or from scratch.
     fn build(self: &Arc<Index>, core: &Core) -> Result<bool, ShardError> {
         core.vectors.follow(self);
-        match saved::open(core, self) {
+        let reserve = |bytes| {
+            self.bytes_wanted.store(bytes, Ordering::Relaxed);
+            core.vectors.memory.reserve_for_load(bytes)
+        };
+        let reservation = saved::size(core, self).map(reserve).transpose()?;
+        let opened = saved::open(core, self);
+        drop(reservation);
+        match opened {
             Some((graph, numbers)) => self.fill(core, graph, numbers),
             None => self.rebuild(core),
         }
