@@ -367,7 +367,10 @@ impl IndexDescriptor {
         match self.method {
             IndexMethod::Inverted => "gin",
             IndexMethod::Bm25(_) => "bm25",
-            _ => "btree",
+            IndexMethod::Ordered
+            | IndexMethod::Expiry
+            | IndexMethod::KeyOrder
+            | IndexMethod::Vector(_) => "btree",
         }
     }
 

@@ -165,6 +165,6 @@ pub async fn indexes(
 /// The access method of an index; `None` is the primary key.
 pub fn method(table: &Table, index: Option<usize>) -> &'static str {
     let index = index.and_then(|position| table.descriptor.indexes.get(position));
-    let spec = index.and_then(|index| index.vector());
-    spec.map_or("btree", |spec| VectorMethod::of(spec).name())
+    let Some(index) = index else { return "btree" };
+    index.vector().map_or(index.stored_method(), |spec| VectorMethod::of(spec).name())
 }
