@@ -11,6 +11,7 @@ pub(crate) mod demo;
 pub(crate) mod health;
 mod link;
 mod output;
+mod parameter_types;
 pub(crate) mod port;
 mod reply;
 mod request;

@@ -15,6 +15,7 @@ use postgres_protocol::{
 use super::{
     link::{self, Link, broken},
     output::{Column, Output},
+    parameter_types,
     reply::{Failure, invalid},
     request::{Query, Work},
     values,
@@ -40,6 +41,7 @@ pub(super) struct Run {
     /// The running step, then those that follow it.
     steps: VecDeque<Step>,
     is_started: bool,
+    is_described: bool,
     is_utf8: bool,
     parameter_types: Vec<u32>,
 }
@@ -69,7 +71,15 @@ impl Run {
                 [own("BEGIN")].into_iter().chain(given).chain([own("COMMIT")]).collect()
             }
         };
-        Run { link, output, steps, is_started: false, is_utf8: true, parameter_types: Vec::new() }
+        Run {
+            link,
+            output,
+            steps,
+            is_started: false,
+            is_described: false,
+            is_utf8: true,
+            parameter_types: Vec::new(),
+        }
     }
 
     /// Appends output until `out` has `n_bytes`. Returns false once the request has succeeded.
@@ -97,16 +107,14 @@ impl Run {
         if step.is_script {
             return frontend::query(&step.query.query, out);
         }
-        // The JSON of a parameter is converted by its type, so Bind waits for the description.
-        // An object can only be JSON. CortexQL would otherwise store its text as a string.
-        let types = step
-            .query
-            .params
-            .iter()
-            .flatten()
-            .map(|it| if it.is_object() { SqlType::Jsonb.oid() } else { 0 });
-        let mut types: Vec<u32> = types.collect();
-        types.truncate(types.iter().rposition(|oid| *oid != 0).map_or(0, |last| last + 1));
+        let types = parameter_types::declared(step.query.params.as_deref().unwrap_or_default());
+        self.describe(types)
+    }
+
+    /// Prepares the running step. The JSON of a parameter is converted by its type, so Bind waits
+    /// for the description.
+    fn describe(&mut self, types: Vec<u32>) -> std::io::Result<()> {
+        let (step, out) = (&self.steps[0], &mut self.link.outbound);
         frontend::parse("", &step.query.query, types, out)?;
         frontend::describe(b'S', "", out)?;
         frontend::flush(out);
@@ -123,7 +131,20 @@ impl Run {
         let Step { is_script, is_shown, .. } = self.steps[0];
         match self.link.receive().await? {
             Message::ParameterDescription(body) => {
-                self.parameter_types = body.parameters().collect().map_err(broken)?
+                self.parameter_types = body.parameters().collect().map_err(broken)?;
+                let query = &self.steps[0].query;
+                let values = query.params.as_deref().unwrap_or_default();
+                if !std::mem::replace(&mut self.is_described, true)
+                    && let Some(types) =
+                        parameter_types::corrected(&query.query, values, &self.parameter_types)
+                {
+                    // The description of the result follows, and is outdated too.
+                    while !matches!(
+                        self.link.receive().await?,
+                        Message::NoData | Message::RowDescription(_)
+                    ) {}
+                    self.describe(types).map_err(broken)?;
+                }
             }
             Message::NoData => self.bind(&[])?,
             Message::RowDescription(_) if !self.is_utf8 => return Err(not_utf8()),
@@ -171,7 +192,7 @@ impl Run {
                         .into());
                 }
                 self.steps.pop_front();
-                self.is_started = false;
+                (self.is_started, self.is_described) = (false, false);
             }
             _ => {}
         }

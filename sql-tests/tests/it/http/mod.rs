@@ -217,3 +217,31 @@ fn taken_port_does_not_stop_the_start() -> Result<()> {
     assert_eq!(get("/v1/demo", &[])?.status, 404);
     Ok(())
 }
+
+#[test]
+fn parameter_without_a_type_keeps_its_json_type() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let run = |query: &str, params: Value| {
+        rows(&server, &json!({"query": query, "params": params, "row_mode": "array"}))
+    };
+    for value in [json!(true), json!([1, 2]), json!("5"), json!(1.5), json!(5)] {
+        run("PUT $1 $2", json!([7, value]))?;
+        assert_eq!(run("SELECT key, value FROM kv", json!([]))?, json!([["7", value]]));
+    }
+    run("PUT $1 $2 IF VALUE $3", json!([7, {"age": 30, "ok": true, "tags": [1]}, 5]))?;
+    for (condition, params) in [
+        (r#"JSON("$.age") > $1"#, json!([25])),
+        (r#"JSON("$.age") BETWEEN $1 AND $2"#, json!([4, 100.5])),
+        (r#"JSON("$.age") IN ($1, $2)"#, json!(["x", 30])),
+        (r#"JSON("$.ok") = $1 AND value.tags = $2"#, json!([true, [1]])),
+        ("key = $1 | LIMIT $2", json!([7, 1])),
+    ] {
+        let scan = format!("SCAN ALL | WHERE {condition} | PROJECT key");
+        for query in [format!("SELECT * FROM cortexql('{scan}')"), scan] {
+            assert_eq!(run(&query, params.clone())?, json!([["7"]]), "{query}");
+        }
+    }
+    let query = "SELECT $1, jsonb_build_object($2, $3), $4 || 'x' FROM kv WHERE key = $4";
+    assert_eq!(run(query, json!([1, 2, [true], 7]))?, json!([[1, {"2": [true]}, "7x"]]));
+    Ok(())
+}
