@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use http_body_util::BodyExt;
 use hyper::{
     Method, Request, StatusCode,
     body::Incoming,
@@ -39,8 +40,11 @@ use crate::{
     run::say,
 };
 
-/// Open connections. Further ones wait in the kernel's queue.
+/// Open connections that may run SQL.
 const CONNECTIONS_MAX: usize = 256;
+/// Further connections, each for one request without SQL, so that a busy process answers probes.
+/// Still further ones wait in the kernel's queue.
+const OVERFLOW_CONNECTIONS_MAX: usize = 64;
 /// The limit of `--health`. Load balancers poll every few seconds.
 const HEALTH_CONNECTIONS_MAX: usize = 64;
 
@@ -70,6 +74,8 @@ pub(crate) struct Site {
 enum Routes {
     Health,
     All,
+    /// All routes but those that run SQL, for a connection beyond `CONNECTIONS_MAX`.
+    Overflow,
 }
 
 impl Site {
@@ -111,21 +117,23 @@ impl Site {
 
     async fn accept(self: Arc<Self>, listener: TcpListener, routes: Routes) {
         let slots = Arc::new(Semaphore::new(if routes == Routes::All {
-            CONNECTIONS_MAX
+            CONNECTIONS_MAX + OVERFLOW_CONNECTIONS_MAX
         } else {
             HEALTH_CONNECTIONS_MAX
         }));
+        let sql_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         while let Ok(slot) = slots.clone().acquire_owned().await {
             let Ok((stream, _)) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let site = self.clone();
+            let (site, sql_slot) = (self.clone(), sql_slots.clone().try_acquire_owned());
+            let routes = if sql_slot.is_ok() { routes } else { Routes::Overflow };
             tokio::spawn(async move {
                 if let Err(error) = site.connection(stream, routes).await {
                     tracing::debug!(%error, "an HTTP connection ended early");
                 }
-                drop(slot);
+                drop((sql_slot, slot));
             });
         }
     }
@@ -136,7 +144,7 @@ impl Site {
         let peer = Peer::Tcp { client: stream.peer_addr()?, server: stream.local_addr()? };
         let tls = self.gate.get().and_then(|gate| gate.0.registry.settings().tls.clone());
         let mut first = [0];
-        if let Some(tls) = tls.filter(|_| routes == Routes::All) {
+        if let Some(tls) = tls.filter(|_| routes != Routes::Health) {
             timeout(HEADER_TIMEOUT, stream.peek(&mut first)).await??;
             if first == [TLS_HANDSHAKE] {
                 let stream = timeout(HEADER_TIMEOUT, tls.accept(stream)).await??;
@@ -154,9 +162,10 @@ impl Site {
         routes: Routes,
     ) -> io::Result<()> {
         let client = &client;
-        let answer = service_fn(move |request| async move {
+        let answer = service_fn(move |request: Request<Incoming>| async move {
             Ok::<_, Infallible>(match routes {
-                Routes::All => self.route(request, client).await,
+                Routes::Overflow if runs_sql(&request) => reject_as_busy(request.into_body()).await,
+                Routes::All | Routes::Overflow => self.route(request, client).await,
                 Routes::Health => self.health.answer(request).await,
             })
         });
@@ -246,4 +255,23 @@ impl Site {
             samples.to_string(),
         )
     }
+}
+
+fn runs_sql(request: &Request<Incoming>) -> bool {
+    request.method() == Method::POST && request.uri().path().starts_with("/v1/")
+}
+
+async fn reject_as_busy(mut body: Incoming) -> Reply {
+    // Closing a socket with unread data resets it, and the client would lose the response.
+    let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+    let _ = timeout(HEALTH_TIMEOUT, discard).await;
+    let mut reply = refusal(
+        StatusCode::SERVICE_UNAVAILABLE,
+        SqlState::TOO_MANY_CONNECTIONS,
+        format!("could not run the request: {CONNECTIONS_MAX} HTTP connections are already open"),
+        "Send the request again later, or use fewer connections.",
+    )
+    .reply();
+    reply.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    reply
 }

@@ -245,3 +245,28 @@ fn parameter_without_a_type_keeps_its_json_type() -> Result<()> {
     assert_eq!(run(query, json!([1, 2, [true], 7]))?, json!([[1, {"2": [true]}, "7x"]]));
     Ok(())
 }
+
+#[test]
+fn full_port_answers_probes_and_rejects_sql_with_503() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let (address, mut client) = (server.http_address()?, server.connect()?);
+    client.simple("CREATE TABLE t (id int)")?;
+    client.simple("BEGIN; LOCK t")?;
+    let body = r#"{"query": "INSERT INTO t VALUES (1)"}"#;
+    let head = format!("POST /v1/sql HTTP/1.1\r\nHost: localhost\r\n{}", JSON[1]);
+    let mut sockets = Vec::new();
+    for _ in 0..330 {
+        let mut socket = TcpStream::connect(&address)?;
+        write!(socket, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
+        sockets.push(socket);
+    }
+    for path in ["liveness", "metrics"] {
+        assert_eq!(curl(&format!("http://{address}/{path}"), &[], None)?.status, 200);
+    }
+    let query = json!({"query": "SELECT 1"});
+    assert_eq!(post(&server, &[], &query)?.refusal()?, "503 53300");
+    drop(sockets);
+    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'http'";
+    await_value(&mut server.connect()?, sessions, "0")?;
+    rows(&server, &query).map(drop)
+}
