@@ -306,6 +306,14 @@ const tests = {
     await until("the statement ends", async () => !(await isRunning(endless)));
   },
 
+  async "write with a large result runs to its end"() {
+    await open("Query");
+    await run(`CREATE TEMP TABLE many AS SELECT generate_series(1, 1500) g;
+      UPDATE many SET g = -g RETURNING g; SELECT 'lowest ' || min(g) FROM many`);
+    for (const text of ["only its first rows", "1,500 rows", "lowest -1500"]) await see(text, output);
+    assert.doesNotMatch(await output.innerText(), /canceled/);
+  },
+
   async "Escape cancels the statement"() {
     await open("Query");
     await editor.fill("SELECT pg_sleep(100)");

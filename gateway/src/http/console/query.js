@@ -8,7 +8,7 @@ import { grid } from "./grid.js";
 import { historyList } from "./history.js";
 import { planTree } from "./plan.js";
 import { schemaBrowser } from "./schema.js";
-import { statementAt } from "./syntax.js";
+import { mayWrite, statementAt } from "./syntax.js";
 import { button, confirm, code, empty, failure, heading, icon, note } from "./widgets.js";
 
 /** @import { Column, Row } from "./api.js" */
@@ -24,7 +24,8 @@ const RESULTS_SHOWN = 50;
 const UNKNOWN_OUTCOME = "If the request contained writes, check whether they were committed.";
 
 /**
- * Runs statements until they end, fail or exceed a limit.
+ * Runs statements until they end or fail. At a limit, queries are canceled. Writes are read to
+ * their end without the further rows, because the user must learn whether they committed.
  * @param {string} text @param {Parameters<typeof stream>[1]} options
  */
 async function collect(text, options) {
@@ -32,17 +33,23 @@ async function collect(text, options) {
     results: /** @type {Result[]} */ ([]),
     notices: /** @type {Row[]} */ ([]),
     limit: "",
+    isStopped: false,
     error: /** @type {unknown} */ (null),
   };
   /** @type {Result | undefined} */
   let open;
   let size = 0;
+  const readsToEnd = mayWrite(text);
   try {
     for await (const [line, length] of stream(text, options)) {
-      size += length;
-      if (line.row && open?.rows.length === ROWS_MAX) outcome.limit = plural(ROWS_MAX, "row");
-      if (size > BYTES_MAX) outcome.limit = bytes(BYTES_MAX);
-      if (outcome.limit) break;
+      const isFull = line.row && open?.rows.length === ROWS_MAX;
+      if (!isFull) size += length;
+      if (isFull || size > BYTES_MAX) {
+        outcome.limit = isFull ? plural(ROWS_MAX, "row") : bytes(BYTES_MAX);
+        outcome.isStopped = !readsToEnd;
+        if (outcome.isStopped) break;
+        if (line.row || line.notice) continue;
+      }
       if (line.notice) outcome.notices.push(line.notice);
       else if (line.row) open?.rows.push(line.row);
       else {
@@ -77,7 +84,7 @@ function planOf({ columns, rows }) {
 function resultCard(result) {
   const { columns, rows, command, row_count } = result;
   const plan = planOf(result);
-  const total = columns ? rows.length : row_count;
+  const total = row_count ?? (columns && rows.length);
   return h(
     "section",
     "card result",
@@ -152,7 +159,7 @@ export function queryPage() {
     history.add(source.text.trim());
     /** @type {Record<string, string>} */
     const settings = isReadOnly ? { default_transaction_read_only: "on" } : {};
-    const { results, notices, limit, error } = await collect(prefix + source.text, {
+    const { results, notices, limit, isStopped, error } = await collect(prefix + source.text, {
       settings,
       isSingle: !!prefix,
       signal: controller.signal,
@@ -163,7 +170,7 @@ export function queryPage() {
       ? "Canceled after"
       : error
         ? "Failed after"
-        : limit
+        : isStopped
           ? "Stopped after"
           : "Finished in";
     replace(status, `${verb} ${millis(performance.now() - started)}`);
@@ -205,6 +212,9 @@ export function queryPage() {
       output,
       !!error && h("div", { role: "alert" }, explainError(error)),
       limit &&
+        !isStopped &&
+        note("info", `The result is larger than ${limit}, so only its first rows are shown.`),
+      isStopped &&
         note(
           "warning",
           `The result is larger than ${limit}, so the request was canceled.`,

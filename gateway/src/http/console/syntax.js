@@ -67,3 +67,21 @@ export function statementAt(text, caret) {
     statements[0] ?? { start: 0, end: 0 };
   return { text: text.slice(found.start, found.end), start: found.start };
 }
+
+const READ_COMMAND = /^(select|with|values|table|show|set|explain|in|scan|get|mget|vsearch)$/i;
+const WRITE_WORD = /^(insert|update|delete|merge|into|execute|put|incr|expire)$/i;
+
+/**
+ * Returns false if all statements are plain queries. A write inside a function is not detected.
+ * @param {string} text
+ */
+export function mayWrite(text) {
+  let isFirst = true;
+  for (const { 0: token, groups } of text.matchAll(TOKEN)) {
+    if (token === ";") isFirst = true;
+    if (!groups?.word) continue;
+    if (isFirst ? !READ_COMMAND.test(token) : WRITE_WORD.test(token)) return true;
+    isFirst = false;
+  }
+  return false;
+}
