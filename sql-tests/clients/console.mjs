@@ -297,6 +297,12 @@ const tests = {
     await inspect("error");
   },
 
+  async "column of an enum type is shown"() {
+    await open("Query");
+    await run("BEGIN; CREATE TYPE shade AS ENUM ('teal'); SELECT 'teal'::shade; ROLLBACK");
+    await see("teal", output.locator("tbody"));
+  },
+
   async "large result stops at the limit"() {
     await open("Query");
     const endless = "SELECT g FROM generate_series(1, 2000000000) g";

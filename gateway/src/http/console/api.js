@@ -130,6 +130,8 @@ export async function* stream(query, options) {
         const line = JSON.parse(text, hasJson ? exactly : undefined);
         if (line.error) throw new ApiError(line.error, response.status);
         if (line.status) return;
+        // A type that a user has created has no name in the response.
+        for (const column of line.columns ?? []) column.type ??= "";
         if (line.columns)
           hasJson = line.columns.some((/** @type {Column} */ c) => c.type.includes("json"));
         yield [line, text.length];
