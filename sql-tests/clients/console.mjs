@@ -320,6 +320,16 @@ const tests = {
     assert.doesNotMatch(await output.innerText(), /canceled/);
   },
 
+  async "downloaded CSV has no formulas"() {
+    await open("Query");
+    await run(`SELECT '=1+1' "@a", -1.5 b, '-"' c, NULL d, '' e`);
+    await see("=1+1", output);
+    const download = page.waitForEvent("download");
+    await output.getByRole("button", { name: "Download CSV" }).click();
+    const chunks = await (await (await download).createReadStream()).toArray();
+    assert.equal(chunks.join(""), `\ufeff"'@a",b,c,d,e\n"'=1+1",-1.5,"'-""",,""\n`);
+  },
+
   async "Escape cancels the statement"() {
     await open("Query");
     await editor.fill("SELECT pg_sleep(100)");

@@ -70,7 +70,7 @@ pub(super) async fn sql(
         request.database.take().unwrap_or_else(|| DATABASE.to_owned()),
         request.settings()?,
     );
-    let (output, work) = (format.output(request.row_mode), request.work()?);
+    let (output, work) = (format.output(&request)?, request.work()?);
     let mut run = Run::new(Link::open(shared, client, login).await?, output, work);
     let mut first = Vec::new();
     if !run.fill(&mut first, CHUNK_BYTES).await? {

@@ -15,6 +15,7 @@ const CONSOLE: &[(&str, &str)] = console![
     "api.js",
     "chart.js",
     "cluster.js",
+    "csv.js",
     "demo.js",
     "dom.js",
     "editor.js",

@@ -128,6 +128,8 @@ pub(super) struct SqlRequest {
     #[serde(default)]
     pub row_mode: RowMode,
     #[serde(default)]
+    pub escape_formulas: bool,
+    #[serde(default)]
     settings: BTreeMap<String, Value>,
 }
 

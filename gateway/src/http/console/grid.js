@@ -8,10 +8,10 @@ import { button, copy, dialog } from "./widgets.js";
 
 const TEXT_SHOWN = 200;
 const DIMENSIONS_SHOWN = 3;
-const NUMBER_TYPE = /^(int[248]|float[48]|numeric|oid)$/;
+export const NUMBER_TYPE = /^(int[248]|float[48]|numeric|oid)$/;
 
 /** @param {unknown} value @param {string} type */
-const toText = (value, type, indent = 0) =>
+export const toText = (value, type, indent = 0) =>
   typeof value === "string" && !type.startsWith("json")
     ? value
     : JSON.stringify(value, null, type.startsWith("json") ? indent : 0);

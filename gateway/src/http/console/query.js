@@ -1,6 +1,7 @@
 // The Query page: runs the editor's statements, and shows their results or plans.
 
 import { ApiError, isAbort, stream } from "./api.js";
+import { downloadCsv } from "./csv.js";
 import { h, replace } from "./dom.js";
 import { editor } from "./editor.js";
 import { bytes, count, millis, plural } from "./format.js";
@@ -85,6 +86,8 @@ function resultCard(result) {
   const { columns, rows, command, row_count } = result;
   const plan = planOf(result);
   const total = row_count ?? (columns && rows.length);
+  const isWhole = !!command && total === rows.length;
+  const label = isWhole ? "Download CSV" : "Download the shown rows";
   return h(
     "section",
     "card result",
@@ -93,6 +96,7 @@ function resultCard(result) {
       {},
       h("h2", {}, plan ? "Plan" : (command ?? "Incomplete result")),
       h("small", {}, !plan && total != null && plural(total, "row")),
+      !plan && columns && button(label, () => downloadCsv(columns, rows), { class: "plain" }),
     ),
     plan ? planTree(plan) : columns && grid(columns, rows),
   );

@@ -9,8 +9,8 @@ use hyper::{HeaderMap, StatusCode, header};
 
 pub(super) use self::sink::{Column, Output};
 use super::{
-    reply::{Failure, JSON, refusal},
-    request::RowMode,
+    reply::{Failure, JSON, invalid, refusal},
+    request::SqlRequest,
 };
 use crate::error::SqlState;
 
@@ -64,12 +64,19 @@ impl Format {
         }
     }
 
-    pub fn output(self, mode: RowMode) -> Box<dyn Output> {
-        match self {
+    pub fn output(self, request: &SqlRequest) -> Result<Box<dyn Output>, Failure> {
+        if request.escape_formulas && !matches!(self, Format::Csv) {
+            return Err(invalid(
+                "\"escape_formulas\" applies only to CSV",
+                "Send Accept: text/csv.",
+            ));
+        }
+        let mode = request.row_mode;
+        Ok(match self {
             Format::Json => Box::new(json::Document::new(mode)),
             Format::Lines => Box::new(json::Lines::new(mode)),
-            Format::Csv => Box::new(csv::Csv),
+            Format::Csv => Box::new(csv::Csv::new(request.escape_formulas)),
             Format::Arrow => Box::<arrow::Arrow>::default(),
-        }
+        })
     }
 }

@@ -270,3 +270,22 @@ fn full_port_answers_probes_and_rejects_sql_with_503() -> Result<()> {
     await_value(&mut server.connect()?, sessions, "0")?;
     rows(&server, &query).map(drop)
 }
+
+#[test]
+fn csv_escapes_formulas_in_text_only_on_request() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let query = r#"SELECT '=1' "=a", '+"' b, '-1' c, ' @x' d, -1 e, -1.5 f, 'a;=1' g, NULL h"#;
+    let (plain, escaped) =
+        (json!({"query": query}), json!({"query": query, "escape_formulas": true}));
+    for (body, lines) in [
+        (&plain, ["=a,b,c,d,e,f,g,h", r#"=1,"+""",-1, @x,-1,-1.5,a;=1,"#]),
+        (&escaped, [r#""'=a",b,c,d,e,f,g,h"#, r#""'=1","'+""","'-1","' @x",-1,-1.5,"a;=1","#]),
+    ] {
+        assert_eq!(
+            post(&server, &["--header", "Accept: text/csv"], body)?.text(),
+            lines.join("\n") + "\n"
+        );
+    }
+    assert_eq!(post(&server, &[], &escaped)?.refusal()?, "400 22023");
+    Ok(())
+}
