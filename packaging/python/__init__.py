@@ -22,6 +22,18 @@ PROGRAM = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bin", "corte
 
 _READY = re.compile(r"^ready in .* on 127\.0\.0\.1:(\d+)$", re.MULTILINE)
 
+# Cleans up after a Python that ends without running `atexit`, as on SIGTERM or SIGKILL. The
+# kernel then closes the pipe. The dying server may still create files, so the removal repeats.
+_WATCHDOG = """
+import contextlib, os, shutil, signal, sys, time
+sys.stdin.buffer.read()
+with contextlib.suppress(ProcessLookupError):
+    os.kill(int(sys.argv[1]), signal.SIGKILL)
+for _ in range(10):
+    shutil.rmtree(sys.argv[2], ignore_errors=True)
+    time.sleep(0.1)
+"""
+
 
 class Server:
     """A server that runs until `stop`, or until Python ends."""
@@ -37,11 +49,27 @@ class Server:
         }
         command = [PROGRAM, "start", "--listen", "127.0.0.1:0", "--data-dir", "data", "--shards", str(shards)]
         with open(self._log, "wb") as log:
+            # In its own session, the server does not receive a Ctrl-C that Python handles.
             self._process = subprocess.Popen(
-                command, cwd=self._directory, env=variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                command,
+                cwd=self._directory,
+                env=variables,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
             )
-        atexit.register(self.stop)
+        self._owner = os.getpid()
+        self._watchdog = None
+        atexit.register(self._stop_at_exit)
         try:
+            self._watchdog = subprocess.Popen(
+                [sys.executable, "-I", "-c", _WATCHDOG, str(self._process.pid), self._directory],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
             self.port = self._await_port(timeout)
         except BaseException:
             self.stop()
@@ -69,10 +97,19 @@ class Server:
 
     def stop(self):
         """Ends the server and deletes its data."""
-        atexit.unregister(self.stop)
+        atexit.unregister(self._stop_at_exit)
         self._process.kill()
         self._process.wait()
         shutil.rmtree(self._directory, ignore_errors=True)
+        watchdog, self._watchdog = self._watchdog, None
+        if watchdog:
+            watchdog.kill()
+            watchdog.communicate()
+
+    def _stop_at_exit(self) -> None:
+        # A forked child inherits the handler, but not the server.
+        if os.getpid() == self._owner:
+            self.stop()
 
     def __enter__(self):
         return self

@@ -40,12 +40,20 @@ fn run(python: &Path, code: &str, model: Model) -> Result<String> {
     let child = client(python, &server.target)
         .arg(file("main.py"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
+        .env("CORTEX_TEST_BIN", cortex_sql_tests::server::binary()?)
         .stdout(File::create(file("stdout"))?)
         .stderr(File::create(file("stderr"))?)
         .spawn()?;
     let status = wait_for_exit(KillAtEnd(child))?;
     ensure!(status.success(), "the script failed: {}", fs::read_to_string(file("stderr"))?);
     Ok(fs::read_to_string(file("stdout"))?)
+}
+
+#[test]
+fn started_server_ends_with_its_python_process() -> Result<()> {
+    let Some(python) = python_with(&["unittest"])? else { return Ok(()) };
+    run(&python, &fs::read_to_string(script("test_start.py"))?, Model::Stub)?;
+    Ok(())
 }
 
 #[test]
