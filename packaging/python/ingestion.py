@@ -166,6 +166,7 @@ class _ChunkTable:
     def __init__(self, connection: psycopg.Connection[Any], name: sql.Identifier, dimensions: int):
         self._connection = connection
         self._name = name.as_string(connection)
+        self._has_row_security = False
         self._columns = {
             "document_id": "text",
             "chunk_index": "integer",
@@ -207,6 +208,8 @@ class _ChunkTable:
                         WITH (shard_by = 'hash(document_id)')"""
                 )
                 return
+            cursor.execute("SELECT row_security_active(to_regclass($1)::oid)", [self._name])
+            self._has_row_security = cursor.fetchone() == (True,)
         for column, expected in self._columns.items():
             if types.get(column) != expected:
                 raise ValueError(
@@ -232,6 +235,9 @@ class _ChunkTable:
             ids = [it.id for it in documents]
             cursor.execute(f"DELETE FROM {self._name} WHERE document_id = ANY($1)", [ids])
             columns = ", ".join(self._columns)
+            if self._has_row_security:
+                self._insert(cursor, documents, vectors)
+                return
             with cursor.copy(f"COPY {self._name} ({columns}) FROM STDIN (FORMAT binary)") as copy:
                 # The metadata and the vector are already encoded, and `bytea` sends them unchanged.
                 copy.set_types(["text", "int4", "text", "bytea", "bytea", "bytea"])
@@ -240,6 +246,22 @@ class _ChunkTable:
                     jsonb = b"\x01" + it.metadata_json.encode()
                     for index, body in enumerate(it.chunks):
                         copy.write_row((it.id, index, body, jsonb, it.fingerprint, next(vectors)))
+
+    def _insert(
+        self,
+        cursor: psycopg.RawCursor[TupleRow],
+        documents: list[_SplitDocument],
+        vectors: Iterator[bytes],
+    ) -> None:
+        """Writes the rows without COPY, which row-level security does not allow."""
+        cursor.executemany(
+            f"INSERT INTO {self._name} ({', '.join(self._columns)}) VALUES ($1, $2, $3, $4, $5, $6)",
+            (
+                (it.id, index, body, it.metadata_json, it.fingerprint, _vector_text(next(vectors)))
+                for it in documents
+                for index, body in enumerate(it.chunks)
+            ),
+        )
 
 
 def _split_document(
@@ -332,6 +354,11 @@ def _encode_vector(label: str, vector: Iterable[SupportsFloat], dimensions: int)
         raise TypeError(f"{label} must be a sequence of numbers: {error}") from error
     except OverflowError as error:
         raise ValueError(f"{label} has a value that is out of range for a 32-bit float") from error
+
+
+def _vector_text(encoded: bytes) -> str:
+    """Converts the result of `_encode_vector` to the text form, without rounding."""
+    return str([value for (value,) in struct.iter_unpack(">f", encoded[4:])])
 
 
 def _check_integer(label: str, value: int, minimum: int, maximum: int | None = None) -> None:

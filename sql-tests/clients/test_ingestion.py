@@ -75,6 +75,23 @@ class Ingest(unittest.TestCase):
         ]
         self.assertCountEqual(self.connection.execute(query).fetchall(), expected)
 
+    def test_role_under_a_policy_writes_only_permitted_rows(self) -> None:
+        self.ingest([])
+        self.addCleanup(self.connection.execute, "RESET ROLE")
+        self.connection.execute(
+            """CREATE ROLE loader; GRANT SELECT, INSERT, DELETE ON chunks TO loader;
+               ALTER TABLE chunks ENABLE ROW LEVEL SECURITY;
+               CREATE POLICY own ON chunks USING (body <> 'forbidden')"""
+        )
+        self.connection.execute("SET ROLE loader")
+        documents = [Document("a", "é 'x'", {"k": [1]}), Document("b", "y")]
+        self.ingest(documents)
+        self.assertEqual(self.ingest(documents), IngestResult(unchanged=2))
+        with self.assertRaises(psycopg.errors.InsufficientPrivilege):
+            self.ingest([Document("a", "forbidden")])
+        self.ingest([Document("b", "")])
+        self.assert_stored(documents[:1])
+
     def test_special_characters_and_numpy_vectors_are_stored(self):
         documents = [Document("a'\",{\\", "é \\N 😀", {"é": [None, "😀\\u0000"]}), Document("NULL", "x")]
         self.ingest(documents, embed=lambda texts: numpy.array(self.embed(texts), "float32"))
