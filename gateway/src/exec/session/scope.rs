@@ -83,7 +83,6 @@ impl<'s> Scope<'s> {
         }
         let base = transaction.base_on(shard)?;
         transaction.touch(shard);
-        transaction.has_row_writes |= shard != ShardId::TEMPORARY;
         let (txn, mark) = (transaction.id, transaction.mark);
         let lock_timeout = self.settings.lock_limit(crosses);
         Ok(RequestContext { txn: Some(txn), mark, lock_timeout, base, ..self.request_base() })

@@ -139,12 +139,12 @@ impl Session {
         transaction: Transaction,
         ddl: Option<CatalogTransaction>,
     ) -> Result<(), PgError> {
-        let (txn, has_row_writes) = (transaction.id, transaction.has_row_writes);
+        let (txn, has_row_writes) = (transaction.id, transaction.has_row_writes());
         // A schema change may have filled reference table storage on any shard that it touched.
         let changed = if ddl.is_some() { transaction.touched() } else { transaction.references() };
         let changed = changed.clone();
         let limit = self.settings.statement_timeout();
-        let committed = transaction.commit(&self.gateway.shards, limit).await;
+        let committed = transaction.commit(&self.gateway.shards, limit, ddl.is_some()).await;
         // Record this for any outcome: a reader of a copy must see the changes if they committed.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
         let result = match (committed, ddl) {

@@ -3,6 +3,7 @@
 //! A transaction exists on a shard from its first write or lock there. Reads need none. Each shard
 //! commits independently, without two-phase commit. The client gets one of four outcomes: all
 //! shards committed (success), none did (the first error), some did (CX001), or unknown (40003).
+//! Only shards with writes count for the last two.
 
 pub(crate) mod block;
 
@@ -68,8 +69,8 @@ pub(crate) struct Transaction {
     pub mark: u32,
     /// Shards that know the transaction, because it wrote or locked there.
     touched: BTreeSet<ShardId>,
-    /// True if a statement other than DDL wrote or locked rows outside of temporary tables.
-    pub has_row_writes: bool,
+    /// For each shard, the number of write requests that may have changed rows.
+    writes: BTreeMap<ShardId, u64>,
     /// Shards on which the transaction wrote primary copies of reference tables.
     references: BTreeSet<ShardId>,
     savepoints: Vec<Savepoint>,
@@ -100,6 +101,7 @@ pub(crate) struct Transaction {
 struct Savepoint {
     name: String,
     mark: u32,
+    writes: BTreeMap<ShardId, u64>,
     saved: SavepointState,
 }
 
@@ -149,7 +151,7 @@ impl Transaction {
             started_micros,
             mark: 0,
             touched: BTreeSet::new(),
-            has_row_writes: false,
+            writes: BTreeMap::new(),
             references: BTreeSet::new(),
             savepoints: Vec::new(),
             undoing: None,
@@ -189,7 +191,30 @@ impl Transaction {
             self.footprint.as_ref().map_or(Ok(()), |it| it.before_write(shard))?;
             self.last_written = Some(shard);
         }
+        *self.writes.entry(shard).or_default() += 1;
         Ok(())
+    }
+
+    /// Takes back one `write_on`, whose request changed no row.
+    pub fn wrote_nothing_on(&mut self, shard: ShardId) {
+        self.writes.entry(shard).and_modify(|count| *count = count.saturating_sub(1));
+    }
+
+    /// Returns true if the commit on a shard stores rows or notifications.
+    fn has_writes_on(&self, shard: ShardId) -> bool {
+        self.writes.get(&shard).is_some_and(|count| *count > 0) || self.carrier == Some(shard)
+    }
+
+    /// Returns true if a statement other than DDL wrote rows outside of temporary tables.
+    pub fn has_row_writes(&self) -> bool {
+        self.writes.iter().any(|(shard, count)| *shard != ShardId::TEMPORARY && *count > 0)
+    }
+
+    /// Returns true if a failed commit on a shard loses more than locks.
+    fn depends_on(&self, shard: ShardId, has_ddl: bool) -> bool {
+        has_ddl
+            || self.has_writes_on(shard)
+            || self.footprint.as_ref().and_then(|it| it.written()) == Some(shard)
     }
 
     /// Returns the snapshot that writes and locks on a shard build on. No other transaction changes
@@ -231,7 +256,7 @@ impl Transaction {
             return false;
         }
         self.touched.clear();
-        self.has_row_writes = false;
+        self.writes.clear();
         self.references.clear();
         self.last_written = None;
         self.put_off.clear();
@@ -252,7 +277,8 @@ impl Transaction {
             ));
         }
         let mark = self.next_mark();
-        self.savepoints.push(Savepoint { name: name.to_owned(), mark, saved });
+        let writes = self.writes.clone();
+        self.savepoints.push(Savepoint { name: name.to_owned(), mark, writes, saved });
         // Shards release only the locks that carry a later mark than the savepoint.
         self.next_mark();
         Ok(())
@@ -287,6 +313,7 @@ impl Transaction {
         }
         self.undo(mark, shards).await?;
         self.failed = false;
+        self.writes.clone_from(&self.savepoints[position].writes);
         super::routines::triggers::undo_deferred(&mut self.triggers, mark);
         Ok((mark, saved))
     }
@@ -335,7 +362,12 @@ impl Transaction {
     }
 
     /// Commits on every shard that it touched. `timeout` is the session's `statement_timeout`.
-    pub async fn commit(self, shards: &Shards, timeout: Option<Duration>) -> Result<(), PgError> {
+    pub async fn commit(
+        self,
+        shards: &Shards,
+        timeout: Option<Duration>,
+        has_ddl: bool,
+    ) -> Result<(), PgError> {
         let clients = self.clients(shards)?;
         if let [client] = &clients[..] {
             return match client.commit(self.id).await {
@@ -345,7 +377,11 @@ impl Transaction {
                     // received the commit and would keep the locks forever. A rollback does not
                     // affect a committed transaction.
                     self.rollback(shards).await;
-                    Err(error.into())
+                    Err(if self.has_writes_on(client.id()) {
+                        error.into()
+                    } else {
+                        without_effect(error)
+                    })
                 }
             };
         }
@@ -367,11 +403,22 @@ impl Transaction {
             self.rollback(shards).await;
             return Err(error);
         }
-        let result = report(&self.commit_in_stages(clients).await);
-        if result.is_err() {
-            self.rollback(shards).await;
+        let outcomes = self.commit_in_stages(clients, has_ddl).await;
+        let Some(error) = outcomes.iter().find_map(|(_, it)| it.clone().err()) else {
+            return Ok(());
+        };
+        self.rollback(shards).await;
+        let may_have_stored = outcomes.iter().any(|(shard, outcome)| {
+            self.has_writes_on(*shard)
+                && matches!(outcome, Ok(()) | Err(ShardError::OutcomeUnknown { .. }))
+        });
+        if !may_have_stored {
+            return Err(without_effect(error));
         }
-        result
+        // Locks that were held at the validation have protected all reads and writes.
+        let is_complete =
+            outcomes.iter().all(|(shard, it)| it.is_ok() || !self.depends_on(*shard, has_ddl));
+        if is_complete { Ok(()) } else { report(&outcomes) }
     }
 
     /// Commits on all shards in parallel, with two exceptions. The shard that validates reads may
@@ -380,6 +427,7 @@ impl Transaction {
     async fn commit_in_stages(
         &self,
         mut clients: Vec<Arc<dyn ShardClient>>,
+        has_ddl: bool,
     ) -> Vec<(ShardId, Result<(), ShardError>)> {
         let validator = self.footprint.as_ref().and_then(|it| it.written());
         let stage = |client: &Arc<dyn ShardClient>| {
@@ -391,7 +439,7 @@ impl Transaction {
         let mut outcomes: Vec<(ShardId, Result<(), ShardError>)> = Vec::new();
         for clients in stages {
             let shards = clients.iter().map(|client| client.id());
-            if outcomes.iter().any(|(_, outcome)| outcome.is_err()) {
+            if outcomes.iter().any(|(shard, it)| it.is_err() && self.depends_on(*shard, has_ddl)) {
                 outcomes.extend(
                     shards.map(|shard| (shard, Err(ShardError::TransactionLost { shard }))),
                 );
@@ -418,6 +466,15 @@ impl Transaction {
         });
         let told: Vec<_> = told.collect();
         let _ = tokio::time::timeout(ROLLBACK_WAIT_MAX, join_all(told)).await;
+    }
+}
+
+/// Returns the error of a commit that stored no rows, and that the client can therefore retry.
+/// Schema changes take effect only with the later commit of the catalog.
+fn without_effect(error: ShardError) -> PgError {
+    match error {
+        ShardError::OutcomeUnknown { shard } => ShardError::TransactionLost { shard }.into(),
+        error => error.into(),
     }
 }
 

@@ -206,16 +206,17 @@ impl InsertSender {
         Ok(())
     }
 
-    async fn next_answer(&mut self, scope: &Scope<'_>) -> Result<(), PgError> {
+    async fn next_answer(&mut self, scope: &mut Scope<'_>) -> Result<(), PgError> {
         match self.answers.next().await {
             Some(answer) => self.take(scope, answer),
             None => Err(PgError::internal("no shard request is in flight")),
         }
     }
 
-    fn take(&mut self, scope: &Scope<'_>, answer: Answer) -> Result<(), PgError> {
+    fn take(&mut self, scope: &mut Scope<'_>, answer: Answer) -> Result<(), PgError> {
         let Answer { shard, context, places, outcome } = answer;
         self.asked.remove(&shard);
+        scope.note_outcome(shard, &outcome);
         let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
         self.add(outcome, places);
         Ok(())

@@ -121,7 +121,17 @@ impl Scope<'_> {
             self.shield.settle();
             self.unconfirmed.extend(unconfirmed);
         }
+        self.note_outcome(shard, &result);
         result.map_err(|error| self.lock_error(shard, &context, error))
+    }
+
+    /// Records a request that changed no row, so that a failed commit is not reported as partial.
+    pub(super) fn note_outcome<E>(&mut self, shard: ShardId, outcome: &Result<WriteOutcome, E>) {
+        if let (Ok(WriteOutcome::Done { affected: 0, .. }), Some(transaction)) =
+            (outcome, self.transaction.as_mut())
+        {
+            transaction.wrote_nothing_on(shard);
+        }
     }
 
     /// Builds the request. It includes the transaction unless it autocommits.

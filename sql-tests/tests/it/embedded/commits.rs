@@ -178,6 +178,46 @@ fn a_commit_whose_answer_is_lost_is_an_unknown_outcome() -> Result<()> {
 }
 
 #[test]
+fn failed_commit_without_writes_allows_a_retry() -> Result<()> {
+    let mut case = Case::start()?;
+    for work in [
+        "SELECT * FROM t FOR UPDATE",
+        "SELECT * FROM t WHERE id = 1 FOR SHARE",
+        "LOCK t",
+        "LOCK t; DELETE FROM t WHERE id = -1",
+        "INSERT INTO t SELECT * FROM t ON CONFLICT DO NOTHING",
+        "SAVEPOINT s; UPDATE t SET v = 1; ROLLBACK TO s",
+        "SELECT * FROM t FOR UPDATE; TRUNCATE t",
+    ] {
+        for (fault, code) in [(Refuse, "58000"), (LoseAnswer, "40001")] {
+            case.client.simple(&format!("BEGIN; {work}"))?;
+            let error = case.fails(&["COMMIT"], [(1, fault)])?;
+            ensure!(error.code == code, "{work}: {error:?}");
+            case.goes_on(0)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn commit_with_one_written_shard_has_the_outcome_of_that_shard() -> Result<()> {
+    let (mut case, mut n_failed) = (Case::start()?, 0);
+    for n in 1..=u64::from(SHARDS) {
+        case.client.simple("BEGIN; SELECT * FROM t FOR UPDATE; UPDATE t SET v = 1 WHERE id = 1")?;
+        case.database.faults.plan([(n, Refuse)]);
+        let outcome = case.client.simple("COMMIT");
+        ensure!(case.values()?[&1] == i64::from(outcome.is_ok()), "commit {n} was misreported");
+        if let Err(ClientError::Db(error)) = outcome {
+            ensure!(error.code == "58000", "{error:?}");
+            n_failed += 1;
+        }
+        case.goes_on(0)?;
+    }
+    ensure!(n_failed == 1, "{n_failed} commits failed");
+    Ok(())
+}
+
+#[test]
 fn one_shard_needs_no_word_about_others() -> Result<()> {
     let mut case = Case::start()?;
     // A write by key commits in the same request. A block commits at COMMIT.
