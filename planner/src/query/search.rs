@@ -10,7 +10,7 @@ use cortex_functions::lower as functions;
 use cortex_shard_api::SqlType;
 use datafusion::{
     common::{
-        Column,
+        Column, JoinType,
         tree_node::{Transformed, TreeNode, TreeNodeRecursion},
     },
     functions::core::expr_fn::{coalesce, least},
@@ -99,6 +99,7 @@ impl Binder<'_> {
             distance_max,
             radius,
             may_lack_vector: search.may_lack_vector,
+            parents: below.parents.iter().map(|it| it.lookup.clone()).collect(),
         });
         let queries = LogicalPlanBuilder::empty(true).build().map_err(engine_error)?;
         let node = VectorTopK { shape, asking, queries, exact, outputs }.into_plan();
@@ -123,6 +124,13 @@ impl Binder<'_> {
         let mut plan = below.plan.clone();
         for condition in &below.conditions {
             plan = self.filter(plan, condition.clone())?;
+        }
+        for parent in &below.parents {
+            let on = parent.on.iter().map(lower).collect::<Result<Vec<_>, _>>()?;
+            plan = LogicalPlanBuilder::from(plan)
+                .join_on(parent.plan.clone(), JoinType::LeftSemi, on)
+                .and_then(|builder| builder.build())
+                .map_err(engine_error)?;
         }
         let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
         let mut projection = columns.clone();
@@ -156,7 +164,7 @@ fn searched(stage: &mut Stage) -> Option<Below> {
     let keys = stage.order_by.iter().map(|key| compared_key(&stage.items, key));
     let keys = keys.collect::<Option<_>>()?;
     let (rows, plan) = (rows.clone(), stage.plan.clone());
-    Some(Below { rows, plan, conditions: Vec::new(), keys })
+    Some(Below { rows, plan, conditions: Vec::new(), keys, parents: Vec::new() })
 }
 
 /// Returns the sum of two counts that are already known.

@@ -8,7 +8,8 @@
 //! The first rows of such a query come from the first rows of one table, so an index can find them
 //! before joining or numbering. For joins, this requires that the join drops no individual row of
 //! the table. Either its matches are optional, a foreign key guarantees them, or all rows that pass
-//! WHERE have the same matches.
+//! WHERE have the same matches. A foreign key can have orphans, so the search also looks up the
+//! referenced rows.
 //!
 //! This module also finds the part of the plan that has the rows. `query::search` plans the search.
 
@@ -26,6 +27,7 @@ use crate::{
         search::{TableRows, is_constant},
         typed::{ColumnRef, Kind, SortKey, TypedExpr, WindowCall},
     },
+    operators::vector_top_k::Parent,
     route::{comparison, domain::Comparison},
 };
 
@@ -41,6 +43,36 @@ pub(crate) struct Below {
     pub conditions: Vec<TypedExpr>,
     /// Their order, over the plan.
     pub keys: Vec<SortKey>,
+    pub parents: Vec<ParentJoin>,
+}
+
+/// An inner join along a foreign key of the searched table.
+#[derive(Debug)]
+pub(crate) struct ParentJoin {
+    pub lookup: Parent,
+    /// The rows of the referenced table.
+    pub plan: LogicalPlan,
+    pub on: Vec<TypedExpr>,
+}
+
+impl ParentJoin {
+    fn new(plan: &LogicalPlan, parent: &ScopeRelation, joined: &Joined) -> Option<ParentJoin> {
+        let mut condition = TypedExpr::and(joined.on.clone());
+        other_columns_to_parameters(&mut condition, parent.instance()?);
+        let table = parent.table.as_ref()?.descriptor.clone();
+        Some(ParentJoin {
+            lookup: Parent { table, condition: condition.to_scalar()? },
+            plan: plan_of(plan, parent)?.clone(),
+            on: joined.on.clone(),
+        })
+    }
+}
+
+fn other_columns_to_parameters(expr: &mut TypedExpr, instance: usize) {
+    if let Some(other) = column(expr).filter(|it| it.instance != instance) {
+        expr.kind = Kind::Parameter(other.position);
+    }
+    expr.children_mut().into_iter().for_each(|it| other_columns_to_parameters(it, instance));
 }
 
 /// The table of a join that can be searched, if there is one. `selection`: the terms of WHERE.
@@ -66,14 +98,13 @@ pub(super) fn below_joins(
     }
     let (conditions, others): (Vec<_>, Vec<_>) =
         selection.into_iter().partition(|term| is_own(term));
-    let following = partners(scope, searched, instance, &conditions)?;
+    let (following, parents) = partners(scope, plan, searched, instance, &conditions)?;
     let is_independent = |term: &TypedExpr| instances(term).is_disjoint(&following);
     if !others.iter().all(is_independent) {
         return None;
     }
     let rows = conditions.iter().try_fold(rows, |rows, condition| rows.filtered(condition))?;
-    let plan = part_of(plan, column(&searched.columns.first()?.expr)?.column.relation.as_ref()?)?;
-    Some(Below { rows, plan: plan.clone(), conditions, keys })
+    Some(Below { rows, plan: plan_of(plan, searched)?.clone(), conditions, keys, parents })
 }
 
 /// Substitutes the values of one-row constant relations: `FROM items, (SELECT $1::vector AS v) q`.
@@ -90,14 +121,16 @@ fn put_constants(scope: &Scope, expr: &mut TypedExpr) {
     }
 }
 
-/// Returns the searched table and the relations whose result rows depend on its row. Returns `None`
-/// if the join may drop some of its rows but not others.
+/// Returns the searched table and the relations whose result rows depend on its row, and the joins
+/// along its foreign keys. Returns `None` if the join may drop some of its rows but not others.
 fn partners(
     scope: &Scope,
+    plan: &LogicalPlan,
     searched: &ScopeRelation,
     instance: usize,
     conditions: &[TypedExpr],
-) -> Option<BTreeSet<usize>> {
+) -> Option<(BTreeSet<usize>, Vec<ParentJoin>)> {
+    let mut parents = Vec::new();
     let fixed: Vec<&ColumnRef> = conditions.iter().filter_map(fixed_column).collect();
     let mut following = BTreeSet::from([instance]);
     for joined in &scope.joins {
@@ -131,11 +164,12 @@ fn partners(
                     return None;
                 }
                 following.insert(other);
+                parents.push(ParentJoin::new(plan, parent, joined)?);
             }
             _ => return None,
         }
     }
-    Some(following)
+    Some((following, parents))
 }
 
 /// True if a foreign key guarantees a match for each row.
@@ -147,11 +181,9 @@ fn has_parent(child: &ScopeRelation, parent: &ScopeRelation, joined: &Joined) ->
         let (left, right) = equality(term)?;
         let (left, right) = (column(left)?, column(right)?);
         let is_child = |side: &ColumnRef| child.instance() == Some(side.instance);
-        match (is_child(left), is_child(right)) {
-            (true, false) => Some((left.position, right.position)),
-            (false, true) => Some((right.position, left.position)),
-            _ => None,
-        }
+        let (own, other) = if is_child(left) { (left, right) } else { (right, left) };
+        let is_pair = is_child(own) && parent.instance() == Some(other.instance);
+        is_pair.then_some((own.position, other.position))
     };
     let Some(pairs) = joined.on.iter().map(pair).collect::<Option<BTreeSet<_>>>() else {
         return false;
@@ -163,9 +195,9 @@ fn has_parent(child: &ScopeRelation, parent: &ScopeRelation, joined: &Joined) ->
             // A deferrable key need not hold inside a transaction.
             && !child_table.deferrable.contains_key(&key.oid)
             && !child_table.not_valid.contains(&key.oid)
-&& !child_table.triggers_disabled
-// A policy may hide the referenced row.
-&& !parent_table.row_security.is_enabled
+            && !child_table.triggers_disabled
+            // A policy may hide the referenced row.
+            && !parent_table.row_security.is_enabled
             && key.columns.iter().all(|at| columns.get(*at).is_some_and(|column| column.not_null))
             && own.zip(key.parent_columns.iter().copied()).collect::<BTreeSet<_>>() == pairs
     })
@@ -206,6 +238,7 @@ pub(super) fn below_ranks(
         plan: plan.clone(),
         conditions: Vec::new(),
         keys,
+        parents: Vec::new(),
     })
 }
 
@@ -216,6 +249,10 @@ fn collect_windows<'e>(expr: &'e TypedExpr, found: &mut Vec<&'e WindowCall>) {
     for child in expr.children() {
         collect_windows(child, found);
     }
+}
+
+fn plan_of<'p>(plan: &'p LogicalPlan, relation: &ScopeRelation) -> Option<&'p LogicalPlan> {
+    part_of(plan, column(&relation.columns.first()?.expr)?.column.relation.as_ref()?)
 }
 
 /// The highest part of a plan that has the columns of one relation alone.

@@ -29,7 +29,7 @@ use cortex_shard_api::{
     TableDescriptor, TypeMod, ValueError,
     client::{
         Access, BatchStream, Fragment, FragmentPlan, FragmentRequest, RequestContext, Row,
-        ScanSource, ScanSpec, ShardClient, StorageStats, StoredRow,
+        ScanRowsRequest, ScanSource, ScanSpec, ShardClient, StorageStats, StoredRow,
     },
     descriptor::{
         ColumnDescriptor, ForeignKeyDescriptor, IndexColumn, IndexDescriptor, IndexExpression,
@@ -122,8 +122,8 @@ impl Cluster {
     }
 }
 
-impl ScanSource for Keys {
-    fn scan(&self, spec: &ScanSpec) -> Result<BatchStream, ShardError> {
+impl Keys {
+    fn rows(&self, spec: &ScanSpec) -> Result<Vec<(Bytes, Bytes)>, ShardError> {
         let table = &spec.table;
         let mut rows: Vec<(Bytes, Bytes)> = Vec::new();
         let range = |start: &Bytes, end: &Bytes| self.0.range(start.clone()..end.clone());
@@ -158,6 +158,13 @@ impl ScanSource for Keys {
             }
         }
         rows.truncate(spec.limit.unwrap_or(usize::MAX));
+        Ok(rows)
+    }
+}
+
+impl ScanSource for Keys {
+    fn scan(&self, spec: &ScanSpec) -> Result<BatchStream, ShardError> {
+        let (table, rows) = (&spec.table, self.rows(spec)?);
         let mut builder =
             RowBatchBuilder::new(table, &spec.columns, spec.with_identity, spec.batch_rows);
         let mut batches = Vec::new();
@@ -265,6 +272,12 @@ impl ShardClient for FakeShard {
         let stream = plan.execute(0, Arc::new(context));
         let stream = stream.map_err(|error| shard_error(&error))?;
         Ok(Box::pin(stream.map(|batch| batch.map_err(|error| shard_error(&error)))))
+    }
+
+    async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
+        assert_eq!((request.context.snapshot, request.reverse), (Some(SnapshotId(7)), false));
+        let rows = self.keys.rows(&request.spec)?.into_iter();
+        Ok(rows.map(|(key, value)| StoredRow { key, value, version: LogIndex(1) }).collect())
     }
 
     /// Compares all rows.

@@ -21,6 +21,7 @@ use datafusion::{
     error::{DataFusionError, Result},
     physical_expr::PhysicalExpr,
 };
+use futures::future::try_join_all;
 
 use super::{
     Output, SearchShape,
@@ -85,7 +86,16 @@ impl SearchExecution {
                 None => unknown.push(query),
             }
         }
-        let found = self.find(&wanted, asked).await?;
+        let mut found = self.find(&wanted, asked).await?;
+        if !self.planned.shape.parents.is_empty() {
+            let queries = wanted.iter().zip(std::mem::take(&mut found));
+            let checks: Vec<_> =
+                queries.map(|(wanted, rows)| self.replace_orphans(wanted, rows)).collect();
+            for (rows, further) in try_join_all(checks).await? {
+                found.push(rows);
+                asked.extend(further);
+            }
+        }
         let mut hits = Vec::new();
         for (query, found) in places.into_iter().zip(found) {
             let rows = match found {
@@ -137,7 +147,11 @@ impl SearchExecution {
         Ok(Some(Wanted { vector, rows, parameters, distance_max, shards }))
     }
 
-    async fn find(&self, wanted: &[Wanted], asked: &mut Vec<nearest::Asked>) -> Result<Vec<Found>> {
+    pub(super) async fn find(
+        &self,
+        wanted: &[Wanted],
+        asked: &mut Vec<nearest::Asked>,
+    ) -> Result<Vec<Found>> {
         let shape = &self.planned.shape;
         let nearest = Nearest {
             index: shape.index,

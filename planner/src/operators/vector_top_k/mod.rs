@@ -16,6 +16,7 @@
 
 mod answer;
 mod exec;
+mod parents;
 mod planner;
 
 use std::{
@@ -33,7 +34,7 @@ use datafusion::{
 };
 
 pub(crate) use self::exec::{Planned, VectorTopKExec};
-pub use self::planner::query_planner;
+pub use self::{parents::Parent, planner::query_planner};
 use crate::catalog::Table;
 
 /// The properties of a search that are the same for all its queries.
@@ -54,6 +55,8 @@ pub struct SearchShape {
     pub may_lack_vector: bool,
     /// True if all rows that tie with the last one are needed.
     pub with_ties: bool,
+    /// The tables of the inner joins above the search.
+    pub parents: Vec<Parent>,
 }
 
 /// A column of the node.
