@@ -36,7 +36,7 @@ impl Binder<'_> {
         plan: LogicalPlan,
         calls: &mut [TypedExpr],
     ) -> Result<LogicalPlan, PlanError> {
-        let mut computed = Vec::new();
+        let mut computed: Vec<(Expr, String)> = Vec::new();
         for expr in calls {
             if let Kind::Window(call) = &mut expr.kind {
                 for arg in &mut call.args {
@@ -46,9 +46,13 @@ impl Binder<'_> {
             for input in expr.children_mut() {
                 let lowered = lower(input)?;
                 if can_fail(&lowered) && is_conditional(&lowered) {
-                    let name = self.fresh("input");
-                    computed.push(lowered.alias(&name));
-                    input.kind = Kind::Plan(Expr::Column(Column::from_name(&name)));
+                    // Windows with equal keys share their sort only if they share the column.
+                    let known = computed.iter().position(|(known, _)| *known == lowered);
+                    let index = known.unwrap_or_else(|| {
+                        computed.push((lowered, self.fresh("input")));
+                        computed.len() - 1
+                    });
+                    input.kind = Kind::Plan(Expr::Column(Column::from_name(&computed[index].1)));
                 }
             }
         }
@@ -56,7 +60,8 @@ impl Binder<'_> {
             return Ok(plan);
         }
         let columns = plan.schema().columns().into_iter().map(Expr::Column);
-        let all: Vec<Expr> = columns.chain(computed).collect();
+        let all: Vec<Expr> =
+            columns.chain(computed.into_iter().map(|(it, name)| it.alias(name))).collect();
         project(plan, all)
     }
 }

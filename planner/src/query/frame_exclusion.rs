@@ -41,6 +41,7 @@ use super::{
     filtered,
     finish::ranked,
     project,
+    window::WindowParts,
 };
 use crate::{
     PlanError,
@@ -71,16 +72,37 @@ struct Numbers {
     last: Column,
 }
 
+/// The values of `Numbers::partition`, `Numbers::place` and `Numbers::peers`.
+pub(super) struct Ranks([Expr; 3]);
+
 impl Binder<'_> {
+    /// Adds the numbering of a window to the other calls of the query. All calls with one ordering
+    /// share a sort, so they see peers in the same order.
+    pub(super) fn add_ranks(
+        &mut self,
+        parts: &mut WindowParts,
+        spec: &functions::WindowSpec,
+    ) -> Ranks {
+        let by_partition = spec.partition_by.iter().map(|key| key.clone().sort(true, false));
+        let partition = (!spec.partition_by.is_empty())
+            .then(|| ranked(dense_rank_udwf(), Vec::new(), by_partition.collect()));
+        let in_partition =
+            |function| ranked(function, spec.partition_by.clone(), spec.order_by.clone());
+        let peers = (!spec.order_by.is_empty()).then(|| in_partition(rank_udwf()));
+        let calls = [partition, Some(in_partition(row_number_udwf())), peers];
+        Ranks(calls.map(|call| call.map_or(lit(1_i64), |it| Expr::Column(parts.add(self, &it)))))
+    }
+
     /// Adds columns for the calls over one window whose frame has an EXCLUDE clause.
     pub(super) fn window_without(
         &mut self,
         plan: LogicalPlan,
         calls: &[&WindowCall],
         spec: functions::WindowSpec,
+        ranks: Ranks,
         (units, exclusion): (FrameUnits, Exclusion),
     ) -> Result<(LogicalPlan, Vec<Expr>), PlanError> {
-        let (plan, numbers) = self.numbered(plan, units, spec)?;
+        let (plan, numbers) = self.numbered(plan, units, spec, ranks)?;
         // Both sides of the join must have the same numbers.
         let plan = Once { kept: Vec::new(), name: Some(self.fresh("rows")), input: plan };
         let plan = plan.into_plan();
@@ -94,6 +116,7 @@ impl Binder<'_> {
         plan: LogicalPlan,
         units: FrameUnits,
         mut spec: functions::WindowSpec,
+        Ranks([partition, place, peers]): Ranks,
     ) -> Result<(LogicalPlan, Numbers), PlanError> {
         let numbers = Numbers {
             partition: Column::from_name(self.fresh("partition")),
@@ -102,18 +125,6 @@ impl Binder<'_> {
             first: Column::from_name(self.fresh("first")),
             last: Column::from_name(self.fresh("last")),
         };
-        let by_partition = spec.partition_by.iter().map(|key| key.clone().sort(true, false));
-        let partition = match spec.partition_by.is_empty() {
-            true => lit(1_i64),
-            false => ranked(dense_rank_udwf(), Vec::new(), by_partition.collect()),
-        };
-        let in_partition =
-            |function| ranked(function, spec.partition_by.clone(), spec.order_by.clone());
-        let peers = match spec.order_by.is_empty() {
-            true => lit(1_i64),
-            false => in_partition(rank_udwf()),
-        };
-        let place = in_partition(row_number_udwf());
         let named =
             [(partition, &numbers.partition), (place, &numbers.place), (peers, &numbers.peers)];
         let plan = with_windows(plan, named)?;

@@ -1,7 +1,5 @@
 //! Window functions.
 
-use std::collections::HashMap;
-
 use cortex_functions::{
     lower::{self as functions, WindowSpec as LoweredSpec},
     registry::{CastContext, Volatility},
@@ -13,12 +11,14 @@ use cortex_shard_api::{
     value::{TimeTz, ValueSettings, arrow::array_from_datums, text},
 };
 use datafusion::{
-    arrow::datatypes::{DataType, IntervalMonthDayNano},
+    arrow::datatypes::{DataType, IntervalMonthDayNano, i256},
     common::{Column, ScalarValue},
     logical_expr::{
         Expr, LogicalPlan, LogicalPlanBuilder, SortExpr, WindowFrame as EngineFrame,
-        WindowFrameBound as EngineBound, WindowFrameUnits as EngineUnits, cast as native_cast,
+        WindowFrameBound as EngineBound, WindowFrameUnits as EngineUnits, cast as native_cast, lit,
         try_cast,
+        utils::{compare_sort_expr, group_window_expr_by_sort_keys},
+        when,
     },
 };
 use sqlparser::ast::{
@@ -29,7 +29,7 @@ use super::{
     empty_frames::rewrite_empty_frames,
     engine_error,
     expr::{key, lower},
-    frame_exclusion::{exclusion_mark, reads_frame, take_exclusion},
+    frame_exclusion::{Ranks, exclusion_mark, reads_frame, take_exclusion},
     project,
 };
 use crate::{
@@ -48,6 +48,8 @@ const DAYS_PER_MONTH: i128 = 30;
 
 /// Arrow's largest decimal type, with half of the digits after the point.
 const STEPPED_NUMERIC: DataType = DataType::Decimal256(76, 38);
+/// NaN sorts after all numbers. This value is 2^254, which no key reaches with any offset.
+const STEPPED_NAN: i256 = i256::from_parts(0, 1 << 126);
 /// The modifier of `numeric(76, 38)`.
 const NUMERIC_76_38: i32 = ((76 << 16) | 38) + 4;
 
@@ -266,28 +268,45 @@ impl Binder<'_> {
         }
         let plan = self.project_subqueries(plan, &mut inputs)?;
         let plan = self.project_volatile(plan, &mut inputs)?;
-        let mut plan = self.project_inputs(plan, &mut calls)?;
+        let plan = self.project_inputs(plan, &mut calls)?;
         let mut parts = WindowParts::default();
-        let mut finished = Vec::new();
-        let mut with_holes = self.windows_with_holes(&mut plan, &calls)?;
+        let mut finished = vec![Expr::default(); calls.len()];
+        let mut excluding: Vec<ExcludingWindow<'_>> = Vec::new();
         for (place, expr) in calls.iter().enumerate() {
             let Kind::Window(call) = &expr.kind else { continue };
-            if let Some(value) = with_holes.remove(&place) {
-                finished.push(value);
+            let is_stepped = sorts_by_stepped_key(call, &calls);
+            let mut spec = lower_spec(call, is_stepped).map_err(|error| error.at(expr.position))?;
+            if is_stepped {
+                parts.project_sort_keys(self, &mut spec.order_by);
+            }
+            if let Some(exclusion) = call.frame.exclusion.filter(|_| reads_frame(call)) {
+                let kind = (call.frame.units, exclusion);
+                match excluding.iter_mut().find(|known| known.is_same(&spec, kind)) {
+                    Some(window) => window.members.push((place, call)),
+                    None => {
+                        let ranks = self.add_ranks(&mut parts, &spec);
+                        excluding.push(ExcludingWindow {
+                            spec,
+                            kind,
+                            ranks,
+                            members: vec![(place, call)],
+                        });
+                    }
+                }
                 continue;
             }
-            let lowered = lower_window(call).map_err(|error| error.at(expr.position))?;
-            let mut columns = Vec::new();
-            for part in &lowered.parts {
-                let mut part = part.clone();
-                if has_range_offset(call) {
-                    parts.project_sort_keys(self, &mut part);
-                }
-                columns.push(Expr::Column(parts.add(self, &part)));
-            }
-            finished.push(lowered.finish(columns));
+            let lowered = lower_window(call, spec).map_err(|error| error.at(expr.position))?;
+            let columns =
+                lowered.parts.iter().map(|part| Expr::Column(parts.add(self, part))).collect();
+            finished[place] = lowered.finish(columns);
         }
-        let plan = parts.plan(plan)?;
+        let mut plan = parts.plan(plan)?;
+        for ExcludingWindow { spec, kind, ranks, members } in excluding {
+            let (places, calls): (Vec<usize>, Vec<&WindowCall>) = members.into_iter().unzip();
+            let (joined, values) = self.window_without(plan, &calls, spec, ranks, kind)?;
+            plan = joined;
+            places.into_iter().zip(values).for_each(|(place, value)| finished[place] = value);
+        }
         for expr in exprs.iter_mut() {
             replace(expr, &originals, &finished);
         }
@@ -295,43 +314,21 @@ impl Binder<'_> {
     }
 }
 
-impl Binder<'_> {
-    /// Computes the calls whose frames have EXCLUDE, grouped by window. Returns the results by
-    /// position.
-    fn windows_with_holes(
-        &mut self,
-        plan: &mut LogicalPlan,
-        calls: &[TypedExpr],
-    ) -> Result<HashMap<usize, Expr>, PlanError> {
-        /// The calls of one window, with their positions.
-        struct Window<'a> {
-            over: String,
-            exclusion: Exclusion,
-            members: Vec<(usize, &'a WindowCall)>,
-        }
-        let mut windows: Vec<Window<'_>> = Vec::new();
-        for (place, expr) in calls.iter().enumerate() {
-            let Kind::Window(call) = &expr.kind else { continue };
-            let Some(exclusion) = call.frame.exclusion.filter(|_| reads_frame(call)) else {
-                continue;
-            };
-            let over = format!("{:?}", (&call.partition_by, &call.order_by, &call.frame));
-            match windows.iter_mut().find(|known| known.over == over) {
-                Some(window) => window.members.push((place, call)),
-                None => windows.push(Window { over, exclusion, members: vec![(place, call)] }),
-            }
-        }
-        let mut computed = HashMap::new();
-        for Window { exclusion, members, .. } in windows {
-            let (places, calls): (Vec<usize>, Vec<&WindowCall>) = members.into_iter().unzip();
-            let Some(first) = calls.first() else { continue };
-            let (spec, kind) = (lower_spec(first)?, (first.frame.units, exclusion));
-            let input = std::mem::take(plan);
-            let (joined, values) = self.window_without(input, &calls, spec, kind)?;
-            *plan = joined;
-            computed.extend(places.into_iter().zip(values));
-        }
-        Ok(computed)
+/// A window whose frame has EXCLUDE.
+struct ExcludingWindow<'a> {
+    spec: LoweredSpec,
+    kind: (FrameUnits, Exclusion),
+    ranks: Ranks,
+    /// The calls over the window, with their positions.
+    members: Vec<(usize, &'a WindowCall)>,
+}
+
+impl ExcludingWindow<'_> {
+    fn is_same(&self, spec: &LoweredSpec, kind: (FrameUnits, Exclusion)) -> bool {
+        self.kind == kind
+            && self.spec.partition_by == spec.partition_by
+            && self.spec.order_by == spec.order_by
+            && self.spec.frame == spec.frame
     }
 }
 
@@ -339,9 +336,6 @@ impl Binder<'_> {
 #[derive(Default)]
 pub(super) struct WindowParts {
     computed: Vec<(Expr, Column)>,
-    named: Vec<Expr>,
-    /// Calls whose names are already taken, because DataFusion's names omit casts.
-    renamed: Vec<Expr>,
     /// Sort keys that are computed before the windows, with their column names.
     keys: Vec<(Expr, String)>,
 }
@@ -349,9 +343,8 @@ pub(super) struct WindowParts {
 impl WindowParts {
     /// Replaces the computed sort keys of a call by columns. DataFusion's optimizer rewrites a cast
     /// differently in the calls of one window, and then finds that their orders differ.
-    fn project_sort_keys(&mut self, binder: &mut Binder<'_>, part: &mut Expr) {
-        let Expr::WindowFunction(call) = part else { return };
-        for key in &mut call.params.order_by {
+    fn project_sort_keys(&mut self, binder: &mut Binder<'_>, order_by: &mut [SortExpr]) {
+        for key in order_by {
             if matches!(key.expr, Expr::Column(_)) {
                 continue;
             }
@@ -370,10 +363,8 @@ impl WindowParts {
         }
         let mut column = Column::from_name(part.schema_name().to_string());
         if self.computed.iter().any(|(_, known)| *known == column) {
+            // DataFusion's names omit casts.
             column = Column::from_name(binder.fresh("window"));
-            self.renamed.push(part.clone().alias(&column.name));
-        } else {
-            self.named.push(part.clone());
         }
         self.computed.push((part.clone(), column.clone()));
         column
@@ -385,15 +376,28 @@ impl WindowParts {
             let keys = self.keys.into_iter().map(|(key, name)| key.alias(name));
             input = project(input, columns.chain(keys))?;
         }
-        let mut plan = LogicalPlanBuilder::window_plan(input, self.named).map_err(engine_error)?;
-        // One by one: the functions of one node have one order.
-        for part in self.renamed {
-            plan = LogicalPlanBuilder::from(plan)
-                .window([part])
+        // `LogicalPlanBuilder::window_plan` does the same, but accepts no aliases.
+        let calls = self.computed.iter().map(|(call, _)| call.clone());
+        let mut groups = group_window_expr_by_sort_keys(calls).map_err(engine_error)?;
+        // An ordering comes before its prefixes, which then need no sort.
+        groups.sort_by(|(left, _), (right, _)| {
+            let mut orders =
+                left.iter().zip(right).map(|(a, b)| compare_sort_expr(&a.0, &b.0, input.schema()));
+            orders.find(|it| it.is_ne()).unwrap_or(right.len().cmp(&left.len()))
+        });
+        for (_, calls) in groups {
+            let members = self.computed.iter().filter(|(call, _)| calls.contains(call));
+            let named =
+                members.map(|(call, column)| match call.schema_name().to_string() == column.name {
+                    true => call.clone(),
+                    false => call.clone().alias(&column.name),
+                });
+            input = LogicalPlanBuilder::from(input)
+                .window(named)
                 .and_then(|builder| builder.build())
                 .map_err(engine_error)?;
         }
-        Ok(plan)
+        Ok(input)
     }
 }
 
@@ -493,7 +497,10 @@ fn replace(expr: &mut TypedExpr, originals: &[TypedExpr], finished: &[Expr]) {
     expr.children_mut().into_iter().for_each(|child| replace(child, originals, finished));
 }
 
-fn lower_window(call: &WindowCall) -> Result<functions::LoweredAggregate, PlanError> {
+fn lower_window(
+    call: &WindowCall,
+    spec: LoweredSpec,
+) -> Result<functions::LoweredAggregate, PlanError> {
     let args = call
         .args
         .iter()
@@ -503,7 +510,7 @@ fn lower_window(call: &WindowCall) -> Result<functions::LoweredAggregate, PlanEr
         Some(filter) => Some(lower(filter)?),
         None => None,
     };
-    Ok(functions::window(&call.call, args, filter, lower_spec(call)?)?)
+    Ok(functions::window(&call.call, args, filter, spec)?)
 }
 
 fn has_range_offset(call: &WindowCall) -> bool {
@@ -513,14 +520,25 @@ fn has_range_offset(call: &WindowCall) -> bool {
             .any(|bound| matches!(bound, FrameBound::Preceding(_) | FrameBound::Following(_)))
 }
 
-fn lower_spec(call: &WindowCall) -> Result<LoweredSpec, PlanError> {
+/// Returns true if a call needs `stepped_key`, or must share its sort with a call that does.
+fn sorts_by_stepped_key(call: &WindowCall, calls: &[TypedExpr]) -> bool {
+    let [key] = &call.order_by[..] else { return false };
+    let steps_over_key = |other: &TypedExpr| match &other.kind {
+        Kind::Window(other) => {
+            has_range_offset(other) && other.order_by.iter().all(|it| it.expr.same(&key.expr))
+        }
+        _ => false,
+    };
+    has_range_offset(call) || calls.iter().any(steps_over_key)
+}
+
+fn lower_spec(call: &WindowCall, is_stepped: bool) -> Result<LoweredSpec, PlanError> {
     let partition_by = call.partition_by.iter().map(key).collect::<Result<Vec<_>, _>>()?;
-    let has_offset = has_range_offset(call);
     let order_by = call
         .order_by
         .iter()
         .map(|sort| {
-            let key = match has_offset {
+            let key = match is_stepped {
                 true => stepped_key(&sort.expr)?,
                 false => key(&sort.expr)?,
             };
@@ -675,8 +693,10 @@ fn stepped_key(expr: &TypedExpr) -> Result<Expr, PlanError> {
             let bounded = TypeMod { ty: SqlType::Numeric, typmod: NUMERIC_76_38 };
             let bound = cast(lower(expr)?, expr.ty, bounded);
             let digits = functions::cast(bound, bounded, TypeMod::plain(SqlType::Text), true);
-            // NaN has no such form: it comes last, as NULL does.
-            try_cast(digits, STEPPED_NUMERIC)
+            let nan = lit(ScalarValue::Decimal256(Some(STEPPED_NAN), 76, 38));
+            when(digits.clone().eq(lit("NaN")), nan)
+                .otherwise(try_cast(digits, STEPPED_NUMERIC))
+                .map_err(engine_error)?
         }
         _ => key(expr)?,
     })
