@@ -162,25 +162,18 @@ impl Binder<'_> {
             }
             _ => false,
         };
+        let has_using = matches!(constraint, JoinConstraint::Using(_) | JoinConstraint::Natural);
         match join_type {
-            JoinType::Left if !on_true => {
+            _ if has_using || join_type == JoinType::Left && !on_true => {
                 let kind = (join_type, constraint);
                 self.join_lateral_subquery(left, visible, factor, kind, before, identity)
             }
             JoinType::Inner => {
                 let joined = self.unnest_calls(Some(left), calls, &function, false)?;
-                match constraint {
-                    JoinConstraint::None => Ok(joined),
-                    JoinConstraint::On(condition) => {
-                        let predicate =
-                            self.bind_predicate(condition, &joined.scope, Clause::JoinOn)?;
-                        let plan = self.filter(joined.plan, predicate)?;
-                        Ok(FromItem { plan, ..joined })
-                    }
-                    JoinConstraint::Using(_) | JoinConstraint::Natural => {
-                        Err(lateral_unsupported())
-                    }
-                }
+                let JoinConstraint::On(condition) = constraint else { return Ok(joined) };
+                let predicate = self.bind_predicate(condition, &joined.scope, Clause::JoinOn)?;
+                let plan = self.filter(joined.plan, predicate)?;
+                Ok(FromItem { plan, ..joined })
             }
             JoinType::Left => {
                 let n_left = left.scope.relations.len();
@@ -238,24 +231,13 @@ impl Binder<'_> {
             return Err(lateral_unsupported());
         }
         let key = only_key(&left.scope);
-        let scope = left.scope.clone().join(right.scope);
-        let predicate = match constraint {
-            JoinConstraint::None => None,
-            JoinConstraint::On(condition) => {
-                Some(self.bind_predicate(condition, &scope, Clause::JoinOn)?)
-            }
-            JoinConstraint::Using(_) | JoinConstraint::Natural => {
-                return Err(lateral_unsupported());
-            }
-        };
-        if let Some(predicate) = predicate.as_ref().filter(|_| self.records_shapes) {
-            let right = scope.relations.last().and_then(ScopeRelation::instance);
-            self.lateral_joins.push(Joined {
-                kind: join_type,
-                left: Vec::new(),
-                right: right.into_iter().collect(),
-                on: conjuncts(predicate.clone()),
-            });
+        let (mut scope, predicate) =
+            self.join_scopes(left.scope, right.scope, join_type, constraint)?;
+        // `Scope::joins` lists only joins whose sides are independent.
+        if let Some(joined) =
+            scope.joins.pop().filter(|_| self.records_shapes && predicate.is_some())
+        {
+            self.lateral_joins.push(Joined { left: Vec::new(), ..joined });
         }
         let plan = if join_type == JoinType::Inner {
             let joined = match self.dependent_rows(&left.plan, &right.plan)? {
@@ -326,14 +308,28 @@ impl Binder<'_> {
         join_type: JoinType,
         constraint: &JoinConstraint,
     ) -> Result<FromItem, PlanError> {
+        if matches!(constraint, JoinConstraint::None) {
+            return cross_join(left, right);
+        }
+        let (scope, predicate) =
+            self.join_scopes(left.scope, right.scope, join_type, constraint)?;
+        Ok(FromItem { plan: self.join_plans(left.plan, right.plan, join_type, predicate)?, scope })
+    }
+
+    /// Returns the scope of a join and its condition.
+    fn join_scopes(
+        &mut self,
+        left: Scope,
+        right: Scope,
+        join_type: JoinType,
+        constraint: &JoinConstraint,
+    ) -> Result<(Scope, Option<TypedExpr>), PlanError> {
         let names = match constraint {
-            JoinConstraint::None => return cross_join(left, right),
+            JoinConstraint::None => return Ok((left.joined(right, join_type, None), None)),
             JoinConstraint::On(condition) => {
-                let scope = left.scope.clone().join(right.scope.clone());
+                let scope = left.clone().join(right.clone());
                 let predicate = self.bind_predicate(condition, &scope, Clause::JoinOn)?;
-                let scope = left.scope.joined(right.scope, join_type, Some(&predicate));
-                let plan = self.join_plans(left.plan, right.plan, join_type, Some(predicate))?;
-                return Ok(FromItem { plan, scope });
+                return Ok((left.joined(right, join_type, Some(&predicate)), Some(predicate)));
             }
             JoinConstraint::Using(names) => using_columns(names)
                 .0
@@ -341,15 +337,15 @@ impl Binder<'_> {
                 .filter_map(|name| name.0.last().and_then(|part| part.as_ident()))
                 .map(fold_ident)
                 .collect::<Vec<_>>(),
-            JoinConstraint::Natural => common_columns(&left.scope, &right.scope),
+            JoinConstraint::Natural => common_columns(&left, &right),
         };
-        let mut joined = self.join_using(left, right, join_type, &names)?;
+        let (mut scope, predicate) = self.join_using(left, right, join_type, &names)?;
         if let JoinConstraint::Using(written) = constraint
             && let (_, Some(alias)) = using_columns(written)
         {
-            self.name_merged_columns(&mut joined.scope, names.len(), fold_ident(alias))?;
+            self.name_merged_columns(&mut scope, names.len(), fold_ident(alias))?;
         }
-        Ok(joined)
+        Ok((scope, predicate))
     }
 
     /// Adds the relation of `USING (a) AS name`, which has only the merged columns.
@@ -381,16 +377,16 @@ impl Binder<'_> {
     /// USING and NATURAL: merged columns come first, then the rest of the left side, then of the right.
     fn join_using(
         &mut self,
-        left: FromItem,
-        right: FromItem,
+        left: Scope,
+        right: Scope,
         join_type: JoinType,
         names: &[String],
-    ) -> Result<FromItem, PlanError> {
+    ) -> Result<(Scope, Option<TypedExpr>), PlanError> {
         let mut terms = Vec::new();
         let mut merged = Vec::new();
         for name in names {
-            let left_column = using_column(&left.scope, name, "left")?;
-            let right_column = using_column(&right.scope, name, "right")?;
+            let left_column = using_column(&left, name, "left")?;
+            let right_column = using_column(&right, name, "right")?;
             let (left_expr, right_expr) = (left_column.expr.clone(), right_column.expr.clone());
             self.note_read(&left_expr);
             self.note_read(&right_expr);
@@ -413,13 +409,12 @@ impl Binder<'_> {
                 .collect::<Vec<_>>()
         };
         let mut visible = merged;
-        visible.extend(others(&left.scope));
-        visible.extend(others(&right.scope));
+        visible.extend(others(&left));
+        visible.extend(others(&right));
         let predicate = (!terms.is_empty()).then(|| TypedExpr::and(terms));
-        let mut scope = left.scope.joined(right.scope, join_type, predicate.as_ref());
+        let mut scope = left.joined(right, join_type, predicate.as_ref());
         scope.visible = visible;
-        let plan = self.join_plans(left.plan, right.plan, join_type, predicate)?;
-        Ok(FromItem { plan, scope })
+        Ok((scope, predicate))
     }
 
     fn join_plans(
