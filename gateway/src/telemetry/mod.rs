@@ -2,6 +2,7 @@
 
 #[cfg(feature = "otlp")]
 mod otlp;
+mod sampler;
 
 use std::{io::IsTerminal, sync::OnceLock};
 
@@ -12,19 +13,26 @@ use tracing_subscriber::{
     EnvFilter, Layer, Registry, fmt::format::FmtSpan, layer::SubscriberExt, util::SubscriberInitExt,
 };
 
+use self::sampler::Sampler;
+
 /// The target of progress messages in a JSON log.
 const PROGRESS: &str = "progress";
 
 struct Options {
     is_json: bool,
-    /// The fraction of statements that are traced. It is 0 if no layer wants spans.
-    sample_ratio: f64,
+    /// `None` if no layer wants spans, or no statement is traced.
+    sampler: Option<Sampler>,
 }
 
 static OPTIONS: OnceLock<Options> = OnceLock::new();
 
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|it| !it.is_empty())
+}
+
+/// Reads a variable whose letter case and surrounding whitespace do not matter.
+fn keyword(name: &str) -> Option<String> {
+    variable(name).map(|it| it.trim().to_ascii_lowercase())
 }
 
 /// Installs the subscriber of the process. `default_filter` applies unless `RUST_LOG` is set.
@@ -34,8 +42,6 @@ pub fn init(default_filter: &str) -> Result<()> {
         Some("json") => true,
         Some(other) => bail!("CORTEX_LOG_FORMAT must be text or json, not \"{other}\""),
     };
-    let ratio = variable("OTEL_TRACES_SAMPLER_ARG")
-        .map_or(Some(1.0), |it| it.parse().ok().filter(|it| (0.0..=1.0).contains(it)));
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_filter));
     let filter = filter.add_directive(format!("{PROGRESS}=info").parse()?);
@@ -51,11 +57,15 @@ pub fn init(default_filter: &str) -> Result<()> {
     if let Some(error) = failure {
         tracing::warn!(error = format!("{error:#}"), "could not export traces");
     }
-    let sample_ratio = match tracing::span_enabled!(target: trace::TARGET, Level::INFO) {
-        true => ratio.context("OTEL_TRACES_SAMPLER_ARG must be a number between 0 and 1")?,
-        false => 0.0,
+    if let Some(value) = keyword("OTEL_SDK_DISABLED").filter(|it| it != "true" && it != "false") {
+        tracing::warn!("ignoring OTEL_SDK_DISABLED: \"{value}\" is neither true nor false");
+    }
+    let (name, argument) = (keyword("OTEL_TRACES_SAMPLER"), keyword("OTEL_TRACES_SAMPLER_ARG"));
+    let sampler = match tracing::span_enabled!(target: trace::TARGET, Level::INFO) {
+        true => Sampler::new(name.as_deref(), argument.as_deref()),
+        false => None,
     };
-    OPTIONS.get_or_init(|| Options { is_json, sample_ratio });
+    OPTIONS.get_or_init(|| Options { is_json, sampler });
     Ok(())
 }
 
@@ -67,6 +77,15 @@ fn exporter() -> Option<Result<Box<dyn Layer<Registry> + Send + Sync>>> {
             .map(|it| format!("{}/v1/traces", it.trim_end_matches('/')))
     };
     let url = variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or_else(base)?;
+    let exporters = keyword("OTEL_TRACES_EXPORTER").unwrap_or_else(|| "otlp".to_owned());
+    if exporters == "none" || keyword("OTEL_SDK_DISABLED").as_deref() == Some("true") {
+        return None;
+    }
+    if !exporters.split(',').any(|it| it.trim() == "otlp") {
+        return Some(Err(anyhow::anyhow!(
+            "OTEL_TRACES_EXPORTER must be otlp or none, not \"{exporters}\""
+        )));
+    }
     #[cfg(feature = "otlp")]
     let layer =
         otlp::layer(&url, variable("OTEL_SERVICE_NAME").unwrap_or_else(|| "cortexdb".to_owned()));
@@ -78,7 +97,11 @@ fn exporter() -> Option<Result<Box<dyn Layer<Registry> + Send + Sync>>> {
 /// Decides whether a statement is traced.
 #[inline]
 pub(crate) fn is_sampled() -> bool {
-    OPTIONS.get().is_some_and(|it| it.sample_ratio > 0.0 && rand::random_bool(it.sample_ratio))
+    sampler().is_some_and(|it| it.samples(None))
+}
+
+fn sampler() -> Option<&'static Sampler> {
+    OPTIONS.get()?.sampler.as_ref()
 }
 
 pub fn is_json() -> bool {

@@ -1,6 +1,7 @@
 //! Tests the HTTP API with curl.
 
 mod access;
+mod traces;
 
 use std::{
     io::Write,
