@@ -37,6 +37,12 @@ enum Token {
     Symbol,
 }
 
+/// Returns the comments of a text in SQL or CortexQL, with their delimiters.
+pub fn comments(sql: &str) -> impl Iterator<Item = &str> {
+    let all = tokens(sql, language_of(sql) == Language::CortexQl);
+    all.filter(|(token, text)| *token == Token::Blank && !text.trim().is_empty()).map(|it| it.1)
+}
+
 /// Returns the fingerprint of one statement in SQL or CortexQL.
 pub fn fingerprint(sql: &str) -> Fingerprint {
     let is_cortexql = language_of(sql) == Language::CortexQl;

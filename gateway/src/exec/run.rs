@@ -102,6 +102,7 @@ impl SqlSession for Session {
             .into_iter()
             .map(|it| ParsedStatement { sql: it.sql.clone(), offset: it.offset, ast: Arc::new(it) })
             .collect();
+        self.recorder.parents.add_parsed(sql, statements.iter().map(|it| &it.sql));
         if let [one] = &statements[..]
             && self.settings.plan_cache() != PlanCache::Off
         {
@@ -146,7 +147,7 @@ impl SqlSession for Session {
     }
 
     fn repeated(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
-        repeated_query(self, sql)
+        repeated_query(self, sql).inspect(|_| self.recorder.parents.add_unparsed(sql))
     }
 
     fn query_memory(&self) -> usize {
@@ -324,7 +325,7 @@ impl Session {
     ) -> BoxFuture<'a, Result<Execution, PgError>> {
         Box::pin(async move {
             self.reclaim();
-            self.recorder.begin(PreparedPlan::of(prepared)?, self.settings.current_role());
+            self.recorder.begin(PreparedPlan::of(prepared)?, &self.settings);
             let execution = self
                 .run(prepared, parameters, autocommit)
                 .await

@@ -19,7 +19,11 @@ use super::{
     run::Run,
 };
 use crate::{
-    error::SqlState, exec::session::gateway::DATABASE, listener::Shared, wire::startup::Parameters,
+    error::SqlState,
+    exec::session::gateway::DATABASE,
+    listener::Shared,
+    telemetry::parent::{PARENT_SETTING, TRACEPARENT},
+    wire::startup::Parameters,
 };
 
 /// Output is sent in chunks of this size. An error in the first chunk still sets the status.
@@ -65,10 +69,12 @@ pub(super) async fn sql(
             "Set proxy_http_version 1.1 in nginx, or accept NDJSON.",
         ));
     }
+    let parent = head.headers.get(TRACEPARENT).and_then(|it| it.to_str().ok());
+    let parent = parent.map(|it| (PARENT_SETTING.to_owned(), it.to_owned()));
     let login = Parameters::new(
         user,
         request.database.take().unwrap_or_else(|| DATABASE.to_owned()),
-        request.settings()?,
+        parent.into_iter().chain(request.settings()?).collect(),
     );
     let (output, work) = (format.output(&request)?, request.work()?);
     let mut run = Run::new(Link::open(shared, client, login).await?, output, work);

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "otlp")]
 mod otlp;
+pub(crate) mod parent;
 mod sampler;
 
 use std::{io::IsTerminal, sync::OnceLock};
@@ -96,8 +97,13 @@ fn exporter() -> Option<Result<Box<dyn Layer<Registry> + Send + Sync>>> {
 
 /// Decides whether a statement is traced.
 #[inline]
-pub(crate) fn is_sampled() -> bool {
-    sampler().is_some_and(|it| it.samples(None))
+pub(crate) fn is_sampled(parent: Option<parent::Parent>) -> bool {
+    sampler().is_some_and(|it| it.samples(parent.map(|it| it.is_sampled)))
+}
+
+/// Returns true if any statement may be traced.
+pub(crate) fn is_tracing() -> bool {
+    sampler().is_some()
 }
 
 fn sampler() -> Option<&'static Sampler> {

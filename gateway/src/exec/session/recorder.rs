@@ -11,13 +11,19 @@ use tracing::{Span, field::Empty};
 
 use crate::{
     error::{PgError, SqlState},
-    exec::plans::plan::{Plan, PreparedPlan},
+    exec::{
+        plans::plan::{Plan, PreparedPlan},
+        settings::Settings,
+    },
     monitoring::{
         Monitoring,
         statements::Entry,
         totals::{DatabaseTotals, StatementKind},
     },
-    telemetry,
+    telemetry::{
+        self,
+        parent::{CommentParents, PARENT_SETTING, Parent},
+    },
 };
 
 #[derive(Debug)]
@@ -27,6 +33,7 @@ pub(crate) struct Recorder {
     database: Oid,
     totals: Arc<DatabaseTotals>,
     running: Option<Running>,
+    pub parents: CommentParents,
     /// True if a transaction has ended since the running statement began.
     has_ended_transaction: bool,
 }
@@ -48,6 +55,7 @@ impl Recorder {
             database,
             totals,
             running: None,
+            parents: CommentParents::default(),
             has_ended_transaction: false,
         }
     }
@@ -65,9 +73,16 @@ impl Recorder {
         if cached.key.role == role { cached.clone() } else { find() }
     }
 
-    pub fn begin(&mut self, plan: &PreparedPlan, role: Oid) {
-        let entry = self.entry(plan, role);
-        let (ids, span) = telemetry::is_sampled().then(|| statement_span(&entry)).unzip();
+    fn parent(&mut self, plan: &PreparedPlan, settings: &Settings) -> Option<Parent> {
+        let in_comment = self.parents.of_execution(&plan.parsed.sql);
+        in_comment.or_else(|| Parent::parse(&settings.get(PARENT_SETTING)?))
+    }
+
+    pub fn begin(&mut self, plan: &PreparedPlan, settings: &Settings) {
+        let entry = self.entry(plan, settings.current_role());
+        let parent = if telemetry::is_tracing() { self.parent(plan, settings) } else { None };
+        let (ids, span) =
+            telemetry::is_sampled(parent).then(|| statement_span(&entry, parent)).unzip();
         self.monitor.footprint.begin(ids);
         self.has_ended_transaction = false;
         self.running = Some(Running { entry, begun: Instant::now(), span });
@@ -146,15 +161,17 @@ fn kind_of(plan: &Plan) -> StatementKind {
     }
 }
 
-/// Begins a trace. Its text has no constants, because traces leave the database.
+/// Begins or continues a trace. Its text has no constants, because traces leave the database.
 #[cold]
-fn statement_span(entry: &Entry) -> (TraceIds, Span) {
-    let (trace, id) = (rand::random::<u128>().max(1), trace::new_id());
+fn statement_span(entry: &Entry, parent: Option<Parent>) -> (TraceIds, Span) {
+    let (trace, parent_id) = parent.map(|it| it.ids).unzip();
+    let (trace, id) = (trace.unwrap_or_else(|| rand::random::<u128>().max(1)), trace::new_id());
     let span = tracing::info_span!(
         target: trace::TARGET,
         "statement",
         trace_id = %format_args!("{trace:032x}"),
         span_id = %format_args!("{id:016x}"),
+        parent_id = parent_id.map(|it| tracing::field::display(format!("{it:016x}"))),
         name = StatementKind::NAMES[entry.kind as usize],
         query = entry.text,
         query_id = entry.key.query_id,

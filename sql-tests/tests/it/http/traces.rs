@@ -5,7 +5,7 @@ use std::{fs, net::TcpListener};
 use anyhow::Result;
 use cortex_sql_tests::{Client, KillAtEnd, client::Target, cluster::free_port};
 
-use super::curl;
+use super::{JSON, curl};
 use crate::backup::program;
 
 /// Runs `work` with a client and the URL of the API on a new server. Returns the server's log.
@@ -44,5 +44,35 @@ fn switches_turn_traces_off_and_invalid_values_only_warn() -> Result<()> {
     }
     collector.set_nonblocking(true)?;
     assert!(collector.accept().is_err(), "a span was exported");
+    Ok(())
+}
+
+#[test]
+fn statement_continues_the_trace_of_its_comment_or_header() -> Result<()> {
+    let parent = |trace: u32| format!("00-{trace:032x}-00000000000000ab-01");
+    let comment = |trace: u32| format!("/*action='a',traceparent='{}'*/", parent(trace));
+    let log = log_of(&[], |client, url| {
+        client.simple("CREATE TABLE t (id int PRIMARY KEY)")?;
+        // Later rounds use cached plans.
+        for id in 0..4 {
+            let sql = format!("SELECT * FROM t WHERE id = {id}");
+            client.simple(&format!("{sql} {}", comment(1)))?;
+            client.simple(&format!("{} {sql}", comment(2)))?;
+            client.simple(&sql)?;
+            client.extended(&format!("{sql}; {}", comment(3)), &[], false)?;
+            client.extended(&format!("{} {sql}", comment(4)), &[], false)?;
+            client.extended(&sql, &[], false)?;
+            let header = format!("traceparent: {}", parent(5));
+            curl(url, &[JSON[0], JSON[1], "--header", &header], Some(br#"{"query": "SELECT 1"}"#))?;
+        }
+        client.simple(&format!("SELECT $${}$$", comment(6)))?;
+        client.simple(&format!("SELECT 1 {}", comment(7).replace("-01", "-00")))?;
+        client.simple(&format!("SELECT 1 {}", comment(0)))?;
+        Ok(())
+    })?;
+    let spans = || log.lines().filter(|it| it.contains("parent_id=00000000000000ab"));
+    let count =
+        |trace: u32| spans().filter(|it| it.contains(&format!("trace_id={trace:032x}"))).count();
+    assert_eq!([0, 1, 2, 3, 4, 5, 6, 7].map(count), [0, 4, 4, 4, 4, 4, 0, 0], "{log}");
     Ok(())
 }
