@@ -171,7 +171,7 @@ fn a_released_data_directory_opens_whole() -> Result<()> {
             open_and_kill(&data, after)?;
         }
         let mut server = CortexServer::open(directory, SHARDS)?;
-        ask(&format, &server.target, &["embedded"]).with_context(|| server.log())?;
+        ask(&format, &server.target, &["embedded", "killed"]).with_context(|| server.log())?;
         let before = counts(&mut server.connect()?)?;
         server.stop()?;
         server.restart()?;
@@ -257,7 +257,8 @@ fn a_released_cluster_opens_whole() -> Result<()> {
             ..ClusterOptions::new(SHARDS, 1)?
         };
         let mut cluster = ClusterServer::start_with(options)?;
-        ask(&format, &cluster.target(1)?, &["cluster"]).with_context(|| cluster.logs())?;
+        ask(&format, &cluster.target(1)?, &["cluster", "killed"])
+            .with_context(|| cluster.logs())?;
         let before = counts(&mut cluster.connect(1)?)?;
         cluster.kill(Node::Shard(2))?;
         cluster.restart(Node::Shard(2))?;
