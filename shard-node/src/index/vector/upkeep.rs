@@ -30,6 +30,9 @@ const UNSEEN_SHARE: usize = 8;
 /// An index that ran out of memory is retried once its previous size plus this share is available.
 const ROOM_SHARE: usize = 4;
 
+/// A load also reads all rows, which fills caches. Up to this many bytes are reserved for that.
+const LOAD_OVERHEAD_MAX: usize = 64 << 20;
+
 /// An index that lacks at most this many rows counts as caught up.
 const LAG_ROWS: usize = 16;
 
@@ -156,7 +159,8 @@ impl Index {
     /// Builds the index from the snapshot file, or from scratch.
     fn build(self: &Arc<Index>, core: &Core) -> Result<bool, ShardError> {
         core.vectors.follow(self);
-        let reserve = |bytes| {
+        let reserve = |file_bytes: usize| {
+            let bytes = file_bytes + (file_bytes / ROOM_SHARE).min(LOAD_OVERHEAD_MAX);
             self.bytes_wanted.store(bytes, Ordering::Relaxed);
             core.vectors.memory.reserve_for_load(bytes)
         };
