@@ -21,6 +21,7 @@ use datafusion::{
         empty::EmptyExec,
         filter::FilterExec,
         joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec},
+        limit::GlobalLimitExec,
         projection::{ProjectionExec, ProjectionExpr},
         sorts::sort::SortExec,
         windows::WindowAggExec,
@@ -51,6 +52,13 @@ impl PhysicalOptimizerRule for KeepCallOrder {
             {
                 let rows = row_wise(columns(filter.input()), filter.input())?;
                 return with_children(node, vec![rows]).map(Transformed::yes);
+            }
+            // DataFusion moves a sort below a limit of unordered rows, and drops the offset's rows.
+            if node.is::<GlobalLimitExec>()
+                && node.properties().output_ordering().is_none()
+                && RowWiseExec::is_in(&node)
+            {
+                return Ok(Transformed::yes(Arc::new(OnceExec::new(node, None, None)) as Plan));
             }
             Ok(Transformed::no(node))
         })
@@ -119,7 +127,10 @@ fn pass_rows(plan: &Plan) -> Result<(Plan, bool)> {
     // A limit reads one batch before it counts.
     if plan.fetch() == Some(0) {
         let n_partitions = plan.properties().partitioning.partition_count();
-        return Ok((Arc::new(EmptyExec::new(plan.schema()).with_partitions(n_partitions)), false));
+        let empty: Plan = Arc::new(EmptyExec::new(plan.schema()).with_partitions(n_partitions));
+        let Some(order) = plan.properties().output_ordering() else { return Ok((empty, false)) };
+        let sorted = SortExec::new(order.clone(), empty).with_preserve_partitioning(true);
+        return Ok((Arc::new(sorted), false));
     }
     let (mut children, mut is_single) = (Vec::new(), plan.is::<RowWiseExec>());
     for (position, child) in plan.children().into_iter().enumerate() {
