@@ -59,7 +59,7 @@ impl Binder<'_> {
         let (ordered, free): (Vec<_>, Vec<_>) =
             terms.into_iter().partition(|it| it.has(Calls::Ordered));
         if !free.is_empty() {
-            plan = self.filter(plan, TypedExpr::and(free))?;
+            plan = self.filter_in_place(plan, TypedExpr::and(free))?;
         }
         // In a condition, NULL also ends the evaluation.
         let is_true = |term| {
@@ -67,6 +67,8 @@ impl Binder<'_> {
             TypedExpr::boolean(Kind::Coalesce(vec![term, otherwise]))
         };
         let mut condition = TypedExpr::and(ordered.into_iter().map(is_true).collect());
+        // A join with a subquery would change the order of the calls.
+        self.subplans_in(&mut condition)?;
         let input = self.mark_subqueries(plan, &mut [&mut condition])?;
         // The node keeps the filters apart, so that the lower one can run in the shards.
         filtered(Once { kept: Vec::new(), name: None, input }.into_plan(), vec![lower(&condition)?])

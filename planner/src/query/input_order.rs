@@ -6,19 +6,24 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use cortex_functions::effects::Calls;
 use datafusion::{
     common::{
         Column,
         tree_node::{Transformed, TreeNode},
     },
-    logical_expr::{Expr, Filter, Limit, LogicalPlan, Projection, SortExpr, SubqueryAlias},
+    logical_expr::{Expr, Filter, Limit, LogicalPlan, Projection, Sort, SortExpr, SubqueryAlias},
 };
 
-use super::engine_error;
+use super::{
+    dependent::{looks_further, outer_columns},
+    engine_error,
+};
 use crate::{
     PlanError,
     bind::{
         Binder, TypedExpr,
+        search::conjuncts,
         typed::{Kind, SubqueryKind},
     },
     operators::{once::Once, tables_read},
@@ -57,7 +62,46 @@ fn is_sequence(plan: &LogicalPlan) -> bool {
     }
 }
 
+/// Returns true for a condition that PostgreSQL also turns into a join.
+fn is_semi_join(term: &TypedExpr) -> bool {
+    match &term.kind {
+        Kind::Subquery(it) => {
+            matches!(it.kind, SubqueryKind::Exists | SubqueryKind::Quantified { all: false, .. })
+        }
+        Kind::Not(inner) => {
+            matches!(&inner.kind, Kind::Subquery(it) if matches!(it.kind, SubqueryKind::Exists))
+        }
+        _ => false,
+    }
+}
+
 impl Binder<'_> {
+    /// Applies WHERE. Rows that have an order keep it, although subqueries are joined to them.
+    pub(super) fn filter_in_place(
+        &mut self,
+        plan: LogicalPlan,
+        predicate: TypedExpr,
+    ) -> Result<LogicalPlan, PlanError> {
+        // A sort would keep a correlated query from becoming a join.
+        let mut is_outer = |it: &TypedExpr| match &it.kind {
+            Kind::Column { level, .. } => *level > 0,
+            Kind::Subquery(it) => looks_further(&it.plan, plan.schema()),
+            _ => false,
+        };
+        let needs_sort = joins_subquery(&predicate)
+            && conjuncts(predicate.clone())
+                .iter()
+                .any(|it| joins_subquery(it) && !is_semi_join(it))
+            && !predicate.has(Calls::WithEffects)
+            && !predicate.any(&mut is_outer)
+            && outer_columns(&plan).is_empty();
+        if needs_sort && let Some((plan, expr)) = self.order_before_joins(&plan)? {
+            let input = Arc::new(self.filter(plan, predicate)?);
+            return Ok(LogicalPlan::Sort(Sort { expr, input, fetch: None }));
+        }
+        self.filter(plan, predicate)
+    }
+
     /// Like `input_order`, for rows that are about to be joined with subqueries. It also numbers
     /// the rows of functions and of VALUES.
     pub(super) fn order_before_joins(

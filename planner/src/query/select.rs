@@ -233,7 +233,7 @@ impl Binder<'_> {
             let predicate = self.bind_predicate(selection, &scope, Clause::Where)?;
             selected = conjuncts(predicate.clone());
             rows = rows.and_then(|rows| rows.filtered(&predicate));
-            plan = self.filter(plan, predicate)?;
+            plan = self.filter_in_place(plan, predicate)?;
         }
         let items = self.bind_items(&select.projection, &scope)?;
         let having = match &select.having {
