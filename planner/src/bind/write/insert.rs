@@ -101,11 +101,19 @@ impl Binder<'_> {
         self.note_written(&target, Privileges::INSERT, &targets[..n_values.min(targets.len())]);
         let mut on_conflict = self.bind_on_conflict(&target, insert)?;
         self.routines.is_row_wise |= !on_conflict.exprs().into_iter().all(is_pushable);
-        let conflict_checks = self.conflict_checks(&target, &on_conflict)?;
-        let conflict_values = match conflict_checks {
-            Some(_) => None,
-            None => self.secure_conflict(&target, &mut on_conflict)?,
-        };
+        let mut conflict_checks = self.conflict_checks(&target, &on_conflict)?;
+        let mut conflict_values = None;
+        if conflict_checks.is_none() {
+            match self.secure_conflict(&target, &mut on_conflict) {
+                // The gateway checks the policies that a shard cannot evaluate.
+                Err(error) if matches!(error.kind, PlanErrorKind::Unsupported) => {
+                    self.routines.is_row_wise = true;
+                    conflict_checks =
+                        Some(self.conflict_checks(&target, &on_conflict)?.ok_or(error)?);
+                }
+                values => conflict_values = values?,
+            }
+        }
         let policy_check = self.policy_check(&target, PolicyCommand::Insert)?;
         let returning = self.bind_returning(insert.returning.as_deref(), &target)?;
         Ok(BoundInsert {

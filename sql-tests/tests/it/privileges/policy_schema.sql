@@ -17,6 +17,11 @@ INSERT INTO closed VALUES (1)
 ALTER TABLE closed ENABLE ROW LEVEL SECURITY
 CREATE TABLE circular (id int PRIMARY KEY)
 ALTER TABLE circular ENABLE ROW LEVEL SECURITY
+CREATE TABLE stars (id int PRIMARY KEY, doc int)
+INSERT INTO stars VALUES (1, 1), (2, 99)
+GRANT ALL ON stars TO PUBLIC
+ALTER TABLE stars ENABLE ROW LEVEL SECURITY
+CREATE POLICY of_docs ON stars USING (EXISTS (SELECT FROM docs WHERE docs.id = doc))
 CREATE POLICY circular ON circular USING (id IN (SELECT id FROM circular))
 CREATE TABLE plain (id int PRIMARY KEY, body text)
 INSERT INTO plain VALUES (1, '1'), (2, '2'), (4, 'secret')
