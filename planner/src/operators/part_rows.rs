@@ -8,8 +8,9 @@ use cortex_functions::leaf;
 use datafusion::{
     arrow::{datatypes::SchemaRef, record_batch::RecordBatch},
     catalog::{MemTable, Session, TableProvider},
+    datasource::source_as_provider,
     error::Result,
-    logical_expr::{Expr, TableType},
+    logical_expr::{Expr, LogicalPlan, TableType},
     physical_plan::ExecutionPlan,
 };
 use parking_lot::Mutex;
@@ -71,5 +72,16 @@ impl TableProvider for PartTable {
         let rows = rows.iter().map(|batch| leaf::rename(batch, &self.schema));
         let table = MemTable::try_new(self.schema.clone(), vec![rows.collect::<Result<_>>()?])?;
         table.scan(state, projection, filters, limit).await
+    }
+}
+
+/// Returns the part whose rows a query processes one by one, without reading all of them first.
+pub fn streamed_part(plan: &LogicalPlan) -> Option<usize> {
+    match plan {
+        LogicalPlan::TableScan(scan) => {
+            Some(source_as_provider(&scan.source).ok()?.downcast_ref::<PartTable>()?.part)
+        }
+        LogicalPlan::Aggregate(_) | LogicalPlan::Sort(_) | LogicalPlan::Distinct(_) => None,
+        _ => streamed_part(plan.inputs().first()?),
     }
 }

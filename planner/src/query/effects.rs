@@ -99,7 +99,16 @@ impl Binder<'_> {
             filter.input = Arc::new(LogicalPlan::Sort(sort));
             stage.order_by.clear();
         }
-        // A join with a subquery would read all rows.
+        Ok(())
+    }
+
+    /// Passes each row on before the calls in WHERE run for the next one. A join with a subquery
+    /// of the select list would first read all rows.
+    pub(super) fn stream_after_calls(&mut self, stage: &mut Stage) -> Result<(), PlanError> {
+        let has_calls = matches!(&stage.plan, LogicalPlan::Filter(it) if Calls::WithEffects.in_logical(&it.predicate));
+        if !has_calls || stage.unlockable.is_some() || !stage.order_by.is_empty() {
+            return Ok(());
+        }
         stage.items.iter_mut().try_for_each(|item| self.subplans_in(&mut item.expr))
     }
 }

@@ -18,6 +18,7 @@ use std::{
 use arrow::record_batch::RecordBatch;
 use cortex_planner::{
     bind::OutputColumn,
+    operators::part_rows::streamed_part,
     query::parts::{BoundPart, BoundParts},
 };
 use cortex_shard_api::{
@@ -173,7 +174,7 @@ async fn run_attempt(
         // In PostgreSQL, the main part starts first, and runs the others as it reads their rows.
         begin_write(session, &statement_events(&main.bound)).await?;
     }
-    let (mut result, mut runs) = (None, Vec::new());
+    let (mut result, mut runs, mut unended) = (None, Vec::new(), Vec::new());
     for (position, part) in plan.parts.iter().enumerate() {
         let execution = match part {
             PartPlan::Query(query) => run_select(session, query, types, &parameters).await?,
@@ -187,8 +188,14 @@ async fn run_attempt(
                 let Attempt::Done(written) = Box::pin(attempt(session, write, &run)).await? else {
                     return Err(command.retry());
                 };
-                if fires {
-                    level(session)?.end_write(events);
+                unended.push(events);
+                // In PostgreSQL, a part ends only when its reader has written the last row.
+                let reader =
+                    plan.parts.get(position + 1).filter(|it| matches!(it, PartPlan::Write(_)));
+                let read = reader.and_then(|it| streamed_part(&it.query()?.bound.plan));
+                if fires && read != Some(position) {
+                    let level = level(session)?;
+                    unended.drain(..).for_each(|events| level.end_write(events));
                 }
                 let returning = write.bound.returning();
                 let execution =

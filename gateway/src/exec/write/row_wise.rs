@@ -13,7 +13,10 @@ use cortex_planner::{
         BoundConflict, BoundInsert, BoundWrite, InsertSource, Returning,
         merge::{BoundMerge, MergeChange},
     },
-    catalog::{Table, triggers::TriggerEvent},
+    catalog::{
+        Table,
+        triggers::{TriggerEvent, TriggerTiming},
+    },
     query::{LockStrength, LockWait, target::IDENTITY_COLUMNS},
 };
 use cortex_row_executor::identity;
@@ -26,6 +29,7 @@ use cortex_shard_api::{
 use super::{
     defaults::RowMaker,
     merge::checked_action,
+    policy::check_rows,
     request::{Attempt, WriteRun},
     row_writer::{RowWriter, already_modified},
     source::{Source, source},
@@ -72,7 +76,7 @@ pub(crate) fn statement_events(write: &BoundWrite) -> Vec<Event> {
         }) => {
             vec![
                 event(TriggerEvent::Insert, &[]),
-                event(TriggerEvent::Update, &assignments.iter().map(|it| it.0).collect::<Vec<_>>()),
+                event(TriggerEvent::Update, &assigned_by_upsert(write.table(), assignments)),
             ]
         }
         BoundWrite::Insert(_) => vec![event(TriggerEvent::Insert, &[])],
@@ -103,7 +107,17 @@ fn assigned_by(merge: &BoundMerge) -> Vec<usize> {
         MergeChange::Update { assigned, .. } => Some(assigned),
         _ => None,
     });
-    lists.flatten().copied().collect::<BTreeSet<_>>().into_iter().collect()
+    let mut assigned: BTreeSet<usize> = lists.flatten().copied().collect();
+    if merge.actions.iter().any(|it| matches!(it.change, MergeChange::Insert(_))) {
+        assigned.extend(assigned_by_upsert(&merge.table, &[]));
+    }
+    assigned.into_iter().collect()
+}
+
+/// As in PostgreSQL 15, a statement that can also insert assigns every generated column.
+pub(super) fn assigned_by_upsert(table: &Table, assignments: &[(usize, ScalarExpr)]) -> Vec<usize> {
+    let generated = table.descriptor.generated.iter().map(|it| it.column);
+    assignments.iter().map(|it| it.0).chain(generated).collect()
 }
 
 fn laid_out(table: &Table, values: impl IntoIterator<Item = Datum>) -> Row {
@@ -154,14 +168,14 @@ async fn apply(
 ) -> Result<(), PgError> {
     let Change { mut event, target, stored, inserted, joined, policy_check } = change;
     let WriteRun { table, parameters, eval, .. } = &writer.run;
+    // Another part of the statement has written the row.
+    let is_taken = stored.is_none() && target.is_some() && !writer.is_view;
     event.old = match (&stored, target) {
         (Some(stored), _) => Some(row::decode(table, &stored.value)?),
         (None, Some((key, _))) if writer.is_view => {
             Some(table_row(&writer.table, &Datum::Text(String::from_utf8_lossy(&key).into())))
         }
-        // Another part of the statement has written the row.
-        (None, Some(_)) => return Ok(()),
-        (None, None) => None,
+        (None, _) => None,
     };
     if let Some((exprs, row)) = inserted {
         event.new = Some(evaluate_all(session, exprs, &row, parameters, eval).await?);
@@ -171,7 +185,15 @@ async fn apply(
             new[*at] = evaluate(session, value, new, parameters, eval).await?;
         }
     }
-    writer.write(session, event, stored, joined, policy_check).await
+    if !is_taken {
+        return writer.write(session, event, stored, joined, policy_check).await;
+    }
+    // PostgreSQL skips the row when it locks it: for a BEFORE trigger, or else after the policies.
+    let is_checked = event.triggers(&writer.table, session, TriggerTiming::Before, true).is_empty();
+    match policy_check.zip(event.new).filter(|_| is_checked) {
+        Some((check, new)) => Box::pin(check_rows(session, check, &writer.run, vec![new])).await,
+        None => Ok(()),
+    }
 }
 
 /// The changes that the query of an UPDATE, DELETE or MERGE finds.

@@ -13,6 +13,7 @@ use cortex_shard_api::{
 use super::{
     policy::check_rows,
     request::Written,
+    row_wise::assigned_by_upsert,
     row_writer::{RowWriter, already_modified, changed_columns},
 };
 use crate::{
@@ -67,7 +68,7 @@ impl Upsert<'_> {
                     return Ok(());
                 };
                 event.kind = TriggerEvent::Update;
-                event.assigned = self.assignments.iter().map(|it| it.0).collect();
+                event.assigned = assigned_by_upsert(&writer.table, self.assignments).into();
                 (event.old, event.new) = (Some(old.clone()), Some(new));
                 if !writer.admit(session, &mut event, self.checks.map(|[_, new]| new)).await? {
                     return Ok(());
