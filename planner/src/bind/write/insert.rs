@@ -99,6 +99,10 @@ impl Binder<'_> {
             (InsertSource::Values(_), _) => 0,
         };
         self.note_written(&target, Privileges::INSERT, &targets[..n_values.min(targets.len())]);
+        if insert.on.is_some() {
+            // DO UPDATE has no other form of subquery, even if the write is only checked or printed.
+            self.enable_subplans();
+        }
         let mut on_conflict = self.bind_on_conflict(&target, insert)?;
         self.routines.is_row_wise |= !on_conflict.exprs().into_iter().all(is_pushable);
         let mut conflict_checks = self.conflict_checks(&target, &on_conflict)?;
