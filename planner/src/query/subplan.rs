@@ -68,6 +68,9 @@ pub(crate) struct Subplans {
     plans: Vec<Subplan>,
     /// The `Once` nodes whose rows the statement shares with its subplans.
     pub shared_rows: HashSet<String>,
+    /// The volatile WITH queries with outer references. Only a subplan can share their rows,
+    /// because it has one set of outer values.
+    pub correlated_with: Vec<LogicalPlan>,
 }
 
 /// An outer reference in a plan, and its value in the enclosing query.
@@ -139,7 +142,42 @@ impl Binder<'_> {
     /// Returns true if a subquery must become a subplan. ON CONFLICT has no query to join it with.
     pub(super) fn needs_subplan(&self, plan: &LogicalPlan, clause: Clause) -> bool {
         self.routines.subplans.is_enabled
-            && (matches!(clause, Clause::OnConflict) || has_effects(plan))
+            && (matches!(clause, Clause::OnConflict)
+                || has_effects(plan)
+                || !self.repeated_with(plan).is_empty())
+    }
+
+    /// Returns the queries of `Subplans::correlated_with` that a plan reads more than once.
+    fn repeated_with(&self, plan: &LogicalPlan) -> Vec<LogicalPlan> {
+        let is_repeated = |query: &&LogicalPlan| {
+            let mut n_reads = 0;
+            let mut count = |node: &LogicalPlan| {
+                n_reads += usize::from(node == *query);
+                Ok(n_reads > 1)
+            };
+            let outer = plan.all_out_ref_exprs();
+            query.all_out_ref_exprs().iter().all(|it| outer.contains(it))
+                && any_node(plan, &mut count).unwrap_or(false)
+        };
+        self.routines.subplans.correlated_with.iter().filter(is_repeated).cloned().collect()
+    }
+
+    /// Lets all readers of a correlated WITH query in a subplan share its rows.
+    fn share_with(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
+        // A later query can contain an earlier one, and would not be recognized after its change.
+        for query in self.repeated_with(&plan).into_iter().rev() {
+            let name = Some(self.fresh("rows"));
+            let shared = Once { kept: Vec::new(), name, input: query.clone() }.into_plan();
+            let replace = |node: LogicalPlan| {
+                Ok(if node == query {
+                    Transformed::yes(shared.clone())
+                } else {
+                    Transformed::no(node)
+                })
+            };
+            plan = plan.transform_up_with_subqueries(replace).map_err(engine_error)?.data;
+        }
+        Ok(plan)
     }
 
     /// Returns a subquery expression as a call if it needs a subplan, and otherwise unchanged.
@@ -243,10 +281,10 @@ impl Binder<'_> {
     pub(super) fn rows_on_demand(&mut self, rows: Relational) -> Result<Relational, PlanError> {
         let mut is_costly =
             |it: &LogicalPlan| Ok(matches!(it, LogicalPlan::TableScan(_) | LogicalPlan::Limit(_)));
-        if self.outer.is_empty()
-            || !has_effects(&rows.plan)
-            || !any_node(&rows.plan, &mut is_costly)?
-        {
+        let is_needed = !self.outer.is_empty()
+            && (has_effects(&rows.plan) && any_node(&rows.plan, &mut is_costly)?
+                || !self.repeated_with(&rows.plan).is_empty());
+        if !is_needed {
             return Ok(rows);
         }
         let Some(arguments) = self.outer_arguments(&rows.plan, &[]).filter(|it| !it.is_empty())
@@ -319,6 +357,7 @@ impl Binder<'_> {
         result: SubplanResult,
         arguments: Vec<Argument>,
     ) -> Result<TypedExpr, PlanError> {
+        let plan = self.share_with(plan)?;
         let read = readers(&plan).map_err(engine_error)?;
         for cte in self.ctes.iter().filter(|_| !read.is_empty()) {
             let names = readers(&cte.relational.plan).map_err(engine_error)?.into_keys();

@@ -78,6 +78,10 @@ impl Binder<'_> {
                 self.rename(bound, &names, &name)?
             }
         };
+        let plan = &relational.plan;
+        if super::volatile::is_open(plan) && super::volatile::is_volatile_plan(plan)? {
+            self.routines.subplans.correlated_with.push(plan.clone());
+        }
         Ok(Relational { plan: self.steady(relational.plan)?, ..relational })
     }
 
