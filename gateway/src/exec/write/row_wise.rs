@@ -38,6 +38,7 @@ use super::{
 use crate::{
     error::PgError,
     exec::{
+        command::snapshot::open_everywhere,
         plans::plan::WritePlan,
         read::locking::{RECHECKS_MAX, request_locks},
         routines::{
@@ -131,6 +132,10 @@ pub(super) async fn attempt_row_wise(
     plan: &WritePlan,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
+    if session.routines.code.calls {
+        // After a wait for a row, a STABLE function must not see the other commit on any shard.
+        open_everywhere(session).await;
+    }
     let mut writer = RowWriter::new(session, plan.bound.table(), run, plan.bound.returning())?;
     if let BoundWrite::Insert(insert) = &plan.bound {
         insert_all(session, &mut writer, insert, plan, run).await?;

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::check;
+use super::{check, check_sharded};
 
 const SETUP: &str = "
     z: CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 10), (2, 20)
@@ -20,6 +20,18 @@ fn a_stable_function_reads_the_snapshot_of_its_statement() -> Result<()> {
            a: COMMIT
            b: => f 30 32"],
     )
+}
+
+#[test]
+fn a_stable_function_keeps_its_snapshot_of_all_shards_after_a_lock_wait() -> Result<()> {
+    check_sharded(&format!(
+        "{}
+         a: BEGIN; UPDATE t SET v = 100 WHERE id = 1; INSERT INTO t SELECT generate_series(3, 20), 1
+         b: INSERT INTO t VALUES (1) ON CONFLICT (id) DO UPDATE SET v = total() RETURNING v => waits
+         a: COMMIT
+         b: => 30",
+        SETUP.replace("v int)", "v int) WITH (shard_by = 'hash(id)')")
+    ))
 }
 
 /// PostgreSQL evaluates the changed row twice, and keeps the effects of both evaluations.
