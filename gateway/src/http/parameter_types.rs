@@ -7,11 +7,12 @@
 use std::{collections::BTreeSet, convert::Infallible, ops::ControlFlow};
 
 use cortex_shard_api::SqlType;
+use cortex_sql_parser::walk;
 use cortexql::ast::{self as ql, Condition, Field, KeyValue, Operand, PutCondition, Source, Stage};
 use serde_json::Value;
 use sqlparser::ast::{
     self as sql, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName, SelectItem,
-    TableFactor, Visit, Visitor,
+    TableFactor, Visitor,
 };
 
 use crate::parse::{self, Ast};
@@ -75,7 +76,7 @@ impl Uses {
             Ast::CortexQl(parsed) => self.add_command(&parsed.statement.node),
             Ast::Explain { statement, .. } => self.add(statement),
             Ast::Sql(statement) => {
-                let ControlFlow::Continue(()) = statement.visit(self);
+                let ControlFlow::Continue(()) = walk::visit(&**statement, self);
                 let sql::Statement::Query(query) = &**statement else { return };
                 for item in query.body.as_select().iter().flat_map(|it| &it.projection) {
                     if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } =
