@@ -371,7 +371,8 @@ fn the_settings_page_has_each_setting_with_its_default_and_values() -> Result<()
             bail!("{name} has {} cells", cells.len() + 1);
         };
         ensure!(!meaning.is_empty(), "{name} has no meaning");
-        written.insert(name, [codes(default), codes(values)]);
+        let default = if default.trim() == "empty" { vec![String::new()] } else { codes(default) };
+        written.insert(name, [default, codes(values)]);
     }
     let server = CortexServer::start(1)?;
     let settings = settings(&mut server.connect()?)?;
