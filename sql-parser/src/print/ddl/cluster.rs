@@ -31,6 +31,8 @@ impl Printer {
         self.separated(options, "", |it, (option, value)| {
             match option.as_str() {
                 "connection" => it.text(" CONNECTION LIMIT"),
+                "allow_connections" => it.text(" ALLOW_CONNECTIONS"),
+                "is_template" => it.text(" IS_TEMPLATE"),
                 option => it.text(" ").label(option),
             };
             it.text(" = ").string(value)
