@@ -212,7 +212,8 @@ fn routines(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 fn usage(source: &Source<'_>, rows: &mut Rows, kind: &str) -> Result<(), ValueError> {
     let catalog = source.catalog;
     for (routine, specific) in usable(source) {
-        for object in &routine.uses {
+        // Every routine lists itself, whether or not its body calls it.
+        for object in routine.uses.iter().filter(|it| **it != Object::Routine(routine.oid)) {
             let Some(used) =
                 catalog.securable(object.owner()).filter(|it| source.authority().acts_as(it.owner))
             else {
