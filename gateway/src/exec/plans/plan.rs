@@ -256,8 +256,8 @@ pub(crate) struct PreparedPlan {
     pub successor: Successor,
 }
 
-/// The newest plan of a statement whose own plan is outdated. Whoever prepared the statement still
-/// holds the old plan, and would otherwise bind it again at every execution.
+/// The newest plan of a statement whose own plan is outdated. The prepared statement still
+/// holds the old plan, and would otherwise be bound again at every execution.
 #[derive(Debug, Default)]
 pub(crate) struct Successor(pub parking_lot::Mutex<Option<Arc<Prepared>>>);
 
