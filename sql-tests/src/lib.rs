@@ -34,7 +34,7 @@ pub mod packages;
 pub mod tpch;
 
 /// Sentence embeddings with queries and exact answers: real ones, or generated ones of the same shape.
-#[path = "../../vector-index/tests/it/data.rs"]
+#[path = "../../crates/vector-index/tests/it/data.rs"]
 pub mod embeddings;
 
 mod skips;

@@ -1,7 +1,7 @@
 //! `cargo xtask package`: builds the binary packages, a server archive and a Python wheel.
 //!
 //! This file builds the binary and chooses the contents of each package. `elf` reads what the
-//! binary requires. The other packaged files are in `packaging/`.
+//! binary requires. The other packaged files are in `xtask/packaging/`.
 
 mod elf;
 
@@ -21,7 +21,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// 1980-01-01, as in the wheel.
 const MADE_AT: u64 = 315_532_800;
 
-const SERVICE: &str = include_str!("../../../packaging/cortexdb.service");
+const SERVICE: &str = include_str!("../../packaging/cortexdb.service");
 
 #[derive(clap::Args)]
 pub struct Options {

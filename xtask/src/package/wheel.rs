@@ -15,9 +15,9 @@ use zip::{CompressionMethod, DateTime, ZipWriter, write::SimpleFileOptions};
 
 use super::{Program, VERSION, licence};
 
-const MODULE: &str = include_str!("../../../packaging/python/__init__.py");
-const MAIN: &str = include_str!("../../../packaging/python/__main__.py");
-const INGESTION: &str = include_str!("../../../packaging/python/ingestion.py");
+const MODULE: &str = include_str!("../../packaging/python/__init__.py");
+const MAIN: &str = include_str!("../../packaging/python/__main__.py");
+const INGESTION: &str = include_str!("../../packaging/python/ingestion.py");
 
 /// `cortexdb-VERSION-py3-none-manylinux_2_XX_MACHINE.whl`
 pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {

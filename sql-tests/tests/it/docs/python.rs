@@ -31,7 +31,7 @@ fn run(python: &Path, code: &str, model: Model) -> Result<String> {
     let directory = tempfile::tempdir()?;
     let file = |name: &str| directory.path().join(name);
     fs::write(file("main.py"), code)?;
-    symlink(path_of("packaging/python"), file("cortexdb"))?;
+    symlink(path_of("xtask/packaging/python"), file("cortexdb"))?;
     if model == Model::Stub {
         symlink(script("tutorial/stub_model.py"), file("sentence_transformers.py"))?;
     }

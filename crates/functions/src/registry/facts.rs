@@ -1,6 +1,6 @@
 //! Signature data from PostgreSQL 15's catalogs: names, OIDs, types and strictness.
 //!
-//! `functions/src/registry/facts/generate.sh` generates `facts/*.tsv` from a PostgreSQL server.
+//! `crates/functions/src/registry/facts/generate.sh` generates `facts/*.tsv` from a PostgreSQL server.
 //! `facts/own.tsv` lists the functions that PostgreSQL has in its grammar instead of `pg_proc`.
 //! Rows without an implementation are ignored.
 

@@ -5,7 +5,7 @@
 
 // The shard's crate would add DataFusion to the instrumented build.
 #[allow(dead_code, unused_imports, reason = "the shard uses the rest")]
-#[path = "../../shard-node/src/log/mod.rs"]
+#[path = "../../../shard-node/src/log/mod.rs"]
 mod log;
 
 use cortex_shard_api::ids::{LogIndex, Term};

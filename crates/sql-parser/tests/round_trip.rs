@@ -139,7 +139,7 @@ fn records(text: &str) -> Vec<String> {
 #[test]
 fn printer_keeps_every_statement_of_the_slt_files() {
     let mut files = Vec::new();
-    slt_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../sql-tests/slt"), &mut files);
+    slt_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../sql-tests/slt"), &mut files);
     let (mut compared, mut failures) = (0, Vec::new());
     for file in files {
         for sql in records(&fs::read_to_string(&file).expect("the file is readable")) {

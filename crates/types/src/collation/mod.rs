@@ -17,7 +17,7 @@ use icu_locale_core::Locale;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The rows of pg_collation as `COPY` prints them, made by
-/// `functions/src/registry/facts/generate.sh`.
+/// `crates/functions/src/registry/facts/generate.sh`.
 pub const PG_COLLATION: &str = include_str!("pg_collation.tsv");
 
 /// First shard protocol version with the functions that collations need.

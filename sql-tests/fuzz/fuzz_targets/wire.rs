@@ -5,7 +5,7 @@
 
 // The gateway's crate would add DataFusion to the instrumented build.
 #[allow(dead_code, reason = "the gateway uses the rest")]
-#[path = "../../gateway/src/wire/message.rs"]
+#[path = "../../../gateway/src/wire/message.rs"]
 mod message;
 
 use bytes::Bytes;

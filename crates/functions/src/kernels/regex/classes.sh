@@ -4,7 +4,7 @@
 #   PGHOST=... PGPORT=... PGUSER=postgres ./classes.sh
 #
 # Each line has a class name and up to eight ranges of code points. A different table changes the
-# results of stored index expressions, so it needs a new revision in shard-api/src/revision.rs.
+# results of stored index expressions, so it needs a new revision in crates/shard-api/src/revision.rs.
 set -eu
 psql -XAt -v ON_ERROR_STOP=1 >"$(dirname "$0")/classes.tsv" <<'SQL'
 WITH members AS (

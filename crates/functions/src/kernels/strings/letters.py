@@ -4,7 +4,7 @@
 Usage: PGHOST=... PGPORT=... PGUSER=postgres ./letters.py
 
 Columns: what it is, first and last character, step, distance to the other case. A new table changes what functions mean:
-indexes that were made with the last one need another number in shard-api/src/revision.rs.
+indexes that were made with the last one need another number in crates/shard-api/src/revision.rs.
 """
 
 import pathlib
