@@ -4,31 +4,25 @@
 //! the meta shard, and shards 1 to N hold rows. Each shard has a subdirectory of the data
 //! directory.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc};
 
 use anyhow::{Context, Result, anyhow, bail};
+use cortex_cluster::{Cluster, catalog::CatalogStore};
+use cortex_server::{
+    open_files::tables_of_each_shard,
+    process::{control, control::Subject, temporary},
+    query_runtime::query_runtime,
+    run::{OpenRequest, Opened},
+};
+use cortex_session::gateway::{DATABASE, Gateway, Service};
+use cortex_session_api::statement::SqlService;
 use cortex_shard_api::{ShardId, client::ShardClient};
 use cortex_shard_node::{Follower, Shard, ShardConfig, Sweeper};
+use cortex_telemetry::say;
 use futures::FutureExt;
-use tokio::runtime::{Handle, Runtime};
-
-use crate::{
-    cluster::{Cluster, catalog::CatalogStore},
-    exec::gateway::{DATABASE, Gateway, Service},
-    open_files::tables_of_each_shard,
-    process::{
-        control::{self, Subject},
-        temporary,
-    },
-    run::{OpenRequest, Opened, say},
-    statement::SqlService,
-};
 
 /// Minimum number of replayed entries that is reported.
 const REPLAY_WORTH_SAYING: u64 = 1;
-
-/// A query that outlives its connection is abandoned after this time.
-const QUERIES_END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens every shard and the catalog.
 pub async fn open(request: OpenRequest) -> Result<Opened> {
@@ -121,38 +115,6 @@ fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec
     Ok(shards)
 }
 
-/// The runtime of analytic queries.
-pub(crate) struct Queries {
-    pub handle: Handle,
-    /// `None` after shutdown has begun, and in a simulation.
-    runtime: Option<Runtime>,
-}
-
-impl Queries {
-    /// Shuts the runtime down without blocking the calling thread.
-    pub fn end(mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            std::thread::spawn(move || runtime.shutdown_timeout(QUERIES_END_TIMEOUT));
-        }
-    }
-}
-
-impl Drop for Queries {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-pub(crate) fn query_runtime() -> Result<Queries> {
-    if crate::simulation::system().is_some() {
-        return Ok(Queries { handle: Handle::current(), runtime: None });
-    }
-    let runtime = cortex_limits::threads::runtime("cortexdb-query").build()?;
-    Ok(Queries { handle: runtime.handle().clone(), runtime: Some(runtime) })
-}
-
 /// Sets the password of role postgres from `POSTGRES_PASSWORD`, if the database is new.
 ///
 /// Service managers pass the variable at every start. The catalog decides whether the database is
@@ -180,7 +142,7 @@ pub(crate) async fn set_initial_password(service: &Service, password: &str) -> R
         }
         session.sync().await
     };
-    let result: Result<(), crate::error::PgError> = result.await;
+    let result: Result<(), cortex_errors::PgError> = result.await;
     result.map_err(|error| anyhow!("could not set the password: {error}"))
 }
 

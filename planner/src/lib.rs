@@ -1,40 +1,21 @@
-//! Turns an AST and the catalog into an executable plan: binds, routes and distributes it.
+//! Turns an AST and the catalog into an executable plan, without sockets or disks.
 //!
-//! The crate uses no sockets and no disk. The modules are listed in reading order.
+//! `cortex_query_planner` plans queries and writes, and `cortex_ddl` plans schema changes.
 
-/// The catalog as statements see it: an immutable, versioned snapshot.
-pub mod catalog;
+/// Binding of names, types and parameters.
+pub mod bind {
+    pub use cortex_ddl::statement_binder as ddl_binder;
+    pub use cortex_query_planner::bind::*;
 
-/// Binding of names, types and parameters; fast plans and DML.
-pub mod bind;
+    /// Statements that change the catalog.
+    pub mod ddl {
+        pub use cortex_ddl as plan;
+        pub use cortex_sql_parser::ddl::*;
+    }
+}
 
-/// Shard pruning from predicates and shard maps.
-pub mod route;
+mod deprecated;
 
-/// Statistics of tables, and the selectivity of conditions.
-pub mod statistics;
-
-pub mod rows;
-
-/// Rewrites of plans, in order.
-pub mod rules;
-
-/// Table providers and distributed operators.
-pub mod operators;
-
-/// Lowering of CortexQL to SQL.
-pub mod cortexql;
-
-/// Plans as EXPLAIN shows them.
-pub mod explain;
-
-pub use cortex_errors::plan as error;
-pub use cortex_sql_parser::dialect::{self, CortexDialect};
-pub use error::{PlanError, PlanErrorKind};
-
-/// Cancellation between optimizer rules.
-mod interruptible;
-/// Query AST to DataFusion's logical plan.
-pub mod query;
-/// The path of `query` in earlier releases.
-pub use query as lower;
+pub use cortex_query_planner::*;
+#[doc(hidden)]
+pub use deprecated::*;

@@ -67,11 +67,15 @@ pub mod row_types;
 pub mod triggers;
 pub mod written_calls;
 
+pub mod new_table;
+
+mod output_column;
 pub use cortex_shard_api::vector_classes;
 pub use cortex_sql_parser::ddl::{Deferral, Identity};
 pub use databases::Database;
 pub use earlier_releases::is_restore_path;
 pub use ids::IdSource;
+pub use output_column::OutputColumn;
 pub use properties::{ConstraintProperties, IndexProperties};
 pub use user_types::{Domain, DomainCheck, DomainLevel, TypeDefinition, UserType};
 

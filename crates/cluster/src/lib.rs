@@ -15,8 +15,8 @@
 //! - `advisory_client`, `shield`: the locks of sessions, and ending a session that lost them.
 //! - `moves`: moving rows between shards.
 //!
-//! The catalog's data structures are in `cortex_catalog`. Processes and their flags are in the
-//! gateway's `process` module.
+//! The catalog's data structures are in `cortex_catalog`. Processes and their flags are in
+//! `cortex_server`.
 
 mod records;
 
@@ -61,6 +61,10 @@ pub mod advisory_client;
 pub mod clock;
 
 pub mod catalog;
+
+pub mod backup;
+
+pub mod standby_names;
 
 pub use membership::{Cluster, ClusterGuard, Reach, new_gateway};
 pub use service::MetaService;

@@ -6,6 +6,7 @@
 //! off the runtime's worker thread. Outside of a monitor they do nothing.
 
 mod clock;
+mod in_place;
 mod interrupt;
 mod monitor;
 mod scope;
@@ -13,9 +14,11 @@ mod scope;
 pub mod footprint;
 pub mod machine;
 pub mod process;
+pub mod simulation;
 pub mod spill;
 pub mod threads;
 
+pub use in_place::in_place;
 pub use interrupt::Interrupt;
 pub use monitor::{Monitor, Reserved, StopOnDrop};
 pub use scope::{

@@ -1,6 +1,6 @@
 //! GROUP BY and aggregates.
 
-use cortex_functions::scalar;
+use cortex_kernels::scalar;
 use cortex_shard_api::{
     Datum,
     client::Row,

@@ -7,7 +7,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use cortex_functions::terms::TermPlan;
+use cortex_kernels::terms::TermPlan;
 use cortex_shard_api::{
     ScalarExpr, ShardId, SqlType, TableDescriptor, client::RowLock, key::KeyOrder,
 };

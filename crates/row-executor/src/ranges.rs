@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cortex_functions::terms::{TermPlan, TermSearch};
+use cortex_kernels::terms::{TermPlan, TermSearch};
 use cortex_shard_api::{
     Datum, ShardId, SqlType, TableDescriptor,
     descriptor::Placement,

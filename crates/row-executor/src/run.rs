@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use cortex_functions::{scalar, session::EvalContext};
+use cortex_kernels::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, SnapshotId, TableDescriptor, ValueError,
     client::{RequestContext, Row, ShardClient},

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
-use cortex_functions::{scalar, terms::TermSearch};
+use cortex_kernels::{scalar, terms::TermSearch};
 use cortex_shard_api::{
     Datum, ShardId, TableDescriptor,
     client::{

@@ -3,26 +3,25 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use anyhow::Result;
-use cortex_shard_api::cluster::{Joined, Report};
+use cortex_cluster::{catalog::CatalogStore, elections::retry_at_start, new_gateway};
+use cortex_server::{
+    config::GatewayConfig,
+    open_files::tables_of_each_shard,
+    process::{
+        RemoteShards, advertised, control, control::Subject, join, temporary,
+        visitor::follow_cluster,
+    },
+    query_runtime::query_runtime,
+    run,
+    run::{Opened, SqlPort},
+};
+use cortex_session::gateway::{Gateway, Service};
+use cortex_shard_api::cluster::Report;
+use cortex_telemetry::say;
 use futures::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    RemoteShards, advertised,
-    control::{self, Subject},
-    join, temporary,
-};
-use crate::{
-    cluster::{
-        Cluster, Reach, catalog::CatalogStore, elections::retry_at_start, new_gateway,
-        remote::RemoteMeta,
-    },
-    config::GatewayConfig,
-    embedded::{query_runtime, set_initial_password},
-    exec::gateway::{Gateway, Service},
-    open_files::tables_of_each_shard,
-    run::{self, Opened, SqlPort, say},
-};
+use crate::embedded::set_initial_password;
 
 /// Runs until Ctrl-C or SIGTERM.
 pub async fn run(config: GatewayConfig) -> Result<()> {
@@ -46,7 +45,7 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
     let queries = query_runtime()?;
     let service = Service(Arc::new(Gateway::new(store, queries.handle.clone())));
     if let Some(password) = config.initial_password.as_deref() {
-        set_initial_password(&service, &crate::wire::auth::scram_verifier(password)).await?;
+        set_initial_password(&service, &cortex_session_api::auth::scram_verifier(password)).await?;
     }
     let signals = AbortOnDropHandle::new(tokio::spawn(service.0.clone().receive_signals()));
     retry_at_start(|| cluster.report(Report::Up)).await?;
@@ -68,25 +67,4 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
         .boxed()
     };
     Ok(Opened { service: Arc::new(service), stopping: Box::new(stopping), close: Box::new(close) })
-}
-
-/// Returns the cluster of a gateway that has joined. Its clients of shards follow every failover.
-pub(super) async fn follow_cluster(
-    remote: RemoteShards,
-    meta: Arc<RemoteMeta>,
-    joined: Joined,
-    is_read_only: bool,
-) -> Result<Arc<Cluster>> {
-    remote.add_meta(&meta.address());
-    let open = || Cluster::joined(meta.clone(), remote.shards.clone(), joined);
-    let cluster = retry_at_start(open).await?;
-    remote.follow_from(&cluster.members(), is_read_only);
-    let remote = Arc::new(remote);
-    let replicas = remote.clone();
-    cluster.reach_by(Reach(Box::new(move |shard, address| replicas.client(shard, address))));
-    if is_read_only {
-        cluster.stand_by();
-    }
-    cluster.follow(move |cluster, members| remote.follow_from(members, cluster.is_standby()));
-    Ok(cluster)
 }

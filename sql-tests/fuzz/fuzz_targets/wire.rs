@@ -5,11 +5,10 @@
 
 // The gateway's crate would add DataFusion to the instrumented build.
 #[allow(dead_code, reason = "the gateway uses the rest")]
-#[path = "../../../gateway/src/wire/message.rs"]
+#[path = "../../../crates/session-api/src/message.rs"]
 mod message;
 
 use bytes::Bytes;
-use cortex_errors as error;
 use cortex_shard_api::encoding::Encoding;
 use message::{Bind, Execute, Parse, Target, Text};
 

@@ -11,13 +11,14 @@ use std::{
     sync::{LazyLock, OnceLock},
 };
 
-use crate::{ValueError, ValueErrorKind};
 use icu_collator::{Collator, CollatorBorrowed, options::CollatorOptions};
 use icu_locale_core::Locale;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::{ValueError, ValueErrorKind};
+
 /// The rows of pg_collation as `COPY` prints them, made by
-/// `crates/functions/src/registry/facts/generate.sh`.
+/// `crates/functions/kernels/src/registry/facts/generate.sh`.
 pub const PG_COLLATION: &str = include_str!("pg_collation.tsv");
 
 /// First shard protocol version with the functions that collations need.

@@ -8,16 +8,18 @@ mod nodes;
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
+use cortex_server::{
+    config::{DemoFlags, GatewayConfig, ProcessConfig},
+    process::{
+        control,
+        control::{HTTP_DEFAULT, Settings},
+    },
+    run::{console_url, reachable},
+};
+use cortex_telemetry::say;
 
 use self::{load::Load, nodes::Nodes};
-use super::{
-    control::{self, HTTP_DEFAULT, Settings},
-    gateway,
-};
-use crate::{
-    config::{DemoFlags, GatewayConfig, ProcessConfig},
-    run::{console_url, reachable, say},
-};
+use super::gateway;
 
 const LISTEN_DEFAULT: &str = "127.0.0.1:5432";
 const CONNECTIONS_MAX: usize = 100;

@@ -11,9 +11,8 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use cortex_telemetry::say;
 use parking_lot::Mutex;
-
-use crate::run::say;
 
 pub(super) const N_SHARDS: usize = 3;
 

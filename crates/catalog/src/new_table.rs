@@ -1,0 +1,80 @@
+//! Creates tables that are not part of a catalog yet.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use cortex_shard_api::{
+    Datum, Oid, ShardId, StorageId, TableDescriptor, TypeMod,
+    descriptor::{ColumnDescriptor, Placement},
+};
+
+use crate::{Schema, Table, View};
+
+/// Returns a table without columns.
+pub fn empty_table(oid: Oid, schema: &Schema, name: &str, storage: StorageId, owner: Oid) -> Table {
+    Table {
+        schema: schema.oid,
+        owner,
+        descriptor: Arc::new(TableDescriptor {
+            oid,
+            schema: schema.name.clone(),
+            name: name.to_owned(),
+            storage,
+            version: 1,
+            columns: Vec::new(),
+            primary_key: Vec::new(),
+            primary_key_name: None,
+            placement: Placement::Home(schema.home),
+            placement_epoch: 0,
+            indexes: Vec::new(),
+            checks: Vec::new(),
+            foreign_keys: Vec::new(),
+            referenced_by: Vec::new(),
+            ttl: None,
+            generated: Vec::new(),
+        }),
+        columns: Vec::new(),
+        primary_key_oids: None,
+        unique_constraints: Vec::new(),
+        options: Vec::new(),
+        index_options: BTreeMap::new(),
+        check_sql: Vec::new(),
+        deferrable: BTreeMap::new(),
+        included: BTreeMap::new(),
+        triggers_disabled: false,
+        unlogged: false,
+        statistics_targets: Default::default(),
+        not_valid: Default::default(),
+        no_inherit: Default::default(),
+        index_collations: BTreeMap::new(),
+        written_predicates: BTreeMap::new(),
+        written_keys: BTreeMap::new(),
+        grants: Default::default(),
+        row_security: Default::default(),
+        triggers: Vec::new(),
+    }
+}
+
+/// Describes a view as a table without storage, for the writes that its triggers perform.
+pub fn view_as_table(view: &View) -> Table {
+    let schema = Schema {
+        oid: view.schema,
+        name: String::new(),
+        owner: view.owner,
+        home: ShardId::TEMPORARY,
+        database: Oid::INVALID,
+        grants: Default::default(),
+    };
+    let mut table = empty_table(view.oid, &schema, &view.name, StorageId(0), view.owner);
+    let column = |(name, ty): &(String, TypeMod)| ColumnDescriptor {
+        name: name.clone(),
+        ty: *ty,
+        not_null: false,
+        dropped: false,
+        added_in: 0,
+        missing: Datum::Null,
+    };
+    Arc::make_mut(&mut table.descriptor).columns = view.columns.iter().map(column).collect();
+    table.columns.resize(view.columns.len(), Default::default());
+    table.triggers.clone_from(&view.triggers);
+    table
+}

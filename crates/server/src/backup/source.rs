@@ -1,0 +1,176 @@
+//! Connects `cortexdb backup` to a cluster.
+//!
+//! The command is either a client of a gateway, with user and password, or a process of the
+//! cluster, with cluster certificates. Both read the same data (`copy`).
+
+use std::{error::Error as _, io::ErrorKind, path::Path, time::Duration};
+
+use anyhow::{Context, Result, anyhow};
+use cortex_cluster::backup::copy;
+use cortex_shard_api::{ShardId, cluster::Report};
+use tokio::net::TcpStream;
+use tokio_postgres::{
+    Client, NoTls, Statement,
+    config::{ChannelBinding, SslMode},
+    tls::{MakeTlsConnect, TlsConnect},
+    types::Type,
+};
+
+use crate::{
+    config::{Login, NodeTls, Reached},
+    process::visitor::Visitor,
+};
+
+/// A cluster that accepts no connection within this time is unreachable.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A shard state that is pinned for reading.
+pub struct PinnedState {
+    pub shard: ShardId,
+    pub copy: u64,
+    pub log_index: u64,
+    pub start: Vec<u8>,
+}
+
+/// A connection to the cluster that is backed up.
+pub enum Source {
+    Gateway { client: Client, read: Statement },
+    Cluster(Visitor),
+}
+
+impl Source {
+    pub async fn connect(to: &Reached) -> Result<Source> {
+        let connecting = async {
+            match to {
+                Reached::Gateway(login) => Source::log_in(login).await,
+                Reached::Cluster { meta, tls } => Source::join(meta, tls.as_ref()).await,
+            }
+        };
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+        let connected = connected.unwrap_or_else(|_| Err(anyhow!("the connection timed out")));
+        connected.with_context(|| format!("could not connect to {}", to.address()))
+    }
+
+    async fn join(address: &str, tls: Option<&NodeTls>) -> Result<Source> {
+        Ok(Source::Cluster(Visitor::join(address, tls, "cortexdb backup").await?))
+    }
+
+    async fn log_in(login: &Login) -> Result<Source> {
+        let stream = TcpStream::connect(&login.address).await?;
+        stream.set_nodelay(true)?;
+        let client = match &login.tls_ca {
+            Some(ca) => begin(stream, login, SslMode::Require, tls(&login.address, ca)?).await?,
+            None => begin(stream, login, SslMode::Disable, NoTls).await?,
+        };
+        let types = [Type::INT4, Type::INT8, Type::BYTEA];
+        let read = "SELECT pages, next FROM cortex.backup_read($1, $2, $3)";
+        let read = client.prepare_typed(read, &types).await.map_err(said)?;
+        Ok(Source::Gateway { client, read })
+    }
+
+    /// Asks the cluster to pin the state of every shard.
+    pub async fn begin(&self) -> Result<Vec<PinnedState>> {
+        match self {
+            Source::Gateway { client, .. } => {
+                let sql = "SELECT shard, copy, log_index, start FROM cortex.backup_begin()";
+                let rows = client.query(sql, &[]).await.map_err(said)?;
+                let begun = |row: &tokio_postgres::Row| {
+                    let (shard, copy): (i32, i64) = (row.try_get(0)?, row.try_get(1)?);
+                    let (log_index, start): (i64, _) = (row.try_get(2)?, row.try_get(3)?);
+                    let shard = ShardId(shard as u32);
+                    Ok(PinnedState { shard, copy: copy as u64, log_index: log_index as u64, start })
+                };
+                rows.iter().map(begun).collect()
+            }
+            Source::Cluster(visitor) => {
+                let begun = copy::begin(&visitor.cluster).await;
+                let begun = begun.map_err(|error| anyhow!("{error}"))?.into_iter().map(|it| {
+                    let (shard, copy, log_index) = (it.shard, it.copy, it.start.index.0);
+                    let start = it.start.encode().map_err(|error| anyhow!(error))?;
+                    Ok(PinnedState { shard, copy, log_index, start })
+                });
+                begun.collect()
+            }
+        }
+    }
+
+    /// Returns a chunk of pages of a state, and the start of the next chunk.
+    pub async fn read(&self, of: &PinnedState, from: &[u8]) -> Result<(Vec<u8>, Option<Vec<u8>>)> {
+        match self {
+            Source::Gateway { client, read } => {
+                let (shard, copy) = (of.shard.0 as i32, of.copy as i64);
+                let row = client.query_one(read, &[&shard, &copy, &from]).await.map_err(said)?;
+                Ok((row.try_get(0)?, row.try_get(1)?))
+            }
+            Source::Cluster(visitor) => {
+                let shard = visitor.cluster.shards.client(of.shard)?;
+                let piece = copy::read(&*shard, of.copy, from).await?;
+                Ok((piece.pages, piece.next))
+            }
+        }
+    }
+
+    pub async fn leave(self) {
+        if let Source::Cluster(visitor) = self {
+            // If this fails, the membership expires a little later.
+            let _ = visitor.cluster.report(Report::Leaving).await;
+        }
+    }
+}
+
+async fn begin<T>(stream: TcpStream, login: &Login, mode: SslMode, tls: T) -> Result<Client>
+where
+    T: TlsConnect<TcpStream, Stream: Send + 'static>,
+{
+    let mut config = tokio_postgres::Config::new();
+    config.user(&login.user).dbname("postgres").application_name("cortexdb backup").ssl_mode(mode);
+    // Without TLS there is no channel, and with TLS the certificate is verified.
+    config.channel_binding(ChannelBinding::Disable);
+    if let Some(password) = &login.password {
+        config.password(password);
+    }
+    let (client, connection) = config.connect_raw(stream, tls).await.map_err(not_connected)?;
+    // A connection error surfaces in the next query.
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+/// Returns a TLS connector that requires a certificate for the host name of `address`.
+fn tls(
+    address: &str,
+    ca: &Path,
+) -> Result<impl TlsConnect<TcpStream, Stream: Send + 'static> + use<>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let mut connector = cortex_import::tls::connector(Some(ca))?;
+    Ok(MakeTlsConnect::<TcpStream>::make_tls_connect(&mut connector, host)?)
+}
+
+/// Converts a login error, and names the remedy where there is one.
+fn not_connected(error: tokio_postgres::Error) -> anyhow::Error {
+    let Some(cause) = error.source() else { return said(error) };
+    let kind = cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+    let is_handshake = error.to_string().starts_with("error performing TLS handshake");
+    match cause.to_string().as_str() {
+        "password missing" => anyhow!("the server requires a password: set PGPASSWORD"),
+        "server does not support TLS" => anyhow!(
+            "the server does not offer TLS: start it with --tls-cert and --tls-key, or omit \
+             --tls-ca"
+        ),
+        cause if is_handshake && kind == Some(ErrorKind::InvalidData) => {
+            anyhow!("the server's certificate was rejected: {cause}")
+        }
+        _ => said(error),
+    }
+}
+
+/// Converts an error, keeping the server's message.
+fn said(error: tokio_postgres::Error) -> anyhow::Error {
+    match error.as_db_error() {
+        Some(said) => match said.hint() {
+            Some(hint) => anyhow!("{} ({hint})", said.message()),
+            None => anyhow!("{}", said.message()),
+        },
+        None => error.into(),
+    }
+}

@@ -1,0 +1,441 @@
+//! Keeps each replica of a process in the state that the meta shard assigns to it.
+//!
+//! The meta shard records the replicas of each shard, its leader and the leader's term. One task
+//! per replica applies that record: it copies a new replica, follows the leader, or leads. A leader
+//! also follows the reference tables of other shards and deletes expired rows.
+//!
+//! `exec::administration::replicas` chooses leaders, and `cortex_shard_node` replicates the log.
+
+mod directory;
+mod positions;
+mod shuffle_peers;
+mod terms;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, anyhow};
+use cortex_cluster::promotion::{ANSWER_WAIT, promote};
+use cortex_errors::PgError;
+use cortex_shard_api::{
+    ShardId,
+    client::ShardClient,
+    cluster::{Identity, MemberState, Members, MetaClient, ReplicaChange, Role},
+    ids::{NodeId, Term},
+    replica::ReplicaRole,
+};
+use cortex_shard_node::{Follower, Shard, copy_shard, release_shard, replace_shard};
+use cortex_shard_rpc::server::Shards;
+use cortex_telemetry::say;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+
+pub(super) use self::{
+    directory::{Fault, Prepared},
+    positions::Reporter,
+};
+use super::{RemoteShards, elections};
+use crate::config::NodeTls;
+
+/// Pause before a retry.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Interval at which a leader checks that it still leads.
+const TICK: Duration = Duration::from_millis(200);
+
+/// Time limit for switchovers at shutdown, and the wait for gateways to find the new leaders.
+const HAND_OVER_MAX: Duration = Duration::from_secs(5);
+const NEWS_WAIT: Duration = Duration::from_secs(1);
+
+/// Interval at which a leader checks whether a new follower can become a voter.
+const ADMISSION_POLL: Duration = Duration::from_millis(100);
+
+/// Interval at which a replica that waits for an operator checks again.
+const RECHECK: Duration = Duration::from_secs(10);
+
+/// The state that the cluster assigns to this process for one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Assignment {
+    Lead {
+        term: Term,
+        followers: Vec<NodeId>,
+        /// The voters. Empty if the shard has no elections.
+        voters: BTreeSet<NodeId>,
+    },
+    Follow {
+        /// The leader's address.
+        leader: String,
+        /// A new term needs a new connection: the old one may hang.
+        term: Term,
+        voters: BTreeSet<NodeId>,
+    },
+    /// Only other processes hold the shard.
+    Nothing,
+    /// There is no such shard.
+    Unknown,
+}
+
+impl Assignment {
+    fn of(members: &Members, shard: ShardId, node: NodeId) -> Assignment {
+        let Some(leader) = members.replicas_of(shard).find(|it| it.leads) else {
+            return Assignment::Unknown;
+        };
+        let mut others = members.replicas_of(shard).filter(|it| !it.leads);
+        let voters = members.voters_of(shard);
+        if leader.node == node {
+            let followers = others.map(|it| it.node).collect();
+            return Assignment::Lead { term: leader.term, followers, voters };
+        }
+        match others.any(|it| it.node == node) {
+            true => {
+                Assignment::Follow { leader: leader.address.clone(), term: leader.term, voters }
+            }
+            false => Assignment::Nothing,
+        }
+    }
+}
+
+/// This process's view of the cluster membership.
+pub(super) type MembersWatch = watch::Receiver<Arc<Members>>;
+
+/// The replicas of one shard process.
+pub(super) struct Host {
+    pub node: NodeId,
+    /// True if the process has created the shard that has its ID.
+    pub has_own: bool,
+    pub data_dir: PathBuf,
+    pub cluster: Identity,
+    pub tls: Option<NodeTls>,
+    pub meta: Arc<dyn MetaClient>,
+    pub members: MembersWatch,
+    pub server: Shards,
+    /// Shards that are open, to be closed with the process.
+    pub open: Mutex<BTreeMap<ShardId, Arc<Shard>>>,
+    pub stopped: Mutex<BTreeMap<ShardId, Fault>>,
+    /// Open replicas that wait for an operator.
+    pub parked: Mutex<BTreeSet<ShardId>>,
+    /// Last term of each open replica in which it must not begin to lead.
+    pub used_terms: Mutex<BTreeMap<ShardId, Term>>,
+}
+
+impl Host {
+    fn peers(&self) -> RemoteShards {
+        RemoteShards::new(self.cluster, format!("node {}", self.node), self.tls.as_ref())
+    }
+
+    /// Maintains all replicas assigned to this process, until the future is dropped.
+    pub async fn run(self: Arc<Host>) {
+        let mut tasks = JoinSet::new();
+        let mut held: BTreeMap<ShardId, tokio::task::AbortHandle> = BTreeMap::new();
+        let mut members = self.members.clone();
+        loop {
+            let known = members.borrow_and_update().clone();
+            held.retain(|_, task| !task.is_finished());
+            let ours = known.replicas.iter().filter(|it| it.node == self.node);
+            let mut left = self.open.lock().keys().copied().collect::<Vec<_>>();
+            left.extend(self.stopped.lock().keys());
+            for shard in ours.map(|it| it.shard).chain(left) {
+                held.entry(shard).or_insert_with(|| tasks.spawn(self.clone().hold(shard)));
+            }
+            if members.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn hold(self: Arc<Host>, shard: ShardId) {
+        let mut members = self.members.clone();
+        loop {
+            let duty = Assignment::of(&members.borrow_and_update(), shard, self.node);
+            let done = match duty {
+                Assignment::Lead { .. } | Assignment::Follow { .. } => {
+                    self.perform(shard, duty, &mut members).await
+                }
+                Assignment::Nothing => match self.give_up(shard).await {
+                    Ok(()) if self.record(shard).is_none() => return,
+                    done => done,
+                },
+                // Keep the data: the membership that lacks the shard may be wrong.
+                Assignment::Unknown => members.changed().await.map_err(anyhow::Error::from),
+            };
+            if let Err(error) = done {
+                let error = format!("{error:#}");
+                tracing::warn!(%shard, error, "could not apply the assigned replica state; retrying");
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+
+    /// Opens or copies the replica, and leads or follows until its duty changes.
+    async fn perform(
+        &self,
+        id: ShardId,
+        duty: Assignment,
+        members: &mut MembersWatch,
+    ) -> Result<()> {
+        match (self.prepare(id).await?, &duty) {
+            (Prepared::Open(shard, _), Assignment::Lead { .. }) => self.lead(&shard, members).await,
+            (Prepared::Open(shard, _), _) => self.follow(shard, &duty, members).await,
+            (Prepared::New, Assignment::Follow { leader, .. }) => {
+                copy_shard(&self.config(id), self.node, &*self.peers().client(id, leader)).await?;
+                say(format_args!("shard {id} is copied from {leader}"));
+                Ok(())
+            }
+            (Prepared::New | Prepared::Stopped(_), _) => {
+                let changed = timeout(RECHECK, members.changed()).await;
+                changed.unwrap_or(Ok(())).context("membership updates have stopped")
+            }
+        }
+    }
+
+    fn forget(&self, id: ShardId) {
+        self.server.remove(id);
+        self.open.lock().remove(&id);
+    }
+
+    /// Returns when this process's duty for a shard is no longer `duty`.
+    async fn await_change(
+        &self,
+        id: ShardId,
+        duty: &Assignment,
+        members: &mut MembersWatch,
+    ) -> Result<()> {
+        let changed =
+            members.wait_for(|members| Assignment::of(members, id, self.node) != *duty).await;
+        changed.map(drop).context("membership updates have stopped")
+    }
+
+    fn set_voters(&self, shard: &Shard, voters: &BTreeSet<NodeId>) {
+        let others: Vec<NodeId> = voters.iter().copied().filter(|it| *it != self.node).collect();
+        shard.set_voters((!voters.is_empty()).then_some(&others));
+    }
+
+    /// Leads, or tries to get a new term, for as long as the meta shard names this leader.
+    async fn lead(&self, shard: &Arc<Shard>, members: &mut MembersWatch) -> Result<()> {
+        let id = shard.id();
+        let others = RemoteShards::new(self.cluster, format!("shard {id}"), self.tls.as_ref());
+        let mut copies: BTreeMap<ShardId, Follower> = BTreeMap::new();
+        let _sweeper = shard.sweep();
+        loop {
+            let known = members.borrow_and_update().clone();
+            let duty = Assignment::of(&known, id, self.node);
+            let Assignment::Lead { term, followers, voters } = &duty else { return Ok(()) };
+            let (term, votes) = (*term, !voters.is_empty());
+            shard.keep_followers(followers);
+            if self.may_lead(shard, term) {
+                self.set_voters(shard, voters);
+                self.begin_term(shard, term).await?;
+                if followers.is_empty() {
+                    tracing::info!(shard = %id, %term, "this replica became the leader");
+                } else {
+                    say(format_args!("this process leads shard {id} in term {term}"));
+                }
+            }
+            if shard.role() == ReplicaRole::Follower {
+                copies.clear();
+                let new_term = async {
+                    if votes {
+                        self.set_voters(shard, voters);
+                        self.stand_for_election(shard).await
+                    } else {
+                        self.renew_term(shard, term).await
+                    }
+                };
+                tokio::select! {
+                    changed = self.await_change(id, &duty, members) => changed?,
+                    never = new_term => match never {},
+                }
+                continue;
+            }
+            self.set_voters(shard, voters);
+            if votes && !shard.is_settled() {
+                // Settling waits for a quorum, which other voters may form.
+                tokio::select! {
+                    settled = shard.settle() => settled?,
+                    changed = self.await_change(id, &duty, members) => {
+                        changed?;
+                        continue;
+                    }
+                }
+            }
+            others.follow(&without(&known, id));
+            let sources = others.shards.all();
+            copies.retain(|id, _| sources.contains_key(id));
+            for (id, source) in sources.iter() {
+                copies.entry(*id).or_insert_with(|| shard.follow(source.clone()));
+            }
+            let newcomers: Vec<NodeId> =
+                followers.iter().copied().filter(|it| votes && !voters.contains(it)).collect();
+            let pause = if newcomers.is_empty() { TICK } else { ADMISSION_POLL };
+            self.admit(shard, &newcomers, voters.clone()).await;
+            if Arc::ptr_eq(&known, &members.borrow()) {
+                let changed = timeout(pause, members.changed()).await;
+                changed.unwrap_or(Ok(())).context("membership updates have stopped")?;
+            }
+        }
+    }
+
+    /// Admits one follower that has caught up as a voter.
+    async fn admit(&self, shard: &Shard, newcomers: &[NodeId], voters: BTreeSet<NodeId>) {
+        for node in newcomers {
+            if shard.can_admit(*node).await {
+                let change = ReplicaChange::Admit(*node).only_while(voters);
+                if let Err(error) = self.meta.change_replicas(shard.id(), change).await {
+                    tracing::debug!(shard = %shard.id(), %node, %error, "could not admit a voter");
+                }
+                // The next admission needs the new set of voters.
+                return;
+            }
+        }
+    }
+
+    /// Follows the leader of `duty` until the duty changes.
+    async fn follow(
+        &self,
+        shard: Arc<Shard>,
+        duty: &Assignment,
+        members: &mut MembersWatch,
+    ) -> Result<()> {
+        let Assignment::Follow { leader: address, voters, .. } = duty else { return Ok(()) };
+        let id = shard.id();
+        let leader = self.peers().client(id, address);
+        let replication = shard.replicate(self.node, leader.clone());
+        self.set_voters(&shard, voters);
+        let replicas: Vec<NodeId> = members.borrow().replicas_of(id).map(|it| it.node).collect();
+        shard.keep_followers(
+            &replicas.into_iter().filter(|it| *it != self.node).collect::<Vec<_>>(),
+        );
+        let needs_copy = async {
+            replication.apart().await;
+            if self.is_ahead_of(&shard, &*leader).await? {
+                say(format_args!(
+                    "the leader of shard {id} at {address} is outdated: it lacks commits of this \
+                     replica, which keeps them and does not follow. Run cortex.promote({id}, node, \
+                     force => true) for the node whose commits to keep"
+                ));
+                let _parked = self.park(id);
+                return std::future::pending().await;
+            }
+            anyhow::Ok(())
+        };
+        tokio::select! {
+            changed = self.await_change(id, duty, members) => return changed,
+            never = self.stand_for_election(&shard) => match never {},
+            needed = needs_copy => needed?,
+        }
+        drop(replication);
+        // A replica does not vote while it is copied. Without elections it goes on serving reads.
+        if !voters.is_empty() {
+            self.server.remove(id);
+        }
+        let let_go = || self.forget(id);
+        let copied = replace_shard(shard, &self.config(id), self.node, &*leader, let_go).await;
+        if let Some(kept) = self.open.lock().get(&id).filter(|_| !voters.is_empty()) {
+            self.server.add(kept.clone());
+        }
+        match copied? {
+            Some(lost) => say(format_args!(
+                "shard {id} is copied again from {address}; the unreplicated commits of this \
+                 replica are in {}",
+                lost.display()
+            )),
+            None => say(format_args!("shard {id} is copied again from {address}")),
+        }
+        Ok(())
+    }
+
+    /// True if a copy of the leader would discard commits that no promotion has given up.
+    async fn is_ahead_of(&self, shard: &Shard, leader: &dyn ShardClient) -> Result<bool> {
+        let ours = shard.replica_status().await?;
+        let theirs = timeout(ANSWER_WAIT, leader.replica_status()).await??;
+        let record = self.record(shard.id()).context("the replica has been removed")?;
+        Ok(elections::is_ahead(&ours, &theirs, record.lossless_since()))
+    }
+
+    /// Deletes an unassigned replica, unless its log is ahead of the leader's.
+    async fn give_up(&self, id: ShardId) -> Result<()> {
+        self.stopped.lock().remove(&id);
+        let open = self.open.lock().get(&id).cloned();
+        if open.is_none() && !self.has_directory(id).await? {
+            return Ok(());
+        }
+        let known = self.members.borrow().clone();
+        let leader =
+            known.replicas_of(id).find(|it| it.leads).context("the shard has no leader")?;
+        let shard = match open {
+            Some(shard) => shard,
+            None => self.open_directory(id).await?.0,
+        };
+        shard.step_down();
+        let client = self.peers().client(id, &leader.address);
+        let theirs = timeout(ANSWER_WAIT, client.replica_status()).await??;
+        if shard.replica_status().await?.rank() > theirs.rank() {
+            return Err(anyhow!("could not delete replica: its log is ahead of the leader's"));
+        }
+        self.forget(id);
+        release_shard(shard).await?;
+        // The replica may have been added again meanwhile.
+        let now = self.meta.members(0, Duration::ZERO).await?;
+        if now.replicas_of(id).any(|it| it.node == self.node) {
+            return Err(anyhow!("could not delete replica: it has been added again"));
+        }
+        let path = self.config(id).directory;
+        directory::remove(&path).with_context(|| format!("could not delete {}", path.display()))?;
+        say(format_args!("the replica of shard {id} is deleted"));
+        Ok(())
+    }
+
+    /// Switches over the shards that this process leads, before shutdown. Statements wait for the
+    /// new leaders and then continue.
+    pub async fn hand_over(&self) {
+        let known = self.members.borrow().clone();
+        if !known.gateways().any(|it| it.state == MemberState::Up) {
+            // The whole cluster is shutting down, so no statement is waiting.
+            return;
+        }
+        let mut others = (*known).clone();
+        others.replicas.retain(|it| it.leads || it.state == MemberState::Up);
+        let shards = self.peers();
+        let reach = |shard, address: &str| -> Result<Arc<dyn ShardClient>, PgError> {
+            Ok(shards.client(shard, address))
+        };
+        let led = others.replicas.iter().filter(|it| it.leads && it.node == self.node);
+        let handed = led.filter(|it| others.replicas_of(it.shard).count() > 1).map(async |it| {
+            let promoted = promote(&reach, &*self.meta, &others, it.shard, None, false);
+            match tokio::time::timeout(HAND_OVER_MAX, promoted).await {
+                Ok(Ok(promoted)) => {
+                    say(format_args!("node {} leads shard {} now", promoted.node, it.shard));
+                }
+                Ok(Err(error)) => {
+                    tracing::warn!(shard = %it.shard, %error, "could not switch over");
+                }
+                Err(_) => tracing::warn!(shard = %it.shard, "the switchover timed out"),
+            }
+        });
+        if !join_all(handed).await.is_empty() {
+            // Wait until the gateways have learned of the new leaders.
+            tokio::time::sleep(NEWS_WAIT).await;
+        }
+    }
+
+    /// Closes all shards.
+    pub async fn close(&self) -> Result<()> {
+        let open = std::mem::take(&mut *self.open.lock());
+        let mut result = Ok(());
+        for shard in open.into_values() {
+            result = result.and(shard.shutdown().await.map_err(|error| anyhow!("{error}")));
+        }
+        result
+    }
+}
+
+fn without(members: &Members, shard: ShardId) -> Members {
+    let mut members = members.clone();
+    members.members.retain(|it| !(it.role == Role::Shard && it.id == shard.0));
+    members
+}

@@ -1,0 +1,20 @@
+//! The interface between a client's connection and its SQL session.
+//!
+//! Start with `statement`: `cortex_session` implements its traits, and `cortex_wire` calls them.
+//! The other modules hold the state and the formats that both sides use. None opens a socket.
+
+pub mod statement;
+
+pub mod parse;
+
+pub mod names;
+
+pub mod cursor;
+
+pub mod message;
+
+pub mod encode;
+
+pub mod copy;
+
+pub mod auth;

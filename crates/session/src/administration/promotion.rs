@@ -1,0 +1,151 @@
+//! Implements `cortex.promote`, `cortex.transfer`, and `pg_promote` on a standby.
+
+use std::{
+    fmt::Write,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use cortex_cluster::{
+    Cluster,
+    promotion::{ANSWER_WAIT, GivenUp, LEAD_MAX, POLL, Promoted, not_now, promote},
+};
+use cortex_errors::{PgError, SqlState};
+use cortex_session_api::statement::Notice;
+use cortex_shard_api::{
+    Datum, ShardId, SqlType, client::Row, cluster::Members, ids::NodeId, replica::ReplicaRole,
+    value,
+};
+use futures::future::join_all;
+
+use super::{
+    Arguments,
+    replicas::{check_has_processes, check_shard},
+};
+use crate::session::{Session, shared::Gateway};
+
+/// Maximum wait that `pg_promote` accepts.
+const WAIT_SECONDS_MAX: usize = 86_400;
+
+/// Runs `cortex.promote()` or `cortex.transfer()`.
+pub(super) async fn promote_replica(
+    session: &mut Session,
+    arguments: &Arguments,
+    wanted: Option<NodeId>,
+    is_forced: bool,
+) -> Result<Vec<Row>, PgError> {
+    let shard = arguments.shard(0)?;
+    let cluster = session.gateway.store.cluster().clone();
+    let members = match shard {
+        // Use the cached members: the meta leader, which would refresh them, may be down.
+        ShardId::META => cluster.members(),
+        _ => cluster.fresh_members().await?,
+    };
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    let promoted = promote_here(&cluster, &members, shard, wanted, is_forced).await?;
+    if let Some(given_up) = &promoted.given_up {
+        tell_of_loss(session, shard, promoted.node, given_up);
+    }
+    Ok(vec![vec![Datum::Int4(promoted.node.0 as i32)]])
+}
+
+fn tell_of_loss(session: &mut Session, shard: ShardId, node: NodeId, given_up: &GivenUp) {
+    let nodes: Vec<String> = given_up.nodes.iter().map(NodeId::to_string).collect();
+    let mut detail = format!("Node {node} has the log up to entry {}.", given_up.last);
+    if let Some(leader) = given_up.leader {
+        let at = Datum::Timestamptz(leader.seen_micros);
+        let settings = session.settings.value_settings();
+        let mut seen = String::new();
+        value::text::format(&at, SqlType::Timestamptz, settings, &mut seen);
+        let _ = write!(
+            detail,
+            " It last heard from the previous leader at {seen}, at entry {}.",
+            leader.place.index
+        );
+    }
+    session.tell([Notice {
+        severity: "WARNING",
+        code: SqlState::WARNING.0,
+        message: format!(
+            "shard {shard} continues without commits that only these nodes had: {}",
+            nodes.join(", ")
+        ),
+        detail: Some(detail),
+        hint: Some(
+            "When they rejoin as replicas, they save these commits to a file and \
+             report its name."
+                .to_owned(),
+        ),
+    }]);
+}
+
+/// Runs `pg_promote()`: promotes a replica of each shard whose leader is unreachable, and makes
+/// this gateway accept writes.
+pub(super) async fn end_standby(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let (waits, seconds) = (arguments.boolean(0)?, arguments.count(1, WAIT_SECONDS_MAX)?);
+    let cluster = gateway.store.cluster().clone();
+    if !cluster.is_standby() {
+        return Err(not_now("recovery is not in progress".to_owned())
+            .with_hint("Recovery control functions can only be executed during recovery."));
+    }
+    if leaderless(&cluster, &cluster.members(), ShardId::META).await? {
+        promote_here(&cluster, &cluster.members(), ShardId::META, None, false).await?;
+    }
+    let members = cluster.fresh_members().await?;
+    for shard in cluster.shards.data() {
+        if leaderless(&cluster, &members, shard).await? {
+            promote_here(&cluster, &members, shard, None, false).await?;
+        }
+    }
+    cluster.end_standby();
+    let limit = Duration::from_secs(if waits { seconds as u64 } else { 0 });
+    let begun = Instant::now();
+    while waits && !reaches_leaders(&cluster).await {
+        if begun.elapsed() >= limit {
+            return Ok(vec![vec![Datum::Bool(false)]]);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(vec![vec![Datum::Bool(true)]])
+}
+
+/// Promotes a replica, and waits until this gateway routes requests to it.
+async fn promote_here(
+    cluster: &Cluster,
+    members: &Members,
+    shard: ShardId,
+    wanted: Option<NodeId>,
+    is_forced: bool,
+) -> Result<Promoted, PgError> {
+    let reach = |shard, address: &str| cluster.replica(shard, address);
+    let meta = &**cluster.meta();
+    let promoted = promote(&reach, meta, members, shard, wanted, is_forced).await?;
+    let begun = Instant::now();
+    while begun.elapsed() < LEAD_MAX && !reaches_leader(cluster, shard).await {
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(promoted)
+}
+
+/// Whether the shard's recorded leader is unreachable or no longer leads.
+async fn leaderless(cluster: &Cluster, members: &Members, shard: ShardId) -> Result<bool, PgError> {
+    let Some(leader) = members.replicas_of(shard).find(|it| it.leads) else { return Ok(false) };
+    let client = cluster.replica(shard, &leader.address)?;
+    let status = tokio::time::timeout(ANSWER_WAIT, client.replica_status()).await;
+    Ok(!matches!(status, Ok(Ok(status)) if status.role != ReplicaRole::Follower))
+}
+
+/// Whether this gateway's requests for a shard go to its leader.
+async fn reaches_leader(cluster: &Cluster, shard: ShardId) -> bool {
+    let Ok(client) = cluster.shards.get(shard) else { return false };
+    client.replica_status().await.is_ok_and(|status| status.role == ReplicaRole::Leader)
+}
+
+async fn reaches_leaders(cluster: &Cluster) -> bool {
+    let asked = cluster.shards.data().into_iter().map(|shard| reaches_leader(cluster, shard));
+    join_all(asked).await.into_iter().all(|leads| leads)
+}

@@ -1,0 +1,123 @@
+//! Implements `cortex.rebalance_plan` and the functions that start and stop rebalancing.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use cortex_cluster::{
+    clock::now_micros,
+    moves::{
+        plan::{PlannedMove, Situation, Sizes, Strategy, plan},
+        record::{Phase, Record},
+    },
+};
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::catalog::Catalog;
+use cortex_shard_api::{Datum, ShardId, client::Row};
+
+use super::{
+    Arguments,
+    moves::{add_moves, subject_text},
+};
+use crate::session::{Session, shared::Gateway};
+
+pub(super) async fn rebalance_plan(
+    session: &mut Session,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let moves = planned_moves(&session.gateway, strategy(arguments.text(0)?)?).await?;
+    let shard = |shard: ShardId| Datum::Int4(shard.0 as i32);
+    let rows = moves.iter().map(|planned| {
+        vec![
+            Datum::Text(subject_text(session, &planned.subject).into()),
+            shard(planned.from),
+            shard(planned.to),
+            Datum::Int8(i64::try_from(planned.bytes).unwrap_or(i64::MAX)),
+            Datum::Text(planned.reason.as_str().into()),
+        ]
+    });
+    Ok(rows.collect())
+}
+
+pub(super) async fn rebalance_start(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let moves = planned_moves(gateway, strategy(arguments.text(0)?)?).await?;
+    let added = add_planned(gateway, moves).await?;
+    Ok(vec![vec![Datum::Int8(added as i64)]])
+}
+
+pub(super) async fn add_planned(
+    gateway: &Arc<Gateway>,
+    moves: Vec<PlannedMove>,
+) -> Result<usize, PgError> {
+    if moves.is_empty() {
+        return Ok(0);
+    }
+    let now = now_micros();
+    let records = moves.into_iter().map(|planned| Record {
+        created_micros: now,
+        is_of_plan: true,
+        bytes_total: planned.bytes,
+        ..Record::new(planned.subject, planned.from, planned.to, planned.reason)
+    });
+    Ok(add_moves(gateway, records.collect()).await?.len())
+}
+
+pub(super) async fn rebalance_stop(gateway: &Arc<Gateway>) -> Result<Vec<Row>, PgError> {
+    let records = &gateway.moves.records;
+    let mut stopped = 0;
+    for record in records.all().await? {
+        let is_waiting = record.phase == Phase::Planned && record.copied.is_empty();
+        if !record.is_of_plan || !is_waiting {
+            continue;
+        }
+        let mut next = Record { phase: Phase::Aborted, failed: None, ..record.clone() };
+        next.trouble = Some("the rebalancing was stopped".to_owned());
+        next.ended_micros = now_micros();
+        // A move that has just started runs to completion.
+        match records.replace(&record, &next).await {
+            Ok(()) => stopped += 1,
+            Err(cortex_shard_api::ShardError::MetaConflict) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(vec![vec![Datum::Int8(stopped)]])
+}
+
+/// Plans the moves for the current state of the cluster.
+pub(super) async fn planned_moves(
+    gateway: &Arc<Gateway>,
+    strategy: Strategy,
+) -> Result<Vec<PlannedMove>, PgError> {
+    let catalog = gateway.store.refresh().await?;
+    let sizes = sizes(gateway, &catalog).await?;
+    let members = gateway.store.cluster().fresh_members().await?;
+    let draining: BTreeSet<ShardId> =
+        members.shards().filter(|it| it.is_draining).map(|it| ShardId(it.id)).collect();
+    let takers: BTreeSet<ShardId> =
+        gateway.shards.data().into_iter().filter(|it| !draining.contains(it)).collect();
+    let (takers, draining) = (&takers, &draining);
+    let situation = Situation { catalog: &catalog, sizes: &sizes, takers, draining, strategy };
+    Ok(plan(situation))
+}
+
+async fn sizes(gateway: &Arc<Gateway>, catalog: &Catalog) -> Result<Sizes, PgError> {
+    let mut sizes = Sizes::new();
+    for table in catalog.tables.values() {
+        for shard in table.descriptor.shards() {
+            let client = gateway.shards.get(shard)?;
+            for storage in table.storages() {
+                let stats = client.storage_stats(storage).await?;
+                sizes.insert((shard, storage), stats.bytes);
+            }
+        }
+    }
+    Ok(sizes)
+}
+
+fn strategy(text: &str) -> Result<Strategy, PgError> {
+    Strategy::parse(text).ok_or_else(|| {
+        PgError::new(SqlState::INVALID_PARAMETER_VALUE, format!("unrecognized strategy \"{text}\""))
+            .with_hint("Available strategies: by_bytes, by_slots.")
+    })
+}

@@ -1,0 +1,264 @@
+//! Implements `cortex.add_replica`, `cortex.remove_replica` and `cortex.verify_replicas`.
+//!
+//! The meta shard records the replicas and the leader of each shard. The processes apply that
+//! assignment automatically (`process::replicas`). `promotion` changes the leader.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use cortex_cluster::{
+    Cluster,
+    promotion::{Asked, POLL, ask, not_now},
+};
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{
+    Datum, LogIndex, ShardError, ShardId,
+    client::Row,
+    cluster::{MemberState, Members, ReplicaChange},
+    ids::NodeId,
+    replica::{ConfirmRequest, StateChecksum},
+};
+use futures::future::join_all;
+
+use super::Arguments;
+use crate::session::shared::Gateway;
+
+/// Maximum time that a comparison blocks writers, and the number of attempts.
+const PIN_MAX: Duration = Duration::from_millis(500);
+const PIN_TRIES: usize = 5;
+
+/// Time limit for a leader to adopt a new set of voters.
+const VOTERS_WAIT: Duration = Duration::from_secs(10);
+
+/// The time limit while a voter is unreachable, in which case the leader may have lost its quorum.
+const AWAY_WAIT: Duration = Duration::from_secs(1);
+
+/// Chooses the node for a new replica. It must be up and have no replica of the shard. Nodes on
+/// another host and with few replicas are preferred.
+fn choose_node(members: &Members, shard: ShardId) -> Option<NodeId> {
+    let host = |address: &str| address.rsplit_once(':').map_or("", |(host, _)| host).to_owned();
+    let taken: Vec<_> = members.replicas_of(shard).collect();
+    let mut held: BTreeMap<NodeId, usize> = BTreeMap::new();
+    members.replicas.iter().for_each(|it| *held.entry(it.node).or_default() += 1);
+    let candidates = members.processes().filter(|process| {
+        process.state == MemberState::Up && taken.iter().all(|it| it.node != process.node)
+    });
+    let best = candidates.min_by_key(|process| {
+        let is_near = taken.iter().any(|it| host(&it.address) == host(&process.address));
+        (is_near, held.get(&process.node).copied().unwrap_or_default(), process.node)
+    });
+    best.map(|process| process.node)
+}
+
+pub(super) fn check_has_processes(members: &Members) -> Result<(), PgError> {
+    if members.shards().any(|shard| !shard.address.is_empty()) {
+        return Ok(());
+    }
+    Err(PgError::unsupported(
+        "the shards of this database are in one process, and have no replicas",
+        "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb \
+         gateway --join.",
+    ))
+}
+
+pub(super) fn check_shard(members: &Members, shard: ShardId) -> Result<(), PgError> {
+    if members.replicas_of(shard).next().is_some() {
+        return Ok(());
+    }
+    Err(PgError::new(SqlState::INVALID_PARAMETER_VALUE, format!("there is no shard {shard}")))
+}
+
+pub(super) async fn add_replica(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let (shard, wait) = (arguments.shard(0)?, arguments.boolean(2)?);
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    if shard == ShardId::META {
+        return Err(not_now("only meta processes hold the meta shard".to_owned())
+            .with_hint("Start another meta process: cortexdb meta --join META."));
+    }
+    let node = match arguments.maybe_node(1)? {
+        Some(node) => node,
+        None => choose_node(&members, shard).ok_or_else(|| {
+            not_now(format!("every node that is up has a replica of shard {shard}")).with_hint(
+                format!("Start another process: cortexdb shard --join META --replica-of {shard}."),
+            )
+        })?,
+    };
+    cluster.meta().change_replicas(shard, ReplicaChange::Add(node)).await?;
+    while wait && !has_caught_up(&cluster, shard, node).await? {
+        tokio::time::sleep(10 * POLL).await;
+    }
+    Ok(vec![vec![Datum::Int4(node.0 as i32)]])
+}
+
+pub(super) async fn remove_replica(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<(), PgError> {
+    let (shard, node) = (arguments.shard(0)?, arguments.node(1)?);
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    let replica = members.replicas_of(shard).find(|it| it.node == node);
+    let change = ReplicaChange::Remove(node);
+    let change = match replica {
+        // Remove one voter at a time: a majority of the remaining voters must have all
+        // committed entries.
+        Some(it) if it.votes && shard != ShardId::META => {
+            let is_away = it.state == MemberState::Down;
+            let wait = if is_away { AWAY_WAIT } else { VOTERS_WAIT };
+            match settled_voters(&cluster, shard, wait).await {
+                Ok(voters) => change.only_while(voters),
+                // A leader that has lost its quorum cannot regain it until the unreachable
+                // voters are removed.
+                Err(_) if is_away => change,
+                Err(error) => return Err(error),
+            }
+        }
+        Some(_) | None => change,
+    };
+    cluster.meta().change_replicas(shard, change).await?;
+    await_voters(&cluster, shard).await
+}
+
+pub(super) async fn set_replication(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<(), PgError> {
+    let (shard, mode) = (arguments.shard(0)?, arguments.text(1)?);
+    let votes = match mode.to_ascii_lowercase().as_str() {
+        "raft" => true,
+        "async" => false,
+        _ => {
+            return Err(PgError::new(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("unrecognized replication mode \"{mode}\""),
+            )
+            .with_hint("Use 'async' or 'raft'."));
+        }
+    };
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    cluster.meta().change_replicas(shard, ReplicaChange::Elect(votes)).await?;
+    await_voters(&cluster, shard).await
+}
+
+pub(super) async fn verify_replicas(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let shard = arguments.shard(0)?;
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    let asked = ask(&|shard, address| cluster.replica(shard, address), &members, shard).await?;
+    if let Some(away) = asked.iter().find(|it| it.status.is_none()) {
+        return Err(not_now(format!("node {} does not answer", away.replica.node)));
+    }
+    let sums = checksums(&asked).await?;
+    let row = |(asked, sum): (&Asked, &StateChecksum)| {
+        vec![
+            Datum::Int4(asked.replica.node.0 as i32),
+            Datum::Int8(sum.entries as i64),
+            Datum::Int8(sum.checksum as i64),
+            Datum::Bool(sums.first() == Some(sum)),
+        ]
+    };
+    Ok(asked.iter().zip(&sums).map(row).collect())
+}
+
+/// Waits until all live replicas are voters and the leader has adopted that set, or until the shard
+/// has no voters. Returns early if the shard has no quorum.
+async fn await_voters(cluster: &Cluster, shard: ShardId) -> Result<(), PgError> {
+    let begun = Instant::now();
+    while begun.elapsed() < VOTERS_WAIT {
+        let members = cluster.fresh_members().await?;
+        let votes = !members.voters_of(shard).is_empty();
+        let are_in = members.replicas_of(shard).all(|it| it.votes || it.state != MemberState::Up);
+        let wanted = votes.then(|| others_voting(&members, shard));
+        let is_done = (are_in || !votes) && counts_on(cluster, shard).await == wanted;
+        if is_done || cluster.missing_voters(shard).is_some() {
+            break;
+        }
+        tokio::time::sleep(10 * POLL).await;
+    }
+    Ok(())
+}
+
+fn others_voting(members: &Members, shard: ShardId) -> BTreeSet<NodeId> {
+    let voting = members.replicas_of(shard).filter(|it| it.votes && !it.leads);
+    voting.map(|it| it.node).collect()
+}
+
+/// Returns the other voters in the leader's current configuration.
+async fn counts_on(cluster: &Cluster, shard: ShardId) -> Option<BTreeSet<NodeId>> {
+    cluster.shards.get(shard).ok()?.replica_status().await.ok()?.voters
+}
+
+/// Returns the voters once the leader has adopted them and a majority has all committed entries.
+async fn settled_voters(
+    cluster: &Cluster,
+    shard: ShardId,
+    wait: Duration,
+) -> Result<BTreeSet<NodeId>, PgError> {
+    let begun = Instant::now();
+    while begun.elapsed() < wait {
+        let members = cluster.fresh_members().await?;
+        let others = others_voting(&members, shard);
+        if counts_on(cluster, shard).await.as_ref() == Some(&others) {
+            let confirm = ConfirmRequest::quorum(others.into_iter().collect(), PIN_MAX);
+            if cluster.shards.get(shard)?.confirm(confirm).await? {
+                return Ok(members.voters_of(shard));
+            }
+        }
+        tokio::time::sleep(10 * POLL).await;
+    }
+    Err(not_now(format!("shard {shard} has an unfinished change of its replicas"))
+        .with_hint("Look for unreachable replicas in cortex.replicas."))
+}
+
+/// Returns the checksums of all replicas at one log entry, the leader's first. Writers are blocked
+/// until every replica has pinned its state at that entry.
+async fn checksums(replicas: &[Asked]) -> Result<Vec<StateChecksum>, ShardError> {
+    let mut tries = 0;
+    loop {
+        let paused = replicas[0].client.pause_writes(PIN_MAX).await?;
+        let at = paused.progress.applied.index;
+        let sums = replicas.iter().map(|it| it.client.checksum_state(at, PIN_MAX));
+        match join_all(sums).await.into_iter().collect() {
+            // A follower was too slow, and writers have resumed.
+            Err(ShardError::Conflict { .. }) if tries < PIN_TRIES => tries += 1,
+            sums => return sums,
+        }
+    }
+}
+
+/// Whether a new replica has caught up with its leader.
+async fn has_caught_up(cluster: &Cluster, shard: ShardId, node: NodeId) -> Result<bool, PgError> {
+    let status = cluster.shards.get(shard)?.replica_status().await?;
+    let follower = status.followers.iter().find(|it| it.node == node);
+    // Nothing is applied during the initial copy, and a new shard has no entries.
+    let is_empty = status.progress.applied.index == LogIndex(0);
+    let has_all = follower.is_some_and(|it| {
+        let has_some = is_empty || it.progress.applied.index > LogIndex(0);
+        has_some && it.lag < Duration::from_secs(1)
+    });
+    let members = cluster.members();
+    let Some(replica) = members.replicas_of(shard).find(|it| has_all && it.node == node) else {
+        return Ok(false);
+    };
+    // A client that contacted the replica before it existed briefly treats it as unreachable.
+    Ok(cluster.replica(shard, &replica.address)?.replica_status().await.is_ok())
+}

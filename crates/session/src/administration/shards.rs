@@ -1,0 +1,118 @@
+//! Implements `cortex.add_shard`, `cortex.drain_shard` and `cortex.remove_shard`.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use cortex_cluster::moves::{copies::held_by, plan::Strategy};
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{Datum, ShardId, client::Row, cluster::MemberState};
+
+use super::{
+    Arguments,
+    rebalance::{add_planned, planned_moves},
+};
+use crate::session::shared::Gateway;
+
+fn not_now(message: String) -> PgError {
+    PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+}
+
+/// Fails unless the shard is known to the cluster.
+fn check_is_shard(gateway: &Arc<Gateway>, shard: ShardId) -> Result<(), PgError> {
+    if gateway.shards.data().contains(&shard) {
+        return Ok(());
+    }
+    Err(PgError::new(SqlState::INVALID_PARAMETER_VALUE, format!("there is no shard {shard}")))
+}
+
+pub(super) async fn add_shard(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let address = arguments.text(0)?;
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    if members.shards().all(|shard| shard.address.is_empty()) {
+        return Err(PgError::unsupported(
+            "the shards of this database are in one process; none can be added",
+            "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb \
+             gateway --join.",
+        ));
+    }
+    let Some(shard) = members.shards().find(|shard| shard.address == address) else {
+        return Err(PgError::new(
+            SqlState::UNDEFINED_OBJECT,
+            format!("no shard has joined from {address}"),
+        )
+        .with_hint(format!(
+            "Start it first: cortexdb shard --listen {address} --data-dir DIR --join META."
+        )));
+    };
+    if shard.state != MemberState::Up {
+        return Err(not_now(format!("the shard at {address} is {}", shard.state)));
+    }
+    let id = ShardId(shard.id);
+    cluster.meta().set_draining(id, false).await?;
+    gateway.moves.add_copies(id).await?;
+    Ok(vec![vec![Datum::Int4(id.0 as i32)]])
+}
+
+pub(super) async fn drain_shard(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let shard = arguments.shard(0)?;
+    check_is_shard(gateway, shard)?;
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    let draining: BTreeSet<u32> =
+        members.shards().filter(|it| it.is_draining).map(|it| it.id).collect();
+    let others = cluster.shards.data();
+    if !others.iter().any(|it| *it != shard && !draining.contains(&it.0)) {
+        return Err(not_now(format!("no other shard can take the data of shard {shard}")));
+    }
+    cluster.meta().set_draining(shard, true).await?;
+    let moves = planned_moves(gateway, Strategy::Count).await?;
+    let moves: Vec<_> = moves.into_iter().filter(|it| it.from == shard).collect();
+    let added = add_planned(gateway, moves).await?;
+    if added == 0 {
+        gateway.moves.drop_copies(shard).await?;
+    }
+    Ok(vec![vec![Datum::Int8(added as i64)]])
+}
+
+pub(super) async fn remove_shard(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<(), PgError> {
+    let shard = arguments.shard(0)?;
+    check_is_shard(gateway, shard)?;
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    if members.shards().any(|it| it.id == shard.0 && it.address.is_empty()) {
+        return Err(PgError::unsupported(
+            "the shards of this database are in one process; none can be removed",
+            "cortex.drain_shard() empties one.",
+        ));
+    }
+    let catalog = gateway.store.refresh().await?;
+    if let Some(what) = held_by(&catalog, shard) {
+        return Err(not_now(format!("shard {shard} holds {what}"))
+            .with_hint(format!("SELECT cortex.drain_shard({shard}) moves everything off it.")));
+    }
+    let records = gateway.moves.records.all().await?;
+    let concerns = |from: ShardId, to: ShardId| from == shard || to == shard;
+    if let Some(open) = records.iter().find(|it| it.is_open() && concerns(it.from, it.to)) {
+        return Err(not_now(format!(
+            "move {} from or to shard {shard} is still in progress",
+            open.id
+        )));
+    }
+    cluster.meta().set_draining(shard, true).await?;
+    gateway.moves.drop_copies(shard).await?;
+    // A gateway may have placed data there before it learned of the change.
+    if let Some(what) = held_by(&*gateway.store.refresh().await?, shard) {
+        return Err(not_now(format!("shard {shard} holds {what}")));
+    }
+    cluster.meta().remove_shard(shard).await?;
+    Ok(())
+}

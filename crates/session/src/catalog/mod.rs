@@ -1,0 +1,27 @@
+//! The session's side of the catalog: schema changes, temporary objects and cached statistics.
+//!
+//! `cortex_catalog` defines a catalog version and its stored format. `cortex_cluster::catalog`
+//! stores and publishes versions. `cortex_planner::bind::ddl` computes the effect of a command.
+//! `cortex_system_catalog` has the system relations.
+
+pub mod transaction;
+
+pub mod temporary;
+
+mod temporary_uses;
+
+mod in_use;
+
+mod work;
+
+pub use cortex_cluster::catalog::{
+    CatalogGuard, CatalogStore, TableLocks, changes, databases, expiring, hold, locks, store,
+    vector_indexes,
+};
+pub use cortex_system_catalog::{
+    administration, functions, relations,
+    relations::{MadeRows, SystemCatalog},
+    session_info,
+    session_info::{ActivityRow, SessionInfo, SettingRow},
+};
+pub use transaction::{CatalogSavepoint, CatalogTransaction, DdlContext, DdlHost, DdlOutcome};

@@ -1,0 +1,478 @@
+//! A session's uncommitted schema changes.
+//!
+//! The catalog transaction begins with the first schema change and ends with the SQL transaction.
+//! Only the session sees its version (`catalog`). Other sessions may change other objects
+//! meanwhile. Their published changes are merged before each statement (`cortex_catalog::merge`). A
+//! session that changes the same object waits (`cortex_cluster::catalog::objects`).
+//!
+//! A commit has these steps:
+//!
+//! 1. `fence` takes the DDL lock and writes an intent to the meta shard. Inside the session's
+//!    transaction, it makes every shard of a changed table reject older versions of that table,
+//!    which other gateways still plan with.
+//! 2. Every shard in `shards()` commits the session's transaction.
+//! 3. `commit` writes the catalog and clears the intent. This is the commit point. It then waits
+//!    for the other gateways.
+//! 4. The session's table locks are released.
+//!
+//! A crash before step 2 leaves only an intent. A crash before step 3 leaves shards that require
+//! versions that were never published. The next holder of the DDL lock finds the intent and
+//! republishes the old table definitions with higher versions (`CatalogStore::undo_left_behind`).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use cortex_catalog::{format::Intent, merge::merge};
+use cortex_cluster::{
+    ClusterGuard,
+    catalog::{CatalogStore, changes::ChangeHandle, objects, store::FENCES_PER_REQUEST},
+    clock::now_micros,
+};
+use cortex_errors::PgError;
+use cortex_planner::{
+    PlanError,
+    bind::ddl::{
+        DdlCommand,
+        plan::{self, DdlEnvironment, DdlNotice, DdlPlan, Work},
+    },
+    catalog::Catalog,
+};
+use cortex_session_api::statement::Notice;
+use cortex_shard_api::{
+    Oid, ShardId, StorageId, TableDescriptor,
+    advisory::AdvisoryLock,
+    client::RequestContext,
+    descriptor::Fence,
+    value::enumerated::{EnumTypes, place},
+};
+use futures::future::try_join_all;
+
+use super::{
+    in_use::refuse_in_use,
+    temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work},
+    work,
+};
+
+/// Services that a schema change needs from the session that runs it.
+#[async_trait]
+pub trait DdlHost: Send + Sync {
+    /// Runs a SELECT in the session's transaction against this catalog version, and returns the
+    /// first row's values as text.
+    async fn first_row(
+        &self,
+        catalog: &Arc<Catalog>,
+        sql: &str,
+    ) -> Result<Option<Vec<Option<String>>>, PgError>;
+
+    /// Returns the tables of the running statements whose functions or triggers issue the command.
+    fn active_tables(&self) -> BTreeSet<Oid> {
+        BTreeSet::new()
+    }
+
+    /// Locks a catalog object until the transaction ends. Without `waits`, takes the lock only if
+    /// it is free.
+    async fn lock_object(&self, _lock: AdvisoryLock, _waits: bool) -> Result<(), PgError> {
+        Ok(())
+    }
+}
+
+/// The statement that a command runs in.
+pub struct DdlContext<'a> {
+    /// Identifies the session's transaction (`txn` is required) and the statement's mark.
+    pub request: RequestContext,
+    /// The session's process ID, for progress reporting.
+    pub process_id: i32,
+    pub environment: DdlEnvironment<'a>,
+    pub host: &'a dyn DdlHost,
+    /// Tables that the transaction has modified and that have pending constraint checks.
+    pub waiting: &'a BTreeSet<Oid>,
+}
+
+/// The result of a command.
+#[derive(Clone, Debug)]
+pub struct DdlOutcome {
+    pub tag: &'static str,
+    pub notices: Vec<Notice>,
+    /// The object to populate afterwards: the table of CREATE TABLE AS, or a vector index. `None`
+    /// if it already existed.
+    pub created: Option<Oid>,
+}
+
+/// The state of a catalog transaction at a savepoint.
+#[derive(Clone, Debug)]
+pub struct CatalogSavepoint {
+    base: Arc<Catalog>,
+    catalog: Arc<Catalog>,
+    /// The number of progress entries at the savepoint.
+    progress: usize,
+}
+
+/// A session's uncommitted schema changes.
+pub struct CatalogTransaction {
+    store: Arc<CatalogStore>,
+    /// The database whose objects the transaction sees and changes.
+    database: Oid,
+    base: Arc<Catalog>,
+    current: Arc<Catalog>,
+    /// Storage that any statement of the transaction allocated and may have filled.
+    fresh: BTreeSet<StorageId>,
+    shards: BTreeSet<ShardId>,
+    /// Written by `fence`.
+    intent: Option<Intent>,
+    /// Progress entries, visible to other sessions until the transaction ends.
+    progress: Vec<ChangeHandle>,
+    /// The DDL lock, held from `fence` on.
+    publishing: Option<ClusterGuard>,
+    /// Enum values that the transaction has added, as type OID and sort position.
+    new_values: Vec<(u32, String)>,
+}
+
+/// Maximum number of times that a command is replanned after concurrent schema changes. Each
+/// attempt holds more locks.
+const PLANS_MAX: usize = 100;
+
+impl CatalogTransaction {
+    /// Begins a catalog transaction on the newest version.
+    pub async fn begin(
+        store: Arc<CatalogStore>,
+        database: Oid,
+    ) -> Result<CatalogTransaction, PgError> {
+        let base = store.seen_from(database, store.refresh().await?);
+        Ok(CatalogTransaction {
+            database,
+            current: base.clone(),
+            base,
+            fresh: BTreeSet::new(),
+            shards: BTreeSet::new(),
+            intent: None,
+            progress: Vec::new(),
+            store,
+            publishing: None,
+            new_values: Vec::new(),
+        })
+    }
+
+    /// Merges the changes that other sessions have published since. Returns true if there were any.
+    pub async fn catch_up(&mut self) -> Result<bool, PgError> {
+        let newest = self.store.refresh().await?;
+        self.put_on(newest)
+    }
+
+    /// Like `catch_up`, but merges only the versions that this gateway has seen. These include
+    /// everything published before the statement.
+    pub fn see_published(&mut self) -> Result<(), PgError> {
+        self.put_on(self.store.current()).map(drop)
+    }
+
+    fn put_on(&mut self, newest: Arc<Catalog>) -> Result<bool, PgError> {
+        if newest.version == self.base.version {
+            return Ok(false);
+        }
+        let newest = self.store.seen_from(self.database, newest);
+        self.current = match self.is_changed() {
+            true => Arc::new(merge(&self.base, &self.current, &newest)?),
+            false => newest.clone(),
+        };
+        self.base = newest;
+        Ok(true)
+    }
+
+    /// Returns the session's uncommitted catalog version.
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        &self.current
+    }
+
+    /// Returns the enum types of the session's version, with the uncommitted values marked.
+    pub fn enum_types(&self) -> EnumTypes {
+        let mut types = self.current.enums.clone();
+        for (oid, place) in &self.new_values {
+            if let Some(ty) = Arc::make_mut(&mut types).get_mut(oid) {
+                ty.uncommitted.push(place.clone());
+            }
+        }
+        types
+    }
+
+    /// Records the values that `next` adds to existing enum types.
+    fn note_new_values(&mut self, next: &Catalog) {
+        for (oid, ty) in next.enums.iter() {
+            let Some(old) = self.current.enums.get(oid) else { continue };
+            if old.values.len() < ty.values.len() {
+                let added = ty.values.iter().filter(|it| old.values.binary_search(it).is_err());
+                self.new_values.extend(added.map(|value| (*oid, place(value).to_owned())));
+            }
+        }
+    }
+
+    /// Whether a commit would write anything.
+    pub fn is_changed(&self) -> bool {
+        !Arc::ptr_eq(&self.base, &self.current)
+    }
+
+    /// Returns the shards that schema changes have touched, also after an error. The caller commits
+    /// or rolls them back with the transaction's other shards.
+    pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
+        self.shards.iter().copied()
+    }
+
+    pub fn savepoint(&self) -> CatalogSavepoint {
+        let (base, catalog) = (self.base.clone(), self.current.clone());
+        CatalogSavepoint { base, catalog, progress: self.progress.len() }
+    }
+
+    /// Discards the catalog changes since the savepoint. `ShardClient::rollback_to` undoes the work
+    /// on shards.
+    pub fn rollback_to(&mut self, savepoint: &CatalogSavepoint) {
+        self.base = savepoint.base.clone();
+        self.current = savepoint.catalog.clone();
+        self.progress.truncate(savepoint.progress);
+    }
+
+    /// Discards all catalog changes of the transaction.
+    pub fn rollback_all(&mut self) {
+        self.current = self.base.clone();
+        self.progress.clear();
+    }
+
+    /// Runs one command. After an error the catalog is unchanged, and the caller rolls back the
+    /// command's mark on the shards.
+    pub async fn execute(
+        &mut self,
+        command: &DdlCommand,
+        context: DdlContext<'_>,
+    ) -> Result<DdlOutcome, PgError> {
+        let mut none = TemporaryObjects::new(self.store.clone());
+        self.execute_with_temporary(command, &mut none, context).await
+    }
+
+    /// Runs one command like `execute`. The command also sees and changes the session's temporary
+    /// objects, because they can depend on permanent objects.
+    pub async fn execute_with_temporary(
+        &mut self,
+        command: &DdlCommand,
+        temporary: &mut TemporaryObjects,
+        mut context: DdlContext<'_>,
+    ) -> Result<DdlOutcome, PgError> {
+        self.store.reserve_ids(&self.current.ids).await?;
+        let (plan, shared, objects) = self.plan(command, temporary, &context).await?;
+        refuse_in_use(command, &temporary.over(self.current.clone()), &plan, &context)?;
+        super::temporary_uses::refuse_used(&self.store, &self.current, &plan, &context).await?;
+        let [_, added] = self.current.changed_storages(&shared);
+        self.fresh.extend(added);
+        work::expect_new_tables(&self.current, &shared, &self.store).await?;
+        // Dropped with the command if it fails.
+        let mut progress: Vec<_> =
+            plan.work.iter().map(|item| work::announce(item, &self.store, &context)).collect();
+        for (item, progress) in plan.work.iter().zip(&progress) {
+            if is_temporary_work(item) {
+                temporary.run(item, &plan.catalog, &context).await?;
+                continue;
+            }
+            let (shards, fresh) = (&mut self.shards, &mut self.fresh);
+            let progress = progress.as_ref();
+            work::run(item, &self.store, &plan.catalog, &context, shards, fresh, progress).await?;
+            if matches!(item, Work::Lock(_)) {
+                // Rows that expired during the wait for the table lock are already invisible and
+                // must not reappear.
+                context.request.statement_micros = now_micros();
+            }
+        }
+        self.progress.extend(progress.drain(..).flatten());
+        self.note_new_values(&shared);
+        self.current = shared;
+        temporary.adopt(objects);
+        let notices = notices_of(plan.notices);
+        Ok(DdlOutcome { tag: plan.tag, notices, created: plan.created })
+    }
+
+    /// Plans a command and locks the objects that it changes. Replans if other sessions have
+    /// published changes meanwhile. Returns the plan with the permanent and the temporary part of
+    /// its catalog.
+    async fn plan(
+        &mut self,
+        command: &DdlCommand,
+        temporary: &mut TemporaryObjects,
+        context: &DdlContext<'_>,
+    ) -> Result<(DdlPlan, Arc<Catalog>, TemporarySavepoint), PgError> {
+        let mut locked = BTreeSet::new();
+        for _ in 0..PLANS_MAX {
+            let seen = temporary.over(self.current.clone());
+            let plan = plan::plan(command, &seen, &context.environment)?;
+            let (shared, own) = temporary.split(&plan, command)?;
+            let wanted = objects::locks_of(&self.current, &shared);
+            let missing: Vec<AdvisoryLock> = wanted.difference(&locked).copied().collect();
+            let changes =
+                |lock: &AdvisoryLock| !lock.is_shared && objects::relation(lock).is_some();
+            if locked.is_empty() && missing.iter().any(changes) {
+                self.store.await_news_of_readers().await;
+            }
+            let mut tables = BTreeSet::new();
+            for lock in &missing {
+                let relation = objects::relation(lock);
+                // If this transaction has written the table, the lock holder is waiting for it.
+                // Waiting here would deadlock.
+                let is_ours = match (relation, context.request.txn) {
+                    (Some(table), Some(txn)) => self.store.locks().is_held(txn, table),
+                    _ => false,
+                };
+                context.host.lock_object(*lock, !is_ours).await?;
+                tables.extend(relation);
+            }
+            self.store.undo_behind(&tables).await?;
+            locked.extend(missing);
+            if !self.catch_up().await? {
+                return Ok((plan, shared, own));
+            }
+        }
+        Err(PgError::schema_changed("Other objects that the command needs keep changing."))
+    }
+
+    /// Edits shard maps, which needs no work on shards. After an error nothing is changed.
+    pub fn edit(
+        &mut self,
+        edit: impl FnOnce(&mut Catalog) -> Result<(), PlanError>,
+    ) -> Result<(), PgError> {
+        let mut next = Catalog::clone(&self.current);
+        edit(&mut next)?;
+        self.current = Arc::new(next);
+        Ok(())
+    }
+
+    /// Makes the shards of changed tables reject older versions once the session's transaction has
+    /// committed there. After an error the caller only has to roll back the shards in `shards()`.
+    ///
+    /// `check` verifies that the transaction still holds its locks. It runs after the newest
+    /// version is read, because a session that has taken the locks meanwhile publishes a newer
+    /// version.
+    pub async fn fence(
+        &mut self,
+        request: &RequestContext,
+        check: impl FnOnce() -> Result<(), PgError> + Send,
+    ) -> Result<(), PgError> {
+        if !self.is_changed() {
+            return Ok(());
+        }
+        self.publishing = Some(self.store.lock_ddl(None).await?);
+        self.put_on(self.store.current())?;
+        check()?;
+        let changed = changed_tables(&self.base, &self.current);
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let mut fences: BTreeMap<ShardId, Vec<Fence>> = BTreeMap::new();
+        for (old, version) in &changed {
+            let new = self.current.tables.get(&old.oid).map(|table| table.descriptor.shards());
+            for shard in old.shards().into_iter().chain(new.into_iter().flatten()) {
+                let fence = Fence::Shape { table: old.oid, version: *version };
+                let fences = fences.entry(shard).or_default();
+                if fences.last() != Some(&fence) {
+                    fences.push(fence);
+                }
+            }
+        }
+        let versions = changed.iter().map(|(old, version)| (old.oid, *version)).collect();
+        let intent = Intent { gateway: self.store.cluster().number(), fences: versions };
+        self.store.announce(&self.base, &intent).await?;
+        self.intent = Some(intent);
+        self.shards.extend(fences.keys());
+        let store = &self.store;
+        let sent = fences.into_iter().map(|(shard, fences)| async move {
+            let client = store.led_shard(shard).await?;
+            for fences in fences.chunks(FENCES_PER_REQUEST) {
+                client.fence(request, fences.to_vec()).await?;
+            }
+            Ok::<_, PgError>(())
+        });
+        let sent = try_join_all(sent).await;
+        if sent.is_err()
+            && let Some(intent) = self.intent.take()
+        {
+            self.store.withdraw(&intent).await;
+        }
+        sent.map(drop)
+    }
+
+    /// Writes and publishes the changes after the shards have committed, and waits for the other
+    /// gateways. Returns the new current version.
+    pub async fn commit(self) -> Result<Arc<Catalog>, PgError> {
+        let [mut unused, added] = self.base.changed_storages(&self.current);
+        // A storage belongs to one object, so the unchanged objects need no visit.
+        debug_assert!(unused.is_disjoint(&self.current.storages()));
+        debug_assert!(self.current.has_current_links());
+        let mut abandoned: BTreeSet<_> = self.fresh.difference(&added).copied().collect();
+        if !abandoned.is_empty() {
+            self.current.keep_unused(&mut abandoned);
+        }
+        unused.append(&mut abandoned);
+        if !self.is_changed() {
+            self.store.drop_storages(unused.into_iter().collect());
+            return Ok(self.base);
+        }
+        let intents = self.intent.as_slice();
+        let published = self.store.publish_view(&self.base, &self.current, intents).await;
+        let store = self.store.clone();
+        let published = match published {
+            Ok(published) => published,
+            Err(error) => {
+                self.failed();
+                return Err(error);
+            }
+        };
+        let changes = self.base.tables.changes(&self.current.tables);
+        let gone = changes.filter(|(_, _, new)| new.is_none()).map(|(oid, ..)| *oid).collect();
+        store.drop_with_fences(unused.into_iter().collect(), gone);
+        drop(self.publishing);
+        store.await_gateways(published.version).await;
+        Ok(published)
+    }
+
+    /// Undoes the effects on shards after the commit has failed on a shard or in the catalog.
+    pub fn failed(self) {
+        drop(self.publishing);
+        if self.intent.is_some() {
+            self.store.recover_soon();
+        }
+    }
+}
+
+/// Converts a command's notices into client notices.
+pub(super) fn notices_of(notices: Vec<DdlNotice>) -> Vec<Notice> {
+    let of = |notice: DdlNotice| {
+        let DdlNotice { code, message, detail, hint } = notice;
+        // Class 01 is the class of warnings.
+        let severity = if code.starts_with("01") { "WARNING" } else { "NOTICE" };
+        Notice { severity, code, message, detail, hint }
+    };
+    notices.into_iter().map(of).collect()
+}
+
+/// Returns the tables of `base` that differ in `current`, each with the minimum version that shards
+/// must require. Comparing versions is enough: shards check nothing else, and every change that
+/// affects them increments the version.
+fn changed_tables(base: &Catalog, current: &Catalog) -> Vec<(Arc<TableDescriptor>, u32)> {
+    let mut changed = Vec::new();
+    for (_, old, new) in base.tables.changes(&current.tables) {
+        let Some(old) = old.map(|table| &table.descriptor) else { continue };
+        let version = match new {
+            Some(new) => new.descriptor.version,
+            None => old.version + 1,
+        };
+        if version > old.version {
+            changed.push((old.clone(), version));
+        }
+    }
+    changed
+}
+
+impl std::fmt::Debug for CatalogTransaction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CatalogTransaction")
+            .field("base", &self.base.version)
+            .field("changed", &self.is_changed())
+            .field("shards", &self.shards)
+            .finish_non_exhaustive()
+    }
+}

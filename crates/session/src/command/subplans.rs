@@ -1,0 +1,98 @@
+//! Runs the subqueries that the planner has turned into calls (`cortex_planner::query::Subplan`).
+
+use std::sync::Arc;
+
+use cortex_errors::{PgError, SqlState};
+use cortex_functions::registry::RoutineCall;
+use cortex_planner::query::{Subplan, SubplanResult};
+use cortex_shard_api::{Datum, SqlType, value::ArrayValue};
+use futures::future::BoxFuture;
+use tokio::sync::OnceCell;
+
+use super::{CommandPlan, running};
+use crate::{plans::plan::QueryPlan, session::Session, write::source::Source};
+
+#[derive(Debug)]
+pub(crate) struct SubplanQuery {
+    pub query: QueryPlan,
+    result: SubplanResult,
+}
+
+impl From<Subplan> for SubplanQuery {
+    fn from(Subplan { query, result, .. }: Subplan) -> SubplanQuery {
+        SubplanQuery { query: QueryPlan::new(query), result }
+    }
+}
+
+/// The subplans of one command.
+#[derive(Clone, Debug)]
+pub(crate) struct Subplans {
+    plan: Arc<CommandPlan>,
+    parameters: Arc<[Datum]>,
+    values: Arc<[OnceCell<Datum>]>,
+}
+
+impl Subplans {
+    pub fn new(plan: Arc<CommandPlan>, parameters: Arc<[Datum]>) -> Subplans {
+        Subplans {
+            values: plan.subplans.iter().map(|_| OnceCell::new()).collect(),
+            plan,
+            parameters,
+        }
+    }
+
+    /// Returns the cache for the result of a call, if it is that of an uncorrelated subplan.
+    pub fn cache(&self, call: &RoutineCall, args: &[Datum]) -> Option<&OnceCell<Datum>> {
+        let is_uncorrelated = call.routine == RoutineCall::SUBPLAN && args.len() == 1;
+        self.values.get(number(args)?).filter(|_| is_uncorrelated)
+    }
+}
+
+fn number(args: &[Datum]) -> Option<usize> {
+    let Some(Datum::Int8(number)) = args.first() else { return None };
+    usize::try_from(*number).ok()
+}
+
+/// Runs a subplan on the statement's snapshot. It reads only the rows that decide its value.
+pub(crate) fn run_subplan<'a>(
+    session: &'a mut Session,
+    call: &'a RoutineCall,
+    args: Vec<Datum>,
+) -> BoxFuture<'a, Result<Datum, PgError>> {
+    Box::pin(async move {
+        let command = running(session)?;
+        let Subplans { plan, parameters, .. } = &command.subplans;
+        let SubplanQuery { query, result } = number(&args)
+            .and_then(|it| plan.subplans.get(it))
+            .ok_or_else(|| PgError::internal("the statement has no such subplan"))?;
+        let types: Vec<SqlType> =
+            plan.types.iter().copied().chain(call.args[1..].iter().map(|it| it.ty)).collect();
+        let parameters = [&parameters[..], &args[1..]].concat();
+        let mut rows = Source::open(session, query, &types, &parameters, false).await?;
+        let (mut values, mut has_null) = (Vec::new(), false);
+        while let Some(rows) = rows.next_rows(session).await? {
+            for value in rows.into_iter().flatten() {
+                match (result, value) {
+                    (SubplanResult::DecidedBy(wanted), Datum::Bool(value)) if value == *wanted => {
+                        return Ok(Datum::Bool(value));
+                    }
+                    (SubplanResult::DecidedBy(_), value) => has_null |= value.is_null(),
+                    (SubplanResult::Scalar, _) if !values.is_empty() => {
+                        let message =
+                            "more than one row returned by a subquery used as an expression";
+                        return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, message));
+                    }
+                    (_, value) => values.push(value),
+                }
+            }
+        }
+        Ok(match result {
+            SubplanResult::Scalar => values.pop().unwrap_or_default(),
+            SubplanResult::DecidedBy(_) if has_null => Datum::Null,
+            SubplanResult::DecidedBy(wanted) => Datum::Bool(!wanted),
+            SubplanResult::All => {
+                Datum::Array(Box::new(ArrayValue::flat(query.columns[0].ty.ty, values)))
+            }
+        })
+    })
+}

@@ -1,0 +1,76 @@
+//! Makes CREATE INDEX wait until every shard has built a vector index.
+//!
+//! The shards build the index whether or not a session waits, and the build blocks nothing:
+//! searches scan all rows until it is ready. Interrupting the wait therefore does not stop the
+//! build, and the client gets a notice.
+
+use std::time::Duration;
+
+use cortex_cluster::catalog::{CatalogStore, vector_indexes::progress};
+use cortex_errors::PgError;
+use cortex_session_api::statement::Notice;
+use cortex_shard_api::Oid;
+
+use crate::session::Session;
+
+/// Polling interval. It starts short because most new tables are small, and grows until polling is
+/// cheap.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// A shard that is building an index may respond slowly.
+const ANSWER_WAIT: Duration = Duration::from_secs(60);
+
+/// Waits for a vector index that the statement has created and committed. The index exists even
+/// if the wait is interrupted.
+pub(crate) async fn await_index(session: &mut Session, index: Oid) {
+    let (_shield, cancel) = session.shield.raise_cancellable();
+    session.show(|activity| activity.index = Some(index));
+    let waited = cancel.run_until_cancelled(built(&session.gateway.store, index)).await;
+    session.show(|activity| activity.index = None);
+    let reason = match waited {
+        Some(Ok(())) => return,
+        Some(Err(error)) => Some(error.message.clone()),
+        None => None,
+    };
+    let catalog = session.gateway.store.current();
+    if let Some((table, _)) = catalog.index(index) {
+        session.tell([still_building(&index_name(table, index), reason)]);
+    }
+}
+
+/// Returns when searches use the index on all shards, or when its state cannot be determined.
+async fn built(store: &CatalogStore, index: Oid) -> Result<(), PgError> {
+    let mut pause = PAUSE_MIN;
+    loop {
+        let catalog = store.current();
+        // Another session may have dropped the index.
+        let Some((table, Some(position))) = catalog.index(index) else { return Ok(()) };
+        let progress = progress(store, &table.descriptor, position, ANSWER_WAIT).await;
+        if progress.is_ready() {
+            return Ok(());
+        }
+        if let Some((_, error)) = progress.missing {
+            return Err(error);
+        }
+        tokio::time::sleep(pause).await;
+        pause = (2 * pause).min(PAUSE_MAX);
+    }
+}
+
+fn index_name(table: &cortex_planner::catalog::Table, index: Oid) -> String {
+    let names = table.relation_names();
+    names.into_iter().find(|(oid, _)| *oid == index).map_or(String::new(), |(_, name)| name)
+}
+
+fn still_building(index: &str, reason: Option<String>) -> Notice {
+    let progress = "Searches compare all rows until the index is ready. Follow its progress in \
+                    pg_stat_progress_create_index.";
+    Notice {
+        severity: "NOTICE",
+        code: "00000",
+        message: format!("index \"{index}\" was created and is still being built"),
+        detail: reason,
+        hint: Some(progress.to_owned()),
+    }
+}

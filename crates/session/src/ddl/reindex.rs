@@ -1,0 +1,108 @@
+//! REINDEX rebuilds expression indexes and partial indexes, whose functions or time zone rules may
+//! have changed (`cortex_shard_api::revision`). It also converts the indexes of hash tables to the
+//! current format, online unless it runs in a transaction. Other indexes cannot become outdated.
+
+use cortex_errors::PgError;
+use cortex_planner::{
+    bind::ddl::plan::{can_omit_slot, needs_conversion},
+    catalog::{
+        Catalog, CommentKey, Relation, Table,
+        deparse::{self, IndexPart, quote, quote_literal},
+        edit::class,
+    },
+};
+use cortex_session_api::{parse, parse::Ast};
+use cortex_shard_api::{Oid, TableDescriptor, descriptor::IndexDescriptor};
+use cortexql::Preference;
+
+use super::{convert_indexes::convert_indexes, run_schema_changes};
+use crate::session::Session;
+
+/// Rebuilds the named indexes, the indexes of the named tables or of the schema, or all
+/// indexes. Returns how many were rebuilt.
+pub(crate) async fn renew_indexes(
+    session: &mut Session,
+    names: &[Vec<String>],
+    only_schema: Option<&str>,
+) -> Result<usize, PgError> {
+    let catalog = session.catalog();
+    let namespace = session.namespace_of(&catalog);
+    let object = |parts: &Vec<String>| -> Option<Oid> {
+        let (name, schemas) = parts.split_last()?;
+        let schema = schemas.last().map(String::as_str);
+        namespace.index(schema, name).or_else(|| match namespace.relation(schema, name) {
+            Some(Relation::Table(table)) => Some(table.descriptor.oid),
+            _ => None,
+        })
+    };
+    let named: Vec<Oid> = names.iter().filter_map(object).collect();
+    let is_online = session.transaction.is_none() && !session.in_any_block();
+    let mut converted = Vec::new();
+    for table in catalog.tables.values().filter(|it| is_online && needs_conversion(&it.descriptor))
+    {
+        if only_schema.is_none_or(|schema| *table.descriptor.schema == *schema)
+            && (names.is_empty()
+                || table.relation_names().iter().any(|(oid, _)| named.contains(oid)))
+        {
+            converted.push(table.descriptor.oid);
+        }
+    }
+    for table in &converted {
+        convert_indexes(session, *table).await?;
+    }
+    let catalog = session.catalog();
+    let namespace = session.namespace_of(&catalog);
+    let is_meant = |(table, position): &(&Table, usize)| {
+        let oids = [table.descriptor.oid, table.descriptor.indexes[*position].oid];
+        // The catalog also has the tables of other databases.
+        let index_name = &table.descriptor.indexes[*position].name;
+        let found = namespace.index(Some(&*table.descriptor.schema), index_name);
+        found == Some(oids[1])
+            && only_schema.is_none_or(|schema| *table.descriptor.schema == *schema)
+            && (names.is_empty() || oids.iter().any(|oid| named.contains(oid)))
+    };
+    let computed = catalog.tables.values().flat_map(|table| {
+        let indexes = table.descriptor.indexes.iter().enumerate();
+        indexes
+            .filter(|(_, index)| is_outdated(&table.descriptor, index))
+            .map(|(position, _)| (&**table, position))
+    });
+    let meant = computed.filter(is_meant);
+    let texts: Vec<String> =
+        meant.map(|(table, position)| renewal(&catalog, table, position)).collect();
+    for text in &texts {
+        for parsed in parse::parse(text, Preference::Sql)? {
+            let Ast::Ddl(command) = &*parsed.ast else {
+                return Err(PgError::internal("CREATE INDEX was not bound as DDL"));
+            };
+            run_schema_changes(session, std::slice::from_ref(&**command), &parsed).await?;
+        }
+    }
+    Ok(converted.len() + texts.len())
+}
+
+fn is_outdated(table: &TableDescriptor, index: &IndexDescriptor) -> bool {
+    !index.is_internal()
+        && (!index.expressions.is_empty()
+            || index.predicate.is_some()
+            || can_omit_slot(table, index))
+}
+
+/// Returns the statements that rebuild an index with its comment and statistics targets.
+fn renewal(catalog: &Catalog, table: &Table, position: usize) -> String {
+    let index = &table.descriptor.indexes[position];
+    let name = format!("{}.{}", quote(&table.descriptor.schema), quote(&index.name));
+    let definition = deparse::with_schemas(true, || {
+        deparse::index_definition(catalog, table, Some(position), IndexPart::default())
+    });
+    let comment = CommentKey { class: class::RELATION, object: index.oid, column: 0 };
+    let comment = catalog.comments.get(&comment).map_or(String::new(), |comment| {
+        format!("; COMMENT ON INDEX {name} IS {}", quote_literal(comment))
+    });
+    let mut sql = format!("DROP INDEX {name}; {definition}{comment}");
+    let targets = table.statistics_targets.range((index.oid, 0)..=(index.oid, usize::MAX));
+    for ((_, position), target) in targets {
+        sql += &format!("; ALTER INDEX {name} ALTER {} SET STATISTICS {target}", position + 1);
+    }
+    sql
+}

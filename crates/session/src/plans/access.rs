@@ -1,0 +1,68 @@
+//! The privilege check of a bound statement.
+//!
+//! A plan is valid for one role and one catalog version, so the check runs once, at bind time. Its
+//! error is raised at each execution, because PostgreSQL prepares and describes such statements.
+
+use std::sync::Arc;
+
+use cortex_errors::PgError;
+use cortex_planner::{bind::security::Requirements, catalog::Catalog};
+
+use crate::session::Session;
+
+/// The privileges that a plan needs, and the result of their check.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Access {
+    requirements: Arc<Requirements>,
+    denial: Option<PgError>,
+    pub code: crate::routines::UserCode,
+    /// Set if the statement runs as a command.
+    pub command: Option<Arc<crate::command::CommandPlan>>,
+    /// The variables of the routine that contains the statement.
+    pub variables: Option<Arc<cortex_planner::bind::routines::Variables>>,
+    /// The variable that each parameter stands for.
+    pub read: Arc<[usize]>,
+    /// The parameters that have a named row type.
+    pub rows: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
+}
+
+impl Access {
+    pub fn new(requirements: Requirements, catalog: &Catalog) -> Access {
+        Access {
+            denial: requirements.check(catalog).err().map(PgError::from),
+            requirements: Arc::new(requirements),
+            ..Access::default()
+        }
+    }
+
+    /// Fails with 42501 if the statement may not run now.
+    pub fn check(&self, session: &Session) -> Result<(), PgError> {
+        let outdated = session.snapshot().map(|it| (it, session.catalog()));
+        let Some((snapshot, catalog)) = outdated.filter(|it| it.1.newest.is_some()) else {
+            return self.denial.clone().map_or(Ok(()), Err);
+        };
+        // Definitions also restrict a role, and the plan has those of the snapshot.
+        if !self.requirements.has_same_definitions(&catalog) {
+            return Err(PgError::schema_changed(
+                "An object of the statement was dropped or replaced.",
+            ));
+        }
+        self.requirements.check(&catalog)?;
+        let is_same =
+            |old: &Catalog| self.requirements.has_same_policies(old, catalog.authoritative());
+        if !is_same(&snapshot.catalog) || !is_same(&catalog) {
+            return Err(PgError::schema_changed(
+                "The row-level security policies of a table have changed.",
+            ));
+        }
+        Ok(())
+    }
+
+    pub fn has_subplans(&self) -> bool {
+        self.command.as_ref().is_some_and(|it| !it.subplans.is_empty())
+    }
+
+    pub fn hides_rows(&self, catalog: &Catalog) -> bool {
+        self.requirements.hides_rows(catalog)
+    }
+}

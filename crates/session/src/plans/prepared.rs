@@ -1,0 +1,172 @@
+//! Runs PREPARE and DEALLOCATE, and resolves the statement and arguments of EXECUTE.
+//!
+//! `exec::run` runs the statement, and `cortex_session_api::names` stores the names.
+
+use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
+
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::bind::{
+    Binder, Clause, Scope,
+    ddl::DdlCommand,
+    types::{Target, data_type},
+};
+use cortex_session_api::{
+    names::{Statement, no_statement},
+    parse::{Ast, Parsed, ParsedText, parse_type},
+    statement::{Execution, Prepared},
+};
+use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, value::text};
+use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal, walk};
+use sqlparser::ast::{self, Expr, Value};
+
+use super::{plan::PreparedPlan, prepare::prepare_now};
+use crate::{routines::evaluate_all, session::Session};
+
+pub(crate) fn run_prepare(
+    session: &mut Session,
+    name: &str,
+    types: &[String],
+    statement: &ParsedText,
+    prepare: &Parsed,
+) -> Result<Execution, PgError> {
+    session.names().check_new_statement(name)?;
+    let types = types
+        .iter()
+        .map(|text| Ok(Some(data_type(&parse_type(text)?)?.ty)))
+        .collect::<Result<Vec<Option<SqlType>>, PgError>>()?;
+    let parsed =
+        Parsed { sql: statement.sql.clone(), offset: 0, ast: Arc::new(statement.ast.clone()) };
+    let prepared = prepare_now(session, &parsed, types)?;
+    let statement = Statement::new(Some(Arc::new(prepared)), prepare.sql.clone(), true);
+    session.names().keep_statement(name, statement)?;
+    Ok(Execution::command("PREPARE"))
+}
+
+/// Returns the statement that EXECUTE runs, with its arguments.
+pub(crate) async fn executed(
+    session: &mut Session,
+    name: &str,
+    arguments: &[Expr],
+) -> Result<(Arc<Prepared>, Vec<Datum>), PgError> {
+    let statement = session.names().statement_to_run(name)?;
+    let prepared = statement.prepared.ok_or_else(|| {
+        PgError::unsupported(
+            format!("prepared statement \"{name}\" is empty"),
+            "EXECUTE needs a statement; the protocol runs an empty one.",
+        )
+    })?;
+    // It could recurse without end.
+    if matches!(*PreparedPlan::of(&prepared)?.parsed.ast, Ast::Execute { .. }) {
+        return Err(PgError::unsupported(
+            "a prepared EXECUTE cannot be executed by EXECUTE",
+            "Prepare the statement itself.",
+        ));
+    }
+    if arguments.len() != prepared.parameters.len() {
+        return Err(PgError::new(
+            SqlState::SYNTAX_ERROR,
+            format!("wrong number of parameters for prepared statement \"{name}\""),
+        )
+        .with_detail(format!(
+            "Expected {} parameters but got {}.",
+            prepared.parameters.len(),
+            arguments.len()
+        )));
+    }
+    let (arguments, eval) =
+        (bind_arguments(session, &prepared, arguments)?, session.eval_context());
+    let values = evaluate_all(session, &arguments, &[], &[], &eval).await?;
+    Ok((prepared, values))
+}
+
+/// Returns `CREATE TABLE ... AS EXECUTE` with the prepared query in the place of EXECUTE, or
+/// `None` for other commands. The arguments become constants in the query.
+pub(crate) async fn with_prepared_query(
+    session: &mut Session,
+    command: &DdlCommand,
+) -> Result<Option<DdlCommand>, PgError> {
+    let DdlCommand::CreateTable(table) = command else { return Ok(None) };
+    let execute = table.as_query.as_ref().and_then(|source| marks::executed(&source.query));
+    let Some((name, arguments)) = execute else { return Ok(None) };
+    let (prepared, values) = executed(session, &name, &arguments).await?;
+    let query = match &*PreparedPlan::of(&prepared)?.parsed.ast {
+        Ast::Sql(statement) => match &**statement {
+            ast::Statement::Query(query) => Some(query.clone()),
+            _ => None,
+        },
+        _ => None,
+    };
+    let mut query = query.ok_or_else(|| {
+        PgError::new(SqlState::WRONG_OBJECT_TYPE, "prepared statement is not a SELECT")
+    })?;
+    let eval = session.eval_context();
+    let mut constants = Vec::with_capacity(values.len());
+    for (value, ty) in values.iter().zip(&prepared.parameters) {
+        let mut written = String::new();
+        text::format(value, *ty, &eval.settings, &mut written);
+        let is_null = matches!(value, Datum::Null);
+        let literal = if is_null { "NULL".to_owned() } else { quote_literal(&written) };
+        constants.push(parse_expr(&format!("{literal}::{}", in_quotes(ty.catalog_name())))?);
+    }
+    let ControlFlow::Continue(()) = walk::expressions_mut(&mut query, |expr| {
+        if let Expr::Value(value) = expr
+            && let Value::Placeholder(name) = &value.value
+            && let Some(Ok(number)) = name.strip_prefix('$').map(str::parse::<usize>)
+            && let Some(constant) = constants.get(number.wrapping_sub(1))
+        {
+            *expr = constant.clone();
+        }
+        ControlFlow::<Infallible>::Continue(())
+    });
+    let mut table = table.clone();
+    if let Some(source) = &mut table.as_query {
+        source.query = query;
+    }
+    Ok(Some(DdlCommand::CreateTable(table)))
+}
+
+/// Binds the arguments of EXECUTE, cast to the parameters' types.
+fn bind_arguments(
+    session: &Session,
+    prepared: &Prepared,
+    arguments: &[Expr],
+) -> Result<Vec<ScalarExpr>, PgError> {
+    let namespace = session.namespace();
+    let eval = session.eval_context();
+    let sql = PreparedPlan::of(prepared)?.parsed.sql.clone();
+    let mut binder = Binder::for_principal(
+        session.settings.principal(),
+        &namespace,
+        &eval.settings,
+        sql,
+        Vec::new(),
+    );
+    let mut values = Vec::with_capacity(arguments.len());
+    for (argument, ty) in arguments.iter().zip(&prepared.parameters) {
+        let target = Target { column: "parameter", ty: TypeMod::plain(*ty) };
+        let bound = binder.bind_assignment(argument, &Scope::empty(), Clause::Values, target)?;
+        binder.check_requirements()?;
+        let Some(scalar) = bound.to_row_scalar() else {
+            return Err(PgError::unsupported(
+                "EXECUTE takes constant arguments",
+                "Compute the value first and pass it as a literal.",
+            ));
+        };
+        values.push(scalar);
+    }
+    Ok(values)
+}
+
+pub(crate) fn run_deallocate(
+    session: &mut Session,
+    name: Option<&str>,
+) -> Result<Execution, PgError> {
+    match name {
+        None => {
+            session.names().drop_statements();
+            Ok(Execution::command("DEALLOCATE ALL"))
+        }
+        Some(name) if session.names().drop_statement(name) => Ok(Execution::command("DEALLOCATE")),
+        Some(name) => Err(no_statement(name)),
+    }
+}

@@ -1,0 +1,433 @@
+//! SELECT ... FOR UPDATE and FOR SHARE: finds rows with a query, then locks them on their shards.
+//!
+//! If a row changed between the statement's snapshot and its lock, the statement is retried on a
+//! new snapshot and keeps its locks (READ COMMITTED). Rows that SKIP LOCKED skips do not count for
+//! LIMIT and OFFSET, so this module applies both clauses in that case.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use arrow::{
+    array::{Array, BinaryArray, BooleanArray, UInt64Array},
+    compute::filter_record_batch,
+    record_batch::RecordBatch,
+};
+use cortex_errors::PgError;
+use cortex_functions::failure::query_error;
+use cortex_planner::{
+    bind::parameters::param_values,
+    query::{
+        LockStrength, LockWait, Locking,
+        locked::LockedSubquery,
+        locked_per_row::recording,
+        row_count::{RowCounts, compute_row_counts},
+    },
+};
+use cortex_session_api::statement::{Execution, RowSource, RowsTag};
+use cortex_shard_api::{
+    Datum, LogIndex, ShardId, SqlType, TableDescriptor,
+    client::{Key, LockRowsRequest, LockedRow, WaitPolicy},
+    key,
+};
+use datafusion::{
+    common::ParamValues,
+    logical_expr::{FetchType, LogicalPlan, LogicalPlanBuilder, SkipType},
+};
+use futures::{future::BoxFuture, stream};
+
+use super::query::{Batches, collect, physical_plan, query_run};
+use crate::{
+    command::Checkpoint,
+    plans::plan::QueryPlan,
+    routines::served::ServedQuery,
+    session::{Session, scope::lock_error},
+    write::{RETRIES_MAX, concurrent_update},
+};
+
+/// Rows that one statement may lock: their keys are held in memory until the transaction ends.
+const LOCKED_ROWS_MAX: usize = 1_000_000;
+
+/// Retries after which SKIP LOCKED skips changed rows. In a busy queue every attempt meets a row
+/// that another worker held a moment ago, and the statement would never end.
+pub(crate) const RECHECKS_MAX: usize = 3;
+
+/// Extra rows to read beyond a LIMIT, to replace rows that other queue workers have locked.
+const ROWS_AHEAD: usize = 16;
+
+/// Factor by which the read grows if it returned too few lockable rows.
+const GROWTH: usize = 8;
+
+/// One execution of a statement.
+struct Statement<'a> {
+    types: &'a [SqlType],
+    parameters: &'a [Datum],
+    /// Subqueries that have run, with their rows.
+    answered: Vec<(LockedSubquery, Vec<RecordBatch>)>,
+}
+
+/// LIMIT and OFFSET above rows of which some may be skipped.
+struct LimitAndOffset {
+    /// The query without them.
+    rows: Arc<LogicalPlan>,
+    offset: usize,
+    /// The sum of LIMIT and OFFSET.
+    n_wanted: usize,
+}
+
+/// A row's position in the result, its key and its version.
+type Target = (usize, Key, LogIndex);
+
+pub(crate) async fn run_locking_query(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    let rows = RowSource::Batches(locked_rows(session, query, types, parameters).await?);
+    Ok(Execution::Rows { columns: query.columns.clone(), rows, tag: RowsTag::Select })
+}
+
+/// Takes all row locks of a query and its subqueries, and returns the query's rows.
+pub(crate) async fn locked_rows(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Batches, PgError> {
+    session.refuse_in_read_only("SELECT FOR UPDATE")?;
+    session.ensure_transaction();
+    let mut statement = Statement { types, parameters, answered: Vec::new() };
+    let answered = answer_subqueries(session, query, &mut statement).await?;
+    let query = answered.as_ref().unwrap_or(query);
+    if query.bound.locking.is_empty() {
+        return read_rows(session, query, &statement).await;
+    }
+    let batches = read_and_lock(session, query, &statement).await?;
+    Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))))
+}
+
+/// Returns the query with each locking subquery replaced by its rows, or `None` if it has none.
+fn answer_subqueries<'a>(
+    session: &'a mut Session,
+    query: &'a QueryPlan,
+    statement: &'a mut Statement<'_>,
+) -> BoxFuture<'a, Result<Option<QueryPlan>, PgError>> {
+    // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
+    Box::pin(async move {
+        if query.locked.is_empty() {
+            return Ok(None);
+        }
+        for subquery in &query.locked {
+            if !statement.answered.iter().any(|(known, _)| known.is_same(subquery)) {
+                let inner = QueryPlan::new((*subquery.query).clone());
+                let answered = answer_subqueries(session, &inner, statement).await?;
+                let rows = read_and_lock(session, &answered.unwrap_or(inner), statement).await?;
+                statement.answered.push((subquery.clone(), rows));
+            }
+        }
+        let mut plan = query.bound.plan.clone();
+        for (subquery, rows) in &statement.answered {
+            plan = subquery.answered(plan, rows).map_err(query_error)?;
+        }
+        Ok(Some(query.with_plan(plan)))
+    })
+}
+
+/// Runs the query until all rows that its correlated subqueries return are locked.
+async fn read_rows(
+    session: &mut Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+) -> Result<Batches, PgError> {
+    if query.locked_per_row.is_empty() {
+        return read_once(session, query, statement).await;
+    }
+    let (plan, tables) = recording(query.bound.plan.clone()).map_err(query_error)?;
+    let query = query.with_plan(plan);
+    let mut n_retries = 0;
+    while n_retries < RETRIES_MAX {
+        let checkpoint = Checkpoint::new(session)?;
+        let found = collect(read_once(session, &query, statement).await?, LOCKED_ROWS_MAX).await?;
+        let (mut is_changed, mut skips) = (false, false);
+        for rows in &tables {
+            let returned = std::mem::take(&mut *rows.returned.lock());
+            let targets = returned
+                .iter()
+                .enumerate()
+                .map(|(row, (key, seen))| (row, key.clone(), *seen))
+                .collect();
+            let locked = lock_targets(
+                session,
+                &rows.locking,
+                targets,
+                returned.len(),
+                n_retries < RECHECKS_MAX,
+            )
+            .await?;
+            is_changed |= locked.is_none();
+            for (key, _) in returned
+                .into_keys()
+                .zip(locked.unwrap_or_default())
+                .filter(|(_, is_locked)| !is_locked)
+            {
+                skips = true;
+                rows.skipped.lock().insert(key);
+            }
+        }
+        if !is_changed && !skips {
+            return Ok(Box::pin(stream::iter(found.into_iter().map(Ok))));
+        }
+        if query.has_effects() {
+            checkpoint.restore(session).await?;
+        }
+        n_retries += usize::from(is_changed);
+    }
+    Err(concurrent_update())
+}
+
+/// Runs the query on a new snapshot.
+async fn read_once(
+    session: &mut Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+) -> Result<Batches, PgError> {
+    if session.routines.code.calls {
+        return crate::routines::served_rows(session, query, statement.types, statement.parameters)
+            .await;
+    }
+    let run = query_run(session, session.read_base())?;
+    let physical = physical_plan(&run, query, statement.types, statement.parameters).await?;
+    run.first_answers(physical).await
+}
+
+/// Returns the rows that a query has locked, without their identity columns.
+async fn read_and_lock(
+    session: &mut Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+) -> Result<Vec<RecordBatch>, PgError> {
+    let counted = counted(session, query, statement)?;
+    let (offset, n_wanted) =
+        counted.as_ref().map_or((0, usize::MAX), |it| (it.offset, it.n_wanted));
+    if query.has_effects() && query.locked_per_row.is_empty() && session.command.running.is_some() {
+        let unlimited = counted.map(|it| query.with_plan(LogicalPlan::clone(&it.rows)));
+        let locked =
+            lock_each(session, unlimited.as_ref().unwrap_or(query), statement, n_wanted).await?;
+        return shown(query, locked, offset);
+    }
+    let ahead = if query.has_effects() { 0 } else { ROWS_AHEAD };
+    let mut n_asked = n_wanted.saturating_add(ahead);
+    for attempt in 0..RETRIES_MAX {
+        let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
+        let first = first.map(|plan| query.with_plan(plan));
+        let found = read_rows(session, first.as_ref().unwrap_or(query), statement).await?;
+        let found = collect(found, LOCKED_ROWS_MAX).await?;
+        let locked = lock_first(session, query, &found, n_wanted, attempt < RECHECKS_MAX).await?;
+        let Some(locked) = locked else { continue };
+        if n_rows(&locked) == n_wanted || n_rows(&found) < n_asked {
+            return shown(query, locked, offset);
+        }
+        n_asked = n_asked.saturating_mul(GROWTH);
+    }
+    Err(concurrent_update())
+}
+
+/// Locks each row before the query computes the next, so that no call runs for a row that is not
+/// needed.
+async fn lock_each(
+    session: &mut Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+    mut n_wanted: usize,
+) -> Result<Vec<RecordBatch>, PgError> {
+    let mut rows = ServedQuery::new(session, query, statement.types, statement.parameters).await?;
+    let mut locked = Vec::new();
+    while n_wanted > 0
+        && let Some(batch) = rows.next(session).await?
+    {
+        cortex_limits::check()?;
+        let found = lock_first(session, query, &[batch], n_wanted, true).await?;
+        let found = found.ok_or_else(concurrent_update)?;
+        n_wanted -= n_rows(&found);
+        locked.extend(found);
+    }
+    Ok(locked)
+}
+
+/// Returns `None` if the query's plan can apply LIMIT and OFFSET itself.
+fn counted(
+    session: &Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+) -> Result<Option<LimitAndOffset>, PgError> {
+    // A row that a function of the query has written is skipped too.
+    let skips =
+        query.has_effects() || query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
+    let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
+    let values = ParamValues::from(param_values(statement.parameters, statement.types)?);
+    let plan = query.bound.plan.clone().replace_params_with_values(&values);
+    let state = query_run(session, session.read_base())?.state;
+    let plan = compute_row_counts(plan.map_err(query_error)?, RowCounts::All, &state)?;
+    if let LogicalPlan::Limit(counts) = plan
+        && let Ok(SkipType::Literal(offset)) = counts.get_skip_type()
+        && let Ok(FetchType::Literal(fetch)) = counts.get_fetch_type()
+    {
+        let n_wanted = fetch.unwrap_or(usize::MAX).saturating_add(offset);
+        return Ok(Some(LimitAndOffset { rows: limit.input.clone(), offset, n_wanted }));
+    }
+    Err(PgError::internal("LIMIT of a locking query has no value"))
+}
+
+/// Locks rows in order until `n_wanted` are locked. Returns `None` if a row has changed.
+async fn lock_first(
+    session: &mut Session,
+    query: &QueryPlan,
+    found: &[RecordBatch],
+    mut n_wanted: usize,
+    rechecks: bool,
+) -> Result<Option<Vec<RecordBatch>>, PgError> {
+    let mut locked = Vec::new();
+    for batch in found {
+        let mut start = 0;
+        while n_wanted > 0 && start < batch.num_rows() {
+            let mut rows = batch.slice(start, n_wanted.min(batch.num_rows() - start));
+            start += rows.num_rows();
+            for locking in &query.bound.locking {
+                let Some(mask) = lock_targets(
+                    session,
+                    locking,
+                    targets(locking, &rows)?,
+                    rows.num_rows(),
+                    rechecks,
+                )
+                .await?
+                else {
+                    return Ok(None);
+                };
+                rows = filter_record_batch(&rows, &BooleanArray::from(mask))
+                    .map_err(|error| query_error(error.into()))?;
+            }
+            n_wanted -= rows.num_rows();
+            locked.push(rows);
+        }
+    }
+    Ok(Some(locked))
+}
+
+/// Returns which of `n_rows` rows are now locked, or `None` if a row has changed.
+async fn lock_targets(
+    session: &mut Session,
+    locking: &Locking,
+    targets: Vec<Target>,
+    n_rows: usize,
+    rechecks: bool,
+) -> Result<Option<Vec<bool>>, PgError> {
+    let table = &locking.table.descriptor;
+    let mut by_shard: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
+    for target in targets {
+        by_shard.entry(key::shard_of_key(table, &target.1)).or_default().push(target);
+    }
+    let mut mask = vec![true; n_rows];
+    for (shard, targets) in by_shard {
+        let rows = targets.iter().map(|(_, key, seen)| (key.clone(), *seen)).collect();
+        let locked =
+            lock_rows(session, shard, table, rows, (locking.strength, locking.wait)).await?;
+        for ((position, _, _), outcome) in targets.iter().zip(locked) {
+            match outcome {
+                LockedRow::Same(_) => {}
+                LockedRow::Skipped | LockedRow::Written(_) => mask[*position] = false,
+                LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
+                    mask[*position] = false;
+                }
+                LockedRow::Changed => return Ok(None),
+            }
+        }
+    }
+    Ok(Some(mask))
+}
+
+/// Locks rows of one shard. Each row comes with the version that the statement has read.
+pub(crate) async fn lock_rows(
+    session: &mut Session,
+    shard: ShardId,
+    table: &Arc<TableDescriptor>,
+    rows: Vec<(Key, LogIndex)>,
+    (strength, wait): (LockStrength, LockWait),
+) -> Result<Vec<LockedRow>, PgError> {
+    let mut locked = request_locks(session, shard, table, rows, (strength, wait)).await?;
+    if let Some(command) = &session.command.running {
+        command.check_locked(&mut locked, wait)?;
+    }
+    Ok(locked)
+}
+
+/// Like `lock_rows`, but a changed row does not end the running command.
+pub(crate) async fn request_locks(
+    session: &mut Session,
+    shard: ShardId,
+    table: &Arc<TableDescriptor>,
+    rows: Vec<(Key, LogIndex)>,
+    (strength, wait): (LockStrength, LockWait),
+) -> Result<Vec<LockedRow>, PgError> {
+    let mut context = session.scope().write_context(shard)?;
+    if let Some(command) = &session.command.running {
+        // Locks with the first mark outlast the undo before a retry.
+        (context.mark, context.command) = (command.number, Some(command.number));
+    }
+    let request = LockRowsRequest {
+        context: context.clone(),
+        table: Arc::clone(table),
+        rows,
+        lock: strength.into(),
+        wait: match wait {
+            LockWait::Wait => WaitPolicy::Wait,
+            LockWait::Nowait => WaitPolicy::NoWait,
+            LockWait::SkipLocked => WaitPolicy::SkipLocked,
+        },
+    };
+    let locked = session.gateway.shards.get(shard)?.lock_rows(request).await;
+    locked.map_err(|error| lock_error(&session.settings, shard, &context, error))
+}
+
+impl LimitAndOffset {
+    fn first(&self, n_rows: usize) -> Result<LogicalPlan, PgError> {
+        // One row above the limit is enough to raise the error.
+        let fetch = Some(n_rows.min(LOCKED_ROWS_MAX + 1));
+        let limited = LogicalPlanBuilder::from(self.rows.clone()).limit(0, fetch);
+        limited.and_then(LogicalPlanBuilder::build).map_err(query_error)
+    }
+}
+
+fn n_rows(batches: &[RecordBatch]) -> usize {
+    batches.iter().map(RecordBatch::num_rows).sum()
+}
+
+/// The select list of the rows from `offset` on.
+fn shown(
+    query: &QueryPlan,
+    batches: Vec<RecordBatch>,
+    mut offset: usize,
+) -> Result<Vec<RecordBatch>, PgError> {
+    let columns: Vec<usize> = (0..query.bound.columns.len()).collect();
+    let mut shown = Vec::new();
+    for batch in batches {
+        if offset < batch.num_rows() {
+            let rest = batch.slice(offset, batch.num_rows() - offset);
+            shown.push(rest.project(&columns).map_err(|error| query_error(error.into()))?);
+        }
+        offset = offset.saturating_sub(batch.num_rows());
+    }
+    Ok(shown)
+}
+
+/// Returns the rows to lock. Outer joins produce rows without an identity.
+fn targets(locking: &Locking, batch: &RecordBatch) -> Result<Vec<Target>, PgError> {
+    let keys = batch.column(locking.key_column).as_any().downcast_ref::<BinaryArray>();
+    let versions = batch.column(locking.version_column).as_any().downcast_ref::<UInt64Array>();
+    let (Some(keys), Some(versions)) = (keys, versions) else {
+        return Err(PgError::internal("the query result lacks row keys and versions"));
+    };
+    let valid = (0..batch.num_rows()).filter(|row| keys.is_valid(*row) && versions.is_valid(*row));
+    Ok(valid
+        .map(|row| (row, Key::copy_from_slice(keys.value(row)), LogIndex(versions.value(row))))
+        .collect())
+}

@@ -1,0 +1,21 @@
+//! Runs queries: the execution paths, cursors, row locks and the choice of replicas.
+
+pub mod fast;
+
+pub(crate) mod fast_search;
+
+pub(crate) mod query;
+
+mod one_shard;
+
+pub(crate) mod partial;
+
+pub(crate) mod locking;
+
+pub(crate) mod rows;
+
+pub(crate) mod cursor;
+
+pub(crate) mod readers;
+
+pub mod copies;

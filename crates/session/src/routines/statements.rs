@@ -1,0 +1,422 @@
+//! Binds and runs the expressions and SQL statements of a routine.
+
+use std::sync::Arc;
+
+use cortex_errors::{PgError, SqlState};
+use cortex_functions::scalar::{self, Compiled};
+use cortex_planner::bind::{
+    Binder,
+    routines::{VariableType, Variables, stable_type},
+};
+use cortex_session_api::{
+    parse,
+    parse::{Ast, Parsed},
+    statement::{Execution, Prepared},
+};
+use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, client::Row};
+use cortex_sql_parser::plpgsql::{Conflict, Op, Slot, Source, Sql};
+use futures::future::BoxFuture;
+use sqlparser::ast;
+
+use super::{
+    Lent, evaluate,
+    frame::{Caller, Frame},
+    nested::{Rows, run_nested},
+    reports::add_context,
+    values::{convert, shown},
+};
+use crate::{
+    plans::{
+        access::Access,
+        plan::{Plan, PreparedPlan},
+        prepare::prepare_in,
+    },
+    session::Session,
+};
+
+/// A bound statement or expression.
+#[derive(Debug)]
+pub(super) struct Statement {
+    /// The types that the variables without a fixed type had when it was bound.
+    assumed: Vec<(Slot, VariableType)>,
+    form: Form,
+}
+
+#[derive(Debug)]
+enum Form {
+    /// Its parameters are the variables.
+    Computed(Compiled, VariableType),
+    /// An expression that calls functions of the user.
+    Calling(ScalarExpr, VariableType, Access),
+    Query(Arc<Prepared>),
+}
+
+fn read_variables(expr: &mut ScalarExpr, read: &[Slot]) {
+    if let ScalarExpr::Parameter { index, .. } = expr {
+        *index = read[*index];
+    }
+    scalar::children_mut(expr).into_iter().for_each(|child| read_variables(child, read));
+}
+
+impl Frame {
+    fn variables(&self, session: &Session, sql: Option<&Sql>) -> Variables {
+        let conflict = self.program.conflict.unwrap_or_else(|| {
+            match session.settings.get("plpgsql.variable_conflict").as_deref() {
+                Some("use_variable") => Conflict::UseVariable,
+                Some("use_column") => Conflict::UseColumn,
+                _ => Conflict::Error,
+            }
+        });
+        Variables {
+            program: self.program.clone(),
+            scope: sql.map(|it| it.scope),
+            types: self.types.clone(),
+            conflict,
+            tables: self.tables.clone(),
+            collation: self.collation(),
+        }
+    }
+
+    /// Binds an expression that needs no query. Also returns the variables that it reads.
+    fn bind_simple(
+        &self,
+        session: &Session,
+        sql: &Sql,
+        wanted: Option<TypeMod>,
+    ) -> Option<(Form, Vec<Slot>)> {
+        let Ast::Sql(statement) = &**sql.ast.as_ref().ok()? else { return None };
+        let ast::Statement::Query(query) = &**statement else { return None };
+        let namespace = session.namespace();
+        let mut binder = Binder::for_principal(
+            session.settings.principal(),
+            &namespace,
+            &self.eval.settings,
+            sql.text.clone(),
+            Vec::new(),
+        );
+        binder.routines.variables = Some(self.variables(session, Some(sql)));
+        let (mut expr, ty) = cortex_limits::guard(|| binder.bind_simple_expression(query, wanted))
+            .ok()?
+            .filter(|it| !scalar::waits(&it.0))?;
+        read_variables(&mut expr, &binder.routines.read);
+        let requirements = binder.take_requirements();
+        let changes_setting = sql.text.to_ascii_lowercase().contains("set_config");
+        let form = match binder.routines.has_calls
+            || changes_setting
+            || requirements.check(&namespace.catalog).is_err()
+        {
+            true => Form::Calling(expr, ty, Access::new(requirements, &namespace.catalog)),
+            false => Form::Computed(Compiled::new(&expr), ty),
+        };
+        Some((form, binder.routines.read))
+    }
+
+    /// Returns the bound statement. `wanted` is `Some` for an expression.
+    fn bound(
+        &mut self,
+        session: &Session,
+        sql: &Sql,
+        wanted: Option<Option<TypeMod>>,
+    ) -> Result<Arc<Statement>, PgError> {
+        let known = self.instance.statements[sql.id].as_ref();
+        if let Some(known) =
+            known.filter(|it| it.assumed.iter().all(|(slot, ty)| self.types[*slot] == *ty))
+        {
+            return Ok(known.clone());
+        }
+        let (form, read) = match wanted.and_then(|wanted| self.bind_simple(session, sql, wanted)) {
+            Some(simple) => simple,
+            None => {
+                let parsed = Parsed { sql: sql.text.clone(), offset: 0, ast: sql.ast.clone()? };
+                let prepared = self.prepare_statement(session, parsed, sql)?;
+                let read = PreparedPlan::of(&prepared)?.access.read.to_vec();
+                (Form::Query(Arc::new(prepared)), read)
+            }
+        };
+        let assumed = read
+            .into_iter()
+            .filter(|it| self.is_dynamic(*it))
+            .map(|it| (it, self.types[it].clone()))
+            .collect();
+        Ok(self.instance.statements[sql.id].insert(Arc::new(Statement { assumed, form })).clone())
+    }
+
+    /// Adds a LIMIT to a query that locks rows or calls functions, if only its first row is used.
+    fn prepare_statement(
+        &self,
+        session: &Session,
+        mut parsed: Parsed,
+        sql: &Sql,
+    ) -> Result<Prepared, PgError> {
+        let variables = Arc::new(self.variables(session, Some(sql)));
+        let prepared = prepare_in(session, &parsed, Vec::new(), Some(variables.clone()))?;
+        let n_used = match &self.program.code[self.next.saturating_sub(1)].op {
+            Op::Run { source: Source::Static(own), into: Some(into) } if own.id == sql.id => {
+                1 + u8::from(into.is_strict)
+            }
+            Op::Result(own)
+                if own.id == sql.id
+                    && !self.routine.returns_set
+                    && self.result.ty.ty != SqlType::Void =>
+            {
+                1
+            }
+            _ => return Ok(prepared),
+        };
+        let plan = PreparedPlan::of(&prepared)?;
+        if matches!(&*plan.plan, Plan::Query(query) if query.locks_rows() || query.has_effects() || plan.access.code.calls)
+            && let Ast::Sql(statement) = Arc::make_mut(&mut parsed.ast)
+            && let ast::Statement::Query(query) = &mut **statement
+            && query.limit_clause.is_none()
+            && query.fetch.is_none()
+        {
+            let limit = Some(ast::Expr::value(ast::Value::Number(n_used.to_string(), false)));
+            query.limit_clause =
+                Some(ast::LimitClause::LimitOffset { limit, offset: None, limit_by: Vec::new() });
+            return prepare_in(session, &parsed, Vec::new(), Some(variables));
+        }
+        Ok(prepared)
+    }
+
+    /// Computes an expression that is bound already, and needs neither the session nor a row type.
+    #[inline]
+    pub fn computed(&mut self, sql: &Sql) -> Option<Result<(Datum, TypeMod), PgError>> {
+        match self.instance.statements[sql.id].as_deref()? {
+            Statement {
+                assumed,
+                form: Form::Computed(expr, VariableType { ty, fields: None, .. }),
+            } if assumed.is_empty() => Some(
+                expr.evaluate(&mut self.values, &self.eval)
+                    .map(|value| (value, *ty))
+                    .map_err(PgError::from),
+            ),
+            _ => None,
+        }
+    }
+
+    /// Evaluates an expression. An untyped constant gets the type `wanted`.
+    pub fn value<'a>(
+        &'a mut self,
+        session: &'a mut Session,
+        sql: &'a Sql,
+        wanted: Option<TypeMod>,
+    ) -> BoxFuture<'a, Result<(Datum, VariableType), PgError>> {
+        Box::pin(async move {
+            let statement = self
+                .bound(session, sql, Some(wanted))
+                .map_err(|error| add_context(error, &sql.context))?;
+            match &statement.form {
+                Form::Computed(expr, ty) => {
+                    Ok((expr.evaluate(&mut self.values, &self.eval)?, ty.clone()))
+                }
+                Form::Calling(expr, ty, access) => {
+                    access.check(session)?;
+                    session.routines.stack.push(self.caller(None));
+                    // The STABLE functions of one expression read one snapshot.
+                    let snapshot = crate::command::snapshot::StatementSnapshot::current(session);
+                    let outer = session.command.snapshot.replace(snapshot);
+                    let value = evaluate(session, expr, &[], &self.values, &self.eval).await;
+                    session.command.snapshot = outer;
+                    session.routines.stack.pop();
+                    self.follow_session(session)?;
+                    Ok((value?, ty.clone()))
+                }
+                Form::Query(_) => {
+                    let mut rows = self.rows_of(session, sql).await?;
+                    let [column] = &*rows.columns() else {
+                        return Err(PgError::new(
+                            SqlState::SYNTAX_ERROR,
+                            format!("query returned {} columns", rows.columns().len()),
+                        ));
+                    };
+                    let (ty, row) = (stable_type(column.ty), rows.next().await?);
+                    if rows.next().await?.is_some() {
+                        return Err(PgError::new(
+                            SqlState::CARDINALITY_VIOLATION,
+                            "query returned more than one row",
+                        ));
+                    }
+                    Ok((row.and_then(|mut it| it.pop()).unwrap_or_default(), ty.into()))
+                }
+            }
+        })
+    }
+
+    pub async fn value_as(
+        &mut self,
+        session: &mut Session,
+        sql: &Sql,
+        ty: SqlType,
+    ) -> Result<Datum, PgError> {
+        let (value, from) = self.value(session, sql, Some(ty.into())).await?;
+        convert(value, from.ty, ty.into(), &self.eval)
+    }
+
+    /// Returns the output text of an expression's value, or `None` for NULL.
+    pub async fn text_of(
+        &mut self,
+        session: &mut Session,
+        sql: &Sql,
+    ) -> Result<Option<String>, PgError> {
+        let (value, ty) = self.value(session, sql, None).await?;
+        Ok((!value.is_null()).then(|| shown(&value, ty.ty.ty, &self.eval)))
+    }
+
+    pub fn caller(&self, statement: Option<Arc<str>>) -> Caller {
+        let instruction = &self.program.code[self.next.saturating_sub(1)];
+        Caller {
+            routine: self.routine.clone(),
+            line: instruction.line,
+            place: instruction.place,
+            statement,
+        }
+    }
+
+    fn check_allowed(&self, plan: &PreparedPlan) -> Result<(), PgError> {
+        let is_query = match (&*plan.plan, &*plan.parsed.ast) {
+            (_, Ast::Transaction(_)) => {
+                return Err(PgError::unsupported(
+                    "unsupported transaction command in a routine",
+                    "In PL/pgSQL, use an EXCEPTION block, or COMMIT in a procedure.",
+                ));
+            }
+            (_, Ast::Copy(_)) => {
+                return Err(PgError::unsupported(
+                    "cannot COPY to/from client in a routine",
+                    "Use INSERT or SELECT.",
+                ));
+            }
+            (Plan::Query(query), _) => !query.locks_rows(),
+            (Plan::FastRow(_) | Plan::FastSelect(_) | Plan::FastSearch(_), _)
+            | (_, Ast::Show { .. }) => true,
+            _ => false,
+        };
+        if is_query || self.routine.is_volatile() {
+            return Ok(());
+        }
+        let verb = plan.parsed.sql.split_whitespace().next().unwrap_or_default().to_uppercase();
+        Err(PgError::unsupported(
+            format!("{verb} is not allowed in a non-volatile function"),
+            "Declare the function VOLATILE.",
+        ))
+    }
+
+    pub async fn execute(
+        &mut self,
+        session: &mut Session,
+        prepared: &Arc<Prepared>,
+        parameters: Row,
+        context: Arc<str>,
+    ) -> Result<Execution, PgError> {
+        if let Ast::Prepare { .. } = &*PreparedPlan::of(prepared)?.parsed.ast {
+            session.routines.refuse_if_restricted("execute PREPARE")?;
+        }
+        self.check_allowed(PreparedPlan::of(prepared)?)
+            .inspect_err(|_| session.routines.lent = None)?;
+        session.routines.stack.push(self.caller(Some(context.clone())));
+        let execution = run_nested(session, prepared, parameters.into()).await;
+        session.routines.lent = None;
+        session.routines.stack.pop();
+        let execution = execution.map_err(|error| add_context(error, &context))?;
+        self.follow_session(session).map(|()| execution)
+    }
+
+    /// Returns a statement of the body with the values of its parameters.
+    pub fn prepared(
+        &mut self,
+        session: &mut Session,
+        sql: &Sql,
+    ) -> Result<(Arc<Prepared>, Row), PgError> {
+        let statement =
+            self.bound(session, sql, None).map_err(|error| add_context(error, &sql.context))?;
+        let Form::Query(prepared) = &statement.form else {
+            return Err(PgError::internal("a statement was bound as an expression"));
+        };
+        if let Plan::Ddl(_) = *PreparedPlan::of(prepared)?.plan {
+            let variables = self.variables(session, Some(sql));
+            session.routines.lent = Some(Lent { variables, values: self.values.clone() });
+        }
+        Ok((
+            prepared.clone(),
+            PreparedPlan::of(prepared)?
+                .access
+                .read
+                .iter()
+                .map(|it| self.values[*it].clone())
+                .collect(),
+        ))
+    }
+
+    pub async fn rows_of(&mut self, session: &mut Session, sql: &Sql) -> Result<Rows, PgError> {
+        let (prepared, parameters) = self.prepared(session, sql)?;
+        let rows =
+            Rows::of(self.execute(session, &prepared, parameters, sql.context.clone()).await?)?
+                .keep()
+                .await;
+        let rows = rows.map_err(|error| add_context(error, &sql.context))?;
+        // While the rows were read, the query may have called `set_config` or waited for a REVOKE.
+        self.follow_session(session)?;
+        Ok(rows)
+    }
+
+    /// Runs a written or computed statement. Returns the last statement of a computed text, which
+    /// has run.
+    pub async fn run(
+        &mut self,
+        session: &mut Session,
+        source: &Source,
+    ) -> Result<(Option<Arc<Prepared>>, Execution), PgError> {
+        let (text, arguments) = match source {
+            Source::Dynamic { text, arguments } => (text, arguments),
+            Source::Static(sql) => {
+                let (prepared, parameters) = self.prepared(session, sql)?;
+                return Ok((
+                    Some(prepared.clone()),
+                    self.execute(session, &prepared, parameters, sql.context.clone()).await?,
+                ));
+            }
+        };
+        let text = self.text_of(session, text).await?.ok_or_else(|| {
+            PgError::new(SqlState("22004"), "query string argument of EXECUTE is null")
+        })?;
+        let (mut values, mut types) = (Vec::new(), Vec::new());
+        for argument in arguments {
+            let (value, ty) = self.value(session, argument, None).await?;
+            values.push(value);
+            types.push(ty);
+        }
+        let (context, mut last): (Arc<str>, _) =
+            (format!("SQL statement \"{text}\"").into(), (None, Execution::Empty));
+        let statements = cortex_limits::guard(|| parse::parse_sql_text(&text))?
+            .map_err(|error| add_context(error, &context))?;
+        for parsed in statements {
+            Rows::of(last.1)?.finish().await?;
+            let variables = Variables { types: types.clone(), ..self.variables(session, None) };
+            let prepared = Arc::new(
+                prepare_in(session, &parsed, Vec::new(), Some(Arc::new(variables.clone())))
+                    .map_err(|error| add_context(error, &context))?,
+            );
+            if let Plan::Ddl(_) = *PreparedPlan::of(&prepared)?.plan {
+                session.routines.lent = Some(Lent { variables, values: values.clone() });
+            }
+            let parameters = PreparedPlan::of(&prepared)?
+                .access
+                .read
+                .iter()
+                .map(|it| values[*it].clone())
+                .collect();
+            let may_commit = std::mem::take(&mut session.routines.may_commit);
+            let execution = self.execute(session, &prepared, parameters, context.clone()).await;
+            session.routines.may_commit = may_commit;
+            last = (Some(prepared), execution?);
+        }
+        Ok(last)
+    }
+
+    pub async fn rows(&mut self, session: &mut Session, source: &Source) -> Result<Rows, PgError> {
+        match source {
+            Source::Static(sql) => self.rows_of(session, sql).await,
+            dynamic => Rows::of(self.run(session, dynamic).await?.1)?.keep().await,
+        }
+    }
+}

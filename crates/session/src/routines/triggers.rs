@@ -1,0 +1,545 @@
+//! Fires triggers, and queues those that run at the end of a statement or a transaction.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, atomic::Ordering},
+};
+
+use cortex_errors::PgError;
+use cortex_planner::{
+    bind::{
+        OutputColumn,
+        routines::{TransitionTable, VariableType},
+    },
+    catalog::{
+        Table,
+        triggers::{Trigger, TriggerEvent, TriggerTiming},
+    },
+};
+use cortex_session_api::cursor::batch_of;
+use cortex_shard_api::{
+    Datum, Oid, SqlType,
+    client::Row,
+    expr::columns_of,
+    value::{ArrayValue, record, row_type::RowTypeId},
+};
+use datafusion::{
+    arrow::{
+        datatypes::{Field, Schema},
+        record_batch::RecordBatch,
+    },
+    catalog::MemTable,
+};
+use futures::{TryFutureExt, channel::oneshot, future::BoxFuture};
+
+use super::{
+    call::{Entry, enter, routine_of},
+    evaluate,
+    frame::Frame,
+    values::{self, text},
+};
+use crate::{session::Session, transaction::constraints::check_deferred, write::cascade::Cascade};
+
+/// A change of a row, or a whole statement if it has no rows. Rows have the table's layout.
+#[derive(Clone, Debug)]
+pub(crate) struct Event {
+    pub table: Arc<Table>,
+    pub kind: TriggerEvent,
+    /// The columns that an UPDATE names.
+    pub assigned: Arc<[usize]>,
+    pub old: Option<Row>,
+    pub new: Option<Row>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Queued {
+    Trigger(Arc<Event>, Oid),
+    Cascade(Cascade),
+    /// The AFTER STATEMENT triggers of an event, with the position in `Level::ended`.
+    Statement(Event, usize),
+}
+
+/// A trigger that waits for the end of the transaction.
+#[derive(Debug)]
+pub(crate) struct DeferredTrigger {
+    mark: u32,
+    event: Arc<Event>,
+    trigger: Oid,
+    /// The mark at which SET CONSTRAINTS fired it. A rollback makes it wait again.
+    fired_at: Option<u32>,
+}
+
+/// What happens at the end of one statement.
+#[derive(Debug, Default)]
+pub(crate) struct Level {
+    pub queue: VecDeque<Queued>,
+    /// The changed rows of the tables whose triggers have transition tables.
+    pub transitions: Vec<Arc<Event>>,
+    /// The constraints whose checks wait for the end of the statement.
+    pub unchecked: BTreeSet<Oid>,
+    /// The events whose BEFORE STATEMENT triggers have fired.
+    begun: Vec<(Oid, TriggerEvent)>,
+    /// The events of the writes that have ended. The last write of each event fires its triggers.
+    ended: Vec<(Oid, TriggerEvent)>,
+    tables: BTreeMap<(Oid, TriggerEvent, bool), TransitionTable>,
+}
+
+impl Event {
+    pub fn of_statement(table: &Arc<Table>, kind: TriggerEvent, assigned: &[usize]) -> Event {
+        Event { table: table.clone(), kind, assigned: assigned.into(), old: None, new: None }
+    }
+
+    fn subject(&self) -> (Oid, TriggerEvent) {
+        (self.table.descriptor.oid, self.kind)
+    }
+
+    /// Returns the enabled triggers of the event, in the order in which they fire.
+    pub fn triggers<'t>(
+        &self,
+        table: &'t Table,
+        session: &Session,
+        timing: TriggerTiming,
+        is_for_each_row: bool,
+    ) -> Vec<&'t Trigger> {
+        // A BEFORE trigger can change any input of a generated column.
+        let changes_row = |it: &Trigger| {
+            it.timing == TriggerTiming::Before
+                && it.is_for_each_row
+                && it.events.contains(&self.kind)
+        };
+        let is_assigned = |it: &usize| {
+            self.assigned.contains(it)
+                || table.descriptor.generation(*it).is_some_and(|expr| {
+                    columns_of(expr).iter().any(|it| self.assigned.contains(it))
+                        || table.triggers.iter().any(changes_row)
+                })
+        };
+        let fits = |it: &&Trigger| {
+            (it.timing, it.is_for_each_row) == (timing, is_for_each_row)
+                && it.events.contains(&self.kind)
+                && it.is_enabled(session.settings.is_replica_role())
+                && (self.kind != TriggerEvent::Update
+                    || it.columns.is_empty()
+                    || it.columns.iter().any(is_assigned))
+        };
+        let is_rewritten =
+            session.routines.rewritten == Some((table.descriptor.oid, session.routines.depth));
+        table.triggers.iter().filter(|_| !is_rewritten).filter(fits).collect()
+    }
+
+    async fn satisfies(&self, session: &mut Session, trigger: &Trigger) -> Result<bool, PgError> {
+        let Some(condition) = &trigger.condition else { return Ok(true) };
+        let padded = |row: &'_ Option<Row>| {
+            let mut row = row.clone().unwrap_or_default();
+            row.resize(condition.width, Datum::Null);
+            row
+        };
+        let (mut rows, eval) =
+            ([padded(&self.old), padded(&self.new)].concat(), session.eval_context());
+        if columns_of(&condition.expr).iter().any(|it| *it >= rows.len()) {
+            rows.extend([self.record(&self.old)?, self.record(&self.new)?]);
+        }
+        Ok(matches!(
+            evaluate(session, &condition.expr, &rows, &[], &eval).await?,
+            Datum::Bool(true)
+        ))
+    }
+
+    fn record(&self, row: &Option<Row>) -> Result<Datum, PgError> {
+        let Some(row) = row else { return Ok(Datum::Null) };
+        Ok(record::build(
+            self.table
+                .descriptor
+                .live_columns()
+                .map(|(at, it)| (it.name.as_str(), it.ty.ty, &row[at])),
+        )?)
+    }
+
+    /// Calls a trigger's function, and returns the row that it returns.
+    async fn call(
+        &self,
+        session: &mut Session,
+        trigger: &Trigger,
+        tables: Vec<TransitionTable>,
+    ) -> Result<Option<Row>, PgError> {
+        let (table, routine) = (&self.table.descriptor, routine_of(session, trigger.function)?);
+        let row_type = VariableType::from(RowTypeId::Relation(table.oid).value_type());
+        let arguments = ArrayValue {
+            lower_bound: 0,
+            ..ArrayValue::flat(SqlType::Text, trigger.arguments.iter().map(|it| text(it)).collect())
+        };
+        let schema = session
+            .catalog()
+            .schemas
+            .get(&self.table.schema)
+            .map_or(Datum::Null, |it| text(&it.name));
+        let values = [
+            self.record(&self.new)?,
+            self.record(&self.old)?,
+            text(&trigger.name),
+            text(trigger.timing.keyword()),
+            text(if trigger.is_for_each_row { "ROW" } else { "STATEMENT" }),
+            text(self.kind.keyword()),
+            Datum::Oid(table.oid.0),
+            text(&table.name),
+            text(&table.name),
+            schema,
+            Datum::Int4(trigger.arguments.len() as i32),
+            if trigger.arguments.is_empty() {
+                Datum::Null
+            } else {
+                Datum::Array(Box::new(arguments))
+            },
+        ];
+        let uses_result = trigger.is_for_each_row && trigger.timing != TriggerTiming::After;
+        let result = if uses_result {
+            row_type.clone()
+        } else {
+            cortex_shard_api::TypeMod::plain(SqlType::Record).into()
+        };
+        let fill = move |frame: &mut Frame| {
+            let first = frame.program.found + 1;
+            frame.values.splice(first..first + values.len(), values);
+            frame.types[first..first + 2].fill(row_type);
+            if !tables.is_empty() {
+                frame.instance.statements.fill(None);
+            }
+            frame.tables = tables;
+        };
+        session.functions.trigger_depth.fetch_add(1, Ordering::Relaxed);
+        let returned = enter(
+            session,
+            Entry {
+                key: (routine.oid, Vec::new(), table.oid, None),
+                routine,
+                result,
+                may_commit: false,
+                fill: Box::new(fill),
+            },
+        )
+        .await;
+        session.functions.trigger_depth.fetch_sub(1, Ordering::Relaxed);
+        let returned = returned?;
+        Ok((uses_result && !returned.is_null()).then(|| table_row(&self.table, &returned)))
+    }
+
+    /// Fires the BEFORE or INSTEAD OF triggers of a row. They may change the new row. Returns
+    /// false if one of them skips the row.
+    pub async fn fire_for_row(
+        &mut self,
+        session: &mut Session,
+        triggers: &[&Trigger],
+    ) -> Result<bool, PgError> {
+        for trigger in triggers {
+            if !self.satisfies(session, trigger).await? {
+                continue;
+            }
+            let Some(row) = self.call(session, trigger, Vec::new()).await? else {
+                return Ok(false);
+            };
+            self.new = self.new.is_some().then_some(row);
+        }
+        Ok(true)
+    }
+
+    /// Queues the AFTER triggers of a changed row.
+    pub async fn queue(self, session: &mut Session) -> Result<(), PgError> {
+        let event = Arc::new(self);
+        if event.table.triggers.iter().any(|it| {
+            it.events.contains(&event.kind) && (it.old_table.is_some() || it.new_table.is_some())
+        }) {
+            level(session)?.transitions.push(event.clone());
+        }
+        for trigger in event.triggers(&event.table, session, TriggerTiming::After, true) {
+            if event.satisfies(session, trigger).await? {
+                level(session)?.queue.push_back(Queued::Trigger(event.clone(), trigger.oid));
+            }
+        }
+        Ok(cortex_limits::check()?)
+    }
+}
+
+/// Lays the fields of a record out as a row of the table.
+pub(crate) fn table_row(table: &Table, record: &Datum) -> Row {
+    let mut row = vec![Datum::Null; table.descriptor.columns.len()];
+    table
+        .descriptor
+        .live_columns()
+        .zip(values::fields_of(record))
+        .for_each(|((at, _), (_, value))| row[at] = value);
+    row
+}
+
+pub(crate) fn level(session: &mut Session) -> Result<&mut Level, PgError> {
+    session
+        .routines
+        .levels
+        .last_mut()
+        .ok_or_else(|| PgError::internal("a trigger fires outside of a statement"))
+}
+
+impl Level {
+    fn lengths(&self) -> [usize; 4] {
+        [self.queue.len(), self.transitions.len(), self.begun.len(), self.ended.len()]
+    }
+
+    /// Forgets what was added since `lengths`.
+    fn truncate(&mut self, [n_queued, n_transitions, n_begun, n_ended]: [usize; 4]) {
+        self.queue.truncate(n_queued);
+        self.transitions.truncate(n_transitions);
+        self.begun.truncate(n_begun);
+        self.ended.truncate(n_ended);
+    }
+
+    /// Queues the AFTER STATEMENT triggers of a write that has ended.
+    pub fn end_write(&mut self, events: Vec<Event>) {
+        for event in events.into_iter().rev() {
+            self.ended.push(event.subject());
+            self.queue.push_back(Queued::Statement(event, self.ended.len() - 1));
+        }
+    }
+
+    /// Returns the old or new rows of all changes like this event.
+    fn transition_table(
+        &mut self,
+        event: &Event,
+        is_new: bool,
+        name: &str,
+    ) -> Result<TransitionTable, PgError> {
+        let (table, key) =
+            (&event.table.descriptor, (event.table.descriptor.oid, event.kind, is_new));
+        if let Some(known) = self.tables.get(&key) {
+            return Ok(TransitionTable { name: name.to_owned(), ..known.clone() });
+        }
+        let columns: Vec<OutputColumn> = table
+            .live_columns()
+            .map(|(_, it)| OutputColumn { name: it.name.clone(), ty: it.ty, source: (0, 0) })
+            .collect();
+        let changes = self
+            .transitions
+            .iter()
+            .filter(|it| (it.table.descriptor.oid, it.kind) == (key.0, key.1));
+        let rows = changes.filter_map(|it| if is_new { it.new.as_ref() } else { it.old.as_ref() });
+        let batch = batch_of(
+            &columns,
+            rows.map(|row| table.live_columns().map(|(at, _)| row[at].clone()).collect()).collect(),
+        )?;
+        let fields = columns
+            .iter()
+            .zip(batch.columns())
+            .map(|(it, array)| Field::new(&it.name, array.data_type().clone(), true));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let batch = RecordBatch::try_new(schema.clone(), batch.columns().to_vec())
+            .map_err(|it| PgError::internal(it.to_string()))?;
+        let rows = Arc::new(
+            MemTable::try_new(schema, vec![vec![batch]])
+                .map_err(|it| PgError::internal(it.to_string()))?,
+        );
+        Ok(self
+            .tables
+            .entry(key)
+            .or_insert(TransitionTable {
+                name: name.to_owned(),
+                fields: values::column_fields(&columns).to_vec(),
+                rows,
+            })
+            .clone())
+    }
+}
+
+/// Runs a statement between its BEFORE STATEMENT triggers and all of its AFTER triggers.
+pub(crate) fn with_triggers<'a, T: Send + 'a>(
+    session: &'a mut Session,
+    events: Vec<Event>,
+    run: impl for<'s> FnOnce(&'s mut Session, &'s &'a ()) -> BoxFuture<'s, Result<T, PgError>>
+    + Send
+    + 'a,
+) -> BoxFuture<'a, Result<T, PgError>> {
+    let (sender, result) = oneshot::channel();
+    let run: Run<'a> =
+        Box::new(|session, a| Box::pin(run(session, a).map_ok(|done| drop(sender.send(done)))));
+    let result = result.map_err(|_| PgError::internal("the statement did not run"));
+    Box::pin(run_with_triggers(session, events, run).and_then(|()| result))
+}
+
+type Run<'a> = Box<
+    dyn for<'s> FnOnce(&'s mut Session, &'s &'a ()) -> BoxFuture<'s, Result<(), PgError>>
+        + Send
+        + 'a,
+>;
+
+// Not generic, so that the compiler caches its `Send` checks.
+fn run_with_triggers<'a>(
+    session: &'a mut Session,
+    events: Vec<Event>,
+    run: Run<'a>,
+) -> BoxFuture<'a, Result<(), PgError>> {
+    Box::pin(async move {
+        let (is_cascade, n_levels) =
+            (std::mem::take(&mut session.routines.is_cascade), session.routines.levels.len());
+        session.routines.levels.extend((!is_cascade).then(Level::default));
+        let lengths = level(session)?.lengths();
+        let result = async {
+            begin_write(session, &events).await?;
+            run(session, &&()).await?;
+            level(session)?.end_write(events);
+            if !is_cascade {
+                end_statement(session).await?;
+            }
+            Ok::<(), PgError>(())
+        }
+        .await;
+        session.routines.levels.truncate(n_levels);
+        if is_cascade && result.is_err() {
+            // The action may run again.
+            level(session)?.truncate(lengths);
+            session.routines.is_cascade = true;
+        }
+        result
+    })
+}
+
+/// Fires the BEFORE STATEMENT triggers of a write, unless an earlier write of the statement has.
+pub(crate) async fn begin_write(session: &mut Session, events: &[Event]) -> Result<(), PgError> {
+    for event in events {
+        let begun = &mut level(session)?.begun;
+        if begun.contains(&event.subject()) {
+            continue;
+        }
+        begun.push(event.subject());
+        for trigger in event.triggers(&event.table, session, TriggerTiming::Before, false) {
+            if event.satisfies(session, trigger).await? {
+                event.call(session, trigger, Vec::new()).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs the actions of foreign keys and the AFTER triggers, in the order of their rows.
+async fn end_statement(session: &mut Session) -> Result<(), PgError> {
+    let is_action = |it: &Queued| matches!(it, Queued::Cascade(_));
+    let mut n_actions = level(session)?.queue.iter().filter(|it| is_action(it)).count();
+    // A transition table must have the rows of all actions, so its triggers wait for them.
+    let mut waiting = VecDeque::new();
+    while n_actions > 0
+        && let Some(queued) = level(session)?.queue.pop_front()
+    {
+        if !is_action(&queued) && !level(session)?.transitions.is_empty() {
+            waiting.push_back(queued);
+            continue;
+        }
+        n_actions -= usize::from(is_action(&queued));
+        let n_queued = level(session)?.queue.len();
+        run_queued(session, queued).await?;
+        n_actions += level(session)?.queue.range(n_queued..).filter(|it| is_action(it)).count();
+    }
+    let unchecked = Vec::from_iter(std::mem::take(&mut level(session)?.unchecked));
+    if !unchecked.is_empty() {
+        Box::pin(check_deferred(session, Some(&unchecked))).await?;
+    }
+    for queued in waiting.into_iter().chain(std::mem::take(&mut level(session)?.queue)) {
+        run_queued(session, queued).await?;
+    }
+    Ok(())
+}
+
+async fn run_queued(session: &mut Session, queued: Queued) -> Result<(), PgError> {
+    match queued {
+        Queued::Trigger(event, trigger) => fire_queued(session, event, trigger, true).await,
+        Queued::Cascade(cascade) => {
+            // In PostgreSQL, an action is a trigger.
+            session.functions.trigger_depth.fetch_add(1, Ordering::Relaxed);
+            session.routines.is_cascade = true;
+            let done = cascade.run(session).await;
+            session.routines.is_cascade = false;
+            session.functions.trigger_depth.fetch_sub(1, Ordering::Relaxed);
+            done
+        }
+        Queued::Statement(event, position) => {
+            if level(session)?.ended[position + 1..].contains(&event.subject()) {
+                return Ok(());
+            }
+            let event = Arc::new(event);
+            for trigger in event.triggers(&event.table, session, TriggerTiming::After, false) {
+                if event.satisfies(session, trigger).await? {
+                    fire_queued(session, event.clone(), trigger.oid, true).await?;
+                }
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn fire_queued(
+    session: &mut Session,
+    event: Arc<Event>,
+    oid: Oid,
+    may_wait: bool,
+) -> Result<(), PgError> {
+    let catalog = session.catalog();
+    let Some(trigger) =
+        catalog.triggers_of(event.table.descriptor.oid).iter().find(|it| it.oid == oid)
+    else {
+        return Ok(());
+    };
+    let transaction = session.ensure_transaction();
+    if may_wait
+        && trigger.constraint.zip(trigger.deferral).is_some_and(|(constraint, deferral)| {
+            transaction.constraints.is_deferred(constraint, deferral)
+        })
+    {
+        session.routines.refuse_if_restricted("fire deferred trigger")?;
+        let transaction = session.ensure_transaction();
+        transaction.triggers.push(DeferredTrigger {
+            mark: transaction.mark,
+            event,
+            trigger: oid,
+            fired_at: None,
+        });
+        return Ok(());
+    }
+    let mut tables = Vec::new();
+    for (name, is_new) in [(&trigger.old_table, false), (&trigger.new_table, true)] {
+        if let Some(name) = name {
+            tables.push(level(session)?.transition_table(&event, is_new, name)?);
+        }
+    }
+    event.call(session, trigger, tables).await.map(drop)
+}
+
+/// Fires the waiting triggers that are no longer deferred, or all of them at the commit.
+pub(crate) fn fire_deferred(
+    session: &mut Session,
+    is_commit: bool,
+) -> BoxFuture<'_, Result<(), PgError>> {
+    Box::pin(async move {
+        let mut next = 0;
+        while let Some(transaction) = &mut session.transaction
+            && let Some(waiting) = transaction.triggers.get(next)
+        {
+            let trigger = waiting.event.table.triggers.iter().find(|it| it.oid == waiting.trigger);
+            let waits = trigger.and_then(|it| it.constraint.zip(it.deferral)).is_some_and(
+                |(constraint, deferral)| transaction.constraints.is_deferred(constraint, deferral),
+            );
+            if waiting.fired_at.is_none() && (is_commit || !waits) {
+                let (event, trigger) = (waiting.event.clone(), waiting.trigger);
+                transaction.triggers[next].fired_at = Some(transaction.next_mark());
+                fire_queued(session, event, trigger, false).await?;
+            }
+            next += 1;
+        }
+        Ok(())
+    })
+}
+
+/// Returns the waiting triggers to their state before a mark.
+pub(crate) fn undo_deferred(triggers: &mut Vec<DeferredTrigger>, mark: u32) {
+    triggers.truncate(triggers.partition_point(|it| it.mark < mark));
+    triggers.iter_mut().for_each(|it| it.fired_at = it.fired_at.filter(|fired| *fired < mark));
+}
+
+/// Returns the tables with deferred triggers that have not fired.
+pub(crate) fn pending_tables(triggers: &[DeferredTrigger]) -> impl Iterator<Item = Oid> {
+    triggers.iter().filter(|it| it.fired_at.is_none()).map(|it| it.event.table.descriptor.oid)
+}

@@ -1,0 +1,106 @@
+//! The session as the host of the row executor.
+
+use std::sync::Arc;
+
+use cortex_errors::PgError;
+use cortex_functions::scalar;
+use cortex_planner::rows::{Lock, RowPlan};
+use cortex_row_executor::{Halt, Host, Statement};
+use cortex_shard_api::{
+    Datum, LogIndex, ShardId,
+    client::{Key, LockedRow, ShardClient},
+};
+use futures::future::BoxFuture;
+
+use crate::{read::locking::lock_rows, session::Session};
+
+/// Reason why a variant of a plan gives no rows.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// Another variant may read fewer rows.
+    TooLarge,
+    /// DataFusion has to run the statement.
+    Declined,
+    Failed(Box<PgError>),
+}
+
+impl From<PgError> for Stop {
+    fn from(error: PgError) -> Stop {
+        Stop::Failed(Box::new(error))
+    }
+}
+
+pub(super) struct InGateway<'a> {
+    session: &'a mut Session,
+    /// The reason for `Halt::Host`.
+    error: Option<Box<PgError>>,
+}
+
+impl InGateway<'_> {
+    pub fn new(session: &mut Session) -> InGateway<'_> {
+        InGateway { session, error: None }
+    }
+
+    pub fn stop(self, halt: Halt) -> Stop {
+        match halt {
+            Halt::TooLarge => Stop::TooLarge,
+            Halt::Failed(error) => PgError::from(*error).into(),
+            Halt::Shard(error) => PgError::from(*error).into(),
+            Halt::Host => self.error.map_or(Stop::Declined, Stop::Failed),
+            Halt::Value(_) | Halt::Invalid | Halt::NeedsSnapshots | Halt::Changed => Stop::Declined,
+        }
+    }
+
+    fn refuse(&mut self, error: PgError) -> Halt {
+        self.error = Some(Box::new(error));
+        Halt::Host
+    }
+}
+
+impl Host for InGateway<'_> {
+    fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
+        self.session.readers().get(shard).map_err(|error| self.refuse(error))
+    }
+
+    fn lock_rows<'a: 'f, 'b: 'f, 'f>(
+        &'a mut self,
+        shard: ShardId,
+        lock: &'b Lock,
+        rows: Vec<(Key, LogIndex)>,
+    ) -> BoxFuture<'f, Result<Vec<LockedRow>, Halt>>
+    where
+        Self: 'f,
+    {
+        self.lock_rows_boxed(shard, lock, rows)
+    }
+}
+
+// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
+impl InGateway<'_> {
+    fn lock_rows_boxed<'a>(
+        &'a mut self,
+        shard: ShardId,
+        lock: &'a Lock,
+        rows: Vec<(Key, LogIndex)>,
+    ) -> BoxFuture<'a, Result<Vec<LockedRow>, Halt>> {
+        Box::pin(async move {
+            let locked =
+                lock_rows(self.session, shard, &lock.table, rows, (lock.strength, lock.wait));
+            locked.await.map_err(|error| self.refuse(error))
+        })
+    }
+}
+
+/// Returns the inputs of an attempt, with the plan's constants in their registers.
+pub(super) fn row_statement<'a>(
+    session: &Session,
+    plan: &RowPlan,
+    parameters: &'a [Datum],
+) -> Result<Statement<'a>, Stop> {
+    let (mut registers, eval) = (vec![Datum::Null; plan.n_registers], session.eval_context());
+    for (register, constant) in &plan.constants {
+        let value = scalar::evaluate(constant, &registers, parameters, &eval);
+        registers[*register] = value.map_err(|_| Stop::Declined)?;
+    }
+    Ok(Statement { registers, parameters, eval, base: session.read_base() })
+}

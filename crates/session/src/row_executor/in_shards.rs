@@ -1,0 +1,120 @@
+//! Sends a whole plan to shards in other processes, which saves a round trip for each lookup.
+//!
+//! The plan goes to the shards that its first step reads. Nothing proves that the other steps stay
+//! there. A shard declines as soon as it needs another one, and then the gateway runs the plan.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use cortex_errors::PgError;
+use cortex_planner::rows::{Block, RowPlan};
+use cortex_row_executor::{Options, Run, program};
+use cortex_shard_api::{
+    Datum, ShardError, ShardId,
+    client::{ProgramCall, ProgramOutcome, ProgramRequest, Row},
+    version::is_spoken_by_all,
+};
+use futures::future::try_join_all;
+
+use super::{
+    compiled::Program,
+    host::{InGateway, Stop, row_statement},
+};
+use crate::{read::query::reads_primary_only, session::Session};
+
+/// If a copy of a reference table lags longer, the gateway reads the primary copy.
+const COPY_WAIT: Duration = Duration::from_millis(10);
+
+pub(super) fn sends_programs(session: &Session, plan: &RowPlan) -> bool {
+    let is_remote = |shard: &ShardId| session.readers().get(*shard).is_ok_and(|it| it.is_remote());
+    plan.runs_in_shard
+        && plan.first_owner.as_ref().is_some_and(is_remote)
+        && is_spoken_by_all(ProgramRequest::SINCE)
+}
+
+/// Returns `None` if the gateway has to run the plan.
+pub(super) async fn run_in_shards(
+    session: &mut Session,
+    (plan, block, sent): (&RowPlan, &Block, &Program),
+    parameters: &[Datum],
+    options: Options,
+) -> Result<Option<Vec<Row>>, Stop> {
+    let encode = || program::encode(block, &plan.tables);
+    let Some(program) = sent.bytes.get_or_init(encode).as_ref().filter(|_| sent.backoff.is_due())
+    else {
+        return Ok(None);
+    };
+    let shards = match first_shards(session, plan, block, parameters).await {
+        Some(shards) if shards.len() == 1 || shards.len() > 1 && block.is_separable() => shards,
+        Some(_) => return Ok(None),
+        None => match only_shard(plan) {
+            Some(shard) => vec![shard],
+            None => return Ok(None),
+        },
+    };
+    let statement = row_statement(session, plan, parameters)?;
+    let mut answers = Vec::with_capacity(shards.len());
+    for shard in &shards {
+        let call = ProgramCall {
+            program: program.clone(),
+            registers: statement.registers.clone(),
+            parameters: parameters.to_vec(),
+            is_part: shards.len() > 1,
+            reads_copies: has_new_copies(session, plan, *shard).await,
+            is_forced: options.is_forced,
+        };
+        let (context, tables) = (statement.base.clone(), plan.tables.clone());
+        let client = session.readers().get(*shard)?;
+        answers.push(
+            async move { client.run_program(ProgramRequest { context, tables, call }).await },
+        );
+    }
+    let outcomes = try_join_all(answers).await.map_err(|error| match error {
+        ShardError::LimitExceeded { .. } => Stop::TooLarge,
+        error => PgError::from(error).into(),
+    })?;
+    let mut rows = Vec::new();
+    for outcome in outcomes {
+        match outcome {
+            ProgramOutcome::Rows(part) => rows.extend(part),
+            ProgramOutcome::TooLarge => return Err(Stop::TooLarge),
+            ProgramOutcome::Declined => {
+                sent.backoff.record(true);
+                return Ok(None);
+            }
+        }
+    }
+    sent.backoff.record(false);
+    Ok(Some(rows))
+}
+
+/// Returns the shards that the first step reads, if they are known without reading a row.
+pub(super) async fn first_shards(
+    session: &mut Session,
+    plan: &RowPlan,
+    block: &Block,
+    parameters: &[Datum],
+) -> Option<Vec<ShardId>> {
+    let statement = row_statement(session, plan, parameters).ok()?;
+    Run::new(&mut InGateway::new(session), statement, Options::default()).first_shards(block).await
+}
+
+/// True if the statement may read the plan's reference tables from the copies on a shard.
+async fn has_new_copies(session: &mut Session, plan: &RowPlan, shard: ShardId) -> bool {
+    if reads_primary_only(session) || session.read_base().any_replica {
+        return false;
+    }
+    let sources: BTreeSet<ShardId> =
+        plan.tables.iter().filter_map(|it| it.primary_copy()).collect();
+    for source in sources {
+        if session.gateway.copies.reach(source, shard, Some(COPY_WAIT)).await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Returns the shard that has all rows of all tables, if there is one.
+fn only_shard(plan: &RowPlan) -> Option<ShardId> {
+    let mut shards = plan.tables.iter().flat_map(|table| table.written_shards());
+    shards.next().filter(|first| shards.all(|shard| shard == *first))
+}

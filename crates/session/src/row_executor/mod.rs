@@ -1,0 +1,177 @@
+//! Runs statements on the row executor, and chooses which variant of a plan to try and where
+//! (docs/adr/0019).
+//!
+//! If an attempt reaches its work limit or a value error, nothing has been sent to the client, and
+//! DataFusion runs the statement instead.
+
+pub(crate) mod compiled;
+mod costed;
+pub(crate) mod explain;
+mod host;
+mod in_shards;
+
+use std::sync::{Arc, atomic::Ordering};
+
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::rows::RowPlan;
+use cortex_row_executor::{Halt, Options, Run, StepCounts};
+use cortex_shard_api::{Datum, client::Row, descriptor::Placement};
+
+pub(crate) use self::compiled::CostedPlans;
+use self::{
+    compiled::{Compiled, Costed, SNAPSHOT_RUNS},
+    costed::costed_plan,
+    host::{InGateway, Stop, row_statement},
+    in_shards::{run_in_shards, sends_programs},
+};
+use super::{
+    plans::plan::QueryPlan,
+    read::{locking::RECHECKS_MAX, partial::allows_partial_reads},
+    session::Session,
+    settings::RowExecutor,
+    write::RETRIES_MAX,
+};
+
+/// The plans that one execution tries.
+struct Attempts<'q> {
+    fixed: &'q Compiled,
+    costed: Option<Arc<Costed>>,
+}
+
+impl Attempts<'_> {
+    /// Returns the plan and the variant of an attempt, counted from 0.
+    fn get(&self, number: usize) -> Option<(&Compiled, usize)> {
+        match (&self.costed, number) {
+            (Some(costed), 0) => Some((&costed.compiled, 0)),
+            (Some(costed), _) => Some((self.fixed, *costed.fallbacks.get(number - 1)?)),
+            (None, _) => (number < self.fixed.backoffs.len()).then_some((self.fixed, number)),
+        }
+    }
+}
+
+/// The result of the variant that has answered a statement.
+struct Answer {
+    rows: Vec<Row>,
+    /// See `Attempts::get`.
+    attempt: usize,
+    counts: StepCounts,
+}
+
+/// Returns the plans that the row executor would try.
+fn row_attempts<'q>(
+    session: &Session,
+    query: &'q QueryPlan,
+    parameters: &[Datum],
+) -> Option<Attempts<'q>> {
+    let mode = session.settings.row_executor();
+    let fixed = query.rows.as_ref().filter(|_| mode != RowExecutor::Off)?;
+    let costed = costed_plan(session, query.costed.as_ref()?, &fixed.plan, parameters);
+    let first = costed.as_ref().map_or(fixed, |it| &it.compiled);
+    let is_tried = first.plan.is_promising || mode == RowExecutor::Always;
+    is_tried.then_some(Attempts { fixed, costed })
+}
+
+/// Returns the rows of a query, or `None` if DataFusion has to run it. The rows of an UPDATE or
+/// DELETE begin with the row key and the version.
+pub(crate) async fn try_rows(
+    session: &mut Session,
+    query: &QueryPlan,
+    parameters: &[Datum],
+) -> Result<Option<Vec<Row>>, PgError> {
+    let Some(attempts) = row_attempts(session, query, parameters) else { return Ok(None) };
+    if query.locks_rows() {
+        session.refuse_in_read_only("SELECT FOR UPDATE")?;
+        session.ensure_transaction();
+    }
+    // Boxed, so that the futures of all other statements stay small.
+    let answer = Box::pin(run_variants(session, &attempts, parameters, false)).await?;
+    if answer.is_some() {
+        session.gateway.counters.count_fast_statement();
+    }
+    Ok(answer.map(|answer| answer.rows))
+}
+
+async fn run_variants(
+    session: &mut Session,
+    attempts: &Attempts<'_>,
+    parameters: &[Datum],
+    explains: bool,
+) -> Result<Option<Answer>, PgError> {
+    for attempt in 0.. {
+        let Some((compiled, variant)) = attempts.get(attempt) else { break };
+        let plan = &compiled.plan;
+        let backoff = &compiled.backoffs[variant];
+        if !backoff.is_due() {
+            continue;
+        }
+        let result = run_variant(session, compiled, variant, parameters, explains).await;
+        backoff.record(matches!(result, Err(Stop::TooLarge)));
+        match result {
+            Ok((rows, counts)) => return Ok(Some(Answer { rows, attempt, counts })),
+            Err(Stop::TooLarge) => {}
+            Err(Stop::Failed(error)) if error.down.is_none() || !can_avoid_shard(session, plan) => {
+                return Err(*error);
+            }
+            Err(_) => break,
+        }
+    }
+    Ok(None)
+}
+
+/// True if DataFusion may answer although a shard that the plan needs is down: it can read
+/// another copy of a reference table, prune more ranges, or return a partial result.
+fn can_avoid_shard(session: &Session, plan: &RowPlan) -> bool {
+    allows_partial_reads(session)
+        || plan.tables.iter().any(|table| {
+            matches!(table.placement, Placement::Reference(_) | Placement::Range { .. })
+        })
+}
+
+/// Runs one variant until no row changes before it is locked.
+async fn run_variant(
+    session: &mut Session,
+    Compiled { plan, n_with_snapshots, programs, .. }: &Compiled,
+    variant: usize,
+    parameters: &[Datum],
+    explains: bool,
+) -> Result<(Vec<Row>, StepCounts), Stop> {
+    let block = &plan.variants[variant];
+    let mut options = Options {
+        opens_snapshots: n_with_snapshots.load(Ordering::Relaxed) > 0,
+        explains,
+        is_forced: session.settings.row_executor() == RowExecutor::Always,
+        ..Options::default()
+    };
+    if options.opens_snapshots && !explains && sends_programs(session, plan) {
+        let sent = run_in_shards(session, (plan, block, &programs[variant]), parameters, options);
+        if let Some(rows) = Box::pin(sent).await? {
+            return Ok((rows, StepCounts::new()));
+        }
+    }
+    let mut n_retries = 0;
+    while n_retries < RETRIES_MAX {
+        options.skips_changed = n_retries >= RECHECKS_MAX;
+        let statement = row_statement(session, plan, parameters)?;
+        let mut host = InGateway::new(session);
+        let mut run = Run::new(&mut host, statement, options);
+        let rows = run.rows(block, plan.has_effects).await;
+        // A plan that runs in a shard has no locks and no effects, so it can safely run again.
+        if options.opens_snapshots && plan.runs_in_shard && rows.is_ok() {
+            let n_left = n_with_snapshots.load(Ordering::Relaxed).saturating_sub(1);
+            let n_left = if run.has_revisited() { SNAPSHOT_RUNS } else { n_left };
+            n_with_snapshots.store(n_left, Ordering::Relaxed);
+        }
+        let counts = run.into_counts();
+        match rows {
+            Ok(rows) => return Ok((rows, counts)),
+            Err(Halt::NeedsSnapshots) => {
+                n_with_snapshots.store(SNAPSHOT_RUNS, Ordering::Relaxed);
+                options.opens_snapshots = true;
+            }
+            Err(Halt::Changed) => n_retries += 1,
+            Err(halt) => return Err(host.stop(halt)),
+        }
+    }
+    let message = "could not serialize access due to concurrent update";
+    Err(PgError::new(SqlState::SERIALIZATION_FAILURE, message).into())
+}

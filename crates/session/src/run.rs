@@ -1,0 +1,784 @@
+//! The life cycle of a statement, from its SQL string to its result. Read from top to bottom.
+//!
+//! The wire layer (`cortex_wire::connection`) calls the session in this order:
+//!
+//! 1. `parse` turns the SQL string into statements (`parse::parse`). Recent strings are cached
+//!    (`plans::statement_cache`).
+//! 2. `prepare` resolves names and types, and produces a plan with its result columns
+//!    (`plans::prepare::prepare_now`).
+//! 3. `execute` runs the plan (`Session::run`):
+//!    - A plan for an older catalog is rebound (`plans::prepare::refreshed`).
+//!    - Outside a transaction block, a statement that is one of several begins an implicit
+//!      transaction.
+//!    - `dispatch` selects the module: `read` and `row_executor` for queries, `write` for writes,
+//!      `ddl` for schema changes, and `utility` for the rest.
+//!    - After a concurrent schema change, the statement is rebound and retried
+//!      (`Session::run_again`). During a leader change, it waits for the new leader
+//!      (`retry::election`).
+//!    - A single statement commits (`transaction::commit`).
+//! 4. The wire layer encodes the rows while the shards are still sending (`cortex_session_api::encode`).
+//! 5. `sync` ends the implicit transaction. After an error, `failed` runs first and rolls it back.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use cortex_cluster::{catalog::hold::run_holding, clock::now_micros};
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::catalog::{Catalog, is_restore_path};
+use cortex_session_api::{
+    names::{Names, PortalState},
+    parse,
+    parse::{Ast, FetchDirection, Parsed, TransactionStatement},
+    statement::{
+        CommitShield, Execution, LogSettings, Notice, ParsedStatement, Prepared, SqlSession,
+        TransactionStatus,
+    },
+};
+use cortex_shard_api::{Datum, Oid, SqlType, notifications::Notification, value::ValueSettings};
+use futures::future::BoxFuture;
+
+use super::{
+    administration::run_administration,
+    command::run_command,
+    ddl::{
+        index_build::await_index,
+        keyspaces::{ensure_default_keyspace, run_use},
+        online_index::remove_unfinished_index,
+        run_schema_changes,
+    },
+    notifications::poll_delivery,
+    plans::{
+        explain::run_explain,
+        plan::{Plan, PreparedPlan},
+        prepare::{is_current, prepare_now, refreshed},
+        prepared::executed,
+        query_cache::repeated_query,
+        statement_cache::PlanCacheKey,
+    },
+    read::{
+        cursor::{check_new_cursor, fetch, missing, open_cursor, opened, startable},
+        fast::{run_fast_row, run_fast_select},
+        fast_search::run_fast_search,
+        query::run_select,
+        readers::choose_readers,
+    },
+    retry::{
+        conflict::{is_conflict, run_after_conflict},
+        election::{Rerun, awaited_leader, run_when_led, take_back},
+        schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
+    },
+    routines,
+    session::{Session, privileges::hide_values},
+    settings::PlanCache,
+    transaction::{
+        Block,
+        snapshots::{schema_changed, take_snapshots},
+        standbys::await_followers,
+    },
+    utility::run_utility,
+    write::{
+        parts::run_parts,
+        run_write,
+        table_lock::{await_tables, share_read_tables},
+    },
+};
+use crate::catalog::CatalogTransaction;
+
+impl SqlSession for Session {
+    fn parse(&mut self, sql: &str) -> Result<Vec<ParsedStatement>, PgError> {
+        let ground = self.ground();
+        if let Some(known) = self.recent.parsed(sql, ground) {
+            return Ok(vec![known]);
+        }
+        let parsed = cortex_limits::guard(|| parse::parse(sql, self.settings.language()))?
+            .or_else(|error| {
+                let is_restore = is_restore_path(self.settings.search_path());
+                let view = is_restore.then(|| parse::parse_dumped_view(sql)).flatten();
+                view.map(|view| vec![view]).ok_or(error)
+            })?;
+        let statements: Vec<ParsedStatement> = parsed
+            .into_iter()
+            .map(|it| ParsedStatement { sql: it.sql.clone(), offset: it.offset, ast: Arc::new(it) })
+            .collect();
+        self.recorder.parents.add_parsed(sql, statements.iter().map(|it| &it.sql));
+        if let [one] = &statements[..]
+            && self.settings.plan_cache() != PlanCache::Off
+        {
+            self.recent.keep(sql, one);
+        }
+        Ok(statements)
+    }
+
+    fn prepare<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
+        &'a mut self,
+        statement: &'b ParsedStatement,
+        parameter_oids: &'c [u32],
+    ) -> BoxFuture<'f, Result<Arc<Prepared>, PgError>>
+    where
+        Self: 'f,
+    {
+        self.prepare_boxed(statement, parameter_oids)
+    }
+
+    fn execute<'a: 'f, 'b: 'f, 'f>(
+        &'a mut self,
+        prepared: &'b Arc<Prepared>,
+        parameters: Vec<Datum>,
+        autocommit: bool,
+    ) -> BoxFuture<'f, Result<Execution, PgError>>
+    where
+        Self: 'f,
+    {
+        self.execute_boxed(prepared, parameters, autocommit)
+    }
+
+    fn completed(&mut self, prepared: &Prepared, rows: u64) {
+        self.reclaim();
+        if let Ok(plan) = PreparedPlan::of(prepared) {
+            self.recorder.complete(plan, rows, self.transaction.is_some());
+        }
+    }
+
+    fn count_error(&mut self, error: &PgError) {
+        self.reclaim();
+        self.recorder.fail(error, self.transaction.is_some());
+    }
+
+    fn repeated(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
+        repeated_query(self, sql).inspect(|_| self.recorder.parents.add_unparsed(sql))
+    }
+
+    fn query_memory(&self) -> usize {
+        self.settings.query_memory()
+    }
+
+    fn log_settings(&self) -> LogSettings {
+        self.settings.log()
+    }
+
+    fn finish_copy<'a: 'f, 'f>(&'a mut self, n_rows: u64) -> BoxFuture<'f, Result<u64, PgError>>
+    where
+        Self: 'f,
+    {
+        self.finish_copy_boxed(n_rows)
+    }
+
+    fn begin_implicit_block(&mut self) {
+        self.is_implicit_block = true;
+    }
+
+    fn sync<'a: 'f, 'f>(&'a mut self) -> BoxFuture<'f, Result<(), PgError>>
+    where
+        Self: 'f,
+    {
+        self.sync_boxed()
+    }
+
+    fn failed<'a: 'f, 'f>(&'a mut self) -> BoxFuture<'f, ()>
+    where
+        Self: 'f,
+    {
+        self.failed_boxed()
+    }
+
+    fn close<'a: 'f, 'f>(&'a mut self) -> BoxFuture<'f, ()>
+    where
+        Self: 'f,
+    {
+        self.close_boxed()
+    }
+
+    fn transaction_status(&self) -> TransactionStatus {
+        match &self.transaction {
+            Some(transaction) if transaction.block == Block::Implicit => TransactionStatus::Idle,
+            Some(transaction) if transaction.failed => TransactionStatus::Failed,
+            Some(_) => TransactionStatus::InTransaction,
+            None => TransactionStatus::Idle,
+        }
+    }
+
+    fn value_settings(&self) -> ValueSettings {
+        let now = self.transaction_micros();
+        let enums = self.enum_types();
+        ValueSettings {
+            now_micros: now,
+            enums,
+            row_types: Some(self.catalog()),
+            ..self.settings.value_settings().clone()
+        }
+    }
+
+    fn object_name(&self, ty: SqlType, oid: u32) -> Option<String> {
+        self.functions.object_name(ty, oid)
+    }
+
+    fn object_oid(&self, ty: SqlType, name: &str) -> Result<u32, PgError> {
+        self.functions.object_oid(ty, name)
+    }
+
+    fn shield(&self) -> Arc<CommitShield> {
+        self.shield.clone()
+    }
+
+    fn names(&self) -> Arc<Names> {
+        self.functions.names.clone()
+    }
+
+    fn statement_timeout(&self) -> Option<Duration> {
+        self.settings.statement_timeout()
+    }
+
+    fn idle_limit(&self) -> Option<(Duration, PgError)> {
+        let (limit, code, what) = match self.transaction_status() {
+            TransactionStatus::Idle => {
+                (self.settings.idle_timeout()?, SqlState::IDLE_SESSION_TIMEOUT, "idle-session")
+            }
+            TransactionStatus::InTransaction | TransactionStatus::Failed => (
+                self.settings.idle_transaction_timeout()?,
+                SqlState::IDLE_IN_TRANSACTION_SESSION_TIMEOUT,
+                "idle-in-transaction",
+            ),
+        };
+        Some((limit, PgError::fatal(code, format!("terminating connection due to {what} timeout"))))
+    }
+
+    fn poll_notifications(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Vec<Arc<Notification>>, PgError>> {
+        poll_delivery(self, cx)
+    }
+
+    fn take_notices(&mut self) -> Vec<Notice> {
+        self.collect_notices()
+    }
+
+    fn take_parameter_changes(&mut self) -> Vec<(String, String)> {
+        self.settings.take_changes()
+    }
+}
+
+// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
+impl Session {
+    fn prepare_boxed<'a>(
+        &'a mut self,
+        statement: &'a ParsedStatement,
+        parameter_oids: &'a [u32],
+    ) -> BoxFuture<'a, Result<Arc<Prepared>, PgError>> {
+        Box::pin(async move {
+            let Some(parsed) = statement.ast.downcast_ref::<Parsed>() else {
+                return Err(PgError::internal("unexpected type of parse result"));
+            };
+            self.check_not_failed(&parsed.ast)?;
+            self.see_published()?;
+            if let Some(prepared) = self.recent.bound(statement, parameter_oids)
+                && is_current(self, PreparedPlan::of(prepared)?)
+            {
+                self.gateway.counters.count_reused_plan();
+                return Ok(prepared.clone());
+            }
+            let types = parameter_types(parameter_oids, &self.shared_catalog())?;
+            let version = self.gateway.store.version();
+            let catalog = self.catalog();
+            let rows = parameter_oids
+                .iter()
+                .enumerate()
+                .filter_map(|(at, oid)| Some((at, catalog.row_type_by_oid(*oid)?)))
+                .collect();
+            let prepare_now = |session: &Session, parsed, types| {
+                super::plans::prepare::with_row_parameters(session, &rows, || {
+                    prepare_now(session, parsed, types)
+                })
+            };
+            let mut prepared = prepare_now(self, parsed, types.clone());
+            if prepared.as_ref().is_err_and(names_unknown_object)
+                && self.gateway.store.reload_after(version).await
+            {
+                self.see_published()?;
+                prepared = prepare_now(self, parsed, types.clone());
+            }
+            // Only a statement that misses a table, or resolves it later, can need the default keyspace
+            // to be created.
+            let may_want = match &prepared {
+                Ok(_) => matches!(
+                    *parsed.ast,
+                    Ast::Prepare { .. } | Ast::DeclareCursor { .. } | Ast::Copy(_) | Ast::Ddl(_)
+                ),
+                Err(error) => error.code == SqlState::UNDEFINED_TABLE,
+            };
+            if may_want && Box::pin(ensure_default_keyspace(self, parsed)).await? {
+                prepared = prepare_now(self, parsed, types);
+            }
+            let prepared = Arc::new(prepared?);
+            self.recent.keep_bound(statement, parameter_oids, &prepared);
+            Ok(prepared)
+        })
+    }
+
+    fn execute_boxed<'a>(
+        &'a mut self,
+        prepared: &'a Arc<Prepared>,
+        parameters: Vec<Datum>,
+        autocommit: bool,
+    ) -> BoxFuture<'a, Result<Execution, PgError>> {
+        Box::pin(async move {
+            self.reclaim();
+            self.recorder.begin(PreparedPlan::of(prepared)?, &self.settings);
+            let execution = self
+                .run(prepared, parameters, autocommit)
+                .await
+                .map_err(|it| self.hide_values(it))?;
+            await_followers(self).await?;
+            Ok(execution)
+        })
+    }
+
+    fn finish_copy_boxed(&mut self, n_rows: u64) -> BoxFuture<'_, Result<u64, PgError>> {
+        Box::pin(async move {
+            self.reclaim();
+            match self.routines.copy.take() {
+                Some(copy) => Box::pin(copy.finish(self)).await.map_err(|it| self.hide_values(it)),
+                None => Ok(n_rows),
+            }
+        })
+    }
+
+    fn sync_boxed(&mut self) -> BoxFuture<'_, Result<(), PgError>> {
+        Box::pin(async move {
+            self.reclaim();
+            self.finish_copy(0).await?;
+            self.is_implicit_block = false;
+            self.take_setting_changes()?;
+            // A query has called `pg_notify`.
+            if !self.functions.outbox.is_empty() {
+                self.ensure_transaction();
+            }
+            let implicit = self.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
+            let mut result = if implicit {
+                self.commit().await.map_err(|it| self.hide_values(it))
+            } else {
+                Ok(())
+            };
+            if result.is_ok() {
+                result = await_followers(self).await;
+            }
+            if self.transaction.is_none() {
+                // A read-only statement has no transaction, but may have taken transaction-level locks.
+                self.advisory().end_transaction().await;
+            }
+            if result.is_ok() {
+                self.recorder.end_request();
+            }
+            let state = match self.transaction_status() {
+                TransactionStatus::Idle => "idle",
+                TransactionStatus::InTransaction => "idle in transaction",
+                TransactionStatus::Failed => "idle in transaction (aborted)",
+            };
+            let now = now_micros();
+            self.show(|activity| (activity.state, activity.state_changed_micros) = (state, now));
+            result
+        })
+    }
+
+    fn failed_boxed(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.reclaim();
+            routines::abandon(self);
+            self.note_changed_shards();
+            // The error also undoes the statement's calls of `set_config`.
+            if !self.functions.take_changes().is_empty() {
+                self.sync_settings();
+            }
+            if self.in_block() {
+                self.fail_block().await;
+            } else {
+                self.rollback().await;
+                Box::pin(remove_unfinished_index(self)).await;
+            }
+        })
+    }
+
+    fn close_boxed(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.reclaim();
+            self.rollback().await;
+            self.subscription = None;
+            Box::pin(remove_unfinished_index(self)).await;
+            self.advisory().close().await;
+        })
+    }
+}
+
+/// Returns true if a schema change on another gateway could resolve this error.
+fn names_unknown_object(error: &PgError) -> bool {
+    use SqlState as Code;
+    [
+        Code::UNDEFINED_TABLE,
+        Code::UNDEFINED_COLUMN,
+        Code::UNDEFINED_OBJECT,
+        Code::UNDEFINED_FUNCTION,
+    ]
+    .contains(&error.code)
+}
+
+/// Resolves the parameter types that the client specified. `None` is inferred from context.
+fn parameter_types(oids: &[u32], catalog: &Catalog) -> Result<Vec<Option<SqlType>>, PgError> {
+    let known = |oid: &u32| match *oid {
+        // Unspecified, or `unknown`.
+        0 | 705 => Ok(None),
+        // The statement converts the text of a row.
+        oid if catalog.row_type_by_oid(oid).is_some() => Ok(None),
+        oid => catalog.sql_type(oid).map(Some).ok_or_else(|| {
+            PgError::new(SqlState::UNDEFINED_OBJECT, format!("type with OID {oid} does not exist"))
+        }),
+    };
+    oids.iter().map(known).collect()
+}
+
+impl Session {
+    /// Returns the current settings and catalog versions, which key the statement cache.
+    pub(crate) fn ground(&self) -> PlanCacheKey {
+        PlanCacheKey {
+            settings_version: self.settings.version(),
+            catalog_version: self.shared_catalog().version,
+        }
+    }
+
+    /// Runs a statement in its transaction, and retries it if a shard briefly had no leader.
+    async fn run(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        parameters: Vec<Datum>,
+        autocommit: bool,
+    ) -> Result<Execution, PgError> {
+        let parameters: Arc<[Datum]> = parameters.into();
+        let is_first = self.transaction.as_ref().is_none_or(|it| it.touched().is_empty());
+        let is_alone = self.transaction.is_none();
+        let version = self.gateway.store.version();
+        match self.run_once(prepared, parameters.clone(), autocommit).await {
+            // Names in strings, as in `nextval('s')`, are looked up only now.
+            Err(error)
+                if is_first
+                    && names_unknown_object(&error)
+                    && PreparedPlan::of(prepared)?.plan.can_run_again() =>
+            {
+                let run = Rerun { prepared, parameters, autocommit, is_alone };
+                Box::pin(self.run_after_reload(run, version, error)).await
+            }
+            Err(error)
+                if is_first
+                    && awaited_leader(&self.gateway, &error).is_some()
+                    && PreparedPlan::of(prepared)?.plan.can_run_again() =>
+            {
+                let run = Rerun { prepared, parameters, autocommit, is_alone };
+                Box::pin(run_when_led(self, run, error)).await
+            }
+            Err(error)
+                if is_alone
+                    && autocommit
+                    && is_conflict(self, &error)
+                    && PreparedPlan::of(prepared)?.plan.can_run_again() =>
+            {
+                let run = Rerun { prepared, parameters, autocommit, is_alone };
+                Box::pin(run_after_conflict(self, run, error)).await
+            }
+            done => done,
+        }
+    }
+
+    /// Runs a statement again if this gateway has missed a schema change since `version`.
+    async fn run_after_reload(
+        &mut self,
+        run: Rerun<'_>,
+        version: u64,
+        error: PgError,
+    ) -> Result<Execution, PgError> {
+        if !self.gateway.store.reload_after(version).await || !take_back(self, run.is_alone).await {
+            return Err(error);
+        }
+        self.run_once(run.prepared, run.parameters, run.autocommit).await
+    }
+
+    pub(crate) async fn run_once(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        parameters: Arc<[Datum]>,
+        autocommit: bool,
+    ) -> Result<Execution, PgError> {
+        // Apply the previous statement's `set_config` calls and other sessions' schema changes
+        // first. Both affect whether the plan is still valid.
+        self.take_setting_changes()?;
+        self.see_promotion();
+        let unrefreshed = PreparedPlan::of(prepared)?;
+        self.check_not_failed(&unrefreshed.parsed.ast)?;
+        self.see_published()?;
+        self.enter_implicit_transaction(unrefreshed, autocommit).await?;
+        take_snapshots(self, &unrefreshed.parsed.ast).await?;
+        self.look_at_catalog();
+        let prepared = refreshed(self, prepared)?;
+        let plan = PreparedPlan::of(&prepared)?;
+        let open = self.transaction.as_ref();
+        let has_written = open.is_some_and(|transaction| !transaction.touched().is_empty());
+        self.advisory().begin_statement(open.map_or(0, |it| it.mark), has_written)?;
+        check_parameters(&prepared, &parameters)?;
+        self.begin_statement(&plan.parsed.sql);
+        share_read_tables(self, plan);
+        choose_readers(self, &plan.plan, &plan.parsed.ast).await;
+        let execution = self.dispatch(&prepared, plan, parameters, autocommit).await?;
+        let transaction = self.transaction.as_mut();
+        if let Some(transaction) = transaction.filter(|it| it.block == Block::Implicit)
+            && autocommit
+        {
+            let created_index = transaction.created_index.take();
+            self.commit().await?;
+            if let Some(index) = created_index {
+                await_index(self, index).await;
+            }
+        }
+        Ok(execution)
+    }
+
+    /// Outside of a block, the statements up to Sync are one transaction.
+    async fn enter_implicit_transaction(
+        &mut self,
+        plan: &PreparedPlan,
+        autocommit: bool,
+    ) -> Result<(), PgError> {
+        let changes_cluster = matches!(&*plan.plan, Plan::Administration(call)
+            if !call.function.in_block && !call.function.reads_only);
+        match &self.transaction {
+            None if !autocommit && plan.wants_transaction() => self.begin(Block::Implicit),
+            None if plan.access.code.calls => self.begin(Block::Implicit),
+            // A write reads a transaction's snapshot, even if it is the only statement.
+            None if self.settings.modes().keeps_snapshot() && plan.writes_rows() => {
+                self.begin(Block::Implicit)
+            }
+            // These functions refuse to run in a transaction, but SET may precede them.
+            Some(open) if changes_cluster && open.block == Block::Implicit && !open.has_read => {
+                self.commit().await?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn hide_values(&self, error: PgError) -> PgError {
+        hide_values(error, &self.catalog(), self.settings.current_role())
+    }
+
+    /// Lets a standby's session accept writes after promotion.
+    fn see_promotion(&mut self) {
+        if self.settings.is_standby() && !self.gateway.store.cluster().is_standby() {
+            self.settings.end_standby();
+            self.sync_settings();
+        }
+    }
+
+    /// Merges published schema changes into the transaction's own catalog, if it has one.
+    pub(crate) fn see_published(&mut self) -> Result<(), PgError> {
+        self.ddl.as_mut().map_or(Ok(()), CatalogTransaction::see_published)
+    }
+
+    /// Fails with 25P02 in a failed transaction, unless the statement ends it.
+    fn check_not_failed(&self, ast: &Ast) -> Result<(), PgError> {
+        let ends_transaction = matches!(
+            ast,
+            Ast::Transaction(
+                TransactionStatement::Commit { .. }
+                    | TransactionStatement::Rollback { .. }
+                    | TransactionStatement::RollbackTo(_)
+            )
+        );
+        let has_failed = self.transaction.as_ref().is_some_and(|transaction| transaction.failed);
+        if !has_failed || ends_transaction {
+            return Ok(());
+        }
+        Err(PgError::new(
+            SqlState::IN_FAILED_SQL_TRANSACTION,
+            "current transaction is aborted, commands ignored until end of transaction block",
+        ))
+    }
+
+    /// Runs a bound statement, and retries it after a concurrent schema change.
+    pub(crate) fn dispatch<'a>(
+        &'a mut self,
+        prepared: &'a Arc<Prepared>,
+        plan: &'a PreparedPlan,
+        parameters: Arc<[Datum]>,
+        autocommit: bool,
+    ) -> BoxFuture<'a, Result<Execution, PgError>> {
+        // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
+        Box::pin(async move {
+            match self.dispatch_once(prepared, plan, parameters.clone(), autocommit).await {
+                Err(error) if error.is_stale && self.snapshot().is_some() => Err(schema_changed()),
+                Err(error) if error.is_stale && plan.plan.can_run_again() => {
+                    Box::pin(self.run_again(prepared, parameters, autocommit, error)).await
+                }
+                done => done,
+            }
+        })
+    }
+
+    /// Runs a bound statement by its kind. Large futures are boxed: each statement copies this one.
+    async fn dispatch_once(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        plan: &PreparedPlan,
+        parameters: Arc<[Datum]>,
+        autocommit: bool,
+    ) -> Result<Execution, PgError> {
+        plan.access.check(self)?;
+        self.routines.code = plan.access.code;
+        let running = match (&*plan.plan, &*plan.parsed.ast) {
+            (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,
+            (own, _) => own,
+        };
+        let result = if plan.access.command.is_some() {
+            let statement = (running, &plan.access);
+            run_command(
+                self,
+                statement,
+                parameters.clone(),
+                Box::new(move |session, _| {
+                    Box::pin(session.run_plan(prepared, plan, parameters.clone(), false))
+                }),
+            )
+            .await
+        } else {
+            self.run_plan(prepared, plan, parameters, autocommit).await
+        };
+        result.map_err(|error| {
+            let cause = self.functions.shard_error.lock().take();
+            cause.filter(|it| it.message == error.message).unwrap_or(error)
+        })
+    }
+
+    async fn run_plan(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        plan: &PreparedPlan,
+        parameters: Arc<[Datum]>,
+        autocommit: bool,
+    ) -> Result<Execution, PgError> {
+        let types = &plan.parameters;
+        match &*plan.plan {
+            Plan::Call(call) => routines::run_call(self, call, &parameters).await,
+            Plan::FastRow(fast) if plan.access.code.calls => {
+                Box::pin(super::read::fast::run_calling_row(self, fast, &parameters)).await
+            }
+            Plan::FastRow(fast) => run_fast_row(self, fast, &parameters),
+            Plan::FastSelect(fast) => run_fast_select(self, fast, &parameters).await,
+            Plan::FastSearch(search) => {
+                Box::pin(run_fast_search(self, search, types, &parameters)).await
+            }
+            Plan::Query(query) => run_select(self, query, types, &parameters).await,
+            Plan::Write(write) => {
+                Box::pin(run_write(self, write, types, parameters, autocommit)).await
+            }
+            Plan::Parts(parts) => run_parts(self, parts, types, parameters).await,
+            Plan::Ddl(commands) => Box::pin(run_schema_changes(self, commands, &plan.parsed)).await,
+            Plan::Use(keyspace) => run_use(self, keyspace),
+            Plan::Administration(call) => {
+                Box::pin(run_administration(self, call, types, &parameters)).await
+            }
+            Plan::Explain(inner) => {
+                Box::pin(run_explain(self, &plan.parsed.ast, inner, parameters)).await
+            }
+            Plan::Declare(query) => {
+                self.run_declare(&plan.parsed, query, parameters, autocommit).await
+            }
+            Plan::Utility => match &*plan.parsed.ast {
+                Ast::Execute { name, arguments } => {
+                    let (prepared, values) = Box::pin(executed(self, name, arguments)).await?;
+                    // A function among the arguments has begun a transaction.
+                    let autocommit = autocommit && self.transaction.is_none();
+                    Box::pin(self.run(&prepared, values, autocommit)).await
+                }
+                Ast::Fetch { cursor, direction, discard } => {
+                    self.run_fetch(cursor, *direction, *discard).await
+                }
+                _ => Box::pin(run_utility(self, prepared, &plan.parsed, autocommit)).await,
+            },
+        }
+    }
+
+    /// Rebinds and reruns a statement while the schema keeps changing. A stale attempt has no
+    /// effects.
+    async fn run_again(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        parameters: Arc<[Datum]>,
+        autocommit: bool,
+        mut error: PgError,
+    ) -> Result<Execution, PgError> {
+        let plan = PreparedPlan::of(prepared)?;
+        let mut tables: Vec<Oid> = tables_to_await(self, &plan.plan);
+        let mut attempts = Attempts::new(plan.catalog_version, tables_of(self, &plan.plan));
+        for _ in 0..RERUNS_MAX {
+            await_tables(self, &tables).await?;
+            let held = next_attempt(self, &mut attempts).await?;
+            self.look_at_catalog();
+            self.command.renew_snapshot();
+            let fresh = refreshed(self, prepared)?;
+            let plan = PreparedPlan::of(&fresh)?;
+            tables = tables_to_await(self, &plan.plan);
+            attempts.tables = tables_of(self, &plan.plan);
+            let run = self.dispatch_once(&fresh, plan, parameters.clone(), autocommit);
+            match run_holding(held, attempts.hold_limit(), run).await {
+                Err(again) if again.is_stale => error = again,
+                done => return done,
+            }
+        }
+        Err(error)
+    }
+
+    /// DECLARE: runs the cursor's query. Its rows are computed when they are fetched.
+    async fn run_declare(
+        &mut self,
+        declare: &Parsed,
+        query: &Arc<Prepared>,
+        parameters: Arc<[Datum]>,
+        autocommit: bool,
+    ) -> Result<Execution, PgError> {
+        check_new_cursor(self, declare, autocommit)?;
+        let plan = PreparedPlan::of(query)?;
+        let execution = self.dispatch(query, plan, parameters, false).await?;
+        open_cursor(self, declare, query, execution).await
+    }
+
+    /// Runs FETCH, or MOVE if the rows are not needed. Executes a protocol portal first if it has
+    /// not run yet.
+    pub(crate) async fn run_fetch(
+        &mut self,
+        name: &str,
+        direction: FetchDirection,
+        discard: bool,
+    ) -> Result<Execution, PgError> {
+        let mut portal = self.names().portal_to_run(name).ok_or_else(|| missing(name))?;
+        if let PortalState::Bound(parameters) = &mut portal.state {
+            let parameters = std::mem::take(parameters);
+            let prepared = startable(name, portal.prepared.clone())?;
+            let execution = Box::pin(self.run(&prepared, parameters, false)).await?;
+            portal.state = PortalState::Open(opened(name, execution)?);
+        }
+        fetch(self, name, portal, direction, discard).await
+    }
+}
+
+/// Fails with 08P01 if the number of parameters is wrong.
+fn check_parameters(prepared: &Prepared, given: &[Datum]) -> Result<(), PgError> {
+    let wanted = prepared.parameters.len();
+    if given.len() == wanted {
+        return Ok(());
+    }
+    Err(PgError::new(
+        SqlState::PROTOCOL_VIOLATION,
+        format!(
+            "bind message supplies {} parameters, but prepared statement requires {wanted}",
+            given.len(),
+        ),
+    ))
+}

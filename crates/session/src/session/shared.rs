@@ -1,0 +1,164 @@
+//! State that all sessions of a gateway share.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use cortex_cluster::{
+    Shards,
+    advisory_client::AdvisoryLocks,
+    catalog::CatalogStore,
+    clock::now_micros,
+    followers::Followers,
+    moves::{Moves, driver::Timing},
+};
+use cortex_planner::catalog::Catalog;
+use cortex_session_api::statement::Connections;
+use cortex_shard_api::{Oid, TxnId, ValueError, ValueErrorKind};
+use cortex_system_catalog::{
+    monitoring::{Monitoring, activity::Activities},
+    statistics::StatisticsCache,
+};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use crate::{
+    catalog::MadeRows, notifications::hub::Hub, plans::counters::Counters, read::copies::Copies,
+    transaction::exported::Exported,
+};
+
+/// Returns the error for a statement that needs a newer version than `Gateway::supports`.
+pub(crate) fn needs_upgrade(statement: &str) -> ValueError {
+    let message = format!("cannot run {statement} until the whole cluster is upgraded");
+    ValueError::new(ValueErrorKind::NotInPrerequisiteState, message)
+        .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release.")
+}
+
+/// The gateway as its sessions see it.
+#[derive(Debug)]
+pub struct Gateway {
+    pub(crate) shards: Shards,
+    pub(crate) followers: Followers,
+    pub store: Arc<CatalogStore>,
+    pub(crate) activities: Arc<Activities>,
+    pub(crate) copies: Arc<Copies>,
+    pub(crate) moves: Arc<Moves>,
+    pub(crate) advisory: Arc<AdvisoryLocks>,
+    /// The runtime for analytic queries, so that a long query does not block connections.
+    pub(crate) queries: Handle,
+    pub(crate) statistics: Arc<StatisticsCache>,
+    pub counters: Arc<Counters>,
+    /// When the process began to serve, in microseconds since 1970-01-01 UTC.
+    pub(crate) started_micros: i64,
+    pub monitoring: Arc<Monitoring>,
+    next_txn: AtomicU64,
+    /// Cached rows of system relations for the published catalog version, by database.
+    made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
+    /// The snapshots that transactions have exported.
+    pub(crate) snapshots: Exported,
+    pub(crate) listeners: Arc<Hub>,
+    /// A catalog version, and the next transaction ID at the time of the first request for it.
+    catalog_txn: Mutex<(u64, TxnId)>,
+}
+
+impl Gateway {
+    pub fn new(store: Arc<CatalogStore>, queries: Handle) -> Gateway {
+        Gateway::with_timing(store, queries, Timing::default())
+    }
+
+    /// Creates a gateway with custom timing for shard moves.
+    pub fn with_timing(store: Arc<CatalogStore>, queries: Handle, timing: Timing) -> Gateway {
+        let cluster = store.cluster();
+        let catalog = store.current();
+        let outdated = catalog.outdated_indexes();
+        let names: Vec<&str> = outdated
+            .map(|(table, position)| table.descriptor.indexes[position].name.as_str())
+            .collect();
+        if !names.is_empty() {
+            tracing::warn!(
+                indexes = names.join(", "),
+                "indexes use functions whose behavior has changed and are ignored until REINDEX"
+            );
+        }
+        let activities = Arc::<Activities>::default();
+        Gateway {
+            monitoring: Arc::new(Monitoring::new(store.clone(), activities.clone())),
+            moves: Moves::start(store.clone(), timing),
+            copies: Arc::new(Copies::new(store.clone())),
+            advisory: store.advisory().clone(),
+            shards: cluster.shards.clone(),
+            listeners: Arc::new(Hub::new(cluster.shards.clone())),
+            followers: Followers::default(),
+            statistics: StatisticsCache::new(cluster.shards.clone()),
+            // These IDs are unique across gateways and restarts.
+            next_txn: AtomicU64::new(cluster.first_txn()),
+            store,
+            activities,
+            queries,
+            counters: Arc::default(),
+            made: Mutex::default(),
+            snapshots: Exported::default(),
+            catalog_txn: Mutex::default(),
+            started_micros: now_micros(),
+        }
+    }
+
+    /// Registers the connections of the server. A gateway has only one server.
+    pub(crate) fn attach(&self, connections: Arc<dyn Connections>) {
+        let _ = self.monitoring.connections.set(connections);
+    }
+
+    /// Returns the server's connections, or `None` if no server is attached.
+    pub(crate) fn connections(&self) -> Option<&Arc<dyn Connections>> {
+        self.monitoring.connections.get()
+    }
+
+    /// Returns the cached system relation rows of a catalog version. A transaction's own version
+    /// has the same number as the published one, so it gets separate rows.
+    pub(crate) fn made_rows(&self, catalog: &Arc<Catalog>) -> Arc<MadeRows> {
+        let database = catalog.current_database();
+        if !Arc::ptr_eq(catalog, &self.catalog_of(database)) {
+            return Arc::default();
+        }
+        let mut made = self.made.lock();
+        if made.0 != catalog.version {
+            *made = (catalog.version, BTreeMap::new());
+        }
+        made.1.entry(database).or_default().clone()
+    }
+
+    /// Returns a transaction ID that grows with each catalog version. It is at least as high as any
+    /// ID that was assigned while the previous version was current.
+    pub(crate) fn catalog_txn(&self) -> TxnId {
+        let version = self.store.version();
+        let mut known = self.catalog_txn.lock();
+        if known.0 != version {
+            *known = (version, TxnId(self.next_txn.load(Ordering::Relaxed)));
+        }
+        known.1
+    }
+
+    /// True if every process of the cluster supports this protocol version.
+    pub(crate) fn supports(&self, version: u32) -> bool {
+        let oldest = self.store.cluster().members().version;
+        // A single process has no members.
+        oldest == 0 || oldest >= version
+    }
+
+    pub(crate) fn next_txn(&self) -> TxnId {
+        TxnId(self.next_txn.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        self.store.current()
+    }
+
+    /// Returns the catalog as the sessions of one database see it.
+    pub(crate) fn catalog_of(&self, database: Oid) -> Arc<Catalog> {
+        self.store.seen_from(database, self.store.current())
+    }
+}

@@ -1,0 +1,235 @@
+//! Begins, commits and rolls back a session's transaction.
+//!
+//! `block` runs the SQL statements. The parent module determines the outcome of a multi-shard
+//! commit.
+
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{ShardId, client::RequestContext};
+
+use super::{Block, Transaction, constraints::check_deferred};
+use crate::{
+    catalog::CatalogTransaction, notifications::Committing, read::cursor::hold_cursors,
+    session::Session,
+};
+
+impl Session {
+    pub(crate) fn begin(&mut self, block: Block) {
+        self.scope().begin(block);
+    }
+
+    /// The open transaction; begins an implicit one if there is none.
+    pub(crate) fn ensure_transaction(&mut self) -> &mut Transaction {
+        self.scope().into_transaction()
+    }
+
+    /// Commits the transaction.
+    ///
+    /// Steps that can reject the commit run first: deferred constraints, materializing cursors WITH
+    /// HOLD, the gateway's lease on its advisory locks, and fences on the shards of changed tables.
+    /// Then each shard commits independently. The catalog commits last, which is the commit point
+    /// of schema changes.
+    pub(crate) async fn commit(&mut self) -> Result<(), PgError> {
+        let holdable = self.names().holdable();
+        if let Some(transaction) = &mut self.transaction
+            && !transaction.failed
+            && !(transaction.put_off.is_empty()
+                && transaction.triggers.is_empty()
+                && holdable.is_empty())
+        {
+            // A COMMIT that is cancelled meanwhile ends the transaction, too.
+            transaction.block = Block::Implicit;
+            if let Err(error) = Box::pin(self.finish_statements(&holdable)).await {
+                self.rollback().await;
+                return Err(error);
+            }
+        }
+        let Some(mut transaction) = self.transaction.take() else { return Ok(()) };
+        self.names().close_unheld();
+        if transaction.failed {
+            self.abandon(transaction).await;
+            return Ok(());
+        }
+        let prepared = self.temporary.prepare_commit().await;
+        if let Err(error) = prepared.and_then(|()| self.advisory().check()) {
+            self.abandon(transaction).await;
+            return Err(error);
+        }
+        let mut ddl = self.ddl.take();
+        // From here on the client gets the outcome, even if the statement is cancelled.
+        let _shield = self.shield.raise();
+        if let Some(ddl) = &mut ddl
+            && let Err(error) = Box::pin(self.fence_changed_tables(ddl, &mut transaction)).await
+        {
+            self.abandon(transaction).await;
+            return Err(error);
+        }
+        let mut notifications = Committing::default();
+        if transaction.footprint.is_some() || !self.functions.outbox.is_empty() {
+            let finished = self.finish_requests(&mut transaction, &mut notifications);
+            if let Err(error) = Box::pin(finished).await {
+                self.abandon(transaction).await;
+                notifications.finish(self, false).await;
+                return Err(error);
+            }
+        }
+        let has_written = !transaction.touched().is_empty();
+        // Before SET LOCAL ends.
+        let unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
+        let result = self.commit_everywhere(transaction, ddl).await;
+        self.names().end_transaction(result.is_ok());
+        self.recorder.end_transaction(result.is_ok());
+        if has_written && result.is_ok() {
+            self.shield.settle();
+            self.unconfirmed.extend(unconfirmed);
+        }
+        match result {
+            Ok(()) => self.temporary.commit(),
+            Err(_) => self.temporary.rollback(),
+        }
+        self.advisory().end_transaction().await;
+        self.settings.end_transaction(result.is_ok());
+        self.sync_settings();
+        self.forget_snapshots();
+        if !notifications.is_empty() {
+            Box::pin(notifications.finish(self, result.is_ok())).await;
+        }
+        result
+    }
+
+    /// Sends what the shards must know before they commit.
+    async fn finish_requests(
+        &mut self,
+        transaction: &mut Transaction,
+        notifications: &mut Committing,
+    ) -> Result<(), PgError> {
+        if let (Some(footprint), Some(snapshot)) = (&transaction.footprint, &transaction.snapshot) {
+            footprint.transfer_reads(&self.gateway.shards, snapshot).await?;
+        }
+        notifications.prepare(self, transaction).await
+    }
+
+    /// Closes the snapshots of a transaction that has ended. Shards keep old versions for them.
+    fn forget_snapshots(&mut self) {
+        (self.readers, self.observed) = (None, None);
+    }
+
+    /// Runs the work that statements deferred to the end of the transaction.
+    async fn finish_statements(&mut self, holdable: &[String]) -> Result<(), PgError> {
+        crate::routines::triggers::fire_deferred(self, true).await?;
+        check_deferred(self, None).await?;
+        hold_cursors(self, holdable).await
+    }
+
+    /// Makes shards reject requests for the table versions that this transaction replaces.
+    async fn fence_changed_tables(
+        &self,
+        ddl: &mut CatalogTransaction,
+        transaction: &mut Transaction,
+    ) -> Result<(), PgError> {
+        let mark = transaction.next_mark();
+        let request = RequestContext { txn: Some(transaction.id), mark, ..self.request_base() };
+        let fenced = ddl.fence(&request, || self.advisory().check()).await;
+        ddl.shards().for_each(|shard| transaction.touch(shard));
+        fenced
+    }
+
+    /// Commits the rows on every shard, then the catalog.
+    async fn commit_everywhere(
+        &self,
+        transaction: Transaction,
+        ddl: Option<CatalogTransaction>,
+    ) -> Result<(), PgError> {
+        let (txn, has_row_writes) = (transaction.id, transaction.has_row_writes());
+        // A schema change may have filled reference table storage on any shard that it touched.
+        let changed = if ddl.is_some() { transaction.touched() } else { transaction.references() };
+        let changed = changed.clone();
+        let limit = self.settings.statement_timeout();
+        let committed = transaction.commit(&self.gateway.shards, limit, ddl.is_some()).await;
+        // Record this for any outcome: a reader of a copy must see the changes if they committed.
+        changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
+        let result = match (committed, ddl) {
+            (Ok(()), Some(ddl)) => match Box::pin(ddl.commit()).await {
+                Err(error) if has_row_writes => Err(only_rows_committed(error)),
+                published => published.map(drop),
+            },
+            (Err(error), Some(ddl)) => {
+                ddl.failed();
+                Err(error)
+            }
+            (committed, None) => committed,
+        };
+        self.gateway.store.locks().release(txn);
+        result
+    }
+
+    pub(crate) async fn rollback(&mut self) {
+        self.functions.outbox.truncate(0);
+        self.note_changed_shards();
+        if let Some(transaction) = self.transaction.take() {
+            self.abandon(transaction).await;
+        }
+    }
+
+    async fn abandon(&mut self, transaction: Transaction) {
+        // The session no longer tracks the transaction, so dropping this future would leak its
+        // locks. The rollback takes at most a second.
+        let _shield = self.shield.raise();
+        self.names().end_transaction(false);
+        self.recorder.end_transaction(false);
+        self.release(&transaction).await;
+        self.functions.outbox.truncate(0);
+        self.forget_snapshots();
+        self.settings.end_transaction(false);
+        self.sync_settings();
+    }
+
+    /// Undoes the transaction's writes and schema changes, and releases all its locks.
+    async fn release(&mut self, transaction: &Transaction) {
+        self.ddl = None;
+        self.temporary.rollback();
+        transaction.rollback(&self.gateway.shards).await;
+        self.gateway.store.locks().release(transaction.id);
+        self.advisory().end_transaction().await;
+    }
+
+    /// Marks a transaction block as failed. As in PostgreSQL, the locks that no savepoint can keep
+    /// are released now, and not only at ROLLBACK.
+    pub(crate) async fn fail_block(&mut self) {
+        let Some(mut transaction) = self.transaction.take_if(|it| !it.failed) else { return };
+        transaction.failed = true;
+        match transaction.undo_last_savepoint(&self.gateway.shards).await {
+            Some(mark) => self.advisory().return_to(mark).await,
+            None => self.release(&transaction).await,
+        }
+        self.transaction = Some(transaction);
+    }
+
+    /// Adds the shards that schema changes touched to the transaction, including those of an
+    /// interrupted command.
+    pub(crate) fn note_changed_shards(&mut self) {
+        let Some(transaction) = &mut self.transaction else { return };
+        if let Some(ddl) = &self.ddl {
+            ddl.shards().for_each(|shard| transaction.touch(shard));
+        }
+        if self.temporary.take_reached() {
+            transaction.touch(ShardId::TEMPORARY);
+        }
+    }
+}
+
+/// Reports a catalog failure that follows the commit of rows. A client would retry after the
+/// original error, and write the rows twice.
+fn only_rows_committed(cause: PgError) -> PgError {
+    if cause.code == SqlState::STATEMENT_COMPLETION_UNKNOWN {
+        return cause;
+    }
+    let message = "the transaction was committed on the shards, but its schema changes were not";
+    PgError::new(SqlState::PARTIAL_COMMIT, message)
+        .with_detail(format!(
+            "Any rows that it wrote are committed.\nCatalog: not committed: {}.",
+            cause.message
+        ))
+        .with_hint(
+            "Repeat the schema changes, and the writes to tables that they create or rewrite.",
+        )
+}

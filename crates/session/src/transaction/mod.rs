@@ -1,0 +1,564 @@
+//! The state of a session's transaction: its shards, marks and savepoints, and its commit.
+//!
+//! A transaction exists on a shard from its first write or lock there. Reads need none. Each shard
+//! commits independently, without two-phase commit. The client gets one of four outcomes: all
+//! shards committed (success), none did (the first error), some did (CX001), or unknown (40003).
+//! Only shards with writes count for the last two.
+
+pub(crate) mod block;
+
+pub(crate) mod commit;
+
+pub(crate) mod constraints;
+
+pub(crate) mod serializable;
+
+pub(crate) mod snapshots;
+
+pub(crate) mod standbys;
+
+pub(crate) mod exported;
+pub(crate) mod lock_table;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use cortex_cluster::Shards;
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::catalog::Deferral;
+use cortex_shard_api::{Oid, ShardError, ShardId, TxnId, client::ShardClient, isolation::Base};
+use futures::future::join_all;
+use tokio::task::JoinHandle;
+
+use self::{exported::Snapshot, serializable::Footprint};
+use super::settings::Mark;
+use crate::catalog::{CatalogSavepoint, temporary::TemporarySavepoint};
+
+/// Time limit for each shard to validate a multi-shard commit. On a timeout no shard commits.
+const VALIDATE_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Maximum time that a session waits for shards to acknowledge a rollback.
+const ROLLBACK_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum number of nested savepoints in a transaction.
+const SAVEPOINTS_MAX: usize = 10_000;
+
+/// How a transaction began, which decides how it ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Block {
+    /// One statement, or the statements up to Sync.
+    Implicit,
+    /// BEGIN ... COMMIT.
+    Explicit,
+}
+
+/// The open transaction of a session.
+#[derive(Debug)]
+pub(crate) struct Transaction {
+    pub id: TxnId,
+    pub block: Block,
+    pub failed: bool,
+    /// `now()`: microseconds since 1970-01-01 UTC.
+    pub started_micros: i64,
+    /// Counts statements and savepoints; shards tag what they write with it.
+    pub mark: u32,
+    /// Shards that know the transaction, because it wrote or locked there.
+    touched: BTreeSet<ShardId>,
+    /// For each shard, the number of write requests that may have changed rows.
+    writes: BTreeMap<ShardId, u64>,
+    /// Shards on which the transaction wrote primary copies of reference tables.
+    references: BTreeSet<ShardId>,
+    savepoints: Vec<Savepoint>,
+    /// The rollback to the last savepoint that an error started.
+    undoing: Option<JoinHandle<()>>,
+    /// The modes set by SET CONSTRAINTS.
+    pub constraints: ConstraintModes,
+    /// Tables that may have pending foreign key checks, and the tables that those keys connect.
+    pub put_off: BTreeSet<Oid>,
+    /// The deferred constraint triggers, in the order of their events.
+    pub triggers: Vec<super::routines::triggers::DeferredTrigger>,
+    /// True after the first statement that reads. The isolation level is then fixed.
+    pub has_read: bool,
+    /// The snapshot that all statements read, above READ COMMITTED.
+    pub snapshot: Option<Arc<Snapshot>>,
+    /// Set if the transaction is SERIALIZABLE and may write.
+    pub footprint: Option<Arc<Footprint>>,
+    /// The last shard on which it wrote rows, other than temporary ones.
+    last_written: Option<ShardId>,
+    /// The shard that logs its notifications.
+    carrier: Option<ShardId>,
+    /// A vector index that the transaction created. The shards build it after the commit.
+    pub created_index: Option<Oid>,
+}
+
+/// A savepoint. A rollback to it undoes the writes with its mark or a later one.
+#[derive(Debug)]
+struct Savepoint {
+    name: String,
+    mark: u32,
+    writes: BTreeMap<ShardId, u64>,
+    saved: SavepointState,
+}
+
+/// What ROLLBACK TO SAVEPOINT restores besides rows.
+#[derive(Clone, Debug)]
+pub(crate) struct SavepointState {
+    pub settings: Mark,
+    pub constraints: ConstraintModes,
+    pub ddl: Option<CatalogSavepoint>,
+    pub temporary: TemporarySavepoint,
+    /// Portals that were open: later ones are closed.
+    pub portals: u64,
+    /// The length of the outbox of notifications.
+    pub notifications: usize,
+}
+
+/// The modes that SET CONSTRAINTS has set in a transaction.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConstraintModes {
+    /// The mode from SET CONSTRAINTS ALL. True means deferred.
+    all: Option<bool>,
+    /// The modes of constraints that were named after that.
+    named: BTreeMap<Oid, bool>,
+}
+
+impl ConstraintModes {
+    pub fn is_deferred(&self, constraint: Oid, deferral: Deferral) -> bool {
+        let said = self.named.get(&constraint).copied().or(self.all);
+        said.unwrap_or(deferral == Deferral::InitiallyDeferred)
+    }
+
+    /// Sets the mode of the constraints. `None` means ALL.
+    pub fn set(&mut self, constraints: Option<&[Oid]>, deferred: bool) {
+        match constraints {
+            Some(constraints) => self.named.extend(constraints.iter().map(|it| (*it, deferred))),
+            None => *self = ConstraintModes { all: Some(deferred), named: BTreeMap::new() },
+        }
+    }
+}
+
+impl Transaction {
+    pub fn new(id: TxnId, block: Block, started_micros: i64) -> Transaction {
+        Transaction {
+            id,
+            block,
+            failed: false,
+            started_micros,
+            mark: 0,
+            touched: BTreeSet::new(),
+            writes: BTreeMap::new(),
+            references: BTreeSet::new(),
+            savepoints: Vec::new(),
+            undoing: None,
+            constraints: ConstraintModes::default(),
+            put_off: BTreeSet::new(),
+            triggers: Vec::new(),
+            has_read: false,
+            snapshot: None,
+            footprint: None,
+            last_written: None,
+            carrier: None,
+            created_index: None,
+        }
+    }
+
+    /// Starts a statement and returns its new mark.
+    pub fn next_mark(&mut self) -> u32 {
+        self.mark += 1;
+        self.mark
+    }
+
+    /// Whether the transaction wrote or locked on another shard. Temporary tables do not count,
+    /// because no other session waits for them.
+    pub fn touches_another(&self, shard: ShardId) -> bool {
+        let is_other = |touched: &ShardId| *touched != shard && *touched != ShardId::TEMPORARY;
+        shard != ShardId::TEMPORARY && self.touched.iter().any(is_other)
+    }
+
+    /// Registers a shard. Called before the first write or lock on it.
+    pub fn touch(&mut self, shard: ShardId) {
+        self.touched.insert(shard);
+    }
+
+    /// Registers a write of rows. Fails if the isolation level forbids the shard.
+    pub fn write_on(&mut self, shard: ShardId) -> Result<(), PgError> {
+        if shard != ShardId::TEMPORARY {
+            self.footprint.as_ref().map_or(Ok(()), |it| it.before_write(shard))?;
+            self.last_written = Some(shard);
+        }
+        *self.writes.entry(shard).or_default() += 1;
+        Ok(())
+    }
+
+    /// Takes back one `write_on`, whose request changed no row.
+    pub fn wrote_nothing_on(&mut self, shard: ShardId) {
+        self.writes.entry(shard).and_modify(|count| *count = count.saturating_sub(1));
+    }
+
+    /// Returns true if the commit on a shard stores rows or notifications.
+    fn has_writes_on(&self, shard: ShardId) -> bool {
+        self.writes.get(&shard).is_some_and(|count| *count > 0) || self.carrier == Some(shard)
+    }
+
+    /// Returns true if a statement other than DDL wrote rows outside of temporary tables.
+    pub fn has_row_writes(&self) -> bool {
+        self.writes.iter().any(|(shard, count)| *shard != ShardId::TEMPORARY && *count > 0)
+    }
+
+    /// Returns true if a failed commit on a shard loses more than locks.
+    fn depends_on(&self, shard: ShardId, has_ddl: bool) -> bool {
+        has_ddl
+            || self.has_writes_on(shard)
+            || self.footprint.as_ref().and_then(|it| it.written()) == Some(shard)
+    }
+
+    /// Returns the snapshot that writes and locks on a shard build on. No other transaction changes
+    /// temporary tables, so they need none.
+    pub fn base_on(&self, shard: ShardId) -> Result<Option<Base>, PgError> {
+        let snapshot =
+            self.snapshot.as_ref().filter(|it| it.allows_writes && shard != ShardId::TEMPORARY);
+        let validates = self.footprint.as_ref().is_some_and(|it| !it.is_imported);
+        snapshot.map(|it| Ok(Base { snapshot: it.id_on(shard)?, validates })).transpose()
+    }
+
+    /// Chooses and registers the shard that logs the notifications. On a shard that the transaction
+    /// wrote, they commit atomically with those rows.
+    pub fn choose_carrier(&mut self, otherwise: impl FnOnce() -> ShardId) -> ShardId {
+        let touched = self.touched.iter().copied().find(|it| *it != ShardId::TEMPORARY);
+        let shard = self.last_written.or(touched).unwrap_or_else(otherwise);
+        self.touch(shard);
+        *self.carrier.insert(shard)
+    }
+
+    /// Registers the primary copy's shard. Called before a write to a reference table.
+    pub fn write_reference(&mut self, primary: ShardId) {
+        self.references.insert(primary);
+    }
+
+    /// Whether the transaction wrote reference tables whose primary copies are on this shard. Other
+    /// copies do not have these writes yet.
+    pub fn wrote_reference(&self, primary: ShardId) -> bool {
+        self.references.contains(&primary)
+    }
+
+    /// Rolls back on all shards and continues as a transaction without writes. Returns false if a
+    /// shard did not acknowledge: its late rollback could undo later writes.
+    pub async fn begin_anew(&mut self, shards: &Shards) -> bool {
+        let Ok(clients) = self.clients(shards) else { return false };
+        let ended = join_all(clients.iter().map(|client| client.rollback(self.id)));
+        let ended = tokio::time::timeout(ROLLBACK_WAIT_MAX, ended).await;
+        if !ended.is_ok_and(|ended| ended.iter().all(Result::is_ok)) {
+            return false;
+        }
+        self.touched.clear();
+        self.writes.clear();
+        self.references.clear();
+        self.last_written = None;
+        self.put_off.clear();
+        self.triggers.clear();
+        true
+    }
+
+    pub fn touched(&self) -> &BTreeSet<ShardId> {
+        &self.touched
+    }
+
+    /// Runs `SAVEPOINT name`.
+    pub fn savepoint(&mut self, name: &str, saved: SavepointState) -> Result<(), PgError> {
+        if self.savepoints.len() >= SAVEPOINTS_MAX {
+            return Err(PgError::new(
+                SqlState::PROGRAM_LIMIT_EXCEEDED,
+                format!("a transaction can have at most {SAVEPOINTS_MAX} savepoints"),
+            ));
+        }
+        let mark = self.next_mark();
+        let writes = self.writes.clone();
+        self.savepoints.push(Savepoint { name: name.to_owned(), mark, writes, saved });
+        // Shards release only the locks that carry a later mark than the savepoint.
+        self.next_mark();
+        Ok(())
+    }
+
+    /// RELEASE name: forgets it and all savepoints after it. Returns the state that it saved.
+    pub fn release(&mut self, name: &str) -> Result<SavepointState, PgError> {
+        let position = self.find(name)?;
+        self.savepoints.truncate(position + 1);
+        Ok(self.savepoints.remove(position).saved)
+    }
+
+    pub fn has_savepoint(&self) -> bool {
+        !self.savepoints.is_empty()
+    }
+
+    /// ROLLBACK TO name: undoes what came after it on every shard; the savepoint stays. Returns its
+    /// mark and what else to restore.
+    pub async fn rollback_to(
+        &mut self,
+        name: &str,
+        shards: &Shards,
+    ) -> Result<(u32, SavepointState), PgError> {
+        let position = self.find(name)?;
+        let Savepoint { mark, saved, .. } = &self.savepoints[position];
+        let (mark, saved) = (*mark, saved.clone());
+        self.savepoints.truncate(position + 1);
+        // A late request would undo the statements that follow.
+        if let Some(undoing) = &mut self.undoing {
+            let _ = undoing.await;
+            self.undoing = None;
+        }
+        self.undo(mark, shards).await?;
+        self.failed = false;
+        self.writes.clone_from(&self.savepoints[position].writes);
+        super::routines::triggers::undo_deferred(&mut self.triggers, mark);
+        Ok((mark, saved))
+    }
+
+    /// After an error, undoes what followed the last savepoint, so that other sessions get its row
+    /// locks. Returns the mark of the savepoint, or `None` if there is no savepoint.
+    pub async fn undo_last_savepoint(&mut self, shards: &Shards) -> Option<u32> {
+        let (txn, mark) = (self.id, self.savepoints.last()?.mark);
+        let clients = self.clients(shards).unwrap_or_default();
+        let mut undoing = tokio::spawn(async move {
+            // ROLLBACK TO repeats the request and reports its errors.
+            join_all(clients.iter().map(|client| client.rollback_to(txn, mark))).await;
+        });
+        if tokio::time::timeout(ROLLBACK_WAIT_MAX, &mut undoing).await.is_err() {
+            self.undoing = Some(undoing);
+        }
+        Some(mark)
+    }
+
+    /// Undoes everything with this mark or a later one, on every shard.
+    pub async fn undo(&self, mark: u32, shards: &Shards) -> Result<(), PgError> {
+        let undone = self.clients(shards)?;
+        let undone = undone.iter().map(|client| client.rollback_to(self.id, mark));
+        for result in join_all(undone).await {
+            result?;
+        }
+        Ok(())
+    }
+
+    fn find(&self, name: &str) -> Result<usize, PgError> {
+        self.savepoints.iter().rposition(|savepoint| savepoint.name == name).ok_or_else(|| {
+            PgError::new(
+                SqlState::INVALID_SAVEPOINT,
+                format!("savepoint \"{name}\" does not exist"),
+            )
+        })
+    }
+
+    fn clients(&self, shards: &Shards) -> Result<Vec<Arc<dyn ShardClient>>, PgError> {
+        self.touched.iter().map(|shard| shards.get(*shard)).collect()
+    }
+
+    /// Returns the shards on which the transaction wrote primary copies of reference tables.
+    pub fn references(&self) -> &BTreeSet<ShardId> {
+        &self.references
+    }
+
+    /// Commits on every shard that it touched. `timeout` is the session's `statement_timeout`.
+    pub async fn commit(
+        self,
+        shards: &Shards,
+        timeout: Option<Duration>,
+        has_ddl: bool,
+    ) -> Result<(), PgError> {
+        let clients = self.clients(shards)?;
+        if let [client] = &clients[..] {
+            return match client.commit(self.id).await {
+                Ok(_) => Ok(()),
+                Err(error) => {
+                    // Best effort. The shard has already rolled back, is unreachable, or never
+                    // received the commit and would keep the locks forever. A rollback does not
+                    // affect a committed transaction.
+                    self.rollback(shards).await;
+                    Err(if self.has_writes_on(client.id()) {
+                        error.into()
+                    } else {
+                        without_effect(error)
+                    })
+                }
+            };
+        }
+        // Validate on every shard before any shard commits, so that a rejection leaves nothing
+        // committed.
+        let timeout = timeout.filter(|timeout| *timeout < VALIDATE_WAIT_MAX);
+        let validated = join_all(clients.iter().map(|client| {
+            let txn = self.id;
+            async move {
+                let limit = timeout.unwrap_or(VALIDATE_WAIT_MAX);
+                match tokio::time::timeout(limit, client.validate(txn)).await {
+                    Ok(validated) => Ok(validated?),
+                    Err(_) => Err(no_answer(client.id(), timeout)),
+                }
+            }
+        }));
+        let validated = validated.await;
+        if let Some(error) = validated.into_iter().find_map(Result::err) {
+            self.rollback(shards).await;
+            return Err(error);
+        }
+        let outcomes = self.commit_in_stages(clients, has_ddl).await;
+        let Some(error) = outcomes.iter().find_map(|(_, it)| it.clone().err()) else {
+            return Ok(());
+        };
+        self.rollback(shards).await;
+        let may_have_stored = outcomes.iter().any(|(shard, outcome)| {
+            self.has_writes_on(*shard)
+                && matches!(outcome, Ok(()) | Err(ShardError::OutcomeUnknown { .. }))
+        });
+        if !may_have_stored {
+            return Err(without_effect(error));
+        }
+        // Locks that were held at the validation have protected all reads and writes.
+        let is_complete =
+            outcomes.iter().all(|(shard, it)| it.is_ok() || !self.depends_on(*shard, has_ddl));
+        if is_complete { Ok(()) } else { report(&outcomes) }
+    }
+
+    /// Commits on all shards in parallel, with two exceptions. The shard that validates reads may
+    /// still refuse, so it goes first. Notifications announce the other shards' rows, so they go
+    /// last. After a failure, later stages do not commit.
+    async fn commit_in_stages(
+        &self,
+        mut clients: Vec<Arc<dyn ShardClient>>,
+        has_ddl: bool,
+    ) -> Vec<(ShardId, Result<(), ShardError>)> {
+        let validator = self.footprint.as_ref().and_then(|it| it.written());
+        let stage = |client: &Arc<dyn ShardClient>| {
+            let shard = Some(client.id());
+            (shard != validator, shard == self.carrier)
+        };
+        clients.sort_by_key(stage);
+        let stages: Vec<_> = clients.chunk_by(|left, right| stage(left) == stage(right)).collect();
+        let mut outcomes: Vec<(ShardId, Result<(), ShardError>)> = Vec::new();
+        for clients in stages {
+            let shards = clients.iter().map(|client| client.id());
+            if outcomes.iter().any(|(shard, it)| it.is_err() && self.depends_on(*shard, has_ddl)) {
+                outcomes.extend(
+                    shards.map(|shard| (shard, Err(ShardError::TransactionLost { shard }))),
+                );
+                continue;
+            }
+            let shards: Vec<_> = shards.collect();
+            let results = join_all(clients.iter().map(|client| client.commit(self.id))).await;
+            outcomes.extend(shards.into_iter().zip(results.into_iter().map(|it| it.map(drop))));
+        }
+        outcomes
+    }
+
+    /// Rolls back on all shards. A shard that does not respond discards the transaction, because it
+    /// gets no commit. The client does not wait for that shard: the request continues in the
+    /// background.
+    pub async fn rollback(&self, shards: &Shards) {
+        let txn = self.id;
+        let told = self.touched.iter().filter_map(|shard| shards.get(*shard).ok()).map(|client| {
+            tokio::spawn(async move {
+                if let Err(error) = client.rollback(txn).await {
+                    tracing::debug!(shard_id = client.id().0, %error, "rollback was not acknowledged");
+                }
+            })
+        });
+        let told: Vec<_> = told.collect();
+        let _ = tokio::time::timeout(ROLLBACK_WAIT_MAX, join_all(told)).await;
+    }
+}
+
+/// Returns the error of a commit that stored no rows, and that the client can therefore retry.
+/// Schema changes take effect only with the later commit of the catalog.
+fn without_effect(error: ShardError) -> PgError {
+    match error {
+        ShardError::OutcomeUnknown { shard } => ShardError::TransactionLost { shard }.into(),
+        error => error.into(),
+    }
+}
+
+/// Returns the error for a shard that did not validate a commit in time. A healthy shard can miss
+/// a short `statement_timeout`, so that case does not report the shard as unavailable.
+fn no_answer(shard: ShardId, timeout: Option<Duration>) -> PgError {
+    if timeout.is_some() {
+        let detail = format!("Shard {} had not answered. No shard has committed.", shard.0);
+        return PgError::from(cortex_limits::Interrupt::Timeout).with_detail(detail);
+    }
+    let reason = format!("it did not answer within {} s", VALIDATE_WAIT_MAX.as_secs());
+    ShardError::Unavailable { shard, reason }.into()
+}
+
+/// Combines the shards' outcomes into the result of a multi-shard commit.
+///
+/// - all committed: success
+/// - none committed: the first error, as if one shard had failed
+/// - some committed, some failed: CX001 with one DETAIL line per shard
+/// - any outcome unknown: 40003 with the same lines
+pub(crate) fn report(outcomes: &[(ShardId, Result<(), ShardError>)]) -> Result<(), PgError> {
+    let failures: Vec<&ShardError> =
+        outcomes.iter().filter_map(|(_, outcome)| outcome.as_ref().err()).collect();
+    let Some(first) = failures.first() else { return Ok(()) };
+    let is_unknown = |error: &&ShardError| matches!(error, ShardError::OutcomeUnknown { .. });
+    let unknown = failures.iter().any(is_unknown);
+    if failures.len() == outcomes.len() && !unknown {
+        return Err((*first).clone().into());
+    }
+    let detail: Vec<String> = outcomes
+        .iter()
+        .map(|(shard, outcome)| match outcome {
+            Ok(()) => format!("Shard {shard}: committed."),
+            Err(ShardError::OutcomeUnknown { .. }) => format!("Shard {shard}: outcome not known."),
+            Err(error) => format!("Shard {shard}: not committed: {error}."),
+        })
+        .collect();
+    let (code, message, hint) = if unknown {
+        (
+            SqlState::STATEMENT_COMPLETION_UNKNOWN,
+            "the outcome of a commit over several shards is not known",
+            "Read the rows back before you decide; running the transaction again may \
+             apply it twice.",
+        )
+    } else {
+        (
+            SqlState::PARTIAL_COMMIT,
+            "the transaction was committed on some shards and failed on others",
+            "There are no distributed transactions: repair or repeat the failed shards' writes. \
+             SET cortex.multi_shard_writes = 'strict' refuses such transactions beforehand.",
+        )
+    };
+    Err(PgError::new(code, message).with_detail(detail.join("\n")).with_hint(hint))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failed(shard: u32) -> (ShardId, Result<(), ShardError>) {
+        let reason = "disk full".to_owned();
+        (ShardId(shard), Err(ShardError::Poisoned { shard: ShardId(shard), reason }))
+    }
+
+    fn unknown(shard: u32) -> (ShardId, Result<(), ShardError>) {
+        (ShardId(shard), Err(ShardError::OutcomeUnknown { shard: ShardId(shard) }))
+    }
+
+    fn code(outcomes: &[(ShardId, Result<(), ShardError>)]) -> Option<&'static str> {
+        report(outcomes).err().map(|error| error.code.0)
+    }
+
+    #[test]
+    fn a_multi_shard_commit_is_reported_for_what_it_is() {
+        let ok = |shard| (ShardId(shard), Ok(()));
+        assert_eq!(code(&[ok(1), ok(2)]), None);
+        assert_eq!(code(&[failed(1), failed(2)]), Some("58000"));
+        assert_eq!(code(&[ok(1), failed(2)]), Some("CX001"));
+        assert_eq!(code(&[ok(1), unknown(2)]), Some("40003"));
+        assert_eq!(code(&[unknown(1), failed(2)]), Some("40003"));
+        let error = report(&[ok(1), failed(2)]).expect_err("partial");
+        assert!(
+            error
+                .detail
+                .as_deref()
+                .is_some_and(|it| it.starts_with("Shard 1: committed.\nShard 2: not"))
+        );
+    }
+}

@@ -1,0 +1,169 @@
+//! Finds the row of WHERE CURRENT OF.
+//!
+//! A cursor with FOR UPDATE or FOR SHARE keeps the keys of its rows. Any other cursor identifies a
+//! row by its primary key, which must be in the select list.
+
+use std::sync::Arc;
+
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::bind::write::current_of::{CursorName, ROW_KEY};
+use cortex_session_api::{
+    cursor::Cursor,
+    names::{Lifetime, Portal, PortalState},
+    parse::Ast,
+};
+use cortex_shard_api::{
+    Datum, TableDescriptor, ValueError,
+    client::{GetRequest, Key, Row},
+    key, row,
+};
+use sqlparser::ast::{SetExpr, Statement, TableFactor};
+
+use crate::{
+    plans::plan::PreparedPlan,
+    read::{cursor::missing, rows::BatchRows},
+    session::{Session, functions::SessionHandle},
+};
+
+/// The row that the running statement names by its cursor.
+#[derive(Debug)]
+pub(crate) struct CurrentRow {
+    key: Key,
+    values: Row,
+}
+
+impl SessionHandle {
+    /// Runs `cortex_current_of`. Returns NULL if the row no longer exists.
+    pub(crate) fn current_of(&self, args: &[Datum]) -> Result<Datum, ValueError> {
+        let current = self.current_row.lock();
+        let (Some(current), Some(Datum::Int4(position))) = (current.as_ref(), args.first()) else {
+            return Ok(Datum::Null);
+        };
+        Ok(match *position {
+            ROW_KEY => Datum::Bytea(current.key[..].into()),
+            position => {
+                current.values.get(position.unsigned_abs() as usize).cloned().unwrap_or_default()
+            }
+        })
+    }
+}
+
+/// Makes the cursor's row available to the statement's predicate.
+pub(super) async fn find_current_row(
+    session: &mut Session,
+    name: &str,
+    table: &Arc<TableDescriptor>,
+) -> Result<(), PgError> {
+    let mut portal = session.names().portal_to_run(name).ok_or_else(|| missing(name))?;
+    let key = current_key(&mut portal, name, table);
+    session.names().return_portal(name, portal);
+    let mut current = None;
+    if let Some(key) = key? {
+        let shard = session.readers().get(key::shard_of_key(table, &key))?;
+        let (context, keys) = (session.read_base(), vec![key.clone()]);
+        let found = shard.get(GetRequest { context, table: table.clone(), keys }).await?;
+        if let Some(Some(stored)) = found.first() {
+            // The function must not reveal other columns, which the role may not be allowed to read.
+            let mut values = row::decode(table, &stored.value)?;
+            let others =
+                values.iter_mut().enumerate().filter(|it| !table.primary_key.contains(&it.0));
+            others.for_each(|(_, value)| *value = Datum::Null);
+            current = Some(CurrentRow { key, values });
+        }
+    }
+    *session.functions.current_row.lock() = current;
+    Ok(())
+}
+
+pub(super) fn name_of<'a>(
+    cursor: &'a CursorName,
+    parameters: &'a [Datum],
+) -> Result<&'a str, PgError> {
+    match cursor {
+        CursorName::Written(name) => Ok(name),
+        CursorName::Parameter(index) => match parameters.get(*index) {
+            Some(Datum::Text(name)) => Ok(name),
+            _ => Err(PgError::new(SqlState("22004"), "the cursor variable is null")),
+        },
+    }
+}
+
+fn invalid(name: &str, problem: &str) -> PgError {
+    PgError::new(SqlState::INVALID_CURSOR_STATE, format!("cursor \"{name}\" {problem}"))
+}
+
+/// Returns the key of the table's row at the cursor, or `None` on the NULL side of an outer join.
+fn current_key(
+    portal: &mut Portal,
+    name: &str,
+    table: &TableDescriptor,
+) -> Result<Option<Key>, PgError> {
+    if portal.lifetime == Lifetime::Session {
+        return Err(invalid(name, "is held from a previous transaction"));
+    }
+    let (Some(prepared), PortalState::Open(cursor)) = (&portal.prepared, &mut portal.state) else {
+        return Err(invalid(name, "is not positioned on a row"));
+    };
+    if cursor.locked_keys.is_empty() {
+        return key_in_select_list(cursor, PreparedPlan::of(prepared)?, name, table).map(Some);
+    }
+    let mut of_table = cursor.locked_keys.iter().filter(|(oid, _)| *oid == table.oid);
+    let table = &table.name;
+    let keys = match (of_table.next(), of_table.next()) {
+        (Some((_, keys)), None) => keys,
+        (None, _) => {
+            let problem =
+                format!("does not have a FOR UPDATE/SHARE reference to table \"{table}\"");
+            return Err(invalid(name, &problem));
+        }
+        (Some(_), Some(_)) => {
+            let problem = format!("has multiple FOR UPDATE/SHARE references to table \"{table}\"");
+            return Err(invalid(name, &problem));
+        }
+    };
+    let index = cursor.current_index().and_then(|index| usize::try_from(index).ok());
+    let key = index.and_then(|index| keys.get(index).cloned());
+    key.ok_or_else(|| invalid(name, "is not positioned on a row"))
+}
+
+fn key_in_select_list(
+    cursor: &mut Cursor,
+    plan: &PreparedPlan,
+    name: &str,
+    table: &TableDescriptor,
+) -> Result<Key, PgError> {
+    if !reads_one_relation(&plan.parsed.ast) || !plan.plan.tables_read().contains(&table.oid) {
+        let problem = format!("is not a simply updatable scan of table \"{}\"", table.name);
+        return Err(invalid(name, &problem));
+    }
+    let Some(batch) = cursor.current_row()? else {
+        return Err(invalid(name, "is not positioned on a row"));
+    };
+    let place = |position: &usize| {
+        let source = (table.oid.0, i16::try_from(position + 1).ok()?);
+        cursor.columns.iter().position(|column| column.source == source)
+    };
+    let places: Option<Vec<usize>> = table.primary_key.iter().map(place).collect();
+    let Some(places) = places.filter(|places| !places.is_empty()) else {
+        return Err(PgError::unsupported(
+            format!("cursor \"{name}\" does not identify the rows of table \"{}\"", table.name),
+            "Declare the cursor with FOR UPDATE, or select the primary key.",
+        ));
+    };
+    let types: Vec<_> = cursor.columns.iter().map(|column| column.ty.ty).collect();
+    let values = BatchRows::new(&batch, &types).row(0)?;
+    let values: Vec<Datum> = places.into_iter().map(|place| values[place].clone()).collect();
+    Ok(key::row_key_from_primary_key(table, &values))
+}
+
+/// True for a SELECT from one relation, without grouping.
+fn reads_one_relation(ast: &Ast) -> bool {
+    let Ast::Sql(statement) = ast else { return false };
+    let Statement::Query(query) = &**statement else { return false };
+    let SetExpr::Select(select) = &*query.body else { return false };
+    let is_grouped = !matches!(&select.group_by, sqlparser::ast::GroupByExpr::Expressions(keys, _)
+        if keys.is_empty());
+    let is_table = matches!(&select.from[..], [from]
+        if from.joins.is_empty() && matches!(from.relation, TableFactor::Table { .. }));
+    is_table && !is_grouped && select.distinct.is_none()
+}

@@ -1,0 +1,277 @@
+//! INSERT: computes values in the gateway and sends the rows to the shards that own them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    task::Poll,
+};
+
+use cortex_errors::PgError;
+use cortex_functions::scalar;
+use cortex_planner::bind::write::{BoundConflict, BoundInsert, InsertSource, Returning};
+use cortex_shard_api::{
+    ShardError, ShardId,
+    client::{OnConflict, RequestContext, Row, WriteOp, WriteOutcome},
+    key,
+};
+use futures::{StreamExt, future::BoxFuture, poll, stream::FuturesOrdered};
+
+use super::{
+    defaults::RowMaker,
+    outgoing::Outgoing,
+    request::{Attempt, Part, WriteRun, Written},
+    source::source,
+};
+use crate::{
+    plans::plan::WritePlan,
+    session::{Session, scope::Scope},
+};
+
+pub(super) async fn attempt_insert(
+    session: &mut Session,
+    insert: &BoundInsert,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let completed = match &insert.conflict_values {
+        Some(values) => Some(
+            Box::pin(super::policy::with_values(session, &insert.on_conflict, values, run)).await?,
+        ),
+        None => None,
+    };
+    let bound = completed.as_ref().unwrap_or(&insert.on_conflict);
+    let on_conflict = conflict(bound, run);
+    let mut sender = InsertSender::new(on_conflict);
+    if is_volatile(&insert.on_conflict) && !super::is_fast(&plan.bound) {
+        sender.for_each_row = Some(bound.clone());
+    }
+    match &insert.source {
+        InsertSource::Values(exprs) => {
+            let mut maker =
+                RowMaker::new(&session.functions, exprs.iter().map(Vec::as_slice)).await?;
+            let rows = exprs.iter().map(|exprs| maker.row(exprs, &[], &run.parameters, &run.eval));
+            push_rows(session, insert.policy_check.as_deref(), run, &mut sender, rows).await?;
+        }
+        InsertSource::Query { row, .. } => {
+            let mut found = source(session, plan.read()?, run, false).await?;
+            while let Some(rows) = found.next_rows(session).await? {
+                let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
+                let mut maker = RowMaker::new(&session.functions, exprs).await?;
+                let made = rows
+                    .into_iter()
+                    .map(|source| maker.row(row, &source, &run.parameters, &run.eval));
+                push_rows(session, insert.policy_check.as_deref(), run, &mut sender, made).await?;
+            }
+        }
+    }
+    sender.finish(&mut session.scope(), run).await
+}
+
+/// Computes rows and passes them to the sender, after the check of the policies if there is one.
+pub(super) async fn push_rows(
+    session: &mut Session,
+    policy_check: Option<&Returning>,
+    run: &WriteRun,
+    sender: &mut InsertSender,
+    rows: impl Iterator<Item = Result<Row, PgError>> + Send,
+) -> Result<(), PgError> {
+    let (checked, rest) = match policy_check {
+        None => (Vec::new(), Some(rows)),
+        Some(check) => {
+            let rows: Vec<Row> = rows.collect::<Result<_, _>>()?;
+            Box::pin(super::policy::check_rows(session, check, run, rows.clone())).await?;
+            (rows, None)
+        }
+    };
+    for row in checked {
+        sender.push(&mut session.scope(), run, row).await?;
+    }
+    if let Some(rows) = rest {
+        for row in rows {
+            sender.push(&mut session.scope(), run, row?).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Groups rows by shard and sends them in requests of bounded size, which the shards process in
+/// parallel.
+///
+/// Each shard has at most one request in flight. Responses are handled in request order, so errors
+/// match those of serial execution. RETURNING rows keep the statement's order.
+pub(crate) struct InsertSender {
+    on_conflict: OnConflict,
+    /// Set for clauses such as `DO UPDATE SET token = gen_random_uuid()`. A request carries one
+    /// value of the expression, so it must contain one row.
+    for_each_row: Option<BoundConflict>,
+    /// An entry remains after its rows are sent, because a shard with several requests needs a
+    /// final one.
+    pending: BTreeMap<ShardId, Outgoing<Row>>,
+    asked: BTreeSet<ShardId>,
+    /// Dropping a future cancels its request. Until then, the shard starts no other request of the
+    /// transaction.
+    answers: FuturesOrdered<BoxFuture<'static, Answer>>,
+    affected: u64,
+    /// RETURNING rows, each with its position in the statement.
+    returned: Vec<(usize, Row)>,
+    /// The number of rows pushed so far.
+    pushed: usize,
+    retry: bool,
+}
+
+/// A shard's response, with the request's context and the positions of its rows.
+struct Answer {
+    shard: ShardId,
+    context: RequestContext,
+    places: Vec<usize>,
+    outcome: Result<WriteOutcome, ShardError>,
+}
+
+impl InsertSender {
+    pub fn new(on_conflict: OnConflict) -> InsertSender {
+        InsertSender {
+            on_conflict,
+            for_each_row: None,
+            pending: BTreeMap::new(),
+            asked: BTreeSet::new(),
+            answers: FuturesOrdered::new(),
+            affected: 0,
+            returned: Vec::new(),
+            pushed: 0,
+            retry: false,
+        }
+    }
+
+    pub async fn push(
+        &mut self,
+        scope: &mut Scope<'_>,
+        run: &WriteRun,
+        row: Row,
+    ) -> Result<(), PgError> {
+        let shard = key::shard_of_row(&run.table, &row);
+        let rows = self.pending.entry(shard).or_default();
+        rows.push(row, run.returning);
+        if run.returning {
+            rows.places.push(self.pushed);
+        }
+        if self.pushed > 0
+            && let Some(bound) = &self.for_each_row
+        {
+            self.on_conflict = conflict(bound, run);
+        }
+        self.pushed += 1;
+        if rows.is_full() || self.for_each_row.is_some() {
+            let rows = std::mem::take(rows);
+            self.send_rows(scope, run, shard, rows, Part::More).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends a request. The shard may still be processing it on return.
+    async fn send_rows(
+        &mut self,
+        scope: &mut Scope<'_>,
+        run: &WriteRun,
+        shard: ShardId,
+        rows: Outgoing<Row>,
+        part: Part,
+    ) -> Result<(), PgError> {
+        while self.asked.contains(&shard) {
+            self.next_answer(scope).await?;
+        }
+        let Outgoing { items: rows, places, .. } = rows;
+        let op = WriteOp::Insert { rows, on_conflict: self.on_conflict.clone() };
+        if part == Part::Only {
+            let outcome = scope.send_request(run, shard, op, part).await?;
+            self.add(outcome, places);
+            return Ok(());
+        }
+        let request = scope.write_request(run, shard, op, part).await?;
+        let client = scope.gateway.shards.get(shard)?;
+        self.asked.insert(shard);
+        self.answers.push_back(Box::pin(async move {
+            let context = request.context.clone();
+            Answer { shard, context, places, outcome: client.write(request).await }
+        }));
+        // On a transaction's first shard, a lock wait has no time limit. Lock nothing else
+        // meanwhile, or two transactions could deadlock undetected.
+        if !scope.transaction.as_ref().is_some_and(|it| it.touches_another(shard)) {
+            return self.next_answer(scope).await;
+        }
+        // Polling starts the request.
+        while let Poll::Ready(Some(answer)) = poll!(self.answers.next()) {
+            self.take(scope, answer)?;
+        }
+        Ok(())
+    }
+
+    async fn next_answer(&mut self, scope: &mut Scope<'_>) -> Result<(), PgError> {
+        match self.answers.next().await {
+            Some(answer) => self.take(scope, answer),
+            None => Err(PgError::internal("no shard request is in flight")),
+        }
+    }
+
+    fn take(&mut self, scope: &mut Scope<'_>, answer: Answer) -> Result<(), PgError> {
+        let Answer { shard, context, places, outcome } = answer;
+        self.asked.remove(&shard);
+        scope.note_outcome(shard, &outcome);
+        let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
+        self.add(outcome, places);
+        Ok(())
+    }
+
+    fn add(&mut self, outcome: WriteOutcome, places: Vec<usize>) {
+        match outcome {
+            WriteOutcome::Done { affected, rows } => {
+                self.affected += affected;
+                let writes_all = matches!(self.on_conflict, OnConflict::Fail);
+                let rows = places.into_iter().zip(rows);
+                self.returned.extend(rows.filter(|(_, row)| writes_all || !row.is_empty()));
+            }
+            WriteOutcome::Retry => self.retry = true,
+        }
+    }
+
+    pub async fn finish(
+        mut self,
+        scope: &mut Scope<'_>,
+        run: &WriteRun,
+    ) -> Result<Attempt, PgError> {
+        let mut pending = std::mem::take(&mut self.pending);
+        pending.retain(|_, rows| !rows.items.is_empty() || run.needs_last_request());
+        scope.refuse_several(pending.keys().copied())?;
+        let only = pending.len() == 1 && scope.transaction.is_none();
+        let part = if only { Part::Only } else { Part::Last };
+        for (shard, rows) in pending {
+            self.send_rows(scope, run, shard, rows, part).await?;
+        }
+        while !self.asked.is_empty() {
+            self.next_answer(scope).await?;
+        }
+        if self.retry {
+            return Ok(Attempt::Retry);
+        }
+        self.returned.sort_unstable_by_key(|(place, _)| *place);
+        let rows = self.returned.into_iter().map(|(_, row)| row).collect();
+        Ok(Attempt::Done(Written { affected: self.affected, rows, lists: Vec::new() }))
+    }
+}
+
+fn is_volatile(bound: &BoundConflict) -> bool {
+    let BoundConflict::DoUpdate { assignments, predicate, .. } = bound else { return false };
+    assignments.iter().map(|(_, value)| value).chain(predicate).any(scalar::is_volatile)
+}
+
+/// Converts the bound conflict clause to its form in shard requests.
+fn conflict(bound: &BoundConflict, run: &WriteRun) -> OnConflict {
+    match bound {
+        BoundConflict::Fail => OnConflict::Fail,
+        BoundConflict::DoNothing { arbiter } => OnConflict::DoNothing { arbiter: *arbiter },
+        BoundConflict::DoUpdate { arbiter, assignments, predicate } => OnConflict::DoUpdate {
+            arbiter: *arbiter,
+            assignments: assignments.iter().map(|(at, it)| (*at, run.settle(it))).collect(),
+            predicate: predicate.as_ref().map(|it| run.settle(it)),
+            parameters: run.parameters.clone(),
+        },
+    }
+}

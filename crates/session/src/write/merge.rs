@@ -1,0 +1,105 @@
+//! MERGE: sorts each batch of its query by action, and passes the rows to DELETE, UPDATE and INSERT.
+
+use std::collections::HashSet;
+
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::{
+    bind::write::merge::{ACTION_COLUMN, BoundMerge, MergeAction, MergeChange},
+    query::target::IDENTITY_COLUMNS,
+};
+use cortex_row_executor::identity;
+use cortex_shard_api::{
+    Datum,
+    client::{Key, OnConflict, Row},
+};
+
+use super::{
+    defaults::RowMaker,
+    insert::{InsertSender, push_rows},
+    request::{Attempt, WriteRun, Written},
+    source::{Source, source},
+    update::{delete_found, update_found},
+};
+use crate::{plans::plan::WritePlan, session::Session};
+
+pub(super) async fn attempt_merge(
+    session: &mut Session,
+    merge: &BoundMerge,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let mut found = source(session, plan.read()?, run, true).await?;
+    let (mut changed, mut affected) = (HashSet::new(), 0);
+    while let Some(rows) = found.next_rows(session).await? {
+        let mut by_action = vec![Vec::new(); merge.actions.len()];
+        for row in rows {
+            by_action[checked_action(merge, &row, &mut changed)?].push(row);
+        }
+        let mut steps: Vec<_> = merge.actions.iter().zip(by_action).collect();
+        // Keys are freed before they are taken.
+        steps.sort_by_key(|(action, _)| match action.change {
+            MergeChange::Delete => 0,
+            MergeChange::Update { .. } => 1,
+            MergeChange::Insert(_) => 2,
+        });
+        for (action, rows) in steps.into_iter().filter(|(_, rows)| !rows.is_empty()) {
+            match apply(session, action, rows, run).await? {
+                Attempt::Done(written) => affected += written.affected,
+                Attempt::Retry => return Ok(Attempt::Retry),
+            }
+        }
+    }
+    Ok(Attempt::Done(Written { affected, ..Written::default() }))
+}
+
+/// Returns the position of a row's action. Fails if it violates a policy or repeats a target row.
+pub(super) fn checked_action(
+    merge: &BoundMerge,
+    row: &Row,
+    changed: &mut HashSet<Key>,
+) -> Result<usize, PgError> {
+    let Datum::Int4(number) = row[ACTION_COLUMN] else {
+        return Err(PgError::internal("a row of MERGE has no action"));
+    };
+    let number = number.unsigned_abs() as usize;
+    let action = &merge.actions[number];
+    let is_violated = |(column, _): &&(usize, String)| !matches!(row[*column], Datum::Bool(true));
+    if let Some((_, message)) = action.required.iter().find(is_violated) {
+        return Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
+    }
+    if !matches!(action.change, MergeChange::Insert(_)) && !changed.insert(identity(row)?.0) {
+        let message = "MERGE command cannot affect row a second time";
+        return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, message)
+            .with_hint("Ensure that not more than one source row matches any one target row."));
+    }
+    Ok(number)
+}
+
+async fn apply(
+    session: &mut Session,
+    action: &MergeAction,
+    rows: Vec<Row>,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let check = action.policy_check.as_deref();
+    match &action.change {
+        MergeChange::Delete => delete_found(session, Source::Rows(Some(rows)), run).await,
+        MergeChange::Update { assigned, values } => {
+            let updated = |mut row: Row| {
+                let columns = (0..IDENTITY_COLUMNS).chain(values.iter().copied());
+                columns.map(|column| std::mem::take(&mut row[column])).collect()
+            };
+            let rows = Source::Rows(Some(rows.into_iter().map(updated).collect()));
+            update_found(session, rows, assigned, check, run).await
+        }
+        MergeChange::Insert(exprs) => {
+            let each = std::iter::repeat_n(exprs.as_slice(), rows.len());
+            let mut maker = RowMaker::new(&session.functions, each).await?;
+            let made =
+                rows.into_iter().map(|row| maker.row(exprs, &row, &run.parameters, &run.eval));
+            let mut sender = InsertSender::new(OnConflict::Fail);
+            push_rows(session, check, run, &mut sender, made).await?;
+            sender.finish(&mut session.scope(), run).await
+        }
+    }
+}

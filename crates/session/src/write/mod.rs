@@ -1,0 +1,245 @@
+//! Runs INSERT, UPDATE and DELETE by sending rows to the shards that own them.
+//!
+//! A write that needs one request to one shard commits with that request. Every other write runs in
+//! the session's transaction or an implicit one. If a row changed since the statement's snapshot,
+//! the shard responds with `Retry`. The statement is then undone on all shards, keeps its locks,
+//! and is retried on a new snapshot (READ COMMITTED).
+//!
+//! `planner::bind::write` binds the statement, and the shards check the constraints.
+
+pub(crate) mod cascade;
+mod check_option;
+pub(crate) mod row_wise;
+mod row_writer;
+
+pub(crate) mod current_of;
+
+mod insert;
+
+mod merge;
+
+pub(crate) mod parts;
+
+mod outgoing;
+
+mod policy;
+
+mod reference;
+
+mod related;
+
+mod request;
+
+mod returning;
+
+mod session_checks;
+
+pub(crate) mod source;
+
+pub(crate) mod table_lock;
+
+mod update;
+
+mod upsert;
+
+pub(crate) mod defaults;
+
+use std::sync::Arc;
+
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::{
+    bind::write::{BoundWrite, InsertSource},
+    catalog::{Catalog, Table},
+};
+use cortex_session_api::statement::Execution;
+use cortex_shard_api::{Datum, ShardId, SqlType, TableDescriptor};
+
+pub(crate) use self::{
+    insert::InsertSender,
+    related::related,
+    request::{Attempt, WriteRun},
+};
+use self::{
+    insert::attempt_insert,
+    request::Written,
+    returning::{answer, open_returning},
+    source::source,
+    table_lock::share_table,
+    update::{attempt_delete_by_key, attempt_update_by_key, delete_found, update_found},
+};
+use super::{plans::plan::WritePlan, session::Session, transaction::constraints::deferred};
+
+/// Maximum number of retries after concurrent row changes, before the statement fails with 40001.
+/// Each retry waits for a lock holder to finish, so only a pathological schedule reaches the limit.
+pub(crate) const RETRIES_MAX: usize = 200;
+
+pub(crate) async fn run_write(
+    session: &mut Session,
+    plan: &WritePlan,
+    types: &[SqlType],
+    parameters: Arc<[Datum]>,
+    autocommit: bool,
+) -> Result<Execution, PgError> {
+    let write = &plan.bound;
+    if write.table().descriptor.shards() != [ShardId::TEMPORARY] {
+        session.refuse_in_read_only(plan.verb)?;
+    }
+    if is_fast(write) {
+        session.gateway.counters.count_fast_statement();
+    }
+    // ON COMMIT acts when the session ends a transaction, so the shard must not commit alone.
+    if plan.locks_rows()
+        || write.returning().is_some_and(returning::can_fail)
+        || session.temporary.ends_on_commit(write.table().descriptor.oid)
+    {
+        session.ensure_transaction();
+    }
+    let table = write.table();
+    let autocommit = autocommit && session.transaction.is_none();
+    let guard = share_table(session, &table.descriptor, autocommit).await?;
+    if let Some(cursor) = &plan.cursor {
+        Box::pin(current_of::find_current_row(
+            session,
+            current_of::name_of(cursor, &parameters)?,
+            &table.descriptor,
+        ))
+        .await?;
+    }
+    let catalog = session.catalog();
+    let mut run = new_run(session, &catalog, plan, related(&catalog, table), types, parameters);
+    run.autocommit = autocommit;
+    let subqueries = open_returning(session, write.returning()).await?;
+    let start = session.transaction.as_ref().map_or(0, |it| it.mark + 1);
+    let written = attempts(session, plan, &run).await?;
+    drop(guard);
+    match answer(session, plan.verb, write.returning(), &run, written, subqueries).await {
+        // The statement is bound and run again.
+        Err(error) if error.is_stale => undo_from(session, start).await.and(Err(error)),
+        answer => answer,
+    }
+}
+
+/// Returns the state for the requests of a write that does not commit by itself.
+fn new_run(
+    session: &Session,
+    catalog: &Catalog,
+    plan: &WritePlan,
+    related: Arc<[Arc<TableDescriptor>]>,
+    types: &[SqlType],
+    parameters: Arc<[Datum]>,
+) -> WriteRun {
+    let (write, table) = (&plan.bound, plan.bound.table());
+    session.functions.begin_write(table.descriptor.oid);
+    WriteRun {
+        table: written_as(session, table),
+        deferred: deferred(session, catalog, table, &related),
+        related,
+        parameters,
+        types: types.to_vec(),
+        eval: session.eval_context(),
+        returning: write.returning().is_some(),
+        joined: write.returning().map_or(0, |returning| returning.joined),
+        autocommit: false,
+        outbox: session.functions.outbox.clone(),
+        parts: None,
+        command: None,
+        reads: session.command.pinned().map(|it| it.reads(session).clone()),
+    }
+}
+
+/// Returns the table descriptor to send with this session's writes. It has no foreign keys
+/// under `session_replication_role = replica`, which clients set to load or empty tables in any
+/// order.
+pub(crate) fn written_as(session: &Session, table: &Table) -> Arc<TableDescriptor> {
+    let table = if session.settings.is_replica_role() {
+        table.without_foreign_keys()
+    } else {
+        table.written_as()
+    };
+    session_checks::with_session_values(table, || session.eval_context())
+}
+
+/// Retries the statement until no row changes concurrently.
+async fn attempts(
+    session: &mut Session,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Written, PgError> {
+    if let Some(command) = session.command.running.clone() {
+        return match attempt(session, plan, run).await? {
+            Attempt::Done(written) => Ok(written),
+            Attempt::Retry => Err(command.retry()),
+        };
+    }
+    let n_notifications = run.outbox.len();
+    for _ in 0..RETRIES_MAX {
+        run.outbox.truncate(n_notifications);
+        let start = session.transaction.as_mut().map_or(0, |it| it.next_mark());
+        match attempt(session, plan, run).await {
+            Ok(Attempt::Done(written)) => return Ok(written),
+            Ok(Attempt::Retry) => undo_from(session, start).await?,
+            Err(error) if error.is_stale => {
+                undo_from(session, start).await?;
+                return Err(error);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Err(concurrent_update())
+}
+
+pub(crate) fn concurrent_update() -> PgError {
+    PgError::new(
+        SqlState::SERIALIZATION_FAILURE,
+        "could not serialize access due to concurrent update",
+    )
+    .with_hint("Retry the transaction.")
+}
+
+/// Undoes an attempt's writes on all shards, and keeps its locks.
+pub(crate) async fn undo_from(session: &mut Session, start: u32) -> Result<(), PgError> {
+    match &mut session.transaction {
+        Some(transaction) => {
+            super::routines::triggers::undo_deferred(&mut transaction.triggers, start);
+            transaction.undo(start, &session.gateway.shards).await
+        }
+        None => Ok(()),
+    }
+}
+
+async fn attempt(
+    session: &mut Session,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    if session.routines.code.is_any() {
+        return Box::pin(row_wise::attempt_row_wise(session, plan, run)).await;
+    }
+    match &plan.bound {
+        BoundWrite::Insert(insert) => attempt_insert(session, insert, plan, run).await,
+        BoundWrite::Update(update) => {
+            let found = source(session, plan.read()?, run, true).await?;
+            update_found(session, found, &update.assigned, update.policy_check.as_deref(), run)
+                .await
+        }
+        BoundWrite::Delete(_) => {
+            let found = source(session, plan.read()?, run, true).await?;
+            delete_found(session, found, run).await
+        }
+        BoundWrite::Merge(merge) => Box::pin(merge::attempt_merge(session, merge, plan, run)).await,
+        BoundWrite::UpdateByKey(update) => attempt_update_by_key(session, update, run).await,
+        BoundWrite::DeleteByKey(delete) => attempt_delete_by_key(session, delete, run).await,
+    }
+}
+
+/// Whether the statement names its one row by key or by all its values, so that no query is
+/// planned.
+pub(crate) fn is_fast(write: &BoundWrite) -> bool {
+    match write {
+        BoundWrite::UpdateByKey(_) | BoundWrite::DeleteByKey(_) => true,
+        BoundWrite::Insert(insert) => {
+            matches!(&insert.source, InsertSource::Values(rows) if rows.len() == 1)
+        }
+        BoundWrite::Merge(_) | BoundWrite::Update(_) | BoundWrite::Delete(_) => false,
+    }
+}

@@ -1,0 +1,180 @@
+//! Builds and sends write requests to shards.
+//!
+//! `insert` and `update` route the rows. `exec::session::scope` provides the transaction.
+
+use std::sync::Arc;
+
+use cortex_cluster::statement_reads::StatementReads;
+use cortex_errors::PgError;
+use cortex_functions::{scalar, session::EvalContext};
+use cortex_shard_api::{
+    Datum, ScalarExpr, ShardId, SqlType, TableDescriptor,
+    client::{RequestContext, Row, WriteOp, WriteOutcome, WriteRequest},
+};
+
+use crate::{
+    notifications::outbox::Outbox, session::scope::Scope, transaction::constraints::Deferred,
+};
+
+/// The state that all requests of one write statement share.
+pub(crate) struct WriteRun {
+    pub table: Arc<TableDescriptor>,
+    pub related: Arc<[Arc<TableDescriptor>]>,
+    /// The constraints to defer, unless the statement commits with its request.
+    pub deferred: Deferred,
+    pub parameters: Arc<[Datum]>,
+    pub types: Vec<SqlType>,
+    pub eval: EvalContext,
+    pub returning: bool,
+    /// The number of values from joined tables that RETURNING needs after each row.
+    pub joined: usize,
+    /// The write may commit with its only request.
+    pub autocommit: bool,
+    /// The session's notifications, which must commit with the write.
+    pub outbox: Arc<Outbox>,
+    /// Set if the write is one of several in its statement.
+    pub parts: Option<Arc<super::parts::Parts>>,
+    /// See `RequestContext::command`. Set if the statement's requests have different marks.
+    pub command: Option<u32>,
+    /// The snapshots that the statement's queries share.
+    pub reads: Option<Arc<StatementReads>>,
+}
+
+impl WriteRun {
+    /// Whether a shard that received rows must also receive a final request, even an empty one. The
+    /// shard defers some checks until that request.
+    pub fn needs_last_request(&self) -> bool {
+        self.table.refers_to_itself() || self.deferred.ends_with_check()
+    }
+
+    /// Prepares an expression for a shard by replacing its session-dependent, row-independent parts
+    /// with constants.
+    pub fn settle(&self, expr: &ScalarExpr) -> ScalarExpr {
+        scalar::settle(expr, &self.parameters, &self.eval)
+    }
+}
+
+/// The position of a request among a statement's requests to one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    /// The statement's only request to any shard. The statement may commit with it.
+    Only,
+    /// More requests to this shard follow.
+    More,
+    Last,
+}
+
+/// The outcome of one attempt at a statement.
+pub(crate) enum Attempt {
+    Done(Written),
+    Retry,
+}
+
+/// The accumulated result of a write statement.
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    pub affected: u64,
+    /// RETURNING rows: in insertion order for INSERT, otherwise in the order in which the shards
+    /// returned them.
+    pub rows: Vec<Row>,
+    /// The RETURNING list of each row, if it was computed as the rows were written.
+    pub lists: Vec<Row>,
+}
+
+impl Written {
+    /// Adds a shard's response. Returns false if the statement must be retried.
+    pub fn add(&mut self, outcome: WriteOutcome) -> bool {
+        match outcome {
+            WriteOutcome::Done { affected, rows } => {
+                self.affected += affected;
+                self.rows.extend(rows);
+                true
+            }
+            WriteOutcome::Retry => false,
+        }
+    }
+}
+
+impl Scope<'_> {
+    /// Sends an operation to one shard and returns its response. An autocommit request can be
+    /// cancelled only while it waits for a lock. After that, the session waits for its outcome.
+    pub(super) async fn send_request(
+        &mut self,
+        run: &WriteRun,
+        shard: ShardId,
+        op: WriteOp,
+        part: Part,
+    ) -> Result<WriteOutcome, PgError> {
+        let mut request = self.write_request(run, shard, op, part).await?;
+        let (context, commit) = (request.context.clone(), request.commit);
+        let client = self.gateway.shards.get(shard)?;
+        let _shield = commit.then(|| {
+            let (shield, cancel) = self.shield.raise_cancellable();
+            request.context.cancel = Some(cancel);
+            shield
+        });
+        let unconfirmed = if commit { self.to_confirm([shard]) } else { Vec::new() };
+        let result = client.write(request).await;
+        if let (true, Ok(WriteOutcome::Done { .. })) = (commit, &result) {
+            self.shield.settle();
+            self.unconfirmed.extend(unconfirmed);
+        }
+        self.note_outcome(shard, &result);
+        result.map_err(|error| self.lock_error(shard, &context, error))
+    }
+
+    /// Records a request that changed no row, so that a failed commit is not reported as partial.
+    pub(super) fn note_outcome<E>(&mut self, shard: ShardId, outcome: &Result<WriteOutcome, E>) {
+        if let (Ok(WriteOutcome::Done { affected: 0, .. }), Some(transaction)) =
+            (outcome, self.transaction.as_mut())
+        {
+            transaction.wrote_nothing_on(shard);
+        }
+    }
+
+    /// Builds the request. It includes the transaction unless it autocommits.
+    pub(super) async fn write_request(
+        &mut self,
+        run: &WriteRun,
+        shard: ShardId,
+        op: WriteOp,
+        part: Part,
+    ) -> Result<WriteRequest, PgError> {
+        self.before_write(run, shard, &op).await?;
+        let commit = part == Part::Only
+            && run.autocommit
+            && self.transaction.is_none()
+            && run.outbox.is_empty();
+        if !commit {
+            self.ensure_transaction().write_on(shard)?;
+        }
+        let mut context = match commit {
+            true => RequestContext { process_id: self.activity.process_id, ..self.request_base() },
+            false => self.write_context(shard)?,
+        };
+        if let Some(reads) = &run.reads {
+            Box::pin(reads.pin(shard)).await?;
+        }
+        context.part = run.parts.as_ref().and_then(|parts| parts.before_write(shard, &run.table));
+        context.command = run.command;
+        let deferred = match part {
+            _ if commit => Arc::default(),
+            Part::More => run.deferred.but_last.clone(),
+            Part::Only | Part::Last => run.deferred.whole.clone(),
+        };
+        if !deferred.is_empty() {
+            let tables = run.related.iter().chain([&run.table]).map(|table| table.oid);
+            self.ensure_transaction().put_off.extend(tables);
+        }
+        Ok(WriteRequest {
+            context,
+            table: run.table.clone(),
+            related: run.related.clone(),
+            op,
+            commit,
+            returning: run.returning,
+            more: part == Part::More,
+            deferred,
+        })
+    }
+}

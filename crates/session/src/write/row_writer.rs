@@ -1,0 +1,404 @@
+//! Writes single rows between their BEFORE and AFTER triggers.
+//!
+//! A trigger that reads tables must see the statement's earlier rows, so each row is then a request
+//! of its own. Otherwise rows are sent in batches.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use cortex_errors::{PgError, SqlState};
+use cortex_functions::effects::Calls;
+use cortex_planner::{
+    bind::write::{Returning, cascades_to_triggers},
+    catalog::{
+        Catalog, Table,
+        triggers::{Trigger, TriggerEvent, TriggerTiming},
+    },
+    query::{LockStrength, LockWait},
+};
+use cortex_shard_api::{
+    Datum, Oid, ScalarExpr, ShardId,
+    client::{
+        LockedRow, OnConflict, RequestContext, Row, RowUpdate, StoredRow, WriteOp, WriteOutcome,
+    },
+    key,
+};
+use cortex_sql_parser::plpgsql::Op;
+
+use super::{
+    cascade::{Cascade, without_actions},
+    parts::Parts,
+    policy::check_rows,
+    request::{Part, WriteRun, Written},
+};
+use crate::{
+    command::{Command, running},
+    read::locking::request_locks,
+    routines::{
+        evaluate_all,
+        triggers::{Event, Queued, level},
+    },
+    session::Session,
+    transaction::constraints::Deferred,
+};
+
+const ROWS_PER_BATCH: usize = 512;
+const BYTES_PER_BATCH: usize = 4 << 20;
+
+/// A change that waits to be sent.
+struct Pending {
+    event: Event,
+    stored: Option<StoredRow>,
+    joined: Row,
+}
+
+pub(super) struct RowWriter {
+    pub table: Arc<Table>,
+    pub run: WriteRun,
+    pub on_conflict: OnConflict,
+    pub written: Written,
+    /// True for a view, whose INSTEAD OF triggers do the writing.
+    pub is_view: bool,
+    returns_rows: bool,
+    /// The RETURNING list, if it must be computed before the next row is written.
+    list: Option<Vec<ScalarExpr>>,
+    pub command: Arc<Command>,
+    /// Tracks the rows of the other parts, while a shard may lack `RequestContext::command`.
+    pub claims: Option<Arc<Parts>>,
+    pub is_batched: bool,
+    cascades: bool,
+    pending: Vec<Pending>,
+    n_bytes: usize,
+    /// The number of nested writes when the rows were locked.
+    pub n_writes: u64,
+}
+
+/// True if a trigger certainly reads and writes no table.
+fn is_self_contained(catalog: &Catalog, trigger: &Trigger) -> bool {
+    let Some((routine, Ok(program))) =
+        catalog.routines.get(&trigger.function).map(|it| (it, it.program()))
+    else {
+        return false;
+    };
+    let computes = |op: &Op| {
+        matches!(
+            op,
+            Op::Declare { .. }
+                | Op::Assign { .. }
+                | Op::Jump(_)
+                | Op::JumpUnless { .. }
+                | Op::Return(_)
+                | Op::Raise(_)
+                | Op::End
+        )
+    };
+    let body = routine.body.to_lowercase();
+    let mut words = body.split(|it: char| !it.is_alphanumeric() && it != '_');
+    program.code.iter().all(|it| computes(&it.op))
+        && !body.contains('"')
+        && !trigger
+            .condition
+            .as_ref()
+            .is_some_and(|it| cortex_functions::scalar::calls_routine(&it.expr))
+        && !words.any(|word| {
+            ["select", "from", "table"].contains(&word)
+                || catalog.routines_named(word).next().is_some()
+        })
+}
+
+impl RowWriter {
+    pub fn new(
+        session: &mut Session,
+        table: &Arc<Table>,
+        outer: &WriteRun,
+        returning: Option<&Returning>,
+    ) -> Result<RowWriter, PgError> {
+        let (catalog, oid) = (session.catalog(), table.descriptor.oid);
+        let before = table
+            .triggers
+            .iter()
+            .filter(|it| it.is_for_each_row && it.timing != TriggerTiming::After);
+        let is_observed = session.routines.code.calls
+            || !before.into_iter().all(|it| is_self_contained(&catalog, it));
+        let list = returning
+            .map(|it| &it.exprs)
+            .filter(|it| it.iter().any(|it| Calls::Ordered.in_scalar(it)))
+            .cloned();
+        let (command, is_batched) = (running(session)?, !is_observed && list.is_none());
+        let has_keys = !session.settings.is_replica_role() && !table.triggers_disabled;
+        // A shard would run the actions after each request, where later rows could see them.
+        let is_early = is_observed || table.descriptor.refers_to_itself() || outer.parts.is_some();
+        let cascades = has_keys && (is_early || cascades_to_triggers(&catalog, table));
+        let adapted = |it: &Arc<_>| if cascades { without_actions(it, oid) } else { it.clone() };
+        // The rows arrive in several requests, so their keys are checked when the statement ends.
+        let keys = outer.related.iter().chain([&outer.table]).flat_map(|it| {
+            it.foreign_keys.iter().filter(move |key| it.oid == oid || key.parent == oid)
+        });
+        let deferred: BTreeSet<Oid> = keys
+            .filter(|_| has_keys)
+            .map(|it| it.oid)
+            .chain(outer.deferred.but_last.iter().copied())
+            .collect();
+        level(session)?
+            .unchecked
+            .extend(deferred.iter().filter(|it| !outer.deferred.whole.contains(it)));
+        let deferred: Arc<[Oid]> = deferred.into_iter().collect();
+        let run = WriteRun {
+            table: adapted(&outer.table),
+            related: outer.related.iter().map(adapted).collect(),
+            deferred: Deferred { whole: deferred.clone(), but_last: deferred },
+            parameters: outer.parameters.clone(),
+            types: outer.types.clone(),
+            eval: outer.eval.clone(),
+            returning: true,
+            joined: 0,
+            autocommit: false,
+            outbox: outer.outbox.clone(),
+            parts: None,
+            command: session
+                .gateway
+                .supports(RequestContext::COMMANDS_SINCE)
+                .then_some(command.number),
+            reads: outer.reads.clone(),
+        };
+        Ok(RowWriter {
+            table: table.clone(),
+            claims: outer.parts.clone().filter(|_| run.command.is_none()),
+            run,
+            on_conflict: OnConflict::Fail,
+            written: Written::default(),
+            is_view: !catalog.tables.contains_key(&oid),
+            returns_rows: outer.returning,
+            list,
+            command,
+            is_batched,
+            cascades,
+            pending: Vec::new(),
+            n_bytes: 0,
+            n_writes: session.routines.n_writes,
+        })
+    }
+
+    /// Fires the triggers that precede a change, and checks the policies. Returns false if a
+    /// trigger skips the row.
+    pub async fn admit(
+        &mut self,
+        session: &mut Session,
+        event: &mut Event,
+        policy_check: Option<&Returning>,
+    ) -> Result<bool, PgError> {
+        let triggers = event.triggers(
+            &self.table,
+            session,
+            if self.is_view { TriggerTiming::InsteadOf } else { TriggerTiming::Before },
+            true,
+        );
+        if let Some(new) = &mut event.new {
+            self.run.table.generated.iter().for_each(|it| new[it.column] = Datum::Null);
+        }
+        if !event.fire_for_row(session, &triggers).await? {
+            return Ok(false);
+        }
+        if let (Some(old), Some(new)) = (&event.old, &event.new) {
+            key::check_same_shard_key(&self.run.table, old, new)?;
+        }
+        if let (Some(check), Some(new)) = (policy_check, &event.new) {
+            Box::pin(check_rows(session, check, &self.run, vec![new.clone()])).await?;
+        }
+        Ok(true)
+    }
+
+    /// Writes a row. `stored` is the locked row that an update or a delete replaces.
+    pub async fn write(
+        &mut self,
+        session: &mut Session,
+        mut event: Event,
+        stored: Option<StoredRow>,
+        joined: Row,
+        policy_check: Option<&Returning>,
+    ) -> Result<(), PgError> {
+        cortex_limits::check()?;
+        self.check_unchanged(session, &event, stored.as_ref()).await?;
+        if !self.admit(session, &mut event, policy_check).await? {
+            return Ok(());
+        }
+        if self.is_view {
+            return self.done(session, event, joined).await;
+        }
+        self.check_unchanged(session, &event, stored.as_ref()).await?;
+        if self.pending.last().is_some_and(|it| it.event.kind != event.kind) {
+            self.flush(session).await?;
+        }
+        self.n_bytes += event
+            .new
+            .iter()
+            .chain(&event.old)
+            .map(|it| cortex_shard_api::row::estimated_size(it))
+            .sum::<usize>();
+        self.pending.push(Pending { event, stored, joined });
+        if !self.is_batched
+            || self.pending.len() >= ROWS_PER_BATCH
+            || self.n_bytes >= BYTES_PER_BATCH
+        {
+            self.flush(session).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if nested statements have changed a locked row, because the write would undo that.
+    async fn check_unchanged(
+        &self,
+        session: &mut Session,
+        event: &Event,
+        stored: Option<&StoredRow>,
+    ) -> Result<(), PgError> {
+        let Some(stored) = stored.filter(|_| session.routines.n_writes != self.n_writes) else {
+            return Ok(());
+        };
+        let (table, rows) = (&self.run.table, vec![(stored.key.clone(), stored.version)]);
+        let (shard, mode) =
+            (key::shard_of_key(table, &stored.key), (LockStrength::NoKeyUpdate, LockWait::Wait));
+        match request_locks(session, shard, table, rows, mode).await?.pop() {
+            // A shard of version 0.3 does not report a second write of the transaction.
+            Some(LockedRow::Same(now)) if now.value == stored.value => Ok(()),
+            _ => Err(already_modified(event.kind)),
+        }
+    }
+
+    /// Sends one request under a new mark, which follows those of the nested statements.
+    pub async fn send(
+        &self,
+        session: &mut Session,
+        shard: ShardId,
+        op: WriteOp,
+    ) -> Result<Written, PgError> {
+        self.command.add_mark(session.ensure_transaction().next_mark());
+        match session.scope().send_request(&self.run, shard, op, Part::Only).await? {
+            WriteOutcome::Done { affected, rows } => {
+                Ok(Written { affected, rows, lists: Vec::new() })
+            }
+            WriteOutcome::Retry => Err(self.command.retry()),
+        }
+    }
+
+    pub async fn flush(&mut self, session: &mut Session) -> Result<(), PgError> {
+        let (mut pending, table) = (std::mem::take(&mut self.pending), self.run.table.clone());
+        self.n_bytes = 0;
+        let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+        for (place, it) in pending.iter().enumerate() {
+            let shard = match &it.stored {
+                Some(stored) => key::shard_of_key(&table, &stored.key),
+                None => key::shard_of_row(&table, it.event.new.as_deref().unwrap_or_default()),
+            };
+            by_shard.entry(shard).or_default().push(place);
+        }
+        let mut results = vec![Row::new(); pending.len()];
+        for (shard, places) in by_shard {
+            let op = self.operation(places.iter().map(|it| &pending[*it]).collect());
+            let rows = self.send(session, shard, op).await?.rows;
+            if rows.len() != places.len() {
+                return Err(PgError::new(
+                    SqlState::TRIGGERED_DATA_CHANGE_VIOLATION,
+                    "a row was already changed by an action of the current command",
+                ));
+            }
+            places.into_iter().zip(rows).for_each(|(place, row)| results[place] = row);
+        }
+        for (Pending { mut event, joined, .. }, row) in pending.drain(..).zip(results) {
+            // An empty row stands for one that ON CONFLICT has skipped.
+            if row.is_empty() && !table.columns.is_empty() {
+                continue;
+            }
+            event.new = event.new.is_some().then_some(row);
+            self.done(session, event, joined).await?;
+        }
+        Ok(())
+    }
+
+    fn operation(&self, changes: Vec<&Pending>) -> WriteOp {
+        let new = |it: &Pending| it.event.new.clone().unwrap_or_default();
+        let stored = changes.iter().filter_map(|it| Some((it.stored.as_ref()?, *it)));
+        match changes[0].event.kind {
+            TriggerEvent::Insert => WriteOp::Insert {
+                rows: changes.iter().map(|it| new(it)).collect(),
+                on_conflict: self.on_conflict.clone(),
+            },
+            TriggerEvent::Update => WriteOp::Update {
+                assigned: changes
+                    .iter()
+                    .flat_map(|it| changed_columns(&it.event))
+                    .collect::<BTreeSet<_>>()
+                    .into_iter()
+                    .collect(),
+                rows: stored
+                    .map(|(stored, it)| RowUpdate {
+                        key: stored.key.clone(),
+                        seen: stored.version,
+                        row: new(it),
+                    })
+                    .collect(),
+            },
+            TriggerEvent::Delete | TriggerEvent::Truncate => WriteOp::Delete {
+                rows: stored.map(|(it, _)| (it.key.clone(), it.version)).collect(),
+            },
+        }
+    }
+
+    /// Counts a written row, and queues what follows it.
+    pub async fn done(
+        &mut self,
+        session: &mut Session,
+        event: Event,
+        joined: Row,
+    ) -> Result<(), PgError> {
+        self.written.affected += 1;
+        if self.returns_rows {
+            self.written.rows.push(
+                event
+                    .new
+                    .iter()
+                    .chain(&event.old)
+                    .take(1)
+                    .flatten()
+                    .cloned()
+                    .chain(joined)
+                    .collect(),
+            );
+        }
+        if self.cascades {
+            let actions = Cascade::all_of(&session.catalog(), &event);
+            level(session)?.queue.extend(actions.into_iter().map(Queued::Cascade));
+        }
+        event.queue(session).await?;
+        if let (Some(list), Some(row)) = (&self.list, self.written.rows.last()) {
+            let list =
+                evaluate_all(session, list, row, &self.run.parameters, &self.run.eval).await?;
+            self.written.lists.push(list);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the columns that an UPDATE names or its triggers change, other than generated ones.
+pub(super) fn changed_columns(event: &Event) -> impl Iterator<Item = usize> + '_ {
+    let pairs = event.old.iter().flatten().zip(event.new.iter().flatten()).enumerate();
+    pairs
+        .filter(|(at, (old, new))| {
+            (event.assigned.contains(at) || !old.is_identical(new))
+                && event.table.descriptor.generation(*at).is_none()
+        })
+        .map(|it| it.0)
+}
+
+pub(super) fn already_modified(event: TriggerEvent) -> PgError {
+    let verb = if event == TriggerEvent::Delete { "deleted" } else { "updated" };
+    let message = format!(
+        "tuple to be {verb} was already modified by an operation triggered by the current command"
+    );
+    PgError::new(SqlState::TRIGGERED_DATA_CHANGE_VIOLATION, message).with_hint(
+        "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to \
+         other rows.",
+    )
+}

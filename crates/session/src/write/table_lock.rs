@@ -1,0 +1,102 @@
+//! Takes the shared table lock that every write holds to exclude concurrent schema changes.
+
+use std::sync::Arc;
+
+use cortex_cluster::catalog::CatalogStore;
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{Oid, TableDescriptor, TableMode, TxnId, client::TableLock};
+
+use crate::{plans::plan::PreparedPlan, session::Session, transaction::Block};
+
+/// Releases the lock of a write that is its own transaction.
+pub(super) struct Shared {
+    store: Arc<CatalogStore>,
+    txn: Option<TxnId>,
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        if let Some(txn) = self.txn {
+            self.store.locks().release(txn);
+        }
+    }
+}
+
+/// Locks the table for the session's transaction, or only for the statement if it autocommits.
+pub(crate) async fn share_table(
+    session: &mut Session,
+    table: &Arc<TableDescriptor>,
+    autocommit: bool,
+) -> Result<impl Drop + Send + use<>, PgError> {
+    let store = session.gateway.store.clone();
+    let timeout = session.settings.lock_timeout();
+    let (txn, own) = match &session.transaction {
+        Some(transaction) => (transaction.id, None),
+        // A multi-request statement begins a transaction later. The guard releases the
+        // statement's lock after the statement, and the transaction's lock lasts until the
+        // transaction ends.
+        None if autocommit => {
+            let txn = session.gateway.next_txn();
+            (txn, Some(txn))
+        }
+        None => (session.ensure_transaction().id, None),
+    };
+    let guard = Shared { store: store.clone(), txn: own };
+    if !store.locks().try_lock(txn, table.oid, TableLock::Shared) {
+        session.show(|activity| activity.txn = Some(txn));
+        store.locks().lock(txn, table.oid, TableLock::Shared, timeout).await?;
+    }
+    // A schema change may have committed during the wait, which makes the bound table stale.
+    let current = session.catalog().tables.get(&table.oid).map(|it| it.descriptor.clone());
+    let is_view = current.is_none() && session.catalog().views.contains_key(&table.oid);
+    if !is_view
+        && !current.is_some_and(|it| it.version == table.version && it.storage == table.storage)
+    {
+        return Err(PgError::new(
+            SqlState::SERIALIZATION_FAILURE,
+            format!("table \"{}\" was changed while the statement waited for it", table.name),
+        )
+        .with_hint("Run the statement again.")
+        .stale());
+    }
+    Ok(guard)
+}
+
+/// Takes shared locks on the tables that a transaction reads. As in PostgreSQL, a schema change
+/// waits for such transactions. A change on another gateway also waits, if they last more than
+/// a moment. Readers never wait: during a change they see the old table.
+pub(crate) fn share_read_tables(session: &Session, plan: &PreparedPlan) {
+    let Some(transaction) = &session.transaction else { return };
+    if transaction.block != Block::Explicit || transaction.failed {
+        return;
+    }
+    let (store, lock) = (&session.gateway.store, TableLock::Mode(TableMode::AccessShare));
+    let mut fresh = plan.plan.tables_read();
+    let subplans = plan.access.command.iter().flat_map(|it| &it.subplans);
+    fresh.extend(subplans.flat_map(|it| it.query.tables_read()));
+    fresh.retain(|table| {
+        let is_known = store.locks().is_held(transaction.id, *table);
+        store.locks().try_lock(transaction.id, *table, lock) && !is_known
+    });
+    if !fresh.is_empty() && store.cluster().has_other_gateways() {
+        session.advisory().share_tables_soon(fresh);
+    }
+}
+
+/// Waits until no schema change of these tables is in progress. A transaction keeps the locks.
+pub(crate) async fn await_tables(session: &mut Session, tables: &[Oid]) -> Result<(), PgError> {
+    let store = session.gateway.store.clone();
+    let timeout = session.settings.lock_timeout();
+    let (txn, own) = match &session.transaction {
+        Some(transaction) => (transaction.id, None),
+        None => {
+            let txn = session.gateway.next_txn();
+            (txn, Some(txn))
+        }
+    };
+    let _guard = Shared { store: store.clone(), txn: own };
+    for table in tables {
+        store.locks().lock(txn, *table, TableLock::Shared, timeout).await?;
+    }
+    Ok(())
+}

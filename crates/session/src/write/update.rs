@@ -1,0 +1,211 @@
+//! UPDATE and DELETE. If the key is known, the shard runs the statement under the row lock.
+//! Otherwise a query finds the rows.
+
+use std::collections::BTreeMap;
+
+use cortex_errors::PgError;
+use cortex_planner::{
+    bind::write::{BoundDeleteByKey, BoundUpdateByKey, Returning},
+    query::target::IDENTITY_COLUMNS,
+};
+use cortex_row_executor::identity;
+use cortex_shard_api::{
+    Datum, LogIndex, ShardId,
+    client::{Key, RowUpdate, WriteOp, WriteOutcome},
+    key,
+};
+
+use super::{
+    outgoing::{Item, Outgoing},
+    request::{Attempt, Part, WriteRun, Written},
+    source::Source,
+};
+use crate::{read::fast::primary_key, session::Session};
+
+pub(super) async fn attempt_update_by_key(
+    session: &mut Session,
+    update: &BoundUpdateByKey,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let Some(key) = primary_key(&update.key, &run.parameters, &run.eval, &run.table)? else {
+        return Ok(Attempt::Done(Written::default()));
+    };
+    let shard = key::shard_of_key(&run.table, &key);
+    let op = WriteOp::UpdateByKey {
+        key,
+        predicate: update.predicate.as_ref().map(|it| run.settle(it)),
+        assignments: update.assignments.iter().map(|(at, it)| (*at, run.settle(it))).collect(),
+        parameters: run.parameters.clone(),
+    };
+    one_request(session, run, shard, op).await
+}
+
+pub(super) async fn attempt_delete_by_key(
+    session: &mut Session,
+    delete: &BoundDeleteByKey,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let Some(key) = primary_key(&delete.key, &run.parameters, &run.eval, &run.table)? else {
+        return Ok(Attempt::Done(Written::default()));
+    };
+    let shard = key::shard_of_key(&run.table, &key);
+    let op = WriteOp::DeleteByKey {
+        key,
+        predicate: delete.predicate.as_ref().map(|it| run.settle(it)),
+        parameters: run.parameters.clone(),
+    };
+    one_request(session, run, shard, op).await
+}
+
+async fn one_request(
+    session: &mut Session,
+    run: &WriteRun,
+    shard: ShardId,
+    op: WriteOp,
+) -> Result<Attempt, PgError> {
+    let outcome = session.scope().send_request(run, shard, op, Part::Only).await?;
+    let mut written = Written::default();
+    Ok(if written.add(outcome) { Attempt::Done(written) } else { Attempt::Retry })
+}
+
+/// Updates rows that consist of a key, a version and the new value of each live column.
+pub(super) async fn update_found(
+    session: &mut Session,
+    found: Source,
+    assigned: &[usize],
+    policy_check: Option<&Returning>,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let to_op = |rows: Vec<RowUpdate>| WriteOp::Update { rows, assigned: assigned.to_vec() };
+    let positions: Vec<usize> = run.table.live_columns().map(|(position, _)| position).collect();
+    let width = run.table.columns.len();
+    let to_update = |key: Key, seen: LogIndex, values: Vec<Datum>| {
+        let mut row = vec![Datum::Null; width];
+        for (position, value) in positions.iter().zip(values) {
+            row[*position] = value;
+        }
+        RowUpdate { key, seen, row }
+    };
+    write_found(session, found, policy_check, run, to_update, to_op).await
+}
+
+/// Deletes rows that begin with a key and a version.
+pub(super) async fn delete_found(
+    session: &mut Session,
+    found: Source,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let to_op = |rows| WriteOp::Delete { rows };
+    write_found(session, found, None, run, |key, seen, _| (key, seen), to_op).await
+}
+
+/// Sends the rows that a query found to their shards, in bounded requests. A row that a join
+/// finds twice is written once, with its first match.
+async fn write_found<T: Item>(
+    session: &mut Session,
+    mut source: Source,
+    policy_check: Option<&Returning>,
+    run: &WriteRun,
+    to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
+    to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
+) -> Result<Attempt, PgError> {
+    let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
+    let mut seen_keys = std::collections::HashSet::new();
+    let mut written = Written::default();
+    while let Some(rows) = source.next_rows(session).await? {
+        if let Some(check) = policy_check {
+            Box::pin(super::policy::check_updated(session, check, run, &rows)).await?;
+        }
+        for mut values in rows {
+            let (key, version) = identity(&values)?;
+            values.drain(..IDENTITY_COLUMNS);
+            // Shards skip repeated rows, but joined values need one answer for each row sent.
+            if run.joined > 0 && !seen_keys.insert(key.clone())
+                || run.parts.as_ref().is_some_and(|parts| !parts.claim(&key))
+            {
+                continue;
+            }
+            let shard = key::shard_of_key(&run.table, &key);
+            let found = pending.entry(shard).or_default();
+            if run.joined > 0 {
+                found.joined.push(values.split_off(values.len().saturating_sub(run.joined)));
+            }
+            found.push(to_item(key, version, values), run.returning);
+            if !send_if_full(session, run, shard, found, &to_op, &mut written).await? {
+                return Ok(Attempt::Retry);
+            }
+        }
+    }
+    drop(source);
+    send_last(session, run, pending, to_op, written).await
+}
+
+/// Sends the buffered rows if they fill a request. Returns false if the statement must be
+/// retried.
+async fn send_if_full<T: Item>(
+    session: &mut Session,
+    run: &WriteRun,
+    shard: ShardId,
+    found: &mut Outgoing<T>,
+    to_op: impl Fn(Vec<T>) -> WriteOp,
+    written: &mut Written,
+) -> Result<bool, PgError> {
+    if !found.is_full() {
+        return Ok(true);
+    }
+    let found = std::mem::take(found);
+    send_found(session, run, shard, found, to_op, Part::More, written).await
+}
+
+/// Sends the final request to each shard that needs one.
+async fn send_last<T: Item>(
+    session: &mut Session,
+    run: &WriteRun,
+    mut pending: BTreeMap<ShardId, Outgoing<T>>,
+    to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
+    mut written: Written,
+) -> Result<Attempt, PgError> {
+    pending.retain(|_, found| !found.items.is_empty() || run.needs_last_request());
+    session.scope().refuse_several(pending.keys().copied())?;
+    let only = pending.len() == 1 && session.transaction.is_none();
+    let part = if only { Part::Only } else { Part::Last };
+    for (shard, found) in pending {
+        if !send_found(session, run, shard, found, &to_op, part, &mut written).await? {
+            return Ok(Attempt::Retry);
+        }
+    }
+    Ok(Attempt::Done(written))
+}
+
+/// Sends one request. Returns false if the statement must be retried.
+async fn send_found<T: Item>(
+    session: &mut Session,
+    run: &WriteRun,
+    shard: ShardId,
+    mut found: Outgoing<T>,
+    to_op: impl Fn(Vec<T>) -> WriteOp,
+    part: Part,
+    written: &mut Written,
+) -> Result<bool, PgError> {
+    // Ascending keys give RETURNING a fixed order, and the shard handles them faster.
+    if found.items.len() > 1 {
+        found.sort_by_key();
+    }
+    let op = to_op(found.items);
+    let mut outcome = session.scope().send_request(run, shard, op, part).await?;
+    if let (WriteOutcome::Done { rows, .. }, true) = (&mut outcome, run.joined > 0) {
+        if rows.len() != found.joined.len() && run.parts.is_some() {
+            return Err(PgError::unsupported(
+                "a row was already changed by ON CONFLICT in another part of the statement",
+                "Change each row in only one part.",
+            ));
+        } else if rows.len() != found.joined.len() {
+            return Err(PgError::internal("a shard returned other rows than it was sent"));
+        }
+        for (row, joined) in rows.iter_mut().zip(found.joined) {
+            row.resize(run.table.columns.len(), Datum::Null);
+            row.extend(joined);
+        }
+    }
+    Ok(written.add(outcome))
+}

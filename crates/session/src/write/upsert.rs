@@ -1,0 +1,177 @@
+//! Runs ON CONFLICT DO UPDATE in the gateway, so that calls and triggers run under the row's lock.
+
+use std::{collections::HashSet, sync::Arc};
+
+use cortex_errors::{PgError, SqlState};
+use cortex_functions::scalar;
+use cortex_planner::{bind::write::Returning, catalog::triggers::TriggerEvent};
+use cortex_shard_api::{
+    Datum, ScalarExpr, ShardError, SqlType,
+    client::{Arbiter, OnConflict, Row, WriteOp},
+    key,
+};
+
+use super::{
+    policy::check_rows,
+    request::Written,
+    row_wise::assigned_by_upsert,
+    row_writer::{RowWriter, already_modified, changed_columns},
+};
+use crate::{
+    routines::{evaluate, triggers::Event},
+    session::Session,
+};
+
+/// The DO UPDATE clause of a running statement.
+pub(super) struct Upsert<'p> {
+    pub arbiter: Arbiter,
+    pub assignments: &'p [(usize, ScalarExpr)],
+    pub predicate: Option<&'p ScalarExpr>,
+    /// The policies for the old and the new row.
+    pub checks: Option<&'p [Returning; 2]>,
+    /// The rows written so far, while a shard may lack `RequestContext::command`.
+    pub written: HashSet<String>,
+}
+
+enum Placed {
+    Inserted(Row),
+    /// The existing row, which is now locked.
+    Conflict(Row),
+}
+
+async fn send(
+    session: &mut Session,
+    writer: &RowWriter,
+    proposed: &Row,
+    on_conflict: OnConflict,
+) -> Result<Written, PgError> {
+    let shard = key::shard_of_row(&writer.run.table, proposed);
+    writer.send(session, shard, WriteOp::Insert { rows: vec![proposed.clone()], on_conflict }).await
+}
+
+impl Upsert<'_> {
+    /// Inserts a row that has passed its BEFORE INSERT triggers, or updates the existing row.
+    pub async fn write(
+        &mut self,
+        session: &mut Session,
+        writer: &mut RowWriter,
+        mut event: Event,
+    ) -> Result<(), PgError> {
+        let proposed = event.new.take().unwrap_or_default();
+        let row = match self.place(session, writer, &proposed).await? {
+            Placed::Inserted(row) => row,
+            Placed::Conflict(old) => {
+                let n_writes = session.routines.n_writes;
+                let Some(new) = self.new_row(session, writer, &old, &proposed).await? else {
+                    return Ok(());
+                };
+                event.kind = TriggerEvent::Update;
+                event.assigned = assigned_by_upsert(&writer.table, self.assignments).into();
+                (event.old, event.new) = (Some(old.clone()), Some(new));
+                if !writer.admit(session, &mut event, self.checks.map(|[_, new]| new)).await? {
+                    return Ok(());
+                }
+                if session.routines.n_writes != n_writes {
+                    self.check_unchanged(session, writer, &old, &proposed).await?;
+                }
+                let literal = |at: usize| {
+                    let (value, ty) =
+                        (event.new.as_ref()?[at].clone(), writer.run.table.columns[at].ty);
+                    Some((at, ScalarExpr::Literal { value, ty }))
+                };
+                let change =
+                    self.do_update(changed_columns(&event).filter_map(literal).collect(), true);
+                send(session, writer, &proposed, change).await?.rows.concat()
+            }
+        };
+        if writer.run.command.is_none() {
+            self.written.insert(format!("{row:?}"));
+        }
+        writer.done(session, Event { new: Some(row), ..event }, Vec::new()).await
+    }
+
+    fn do_update(&self, assignments: Vec<(usize, ScalarExpr)>, applies: bool) -> OnConflict {
+        let predicate = Some(ScalarExpr::literal(Datum::Bool(applies), SqlType::Bool));
+        OnConflict::DoUpdate {
+            arbiter: self.arbiter,
+            assignments,
+            predicate,
+            parameters: Arc::default(),
+        }
+    }
+
+    /// Fails with 21000 if the statement or a nested one has written the existing row.
+    async fn place(
+        &self,
+        session: &mut Session,
+        writer: &RowWriter,
+        proposed: &Row,
+    ) -> Result<Placed, PgError> {
+        let on_conflict = match writer.run.command {
+            Some(_) => OnConflict::Lock { arbiter: self.arbiter },
+            None => self.do_update(Vec::new(), false),
+        };
+        let Written { affected, rows, .. } = send(session, writer, proposed, on_conflict).await?;
+        if affected > 0 {
+            return Ok(Placed::Inserted(rows.concat()));
+        } else if writer.run.command.is_some() {
+            return Ok(Placed::Conflict(rows.concat()));
+        }
+        // A shard of version 0.3 returns the existing row only from an update.
+        let old =
+            send(session, writer, proposed, self.do_update(Vec::new(), true)).await?.rows.concat();
+        match self.written.contains(&format!("{old:?}")) {
+            true => Err(ShardError::CardinalityViolation.into()),
+            false => Ok(Placed::Conflict(old)),
+        }
+    }
+
+    /// Returns the row after SET, or `None` if the WHERE clause rejects it.
+    async fn new_row(
+        &self,
+        session: &mut Session,
+        writer: &RowWriter,
+        old: &Row,
+        proposed: &Row,
+    ) -> Result<Option<Row>, PgError> {
+        let (mut excluded, mut new, run) = (proposed.clone(), old.clone(), &writer.run);
+        for generated in &run.table.generated {
+            excluded[generated.column] =
+                scalar::evaluate(&generated.expr, proposed, &[], &run.eval)?;
+        }
+        if let Some([using, _]) = self.checks {
+            Box::pin(check_rows(session, using, run, vec![old.clone()])).await?;
+        }
+        let both = [&old[..], &excluded].concat();
+        if let Some(predicate) = self.predicate {
+            let holds = evaluate(session, predicate, &both, &run.parameters, &run.eval).await?;
+            if !matches!(holds, Datum::Bool(true)) {
+                return Ok(None);
+            }
+        }
+        for (at, value) in self.assignments {
+            new[*at] = evaluate(session, value, &both, &run.parameters, &run.eval).await?;
+        }
+        Ok(Some(new))
+    }
+
+    /// Fails with 27000 if a nested statement has changed or deleted the locked row.
+    async fn check_unchanged(
+        &self,
+        session: &mut Session,
+        writer: &RowWriter,
+        old: &Row,
+        proposed: &Row,
+    ) -> Result<(), PgError> {
+        match self.place(session, writer, proposed).await {
+            Ok(Placed::Conflict(now))
+                if now.iter().zip(old).all(|(now, old)| now.is_identical(old)) =>
+            {
+                Ok(())
+            }
+            Err(error) if error.code != SqlState::CARDINALITY_VIOLATION => Err(error),
+            // The error also removes a row that was inserted in its place.
+            _ => Err(already_modified(TriggerEvent::Update)),
+        }
+    }
+}

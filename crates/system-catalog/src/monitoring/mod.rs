@@ -1,0 +1,16 @@
+//! The source of the statistics views, the metrics and the console.
+//!
+//! `system_catalog` turns these facts into rows, and `http` into Prometheus metrics.
+
+pub mod activity;
+pub(crate) mod cluster;
+pub mod metrics;
+pub(crate) mod problems;
+pub(crate) mod samples;
+pub(crate) mod sessions;
+mod state;
+pub mod statements;
+pub mod totals;
+pub mod waits;
+
+pub use state::Monitoring;

@@ -1,0 +1,55 @@
+//! The statistics and the sessions of one gateway.
+
+use std::sync::{Arc, OnceLock};
+
+use cortex_cluster::catalog::CatalogStore;
+use cortex_session_api::statement::Connections;
+
+use super::{sessions::ActivityRow, statements::Statements, totals::Totals};
+use crate::monitoring::activity::{Activities, Activity};
+
+/// The state that a gateway reports about itself.
+#[derive(Debug)]
+pub struct Monitoring {
+    pub store: Arc<CatalogStore>,
+    pub statements: Statements,
+    pub totals: Totals,
+    pub connections: OnceLock<Arc<dyn Connections>>,
+    activities: Arc<Activities>,
+}
+
+impl Monitoring {
+    pub fn new(store: Arc<CatalogStore>, activities: Arc<Activities>) -> Monitoring {
+        Monitoring {
+            store,
+            activities,
+            statements: Statements::default(),
+            totals: Totals::default(),
+            connections: OnceLock::new(),
+        }
+    }
+
+    /// Returns the sessions of this gateway.
+    pub fn sessions(&self) -> Vec<ActivityRow> {
+        let connections = self.connections.get();
+        let row = |activity: Activity| ActivityRow {
+            process_id: activity.process_id,
+            user: activity.user,
+            application_name: activity.application_name,
+            started_micros: activity.started_micros,
+            query_started_micros: activity.query_started_micros,
+            database: activity.database,
+            txn_started_micros: Some(activity.txn_started_micros)
+                .filter(|_| activity.state != "idle"),
+            state_changed_micros: activity.state_changed_micros,
+            state: activity.state.to_owned(),
+            query: activity.query,
+            index: activity.index,
+            txn: activity.txn,
+            awaits_followers: activity.awaits_followers,
+            encryption: connections.and_then(|it| it.encryption(activity.process_id)),
+            client: connections.and_then(|it| it.addresses(activity.process_id)).map(|it| it.0),
+        };
+        self.activities.list().into_iter().map(row).collect()
+    }
+}

@@ -1,0 +1,187 @@
+//! Builds pg_extension, pg_available_extensions and the extension membership of objects.
+//!
+//! Dumps omit the members and name the extension instead. All extensions are built into every
+//! database. `vector` owns the objects of pgvector, and `cortex` owns the schema of that name.
+
+use cortex_functions::registry;
+use cortex_planner::catalog::{
+    Catalog, Table,
+    edit::{self, CORTEX, EXTENSION_DESCRIPTIONS, OPTIONAL_EXTENSIONS, SUPERUSER, class},
+};
+use cortex_shard_api::{Datum, Oid, SqlType, ValueError, types::SCALARS};
+
+use super::{
+    Source,
+    builtins::support_functions,
+    facts::RELATIONS as FACTS,
+    indexes::vector_objects,
+    rows::{Rows, oid, text},
+    source::Fill,
+};
+use crate::administration::FUNCTIONS;
+
+pub const RELATIONS: &[(&str, Fill)] = &[
+    ("pg_extension", pg_extension),
+    ("pg_available_extensions", pg_available_extensions),
+    ("pg_available_extension_versions", pg_available_extension_versions),
+];
+
+/// Extensions that also exist for PostgreSQL, with the words that mark an expression as using them.
+///
+/// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
+/// An extension reports its second, built-in OID until an object needs it. A dump without vectors
+/// can then be restored where pgvector is not installed.
+const OPTIONAL: [(&str, Oid, &[&str]); 8] = [
+    ("vector", Oid(9_099), &["vec"]),
+    ("citext", Oid(9_098), &["citext"]),
+    ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
+    ("uuid-ossp", Oid(9_096), &["uuid_generate_", "uuid_ns_", "uuid_nil("]),
+    ("hstore", Oid(9_095), &["hstore"]),
+    ("pg_stat_statements", Oid(9_094), &["pg_stat_statements"]),
+    ("pg_trgm", Oid(9_093), &["similarity("]),
+    ("unaccent", Oid(9_092), &["unaccent("]),
+];
+
+const CORTEX_EXTENSION: Oid = Oid(9_100);
+
+/// Extensions that provide one type, with the first OID of their functions, operators and casts.
+const WITH_TYPE: [(&str, SqlType, u32); 2] =
+    [("citext", SqlType::Citext, 9_010_000), ("hstore", SqlType::Hstore, 9_040_000)];
+
+// Catalogs that extensions have objects in.
+const CAST: Oid = Oid(2605);
+const OPERATOR: Oid = Oid(2617);
+
+fn pg_extension(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    rows.push_text(include_str!("facts/pg_extension.tsv"), |fields| {
+        fields.get(1).is_some_and(|name| *name != "vector")
+    })?;
+    let optional = OPTIONAL.iter().filter(|(name, ..)| is_installed(source.catalog, name));
+    let optional = optional.map(|(name, ..)| (oid_of(source.catalog, name), *name));
+    let others = optional.map(|(extension, name)| (extension, name, "public", true));
+    let others = others.chain([(CORTEX_EXTENSION, "cortex", "cortex", false)]);
+    for (extension, name, schema, is_relocatable) in others {
+        let version = EXTENSION_DESCRIPTIONS.iter().find(|(known, ..)| *known == name);
+        let schema = source.catalog.schema_by_name(schema).map_or(CORTEX, |schema| schema.oid);
+        rows.push([
+            ("oid", oid(extension)),
+            ("extname", text(name)),
+            ("extowner", oid(SUPERUSER)),
+            ("extnamespace", oid(schema)),
+            ("extrelocatable", Datum::Bool(is_relocatable)),
+            ("extversion", text(version.map_or("", |(_, version, _)| version))),
+        ]);
+    }
+    Ok(())
+}
+
+fn pg_available_extensions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    for (name, version, comment) in EXTENSION_DESCRIPTIONS {
+        let is_installed = is_installed(source.catalog, name);
+        rows.push([
+            ("name", text(name)),
+            ("default_version", text(version)),
+            ("installed_version", if is_installed { text(version) } else { Datum::Null }),
+            ("comment", text(comment)),
+        ]);
+    }
+    Ok(())
+}
+
+fn pg_available_extension_versions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    for (name, version, comment) in EXTENSION_DESCRIPTIONS {
+        rows.push([
+            ("name", text(name)),
+            ("version", text(version)),
+            ("installed", Datum::Bool(is_installed(source.catalog, name))),
+            ("superuser", Datum::Bool(true)),
+            ("comment", text(comment)),
+        ]);
+    }
+    Ok(())
+}
+
+/// Returns true if the extension is listed as installed in the database.
+fn is_installed(catalog: &Catalog, name: &str) -> bool {
+    !OPTIONAL_EXTENSIONS.contains(&name) || edit::extension(name) == Some(oid_of(catalog, name))
+}
+
+/// Returns the OID of an optional extension.
+fn oid_of(catalog: &Catalog, name: &str) -> Oid {
+    let known = edit::extension(name).unwrap_or(Oid::INVALID);
+    let Some((_, unused, words)) = OPTIONAL.iter().find(|(other, ..)| *other == name) else {
+        return known;
+    };
+    let is_of = |ty: SqlType| match ty.element().unwrap_or(ty) {
+        SqlType::Citext => name == "citext",
+        SqlType::Hstore => name == "hstore",
+        ty => ty.is_vector() && name == "vector",
+    };
+    let mentions = |sql: &str| words.iter().any(|word| sql.contains(word));
+    let needs = |table: &Table| {
+        table.descriptor.live_columns().any(|(_, column)| is_of(column.ty.ty))
+            || table.columns.iter().filter_map(|it| it.default.as_ref()).any(|it| mentions(&it.sql))
+            || (name == "vector" && table.descriptor.indexes.iter().any(|it| it.vector().is_some()))
+            || name == "pg_trgm"
+                && table.index_options.values().flatten().any(|it| it.1 == "gin_trgm_ops")
+            || table
+                .descriptor
+                .indexes
+                .iter()
+                .flat_map(|it| &it.expressions)
+                .any(|it| name == "unaccent" && mentions(&it.sql))
+    };
+    let mut domains = catalog.types.values().filter_map(|ty| ty.domain());
+    let is_used = catalog.has_extension(known)
+        || catalog.tables.values().any(|table| needs(table))
+        || domains.any(|domain| is_of(domain.base.ty))
+        || catalog.views.values().any(|view| mentions(&view.sql));
+    if is_used { known } else { *unused }
+}
+
+/// Returns the name of the extension that owns an OID.
+fn extension_of(object: u32) -> &'static str {
+    let has = |(_, ty, first): &&(&str, SqlType, u32)| {
+        (*first..first + 10_000).contains(&object) || [ty.oid(), ty.oid() + 1].contains(&object)
+    };
+    let is_of = |name: &&str| {
+        edit::extension(name).is_some_and(|first| (first.0..first.0 + 10_000).contains(&object))
+    };
+    let without_type = ["pg_trgm", "unaccent"].into_iter().find(is_of);
+    WITH_TYPE.iter().find(has).map(|it| it.0).or(without_type).unwrap_or("vector")
+}
+
+/// Returns the members of extensions: the object's class and OID, and the extension's OID.
+pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
+    let of_extensions = |oid: &u32| Oid::EXTENSIONS.contains(oid);
+    let functions = registry::functions().into_iter().map(|it| it.oid);
+    let functions = functions.chain(support_functions().map(|(oid, ..)| oid));
+    let types = SCALARS.iter().filter(|ty| ty.is_of_extension()).map(|ty| ty.oid());
+    let operators = registry::operators().into_iter().map(|it| it.oid);
+    let casts = registry::casts().into_iter().map(|it| it.oid);
+    let objects = [
+        (class::PROC, functions.filter(of_extensions).collect::<Vec<u32>>()),
+        (class::TYPE, types.collect()),
+        (OPERATOR, operators.filter(of_extensions).collect()),
+        (CAST, casts.filter(of_extensions).collect()),
+    ];
+    let objects = objects
+        .into_iter()
+        .flat_map(|(class, oids)| oids.into_iter().map(move |object| (class, Oid(object))));
+    // Objects of unlisted extensions count as built in, like those of `cortex`.
+    let extensions = ["vector", "citext", "hstore", "pg_trgm", "unaccent"].map(|name| {
+        let is_installed = is_installed(catalog, name);
+        (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
+    });
+    let optional = objects.chain(vector_objects()).map(|(class, object)| {
+        let name = extension_of(object.0);
+        let extension = extensions.iter().find(|(other, _)| *other == name);
+        (class, object, extension.map_or(Oid::INVALID, |(_, oid)| *oid))
+    });
+    let views = FACTS.iter().filter(|facts| facts.schema == "cortex");
+    let views = views.map(|facts| (class::RELATION, facts.oid));
+    let functions = FUNCTIONS.iter().filter(|function| function.schema == "cortex");
+    let functions = functions.map(|function| (class::PROC, Oid(function.oid)));
+    let of_cortex = views.chain(functions).chain([(class::SCHEMA, CORTEX)]);
+    optional.chain(of_cortex.map(|(class, object)| (class, object, CORTEX_EXTENSION))).collect()
+}

@@ -1,0 +1,19 @@
+//! The HTTP port: health checks, metrics, the SQL API and the console.
+//!
+//! `port` accepts and routes requests. The API authenticates a request (`access`), and then runs
+//! it over an in-process connection of the wire protocol (`link`). Timeouts, cancellation, limits
+//! and logs are therefore those of the SQL port.
+
+mod access;
+mod api;
+mod assets;
+pub mod demo;
+pub mod health;
+mod link;
+mod output;
+mod parameter_types;
+pub mod port;
+mod reply;
+mod request;
+mod run;
+mod values;

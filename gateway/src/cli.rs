@@ -1,0 +1,176 @@
+//! Parses the flags, loads the configuration and runs a command.
+
+use std::{process::ExitCode, time::Duration};
+
+use anyhow::Result;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use cortex_functions::version;
+use cortex_server::{
+    backup,
+    config::{
+        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, Config, DemoFlags, GatewayConfig,
+        MetaFlags, NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags, RecoverFlags,
+        RestoreConfig, RestoreFlags, SessionFlags, ShardFlags, StartFlags, reject_url_arguments,
+        with_short_help, without_empty_variables, wrong_variable,
+    },
+    process,
+    process::{control, control::Settings},
+    run,
+};
+use cortex_telemetry as telemetry;
+use cortex_telemetry::say;
+
+use crate::embedded;
+
+/// Maximum wait for stuck threads at exit, for example on a hung disk.
+const END_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A sharded, PostgreSQL-compatible database.
+#[derive(Parser)]
+#[command(name = "cortexdb", args_conflicts_with_subcommands = true)]
+#[command(override_usage = "cortexdb [COMMAND] [FLAGS]")]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    flags: StartFlags,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Starts a gateway with embedded shards (the default command)
+    Start(StartFlags),
+    /// Starts a meta process, which stores the membership, catalog and shard maps
+    Meta(NodeFlags<MetaFlags>),
+    /// Starts a shard process, which stores rows
+    Shard(NodeFlags<ShardFlags>),
+    /// Starts a gateway process, which accepts client connections
+    Gateway(AllGatewayFlags),
+    /// Starts a temporary replicated cluster with sample data and a light load
+    Demo(DemoFlags),
+    /// Exits with 0 if the process at an address is ready
+    Ready(ReadyFlags),
+    /// Creates a cluster CA and certificates for the processes
+    Certs(CertsFlags),
+    /// Loads a CSV, JSON Lines or Parquet file, or copies a PostgreSQL database
+    Import(Box<cortex_import::Options>),
+    /// Backs up a running cluster into a directory
+    Backup(BackupFlags),
+    /// Creates a new cluster from a backup
+    Restore(RestoreFlags),
+    /// Makes a stopped meta process the only one, after the others are permanently lost
+    Recover(RecoverFlags),
+}
+
+/// Runs the command line of this process. `commit` is the hash that `--version` prints.
+pub fn main(commit: &'static str) -> ExitCode {
+    control::keep_files_private();
+    version::built_from(commit);
+    let shown: &str = version::program().leak();
+    let command = without_empty_variables(Cli::command().version(shown));
+    // The top-level flags are those of `start`, whose help lists them.
+    let command = command.mut_args(|arg| arg.hide(true)).mut_subcommands(with_short_help);
+    let matches = command.clone().try_get_matches();
+    let (cli, matches) = match matches.and_then(|it| Ok((Cli::from_arg_matches(&it)?, it))) {
+        Ok(parsed) => parsed,
+        Err(error) => {
+            let Some(wrong) = wrong_variable(&command, &error) else { error.exit() };
+            say(format_args!("cortexdb: {wrong}"));
+            return ExitCode::FAILURE;
+        }
+    };
+    let command = cli.command.unwrap_or(Command::Start(cli.flags));
+    let log_filter = match command {
+        // The demo stops and kills processes on purpose, and its console shows the effects.
+        Command::Demo(_) => "error",
+        _ => "warn,connections=info",
+    };
+    let ready = telemetry::init(log_filter).and_then(|()| reject_url_arguments(&matches));
+    match ready.and_then(|()| run_command(command)) {
+        Ok(code) => code,
+        Err(error) if telemetry::is_json() => {
+            tracing::error!("{error:#}");
+            ExitCode::FAILURE
+        }
+        Err(error) => {
+            say(format_args!("cortexdb: {error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run_command(command: Command) -> Result<ExitCode> {
+    match command {
+        Command::Start(flags) => {
+            serve(controlled(flags, load_start, |config| run::run(config, embedded::open)))?
+        }
+        Command::Meta(flags) => serve(controlled(flags, load_meta, process::meta::run))?,
+        Command::Shard(flags) => serve(controlled(flags, load_shard, process::shard::run))?,
+        Command::Gateway(flags) => {
+            serve(controlled(flags, load_gateway, crate::process::gateway::run))?
+        }
+        Command::Demo(flags) => serve(crate::process::demo::run(flags))?,
+        Command::Certs(flags) => process::certs::run(&flags)?,
+        Command::Import(options) => serve(cortex_import::run(*options))?,
+        Command::Backup(flags) => serve(backup::save::run(BackupConfig::load(flags)?))?,
+        Command::Restore(flags) => serve(backup::restore::run(RestoreConfig::new(flags)))?,
+        Command::Recover(flags) => serve(process::recover::run(flags))?,
+        Command::Ready(flags) => {
+            let config = ReadyConfig::load(flags)?;
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            return Ok(runtime.block_on(process::ready::run(config)));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a server whose configuration `load` reads, at the start and for each reload.
+async fn controlled<F: Clone + Send + Sync + 'static, C: 'static>(
+    flags: F,
+    load: fn(F) -> Result<(C, Settings)>,
+    run: impl AsyncFnOnce(C) -> Result<()>,
+) -> Result<()> {
+    let (config, _) = load(flags.clone())?;
+    control::start(move || Ok(load(flags.clone())?.1)).await?;
+    run(config).await
+}
+
+fn load_start(flags: StartFlags) -> Result<(Config, Settings)> {
+    let file = flags.own.config.as_deref();
+    let process = ProcessConfig::load(flags.process, flags.health.health, flags.sessions, file)?;
+    let config = Config::load(flags.own)?;
+    Ok((config.clone(), Settings::of_start(&config, process)))
+}
+
+fn load_gateway(flags: AllGatewayFlags) -> Result<(GatewayConfig, Settings)> {
+    let (health, file) = (flags.own.health.clone(), flags.own.cluster.config.as_deref());
+    let process = ProcessConfig::load(flags.process, health, flags.sessions, file)?;
+    let config = GatewayConfig::load(flags.own)?;
+    Ok((config.clone(), Settings::of_gateway(&config, process)))
+}
+
+fn load_meta(flags: NodeFlags<MetaFlags>) -> Result<(NodeConfig, Settings)> {
+    let (health, file) = (flags.health.health, flags.own.cluster.config.as_deref());
+    let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
+    let is_insecure = flags.insecure.load(file)?;
+    let config = NodeConfig::meta(flags.own)?;
+    Ok((config.clone(), Settings::of_node(&config, process).of_meta().with_insecure(is_insecure)))
+}
+
+fn load_shard(flags: NodeFlags<ShardFlags>) -> Result<(NodeConfig, Settings)> {
+    let (health, file) = (flags.health.health, flags.own.cluster.config.as_deref());
+    let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
+    let is_insecure = flags.insecure.load(file)?;
+    let config = NodeConfig::shard(flags.own)?;
+    Ok((config.clone(), Settings::of_node(&config, process).with_insecure(is_insecure)))
+}
+
+/// Runs a process from start to stop.
+fn serve(process: impl Future<Output = Result<()>>) -> Result<()> {
+    cortex_limits::threads::set_hooks(cortex_allocator::begin_thread, cortex_allocator::end_thread);
+    cortex_limits::process::set_purge(cortex_allocator::purge);
+    let runtime = cortex_limits::threads::runtime("cortexdb").build()?;
+    let result = runtime.block_on(process);
+    runtime.shutdown_timeout(END_TIMEOUT);
+    result
+}

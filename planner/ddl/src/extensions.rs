@@ -1,0 +1,104 @@
+//! Plans CREATE, ALTER and DROP EXTENSION.
+//!
+//! The objects of all extensions are built into every database. CREATE and DROP only change whether
+//! the system catalogs list an extension. Some extensions are always listed.
+
+use cortex_query_planner::{
+    PlanError, PlanErrorKind,
+    catalog::edit::{EXTENSION_DESCRIPTIONS, EXTENSIONS, OPTIONAL_EXTENSIONS, extension},
+};
+use cortex_shard_api::SqlType;
+use cortex_sql_parser::ddl::Drop;
+
+use super::Ddl;
+
+impl Ddl<'_> {
+    pub(crate) fn create_extension(
+        &mut self,
+        name: &str,
+        if_not_exists: bool,
+    ) -> Result<(), PlanError> {
+        let Some(oid) = extension(name) else {
+            return Err(PlanError::unsupported(
+                format!("extension \"{name}\" is not available"),
+                format!(
+                    "These extensions are built into every database: {}.",
+                    EXTENSIONS.map(|(name, _)| name).join(", ")
+                ),
+            ));
+        };
+        let description = EXTENSION_DESCRIPTIONS.iter().find(|(known, ..)| *known == name);
+        let is_optional = OPTIONAL_EXTENSIONS.contains(&name);
+        if is_optional && !self.catalog.has_extension(oid) {
+            let (_, _, description) = description.copied().unwrap_or_default();
+            self.catalog.put_extension(oid, Some(description));
+            return Ok(());
+        }
+        let message = format!("extension \"{name}\" already exists");
+        if if_not_exists {
+            self.notice("42710", format!("{message}, skipping"));
+            return Ok(());
+        }
+        // Setup scripts for a new database contain this statement.
+        if name != "plpgsql" && !is_optional {
+            self.notice("00000", format!("extension \"{name}\" is part of every database"));
+            return Ok(());
+        }
+        Err(PlanError::new(PlanErrorKind::DuplicateObject, message))
+    }
+
+    pub(crate) fn update_extension(&mut self, name: &str) -> Result<(), PlanError> {
+        if extension(name).is_none() {
+            let message = format!("extension \"{name}\" does not exist");
+            return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
+        }
+        self.notice(
+            "00000",
+            format!("extension \"{name}\" is up to date: it is built into the server"),
+        );
+        Ok(())
+    }
+
+    pub(crate) fn drop_extensions(&mut self, command: &Drop) -> Result<(), PlanError> {
+        for name in &command.names {
+            let name_of_type = name.name.as_str();
+            let created = extension(name_of_type);
+            if OPTIONAL_EXTENSIONS.contains(&name_of_type)
+                && let Some(oid) = created.filter(|it| self.catalog.has_extension(*it))
+            {
+                self.refuse_used_type(name_of_type)?;
+                self.catalog.remove_extension(oid);
+                continue;
+            }
+            if created.is_some() && !OPTIONAL_EXTENSIONS.contains(&name_of_type) {
+                return Err(PlanError::unsupported(
+                    format!("extension \"{}\" cannot be dropped", name.name),
+                    "It is part of every database.",
+                ));
+            }
+            let message = format!("extension \"{}\" does not exist", name.name);
+            if !command.if_exists {
+                return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
+            }
+            self.notice("00000", format!("{message}, skipping"));
+        }
+        Ok(())
+    }
+
+    /// Fails with 2BP01 if a column has the type that this extension provides.
+    fn refuse_used_type(&self, extension: &str) -> Result<(), PlanError> {
+        let is_of = |ty: SqlType| ty.element().unwrap_or(ty).sql_name() == extension;
+        let used = self.catalog.tables.values().find_map(|table| {
+            let mut columns = table.descriptor.live_columns();
+            let (_, column) = columns.find(|(_, column)| is_of(column.ty.ty))?;
+            Some((column.name.clone(), table.descriptor.name.clone()))
+        });
+        let Some((column, table)) = used else { return Ok(()) };
+        Err(PlanError::new(
+            PlanErrorKind::DependentObjects,
+            format!("cannot drop extension {extension} because other objects depend on it"),
+        )
+        .with_detail(format!("column {column} of table {table} depends on type {extension}"))
+        .with_hint("Drop the columns first."))
+    }
+}

@@ -1,0 +1,406 @@
+//! CREATE INDEX.
+
+use std::sync::Arc;
+
+use cortex_functions::scalar::is_immutable;
+use cortex_query_planner::{
+    PlanError, PlanErrorKind,
+    bind::collation::{Collated, not_collatable},
+    catalog::{
+        IndexCollation, Table, deparse, deparse::IndexPart, expressions::index_predicate,
+        naming::joined_columns, require_upgrade, written_calls::unmarked,
+    },
+    query::output::column_name,
+};
+use cortex_shard_api::{
+    ScalarExpr, SqlType,
+    descriptor::{IndexColumn, IndexDescriptor, IndexExpression},
+    version::is_spoken_by_all,
+};
+use cortex_sql_parser::ddl::{
+    CreateIndex, IndexColumnDefinition, IndexDefinition, OrderedIndexDefinition, pattern_types,
+};
+use sqlparser::ast::Expr;
+
+use super::{
+    Ddl, Work,
+    table::{check_key_length, check_ordered},
+};
+
+/// The first protocol version whose processes preserve `Table::written_predicates`.
+const WRITTEN_PREDICATES_SINCE: u32 = 11;
+
+/// Records the INCLUDE columns of a new index. Its entries store them if all processes can.
+pub(crate) fn include(table: &mut Table, index: &mut IndexDescriptor, columns: Vec<usize>) {
+    if columns.is_empty() {
+        return;
+    }
+    if is_spoken_by_all(IndexDescriptor::KEY_ORDER_SINCE) {
+        index.included.clone_from(&columns);
+    }
+    table.included.insert(index.oid, columns);
+}
+
+impl Ddl<'_> {
+    pub(crate) fn create_index(&mut self, command: &CreateIndex) -> Result<(), PlanError> {
+        let table = Table::clone(&*self.table(&command.table)?);
+        let schema = self.schema(&table.descriptor.schema)?;
+        if let Some(name) = &command.name {
+            if let Some(given) = &name.schema
+                && *given != schema.name
+            {
+                return Err(PlanError::new(
+                    PlanErrorKind::Syntax,
+                    "an index is created in its table's schema; omit the schema name",
+                )
+                .at(name.position));
+            }
+            if self.name_taken(&schema, &name.name, command.if_not_exists)? {
+                return Ok(());
+            }
+        }
+        match &command.definition {
+            IndexDefinition::Ordered(definition) => {
+                self.create_ordered_index(command, table, definition)
+            }
+            IndexDefinition::Vector(definition) => {
+                self.create_vector_index(command, table, definition)
+            }
+        }
+    }
+
+    fn create_ordered_index(
+        &mut self,
+        command: &CreateIndex,
+        mut table: Table,
+        definition: &OrderedIndexDefinition,
+    ) -> Result<(), PlanError> {
+        check_key_length(definition.columns.len() + definition.included.len())?;
+        let inverted =
+            definition.instead_of.as_deref().filter(|it| matches!(*it, "gin" | "gist" | "bm25"));
+        if let Some(method) = inverted {
+            self.require_enforcement("an inverted index")?;
+            super::inverted_index::check_clauses(method, definition)?;
+        }
+        let included = included_columns(&table, &definition.included, "")?;
+        let predicate = definition.predicate.as_ref();
+        let predicate = predicate.map(|it| self.index_predicate(&table, &it.expr)).transpose()?;
+        let (mut columns, mut expressions) = (Vec::new(), Vec::new());
+        let mut names: Vec<String> = Vec::new();
+        let (mut classes, mut written) = (Vec::new(), Vec::new());
+        let mut collations = Vec::new();
+        for column in &definition.columns {
+            let IndexColumnDefinition { key, class, descending, nulls_first, .. } = column;
+            let expr = self.index_expression(&table, &key.expr)?;
+            let place = columns.len();
+            collations.extend(self.index_collation(&table, place, column, &expr)?);
+            if let Some(method) = inverted {
+                let class =
+                    super::inverted_index::term_class(method, class.as_deref(), expr.ty().ty)?;
+                classes.extend(class.map(|it| (place.to_string(), it.to_owned())));
+            } else if let Some(class) = class {
+                check_pattern_class(class, expr.ty().ty)?;
+                classes.push((columns.len().to_string(), class.clone()));
+            }
+            // A function that returns its argument can get another body.
+            let may_be_call = matches!(key.expr, Expr::Function(_))
+                && self.catalog.routines_named(&expression_name(&key.expr)).next().is_some();
+            let (column, name) = match expr {
+                ScalarExpr::Column { position, .. } if !may_be_call => {
+                    (Some(position), table.descriptor.columns[position].name.clone())
+                }
+                _ => (None, expression_name(&key.expr)),
+            };
+            let name = free_name(&name, &names);
+            check_ordered(expr.ty().ty)?;
+            if column.is_none() {
+                check_value(&name, expr.ty().ty)?;
+                written.push(key.expr.clone());
+                expressions.push(IndexExpression { expr, name: name.clone(), sql: String::new() });
+            }
+            names.push(name);
+            let (descending, nulls_first) = (*descending, *nulls_first);
+            columns.push(IndexColumn { column, descending, nulls_first });
+        }
+        let joined = joined_names(names, &definition.included);
+        let name = self.index_name(command, &table, &joined);
+        if let Some(method) =
+            definition.instead_of.as_ref().filter(|it| !["gin", "bm25"].contains(&it.as_str()))
+        {
+            let built = if inverted.is_some() { "GIN index" } else { "btree" };
+            self.notice(
+                "00000",
+                format!("index \"{name}\" is a {built}, which finds the same rows as {method}"),
+            );
+        }
+        let mut index = self.new_index(name, command.unique, false, columns)?;
+        set_null_treatment(&mut index, definition.nulls_not_distinct)?;
+        if let Some(method) = inverted {
+            index.method = super::inverted_index::method(method, &definition.options)?;
+            index.omits_slot = true;
+        }
+        (index.expressions, index.predicate) = (expressions, predicate);
+        self.keep_written_keys(&mut table, &mut index, &written)?;
+        if let Some(predicate) = &definition.predicate {
+            self.keep_written_predicate(&mut table, &index, &predicate.expr)?;
+        }
+        classes.extend(declared_options(definition));
+        if !classes.is_empty() {
+            table.index_options.insert(index.oid, classes);
+        }
+        if !collations.is_empty() && self.keeps_collations() {
+            table.index_collations.insert(index.oid, collations);
+        }
+        include(&mut table, &mut index, included);
+        let before = table.descriptor.clone();
+        let descriptor = Arc::make_mut(&mut table.descriptor);
+        descriptor.indexes.push(index);
+        descriptor.version += 1;
+        self.work.push(Work::Lock(before));
+        self.settle_keys(&mut table)?;
+        self.work.push(Work::BuildIndex {
+            table: table.descriptor.clone(),
+            index: table.descriptor.indexes.len() - 1,
+        });
+        self.catalog.put_table(table);
+        Ok(())
+    }
+
+    /// Returns the collation to store for an index key. Fails with 42804 for a non-collatable type.
+    fn index_collation(
+        &self,
+        table: &Table,
+        place: usize,
+        column: &IndexColumnDefinition,
+        expr: &ScalarExpr,
+    ) -> Result<Option<IndexCollation>, PlanError> {
+        let ty = expr.ty().ty;
+        let is_column = matches!(expr, ScalarExpr::Column { .. });
+        if column.collation.is_none() && (is_column || Collated::of_type(ty) == Collated::Not) {
+            return Ok(None);
+        }
+        let own = self.env.binder.collation(&self.namespace(), table, &column.key.expr)?;
+        Ok(match column.collation {
+            Some(_) if Collated::of_type(ty) == Collated::Not => return Err(not_collatable(ty)),
+            Some(collation) if own.known() != Some(collation) => {
+                Some(IndexCollation { place, collation, is_written: true })
+            }
+            _ if is_column => None,
+            _ => own.declared(ty).map(|collation| IndexCollation {
+                place,
+                collation,
+                is_written: false,
+            }),
+        })
+    }
+
+    /// Binds an index expression. Fails with 42P17 unless it is immutable.
+    pub(crate) fn index_expression(
+        &self,
+        table: &Table,
+        expr: &Expr,
+    ) -> Result<ScalarExpr, PlanError> {
+        let bound = self.env.binder.expression(&self.namespace(), table, expr)?;
+        if is_immutable(&bound) { Ok(bound) } else { Err(not_immutable("expression")) }
+    }
+
+    /// Binds the predicate of a partial index. Fails with 42P17 unless it is immutable.
+    pub(crate) fn index_predicate(
+        &self,
+        table: &Table,
+        expr: &Expr,
+    ) -> Result<ScalarExpr, PlanError> {
+        let bound = self.env.binder.predicate(&self.namespace(), table, expr)?;
+        if is_immutable(&bound) { Ok(bound) } else { Err(not_immutable("predicate")) }
+    }
+
+    /// Stores the predicate of an index as it was written, if binding has removed syntax from it.
+    pub(crate) fn keep_written_predicate(
+        &self,
+        table: &mut Table,
+        index: &IndexDescriptor,
+        predicate: &Expr,
+    ) -> Result<(), PlanError> {
+        table.written_predicates.remove(&index.oid);
+        if self.env.version < WRITTEN_PREDICATES_SINCE {
+            return Ok(());
+        }
+        let written = self.env.binder.check(&self.namespace(), table, predicate)?;
+        if !index_predicate(index).is_some_and(|bound| bound.is_same(&written)) {
+            table.written_predicates.insert(index.oid, written);
+        }
+        Ok(())
+    }
+
+    /// Stores the key expressions of an index as they were written, if binding has replaced calls.
+    pub(crate) fn keep_written_keys(
+        &self,
+        table: &mut Table,
+        index: &mut IndexDescriptor,
+        keys: &[Expr],
+    ) -> Result<(), PlanError> {
+        table.written_keys.remove(&index.oid);
+        let types = Vec::from_iter(table.written_keys(index).into_iter().map(ScalarExpr::ty));
+        for (at, (key, ty)) in keys.iter().zip(types).enumerate() {
+            let written =
+                self.env.binder.generation(&self.namespace(), table, &index.name, ty, key)?;
+            if !unmarked(&written).is_same(&written) {
+                table.written_keys.entry(index.oid).or_default().insert(at, written);
+            }
+        }
+        self.describe_keys(table, index);
+        Ok(())
+    }
+
+    /// Updates the texts of the key expressions, which messages show.
+    fn describe_keys(&self, table: &Table, index: &mut IndexDescriptor) {
+        let part = IndexPart { pretty: true, ..IndexPart::default() };
+        let keys = table.written_keys(index).into_iter();
+        let texts =
+            Vec::from_iter(keys.map(|it| deparse::index_key(&self.catalog, table, it, part)));
+        index.expressions.iter_mut().zip(texts).for_each(|(key, sql)| key.sql = sql);
+    }
+
+    /// Updates the printed index expressions after a column was renamed.
+    pub(crate) fn describe_indexes(&self, table: &mut Table) {
+        let mut indexes = table.descriptor.indexes.clone();
+        indexes.iter_mut().for_each(|index| self.describe_keys(table, index));
+        Arc::make_mut(&mut table.descriptor).indexes = indexes;
+    }
+
+    /// Rebinds an index's expressions after a column's type changed, as CREATE INDEX would now.
+    pub(crate) fn rebind_ordered_index(
+        &self,
+        table: &Table,
+        index: &mut IndexDescriptor,
+        keys: &[Expr],
+        written_predicate: Option<&Expr>,
+    ) -> Result<(), PlanError> {
+        let (is_inverted, method) = (index.is_inverted(), index.stored_method());
+        for (expression, key) in index.expressions.iter_mut().zip(keys) {
+            let expr = self.index_expression(table, key)?;
+            check_ordered(expr.ty().ty)?;
+            if is_inverted && expr.ty().ty != expression.expr.ty().ty {
+                super::inverted_index::term_class(method, None, expr.ty().ty)?;
+            }
+            expression.expr = like_before(&expression.expr, expr);
+        }
+        if let (Some(predicate), Some(written)) = (&mut index.predicate, written_predicate) {
+            let bound = self.index_predicate(table, written)?;
+            *predicate = like_before(predicate, bound);
+        }
+        Ok(())
+    }
+
+    /// The name given, or one made of the table's and the columns'.
+    pub(crate) fn index_name(&self, command: &CreateIndex, table: &Table, columns: &str) -> String {
+        match &command.name {
+            Some(name) => name.name.clone(),
+            None => {
+                let of = &table.descriptor.name;
+                self.catalog.choose_relation_name(table.schema, of, Some(columns), "idx")
+            }
+        }
+    }
+}
+
+/// Returns the access method and the storage parameters that only the definition shows.
+fn declared_options(definition: &OrderedIndexDefinition) -> Vec<(String, String)> {
+    let mut options = definition.options.clone();
+    match definition.instead_of.as_deref() {
+        Some(method @ ("hash" | "brin")) => {
+            options.push((Table::DECLARED_METHOD.to_owned(), method.to_owned()))
+        }
+        // The descriptor has those of BM25. GiST is shown as GIN, which has other parameters.
+        Some("bm25" | "gist") => options.clear(),
+        _ => {}
+    }
+    options
+}
+
+/// Applies NULLS [NOT] DISTINCT to a new index.
+pub(crate) fn set_null_treatment(
+    index: &mut IndexDescriptor,
+    nulls_not_distinct: bool,
+) -> Result<(), PlanError> {
+    if nulls_not_distinct {
+        require_upgrade("NULLS NOT DISTINCT")?;
+    }
+    index.nulls_not_distinct = nulls_not_distinct;
+    Ok(())
+}
+
+/// The name of an expression's column in an index, as PostgreSQL chooses it.
+fn expression_name(expr: &Expr) -> String {
+    match column_name(expr).as_str() {
+        "?column?" => "expr".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// Returns the positions of the INCLUDE columns, which may have any type and may be key columns.
+/// `named` is inserted into the error for a missing column.
+pub(crate) fn included_columns(
+    table: &Table,
+    names: &[String],
+    named: &str,
+) -> Result<Vec<usize>, PlanError> {
+    let position = |name: &String| {
+        table.descriptor.column(name).ok_or_else(|| {
+            let message = format!("column \"{name}\"{named} does not exist");
+            PlanError::new(PlanErrorKind::UndefinedColumn, message)
+        })
+    };
+    names.iter().map(position).collect()
+}
+
+/// Joins the column names, including INCLUDE columns, for a generated index name.
+pub(crate) fn joined_names(mut names: Vec<String>, included: &[String]) -> String {
+    for name in included {
+        let name = free_name(name, &names);
+        names.push(name);
+    }
+    joined_columns(names.iter().map(String::as_str))
+}
+
+/// The name, numbered if another column of the index has it.
+fn free_name(name: &str, taken: &[String]) -> String {
+    let is_free = |name: &String| !taken.contains(name);
+    let numbered = (1..).map(|number| format!("{name}{number}"));
+    std::iter::once(name.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
+}
+
+/// Fails with 42P16 for a pseudo-type.
+fn check_value(name: &str, ty: SqlType) -> Result<(), PlanError> {
+    if !matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record) {
+        return Ok(());
+    }
+    Err(PlanError::new(
+        PlanErrorKind::InvalidTableDefinition,
+        format!("column \"{name}\" has pseudo-type {}", ty.sql_name()),
+    ))
+}
+
+/// SQLSTATE 42P17 for an index expression or predicate that is not immutable.
+fn not_immutable(part: &str) -> PlanError {
+    PlanError::new(
+        PlanErrorKind::InvalidObjectDefinition,
+        format!("functions in index {part} must be marked IMMUTABLE"),
+    )
+}
+
+/// If the index entries are kept, its functions must keep their meaning.
+fn like_before(before: &ScalarExpr, bound: ScalarExpr) -> ScalarExpr {
+    bound.in_revisions_of(before)
+}
+
+/// Fails with 42804 if a pattern operator class does not accept the type.
+fn check_pattern_class(class: &str, ty: SqlType) -> Result<(), PlanError> {
+    if pattern_types(class).is_none_or(|types| types.contains(&ty)) {
+        return Ok(());
+    }
+    Err(PlanError::new(
+        PlanErrorKind::DatatypeMismatch,
+        format!("operator class \"{class}\" does not accept data type {}", ty.sql_name()),
+    ))
+}

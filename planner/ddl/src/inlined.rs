@@ -1,0 +1,276 @@
+//! Keeps the function bodies inside checks, indexes and generated columns up to date.
+//!
+//! As in PostgreSQL, stored rows are neither checked nor computed again. An index is rebuilt,
+//! because a shard finds the old entry of a row by computing its key.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use cortex_functions::scalar::is_immutable;
+use cortex_query_planner::{
+    PlanError, PlanErrorKind,
+    bind::security::Principal,
+    catalog::{
+        Objects, Table, TypeDefinition, UserType,
+        dependencies::{Object, named_in},
+        expressions::index_expressions,
+        routines::Routine,
+        security::Privileges,
+        written_calls::{inlined_routines, unmarked},
+    },
+};
+use cortex_shard_api::{Oid, ScalarExpr};
+use cortex_sql_parser::parse_stored_expr;
+use sqlparser::ast::Expr;
+
+use super::{Ddl, DdlEnvironment, Work, domain::is_of_domain};
+use crate::statement_binder::StatementBinder;
+
+/// Selects the stored expressions to bind again.
+enum Refresh<'a> {
+    /// Release 0.3 stored bodies without their calls. The source text restores a call of one of
+    /// these names, if it still gives the stored expression.
+    Unmarked(&'a [&'a str]),
+    /// Expressions with the body of one of these routines.
+    Bodies(&'a BTreeSet<Oid>),
+}
+
+/// True if a call of either version is inlined to the same expression.
+fn is_inlined_alike(old: &Routine, new: &Routine) -> bool {
+    let path = |it: &Routine| it.options.settings.iter().find(|it| it.0 == "search_path").cloned();
+    (&old.body, old.form, old.options.is_strict, path(old))
+        == (&new.body, new.form, new.options.is_strict, path(new))
+        && old.inputs().map(|it| &it.default).eq(new.inputs().map(|it| &it.default))
+}
+
+impl Ddl<'_> {
+    /// Runs a command on the routines of these names, and updates the copies of their bodies.
+    pub(crate) fn change_routines(
+        &mut self,
+        names: &[&str],
+        command: impl FnOnce(&mut Self) -> Result<(), PlanError>,
+    ) -> Result<(), PlanError> {
+        if names.iter().any(|name| self.catalog.routines_named(name).next().is_some()) {
+            self.refresh_all(&Refresh::Unmarked(names))?;
+        }
+        let before = self.catalog.routines.clone();
+        command(self)?;
+        let changed = self.changed_bodies(&before);
+        if changed.is_empty() { Ok(()) } else { self.refresh_all(&Refresh::Bodies(&changed)) }
+    }
+
+    fn changed_bodies(&self, before: &Objects<Routine>) -> BTreeSet<Oid> {
+        let changes = before.changes(&self.catalog.routines);
+        let changed = changes.filter(|(_, old, new)| {
+            new.is_some_and(|new| old.is_none_or(|old| !is_inlined_alike(old, new)))
+        });
+        changed.map(|it| *it.0).collect()
+    }
+
+    /// Gives a temporary table the function bodies and domains that other sessions have changed.
+    /// The table keeps its definition if a body cannot be inlined, or an index needs a rebuild.
+    pub(crate) fn refresh_temporary(&mut self, table: &Arc<Table>, before: &Objects<Routine>) {
+        let changed = self.changed_bodies(before);
+        self.work.clear();
+        let is_refreshed = self.refresh_table(&Refresh::Bodies(&changed), table, true).is_ok();
+        if !is_refreshed || self.work.iter().any(|it| matches!(it, Work::BuildIndex { .. })) {
+            self.catalog.put_table(Table::clone(table));
+        }
+    }
+
+    fn refresh_all(&mut self, refresh: &Refresh<'_>) -> Result<(), PlanError> {
+        let mut with_domains = BTreeSet::new();
+        for old in
+            Vec::from_iter(self.catalog.types.values().filter(|it| it.domain().is_some()).cloned())
+        {
+            let mut ty = UserType::clone(&old);
+            let TypeDefinition::Domain(domain) = &mut ty.definition else { continue };
+            let row =
+                Table { schema: old.schema, ..self.value_alone(domain.base, domain.collation)? };
+            let mut is_changed = false;
+            for check in &mut domain.checks {
+                if let Some(expr) = self.refreshed(
+                    refresh,
+                    Object::Constraint(old.oid, check.oid),
+                    &row,
+                    &check.expr,
+                    &check.sql,
+                )? {
+                    (check.expr, is_changed) = (expr, true);
+                }
+            }
+            if is_changed {
+                self.catalog.put_type(ty);
+                with_domains.extend(self.tables_using_domain(old.oid));
+            }
+        }
+        let tables = Vec::from_iter(self.catalog.tables.values().cloned());
+        tables.iter().try_for_each(|it| {
+            self.refresh_table(refresh, it, with_domains.contains(&it.descriptor.oid))
+        })
+    }
+
+    fn refresh_table(
+        &mut self,
+        refresh: &Refresh<'_>,
+        old: &Arc<Table>,
+        has_changed_domain: bool,
+    ) -> Result<(), PlanError> {
+        let (oid, mut table, mut rebuilt) = (old.descriptor.oid, old.clone(), Vec::new());
+        let checks = old.descriptor.checks.iter().zip(&old.check_sql).enumerate();
+        for (at, (check, sql)) in checks.filter(|it| !is_of_domain(it.1.0)) {
+            if let Some(expr) =
+                self.refreshed(refresh, Object::Constraint(oid, check.oid), old, &check.expr, sql)?
+            {
+                Arc::make_mut(&mut Arc::make_mut(&mut table).descriptor).checks[at].expr = expr;
+            }
+        }
+        for (at, generated) in old.descriptor.generated.iter().enumerate() {
+            let sql = old.columns[generated.column].default.as_ref().map_or("", |it| &it.sql);
+            if let Some(expr) = self.refreshed(
+                refresh,
+                Object::Column(oid, generated.column),
+                old,
+                &generated.expr,
+                sql,
+            )? {
+                Arc::make_mut(&mut Arc::make_mut(&mut table).descriptor).generated[at].expr = expr;
+            }
+        }
+        for (at, index) in old.descriptor.indexes.iter().enumerate() {
+            let inlined = Vec::from_iter(old.written_expressions(index).flat_map(inlined_routines));
+            let rebound =
+                self.with_new_bodies(refresh, Object::Relation(index.oid), &inlined, |ddl| {
+                    let (mut table, mut index) = (Table::clone(&table), index.clone());
+                    ddl.rebind_index(&mut table, &mut index).map(|()| (table, index))
+                })?;
+            let Some((mut changed, mut new)) = rebound else { continue };
+            changed
+                .written_expressions(&new)
+                .try_for_each(|it| self.authorize_calls(it, &inlined))?;
+            new.storage = index.storage;
+            if !index_expressions(index).zip(index_expressions(&new)).all(|(a, b)| a.is_same(b)) {
+                new.storage = self.catalog.ids.storage()?;
+                rebuilt.extend(new.vector().is_none().then_some(at));
+            }
+            Arc::make_mut(&mut changed.descriptor).indexes[at] = new;
+            table = Arc::new(changed);
+        }
+        if Arc::ptr_eq(&table, old) && !has_changed_domain {
+            return Ok(());
+        }
+        let mut table = Arc::unwrap_or_clone(table);
+        Arc::make_mut(&mut table.descriptor).version += 1;
+        self.add_domain_checks(&mut table);
+        self.work.push(Work::Lock(old.descriptor.clone()));
+        self.work.extend(
+            rebuilt
+                .into_iter()
+                .map(|index| Work::BuildIndex { table: table.descriptor.clone(), index }),
+        );
+        self.catalog.put_table(table);
+        Ok(())
+    }
+
+    /// Returns the new expression of a check or a generated column, or `None` if it stays.
+    fn refreshed(
+        &self,
+        refresh: &Refresh<'_>,
+        object: Object,
+        table: &Table,
+        stored: &ScalarExpr,
+        source: &str,
+    ) -> Result<Option<ScalarExpr>, PlanError> {
+        let inlined = inlined_routines(stored);
+        let Refresh::Unmarked(names) = refresh else {
+            let new = self.with_new_bodies(refresh, object, &inlined, |ddl| {
+                ddl.bind_as(object, table, &ddl.reread(table, stored)?)
+            })?;
+            new.iter().try_for_each(|it| self.authorize_calls(it, &inlined))?;
+            return Ok(new);
+        };
+        let is_mentioned = |name: &&str| source.to_lowercase().contains(&name.to_lowercase());
+        if !inlined.is_empty() || !names.iter().any(is_mentioned) {
+            return Ok(None);
+        }
+        let bound = self.as_system([table.schema], |ddl| {
+            ddl.bind_as(object, table, &parse_stored_expr(source)?)
+        });
+        let has_call =
+            |it: &ScalarExpr| named_in(it).iter().any(|it| matches!(it, Object::Routine(_)));
+        // Otherwise a new function with an equal body could take the place of a built-in one.
+        let is_trusted =
+            |it: &ScalarExpr| inlined_routines(it).iter().all(|it| self.may_adopt(object, *it));
+        Ok(bound.ok().filter(|it| has_call(it) && is_trusted(it) && unmarked(it).is_same(stored)))
+    }
+
+    /// Checks the privileges for the calls that a new body adds. Shards check none.
+    fn authorize_calls(&self, expr: &ScalarExpr, known: &[Oid]) -> Result<(), PlanError> {
+        for routine in inlined_routines(expr).into_iter().filter(|it| !known.contains(it)) {
+            self.authorize_uses([&Object::Routine(routine)], &[])?;
+            self.authority().require(routine, Privileges::EXECUTE)?;
+        }
+        Ok(())
+    }
+
+    /// True if 0.3 created the routine, and its owner may change the object anyway.
+    fn may_adopt(&self, object: Object, routine: Oid) -> bool {
+        self.catalog.routines.get(&routine).is_some_and(|it| {
+            !it.uses.contains(&Object::Routine(routine))
+                && self.catalog.authority(it.owner).require_owner(object.owner()).is_ok()
+        })
+    }
+
+    fn bind_as(&self, object: Object, table: &Table, expr: &Expr) -> Result<ScalarExpr, PlanError> {
+        let Object::Column(_, position) = object else {
+            return self.env.binder.check(&self.namespace(), table, expr);
+        };
+        let column = &table.descriptor.columns[position];
+        let bound =
+            self.env.binder.generation(&self.namespace(), table, &column.name, column.ty, expr)?;
+        Some(bound).filter(is_immutable).ok_or_else(|| {
+            PlanError::new(
+                PlanErrorKind::InvalidObjectDefinition,
+                "generation expression is not immutable",
+            )
+        })
+    }
+
+    /// Runs `rebind` if one of the inlined routines has changed.
+    fn with_new_bodies<T>(
+        &self,
+        refresh: &Refresh<'_>,
+        object: Object,
+        inlined: &[Oid],
+        rebind: impl FnOnce(&Ddl<'_>) -> Result<T, PlanError>,
+    ) -> Result<Option<T>, PlanError> {
+        let (Refresh::Bodies(changed), routines) = (refresh, &self.catalog.routines) else {
+            return Ok(None);
+        };
+        let schemas = inlined.iter().filter_map(|it| Some(routines.get(it)?.schema));
+        let Some(routine) = inlined.iter().find(|it| changed.contains(it)) else {
+            // A function that a body calls may have been dropped, and is created again now.
+            let is_dangling = inlined.iter().any(|it| !routines.contains_key(it))
+                && self.authority().require_owner(object.owner()).is_ok();
+            return Ok(is_dangling.then(|| self.as_system(schemas, rebind).ok()).flatten());
+        };
+        self.as_system(schemas, rebind).map(Some).map_err(|cause| {
+            let (routine, user) = (self.describe(Object::Routine(*routine)), self.describe(object));
+            PlanError::unsupported(format!("cannot change {routine} for {user}: {}", cause.message), "Keep the function to one expression that shards can compute, or drop the object that uses it.")
+        })
+    }
+
+    /// Binds without the privileges of the session, with these schemas first in the search path.
+    fn as_system<T>(
+        &self,
+        schemas: impl IntoIterator<Item = Oid>,
+        bind: impl FnOnce(&Ddl<'_>) -> T,
+    ) -> T {
+        let first = schemas.into_iter().filter_map(|it| Some(&self.catalog.schemas.get(&it)?.name));
+        let rest = self.env.search_path.iter().filter(|it| *it != "pg_catalog");
+        let search_path = Vec::from_iter(first.chain(rest).cloned());
+        let binder =
+            StatementBinder { settings: &self.env.eval.settings, principal: Principal::SERVER };
+        let env = DdlEnvironment { search_path: &search_path, binder: &binder, ..*self.env };
+        bind(&Ddl::new(&env, self.catalog.clone()))
+    }
+}

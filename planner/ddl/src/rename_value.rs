@@ -1,0 +1,131 @@
+//! `ALTER TYPE ... RENAME VALUE`.
+//!
+//! An enum value contains its label, so every stored copy of the value is replaced: in rows, in
+//! index entries and in the constants of stored expressions. `follow` updates SQL strings.
+
+use std::sync::Arc;
+
+use cortex_functions::registry;
+use cortex_query_planner::{
+    PlanError,
+    catalog::{
+        TypeDefinition, UserType,
+        expressions::{index_expressions, visit_constants},
+    },
+};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
+
+use super::{Ddl, Work, placement::same_columns};
+
+/// A value of an enum type before and after the command, in its stored form.
+pub(crate) struct RenamedValue<'a> {
+    pub ty: SqlType,
+    pub old: &'a str,
+    pub new: &'a str,
+}
+
+impl RenamedValue<'_> {
+    fn is_of_type(&self, ty: TypeMod) -> bool {
+        ty.ty.element().unwrap_or(ty.ty) == self.ty
+    }
+
+    /// Replaces the old value in a value or an array of the type. Returns whether it was there.
+    fn replace(&self, value: &mut Datum) -> bool {
+        match value {
+            Datum::Enum(stored) if **stored == *self.old => {
+                *stored = self.new.into();
+                true
+            }
+            Datum::Array(array) => {
+                array.elements.iter_mut().map(|it| usize::from(self.replace(it))).sum::<usize>() > 0
+            }
+            _ => false,
+        }
+    }
+
+    /// Replaces the old value in constants. Returns whether any of the expressions changed.
+    fn replace_in<'e>(&self, exprs: impl IntoIterator<Item = &'e mut ScalarExpr>) -> bool {
+        let mut is_changed = false;
+        for expr in exprs {
+            visit_constants(expr, &mut |value, ty| {
+                is_changed |= self.is_of_type(ty) && self.replace(value);
+            });
+        }
+        is_changed
+    }
+
+    /// Returns the expression that computes the new content of a column of the type.
+    fn conversion(&self, column: ScalarExpr) -> Result<ScalarExpr, PlanError> {
+        let constant = |value: &str| ScalarExpr::literal(Datum::Enum(value.into()), self.ty);
+        let (old, new, ty) = (constant(self.old), constant(self.new), column.ty());
+        if ty.ty.element().is_some() {
+            let call = registry::resolve_function("array_replace", &[ty.ty, self.ty, self.ty])?;
+            let args = vec![column, old, new];
+            return Ok(ScalarExpr::Call { function: call.signature, args, ty });
+        }
+        let is_old = ScalarExpr::Call {
+            function: registry::resolve_operator("=", Some(self.ty), self.ty)?.signature,
+            args: vec![column.clone(), old],
+            ty: TypeMod::plain(SqlType::Bool),
+        };
+        let otherwise = Some(Box::new(column));
+        Ok(ScalarExpr::Case { branches: vec![(is_old, new)], otherwise, ty })
+    }
+}
+
+impl Ddl<'_> {
+    /// Replaces a renamed enum value in all domains and tables.
+    pub(crate) fn replace_value(&mut self, value: &RenamedValue<'_>) -> Result<(), PlanError> {
+        let domains = self.catalog.types.values().filter(|ty| ty.domain().is_some());
+        for mut ty in domains.map(|ty| UserType::clone(ty)).collect::<Vec<_>>() {
+            if let TypeDefinition::Domain(domain) = &mut ty.definition
+                && value.replace_in(domain.expressions_mut())
+            {
+                self.catalog.put_type(ty);
+            }
+        }
+        let tables: Vec<Oid> = self.catalog.tables.keys().copied().collect();
+        tables.into_iter().try_for_each(|table| self.replace_value_in(table, value))
+    }
+
+    fn replace_value_in(&mut self, oid: Oid, value: &RenamedValue<'_>) -> Result<(), PlanError> {
+        let from = self.table_by_oid(oid)?.descriptor.clone();
+        let is_in_field = |column: &cortex_shard_api::descriptor::ColumnDescriptor| {
+            super::composite::contains(&self.catalog, column.ty, &|it| value.is_of_type(it))
+        };
+        if let Some((_, column)) = from.live_columns().find(|it| is_in_field(it.1)) {
+            return Err(PlanError::unsupported(
+                format!(
+                    "cannot rename a value that the fields of column \"{}\" of table \"{}\" can hold",
+                    column.name, from.name
+                ),
+                "Add a new value, and update the rows.",
+            ));
+        }
+        let stores_type = from.live_columns().any(|(_, column)| value.is_of_type(column.ty));
+        let mut table = self.next_version(oid)?;
+        if !value.replace_in(table.expressions_mut()) && !stores_type {
+            return Ok(());
+        }
+        self.work.push(Work::Lock(from.clone()));
+        self.describe_indexes(&mut table);
+        // An index expression can produce the value although no column has the type.
+        let mut indexed: Vec<ScalarExpr> =
+            from.indexes.iter().flat_map(index_expressions).cloned().collect();
+        if stores_type || value.replace_in(&mut indexed) {
+            let mut columns = same_columns(&from).to_vec();
+            let descriptor = Arc::make_mut(&mut table.descriptor);
+            for (column, conversion) in descriptor.columns.iter_mut().zip(&mut columns) {
+                if !column.dropped && value.is_of_type(column.ty) {
+                    value.replace(&mut column.missing);
+                    *conversion = value.conversion(conversion.clone())?;
+                }
+            }
+            self.move_storage(&mut table)?;
+            let to = table.descriptor.clone();
+            self.work.push(Work::Convert { from, to, columns: columns.into() });
+        }
+        self.catalog.put_table(table);
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! UNLOGGED and SET STATISTICS, which tune PostgreSQL's storage and planner.
+//!
+//! They have no effect here. The catalog stores them, so that dumps and schema comparisons see the
+//! schema that the client defined.
+
+use cortex_query_planner::{
+    PlanError, PlanErrorKind,
+    catalog::{Sequence, Table, deparse::index_columns, require_upgrade},
+};
+use cortex_shard_api::Oid;
+use cortex_sql_parser::ddl::ColumnReference;
+
+use super::{Ddl, table::column_position};
+
+/// PostgreSQL lowers a larger statistics target to this value.
+const STATISTICS_TARGET_MAX: i64 = 10_000;
+
+/// True if no process of the cluster would drop these properties from a catalog record.
+fn can_be_stored() -> bool {
+    require_upgrade("UNLOGGED").is_ok()
+}
+
+impl Ddl<'_> {
+    /// Returns the value of the field `unlogged` for a relation that is declared UNLOGGED.
+    pub(crate) fn declare_unlogged(&mut self, schema: Oid, name: &str) -> Result<bool, PlanError> {
+        if self.is_temporary(schema) {
+            let message = "only temporary relations may be created in temporary schemas";
+            return Err(PlanError::new(PlanErrorKind::InvalidTableDefinition, message));
+        }
+        self.notice("00000", format!("UNLOGGED has no effect: changes of \"{name}\" are logged"));
+        Ok(can_be_stored())
+    }
+
+    /// Applies SET LOGGED or SET UNLOGGED to a sequence, or to a table and its sequences.
+    pub(crate) fn set_logged(&mut self, oid: Oid, is_logged: bool) -> Result<(), PlanError> {
+        let (schema, name) = match self.catalog.sequences.get(&oid) {
+            Some(sequence) => (sequence.schema, sequence.name.clone()),
+            None => self.table_by_oid(oid).map(|it| (it.schema, it.descriptor.name.clone()))?,
+        };
+        if !is_logged && self.is_temporary(schema) {
+            let message =
+                format!("cannot change logged status of table \"{name}\" because it is temporary");
+            return Err(PlanError::new(PlanErrorKind::InvalidTableDefinition, message));
+        }
+        let unlogged = !is_logged && self.declare_unlogged(schema, &name)?;
+        if let Some(table) = self.catalog.tables.get(&oid).cloned() {
+            if table.unlogged == unlogged {
+                return Ok(());
+            }
+            if unlogged {
+                self.refuse_logged_references(&table)?;
+            }
+            self.catalog.put_table(Table { unlogged, ..Table::clone(&table) });
+        }
+        for oid in self.owned_sequences(oid).into_iter().chain([oid]) {
+            if let Some(sequence) = self.catalog.sequences.get(&oid) {
+                self.catalog.put_sequence(Sequence { unlogged, ..Sequence::clone(sequence) });
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails with 42P16 if another, logged table references the table.
+    fn refuse_logged_references(&self, table: &Table) -> Result<(), PlanError> {
+        let descriptor = &table.descriptor;
+        let others = descriptor.referenced_by.iter().filter(|oid| **oid != descriptor.oid);
+        let mut others = others.filter_map(|oid| self.catalog.tables.get(oid));
+        let Some(other) = others.find(|other| !other.unlogged) else { return Ok(()) };
+        let (name, other) = (&descriptor.name, &other.descriptor.name);
+        let message = format!(
+            "could not change table \"{name}\" to unlogged because it references logged table \"{other}\""
+        );
+        Err(PlanError::new(PlanErrorKind::InvalidTableDefinition, message)
+            .with_hint(format!("Change table \"{other}\" first.")))
+    }
+
+    /// Applies SET STATISTICS to a column of a table or to an expression of an index. A negative
+    /// target restores the default.
+    pub(crate) fn set_statistics(
+        &mut self,
+        relation: Oid,
+        column: &ColumnReference,
+        target: i64,
+    ) -> Result<(), PlanError> {
+        let owner = self.catalog.index_tables.get(&relation).copied().unwrap_or(relation);
+        let mut table = Table::clone(&*self.table_by_oid(owner)?);
+        let position = match column {
+            _ if owner != relation => expression_position(&table, relation, column)?,
+            ColumnReference::Name(name) => column_position(&table, name)?,
+            ColumnReference::Number(_) => {
+                return Err(PlanError::unsupported(
+                    "cannot refer to non-index column by number",
+                    "Name the column.",
+                ));
+            }
+        };
+        table.statistics_targets.remove(&(relation, position));
+        if target >= 0 && can_be_stored() {
+            let target = target.min(STATISTICS_TARGET_MAX) as i32;
+            table.statistics_targets.insert((relation, position), target);
+        }
+        self.notice("00000", "SET STATISTICS has no effect: the statistics target is 100");
+        self.catalog.put_table(table);
+        Ok(())
+    }
+}
+
+/// Returns the position of an index column. Fails with 0A000 unless it is an expression.
+fn expression_position(
+    table: &Table,
+    index: Oid,
+    column: &ColumnReference,
+) -> Result<usize, PlanError> {
+    let columns = index_columns(table, index);
+    let index_name = table.relation_names().into_iter().find(|(oid, _)| *oid == index);
+    let index_name = index_name.map(|(_, name)| name).unwrap_or_default();
+    let (position, shown) = match column {
+        ColumnReference::Name(name) => {
+            (columns.iter().position(|(other, _)| other == name), format!("\"{name}\""))
+        }
+        ColumnReference::Number(number @ 1..=32767) => (
+            Some(*number as usize - 1).filter(|it| *it < columns.len()),
+            format!("number {number}"),
+        ),
+        ColumnReference::Number(_) => {
+            let message = "column number must be in range from 1 to 32767";
+            return Err(PlanError::new(PlanErrorKind::InvalidParameterValue, message));
+        }
+    };
+    let Some(position) = position else {
+        let message = format!("column {shown} of relation \"{index_name}\" does not exist");
+        return Err(PlanError::new(PlanErrorKind::UndefinedColumn, message));
+    };
+    let index = table.descriptor.indexes.iter().find(|it| it.oid == index);
+    if index.and_then(|it| it.columns.get(position)).is_some_and(|key| key.column.is_none()) {
+        return Ok(position);
+    }
+    let name = &columns[position].0;
+    Err(PlanError::unsupported(
+        format!(
+            "cannot alter statistics on non-expression column \"{name}\" of index \"{index_name}\""
+        ),
+        "Alter statistics on table column instead.",
+    ))
+}

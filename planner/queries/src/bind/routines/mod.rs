@@ -1,0 +1,65 @@
+//! Binds the calls of user-defined routines and the statements inside them.
+
+mod call;
+pub mod check;
+mod deferred;
+mod inline;
+pub mod signature;
+pub(crate) mod stored;
+mod variables;
+
+pub use self::{
+    call::BoundProcedure,
+    check::{check_body, default_uses},
+    stored::qualified_body,
+    variables::{TransitionTable, VariableType, Variables, stable_type},
+};
+use super::TypedExpr;
+
+/// What a binder knows about routines.
+#[derive(Debug, Default)]
+pub struct RoutineState {
+    /// The variables of the routine that contains the statement.
+    pub variables: Option<Variables>,
+    /// The variables that the statement reads. Each is a parameter, in this order.
+    pub read: Vec<cortex_sql_parser::plpgsql::Slot>,
+    /// True if the statement calls a routine that is not inlined.
+    pub has_calls: bool,
+    /// True if the statement fires triggers that are not inlined.
+    pub fires_triggers: bool,
+    /// True for a foreign key action or the rewrite of a table, which FORCE ROW LEVEL SECURITY does
+    /// not limit.
+    pub is_maintenance: bool,
+    /// The client's parameters that have a named row type, by index. Their values arrive as text.
+    pub row_parameters: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
+    /// True if it calls a STABLE routine, which reads the statement's snapshot.
+    pub has_stable_calls: bool,
+    /// True if the gateway must process the rows of a write one at a time, even without user code.
+    pub is_row_wise: bool,
+    pub(crate) subplans: crate::query::subplan::Subplans,
+    /// The values of the variables while a body is inlined.
+    values: Option<Vec<Option<TypedExpr>>>,
+    /// The routines whose bodies are being inlined.
+    inlining: Vec<cortex_shard_api::Oid>,
+    /// A row with the fields that a column definition list expects of the next call.
+    pub(crate) expected_row: Option<TypedExpr>,
+    /// True for an expression that is stored, which must not copy a routine's body.
+    pub keeps_calls: bool,
+    /// True inside an expression that shards evaluate, where a call is no alternative to inlining.
+    must_inline: bool,
+    /// The search path of the body that is being inlined, if it is not the session's.
+    body_path: Option<Vec<String>>,
+    /// See `Binder::definition`.
+    pub(crate) definition: Option<std::sync::Arc<super::definition::Definition>>,
+}
+
+impl super::Binder<'_> {
+    /// Binds a stored text, which must not see the variables of an inlined function.
+    pub(crate) fn without_variables<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let state = &mut self.routines;
+        let outer = (state.variables.take(), state.values.take());
+        let bound = work(self);
+        (self.routines.variables, self.routines.values) = outer;
+        bound
+    }
+}
