@@ -33,17 +33,11 @@ pub mod packages;
 
 pub mod tpch;
 
-/// Sentence embeddings with queries and exact answers: real ones, or generated ones of the same shape.
-#[path = "../../crates/vector-index/tests/it/data.rs"]
-pub mod embeddings;
-
-mod skips;
-
 pub use at_end::{KillAtEnd, SetAtEnd};
 pub use client::{Client, ClientError, Reply};
 pub use cluster::ClusterServer;
+pub use cortex_test_support::{embeddings, note_skip};
 pub use server::CortexServer;
-pub use skips::note_skip;
 
 /// Ends a test that cannot run on this machine: `return skip("psql is not installed")`.
 pub fn skip(reason: impl std::fmt::Display) -> anyhow::Result<()> {

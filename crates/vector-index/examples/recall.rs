@@ -5,11 +5,9 @@
 //! CPU time is measured per thread, so other load on the machine has little effect. Still, compare
 //! ratios.
 
-#[path = "../tests/it/data.rs"]
-mod data;
-
 use std::time::Instant;
 
+use cortex_test_support::embeddings;
 use cortex_vector_index::{
     Element, Engine, Filter, KeySet, Metric, Options, Point, Quantization, Request, Vector,
     VectorIndex, build, kernel_name,
@@ -30,7 +28,7 @@ fn process_cpu() -> f64 {
 
 fn measure(
     index: &dyn VectorIndex,
-    data: &data::Data,
+    data: &embeddings::Data,
     request: &Request<'_>,
     truth: &[Vec<u64>],
 ) -> (f64, f64, f64) {
@@ -42,7 +40,7 @@ fn measure(
             let answer = index.search(Vector::Dense(query), request).expect("searches");
             if round == 0 {
                 let keys: Vec<u64> = answer.hits.iter().map(|hit| hit.key).collect();
-                recall += data::recall(&keys, truth, request.k);
+                recall += embeddings::recall(&keys, truth, request.k);
                 looked += (answer.statistics.n_distances + answer.statistics.n_tested) as f64;
             }
         }
@@ -54,9 +52,9 @@ fn measure(
 
 fn main() {
     let n = std::env::args().nth(1).and_then(|n| n.parse().ok()).unwrap_or(30_000);
-    let mut data = data::Data::load(n);
+    let mut data = embeddings::Data::load(n);
     let n = data.vectors.len();
-    let base = Options::new(data::DIM, Metric::Cosine);
+    let base = Options::new(embeddings::DIM, Metric::Cosine);
     let engines = [
         ("graph int8", base),
         ("graph f32", Options { quantization: Quantization::None, ..base }),
@@ -65,7 +63,7 @@ fn main() {
     ];
     println!(
         "{n} vectors of {} dimensions, real: {}, kernels: {}",
-        data::DIM,
+        embeddings::DIM,
         data.is_real,
         kernel_name()
     );

@@ -6,11 +6,9 @@
 //! Recall is the share of the global nearest neighbors that the built shards find among their own.
 //! Building fewer shards gives an equally good estimate sooner.
 
-#[path = "../tests/it/data.rs"]
-mod data;
-
 use std::time::Instant;
 
+use cortex_test_support::embeddings;
 use cortex_vector_index::{Hit, Metric, Options, Point, Request, Vector, build, ef_per_shard};
 
 /// The thread's own CPU time in microseconds.
@@ -42,7 +40,7 @@ fn main() {
     let mut next = |otherwise| arguments.next().unwrap_or(otherwise);
     let (n_distinct, n, n_shards) = (next(30_000), next(500_000), next(4));
     let n_built = next(n_shards).min(n_shards);
-    let mut data = data::Data::load(n_distinct);
+    let mut data = embeddings::Data::load(n_distinct);
     data.add_near_copies(n);
     let lengths: Vec<f32> = data.vectors.iter().map(|v| product(v, v).sqrt()).collect();
     let truth = |query: &Vec<f32>| nearest(&data.vectors, &lengths, query, 10);
@@ -52,7 +50,7 @@ fn main() {
             halves.map(|half| scope.spawn(|| half.iter().map(truth).collect::<Vec<_>>())).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("ends")).collect()
     });
-    let options = Options::new(data::DIM, Metric::Cosine);
+    let options = Options::new(embeddings::DIM, Metric::Cosine);
     // Copies of one vector lie a multiple apart, so they are dealt out by a hash.
     let shard_of = |i: usize| (i as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) as usize % n_shards;
     let shards: Vec<_> = (0..n_built)

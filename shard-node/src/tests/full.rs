@@ -35,7 +35,7 @@ impl Volume {
         if mounted.is_ok_and(|mounted| mounted.status.success()) {
             return Some(Volume(path));
         }
-        super::skips::note_skip("only root can mount a file system");
+        cortex_test_support::note_skip("only root can mount a file system");
         None
     }
 }

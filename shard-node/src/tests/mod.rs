@@ -50,8 +50,6 @@ mod moving;
 
 mod replicas;
 
-#[path = "../../../sql-tests/src/skips.rs"]
-mod skips;
 mod speed;
 
 mod tenures;

@@ -6,9 +6,8 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::*},
 };
 
+use cortex_test_support::embeddings::Data;
 use cortex_vector_index::{Filter, Metric, Options, Request, Vector, create, open};
-
-use crate::data::Data;
 
 #[test]
 fn readers_see_their_snapshot_while_others_write() {

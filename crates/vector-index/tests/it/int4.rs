@@ -1,12 +1,11 @@
 //! Tests int4 codes with rescoring: bounds, recall, memory and snapshots.
 
+use cortex_test_support::embeddings::{self, DIM, Data};
 use cortex_vector_index::{
     Element, Engine, Error, Filter, Hit, KeySet, Metric, Options, Point, Quantization, Request,
     Vector, VectorIndex, build, create, distance, open,
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
-
-use crate::data::{self, DIM, Data};
 
 const METRICS: [Metric; 3] = [Metric::L2, Metric::InnerProduct, Metric::Cosine];
 
@@ -82,7 +81,7 @@ fn scan_returns_every_point_with_a_lower_bound() {
 /// Prints the figures of `docs/vector-quantization.md` if `CORTEX_TEST_DATA` is set.
 #[test]
 fn rescored_recall_is_99_percent_within_512_bytes() {
-    let data = Data::load(if data::folder().is_some() { 30_000 } else { 6_144 });
+    let data = Data::load(if embeddings::folder().is_some() { 30_000 } else { 6_144 });
     let table = Table::new(&options(DIM, Metric::Cosine), &data.vectors);
     let bytes = table.index.memory_bytes() / data.vectors.len();
     println!("{bytes} bytes per vector");
@@ -102,7 +101,7 @@ fn rescored_recall_is_99_percent_within_512_bytes() {
         }
         for ef in [40, 64, 80, 100, 200] {
             let (found, n_read) = search(Request { ef, ..request });
-            let recalls = found.iter().zip(&truth).map(|(a, b)| data::recall(a, b, 10));
+            let recalls = found.iter().zip(&truth).map(|(a, b)| embeddings::recall(a, b, 10));
             let recall = recalls.sum::<f64>() / n as f64;
             let n_read = n_read.iter().sum::<usize>() / n;
             println!("  ef {ef}: recall {recall:.4}, {n_read} rows read");

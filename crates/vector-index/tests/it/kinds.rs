@@ -1,11 +1,9 @@
 //! Tests the recall of graphs without codes: sparse vectors, bit vectors and L1 distance.
 
+use cortex_test_support::embeddings::Data;
 use cortex_vector_index::{Element, Options, Point, Quantization, Request, VectorIndex, build};
 
-use crate::{
-    data::Data,
-    model::{DIRECT, Taken},
-};
+use crate::model::{DIRECT, Taken};
 
 const DIM: usize = 128;
 

@@ -2,7 +2,6 @@
 //! input.
 
 mod concurrent;
-mod data;
 mod int4;
 mod kinds;
 mod model;

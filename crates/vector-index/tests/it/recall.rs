@@ -3,12 +3,11 @@
 
 use std::collections::HashSet;
 
+use cortex_test_support::embeddings::{DIM, Data, recall};
 use cortex_vector_index::{
     Element, Engine, Filter, Hit, KeySet, LATEST, Metric, Options, Point, Quantization, Request,
     Vector, VectorIndex, build, ef_per_shard,
 };
-
-use crate::data::{DIM, Data, recall};
 
 const N: usize = 6_000;
 

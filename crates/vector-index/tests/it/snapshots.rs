@@ -1,12 +1,11 @@
 //! Tests that snapshots with damage anywhere are rejected, and that a log tail may be applied
 //! twice.
 
+use cortex_test_support::embeddings::Data;
 use cortex_vector_index::{
     Engine, Error, Metric, Options, Request, Vector, VectorIndex, create, open,
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
-
-use crate::data::Data;
 
 fn filled(options: &Options) -> (Box<dyn VectorIndex>, Vec<Vec<f32>>) {
     let data = Data::generated(400, options.dim, 3);

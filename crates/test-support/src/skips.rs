@@ -1,7 +1,7 @@
 //! Reports a test that cannot run on this machine, so that no skip is silent.
 //!
-//! The test harness hides the output of passing tests. `.ci/run` therefore names a file in
-//! `CORTEX_TEST_SKIPS`, and prints it at the end. Tests of other crates include this module by path.
+//! The test harness hides the output of passing tests. `.ci/test` therefore names a file in
+//! `CORTEX_TEST_SKIPS`, and prints it at the end.
 
 use std::{fmt::Display, fs::OpenOptions, io::Write};
 

@@ -1,8 +1,6 @@
 //! Test vectors: the real data set in `CORTEX_TEST_DATA` if that is set, otherwise clustered
 //! vectors of the same shape.
 
-#![allow(dead_code, reason = "each of the two users needs its part")]
-
 use std::{collections::HashSet, fs, io::Read, path::PathBuf};
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
