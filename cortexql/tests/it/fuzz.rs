@@ -11,8 +11,7 @@ use std::{
 };
 
 use cortexql::{Language, Preference, language_of, parse, parse_all, parse_piece, split};
-
-use crate::random::Random;
+use rand::{Rng, SeedableRng, rngs::StdRng};
 
 /// Enough for some hundred thousand texts, short enough for every test run.
 const SECONDS_MAX: u64 = 3;
@@ -113,20 +112,20 @@ const FRAGMENTS: &[&str] = &[
     "==",
 ];
 
-fn boundary(text: &str, random: &mut Random) -> usize {
-    let mut offset = random.below(text.len() + 1);
+fn boundary(text: &str, random: &mut StdRng) -> usize {
+    let mut offset = random.random_range(0..=text.len());
     while !text.is_char_boundary(offset) {
         offset -= 1;
     }
     offset
 }
 
-fn mutate(text: &mut String, other: &str, random: &mut Random) {
+fn mutate(text: &mut String, other: &str, random: &mut StdRng) {
     let (a, b) = (boundary(text, random), boundary(text, random));
     let (start, end) = (a.min(b), a.max(b));
-    match random.below(5) {
+    match random.random_range(0..5) {
         0 => text.replace_range(start..end, ""),
-        1 => text.insert_str(start, FRAGMENTS[random.below(FRAGMENTS.len())]),
+        1 => text.insert_str(start, FRAGMENTS[random.random_range(0..FRAGMENTS.len())]),
         2 => {
             let cut = boundary(other, random);
             text.truncate(start);
@@ -144,21 +143,20 @@ fn mutate(text: &mut String, other: &str, random: &mut Random) {
 fn no_text_panics() {
     let corpus = corpus();
     assert!(corpus.len() > 50, "the golden files are missing");
-    let mut random = Random(0x00C0_47E7_DB5E_ED01);
+    let mut random = StdRng::seed_from_u64(0x00C0_47E7_DB5E_ED01);
     let start = Instant::now();
     let mut rounds = 0_u32;
     while start.elapsed() < Duration::from_secs(SECONDS_MAX) {
-        let bytes: Vec<u8> = (0..random.below(40))
-            .map(|_| u8::try_from(random.below(256)).expect("a byte"))
-            .collect();
+        let bytes: Vec<u8> = (0..random.random_range(0..40)).map(|_| random.random()).collect();
         exercise(&String::from_utf8_lossy(&bytes));
-        let fragments: String =
-            (0..random.below(12)).map(|_| FRAGMENTS[random.below(FRAGMENTS.len())]).collect();
+        let fragments: String = (0..random.random_range(0..12))
+            .map(|_| FRAGMENTS[random.random_range(0..FRAGMENTS.len())])
+            .collect();
         exercise(&fragments);
         for _ in 0..8 {
-            let mut text = corpus[random.below(corpus.len())].clone();
-            let other = &corpus[random.below(corpus.len())];
-            for _ in 0..=random.below(3) {
+            let mut text = corpus[random.random_range(0..corpus.len())].clone();
+            let other = &corpus[random.random_range(0..corpus.len())];
+            for _ in 0..=random.random_range(0..3) {
                 mutate(&mut text, other, &mut random);
             }
             exercise(&text);

@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cortexql::{Keyword, Problem, parse};
-
-use crate::random::Random;
+use rand::{Rng, SeedableRng, rngs::StdRng};
 
 const GRAMMAR: &str = include_str!("../../GRAMMAR.md");
 
@@ -157,7 +156,7 @@ fn every_name_is_defined_and_used() {
 struct Generator {
     productions: BTreeMap<String, Node>,
     lexical: BTreeMap<String, Vec<String>>,
-    random: Random,
+    random: StdRng,
     /// Productions that were taken at least once.
     taken: BTreeSet<String>,
     /// How often each alternative of a choice was taken, by the place of the choice.
@@ -166,7 +165,7 @@ struct Generator {
 
 impl Generator {
     fn below(&mut self, bound: usize) -> usize {
-        self.random.below(bound)
+        self.random.random_range(0..bound)
     }
 
     /// Any, but every other time one of those that were taken least: rare ones have their turn too.
@@ -246,7 +245,7 @@ fn what_the_grammar_makes_parses() {
     let mut generator = Generator {
         productions: productions(),
         lexical: lexical(),
-        random: Random(7),
+        random: StdRng::seed_from_u64(7),
         taken: BTreeSet::new(),
         counts: BTreeMap::new(),
     };

@@ -4,5 +4,4 @@ mod corpus;
 mod fuzz;
 mod golden;
 mod grammar;
-mod random;
 mod round_trip;

@@ -1,6 +1,7 @@
 //! Tests malformed input. Each case fails its connection or statement and leaves other connections
 //! intact.
 
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::sync::atomic::Ordering;
 
 use crate::client::{
@@ -284,22 +285,10 @@ fn a_function_call_is_refused() {
     goes_on(&mut client);
 }
 
-/// A small deterministic generator, so that failures are reproducible.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, n: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 % n as u64) as usize
-    }
-}
-
 #[test]
 fn damaged_conversations_never_reach_a_panic() {
     let server = TestServer::start();
-    let mut random = Random(0x5eed);
+    let mut random = StdRng::seed_from_u64(0x5eed);
     let whole = [
         query("rows 3; insert"),
         parse("s", "echo", &[25, 23]),
@@ -318,13 +307,13 @@ fn damaged_conversations_never_reach_a_panic() {
     .concat();
     for _ in 0..400 {
         let mut bytes = whole.clone();
-        for _ in 0..1 + random.below(4) {
-            let at = random.below(bytes.len());
-            match random.below(4) {
-                0 => bytes[at] ^= 1 << random.below(8),
-                1 => bytes[at] = random.below(256) as u8,
+        for _ in 0..random.random_range(1..=4) {
+            let at = random.random_range(0..bytes.len());
+            match random.random_range(0..4) {
+                0 => bytes[at] ^= 1 << random.random_range(0..8_u8),
+                1 => bytes[at] = random.random::<u8>(),
                 2 => drop(bytes.remove(at)),
-                _ => bytes.insert(at, random.below(256) as u8),
+                _ => bytes.insert(at, random.random::<u8>()),
             }
         }
         let mut client = server.session();
@@ -336,8 +325,8 @@ fn damaged_conversations_never_reach_a_panic() {
         }
     }
     for _ in 0..200 {
-        let length = random.below(200);
-        let bytes: Vec<u8> = (0..length).map(|_| random.below(256) as u8).collect();
+        let length = random.random_range(0..200);
+        let bytes: Vec<u8> = (0..length).map(|_| random.random::<u8>()).collect();
         let mut client = server.connect();
         client.send(&bytes);
         client.half_close();

@@ -14,6 +14,7 @@ use cortex_shard_api::{
     Datum, ShardError, ShardId, SqlType, TableDescriptor, TxnId,
     client::{GetRequest, RequestContext, ShardClient, WriteOp},
 };
+use rand::{RngCore, SeedableRng, rngs::SmallRng};
 
 use super::{column, in_txn, insert, int_row, key_of, table, write};
 use crate::{Shard, ShardConfig};
@@ -55,11 +56,8 @@ fn wide() -> Arc<TableDescriptor> {
 /// Rows that no compression makes smaller.
 fn batch(n: i32) -> WriteOp {
     let row = |id: i32| {
-        let mut state = id as u64 + 1;
-        let mut next = || {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888);
-            char::from(b' ' + (state >> 58) as u8)
-        };
+        let mut random = SmallRng::seed_from_u64(id as u64);
+        let mut next = || char::from(b' ' + (random.next_u64() >> 58) as u8);
         let text: String = (0..ROW_BYTES).map(|_| next()).collect();
         let mut row = int_row(id, n);
         row.push(Datum::Text(text.into()));

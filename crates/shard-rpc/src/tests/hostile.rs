@@ -10,6 +10,7 @@ use cortex_shard_api::{
     version::VERSION,
 };
 use futures::StreamExt;
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use tonic::{Streaming, client::Grpc, transport::Endpoint};
 
 use super::{Served, double::table, round_trip::fragment};
@@ -96,15 +97,9 @@ async fn a_handshake_is_checked() {
 async fn torn_frames_end_the_connection_and_nothing_else() {
     let served = Served::start().await;
     let bystander = served.client().await;
-    let mut random = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut next = move || {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        random
-    };
-    let noise = |n: usize, next: &mut dyn FnMut() -> u64| -> Bytes {
-        (0..n).map(|_| next() as u8).collect::<Vec<_>>().into()
+    let mut random = StdRng::seed_from_u64(1);
+    let noise = |n: usize, random: &mut StdRng| -> Bytes {
+        (0..n).map(|_| random.random::<u8>()).collect()
     };
     let mut messages = vec![
         Bytes::from_static(&[1, 2]),
@@ -115,7 +110,7 @@ async fn torn_frames_end_the_connection_and_nothing_else() {
         frames(&[(1, Kind::CloseSnapshot, vec![])]),
     ];
     for n in 1..40 {
-        messages.push(noise(n, &mut next));
+        messages.push(noise(n, &mut random));
     }
     for message in messages {
         let mut answers = talk(&served, vec![hello(VERSION), message]).await.expect("headers");
@@ -127,9 +122,9 @@ async fn torn_frames_end_the_connection_and_nothing_else() {
     }
     // Whole frames with noise in them are refused one by one.
     for _ in 0..200 {
-        let n = 1 + (next() % 60) as usize;
-        let kind = if next() % 2 == 0 { Kind::Call } else { Kind::Begin };
-        let message = frames(&[(9, kind, noise(n, &mut next).to_vec())]);
+        let n = random.random_range(1..=60);
+        let kind = if random.random_bool(0.5) { Kind::Call } else { Kind::Begin };
+        let message = frames(&[(9, kind, noise(n, &mut random).to_vec())]);
         let mut answers = talk(&served, vec![hello(VERSION), message]).await.expect("headers");
         assert!(matches!(welcome(&mut answers).await, Welcome::Accepted { .. }));
     }
