@@ -6,10 +6,8 @@
 //! single-process database.
 
 use std::{
-    collections::BTreeSet,
     fmt,
     fs::File,
-    net::TcpListener,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -18,10 +16,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use parking_lot::Mutex;
-use rand::Rng;
 use tempfile::TempDir;
 
+pub use crate::ports::{free_port, free_ports};
 use crate::{
     client::{Client, Target},
     server,
@@ -31,10 +28,6 @@ use crate::{
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for a clean shutdown before the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Ports outside the ephemeral range, so that a port is still free when its process restarts.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
-/// Maximum attempts to find a free port. Most ports are free.
-const PORT_TRIES: u32 = 200;
 const POLL: Duration = Duration::from_millis(30);
 
 /// A process of the cluster. Each process type is numbered from 1.
@@ -349,8 +342,12 @@ impl ClusterServer {
             command.args(["--join", &metas.join(",")]);
         }
         command.args(&process.flags);
-        // Ctrl-C must reach only the parent process, which stops the cluster in order.
-        command.process_group(0).stdout(log.try_clone()?).stderr(log);
+        // Ctrl-C must reach only the parent process, which stops the cluster in order. But nextest
+        // ends a hanging test by killing its process group, which must include the cluster.
+        if std::env::var_os("NEXTEST").is_none() {
+            command.process_group(0);
+        }
+        command.stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().with_context(|| format!("starting {node}"))?;
         self.process_mut(node)?.child = Some(child);
         Ok(())
@@ -477,20 +474,4 @@ pub fn certificate_flags(authority: &Path, node: &Path) -> Vec<String> {
 pub fn terminate(process_id: u32) -> Result<()> {
     Command::new("kill").arg(process_id.to_string()).status()?;
     Ok(())
-}
-
-/// Returns a port that is not in use and that this process has not returned before.
-///
-/// A cluster chooses all of its ports before it binds any, so a bind alone cannot detect a repeat.
-pub fn free_port() -> Result<u16> {
-    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut returned = RETURNED.lock();
-    let mut random = rand::rng();
-    for _ in 0..PORT_TRIES {
-        let port = random.random_range(PORTS);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() && returned.insert(port) {
-            return Ok(port);
-        }
-    }
-    bail!("no free port from {} to {}", PORTS.start, PORTS.end)
 }

@@ -7,6 +7,8 @@ pub mod at_end;
 
 pub mod client;
 
+mod ports;
+
 pub mod server;
 
 pub mod cluster;

@@ -5,7 +5,6 @@
 //! comparisons are skipped with a message.
 
 use std::{
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
@@ -18,6 +17,7 @@ use tempfile::TempDir;
 use crate::{
     client::{Client, Target},
     note_skip,
+    ports::free_port,
 };
 
 /// Starting a fresh cluster takes a second; on a busy machine more.
@@ -79,7 +79,7 @@ impl Postgres {
         if !init.status.success() {
             bail!("initdb: {}", String::from_utf8_lossy(&init.stderr));
         }
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let port = free_port()?;
         let options: Vec<String> = options.iter().map(|it| (*it).to_owned()).collect();
         let child = launch(bin, dir.path(), port, &options)?;
         let process = Process { child, bin: bin.into(), options, dir };

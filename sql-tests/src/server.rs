@@ -5,7 +5,6 @@
 
 use std::{
     fs::File,
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::OnceLock,
@@ -16,7 +15,10 @@ use std::{
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
-use crate::client::{Client, Target};
+use crate::{
+    client::{Client, Target},
+    ports::free_port,
+};
 
 /// A debug build on a busy machine takes a while to open its shards; longer than this is a failure.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -151,7 +153,7 @@ fn launch(
     n_shards: usize,
     flags: &[String],
 ) -> Result<(Child, Target)> {
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let port = free_port()?;
     let log = File::options().create(true).append(true).open(data.join("stderr"))?;
     let mut child = Command::new(binary)
         .args(["start", "--listen", &format!("127.0.0.1:{port}")])

@@ -12,7 +12,6 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::note_skip;
-use parking_lot::Mutex;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Kit {
@@ -119,16 +118,16 @@ impl Kit {
     /// Returns the path of the packages, installing them if needed. Reports a skip if that is
     /// impossible.
     pub fn install(self) -> Result<Option<PathBuf>> {
-        /// Several tests want the same packages.
-        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _turn = ONE_AT_A_TIME.lock();
         let folder = self.folder()?;
+        let cache = folder.parent().context("a folder of the cache")?;
+        std::fs::create_dir_all(cache)?;
+        // Tests in several processes need the same packages.
+        let lock = std::fs::File::create(cache.join("lock"))?;
+        lock.lock()?;
         let used = folder.join(self.used());
         if used.exists() {
             return Ok(Some(used));
         }
-        let cache = folder.parent().context("a folder of the cache")?;
-        std::fs::create_dir_all(cache)?;
         // Install into a temporary directory and rename it when complete.
         let new = tempfile::Builder::new().prefix("new-").tempdir_in(cache)?;
         if let Some(list) = self.list().map(script) {

@@ -15,6 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cortex_sql_tests::{
     Client, ClientError, CortexServer,
     client::Target,
+    cluster::free_port,
     kill9,
     pgbench::{self, Load},
     server, skip,
@@ -28,10 +29,6 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Help must fit in a default terminal, or a slightly wider one.
 const HELP_LINES_MAX: usize = 24;
 const HELP_WIDTH_MAX: usize = 100;
-
-fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
-}
 
 /// Returns a command that runs the program without a configuration file or CortexDB environment
 /// variables.

@@ -3,36 +3,20 @@
 
 use std::{
     io::{self, BufRead, BufReader},
-    net::TcpListener,
     path::Path,
     process::{Command, Stdio},
 };
 
-use anyhow::{Context, Result, bail, ensure};
-use cortex_sql_tests::{Client, KillAtEnd, client::Target, cluster::free_port, server};
+use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::{Client, KillAtEnd, client::Target, cluster::free_ports, server};
 
 /// Part of the last line that `up` prints before it waits.
 const UP: &str = "Ctrl-C ends it";
-
-const PORT_TRIES: usize = 100;
 
 fn xtask(arguments: &[&str]) -> Result<Command> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
     command.args(arguments).env("CORTEX_TEST_BIN", server::binary()?).stdin(Stdio::null());
     Ok(command)
-}
-
-/// Returns ports for the meta process and the first gateway, with free ports around them. Meta
-/// followers use the preceding ports; shards and gateways use the following ones.
-fn free_ports() -> Result<(u16, u16)> {
-    for _ in 0..PORT_TRIES {
-        let meta = free_port()?;
-        let taken = (meta - 2..=meta + 5).map(|port| TcpListener::bind(("127.0.0.1", port)));
-        if taken.collect::<io::Result<Vec<_>>>().is_ok() {
-            return Ok((meta, meta + 4));
-        }
-    }
-    bail!("no free ports")
 }
 
 /// Stops the processes that `up` has started, even if the test fails.
@@ -47,7 +31,9 @@ impl Drop for Down<'_> {
 fn comes_up_and_down(arguments: &str) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path().display().to_string();
-    let (meta, port) = free_ports()?;
+    // Meta followers use the preceding ports; shards and gateways use the following ones.
+    let meta = free_ports(8)?.start + 2;
+    let port = meta + 4;
     let (meta, first) = (meta.to_string(), port.to_string());
     let mut words: Vec<&str> = arguments.split(' ').collect();
     words.extend(["--dir", &directory, "--meta-port", &meta, "--port", &first]);

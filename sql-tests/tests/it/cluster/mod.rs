@@ -49,8 +49,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 const WRITERS: usize = 3;
 
-/// Runs one cluster at a time: the tests have timeouts of seconds, and each starts about six
-/// processes.
+/// Runs one cluster at a time in this process, because the tests have timeouts of seconds. Under
+/// nextest each test is a process, and the groups of `.config/nextest.toml` limit the clusters.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock()

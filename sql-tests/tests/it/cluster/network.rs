@@ -85,6 +85,9 @@ impl Network {
             std::iter::once(Node::Meta).chain((1..=n_shards).map(Node::Shard)).collect();
         // Interfaces have names of 15 bytes.
         let name = format!("cx{}{name}", process::id() % 1_000_000);
+        // Another test process must not choose the subnet before its address is assigned.
+        let lock = std::fs::File::open(std::env::current_exe()?)?;
+        lock.lock()?;
         let network = Network { name, net: free_net()?, nodes };
         let net = &network.net;
         let bridge = network.bridge();
