@@ -5,6 +5,8 @@
 //! comparisons are skipped with a message.
 
 use std::{
+    fs::File,
+    hash::{DefaultHasher, Hash, Hasher},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
@@ -61,7 +63,6 @@ impl Postgres {
     /// Like `start`, with explicit server arguments. Benchmarks run with fsync on.
     pub fn start_with(bin: &Path, options: &[&str]) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("cortex-pg").tempdir()?;
-        let data = dir.path().join("data");
         if is_root() {
             // PostgreSQL refuses to run as root; the packages make this user.
             let owned = Command::new("chown").arg("postgres").arg(dir.path()).status()?;
@@ -69,16 +70,7 @@ impl Postgres {
                 bail!("there is no user postgres to run PostgreSQL as");
             }
         }
-        let init = as_postgres(&bin.join("initdb"))
-            .args(["-A", "trust", "-U", "postgres", "--locale=C", "--lc-ctype=C.UTF-8"])
-            .args(["-E", "UTF8", "-N", "-D"])
-            .arg(&data)
-            .stdout(Stdio::null())
-            .current_dir(dir.path())
-            .output()?;
-        if !init.status.success() {
-            bail!("initdb: {}", String::from_utf8_lossy(&init.stderr));
-        }
+        create_data(bin, dir.path())?;
         let port = free_port()?;
         let options: Vec<String> = options.iter().map(|it| (*it).to_owned()).collect();
         let child = launch(bin, dir.path(), port, &options)?;
@@ -134,6 +126,44 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// Creates the data directory `data` in `dir`.
+///
+/// `initdb` takes a CPU second. If `CORTEX_TEST_SCRATCH` names a directory that the tests of a run
+/// share, the first test saves its result there, and the other tests copy that template.
+fn create_data(bin: &Path, dir: &Path) -> Result<()> {
+    let Some(scratch) = std::env::var_os("CORTEX_TEST_SCRATCH") else { return initdb(bin, dir) };
+    let mut hasher = DefaultHasher::new();
+    bin.hash(&mut hasher);
+    let template = Path::new(&scratch).join(format!("initdb-{:x}", hasher.finish()));
+    let copy = |from: &Path, to: &Path| run(Command::new("cp").arg("-a").args([from, to]));
+    let lock = File::create(template.with_extension("lock"))?;
+    lock.lock()?;
+    if template.exists() {
+        drop(lock);
+        return copy(&template, &dir.join("data"));
+    }
+    initdb(bin, dir)?;
+    // A test that is killed must not leave half a template.
+    let unfinished = tempfile::tempdir_in(&scratch)?;
+    copy(&dir.join("data"), unfinished.path())?;
+    Ok(std::fs::rename(unfinished.path().join("data"), template)?)
+}
+
+fn initdb(bin: &Path, dir: &Path) -> Result<()> {
+    run(as_postgres(&bin.join("initdb"))
+        .args(["-A", "trust", "-U", "postgres", "--locale=C", "--lc-ctype=C.UTF-8"])
+        .args(["-E", "UTF8", "-N", "-D", "data"])
+        .current_dir(dir))
+}
+
+fn run(command: &mut Command) -> Result<()> {
+    let output = command.output()?;
+    if !output.status.success() {
+        bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(())
 }
 
 fn launch(bin: &Path, dir: &Path, port: u16, options: &[String]) -> Result<Child> {
