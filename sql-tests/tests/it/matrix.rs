@@ -1,9 +1,10 @@
 //! Runs each slt file in several configurations, because distribution, protocol and the plan cache
 //! must not change a result. The files of `slt/pg_compat/` also run on PostgreSQL.
 //!
-//! Each file runs in the two `BASE` configurations, and in one of the `OTHERS`, which
-//! `CORTEX_TEST_SEED` rotates. `CORTEX_SLT_CONFIGURATIONS` chooses those with one label, or
-//! `all` nine, which is the default with each variable below.
+//! Each configuration is a test. A file runs in both base configurations and in one of the seven
+//! others, which `CORTEX_SLT_ROTATION` selects. `.ci/test` derives the rotation from the commit.
+//! `CORTEX_SLT_CONFIGURATIONS` chooses the configurations with one label, or `all` nine, which is
+//! the default with each variable below.
 //!
 //! `CORTEX_SLT_FILE=part-of-a-path` narrows a run. `CORTEX_SLT` edits the files:
 //!
@@ -16,10 +17,9 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
-    thread,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cortex_sql_tests::{
     ClusterServer, CortexServer,
     client::{Client, Target},
@@ -31,112 +31,157 @@ use crate::embedded::Database;
 
 /// Fewer sharded tables than this, and the sharded half of the matrix would prove little. The
 /// others have no primary key, or another unique key, which no shard could keep alone.
-/// Only the `BASE` runs count, so that the rotation does not change the share.
+/// Only the base configuration counts, so that the rotation does not change the share.
 const SHARDED_PERCENT_MIN: usize = 75;
 
 /// Labels of a configuration: placement of tables, protocol, and what else is special.
 type Labels = &'static [&'static str];
 
-/// `home` is one shard. `sharded` is four shards, with every table sharded by its primary key.
-/// `rows` sends every statement that it can run to the row executor, and `datafusion` none.
-const BASE: [Labels; 2] = [&["home", "simple"], &["sharded", "extended", "datafusion"]];
-
-const OTHERS: [Labels; 7] = [
-    &["home", "extended", "rows"],
-    // Every statement goes through the plan cache from its first execution.
-    &["home", "simple", "cached"],
-    &["sharded", "simple", "rows"],
-    // Every fragment is serialized, and every table has a column cache.
-    &["sharded", "extended", "encoded", "datafusion"],
-    // A single shard receives more kinds of operators, and so do the stages of a shuffle.
-    &["home", "simple", "encoded", "datafusion"],
-    &["sharded", "simple", "encoded", "datafusion", "shuffled"],
-    // Three shard processes. One gateway creates the schema and another runs the file.
-    &["sharded", "extended", "processes"],
-];
-
-/// A file, and the configuration in which it runs.
-type Job<'a> = (&'a PathBuf, Labels);
-
-/// Returns the label of the configurations to run, or `all`; `None` for the rotation.
-fn chosen_label() -> Option<String> {
-    let value = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let is_narrowed = value("CORTEX_SLT").or(value("CORTEX_SLT_FILE")).is_some();
-    value("CORTEX_SLT_CONFIGURATIONS").or(is_narrowed.then(|| "all".to_owned()))
+/// Defines `CONFIGURATIONS`, and a test for each configuration.
+macro_rules! configurations {
+    ($($test:ident: $labels:expr,)*) => {
+        const CONFIGURATIONS: &[Labels] = &[$(&$labels),*];
+        $(
+            #[test]
+            fn $test() -> Result<()> {
+                check(&$labels)
+            }
+        )*
+    };
 }
 
-fn jobs(files: &[PathBuf]) -> Result<Vec<Job<'_>>> {
-    let seed: usize = std::env::var("CORTEX_TEST_SEED").map_or(Ok(0), |seed| seed.parse())?;
-    let (mut jobs, label) = (Vec::new(), chosen_label());
-    for file in files {
-        // The choice depends on the name, so that a new file does not change it for other files.
-        let name = file.file_name().unwrap_or_default().as_encoded_bytes();
-        let turn = name.iter().fold(seed, |sum, byte| sum.wrapping_add(usize::from(*byte)));
-        let is_chosen = |labels: &&Labels| match label.as_deref() {
-            Some(label) => label == "all" || labels.contains(&label),
-            None => BASE.contains(labels) || **labels == OTHERS[turn % OTHERS.len()],
-        };
-        jobs.extend(BASE.iter().chain(&OTHERS).filter(is_chosen).map(|labels| (file, *labels)));
+/// The first configurations are the base configurations, which run every file.
+const N_BASE: usize = 2;
+
+// `home` is one shard. `sharded` is four shards, with every table sharded by its primary key.
+// `rows` sends every statement that it can run to the row executor, and `datafusion` none.
+configurations! {
+    files_pass_on_one_shard: ["home", "simple"],
+    files_pass_on_four_shards: ["sharded", "extended", "datafusion"],
+    files_pass_on_the_row_executor: ["home", "extended", "rows"],
+    // Every statement goes through the plan cache from its first execution.
+    files_pass_with_cached_plans: ["home", "simple", "cached"],
+    files_pass_on_the_sharded_row_executor: ["sharded", "simple", "rows"],
+    // Every fragment is serialized, and every table has a column cache.
+    files_pass_encoded_on_four_shards: ["sharded", "extended", "encoded", "datafusion"],
+    // A single shard receives more kinds of operators, and so do the stages of a shuffle.
+    files_pass_encoded_on_one_shard: ["home", "simple", "encoded", "datafusion"],
+    files_pass_with_shuffles: ["sharded", "simple", "encoded", "datafusion", "shuffled"],
+    // Three shard processes. One gateway creates the schema and another runs the file.
+    files_pass_on_shard_processes: ["sharded", "extended", "processes"],
+}
+
+/// This test also makes the edits of `CORTEX_SLT`, because the files need a single writer.
+#[test]
+fn compatible_files_pass_on_postgres() -> Result<()> {
+    if let Some(mode) = variable("CORTEX_SLT") {
+        return edit(&mode);
     }
-    Ok(jobs)
+    let Some(postgres) = Postgres::find()? else { return Ok(()) };
+    let n_failures = report(&run_postgres(&files()?, &postgres)?);
+    ensure!(n_failures == 0, "{n_failures} records failed");
+    Ok(())
 }
 
 #[test]
-fn files_answer_alike_in_every_configuration() -> Result<()> {
-    let mode = std::env::var("CORTEX_SLT").unwrap_or_default();
-    let files = files()?;
-    ensure!(!files.is_empty(), "no slt file matches");
-    let postgres = Postgres::find()?;
-    if mode == "rewrite" {
-        let postgres = postgres.context("expectations come from PostgreSQL")?;
-        for file in files.iter().filter(|f| is_compat(f)) {
-            let case = postgres_case(&postgres.target);
-            in_schema(&postgres.target, file, &case, |case| slt::rewrite(file, case))?;
-        }
-        return Ok(());
+fn rotations_take_each_file_through_every_configuration() -> Result<()> {
+    let others = &CONFIGURATIONS[N_BASE..];
+    for file in files()? {
+        let met: BTreeSet<Labels> = (0..others.len()).map(|n| rotated(&file, n)).collect();
+        ensure!(met.len() == others.len(), "{}: {met:?}", file.display());
     }
-    if mode == "record" {
-        let server = CortexServer::start(4)?;
-        for file in files.iter().filter(|f| !is_compat(f)) {
-            let case = cortex_case(&server.target, Protocol::Simple, &["sharded", "simple"]);
-            in_schema(&server.target, file, &case, |case| slt::rewrite(file, case))?;
-        }
+    Ok(())
+}
+
+#[test]
+fn failed_explain_is_not_taken_for_another_plan() -> Result<()> {
+    let (server, file) = (CortexServer::start(1)?, tempfile::NamedTempFile::new()?);
+    let record = |sql: &str| format!("query t\nEXPLAIN {sql}\n----\nanother plan\n\n");
+    std::fs::write(&file, record("SELECT 1") + &record("SELECT * FROM missing"))?;
+    let case = cortex_case(&server.target, Protocol::Simple, &[]);
+    let failures = slt::run_file(file.path(), &case)?.failures;
+    let are_plans: Vec<bool> = failures.iter().map(|(_, error)| is_plan(error)).collect();
+    ensure!(are_plans == [true, false], "{failures:?}");
+    Ok(())
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn rotation() -> Result<usize> {
+    let text = variable("CORTEX_SLT_ROTATION").or(variable("CORTEX_TEST_SEED"));
+    text.map_or(Ok(0), |text| text.parse().with_context(|| format!("invalid rotation {text}")))
+}
+
+/// Returns the configuration in which a file runs besides the base configurations.
+fn rotated(file: &Path, rotation: usize) -> Labels {
+    // The choice depends on the name, so that a new file does not change it for other files.
+    let name = file.file_name().unwrap_or_default().as_encoded_bytes();
+    let turn = name.iter().fold(rotation, |sum, byte| sum.wrapping_add(usize::from(*byte)));
+    let others = &CONFIGURATIONS[N_BASE..];
+    others[turn % others.len()]
+}
+
+fn is_base(labels: Labels) -> bool {
+    CONFIGURATIONS[..N_BASE].contains(&labels)
+}
+
+/// Returns the files that run in a configuration.
+fn files_of(labels: Labels) -> Result<Vec<PathBuf>> {
+    let (mut files, rotation) = (files()?, rotation()?);
+    let is_narrowed = variable("CORTEX_SLT").or(variable("CORTEX_SLT_FILE")).is_some();
+    match variable("CORTEX_SLT_CONFIGURATIONS").as_deref() {
+        Some(label) if label == "all" || labels.contains(&label) => {}
+        Some(label) if CONFIGURATIONS.iter().any(|other| other.contains(&label)) => files.clear(),
+        Some(label) => bail!("no configuration has the label {label}"),
+        None if is_narrowed || is_base(labels) => {}
+        None => files.retain(|file| rotated(file, rotation) == labels),
+    }
+    Ok(files)
+}
+
+fn check(labels: Labels) -> Result<()> {
+    if variable("CORTEX_SLT").is_some() {
         return Ok(());
     }
     let tables = Arc::new(TableCount::default());
-    let mut jobs = jobs(&files)?;
-    let [encoded, processes, sharded, home] = ["encoded", "processes", "sharded", "home"]
-        .map(|label| jobs.extract_if(.., |job| job.1.contains(&label)).collect::<Vec<_>>());
-    let runs = thread::scope(|scope| {
-        let sharded = scope.spawn(|| run_cortex(&sharded, 4, &tables));
-        let encoded = scope.spawn(|| run_encoded(&encoded));
-        let processes = scope.spawn(|| run_processes(&processes));
-        let mut runs = run_cortex(&home, 1, &Arc::default())?;
-        runs.extend(processes.join().map_err(|_| anyhow::anyhow!("the cluster run panicked"))??);
-        runs.extend(sharded.join().map_err(|_| anyhow::anyhow!("the sharded run panicked"))??);
-        runs.extend(encoded.join().map_err(|_| anyhow::anyhow!("the encoded run panicked"))??);
-        anyhow::Ok(runs)
-    })?;
-    let compat = match &postgres {
-        Some(postgres) if mode.is_empty() => run_postgres(&files, postgres)?,
-        Some(_) | None => Vec::new(),
-    };
-    let made = tables.made.load(Ordering::Relaxed);
-    let sharded = made - tables.home.load(Ordering::Relaxed);
-    let report = report(&runs, &compat);
-    println!("{sharded} of {made} tables were sharded in the runs with default_shard_by");
-    match mode.as_str() {
-        "mark" => return mark(&runs),
-        "unmark" => return unmark(&runs),
-        _ => ensure!(report == 0, "{report} records failed"),
-    }
-    if std::env::var_os("CORTEX_SLT_FILE").is_none() {
-        ensure!(
-            sharded * 100 >= made * SHARDED_PERCENT_MIN,
-            "only {sharded} of {made} tables were sharded"
-        );
+    let n_failures = report(&run_configuration(labels, &tables)?);
+    ensure!(n_failures == 0, "{n_failures} records failed; CORTEX_SLT_ROTATION={}", rotation()?);
+    if is_base(labels) && labels.contains(&"sharded") && variable("CORTEX_SLT_FILE").is_none() {
+        let made = tables.made.load(Ordering::Relaxed);
+        let sharded = made - tables.home.load(Ordering::Relaxed);
+        println!("{sharded} of {made} tables were sharded");
+        ensure!(sharded * 100 >= made * SHARDED_PERCENT_MIN, "too few tables were sharded");
     }
     Ok(())
+}
+
+fn edit(mode: &str) -> Result<()> {
+    let rewrite = |case: Case, compat: bool| {
+        files()?.iter().filter(|file| is_compat(file) == compat).try_for_each(|file| {
+            in_schema(&case.target, file, &case, |case| slt::rewrite(file, case))
+        })
+    };
+    match mode {
+        "rewrite" => {
+            let postgres = Postgres::find()?.context("expectations come from PostgreSQL")?;
+            rewrite(postgres_case(&postgres.target), true)
+        }
+        "record" => {
+            let server = CortexServer::start(4)?;
+            rewrite(cortex_case(&server.target, Protocol::Simple, &["sharded", "simple"]), false)
+        }
+        "mark" | "unmark" => {
+            let mut runs = Vec::new();
+            for labels in CONFIGURATIONS {
+                runs.extend(run_configuration(labels, &Arc::default())?);
+            }
+            report(&runs);
+            if mode == "mark" { mark(&runs) } else { unmark(&runs) }
+        }
+        _ => bail!("CORTEX_SLT must be rewrite, record, mark or unmark, not {mode}"),
+    }
 }
 
 /// A file's outcome in one configuration.
@@ -163,6 +208,7 @@ pub(crate) fn files() -> Result<Vec<PathBuf>> {
             }
         }
     }
+    ensure!(!files.is_empty(), "no slt file matches");
     files.sort();
     Ok(files)
 }
@@ -198,53 +244,49 @@ pub(crate) fn cortex_case(target: &Target, protocol: Protocol, labels: &[&'stati
     }
 }
 
-fn run_cortex(jobs: &[Job], n_shards: usize, tables: &Arc<TableCount>) -> Result<Vec<Run>> {
-    let server = CortexServer::start(n_shards)?;
-    let run = |job| run_job(job, &server.target, &server.target, tables);
-    jobs.iter().map(|job| run(*job).with_context(|| server.log())).collect()
-}
-
-fn run_encoded(jobs: &[Job]) -> Result<Vec<Run>> {
-    let (home, sharded) = (Database::start(1)?, Database::start(4)?);
-    let run = |job: &Job| {
-        let target = if job.1.contains(&"home") { &home.target } else { &sharded.target };
-        let mut run = run_job(*job, target, target, &Arc::default())?;
-        if job.1.contains(&"shuffled") {
-            run.outcome.failures.retain(|(_, error)| !error.contains("[SQL] EXPLAIN"));
-        }
-        Ok(run)
-    };
-    jobs.iter().map(run).collect()
-}
-
-fn run_processes(jobs: &[Job]) -> Result<Vec<Run>> {
-    let cluster = ClusterServer::start(3, 2)?;
-    let (owner, target) = (cluster.target(1)?, cluster.target(2)?);
-    let mut runs = Vec::new();
-    for job in jobs {
-        let mut run =
-            run_job(*job, &owner, &target, &Arc::default()).with_context(|| cluster.logs())?;
-        run.outcome.failures.retain(|(_, error)| !is_plan(error));
-        runs.push(run);
-    }
-    Ok(runs)
-}
-
-/// Runs a file on `target`, in a schema that `owner` creates.
-fn run_job(job: Job, owner: &Target, target: &Target, tables: &Arc<TableCount>) -> Result<Run> {
-    let (file, labels) = job;
+/// Starts the servers of a configuration, and runs its files.
+fn run_configuration(labels: Labels, tables: &Arc<TableCount>) -> Result<Vec<Run>> {
+    let files = files_of(labels)?;
     let protocol = if labels.contains(&"simple") { Protocol::Simple } else { Protocol::Extended };
-    let tables = if BASE.contains(&labels) { Arc::clone(tables) } else { Arc::default() };
-    let case = Case { tables, ..cortex_case(target, protocol, labels) };
-    let outcome = in_schema(owner, file, &case, |case| slt::run_file(file, case))
-        .with_context(|| format!("{} {labels:?}", file.display()))?;
-    Ok(Run { file: file.clone(), labels: labels.to_vec(), outcome })
+    let run = |owner: &Target, target: &Target| -> Result<Vec<Run>> {
+        let case = Case { tables: Arc::clone(tables), ..cortex_case(target, protocol, labels) };
+        files.iter().map(|file| run_file(file, owner, &case)).collect()
+    };
+    let n_shards = if labels.contains(&"home") { 1 } else { 4 };
+    if files.is_empty() {
+        Ok(Vec::new())
+    } else if labels.contains(&"processes") {
+        let cluster = ClusterServer::start(3, 2)?;
+        run(&cluster.target(1)?, &cluster.target(2)?).with_context(|| cluster.logs())
+    } else if labels.contains(&"encoded") {
+        let database = Database::start(n_shards)?;
+        run(&database.target, &database.target)
+    } else {
+        let server = CortexServer::start(n_shards as usize)?;
+        run(&server.target, &server.target).with_context(|| server.log())
+    }
 }
 
-/// Returns true if a failure is in a plan. Plans name and count shards, and the files expect four.
-/// Analyzed statistics are the same in every configuration.
+/// Runs a file in a schema that `owner` creates.
+fn run_file(file: &Path, owner: &Target, case: &Case) -> Result<Run> {
+    let labels = case.labels.clone();
+    let mut outcome = in_schema(owner, file, case, |case| slt::run_file(file, case))
+        .with_context(|| format!("{} {labels:?}", file.display()))?;
+    if labels.contains(&"shuffled") {
+        outcome.failures.retain(|(_, error)| !error.starts_with(PLAN_MISMATCH));
+    } else if labels.contains(&"processes") {
+        outcome.failures.retain(|(_, error)| !is_plan(error));
+    }
+    Ok(Run { file: file.to_owned(), labels, outcome })
+}
+
+/// Start of sqllogictest's message for an EXPLAIN that succeeds and returns other rows.
+const PLAN_MISMATCH: &str = "query result mismatch:\n[SQL] EXPLAIN";
+
+/// Returns true if a failure is only another plan. Plans name and count shards, and the files
+/// expect four. Analyzed statistics are the same in every configuration.
 pub(crate) fn is_plan(error: &str) -> bool {
-    error.contains("[SQL] EXPLAIN") && !error.contains("[SQL] EXPLAIN (ANALYZE")
+    error.strip_prefix(PLAN_MISMATCH).is_some_and(|rest| !rest.starts_with(" (ANALYZE"))
 }
 
 fn postgres_case(target: &Target) -> Case {
@@ -288,24 +330,24 @@ pub(crate) fn in_schema<T>(
 }
 
 /// Prints failures and newly passing records. Returns the number of failures.
-fn report(runs: &[Run], compat: &[Run]) -> usize {
+fn report(runs: &[Run]) -> usize {
     let mut n_failures = 0;
-    for run in runs.iter().chain(compat) {
+    for run in runs {
         for (line, error) in &run.outcome.failures {
             n_failures += 1;
             println!("{}:{line} {:?}\n{error}\n", run.file.display(), run.labels);
         }
     }
     for (file, lines) in right_everywhere(runs) {
-        if !lines.is_empty() && chosen_label().as_deref() == Some("all") {
+        if !lines.is_empty() {
             println!(
-                "now right, CORTEX_SLT=unmark takes the marks off: {} {lines:?}",
+                "marked records passed here; try CORTEX_SLT=unmark: {} {lines:?}",
                 file.display()
             );
         }
     }
     let n_records: usize = runs.iter().map(|run| run.outcome.n_records).sum();
-    println!("{n_records} records in {} runs, {n_failures} failed", runs.len() + compat.len());
+    println!("{n_records} records in {} runs, {n_failures} failed", runs.len());
     n_failures
 }
 
