@@ -30,6 +30,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(30);
 
+/// The shortest lease that a cluster accepts.
+pub const SHORT_LEASE: Duration = Duration::from_secs(5);
+
 /// A process of the cluster. Each process type is numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Node {
@@ -140,6 +143,13 @@ pub struct ClusterServer {
 impl ClusterServer {
     pub fn start(n_shards: usize, n_gateways: usize) -> Result<Self> {
         Self::start_with(ClusterOptions::new(n_shards, n_gateways)?)
+    }
+
+    /// Starts a cluster with a shorter lease, for a test that waits until a lease has expired.
+    pub fn start_with_lease(n_shards: usize, n_gateways: usize, lease: Duration) -> Result<Self> {
+        let prefix = vec!["env".to_owned(), format!("CORTEX_LEASE_SECONDS={}", lease.as_secs())];
+        let host = Box::new(move |_| Host { prefix: prefix.clone(), ..Host::loopback() });
+        Self::start_with(ClusterOptions { host, ..ClusterOptions::new(n_shards, n_gateways)? })
     }
 
     /// Starts the meta process, the shards in ID order, and the gateways, and waits until all are

@@ -42,6 +42,10 @@ pub(super) struct Head {
     /// `Members::version`
     #[serde(default = "unsaid")]
     pub version: u32,
+    /// Duration of a gateway's lease; `None` for `LEASE`. It never changes, because a new meta
+    /// leader must wait for the leases of all its predecessors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_seconds: Option<u64>,
 }
 
 /// Returns the version of clusters that stored none.
@@ -128,6 +132,14 @@ pub(super) struct Records {
 impl Records {
     /// Reads the records, or creates a new cluster.
     pub async fn open(meta: &dyn ShardClient) -> Result<Records, ShardError> {
+        Records::open_with_lease(meta, None).await
+    }
+
+    /// Like `open`. The lease applies only to a new cluster.
+    pub async fn open_with_lease(
+        meta: &dyn ShardClient,
+        lease_seconds: Option<u64>,
+    ) -> Result<Records, ShardError> {
         let entries = meta.meta_scan(&[PREFIX]).await?;
         if entries.is_empty() {
             let cluster = Identity(rand::random());
@@ -140,6 +152,7 @@ impl Records {
                 is_unlocked: false,
                 meta_voters: BTreeSet::new(),
                 version: VERSION,
+                lease_seconds,
             };
             let stored = encode(&head)?;
             let write = MetaWrite { key: head_key(), value: Some(stored.clone()) };

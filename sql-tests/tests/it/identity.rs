@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{
     KillAtEnd,
-    cluster::{ClusterOptions, ClusterServer, Node, free_port},
+    cluster::{ClusterOptions, ClusterServer, Node, SHORT_LEASE, free_port},
     server,
 };
 
@@ -30,7 +30,7 @@ fn cortexdb(arguments: &[&str]) -> Result<Command> {
 }
 
 /// Returns the output of a process that must exit on its own with an error.
-fn refused(arguments: &[&str]) -> Result<String> {
+pub(crate) fn refused(arguments: &[&str]) -> Result<String> {
     let mut child = cortexdb(arguments)?.spawn()?;
     let begun = Instant::now();
     while child.try_wait()?.is_none() {
@@ -47,11 +47,11 @@ fn refused(arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&stderr).into_owned())
 }
 
-fn text(path: &Path) -> Result<&str> {
+pub(crate) fn text(path: &Path) -> Result<&str> {
     path.to_str().context("a path that is no text")
 }
 
-fn copy_directory(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
@@ -67,7 +67,7 @@ fn copy_directory(from: &Path, to: &Path) -> Result<()> {
 
 #[test]
 fn a_directory_has_one_role_one_cluster_and_one_process() -> Result<()> {
-    let cluster = ClusterServer::start(1, 0)?;
+    let cluster = ClusterServer::start_with_lease(1, 0, SHORT_LEASE)?;
     let other = ClusterServer::start(0, 0)?;
     let meta = cluster.address(Node::Meta)?;
     let listen = format!("127.0.0.1:{}", free_port()?);
@@ -187,7 +187,7 @@ fn sighup_replaces_the_authority_and_certificate_of_a_running_process() -> Resul
 /// The process that still runs stands for a connection that a vanished host has left open.
 #[test]
 fn process_at_the_address_of_its_predecessor_waits_for_it() -> Result<()> {
-    let mut cluster = ClusterServer::start(1, 0)?;
+    let mut cluster = ClusterServer::start_with_lease(1, 0, SHORT_LEASE)?;
     let (copy, log) = (cluster.directory().join("copy"), cluster.directory().join("copy.log"));
     copy_directory(&cluster.data_dir(Node::Shard(1)), &copy)?;
     let mut successor = crate::backup::program("shard")?
@@ -197,7 +197,7 @@ fn process_at_the_address_of_its_predecessor_waits_for_it() -> Result<()> {
         .stderr(std::fs::File::create(&log)?)
         .spawn()?;
     // Longer than the meta process waits before it refuses a second process.
-    std::thread::sleep(Duration::from_secs(10));
+    std::thread::sleep(SHORT_LEASE + Duration::from_secs(2));
     let (killed, since) = (cluster.kill(Node::Shard(1)), Instant::now());
     let output = || std::fs::read_to_string(&log).unwrap_or_default();
     while !output().contains("ready") && since.elapsed() < Duration::from_secs(30) {

@@ -1,7 +1,7 @@
 //! Grants advisory locks on the meta process, and tracks the leases of gateways.
 //!
-//! A remote gateway holds its locks under a lease, which expires `LEASE` after the last renewal
-//! arrived. A gateway in this process needs no lease: its locks end with its connection, and both
+//! A remote gateway holds its locks under a lease, which expires if no renewal arrives in
+//! time. A gateway in this process needs no lease: its locks end with its connection, and both
 //! end with the process.
 //!
 //! After a restart, no lock is granted for one lease duration. Until then a gateway may rely on
@@ -27,7 +27,8 @@ use self::table::{LOCKS_MAX, RequestOutcome, Table};
 use super::catalog::objects::is_guarded;
 
 /// How long a gateway's locks outlive its last renewal. Waiters are delayed this long when a
-/// gateway dies. A shorter outage of the meta process ends no session.
+/// gateway dies. A shorter outage of the meta process ends no session. This is the default and
+/// the maximum; a cluster can be created with a shorter lease.
 pub const LEASE: Duration = Duration::from_secs(10);
 
 /// Interval between checks for expired leases.
@@ -109,24 +110,31 @@ impl State {
 }
 
 /// The leases and advisory locks of all gateways.
-#[derive(Debug, Default)]
-pub(super) struct Advisory(Mutex<State>);
+#[derive(Debug)]
+pub(super) struct Advisory {
+    state: Mutex<State>,
+    pub lease: Duration,
+}
 
 impl Advisory {
+    pub fn new(lease: Duration) -> Advisory {
+        Advisory { state: Mutex::default(), lease }
+    }
+
     /// Delays grants, because gateways may still hold locks from a previous process.
     pub fn await_earlier_leases(&self) {
-        self.0.lock().quiet_until = Some(Instant::now() + LEASE);
+        self.state.lock().quiet_until = Some(Instant::now() + self.lease);
     }
 
     /// Returns true if no lock is held, from this process or an earlier one.
     pub fn is_free(&self) -> bool {
-        let state = self.0.lock();
+        let state = self.state.lock();
         state.table.is_free() && state.quiet_until.is_none_or(|until| until <= Instant::now())
     }
 
     pub fn renew(self: &Arc<Advisory>, caller: Caller, renewal: LeaseRenewal) -> LeaseAnswer {
         let now = Instant::now();
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.end_old_leases(now);
         for id in renewal.released {
             if state.table.is_known(id) {
@@ -140,7 +148,7 @@ impl Advisory {
             }
         }
         let (until, lasts) = match caller.is_remote {
-            true => (Some(now + LEASE), Some(LEASE)),
+            true => (Some(now + self.lease), Some(self.lease)),
             false => (None, None),
         };
         if renewal.lease != 0 {
@@ -183,7 +191,7 @@ impl Advisory {
         }
         let (sender, mut grant) = oneshot::channel();
         let _waiting = {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             state.end_old_leases(Instant::now());
             if !state.has_lease(caller.gateway, lease) || state.unwanted.contains(&request.id) {
                 // The answer to a released request is never read.
@@ -201,7 +209,7 @@ impl Advisory {
         let left = until.map_or(Duration::ZERO, |it| it.saturating_duration_since(Instant::now()));
         let in_time = tokio::time::timeout(left, &mut grant).await;
         // Hold the mutex, so that the lock cannot be granted during the last check.
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         match in_time
             .map_or_else(|_| grant.try_recv(), |granted| granted.map_err(|_| TryRecvError::Closed))
         {
@@ -216,19 +224,19 @@ impl Advisory {
 
     /// Waits until locks may be granted, or until the deadline.
     async fn quiet(&self, until: Option<Instant>) -> bool {
-        let Some(quiet_until) = self.0.lock().quiet_until else { return true };
+        let Some(quiet_until) = self.state.lock().quiet_until else { return true };
         let end = until.map_or(quiet_until, |until| until.min(quiet_until));
         tokio::time::sleep_until(end.into()).await;
         if end < quiet_until {
             return false;
         }
-        self.0.lock().quiet_until = None;
+        self.state.lock().quiet_until = None;
         true
     }
 
     /// Releases the locks of a closed connection, unless a lease covers them.
     pub fn disconnected(&self, session: u64) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let ended = |lease: &Lease| lease.until.is_none() && lease.session == session;
         let gateway = state.leases.iter().find(|(_, lease)| ended(lease)).map(|(id, _)| *id);
         if let Some(gateway) = gateway {
@@ -237,7 +245,7 @@ impl Advisory {
     }
 
     pub fn entries(&self) -> Vec<AdvisoryEntry> {
-        self.0.lock().table.entries().collect()
+        self.state.lock().table.entries().collect()
     }
 }
 
@@ -246,7 +254,7 @@ async fn sweep(advisory: Weak<Advisory>) {
     loop {
         tokio::time::sleep(SWEEP).await;
         let Some(advisory) = advisory.upgrade() else { return };
-        let mut state = advisory.0.lock();
+        let mut state = advisory.state.lock();
         state.end_old_leases(Instant::now());
         if !state.leases.values().any(|lease| lease.until.is_some()) {
             state.is_swept = false;
@@ -263,7 +271,7 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let mut state = self.advisory.0.lock();
+        let mut state = self.advisory.state.lock();
         // No sender means that the lock was granted. The gateway then releases it.
         if state.grants.contains_key(&self.id) {
             state.leave(self.id);

@@ -41,7 +41,7 @@ mod state;
 use state::{GONE_SHOWN, Holder, Known, State};
 
 use super::{
-    advisory::{Advisory, Caller},
+    advisory::{Advisory, Caller, LEASE},
     clock::now_micros,
     held::{Held, admit, refused},
     metas::{check_release, epoch_of},
@@ -97,6 +97,14 @@ impl MetaService {
     pub async fn open(meta: Arc<dyn ShardClient>) -> Result<Arc<MetaService>, ClusterError> {
         let records = Records::open(&*meta).await?;
         MetaService::with(meta, records, None, false)
+    }
+
+    /// Creates the cluster with the given lease if the shard is new. Returns its identity.
+    pub async fn create(
+        meta: &dyn ShardClient,
+        lease_seconds: Option<u64>,
+    ) -> Result<Identity, ClusterError> {
+        Ok(Records::open_with_lease(meta, lease_seconds).await?.head.cluster)
     }
 
     /// Like `open`, in a meta process that may have followers. `is_new` is true if another process
@@ -178,11 +186,12 @@ impl MetaService {
         }
         // Start from the clock, so that revisions of an earlier process are not reused.
         state.revision = now_micros().unsigned_abs();
+        let lease = records.head.lease_seconds.map_or(LEASE, Duration::from_secs);
         let may_be_locked = records.head.next_gateway > 1 && !was_unlocked;
         Ok(Arc::new(MetaService {
             meta,
             since: Instant::now(),
-            advisory: Arc::default(),
+            advisory: Arc::new(Advisory::new(lease)),
             signals: signals::Signals::default(),
             may_be_locked,
             records: AsyncMutex::new(records),

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// How long a process waits for another one with the same identity to disconnect. A lost host is
-/// detected by then.
+/// detected by then. A cluster with a shorter lease waits for one lease.
 const TWIN_WAIT: Duration = Duration::from_secs(8);
 
 /// Reserved for the first shard, whichever process joins before it: schema `public` lives there.
@@ -32,7 +32,7 @@ impl MetaSession {
         loop {
             let twin = self.service.state.lock().twin_of(join);
             let Some((id, address)) = twin else { return Ok(()) };
-            let left = TWIN_WAIT.saturating_sub(begun.elapsed());
+            let left = TWIN_WAIT.min(self.service.advisory.lease).saturating_sub(begun.elapsed());
             if left.is_zero() && address == join.address {
                 // A host that hung before it lost its power leaves its connection open for longer.
                 let reason = format!("the previous process at {address} is still connected");

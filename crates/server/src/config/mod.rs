@@ -181,6 +181,19 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
+/// Returns the lease of a new cluster from `CORTEX_LEASE_SECONDS`.
+pub(crate) fn lease_seconds() -> Result<Option<u64>> {
+    // A gateway renews every second, and gives up its lease two seconds early.
+    const MIN: u64 = 5;
+    // Gateways wait at most the default lease for a restarted meta process.
+    const MAX: u64 = cortex_cluster::advisory::LEASE.as_secs();
+    let Some(text) = variable("CORTEX_LEASE_SECONDS") else { return Ok(None) };
+    match text.parse() {
+        Ok(seconds @ MIN..=MAX) => Ok(Some(seconds)),
+        _ => bail!("CORTEX_LEASE_SECONDS must be between {MIN} and {MAX}, not \"{text}\""),
+    }
+}
+
 /// Returns the data directory from the flag or the file.
 fn data_dir(flag: Option<PathBuf>, file: &File) -> PathBuf {
     flag.or_else(|| file.data_dir.clone()).unwrap_or_else(|| PathBuf::from(DATA_DIR_DEFAULT))

@@ -11,11 +11,11 @@ use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{
     ClusterServer, SetAtEnd,
     client::{Client, Target},
-    cluster::Node,
+    cluster::{Node, SHORT_LEASE},
 };
 
 /// Longer than a lease.
-const OUTAGE: Duration = Duration::from_secs(14);
+const OUTAGE: Duration = Duration::from_secs(SHORT_LEASE.as_secs() + 4);
 
 /// Maximum wait for a session to get the lock, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -105,7 +105,7 @@ impl Contest {
 #[test]
 fn a_lock_has_one_holder_whatever_happens_to_the_meta_process() -> Result<()> {
     let _alone = super::alone();
-    let mut cluster = ClusterServer::start(1, 2)?;
+    let mut cluster = ClusterServer::start_with_lease(1, 2, SHORT_LEASE)?;
     let contest = Contest::default();
     let targets = [cluster.target(1)?, cluster.target(2)?, cluster.target(1)?];
     let disturbed = thread::scope(|scope| {
@@ -146,7 +146,7 @@ fn a_lock_has_one_holder_whatever_happens_to_the_meta_process() -> Result<()> {
 #[test]
 fn a_gateway_without_the_meta_process_ends_the_sessions_that_hold_locks() -> Result<()> {
     let _alone = super::alone();
-    let mut cluster = ClusterServer::start(1, 2)?;
+    let mut cluster = ClusterServer::start_with_lease(1, 2, SHORT_LEASE)?;
     let (mut holder, mut other) = (cluster.connect(1)?, cluster.connect(1)?);
     holder.simple("CREATE TABLE t (id int PRIMARY KEY)")?;
     holder.simple("SELECT pg_advisory_lock(1)")?;
@@ -167,7 +167,7 @@ fn a_gateway_without_the_meta_process_ends_the_sessions_that_hold_locks() -> Res
 #[test]
 fn what_a_dead_or_stopped_gateway_held_is_free_after_a_while() -> Result<()> {
     let _alone = super::alone();
-    let mut cluster = ClusterServer::start(1, 2)?;
+    let mut cluster = ClusterServer::start_with_lease(1, 2, SHORT_LEASE)?;
     let (mut first, mut second) = (cluster.connect(1)?, cluster.connect(2)?);
     first.simple("CREATE TABLE t (id int PRIMARY KEY)")?;
     first.simple("SELECT pg_advisory_lock(1)")?;

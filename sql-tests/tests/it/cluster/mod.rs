@@ -14,6 +14,7 @@ mod fencing;
 mod gateways;
 mod isolation;
 mod kills;
+mod leases;
 mod led_moves;
 mod limits;
 mod manual;

@@ -44,7 +44,7 @@ use super::{
     join, open_port, ready,
 };
 use crate::{
-    config::{NodeConfig, NodeTls, addresses},
+    config::{NodeConfig, NodeTls, addresses, lease_seconds},
     data_dir::{NodeDir, Owner},
     open_files::tables_of_each_shard,
     run::Signals,
@@ -91,6 +91,7 @@ struct Outdated(String);
 /// Runs until Ctrl-C or SIGTERM.
 pub async fn run(config: NodeConfig) -> Result<()> {
     let begun = Instant::now();
+    let lease_seconds = lease_seconds()?;
     let mut signals = Signals::new()?;
     let (server, address) = bind(&config).await?;
     let mut directory = NodeDir::open(&config.data_dir, Owner::Meta)?;
@@ -126,7 +127,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         None => {
             shard.lead(shard.term()).await?;
             // The cluster's identity is created with the shard's first entry.
-            let cluster = MetaService::open(shard.clone()).await.map_err(failed)?.cluster().await;
+            let cluster = MetaService::create(&*shard, lease_seconds).await.map_err(failed)?;
             let verifier = config.initial_password.as_deref().map(scram_verifier);
             match bootstrap(&*shard, ShardId::HOME, verifier).await {
                 Ok(()) | Err(ShardError::MetaConflict) => {}
