@@ -17,10 +17,10 @@ use crate::{
     columns::ColumnCopies,
     expiry::tables::ExpiringTables,
     fences::Fences,
+    incarnations::Incarnations,
     index::{bm25::PostingCaches, vector::VectorIndexes},
     log::ShardLog,
     moves::Moves,
-    openings::Openings,
     reference_copies::Positions,
     replica::{
         ReplicaState, barrier::Barrier, election::Election, followers::Followers, quorum::Quorum,
@@ -48,8 +48,8 @@ pub(crate) struct Core {
     pub usage: Arc<Usage>,
     pub fences: Fences,
     pub dropped: DroppedStorages,
-    pub openings: Openings,
-    pub standing: ReplicaState,
+    pub incarnations: Incarnations,
+    pub replica_state: ReplicaState,
     pub quorum: Quorum,
     pub election: Election,
     pub barrier: Barrier,
@@ -107,7 +107,7 @@ impl Core {
         // The first reason is the cause; later ones follow from it.
         let _ = self.poison.set(reason.to_owned());
         if self.quorum.request().is_some() {
-            self.standing.follow(self.standing.term());
+            self.replica_state.follow(self.replica_state.term());
         }
     }
 
@@ -122,7 +122,7 @@ impl Core {
 
     /// Fails unless users may write.
     pub(crate) fn check_writable(&self) -> Result<(), ShardError> {
-        match self.standing.role() {
+        match self.replica_state.role() {
             ReplicaRole::Leader => self.check_healthy(),
             ReplicaRole::Paused | ReplicaRole::Follower => {
                 Err(ShardError::NotLeader { shard: self.id })

@@ -9,8 +9,9 @@ use crate::{
     apply::dropped_storage,
     core::Core,
     fences::{Raised, raised},
+    incarnations,
     moves::{MoveChange, change_of},
-    notifications, openings,
+    notifications,
     reference_copies::{Link, position_of},
     storage::{Keyspace, Op, StorageError},
 };
@@ -25,7 +26,7 @@ pub(crate) struct Effects {
     linked: Option<LogIndex>,
     /// The newest change of keys written by `meta_write`.
     meta: Option<LogIndex>,
-    openings: Vec<Op>,
+    incarnations: Vec<Op>,
     has_notifications: bool,
     /// Storages that are to be deleted.
     pub dropped: Vec<(StorageId, LogIndex)>,
@@ -59,8 +60,8 @@ impl Effects {
             && let Some(position) = position_of(&op.key, value)
         {
             self.copies.push(position);
-        } else if op.key.starts_with(openings::PREFIX) {
-            self.openings.push(op.clone());
+        } else if op.key.starts_with(incarnations::PREFIX) {
+            self.incarnations.push(op.clone());
         } else if op.key == notifications::HEAD_KEY {
             self.has_notifications = true;
         }
@@ -78,7 +79,7 @@ impl Effects {
         for (storage, index) in &self.dropped {
             core.dropped.insert(*storage, *index);
         }
-        self.openings.drain(..).for_each(|op| core.openings.see(&op));
+        self.incarnations.drain(..).for_each(|op| core.incarnations.see(&op));
     }
 
     /// Notifies waiters. Called after the state is published, so that they see the changes.

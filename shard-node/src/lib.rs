@@ -25,7 +25,7 @@ mod effects;
 mod notifications;
 
 /// Which leader incarnation wrote which part of the log.
-mod openings;
+mod incarnations;
 
 /// Reads on one snapshot: by key, by range, by index.
 mod scan;

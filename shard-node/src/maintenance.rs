@@ -50,9 +50,9 @@ pub(crate) const DROPS_MAX: usize = 1 << 16;
 const ROOM_TRIES: u32 = 3;
 
 #[derive(Default)]
-struct Tried {
+struct Attempts {
     last: Option<Instant>,
-    n_in_vain: u32,
+    n_ineffective: u32,
 }
 
 pub(crate) enum Task {
@@ -76,7 +76,7 @@ pub(crate) struct Maintenance {
 impl Maintenance {
     /// Serves tasks until `Stop`, or until all senders are dropped.
     pub(crate) fn run(self) {
-        let (mut tried, mut warned) = (Tried::default(), None);
+        let (mut tried, mut warned) = (Attempts::default(), None);
         let mut columns = Upkeep::default();
         loop {
             match self.tasks.recv_timeout(TICK) {
@@ -175,7 +175,7 @@ impl Maintenance {
     }
 
     /// On a nearly full disk, reclaims the space of the log and of deleted rows.
-    async fn make_room(&self, tried: &mut Tried) {
+    async fn make_room(&self, tried: &mut Attempts) {
         let core = &self.core;
         if !core.storage.is_persistent()
             || tried.last.is_some_and(|last| last.elapsed() < ROOM_PAUSE)
@@ -184,9 +184,9 @@ impl Maintenance {
             return;
         }
         if core.log_bytes.load(Ordering::Relaxed) > 0 {
-            tried.n_in_vain = 0;
+            tried.n_ineffective = 0;
         }
-        if tried.n_in_vain >= ROOM_TRIES {
+        if tried.n_ineffective >= ROOM_TRIES {
             return;
         }
         if let Err(error) = self.compact().await {
@@ -196,7 +196,7 @@ impl Maintenance {
                 "could not reclaim space on the nearly full disk"
             );
         }
-        *tried = Tried { last: Some(Instant::now()), n_in_vain: tried.n_in_vain + 1 };
+        *tried = Attempts { last: Some(Instant::now()), n_ineffective: tried.n_ineffective + 1 };
     }
 
     async fn compact(&self) -> Result<(), ShardError> {
@@ -294,7 +294,7 @@ impl Maintenance {
             }
         }
         // A follower receives this entry from its leader.
-        if core.standing.role() != ReplicaRole::Follower {
+        if core.replica_state.role() != ReplicaRole::Follower {
             self.ask(|reply| Request::Dropped { storage, reply }).await?;
         }
         Ok(())

@@ -36,8 +36,8 @@ use crate::{
     checkpoint::{Checkpoint, check_versions, read_file, write_file},
     columns::ColumnConfig,
     entry::{Entry, EntryError, OpenChunks},
+    incarnations,
     log::{DiskFiles, LogError, LogFiles, LogOptions, SegmentedLog, ShardLog},
-    openings,
     replica::{clock::Clock, commit_file::CommitFile},
     simulation,
     stats::Counters,
@@ -265,7 +265,7 @@ pub(crate) struct End {
 pub(crate) struct Suffix {
     /// The end of the log.
     pub end: Place,
-    pub openings: Vec<Opening>,
+    pub incarnations: Vec<Opening>,
 }
 
 /// Opens everything and replays the log from the checkpoint. A follower stops at the commit index.
@@ -438,12 +438,12 @@ pub(crate) fn write_format(shard: ShardId, files: &dyn LogFiles) -> io::Result<(
 
 /// Reads the entries after `replayed` without applying them.
 fn scan_suffix(log: &dyn ShardLog, replayed: Place) -> Result<Suffix, LogError> {
-    let mut suffix = Suffix { end: replayed, openings: Vec::new() };
+    let mut suffix = Suffix { end: replayed, incarnations: Vec::new() };
     for entry in log.replay(LogIndex(replayed.index.0 + 1)..LogIndex(log.last_index().0 + 1)) {
         let entry = entry?;
         let lsn = Lsn(suffix.end.lsn.0 + entry.payload.len() as u64);
         suffix.end = Place { index: entry.index, lsn };
-        suffix.openings.extend(openings::begun_by(&entry));
+        suffix.incarnations.extend(incarnations::begun_by(&entry));
     }
     Ok(suffix)
 }

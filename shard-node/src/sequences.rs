@@ -318,7 +318,7 @@ impl RowIds {
     pub(crate) async fn take(&self, shard: &Shard, count: u64) -> Result<u64, ShardError> {
         let (core, id) = (&shard.core, shard.core.id);
         let mut reserved = self.0.lock().await;
-        let tenure = core.standing.tenure();
+        let tenure = core.replica_state.tenure();
         if reserved.tenure != Some(tenure) {
             // Only a settled leader has applied all reservations of earlier leaders.
             core.check_lease(tenure)?;

@@ -24,7 +24,7 @@ const SHARDS: usize = 4;
 
 /// A writer's acknowledged values by key, and its statement in flight.
 #[derive(Default)]
-struct Known {
+struct WriterState {
     values: BTreeMap<i64, Option<i64>>,
     in_flight: Option<(i64, Option<i64>)>,
 }
@@ -36,7 +36,7 @@ pub fn run(rounds: u32) -> Result<()> {
     client.simple("CREATE TABLE k (id int8 PRIMARY KEY, v int8) WITH (shard_by = 'hash(id)')")?;
     client.simple("CREATE INDEX k_v ON k (v)")?;
     drop(client);
-    let mut known: Vec<Known> = (0..WRITERS).map(|_| Known::default()).collect();
+    let mut known: Vec<WriterState> = (0..WRITERS).map(|_| WriterState::default()).collect();
     for round in 1..=rounds {
         let stop = AtomicBool::new(false);
         let target = server.target.clone();
@@ -70,7 +70,7 @@ fn write(
     target: &Target,
     writer: i64,
     round: u32,
-    known: &mut Known,
+    known: &mut WriterState,
     stop: &AtomicBool,
 ) -> Result<u64> {
     let mut client = Client::connect(target)?;
@@ -113,7 +113,7 @@ fn rows(client: &mut Client, sql: &str) -> Result<BTreeMap<i64, i64>> {
     Ok(found)
 }
 
-fn check(client: &mut Client, known: &mut [Known]) -> Result<()> {
+fn check(client: &mut Client, known: &mut [WriterState]) -> Result<()> {
     let plan = client.simple(&format!("EXPLAIN {BY_INDEX}"))?.text();
     let uses_index = plan.iter().flatten().flatten().any(|line| line.contains("index k_v"));
     ensure!(uses_index, "the index is not read: {plan:?}");

@@ -20,7 +20,7 @@
 
 mod records;
 
-mod held;
+mod replica_set;
 
 pub mod renewed;
 

@@ -18,8 +18,8 @@ use cortex_shard_api::{
 use cortex_shard_node::Shard;
 
 use super::{
-    held::refused,
     records::{PREFIX, Records},
+    replica_set::refused,
 };
 
 /// Terms of one epoch: an election every second for 30 years.

@@ -57,19 +57,19 @@ impl Asked {
 
     /// Makes a reachable replica reject leaders of earlier terms. Returns its status at that
     /// moment.
-    async fn pledge(&self, term: Term) -> Asked {
-        let pledge = async {
+    async fn promise_term(&self, term: Term) -> Asked {
+        let promise = async {
             match self.client.pledge(term).await {
-                // A follower that pledged first has already deposed the leader with this term.
+                // A follower that promised first has already deposed the leader with this term.
                 Err(ShardError::NotLeader { .. }) if self.replica.leads => {
                     let status = self.client.replica_status().await.ok();
                     status.filter(|it| it.term == term && it.role == ReplicaRole::Follower)
                 }
-                pledged => pledged.ok(),
+                promised => promised.ok(),
             }
         };
         let status = match self.status {
-            Some(_) => tokio::time::timeout(ANSWER_WAIT, pledge).await.ok().flatten(),
+            Some(_) => tokio::time::timeout(ANSWER_WAIT, promise).await.ok().flatten(),
             None => None,
         };
         let (replica, client) = (self.replica.clone(), self.client.clone());
@@ -157,23 +157,23 @@ pub async fn promote(
     if is_led {
         hand_over(leader, answering(&asked, node)?).await?;
     }
-    let (term, pledged) = pledge_all(&asked, shard == ShardId::META && !is_elected).await;
-    let (leader, _) = split(&pledged)?;
+    let (term, promised) = collect_promises(&asked, shard == ShardId::META && !is_elected).await;
+    let (leader, _) = split(&promised)?;
     let node = match wanted {
-        None if !is_led => most_advanced(&pledged).unwrap_or(node),
+        None if !is_led => most_advanced(&promised).unwrap_or(node),
         _ => node,
     };
-    let chosen = answering(&pledged, node)?;
+    let chosen = answering(&promised, node)?;
     if is_led && leader.status.is_none() && !is_forced {
         return Err(not_now(format!("node {} may still be the leader", leader.replica.node))
             .with_hint("The node stopped responding. Call cortex.promote again."));
     }
-    // The pause of a leader that hands over may have expired before its pledge.
+    // The pause of a leader that hands over may have expired before its promise.
     let is_handed_over = is_led && leader.rank().is_some_and(|rank| Some(rank) <= chosen.rank());
-    check(chosen, &pledged, is_handed_over)?;
+    check(chosen, &promised, is_handed_over)?;
     let mut given_up = None;
     if !is_handed_over {
-        given_up = lost(chosen, &pledged).filter(|_| is_forced && !needs_quorum);
+        given_up = lost(chosen, &promised).filter(|_| is_forced && !needs_quorum);
         if leader.replica.votes {
             // The old leader serves reads for as long as it has recently heard from its followers.
             tokio::time::sleep(SILENCE_MIN).await;
@@ -194,7 +194,7 @@ pub async fn promote(
         meta.change_replicas(shard, ReplicaChange::Promote(promotion)).await?;
     }
     // In a failover, another survivor with an equal log may win the election that follows.
-    let rivals = if wanted.is_none() && !is_led && is_elected { &pledged[..] } else { &[] };
+    let rivals = if wanted.is_none() && !is_led && is_elected { &promised[..] } else { &[] };
     let node = await_lead(chosen, rivals, term).await?;
     Ok(Promoted { node, given_up })
 }
@@ -291,11 +291,11 @@ fn choose(
 
 /// Makes all replicas reject the old leader. Only the positions returned with this promise are
 /// final: the old leader may still reach the replicas and may have sent more entries.
-async fn pledge_all(asked: &[Asked], begins_epoch: bool) -> (Term, Vec<Asked>) {
+async fn collect_promises(asked: &[Asked], begins_epoch: bool) -> (Term, Vec<Asked>) {
     let said = asked.iter().filter_map(|it| it.status.as_ref()).map(|status| status.term);
     let known = said.chain(asked.iter().map(|it| it.replica.term)).max().unwrap_or_default();
     let term = if begins_epoch { next_epoch(known) } else { Term(known.0 + 1) };
-    (term, join_all(asked.iter().map(|it| it.pledge(term))).await)
+    (term, join_all(asked.iter().map(|it| it.promise_term(term))).await)
 }
 
 /// Waits until `chosen` or one of `rivals` leads in `term` or later, and returns its node.

@@ -82,15 +82,18 @@ struct SessionRequest<T> {
 
 /// Holds a process's meta service while the process leads the meta shard.
 #[derive(Clone, Debug)]
-pub struct Seat(Arc<watch::Sender<Option<Arc<MetaService>>>>);
+pub struct LeaderSlot(Arc<watch::Sender<Option<Arc<MetaService>>>>);
 
-impl Default for Seat {
-    fn default() -> Seat {
-        Seat(Arc::new(watch::Sender::new(None)))
+#[doc(hidden)]
+pub use self::{LeaderSlot as Seat, serve_leader_slot as serve_seat};
+
+impl Default for LeaderSlot {
+    fn default() -> LeaderSlot {
+        LeaderSlot(Arc::new(watch::Sender::new(None)))
     }
 }
 
-impl Seat {
+impl LeaderSlot {
     pub fn service(&self) -> Option<Arc<MetaService>> {
         self.0.borrow().clone()
     }
@@ -107,24 +110,24 @@ impl Seat {
     }
 
     async fn left(&self, service: Arc<MetaService>) {
-        let mut seat = self.0.subscribe();
+        let mut leader_slot = self.0.subscribe();
         let is_other = |now: &Option<Arc<MetaService>>| {
             now.as_ref().is_none_or(|now| !Arc::ptr_eq(now, &service))
         };
         // The sender is dropped only when the process ends.
-        let _ = seat.wait_for(is_other).await;
+        let _ = leader_slot.wait_for(is_other).await;
     }
 }
 
 /// The service's methods, to be added to the meta process's server.
 pub fn serve(service: Arc<MetaService>) -> Service {
-    let seat = Seat::default();
-    seat.take(service);
-    serve_seat(seat)
+    let leader_slot = LeaderSlot::default();
+    leader_slot.take(service);
+    serve_leader_slot(leader_slot)
 }
 
 /// Like `serve`, for a process that may gain and lose leadership.
-pub fn serve_seat(seat: Seat) -> Service {
+pub fn serve_leader_slot(leader_slot: LeaderSlot) -> Service {
     let sessions: Sessions = Arc::default();
     let find = {
         let sessions = sessions.clone();
@@ -156,9 +159,9 @@ pub fn serve_seat(seat: Seat) -> Service {
         };
     }
     let methods = Service::new(SERVICE).streaming("session", move |join: Join| {
-        let (seat, sessions) = (seat.clone(), sessions.clone());
+        let (leader_slot, sessions) = (leader_slot.clone(), sessions.clone());
         let opened = async move {
-            let Some(service) = seat.service() else {
+            let Some(service) = leader_slot.service() else {
                 return (Err(unavailable("the process is not the meta leader")), None);
             };
             if service.is_deposed(&join).await {
@@ -178,13 +181,16 @@ pub fn serve_seat(seat: Seat) -> Service {
             // Random, so that other members cannot guess it.
             let number: u64 = rand::random();
             sessions.lock().insert(number, session);
-            (Ok((number, joined)), Some((SessionRegistration { sessions, number }, seat, service)))
+            (
+                Ok((number, joined)),
+                Some((SessionRegistration { sessions, number }, leader_slot, service)),
+            )
         };
         stream::once(opened).flat_map(|(opened, place): (Opened, _)| {
             let lasting = match place {
-                Some((place, seat, service)) => stream::once(async move {
+                Some((place, leader_slot, service)) => stream::once(async move {
                     let _place = place;
-                    seat.left(service).await;
+                    leader_slot.left(service).await;
                     Err(unavailable("the meta leader has changed"))
                 })
                 .boxed(),

@@ -10,7 +10,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    moves::record::{Records as Moves, Wish},
+    moves::record::{MoveRequest, Records as Moves},
     records::{Change, Records, ShardRecord},
 };
 
@@ -46,7 +46,7 @@ pub async fn renew(meta: Arc<dyn ShardClient>, to: &Renewed) -> Result<(), Shard
     }
     let moves = Moves(meta);
     for record in moves.all().await?.iter().filter(|record| record.is_open()) {
-        moves.wish(record.id, Wish::Abort).await?;
+        moves.wish(record.id, MoveRequest::Abort).await?;
     }
     Ok(())
 }

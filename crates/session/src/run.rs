@@ -89,8 +89,8 @@ use crate::catalog::CatalogTransaction;
 
 impl SqlSession for Session {
     fn parse(&mut self, sql: &str) -> Result<Vec<ParsedStatement>, PgError> {
-        let ground = self.ground();
-        if let Some(known) = self.recent.parsed(sql, ground) {
+        let plan_cache_key = self.plan_cache_key();
+        if let Some(known) = self.recent.parsed(sql, plan_cache_key) {
             return Ok(vec![known]);
         }
         let parsed = cortex_limits::guard(|| parse::parse(sql, self.settings.language()))?
@@ -440,7 +440,7 @@ fn parameter_types(oids: &[u32], catalog: &Catalog) -> Result<Vec<Option<SqlType
 
 impl Session {
     /// Returns the current settings and catalog versions, which key the statement cache.
-    pub(crate) fn ground(&self) -> PlanCacheKey {
+    pub(crate) fn plan_cache_key(&self) -> PlanCacheKey {
         PlanCacheKey {
             settings_version: self.settings.version(),
             catalog_version: self.shared_catalog().version,

@@ -34,18 +34,18 @@ impl LogPosition {
     /// Returns the position of the last entry up to `index` that the replica has applied.
     pub fn at(status: &ReplicaStatus, index: LogIndex) -> LogPosition {
         let index = index.min(status.progress.applied.index);
-        LogPosition { term: status.last_term, index, opening: opening_at(status, index) }
+        LogPosition { term: status.last_term, index, opening: incarnation_at(status, index) }
     }
 
     /// True if the replica's log contains this entry.
     pub fn is_in(&self, status: &ReplicaStatus) -> bool {
-        let opening = opening_at(status, self.index);
+        let opening = incarnation_at(status, self.index);
         let is_same = opening == self.opening || opening == 0 || self.opening == 0;
         self.index <= status.progress.flushed.index && is_same
     }
 }
 
-fn opening_at(status: &ReplicaStatus, index: LogIndex) -> u64 {
+fn incarnation_at(status: &ReplicaStatus, index: LogIndex) -> u64 {
     let opening = status.openings.iter().rev().find(|opening| opening.first <= index);
     opening.map_or(0, |opening| opening.mark)
 }

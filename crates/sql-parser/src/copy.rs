@@ -54,7 +54,7 @@ pub(super) fn parse(
     };
     let direction = direction(&mut cursor)?;
     let mut options = CopyOptions::default();
-    let mut given = Given::default();
+    let mut given = SeenOptions::default();
     if legacy_binary {
         options.format = CopyFormat::Binary;
         given.once("format")?;
@@ -103,9 +103,9 @@ pub(crate) fn filter(
 
 /// Names of the options so far.
 #[derive(Default)]
-struct Given(Vec<String>);
+struct SeenOptions(Vec<String>);
 
-impl Given {
+impl SeenOptions {
     /// 42601 for an option that was given before.
     fn once(&mut self, name: &str) -> Result<(), ParseError> {
         if self.0.iter().any(|given| given == name) {
@@ -175,7 +175,7 @@ fn required_string(cursor: &mut Cursor<'_>) -> Result<Option<String>, ParseError
 fn option(
     cursor: &mut Cursor<'_>,
     options: &mut CopyOptions,
-    given: &mut Given,
+    given: &mut SeenOptions,
 ) -> Result<(), ParseError> {
     let name = cursor.identifier()?;
     given.once(&name)?;
@@ -241,7 +241,7 @@ pub(crate) fn encoding(name: &str) -> Result<Encoding, ParseError> {
 fn legacy_options(
     cursor: &mut Cursor<'_>,
     options: &mut CopyOptions,
-    given: &mut Given,
+    given: &mut SeenOptions,
 ) -> Result<(), ParseError> {
     while !cursor.at_end() && !cursor.is_word("where") {
         if cursor.take_word("binary") {

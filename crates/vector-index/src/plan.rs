@@ -60,21 +60,21 @@ struct TestCost {
 }
 
 /// The known properties of a filter over `n` entries.
-struct Known {
+struct FilterEstimate {
     n_matching: f64,
     /// Nothing for no filter.
     test: Option<TestCost>,
     is_listed: bool,
 }
 
-fn known(filter: Filter<'_>, n: usize) -> Known {
+fn known(filter: Filter<'_>, n: usize) -> FilterEstimate {
     let (n_matching, test, is_listed) = match filter {
         Filter::All => (n, None, false),
         Filter::Test { n_estimated, .. } => (n_estimated.unwrap_or(n), Some(TEST), false),
         Filter::Keys(keys) => (keys.len(), Some(TEST_OF_LIST), true),
         Filter::Set(keys) => (keys.len(), Some(TEST_OF_SET), true),
     };
-    Known { n_matching: n_matching.min(n) as f64, test, is_listed }
+    FilterEstimate { n_matching: n_matching.min(n) as f64, test, is_listed }
 }
 
 /// An exact search.
@@ -85,7 +85,7 @@ struct Scan {
     is_by_key: bool,
 }
 
-fn scan(known: &Known, n: usize, record_lines: usize) -> Scan {
+fn scan(known: &FilterEstimate, n: usize, record_lines: usize) -> Scan {
     let n = n as f64;
     let distance = DISTANCE_BASE + record_lines as f64;
     let through = match known.test {

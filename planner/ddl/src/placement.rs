@@ -129,7 +129,7 @@ impl Ddl<'_> {
             return self.place_home(table);
         }
         match table.option("shard_by").map(str::to_owned) {
-            Some(text) => self.place_as_told(table, &text),
+            Some(text) => self.place_explicitly(table, &text),
             None => {
                 for option in ["colocate_with", "split_at"] {
                     if table.option(option).is_some() {
@@ -147,7 +147,7 @@ impl Ddl<'_> {
         }
     }
 
-    fn place_as_told(&mut self, table: &mut Table, text: &str) -> Result<(), PlanError> {
+    fn place_explicitly(&mut self, table: &mut Table, text: &str) -> Result<(), PlanError> {
         let placement = match parse_shard_by(text)? {
             ShardBy::Home => return self.place_home(table),
             ShardBy::Reference => {

@@ -35,7 +35,7 @@ pub(super) struct Changes {
     /// The newest log index whose changes were received.
     pub newest: LogIndex,
     /// The time at which `newest` was received.
-    pub told: Instant,
+    pub received_at: Instant,
     /// True if changes below `end` were discarded, which invalidates the cache.
     pub is_lost: bool,
 }
@@ -48,14 +48,14 @@ impl Changes {
             end,
             known_since: applied,
             newest: applied,
-            told: Instant::now(),
+            received_at: Instant::now(),
             is_lost: false,
         }
     }
 
     /// Appends changes, which must be in log order.
     fn append(&mut self, keys: impl Iterator<Item = Change>, newest: LogIndex) {
-        (self.newest, self.told) = (newest, Instant::now());
+        (self.newest, self.received_at) = (newest, Instant::now());
         if self.is_lost {
             return;
         }

@@ -83,14 +83,14 @@ struct State {
     /// Changes after the cache's end.
     behind: BTreeSet<Change>,
     scanned: Option<Instant>,
-    /// `Wanted::memory_bytes`
+    /// `ScanDemand::memory_bytes`
     memory_bytes: usize,
-    /// `Wanted::rest_since`
+    /// `ScanDemand::rest_since`
     rest_since: Option<Instant>,
 }
 
 /// The demands that scans have placed on a cache.
-pub(super) struct Wanted {
+pub(super) struct ScanDemand {
     pub table: Arc<TableDescriptor>,
     pub shape: Shape,
     pub columns: Arc<[usize]>,
@@ -287,12 +287,12 @@ impl ColumnCopy {
     }
 
     /// Returns `None` if the cache is empty and should stay empty.
-    pub(super) fn wanted(&self) -> Option<Wanted> {
+    pub(super) fn wanted(&self) -> Option<ScanDemand> {
         let state = self.state.lock();
         if state.held.is_empty() && state.rest_since.is_none() {
             return None;
         }
-        Some(Wanted {
+        Some(ScanDemand {
             table: state.table.clone()?,
             shape: state.shape.clone()?,
             columns: state.columns.clone(),

@@ -16,7 +16,7 @@ use cortex_shard_api::{
 
 use super::{
     Budget, CopyScan,
-    copy::{ColumnCopy, Wanted},
+    copy::{ColumnCopy, ScanDemand},
 };
 use crate::{core::Core, txn::snapshot::ReadView};
 
@@ -69,14 +69,14 @@ impl Upkeep {
         }
     }
 
-    fn is_due(&self, copy: &ColumnCopy, wanted: &Wanted, is_pausing: bool) -> bool {
+    fn is_due(&self, copy: &ColumnCopy, wanted: &ScanDemand, is_pausing: bool) -> bool {
         let changes = copy.changes.lock();
         let has_news = |(when, as_of): &(Instant, LogIndex)| {
             changes.newest > *as_of || wanted.rest_since > Some(*when)
         };
         wanted.scanned.elapsed() < FOLLOWED_FOR
             && self.done.get(&copy.storage).is_none_or(has_news)
-            && (!is_pausing || changes.told.elapsed() >= QUIET)
+            && (!is_pausing || changes.received_at.elapsed() >= QUIET)
     }
 }
 
@@ -84,11 +84,11 @@ impl Upkeep {
 pub(super) fn refresh(
     core: &Core,
     copy: &Arc<ColumnCopy>,
-    wanted: Wanted,
+    wanted: ScanDemand,
     view: ReadView,
     goes_on: impl Fn() -> bool,
 ) -> Result<(), ShardError> {
-    let Wanted { table, shape, columns, memory_bytes, rest_since, .. } = wanted;
+    let ScanDemand { table, shape, columns, memory_bytes, rest_since, .. } = wanted;
     core.fences.check_view(core.id, view.applied(), &table)?;
     let budget = Budget { copies: core.columns.clone(), memory_bytes };
     let spec = ScanSpec {

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 const STALE_KEPT: Duration = Duration::from_secs(600);
 
 /// The sweeper's state for a table.
-pub(super) struct Known {
+pub(super) struct SweepState {
     pub table: Arc<TableDescriptor>,
     /// The time since which this version of the table has been rejected as stale.
     pub stale: Option<Instant>,
@@ -29,7 +29,7 @@ pub(super) struct Known {
 /// The shard's tables with a TTL, and the current time according to gateways.
 #[derive(Default)]
 pub(crate) struct ExpiringTables {
-    tables: Mutex<BTreeMap<Oid, Known>>,
+    tables: Mutex<BTreeMap<Oid, SweepState>>,
     clock: Clock,
 }
 
@@ -48,7 +48,7 @@ impl ExpiringTables {
         let mut known = self.tables.lock();
         known.retain(|_, it| it.stale.is_none_or(|since| since.elapsed() < STALE_KEPT));
         let tell = |table: &Arc<TableDescriptor>| {
-            let new = || Known {
+            let new = || SweepState {
                 table: table.clone(),
                 stale: None,
                 is_failing: false,
@@ -85,7 +85,7 @@ impl ExpiringTables {
         known.values().filter(|it| it.stale.is_none()).map(|it| it.table.clone()).collect()
     }
 
-    pub(super) fn note(&self, table: &TableDescriptor, change: impl FnOnce(&mut Known)) {
+    pub(super) fn note(&self, table: &TableDescriptor, change: impl FnOnce(&mut SweepState)) {
         if let Some(known) = self.tables.lock().get_mut(&table.oid) {
             change(known);
         }

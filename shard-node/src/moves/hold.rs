@@ -87,13 +87,13 @@ pub(crate) struct Holds {
 
 /// Which rows of a table are written.
 #[derive(Clone, Copy)]
-pub(crate) enum Wanted<'a> {
+pub(crate) enum WrittenRows<'a> {
     Keys(&'a [Bytes]),
     All,
 }
 
 impl Holds {
-    fn find(&self, table: Oid, wanted: Wanted<'_>) -> Vec<Arc<Hold>> {
+    fn find(&self, table: Oid, wanted: WrittenRows<'_>) -> Vec<Arc<Hold>> {
         if !self.is_used.load(Ordering::SeqCst) {
             return Vec::new();
         }
@@ -101,15 +101,15 @@ impl Holds {
         let covers = |hold: &&Arc<Hold>| {
             hold.is_in_force()
                 && match wanted {
-                    Wanted::Keys(keys) => hold.covers(table, keys),
-                    Wanted::All => hold.tables.contains_key(&table),
+                    WrittenRows::Keys(keys) => hold.covers(table, keys),
+                    WrittenRows::All => hold.tables.contains_key(&table),
                 }
         };
         active.iter().filter(covers).cloned().collect()
     }
 
     /// Waits until no hold keeps the transaction from these rows, before it locks them. Returns whether it waited.
-    pub(crate) async fn wait(&self, txn: TxnId, table: Oid, wanted: Wanted<'_>) -> bool {
+    pub(crate) async fn wait(&self, txn: TxnId, table: Oid, wanted: WrittenRows<'_>) -> bool {
         let mut has_waited = false;
         loop {
             let mut holds = self.find(table, wanted);
@@ -127,7 +127,7 @@ impl Holds {
     }
 
     /// Whether the transaction, which has locked these rows, may write them. If so, holds wait for its end.
-    pub(crate) fn enter(&self, txn: TxnId, table: Oid, wanted: Wanted<'_>) -> bool {
+    pub(crate) fn enter(&self, txn: TxnId, table: Oid, wanted: WrittenRows<'_>) -> bool {
         self.find(table, wanted).iter().all(|hold| {
             let mut inside = hold.inside.lock();
             if !inside.is_drained {

@@ -1,6 +1,6 @@
 //! One shard's part in a move: it sends rows, receives rows, blocks writers, or cleans up.
 //!
-//! This file has the shard's move state, both durable (`Known`, under `move/` in the state) and in
+//! This file has the shard's move state, both durable (`DurableState`, under `move/` in the state) and in
 //! memory (log leases, holds). `source` reads on the source, `target` stores on the target, `hold`
 //! blocks writers, `clean` deletes obsolete rows, and `checksum` compares both sides. The `cluster`
 //! crate's `moves` orders the steps. Shard maps and `fences` define ownership.
@@ -95,7 +95,7 @@ const LEASE: Duration = Duration::from_secs(120);
 
 /// The durable move state.
 #[derive(Debug, Default)]
-struct Known {
+struct DurableState {
     positions: HashMap<MoveId, MovePosition>,
     dropping: BTreeMap<MoveId, Arc<Vec<TableRanges>>>,
     ended: HashSet<MoveId>,
@@ -104,7 +104,7 @@ struct Known {
 /// A shard's move state.
 #[derive(Default)]
 pub(crate) struct Moves {
-    known: Mutex<Known>,
+    known: Mutex<DurableState>,
     /// The position of each log reader, and the time of its last request.
     leases: Mutex<HashMap<MoveId, (LogIndex, Instant)>>,
     pub holds: hold::Holds,
@@ -152,7 +152,7 @@ impl Step {
 
 impl Moves {
     pub(crate) fn load(snapshot: &dyn StorageSnapshot) -> Result<Moves, StorageError> {
-        let mut known = Known::default();
+        let mut known = DurableState::default();
         for (id, value) in of_prefix(snapshot, POSITION_PREFIX)? {
             known.positions.insert(id, decode_position(&value)?);
         }

@@ -15,8 +15,8 @@ use super::{Ranges, is_cleaning};
 use crate::{
     core::Core,
     entry::{Entry, OpenChunks, StoredOps},
+    incarnations::Incarnations,
     log::LogError,
-    openings::Openings,
     shard::Shard,
     storage::{KeyRange, Keyspace, StorageError, after, storage_error},
     txn::snapshot::ReadView,
@@ -44,7 +44,7 @@ pub(crate) async fn read(shard: &Shard, request: MovingRequest) -> Result<Moving
             let view = shard.view(&context)?;
             core.moves.lease_snapshot(id, view.applied());
             let read = move || {
-                let page = page(&view, &ranges, start, &core.openings);
+                let page = page(&view, &ranges, start, &core.incarnations);
                 page.map_err(|error| storage_error(core.id, error))
             };
             crate::blocking(read).await
@@ -80,11 +80,11 @@ fn page(
     view: &ReadView,
     ranges: &Ranges,
     start: Option<Key>,
-    openings: &Openings,
+    incarnations: &Incarnations,
 ) -> Result<MovingRows, StorageError> {
     let from = start.unwrap_or_default();
     let mut spans = ranges.from(&from);
-    let log = openings.marked(CopyCursor::behind(view.applied()));
+    let log = incarnations.marked(CopyCursor::behind(view.applied()));
     let Some(span) = spans.next() else {
         let (start, end) = (from.clone(), from.clone());
         return Ok(MovingRows::Page { start, end, rows: Vec::new(), next: None, log });
@@ -128,7 +128,7 @@ struct LogReader<'a> {
 }
 
 fn of_log(core: &Core, ranges: &Ranges, cursor: CopyCursor) -> Result<MovingRows, ShardError> {
-    if !core.openings.know(cursor) {
+    if !core.incarnations.contains(cursor) {
         return Ok(MovingRows::Behind);
     }
     let applied = core.published.load().applied;
@@ -142,7 +142,7 @@ fn of_log(core: &Core, ranges: &Ranges, cursor: CopyCursor) -> Result<MovingRows
         Ok(next) => {
             let at = next.part.map_or(next.after, |part| LogIndex(part.next.0 - 1));
             let behind_bytes = reader.guess_behind(applied.0.saturating_sub(at.0));
-            let next = core.openings.marked(next);
+            let next = core.incarnations.marked(next);
             Ok(MovingRows::Log { rows: reader.rows, next, behind_bytes })
         }
         Err(Stop::Purged) => Ok(MovingRows::Behind),

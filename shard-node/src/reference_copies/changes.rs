@@ -18,8 +18,8 @@ use crate::{
     apply::dropping,
     core::Core,
     entry::{Entry, OpenChunks, StoredOps},
+    incarnations::Incarnations,
     log::LogError,
-    openings::Openings,
     stats::storage_of,
     storage::{KeyRange, Keyspace, StorageError, after, storage_error},
     txn::snapshot::ReadView,
@@ -56,7 +56,7 @@ impl Stop {
 /// Returns the changes after a cursor. If there are none, the result is empty and has the same
 /// cursor.
 pub(crate) fn of_log(core: &Core, cursor: CopyCursor) -> Result<Changes, ShardError> {
-    if !core.openings.know(cursor) {
+    if !core.incarnations.contains(cursor) {
         return Ok(Changes::Behind);
     }
     let read = match cursor.part {
@@ -64,7 +64,7 @@ pub(crate) fn of_log(core: &Core, cursor: CopyCursor) -> Result<Changes, ShardEr
         None => read_log(core, cursor.after),
     };
     match read {
-        Ok((entries, next)) => Ok(Changes::Log { entries, next: core.openings.marked(next) }),
+        Ok((entries, next)) => Ok(Changes::Log { entries, next: core.incarnations.marked(next) }),
         Err(Stop::Purged) => Ok(Changes::Behind),
         Err(Stop::Failed(error)) => Err(error),
     }
@@ -201,11 +201,11 @@ fn take(
 /// A page of everything that the reference tables of a snapshot have.
 pub(crate) fn page(
     view: &ReadView,
-    openings: &Openings,
+    incarnations: &Incarnations,
     start: Option<(CopyKeyspace, Bytes)>,
 ) -> Result<Changes, StorageError> {
     let snapshot = view.committed();
-    let log = openings.marked(CopyCursor::behind(view.applied()));
+    let log = incarnations.marked(CopyCursor::behind(view.applied()));
     let dropping: BTreeSet<StorageId> = dropping(snapshot)?.into_iter().collect();
     let storages: BTreeSet<StorageId> =
         storages(snapshot)?.difference(&dropping).copied().collect();

@@ -14,7 +14,7 @@ use cortex_shard_api::{
 };
 use tokio::{sync::oneshot, task::JoinHandle};
 
-use super::{keyspace, opening_of};
+use super::{incarnation_of, keyspace};
 use crate::{
     shard::Shard,
     stats::storage_of,
@@ -48,14 +48,14 @@ impl Shard {
         let copy = self.clone();
         Follower(tokio::spawn(async move {
             let mut pause = PAUSE_MIN;
-            let mut is_told = false;
+            let mut is_logged = false;
             loop {
                 let mut following = Following::new(&copy, &*source);
                 let error = loop {
                     match following.step(QUESTION_WAIT).await {
                         Ok(_) => {
                             pause = PAUSE_MIN;
-                            is_told = false;
+                            is_logged = false;
                         }
                         Err(error) => break error,
                     }
@@ -65,8 +65,8 @@ impl Shard {
                     return;
                 }
                 // Log once per outage of the source.
-                if pause == PAUSE_MAX && !is_told {
-                    is_told = true;
+                if pause == PAUSE_MAX && !is_logged {
+                    is_logged = true;
                     tracing::warn!(
                         shard = %copy.core.id,
                         source = %source.id(),
@@ -113,7 +113,7 @@ impl Drop for Pinned<'_> {
 impl<'a> Following<'a> {
     pub(crate) fn new(copy: &'a Shard, source: &'a dyn ShardClient) -> Following<'a> {
         let position = copy.core.copies.borrow().get(&source.id()).copied().unwrap_or_default();
-        let opening = opening_of(&*copy.core.published.load().snapshot, source.id(), position);
+        let opening = incarnation_of(&*copy.core.published.load().snapshot, source.id(), position);
         let cursor = CopyCursor { opening, ..CopyCursor::behind(position) };
         Following { copy, source, position, cursor, open: None }
     }

@@ -163,7 +163,7 @@ fn storages(snapshot: &dyn StorageSnapshot) -> Result<BTreeSet<StorageId>, Stora
 }
 
 /// Returns the incarnation of `source` that wrote the copies' position, or 0 if it is unknown.
-fn opening_of(snapshot: &dyn StorageSnapshot, source: ShardId, position: LogIndex) -> u64 {
+fn incarnation_of(snapshot: &dyn StorageSnapshot, source: ShardId, position: LogIndex) -> u64 {
     let stored = snapshot.get(Keyspace::Meta, &with_number(POSITION_PREFIX, source.0));
     let opening = stored.ok().flatten().and_then(|value| {
         let opening = value.strip_prefix(&position.0.to_be_bytes())?;

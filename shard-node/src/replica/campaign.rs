@@ -41,7 +41,7 @@ impl Shard {
         let core = self.core.clone();
         let promise = move || {
             let mut log = core.log_writer()?;
-            if term <= core.standing.term() {
+            if term <= core.replica_state.term() {
                 return Err(ShardError::NotLeader { shard: core.id });
             }
             log.enter_term(term, false)
@@ -59,7 +59,7 @@ impl Shard {
         request.voter.is_none_or(|voter| Some(voter) == *core.election.node.lock())
             && core.check_readable().is_err()
             && !self.hears_leader()
-            && request.term > core.standing.term()
+            && request.term > core.replica_state.term()
             && request.rank >= (end.term, end.place.index)
     }
 
@@ -105,7 +105,7 @@ impl Shard {
     ) -> Result<Option<Term>, ShardError> {
         let core = &self.core;
         let term =
-            Term(core.standing.term().0.max(core.election.later.load(Ordering::Acquire)) + 1);
+            Term(core.replica_state.term().0.max(core.election.later.load(Ordering::Acquire)) + 1);
         let request = |is_trial| {
             let end = core.tail.flushed();
             VoteRequest { term, rank: (end.term, end.place.index), is_trial, voter: None }

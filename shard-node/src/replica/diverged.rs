@@ -16,12 +16,12 @@ use crate::core::Core;
 /// Fails if the leader lacks entries of its own term. It wrote them itself, so it has lost data,
 /// and this replica may have the only copy.
 pub(crate) fn last_shared(core: &Core, leader: &ReplicaStatus) -> Result<LogIndex, ShardError> {
-    if leader.role == ReplicaRole::Follower || leader.term < core.standing.term() {
+    if leader.role == ReplicaRole::Follower || leader.term < core.replica_state.term() {
         return Err(ShardError::NotLeader { shard: core.id });
     }
-    let (end, openings) = (core.tail.flushed(), core.openings.all());
+    let (end, incarnations) = (core.tail.flushed(), core.incarnations.all());
     let theirs = (&leader.openings[..], leader.progress.flushed.index);
-    let shared = common_end((&openings, end.place.index), theirs).min(end.place.index);
+    let shared = common_end((&incarnations, end.place.index), theirs).min(end.place.index);
     if shared < end.place.index && end.term >= leader.term {
         let reason = format!(
             "the leader lacks log entries {} to {} of its own term {}, so its data directory is \
@@ -42,7 +42,7 @@ pub(crate) fn truncate(
     leader: &ReplicaStatus,
 ) -> Result<bool, ShardError> {
     let mut log = core.log_writer()?;
-    if core.standing.role() != ReplicaRole::Follower {
+    if core.replica_state.role() != ReplicaRole::Follower {
         return Err(ShardError::Conflict { reason: "this replica becoming leader".to_owned() });
     }
     log.sync()?;

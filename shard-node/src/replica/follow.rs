@@ -66,11 +66,11 @@ impl Replication {
 impl Shard {
     /// Returns the newest term that this replica has seen.
     pub fn term(&self) -> Term {
-        self.core.standing.term()
+        self.core.replica_state.term()
     }
 
     pub fn role(&self) -> ReplicaRole {
-        self.core.standing.role()
+        self.core.replica_state.role()
     }
 
     /// Returns whether this replica led in that term, or `None` if no leader was ever assigned.
@@ -80,8 +80,8 @@ impl Shard {
 
     /// Stops accepting writes, because another replica leads or may lead.
     pub fn step_down(&self) {
-        let standing = &self.core.standing;
-        standing.follow(standing.term());
+        let replica_state = &self.core.replica_state;
+        replica_state.follow(replica_state.term());
     }
 
     /// Follows a leader as node `node`.
@@ -104,7 +104,7 @@ impl Shard {
 /// Runs until the shard closes. Returns true earlier if the replica needs a full copy.
 async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool {
     let mut pause = PAUSE_MIN;
-    let mut is_told = false;
+    let mut is_logged = false;
     let mut indexes_known: Option<Instant> = None;
     while !replica.is_closed() {
         let tail = &replica.core.tail;
@@ -117,7 +117,7 @@ async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool
                 if end == before || tail.commit_index() >= end.place.index {
                     let _ = tokio::time::timeout(APPLY_WAIT, tail.applied()).await;
                 }
-                (pause, is_told) = (PAUSE_MIN, false);
+                (pause, is_logged) = (PAUSE_MIN, false);
                 if indexes_known.is_none_or(|known| known.elapsed() > INDEXES_PAUSE) {
                     indexes_known = Some(Instant::now());
                     copy_indexes(replica, leader).await;
@@ -128,8 +128,8 @@ async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool
             Err(error) => error,
         };
         // Log once per outage of the leader.
-        if pause == PAUSE_MAX && !is_told {
-            is_told = true;
+        if pause == PAUSE_MAX && !is_logged {
+            is_logged = true;
             tracing::warn!(
                 shard = %replica.core.id,
                 %error,
@@ -178,7 +178,7 @@ pub(crate) fn request(core: &Core, node: NodeId, wait: Duration) -> (LogRequest,
         committed: Some(core.tail.commit_index()),
         last_term: end.term,
         is_heartbeat: false,
-        term: core.standing.term(),
+        term: core.replica_state.term(),
     };
     (request, end)
 }
@@ -224,7 +224,7 @@ fn store(
     committed: LogIndex,
 ) -> Result<(), ShardError> {
     let mut log = core.log_writer()?;
-    if term < core.standing.term() {
+    if term < core.replica_state.term() {
         return Err(ShardError::NotLeader { shard: core.id });
     }
     if term > core.tail.stored_term() {
@@ -232,7 +232,7 @@ fn store(
     }
     // A deposed leader may have appended entries without a sync.
     log.sync()?;
-    if core.standing.role() != ReplicaRole::Follower || core.tail.flushed() != end {
+    if core.replica_state.role() != ReplicaRole::Follower || core.tail.flushed() != end {
         let reason = format!("the log of this replica being at entry {}", log.end().index);
         return Err(ShardError::Conflict { reason });
     }

@@ -48,14 +48,14 @@ const ANSWERS_MAX: usize = 4;
 pub(crate) struct Followers {
     /// The clock for promises and for the waits on them.
     clock: Clock,
-    known: Mutex<Known>,
+    known: Mutex<FollowerTable>,
     /// Counts the reports of followers.
     heard: watch::Sender<u64>,
     pub pacing: Pacing,
 }
 
 #[derive(Default)]
-struct Known {
+struct FollowerTable {
     followers: BTreeMap<NodeId, Follower>,
     copies: HashMap<u64, Copying>,
     /// The other replicas, including those that this leader has not heard from.
@@ -90,7 +90,7 @@ struct Copying {
     used: Instant,
 }
 
-impl Known {
+impl FollowerTable {
     /// Returns true if the requested number of followers have an entry.
     fn have(&self, index: LogIndex, request: &ConfirmRequest) -> bool {
         let has = |follower: &Follower| match request.is_applied {
@@ -137,7 +137,7 @@ impl Known {
 impl Followers {
     /// `start`: the start of the log, which is retained until the other replicas are known.
     pub(crate) fn new(clock: Clock, start: Place) -> Followers {
-        let known = Mutex::new(Known { retained: start, ..Known::default() });
+        let known = Mutex::new(FollowerTable { retained: start, ..FollowerTable::default() });
         Followers { clock, known, ..Followers::default() }
     }
 

@@ -25,8 +25,8 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::{
     checkpoint::Checkpoint,
+    incarnations,
     log::{DirLock, DiskFiles, LogFiles, LogOptions, LogPoint, SegmentedLog, ShardLog, carry_vote},
-    openings,
     recovery::{Parts, ShardConfig, write_format},
     replica::diverged::last_shared,
     shard::Shard,
@@ -179,7 +179,7 @@ pub fn restore_shard(
         if part == Keyspace::Meta as u8
             && let Some(entries) = &mut page
         {
-            entries.retain(|(key, _)| !key.starts_with(openings::PREFIX));
+            entries.retain(|(key, _)| !key.starts_with(incarnations::PREFIX));
         }
         Ok(page)
     };

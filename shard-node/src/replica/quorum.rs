@@ -260,7 +260,7 @@ impl Core {
     /// holds the lease.
     pub(crate) fn check_readable(&self) -> Result<(), ShardError> {
         let quorum = &self.quorum;
-        let is_leader = self.standing.role() != ReplicaRole::Follower && quorum.is_current();
+        let is_leader = self.replica_state.role() != ReplicaRole::Follower && quorum.is_current();
         let has_lease = || quorum.is_settled.load(Ordering::Acquire) && quorum.has_lease();
         match is_leader && (!quorum.is_on() || has_lease()) {
             true => Ok(()),
@@ -292,11 +292,11 @@ impl Core {
         if !self.quorum.is_on() {
             return true;
         }
-        let (mut heard, mut tenures) = (self.followers.subscribe(), self.standing.tenures());
+        let (mut heard, mut tenures) = (self.followers.subscribe(), self.replica_state.tenures());
         let clock = &self.quorum.clock;
         let begun = clock.now();
         let (mut best, mut advanced) = (LogIndex(0), begun);
-        while self.standing.tenure() == tenure {
+        while self.replica_state.tenure() == tenure {
             let Some((stored, answered)) = self.quorum.majority(&self.followers) else {
                 return true;
             };
@@ -309,7 +309,7 @@ impl Core {
             let silence = clock.since(answered.map_or(advanced, |it| it.max(advanced)));
             if silence >= CONFIRM_WAIT || clock.since(advanced) >= STALL_MAX {
                 tracing::warn!(shard = %self.id, %index, %stored, "could not replicate the log to a quorum; stepping down");
-                self.standing.follow(self.standing.term());
+                self.replica_state.follow(self.replica_state.term());
                 break;
             }
             tokio::select! {

@@ -35,24 +35,24 @@ const COMMIT_DELAY: Duration = Duration::from_millis(2);
 /// Answers `read_log`.
 pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAnswer, ShardError> {
     let core = &shard.core;
-    if request.term > core.standing.term() {
+    if request.term > core.replica_state.term() {
         tracing::warn!(
             shard = %core.id,
             term = %request.term,
             "another replica has become the shard's leader"
         );
-        core.standing.follow(request.term);
+        core.replica_state.follow(request.term);
     }
     // The log can be truncated between two tenures, so all that is read from it is checked again.
-    let (tenure, term) = (core.standing.tenure(), core.standing.term());
-    let check_leading = || match core.standing.role() != ReplicaRole::Follower
-        && core.standing.tenure() == tenure
+    let (tenure, term) = (core.replica_state.tenure(), core.replica_state.term());
+    let check_leading = || match core.replica_state.role() != ReplicaRole::Follower
+        && core.replica_state.tenure() == tenure
     {
         true => Ok(()),
         false => Err(ShardError::NotLeader { shard: core.id }),
     };
     let after = request.progress.flushed.index;
-    let opening = (after <= core.tail.offered()).then(|| core.openings.of(after));
+    let opening = (after <= core.tail.offered()).then(|| core.incarnations.of(after));
     check_leading()?;
     if opening != Some(request.opening) {
         // An incarnation that is too old to be remembered has the mark 0, and proves nothing.
@@ -159,7 +159,7 @@ fn stop_outdated(core: &Core, request: &LogRequest) -> ShardError {
         request.follower, request.progress.flushed.index, request.last_term
     );
     core.stop_writes(&reason);
-    core.standing.follow(core.standing.term());
+    core.replica_state.follow(core.replica_state.term());
     ShardError::Poisoned { shard: core.id, reason }
 }
 
@@ -179,7 +179,7 @@ async fn await_disk(core: &Core, wait: Duration) -> Result<(), ShardError> {
 /// Answers `begin_copy`.
 pub(crate) async fn begin_copy(shard: &Shard, node: NodeId) -> Result<CopyStart, ShardError> {
     let core = &shard.core;
-    if core.standing.role() == ReplicaRole::Follower {
+    if core.replica_state.role() == ReplicaRole::Follower {
         return Err(ShardError::NotLeader { shard: core.id });
     }
     let (reply, answer) = oneshot::channel();
@@ -273,24 +273,24 @@ pub(crate) async fn checksum_state(
 pub(crate) fn status(core: &Core) -> ReplicaStatus {
     loop {
         // A follower truncates by this status, so its role, term and log must be of one tenure.
-        let tenure = core.standing.tenure();
-        let (term, applied) = (core.standing.term(), core.published.load().place());
+        let tenure = core.replica_state.tenure();
+        let (term, applied) = (core.replica_state.term(), core.published.load().place());
         let end = core.tail.flushed();
-        let openings = core.openings.all();
-        let role = core.standing.role();
+        let incarnations = core.incarnations.all();
+        let role = core.replica_state.role();
         let status = ReplicaStatus {
             role,
             term,
             last_term: end.term,
             progress: Progress { flushed: end.place, applied },
             leader: core.leader.lock().filter(|_| role == ReplicaRole::Follower),
-            openings,
+            openings: incarnations,
             followers: core.followers.status(),
             voters: core.voters(),
             electors: core.quorum.electors(),
             node: *core.election.node.lock(),
         };
-        if core.standing.tenure() == tenure {
+        if core.replica_state.tenure() == tenure {
             return status;
         }
     }

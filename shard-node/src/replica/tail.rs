@@ -27,8 +27,8 @@ use tokio::sync::watch;
 
 use crate::{
     core::Core,
+    incarnations,
     log::{Entry, LogError, Vote},
-    openings,
     replica::commit_file::CommitFile,
 };
 
@@ -210,7 +210,10 @@ impl LogWriter<'_> {
         let n_bytes: u64 = entries.iter().map(|entry| entry.payload.len() as u64).sum();
         core.log_bytes.fetch_add(n_bytes, Ordering::Relaxed);
         // Logs are compared by incarnation, also where they are not committed.
-        entries.iter().filter_map(openings::begun_by).for_each(|it| core.openings.begin(it));
+        entries
+            .iter()
+            .filter_map(incarnations::begun_by)
+            .for_each(|it| core.incarnations.begin(it));
         if is_replicated {
             let mut cache = core.tail.cache.lock();
             entries.iter().for_each(|entry| cache.push(entry.clone()));
@@ -235,7 +238,7 @@ impl LogWriter<'_> {
         let (core, place) = (self.core, *self.end);
         if place != core.tail.flushed().place {
             self.write(|| core.log.sync())?;
-            let (term, opening) = (core.log.last_point().term, core.openings.of(place.index));
+            let (term, opening) = (core.log.last_point().term, core.incarnations.of(place.index));
             core.tail.set_flushed(LogEnd { place, term, opening });
         }
         Ok(())
@@ -267,10 +270,10 @@ impl LogWriter<'_> {
         }
         let (place, term) = (Place { index: last, lsn }, term_of(core, last).map_err(failed)?);
         // First, so that no request acknowledges a removed entry.
-        core.tail.set_flushed(LogEnd { place, term, opening: core.openings.of(last) });
+        core.tail.set_flushed(LogEnd { place, term, opening: core.incarnations.of(last) });
         *core.tail.cache.lock() = Cache::default();
         self.write(|| core.log.truncate_from(removed))?;
-        core.openings.truncate(last);
+        core.incarnations.truncate(last);
         core.tail.uncertain.fetch_min(last.0, Ordering::AcqRel);
         *self.end = place;
         Ok(())
@@ -280,7 +283,7 @@ impl LogWriter<'_> {
     /// `leads`: this replica is about to lead in it.
     pub(crate) fn enter_term(&mut self, term: Term, leads: bool) -> Result<(), ShardError> {
         let core = self.core;
-        core.standing.follow(term);
+        core.replica_state.follow(term);
         // A vote compares durable entries, so none may become durable after it.
         self.sync()?;
         self.write(|| core.log.set_vote(Vote { term, node: None, is_committed: leads }))?;

@@ -57,13 +57,13 @@ impl Shard {
     /// elected.
     pub async fn settle(&self) -> Result<(), ShardError> {
         let quorum = &self.core.quorum;
-        let tenure = self.core.standing.tenure();
+        let tenure = self.core.replica_state.tenure();
         quorum.is_settled.store(false, Ordering::Release);
         let (reply, answer) = oneshot::channel();
         let request = Request::Open { reply };
         self.requests.send(request).await.map_err(|_closed| self.stopped())?;
         await_reply(&self.requests, answer).await.map_err(|_closed| self.stopped())??;
-        if self.core.standing.tenure() != tenure {
+        if self.core.replica_state.tenure() != tenure {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }
         quorum.is_settled.store(true, Ordering::Release);

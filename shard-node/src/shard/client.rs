@@ -42,7 +42,7 @@ use crate::{
     core::Core,
     exec,
     fences::FenceKey,
-    moves::{self, hold::Wanted},
+    moves::{self, hold::WrittenRows},
     reference_copies,
     replica::{barrier, source},
     scan::ShardScan,
@@ -137,7 +137,7 @@ impl Admitted<'_> {
     pub(super) async fn hold_ranges(&self, request: HoldRanges) -> Result<LogIndex, ShardError> {
         self.check_open()?;
         let (core, barrier) = (&self.core, self.ask(|reply| Request::Barrier { reply }));
-        let tenure = core.standing.tenure();
+        let tenure = core.replica_state.tenure();
         moves::hold::hold(&core.moves.holds, &core.locks, core.id, tenure, request, barrier).await
     }
 
@@ -218,10 +218,10 @@ impl Admitted<'_> {
 
     pub(super) async fn pause_writes(&self, limit: Duration) -> Result<ReplicaStatus, ShardError> {
         self.check_open()?;
-        if self.core.standing.role() == ReplicaRole::Follower {
+        if self.core.replica_state.role() == ReplicaRole::Follower {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }
-        self.core.standing.pause(limit.min(PAUSE_MAX));
+        self.core.replica_state.pause(limit.min(PAUSE_MAX));
         self.ask(|reply| Request::Barrier { reply }).await?;
         Ok(source::status(&self.core))
     }
@@ -457,7 +457,7 @@ impl Admitted<'_> {
         let (holds, keys) =
             (&self.core.moves.holds, request.rows.iter().map(|(key, _)| key.clone()));
         let keys: Vec<Bytes> = keys.collect();
-        if holds.wait(id, table, Wanted::Keys(&keys)).await {
+        if holds.wait(id, table, WrittenRows::Keys(&keys)).await {
             self.core.fences.check_now(self.core.id, &request.table)?;
         }
         let mut locked = Vec::with_capacity(request.rows.len());
@@ -497,8 +497,8 @@ impl Admitted<'_> {
                 locked.push(LockedRow::Skipped);
                 continue;
             }
-            while !holds.enter(id, table, Wanted::Keys(std::slice::from_ref(key))) {
-                holds.wait(id, table, Wanted::Keys(std::slice::from_ref(key))).await;
+            while !holds.enter(id, table, WrittenRows::Keys(std::slice::from_ref(key))) {
+                holds.wait(id, table, WrittenRows::Keys(std::slice::from_ref(key))).await;
             }
             self.core.locks.check_doomed(id)?;
             self.core.fences.check_now(self.core.id, &request.table)?;
@@ -531,7 +531,7 @@ impl Admitted<'_> {
             TableLock::Exclusive => LockMode::Schema,
             TableLock::Mode(mode) => {
                 // On a shard that the table is about to leave, the lock would block no writer.
-                let (holds, all) = (&self.core.moves.holds, Wanted::All);
+                let (holds, all) = (&self.core.moves.holds, WrittenRows::All);
                 while mode.outlives_moves() && !holds.enter(id, table, all) {
                     holds.wait(id, table, all).await;
                 }
@@ -685,7 +685,7 @@ impl Admitted<'_> {
                     RequestContext { snapshot: Some(snapshot), ..RequestContext::default() };
                 let page = reference_copies::changes::page(
                     &self.view(&context)?,
-                    &self.core.openings,
+                    &self.core.incarnations,
                     start,
                 );
                 page.map_err(|error| self.core.storage_error(error))

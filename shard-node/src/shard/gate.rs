@@ -235,7 +235,7 @@ impl Shard {
     async fn admit(&self, mut access: Access) -> Result<Admitted<'_>, ShardError> {
         let tenure = self.enter_tenure();
         if access == Access::FollowerOrLeader {
-            let is_follower = self.core.standing.role() == ReplicaRole::Follower;
+            let is_follower = self.core.replica_state.role() == ReplicaRole::Follower;
             access = if is_follower { Access::AnyReplica } else { Access::Leader };
         }
         if access != Access::AnyReplica
@@ -277,7 +277,7 @@ impl Admitted<'_> {
             }
             Access::LeaderEffect | Access::Commit(_) => request.await,
         };
-        let tenure = self.core.standing.tenure();
+        let tenure = self.core.replica_state.tenure();
         if tenure != self.tenure {
             // The request may have been granted a lock after the first release.
             self.release_before(tenure);

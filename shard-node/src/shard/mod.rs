@@ -44,10 +44,10 @@ use crate::{
     exec::FragmentRunner,
     expiry::tables::ExpiringTables,
     fences::{FenceKey, Fences, Raised},
+    incarnations::Incarnations,
     index::vector::VectorIndexes,
     maintenance::{DROPS_MAX, Maintenance, Task},
     moves::Moves,
-    openings::Openings,
     recovery::{self, OpenError, OpenReport, Parts, ShardConfig, recover},
     reference_copies::{self, Linked},
     replica::{
@@ -153,8 +153,8 @@ impl Shard {
             what: error.to_string(),
         };
         let linked = Linked::load(&*snapshot).map_err(corrupt)?;
-        let openings = Openings::load(&*snapshot).map_err(corrupt)?;
-        recovered.suffix.openings.iter().for_each(|opening| openings.begin(*opening));
+        let incarnations = Incarnations::load(&*snapshot).map_err(corrupt)?;
+        recovered.suffix.incarnations.iter().for_each(|opening| incarnations.begin(*opening));
         let fences = Fences::load(&*snapshot).map_err(corrupt)?;
         let moves = Moves::load(&*snapshot).map_err(corrupt)?;
         let copies = reference_copies::positions(id, &*snapshot).map_err(corrupt)?;
@@ -172,11 +172,11 @@ impl Shard {
         let end = LogEnd {
             place: recovered.suffix.end,
             term: last.term,
-            opening: openings.of(last.index),
+            opening: incarnations.of(last.index),
         };
         let core = Arc::new(Core {
             id,
-            standing: ReplicaState::new(role == ReplicaRole::Follower, term),
+            replica_state: ReplicaState::new(role == ReplicaRole::Follower, term),
             quorum: Quorum::new(clock.clone(), role == ReplicaRole::Leader),
             election: Election::default(),
             barrier: Barrier::new(clock.clone()),
@@ -193,7 +193,7 @@ impl Shard {
             usage: Arc::default(),
             fences,
             dropped: DroppedStorages::default(),
-            openings,
+            incarnations,
             leader: Mutex::default(),
             moves,
             vectors: VectorIndexes::new(id, &config.directory),
@@ -278,7 +278,7 @@ impl Shard {
     ///
     /// Under Raft, call `set_voters` first: without voters the whole log counts as committed.
     pub async fn lead(&self, term: Term) -> Result<(), ShardError> {
-        if term < self.core.standing.term() {
+        if term < self.core.replica_state.term() {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }
         let (reply, answer) = oneshot::channel();
@@ -300,11 +300,11 @@ impl Shard {
         self.core.is_stopping.store(true, Ordering::Release);
         let mut result = Ok(());
         if self.core.poison.get().is_none() {
-            let tenure = self.core.standing.tenure();
+            let tenure = self.core.replica_state.tenure();
             let exact = self.sequences.exact(tenure).await;
             // Followers cannot reach a closed shard, so a quorum would never confirm the entry.
             // The next leader continues after the reserved values.
-            let commits_alone = self.core.standing.role() == ReplicaRole::Leader
+            let commits_alone = self.core.replica_state.role() == ReplicaRole::Leader
                 && self.core.quorum.request().is_none();
             if !exact.is_empty() && commits_alone {
                 result = log(self.core.id, tenure, &self.requests, exact).await;
@@ -394,7 +394,7 @@ impl Shard {
 
     /// The transaction of a request; it begins here with its first request.
     pub(crate) fn transaction(&self, id: TxnId) -> Result<Arc<Txn>, ShardError> {
-        if self.core.standing.role() == ReplicaRole::Follower {
+        if self.core.replica_state.role() == ReplicaRole::Follower {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }
         self.core.locks.check_doomed(id)?;
@@ -426,7 +426,7 @@ impl Shard {
     }
 
     fn new_txn(&self, id: TxnId) -> Txn {
-        Txn::new(id, self.core.standing.tenure(), &self.spill_directory, self.write_set_bytes)
+        Txn::new(id, self.core.replica_state.tenure(), &self.spill_directory, self.write_set_bytes)
     }
 
     pub(crate) fn forget(&self, id: TxnId) -> Option<Arc<Txn>> {

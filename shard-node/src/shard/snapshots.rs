@@ -28,7 +28,7 @@ impl Shard {
         context: &RequestContext,
         tables: &[Arc<TableDescriptor>],
     ) -> Result<SnapshotId, ShardError> {
-        let tenure = self.core.standing.tenure();
+        let tenure = self.core.replica_state.tenure();
         let mut view = self.view(&RequestContext { snapshot: None, ..context.clone() })?;
         if context.tracks_reads {
             let (published, watch) = self.core.history.watch(&self.core.published);

@@ -13,7 +13,7 @@ use crate::core::Core;
 impl Shard {
     /// Returns the current tenure. Its first caller releases what earlier tenures have left.
     pub(super) fn enter_tenure(&self) -> u64 {
-        let tenure = self.core.standing.tenure();
+        let tenure = self.core.replica_state.tenure();
         if self.released_before.load(Ordering::Acquire) < tenure {
             self.release_before(tenure);
             self.released_before.fetch_max(tenure, Ordering::AcqRel);
@@ -35,7 +35,7 @@ impl Shard {
 impl Core {
     /// Returns whether this replica still leads in `tenure`, with or without a lease.
     pub(crate) fn leads_in(&self, tenure: u64) -> bool {
-        self.standing.role() != ReplicaRole::Follower && self.standing.tenure() == tenure
+        self.replica_state.role() != ReplicaRole::Follower && self.replica_state.tenure() == tenure
     }
 
     /// Fails with `NotLeader` if `tenure` has ended.
@@ -57,7 +57,7 @@ impl Core {
     ) -> Result<T, ShardError> {
         let ended = async {
             // The sender lives as long as `self`.
-            let _ = self.standing.tenures().wait_for(|now| *now > tenure).await;
+            let _ = self.replica_state.tenures().wait_for(|now| *now > tenure).await;
         };
         tokio::select! {
             biased;

@@ -66,12 +66,12 @@ struct Spans(BTreeMap<Bytes, Entry>);
 struct Entry {
     end: Bytes,
     batch: u64,
-    keeps: Keeps,
+    keeps: SurvivingParts,
 }
 
 /// The parts that survive an insert. A span splits only once, or inserts would shred it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keeps {
+enum SurvivingParts {
     Both,
     Lower,
     Upper,
@@ -96,9 +96,9 @@ impl Spans {
             return;
         };
         let Entry { end, batch, keeps } = entry;
-        let lower = (start, Bytes::copy_from_slice(key), Keeps::Lower);
-        for (start, end, part) in [lower, (after(key), end, Keeps::Upper)] {
-            if start < end && (keeps == Keeps::Both || keeps == part) {
+        let lower = (start, Bytes::copy_from_slice(key), SurvivingParts::Lower);
+        for (start, end, part) in [lower, (after(key), end, SurvivingParts::Upper)] {
+            if start < end && (keeps == SurvivingParts::Both || keeps == part) {
                 self.0.insert(start, Entry { end, batch, keeps: part });
             }
         }
@@ -114,7 +114,7 @@ impl Spans {
         if self.0.len() >= n_max {
             self.0.clear();
         }
-        self.0.insert(span.0, Entry { end: span.1, batch, keeps: Keeps::Both });
+        self.0.insert(span.0, Entry { end: span.1, batch, keeps: SurvivingParts::Both });
     }
 }
 

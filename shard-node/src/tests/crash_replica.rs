@@ -82,7 +82,7 @@ impl CrashReplica {
     fn release(&self) {
         self.disks.log.go_on();
         // In a term that it can never lead in.
-        self.shard.core.standing.follow(Term(u64::MAX / 2));
+        self.shard.core.replica_state.follow(Term(u64::MAX / 2));
     }
 
     /// Rebuilds the replica from a copy, keeping its earlier promises.

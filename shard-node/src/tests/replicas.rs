@@ -152,8 +152,9 @@ impl World {
 
     /// The leader, or one that has been replaced and does not know.
     fn any_leader(&mut self) -> usize {
-        let leads =
-            |at: &usize| self.replicas[*at].shard().core.standing.role() == ReplicaRole::Leader;
+        let leads = |at: &usize| {
+            self.replicas[*at].shard().core.replica_state.role() == ReplicaRole::Leader
+        };
         let leaders: Vec<usize> = (0..REPLICAS).filter(leads).collect();
         leaders[self.rng.random_range(0..leaders.len())]
     }
@@ -180,7 +181,8 @@ impl World {
         };
         let written = write(&shard, RequestContext::default(), &self.table, op).await;
         if written.is_ok_and(|n| n > 0) {
-            let (index, term) = (shard.core.published.load().applied, shard.core.standing.term());
+            let (index, term) =
+                (shard.core.published.load().applied, shard.core.replica_state.term());
             for id in changed {
                 let change = Change { by, term, index, is_there, is_confirmed: false };
                 self.changes.entry(id).or_default().push(change);
@@ -240,16 +242,16 @@ impl World {
         let term = Term(self.term.0 + 1);
         let away = self.rng.random_range(0..REPLICAS);
         let mut best = None;
-        let mut n_pledged = 0;
+        let mut n_promised = 0;
         for (at, replica) in self.replicas.iter().enumerate().filter(|(at, _)| *at != away) {
             let status = replica.shard().pledge(term).await.expect("a pledge");
-            n_pledged += 1;
+            n_promised += 1;
             let rank = status.rank();
             if best.is_none_or(|(other, _)| rank > other) {
                 best = Some((rank, at));
             }
         }
-        assert!(n_pledged >= MAJORITY);
+        assert!(n_promised >= MAJORITY);
         let (_, at) = best.expect("a replica");
         (self.leader, self.term) = (at, term);
         self.replicas[at].lead(term).await;

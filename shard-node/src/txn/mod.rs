@@ -92,7 +92,7 @@ pub(crate) struct TxnState {
     /// The running statement's pending checks of self-referencing foreign keys.
     pub deferred: Option<crate::write::Deferred>,
     /// Deferred checks that must run before the commit.
-    pub put_off: crate::write::PutOff,
+    pub put_off: crate::write::DeferredChecks,
     /// Storages of reference tables that it may have written, on their primary copy.
     pub copied: BTreeSet<StorageId>,
     /// Set if the transaction applies changes of another shard's reference tables. Its values are

@@ -25,7 +25,7 @@ use super::{
     statement::{Statement, Undo, check_key, internal},
 };
 use crate::{
-    moves::hold::Wanted,
+    moves::hold::WrittenRows,
     shard::Shard,
     storage::{KeyRange, Keyspace},
     txn::{Txn, snapshot::ReadView},
@@ -251,8 +251,8 @@ fn duplicated(
 /// Waits while a move keeps writers from any part of the table.
 async fn enter_whole(shard: &Shard, txn: &Txn, table: &TableDescriptor) -> Result<(), ShardError> {
     let holds = &shard.core.moves.holds;
-    while !holds.enter(txn.id, table.oid, Wanted::All) {
-        holds.wait(txn.id, table.oid, Wanted::All).await;
+    while !holds.enter(txn.id, table.oid, WrittenRows::All) {
+        holds.wait(txn.id, table.oid, WrittenRows::All).await;
     }
     shard.core.locks.check_doomed(txn.id)?;
     shard.core.fences.check_now(shard.core.id, table)

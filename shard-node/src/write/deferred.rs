@@ -48,7 +48,7 @@ pub(super) enum Side {
 
 /// The constraints of a transaction that wait for a check: foreign keys, and indexes of UNIQUE.
 #[derive(Debug, Default)]
-pub(crate) struct PutOff(BTreeMap<(Oid, Side), Waiting>);
+pub(crate) struct DeferredChecks(BTreeMap<(Oid, Side), Waiting>);
 
 #[derive(Debug)]
 struct Waiting {
@@ -71,7 +71,7 @@ impl Waiting {
     }
 }
 
-impl PutOff {
+impl DeferredChecks {
     pub(super) fn add(&mut self, constraint: Oid, side: Side, table: Oid, mark: u32) {
         let waiting = self.0.entry((constraint, side));
         waiting.or_insert(Waiting { table, turns: Vec::new() }).turn(mark, true);

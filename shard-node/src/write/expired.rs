@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     expiry::due::{self, DueRow, earlier},
-    moves::hold::Wanted,
+    moves::hold::WrittenRows,
     shard::Shard,
     txn::locks::LockMode,
 };
@@ -143,7 +143,9 @@ impl Statement<'_> {
             Ok(core.locks.acquire_free(txn, mark, LockMode::Update, keys)?.is_empty())
         };
         let keys = std::slice::from_ref(key);
-        if !is_free(keys)? || !core.moves.holds.enter(self.txn.id, table.oid, Wanted::Keys(keys)) {
+        if !is_free(keys)?
+            || !core.moves.holds.enter(self.txn.id, table.oid, WrittenRows::Keys(keys))
+        {
             return Ok(Attempt::Taken);
         }
         // The previous lock holder may have extended the row's expiry time.

@@ -38,7 +38,7 @@ struct NewRow {
 }
 
 /// From this many rows in a request on, it pays to check the span of their keys first.
-const FREE_GROUND_ROWS: usize = 16;
+const FREE_RANGE_ROWS: usize = 16;
 
 /// Which kinds of keys are known to be absent from the span of a request's primary keys.
 #[derive(Clone, Copy, Default)]
@@ -87,7 +87,7 @@ impl Statement<'_> {
         };
         self.lock_keys(table.oid, keys, mode).await?;
         if table.ttl.is_some() {
-            let free = self.free_ground(table, &self.view(), &new_rows)?;
+            let free = self.free_key_range(table, &self.view(), &new_rows)?;
             // No other row has the hidden key of a row without a primary key.
             let is_free = table.primary_key.is_empty() || free.of_committed && free.of_own;
             let wanted =
@@ -97,7 +97,7 @@ impl Statement<'_> {
         let view = self.view();
         let free = match on_conflict {
             OnConflict::Fail | OnConflict::DoNothing { .. } => {
-                self.free_ground(table, &view, &new_rows)?
+                self.free_key_range(table, &view, &new_rows)?
             }
             // A row that is updated instead may get the very key of a later one.
             OnConflict::DoUpdate { .. } | OnConflict::Lock { .. } => AbsentKeys::default(),
@@ -266,13 +266,13 @@ impl Statement<'_> {
 
     /// Checks the span of a request's keys once. A load usually writes to an empty range, and then
     /// one seek per request replaces a lookup per row.
-    fn free_ground(
+    fn free_key_range(
         &self,
         table: &TableDescriptor,
         view: &ReadView,
         rows: &[NewRow],
     ) -> Result<AbsentKeys, ShardError> {
-        if rows.len() < FREE_GROUND_ROWS || table.primary_key.is_empty() {
+        if rows.len() < FREE_RANGE_ROWS || table.primary_key.is_empty() {
             return Ok(AbsentKeys::default());
         }
         // The row keys of a hash table span all slots, but its primary keys often ascend.

@@ -46,7 +46,7 @@ use self::statement::{Statement, Undo, internal};
 pub(crate) use self::{
     build::{build_index, rewrite_table},
     constraints::{IndexEntry, entries},
-    deferred::{PutOff, check_deferred},
+    deferred::{DeferredChecks, check_deferred},
     expired::sweep,
     isolation::lock_changed_row,
     statement::{Deferred, eval_context},

@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use super::constraints::IndexEntry;
 use crate::{
     fences::Used,
-    moves::hold::Wanted,
+    moves::hold::WrittenRows,
     shard::Shard,
     storage::{KEY_BYTES_MAX, Keyspace, StorageError, stored_size},
     txn::{
@@ -288,7 +288,7 @@ impl<'a> Statement<'a> {
     /// Waits while a move keeps writers from these rows.
     pub(super) async fn wait_outside(&self, table: Oid, keys: &[Bytes]) -> Result<(), ShardError> {
         let holds = &self.shard.core.moves.holds;
-        if holds.wait(self.txn.id, table, Wanted::Keys(keys)).await {
+        if holds.wait(self.txn.id, table, WrittenRows::Keys(keys)).await {
             self.check_again(table)?;
         }
         Ok(())
@@ -297,7 +297,7 @@ impl<'a> Statement<'a> {
     /// Continues with locked rows, unless a move has meanwhile begun to block their writers.
     pub(super) async fn enter(&self, table: Oid, keys: &[Bytes]) -> Result<(), ShardError> {
         let holds = &self.shard.core.moves.holds;
-        while !holds.enter(self.txn.id, table, Wanted::Keys(keys)) {
+        while !holds.enter(self.txn.id, table, WrittenRows::Keys(keys)) {
             self.wait_outside(table, keys).await?;
         }
         // A hold that is not there any more may have ended with a fence.

@@ -74,9 +74,15 @@ impl Lease {
     }
 
     /// Records a successful renewal that was sent at `sent`.
-    pub fn kept(&mut self, sent: Instant, number: u64, lasts: Option<Duration>, told: &[LockId]) {
+    pub fn kept(
+        &mut self,
+        sent: Instant,
+        number: u64,
+        lasts: Option<Duration>,
+        reported: &[LockId],
+    ) {
         self.number = number;
-        for id in told {
+        for id in reported {
             self.released.remove(id);
         }
         self.until = match lasts {
@@ -126,7 +132,7 @@ impl Lease {
     }
 
     /// Returns true if the meta process has acknowledged the release of these locks.
-    pub fn has_told(&self, ids: &[LockId]) -> bool {
+    pub fn has_reported(&self, ids: &[LockId]) -> bool {
         !ids.iter().any(|id| self.released.contains(id))
     }
 

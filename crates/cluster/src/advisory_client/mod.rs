@@ -259,12 +259,16 @@ impl AdvisoryLocks {
             return;
         }
         self.state.lock().lease.release(&ids);
-        let told = async {
+        let reported = async {
             let _one = self.renewing.lock().await;
             // A concurrent renewal may have sent the release already.
-            if self.state.lock().lease.has_told(&ids) { Ok(()) } else { self.renew_alone().await }
+            if self.state.lock().lease.has_reported(&ids) {
+                Ok(())
+            } else {
+                self.renew_alone().await
+            }
         };
-        match tokio::time::timeout(RELEASE_WAIT, told).await {
+        match tokio::time::timeout(RELEASE_WAIT, reported).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "could not release advisory locks; retrying"),
             Err(_) => tracing::debug!("could not release advisory locks; retrying"),
@@ -297,10 +301,10 @@ impl AdvisoryLocks {
             self.end_if_over();
             let sent = Instant::now();
             let renewal = self.state.lock().lease.renewal();
-            let (lease, told) = (renewal.lease, renewal.released.clone());
+            let (lease, reported) = (renewal.lease, renewal.released.clone());
             match self.cluster.meta().renew_lease(renewal).await? {
                 LeaseAnswer::Kept { lease, lasts } => {
-                    self.state.lock().lease.kept(sent, lease, lasts, &told);
+                    self.state.lock().lease.kept(sent, lease, lasts, &reported);
                     self.keep();
                     return Ok(());
                 }

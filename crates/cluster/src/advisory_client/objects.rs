@@ -58,7 +58,7 @@ impl SessionLocks {
 
 /// Delay before a transaction announces its table reads to other gateways. Most transactions end
 /// sooner and cost the meta process nothing.
-const READ_TOLD_AFTER: Duration = Duration::from_millis(20);
+const READ_REPORT_DELAY: Duration = Duration::from_millis(20);
 
 /// Delay before a schema change, so that transactions already reading the table have announced it.
 pub(crate) const READERS_KNOWN_AFTER: Duration = Duration::from_millis(30);
@@ -70,7 +70,7 @@ impl SessionLocks {
     pub fn share_tables_soon(self: &Arc<Self>, tables: BTreeSet<Oid>) {
         let (reading, session) = (self.running(), Arc::downgrade(self));
         self.gateway.runtime.spawn(async move {
-            tokio::time::sleep(READ_TOLD_AFTER).await;
+            tokio::time::sleep(READ_REPORT_DELAY).await;
             for table in tables {
                 let Some(session) = session.upgrade() else { return };
                 let lock = AdvisoryLock { is_shared: true, ..objects::table(table) };

@@ -15,10 +15,10 @@ use futures::future::join_all;
 use crate::{catalog::CatalogStore, clock::ANSWER_WAIT};
 
 /// Interval at which the list is resent.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const SEND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Versions published within this time are sent together.
-const TELL_PAUSE: Duration = Duration::from_millis(200);
+const SEND_PAUSE: Duration = Duration::from_millis(200);
 
 /// The TTL status of a table on one shard.
 pub struct Expiring {
@@ -66,8 +66,9 @@ pub fn tell(store: &Arc<CatalogStore>) {
             // A shard that does not answer receives the list in the next round.
             ask(&store.current(), &store).await;
             drop(store);
-            tokio::time::sleep(TELL_PAUSE).await;
-            if let Ok(Err(_closed)) = tokio::time::timeout(TELL_EVERY, versions.changed()).await {
+            tokio::time::sleep(SEND_PAUSE).await;
+            if let Ok(Err(_closed)) = tokio::time::timeout(SEND_INTERVAL, versions.changed()).await
+            {
                 return;
             }
         }

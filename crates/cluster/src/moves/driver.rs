@@ -292,7 +292,7 @@ impl Driver {
             }
             Command::Reload => self.reload(record).await?,
             Command::Wait => {
-                self.tell_of_trouble(record).await;
+                self.save_error(record).await;
                 tokio::time::sleep(self.timing.pause).await;
                 Event::Waited
             }
@@ -377,10 +377,10 @@ impl Driver {
     }
 
     /// Saves the last error, so that other sessions can see it.
-    async fn tell_of_trouble(&mut self, record: &Record) {
+    async fn save_error(&mut self, record: &Record) {
         if record.trouble != self.stored.trouble && record.fenced == self.stored.fenced {
-            let told = Record { trouble: record.trouble.clone(), ..self.stored.clone() };
-            if self.save(&told).await.is_err() {
+            let updated = Record { trouble: record.trouble.clone(), ..self.stored.clone() };
+            if self.save(&updated).await.is_err() {
                 tracing::debug!(id = %record.id, "could not save the error of the shard move");
             }
         }
@@ -601,7 +601,7 @@ impl Driver {
             self.known.copying = None;
         } else {
             self.touch_log(record, log).await?;
-            self.tell_progress(record).await?;
+            self.save_progress(record).await?;
         }
         Ok(Event::Copied { is_last })
     }
@@ -627,7 +627,7 @@ impl Driver {
         Ok(())
     }
 
-    async fn tell_progress(&mut self, record: &Record) -> Result<()> {
+    async fn save_progress(&mut self, record: &Record) -> Result<()> {
         if self.saved.elapsed() >= self.timing.progress {
             self.save(record).await?;
         }
@@ -681,7 +681,7 @@ impl Driver {
             let message = format!("shard {copy} has not copied the reference tables yet");
             record.trouble = Some(message);
         }
-        self.tell_progress(record).await?;
+        self.save_progress(record).await?;
         // In the middle of a transaction, more entries always follow.
         let has_more = next.part.is_some() || behind.is_some();
         let behind_bytes = if has_more { u64::MAX } else { behind_bytes };

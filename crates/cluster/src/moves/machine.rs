@@ -24,7 +24,7 @@
 
 use cortex_shard_api::{LogIndex, Oid, StorageId};
 
-use super::record::{Phase, Record, Wish};
+use super::record::{MoveRequest, Phase, Record};
 
 /// Largest log backlog at which the cutover may begin. It is applied within milliseconds.
 const CUTOVER_BEHIND_BYTES: u64 = 256 << 10;
@@ -141,7 +141,7 @@ pub enum Event {
     Reloaded(Option<Box<Record>>),
     Waited,
     /// A user requested an abort or a retry.
-    Wished(Wish),
+    Wished(MoveRequest),
     /// The command failed.
     Failed(Failure),
 }
@@ -230,7 +230,7 @@ impl Machine {
     pub fn next(&mut self, event: Event) -> Command {
         match event {
             Event::Failed(failure) => self.failed(failure),
-            Event::Wished(wish) => self.wished(wish),
+            Event::Wished(wish) => self.handle_request(wish),
             Event::Reloaded(None) => {
                 self.step = Step::Idle;
                 Command::End
@@ -358,7 +358,7 @@ impl Machine {
                 }
                 Command::Follow
             }
-            (Phase::Copying | Phase::Following, Event::Outdated) => self.begin_anew(),
+            (Phase::Copying | Phase::Following, Event::Outdated) => self.restart(),
             (Phase::Clearing | Phase::Aborting, Event::Cleaned) => self.cleared(),
             (Phase::Cleaning, Event::Cleaned) => {
                 self.record.phase = Phase::Done;
@@ -369,7 +369,7 @@ impl Machine {
         }
     }
 
-    fn begin_anew(&mut self) -> Command {
+    fn restart(&mut self) -> Command {
         self.record.phase = Phase::Clearing;
         self.go(Step::Saving, Command::Save)
     }
@@ -417,7 +417,7 @@ impl Machine {
                         self.record.phase = Phase::Cutover;
                         self.announce(layout)
                     }
-                    Owner::Source => self.begin_anew(),
+                    Owner::Source => self.restart(),
                     Owner::Gone => self.end_as_gone(),
                     Owner::Target | Owner::Other => {
                         let message = "the source no longer owns all rows of the move".to_owned();
@@ -492,15 +492,15 @@ impl Machine {
         }
     }
 
-    fn wished(&mut self, wish: Wish) -> Command {
+    fn handle_request(&mut self, wish: MoveRequest) -> Command {
         match wish {
-            Wish::Retry => {
+            MoveRequest::Retry => {
                 if self.record.failed.take().is_some() {
                     self.record.trouble = None;
                     return self.go(Step::Saving, Command::Save);
                 }
             }
-            Wish::Abort => match self.record.phase {
+            MoveRequest::Abort => match self.record.phase {
                 Phase::Planned | Phase::Clearing | Phase::Copying | Phase::Following => {
                     self.record.failed = None;
                     self.record.phase = Phase::Aborting;

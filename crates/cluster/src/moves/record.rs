@@ -22,7 +22,7 @@ const FORMAT: u16 = 1;
 
 const HEAD: u8 = 0;
 const RECORD: u8 = 1;
-const WISH: u8 = 2;
+const REQUEST: u8 = 2;
 
 /// Limit on retries when another gateway allocates the same move ID.
 const TRIES_MAX: usize = 100;
@@ -196,10 +196,13 @@ impl Record {
 
 /// A user's request for a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum MoveRequest {
     Abort,
     Retry,
 }
+
+#[doc(hidden)]
+pub use MoveRequest as Wish;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Head {
@@ -310,8 +313,8 @@ impl Records {
     }
 
     /// Stores a user request for the coordinator.
-    pub async fn wish(&self, id: MoveId, wish: Wish) -> Result<(), ShardError> {
-        let key = key(WISH, id);
+    pub async fn wish(&self, id: MoveId, wish: MoveRequest) -> Result<(), ShardError> {
+        let key = key(REQUEST, id);
         for _ in 0..TRIES_MAX {
             let old = self.0.meta_scan(&key).await?;
             let old = old.first().map(|(_, value)| value.to_vec());
@@ -326,8 +329,8 @@ impl Records {
     }
 
     /// Removes and returns the user request for a move, if there is one.
-    pub async fn take_wish(&self, id: MoveId) -> Result<Option<Wish>, ShardError> {
-        let key = key(WISH, id);
+    pub async fn take_wish(&self, id: MoveId) -> Result<Option<MoveRequest>, ShardError> {
+        let key = key(REQUEST, id);
         let found = self.0.meta_scan(&key).await?;
         let Some((_, value)) = found.first() else { return Ok(None) };
         let write = MetaWrite { key: key.clone(), value: None };
@@ -341,7 +344,7 @@ impl Records {
 
     /// Returns the moves that have a pending user request.
     pub async fn wishes(&self) -> Result<Vec<MoveId>, ShardError> {
-        let entries = self.0.meta_scan(&[PREFIX, WISH]).await?;
+        let entries = self.0.meta_scan(&[PREFIX, REQUEST]).await?;
         let id = |key: &Bytes| key.last_chunk::<4>().map(|id| MoveId(u32::from_be_bytes(*id)));
         Ok(entries.iter().filter_map(|(key, _)| id(key)).collect())
     }

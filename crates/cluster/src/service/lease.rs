@@ -12,7 +12,7 @@ use super::{MetaService, MetaSession};
 impl MetaService {
     /// Fails unless the meta shard has its lease, in the term in which this service was opened.
     pub(crate) async fn check_lease(&self) -> Result<(), ClusterError> {
-        let term = self.state.lock().seat.as_ref().map(|seat| seat.term);
+        let term = self.state.lock().own_replica.as_ref().map(|own_replica| own_replica.term);
         // An embedded service has no replicas.
         let Some(term) = term else { return Ok(()) };
         if self.meta.confirm_lead(Duration::ZERO).await.is_ok()

@@ -7,10 +7,10 @@ use cortex_shard_api::{
     ids::NodeId,
 };
 
-use super::{MetaService, MetaSession, state::Known};
+use super::{MetaService, MetaSession, state::MemberEntry};
 use crate::{
-    held::{admit, refused},
     records::Change,
+    replica_set::{admit, refused},
 };
 
 impl MetaService {
@@ -70,7 +70,7 @@ impl MetaSession {
         let mut records = self.service.records.lock().await;
         let known = {
             let state = self.service.state.lock();
-            state.members.get(&(Role::Meta, node.0)).map(Known::is_live)
+            state.members.get(&(Role::Meta, node.0)).map(MemberEntry::is_live)
         };
         match known {
             None => return Err(refused(format!("node {node} is not a meta follower"))),
@@ -100,7 +100,8 @@ impl MetaSession {
         change: impl FnOnce(&mut BTreeSet<NodeId>, NodeId) -> Result<(), ClusterError>,
     ) -> Result<(), ClusterError> {
         let mut records = self.service.records.lock().await;
-        let leader = self.service.state.lock().seat.as_ref().map(|seat| seat.node);
+        let leader =
+            self.service.state.lock().own_replica.as_ref().map(|own_replica| own_replica.node);
         let leader = leader.ok_or_else(|| refused("the meta shard has no replicas".to_owned()))?;
         let mut head = records.head.clone();
         change(&mut head.meta_voters, leader)?;
@@ -113,8 +114,8 @@ impl MetaSession {
         {
             let mut state = self.service.state.lock();
             state.revision += 1;
-            if let Some(seat) = &mut state.seat {
-                seat.votes = voters.contains(&leader);
+            if let Some(own_replica) = &mut state.own_replica {
+                own_replica.votes = voters.contains(&leader);
             }
             state.meta_voters = voters;
         }

@@ -30,7 +30,7 @@ mod lease;
 
 mod metas;
 
-mod numbers;
+mod ids;
 
 mod positions;
 
@@ -38,14 +38,14 @@ mod signals;
 
 mod state;
 
-use state::{GONE_SHOWN, Holder, Known, State};
+use state::{GONE_SHOWN, Holder, MemberEntry, State};
 
 use super::{
     advisory::{Advisory, Caller, LEASE},
     clock::now_micros,
-    held::{Held, admit, refused},
     metas::{check_release, epoch_of},
     records::{Change, Head, NodeRecord, Records, ShardRecord},
+    replica_set::{ReplicaSet, admit, refused},
 };
 
 /// Time for members to rejoin a new meta leader; they have noticed the loss of the old host by
@@ -134,7 +134,7 @@ impl MetaService {
             admit(&mut head.meta_voters, node);
             records.change(&*meta, head, Some(Change::Node(node, record))).await?;
         }
-        let seat = Replica {
+        let own_replica = Replica {
             shard: ShardId::META,
             node,
             address: here.address,
@@ -145,21 +145,21 @@ impl MetaService {
             position,
             lossless_since: epoch_of(here.term).max(Term(1)),
         };
-        MetaService::with(meta, records, Some(seat), was_unlocked)
+        MetaService::with(meta, records, Some(own_replica), was_unlocked)
     }
 
     fn with(
         meta: Arc<dyn ShardClient>,
         records: Records,
-        seat: Option<Replica>,
+        own_replica: Option<Replica>,
         was_unlocked: bool,
     ) -> Result<Arc<MetaService>, ClusterError> {
-        let here = seat.as_ref().map(|seat| seat.node);
+        let here = own_replica.as_ref().map(|own_replica| own_replica.node);
         let meta_voters = records.head.meta_voters.clone();
         // A single process need not agree on a version.
-        let version = if seat.is_some() { records.head.version } else { VERSION };
-        let mut state = State { seat, meta_voters, version, ..State::default() };
-        let away = |node: Identity, address: &str, is_draining: bool| Known {
+        let version = if own_replica.is_some() { records.head.version } else { VERSION };
+        let mut state = State { own_replica, meta_voters, version, ..State::default() };
+        let away = |node: Identity, address: &str, is_draining: bool| MemberEntry {
             node: Some(node),
             run: 0,
             address: address.to_owned(),
@@ -174,7 +174,7 @@ impl MetaService {
         for (id, record) in records.shards.iter().filter(|(_, record)| !record.is_removed) {
             let known = away(record.node, &record.address, record.is_draining);
             state.members.insert((Role::Shard, id.0), known);
-            state.replicas.insert(*id, Held::of(*id, record));
+            state.replicas.insert(*id, ReplicaSet::of(*id, record));
         }
         for (id, record) in records.nodes.iter().filter(|(id, _)| Some(**id) != here) {
             let known = away(record.node, &record.address, false);
@@ -225,7 +225,7 @@ impl MetaService {
 
     /// Returns true if a joining process has seen a later leader. This leader then steps down.
     pub(super) async fn is_deposed(&self, join: &Join) -> bool {
-        let term = self.state.lock().seat.as_ref().map(|seat| seat.term);
+        let term = self.state.lock().own_replica.as_ref().map(|own_replica| own_replica.term);
         if term.is_none_or(|term| join.meta_term <= term) {
             return false;
         }
@@ -261,7 +261,7 @@ impl MetaService {
             let session = state.number();
             let registered = state.members.get(&(Role::Shard, id.0));
             let is_draining = registered.is_some_and(|known| known.is_draining);
-            let known = Known {
+            let known = MemberEntry {
                 node: None,
                 run: 0,
                 address: String::new(),
@@ -274,7 +274,7 @@ impl MetaService {
                 speaks: Some(Versions::OURS),
             };
             state.members.insert((Role::Shard, id.0), known);
-            state.replicas.insert(id, Held::alone(NodeId(id.0)));
+            state.replicas.insert(id, ReplicaSet::alone(NodeId(id.0)));
         }
         state.revision += 1;
     }
@@ -380,7 +380,7 @@ impl MetaSession {
                 state.replicas.remove(&shard);
             } else if let Some(known) = state.members.get_mut(&key) {
                 known.is_draining = record.is_draining;
-                state.replicas.insert(shard, Held::of(shard, &record));
+                state.replicas.insert(shard, ReplicaSet::of(shard, &record));
             }
         }
         self.service.changed();
@@ -482,7 +482,7 @@ impl MetaClient for MetaSession {
             }
             state.revision += 1;
             let draining = state.members.get(&(join.role, member)).map(|it| it.is_draining);
-            let known = Known {
+            let known = MemberEntry {
                 node: Some(join.node),
                 run: join.run,
                 address: join.address.clone(),
@@ -637,7 +637,7 @@ impl MetaClient for MetaSession {
             return self.change_meta_replicas(change).await;
         }
         self.change_shard(shard, |record, records| {
-            let mut held = Held::of(shard, record);
+            let mut held = ReplicaSet::of(shard, record);
             held.change(shard, change, records)?;
             held.store(record);
             Ok(())
@@ -661,7 +661,7 @@ impl MetaClient for MetaSession {
             let holds = |(id, other): &(&ShardId, &ShardRecord)| {
                 **id != shard
                     && !other.is_removed
-                    && Held::of(**id, other).nodes().any(|it| it == node)
+                    && ReplicaSet::of(**id, other).nodes().any(|it| it == node)
             };
             if let Some((other, _)) = records.shards.iter().find(holds) {
                 return Err(refused(format!(

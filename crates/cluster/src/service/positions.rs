@@ -14,9 +14,9 @@ use cortex_shard_api::{
 
 use super::MetaService;
 use crate::{
-    held::Held,
     metas::epoch_of,
     records::{Change, NodeRecord, Records},
+    replica_set::ReplicaSet,
 };
 
 /// Memory of the service about positions.
@@ -66,7 +66,11 @@ impl MetaService {
             self.store_positions(node, &report.positions).await?;
         }
         let state = self.state.lock();
-        Ok(state.seat.as_ref().and_then(|seat| state.meta_positions.get(&seat.node)).copied())
+        Ok(state
+            .own_replica
+            .as_ref()
+            .and_then(|own_replica| state.meta_positions.get(&own_replica.node))
+            .copied())
     }
 
     async fn store_positions(
@@ -79,7 +83,7 @@ impl MetaService {
         let mut records = self.records.lock().await;
         let is_news = |records: &Records, (shard, node): (ShardId, NodeId), at: &LogPosition| {
             let record = records.shards.get(&shard).filter(|record| !record.is_removed);
-            record.is_some_and(|record| Held::of(shard, record).accepts(node, at))
+            record.is_some_and(|record| ReplicaSet::of(shard, record).accepts(node, at))
         };
         if !own().any(|(replica, position)| is_news(&records, replica, &position)) {
             self.positions.lock().pending.retain(|(_, it), _| *it != node);
@@ -108,7 +112,7 @@ impl MetaService {
     /// Entries that only store positions are no change, or an idle cluster would write forever.
     pub async fn record_meta_positions(&self) -> Result<(), ClusterError> {
         let mut records = self.records.lock().await;
-        let here = self.state.lock().seat.as_ref().map(|seat| seat.node);
+        let here = self.state.lock().own_replica.as_ref().map(|own_replica| own_replica.node);
         let Some(here) = here.filter(|_| records.head.version >= POSITIONS_SINCE) else {
             return Ok(());
         };

@@ -15,7 +15,7 @@ use cortex_shard_api::{
     version::{VERSION, Versions},
 };
 
-use crate::{clock::now_micros, held::Held, metas::epoch_of};
+use crate::{clock::now_micros, metas::epoch_of, replica_set::ReplicaSet};
 
 /// How long a disconnected gateway is still shown.
 pub(super) const GONE_SHOWN: Duration = Duration::from_secs(600);
@@ -23,10 +23,10 @@ pub(super) const GONE_SHOWN: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) revision: u64,
-    pub(super) members: BTreeMap<(Role, u32), Known>,
-    pub(super) replicas: BTreeMap<ShardId, Held>,
+    pub(super) members: BTreeMap<(Role, u32), MemberEntry>,
+    pub(super) replicas: BTreeMap<ShardId, ReplicaSet>,
     /// The meta shard's replica in this process.
-    pub(super) seat: Option<Replica>,
+    pub(super) own_replica: Option<Replica>,
     pub(super) meta_voters: BTreeSet<NodeId>,
     /// `Replica::position` of the meta processes.
     pub(super) meta_positions: BTreeMap<NodeId, LogPosition>,
@@ -41,7 +41,7 @@ pub(super) struct State {
 
 /// The service's state of a member.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct MemberEntry {
     pub(super) node: Option<Identity>,
     pub(super) run: u64,
     pub(super) address: String,
@@ -58,7 +58,7 @@ pub(super) struct Known {
     pub(super) speaks: Option<Versions>,
 }
 
-impl Known {
+impl MemberEntry {
     pub(super) fn is_live(&self) -> bool {
         self.session.is_some()
     }
@@ -98,7 +98,7 @@ impl State {
     }
 
     /// Returns the process with this node ID.
-    pub(super) fn process(&self, node: NodeId) -> Option<&Known> {
+    pub(super) fn process(&self, node: NodeId) -> Option<&MemberEntry> {
         let of = |role| self.members.get(&(role, node.0));
         of(Role::Shard).or_else(|| of(Role::Node))
     }
@@ -106,25 +106,25 @@ impl State {
     /// Returns the state of a replica: that of its process, unless it is stopped.
     fn replica_state(&self, shard: ShardId, node: NodeId) -> MemberState {
         let is_stopped = self.stopped.get(&node).is_some_and(|shards| shards.contains(&shard));
-        self.process(node).filter(|_| !is_stopped).map_or(MemberState::Down, Known::shown)
+        self.process(node).filter(|_| !is_stopped).map_or(MemberState::Down, MemberEntry::shown)
     }
 
     /// True for a shard process that is down and holds no replica. It is not shown and does not
     /// hold back the cluster's version. It keeps its ID and may return.
-    fn is_retired(&self, role: Role, id: u32, known: &Known) -> bool {
-        let holds = |held: &Held| held.nodes().any(|node| node.0 == id);
+    fn is_retired(&self, role: Role, id: u32, known: &MemberEntry) -> bool {
+        let holds = |held: &ReplicaSet| held.nodes().any(|node| node.0 == id);
         matches!(role, Role::Shard | Role::Node)
             && !known.is_live()
             && !self.replicas.values().any(holds)
     }
 
     /// Returns the members without retired processes.
-    fn current_members(&self) -> impl Iterator<Item = (&(Role, u32), &Known)> {
+    fn current_members(&self) -> impl Iterator<Item = (&(Role, u32), &MemberEntry)> {
         self.members.iter().filter(|((role, id), known)| !self.is_retired(*role, *id, known))
     }
 
     /// Returns a member for display. A shard is shown at its leader's address.
-    pub(super) fn show(&self, role: Role, id: u32, known: &Known) -> Member {
+    pub(super) fn show(&self, role: Role, id: u32, known: &MemberEntry) -> Member {
         let leader = self.replicas.get(&ShardId(id)).filter(|_| role == Role::Shard);
         let at = leader.and_then(|held| self.process(held.leader)).unwrap_or(known);
         Member {
@@ -139,7 +139,7 @@ impl State {
     }
 
     pub(super) fn show_replicas(&self) -> Vec<Replica> {
-        let of_shard = |(shard, held): (&ShardId, &Held)| {
+        let of_shard = |(shard, held): (&ShardId, &ReplicaSet)| {
             let (shard, term, leader) = (*shard, held.term, held.leader);
             let show = move |node: NodeId| {
                 let process = self.process(node);
@@ -163,8 +163,8 @@ impl State {
     /// Returns the meta shard's replicas, the leader first.
     fn show_meta_replicas(&self) -> impl Iterator<Item = Replica> {
         let followers = self.members.iter().filter(|((role, _), _)| *role == Role::Meta);
-        let term = self.seat.as_ref().map_or(Term(0), |seat| seat.term);
-        let show = move |((_, id), known): (&(Role, u32), &Known)| Replica {
+        let term = self.own_replica.as_ref().map_or(Term(0), |own_replica| own_replica.term);
+        let show = move |((_, id), known): (&(Role, u32), &MemberEntry)| Replica {
             shard: ShardId::META,
             node: NodeId(*id),
             address: known.address.clone(),
@@ -175,13 +175,13 @@ impl State {
             position: self.meta_positions.get(&NodeId(*id)).copied(),
             lossless_since: epoch_of(term).max(Term(1)),
         };
-        self.seat.clone().into_iter().chain(followers.map(show))
+        self.own_replica.clone().into_iter().chain(followers.map(show))
     }
 
     pub(super) fn show_processes(&self) -> Vec<Process> {
         let holds_shards = |role: Role| matches!(role, Role::Shard | Role::Node);
         let processes = self.current_members().filter(|((role, _), _)| holds_shards(*role));
-        let show = |((_, id), known): (&(Role, u32), &Known)| Process {
+        let show = |((_, id), known): (&(Role, u32), &MemberEntry)| Process {
             node: NodeId(*id),
             address: known.address.clone(),
             state: known.shown(),
@@ -191,21 +191,21 @@ impl State {
 
     /// Returns the newest protocol version that every process supports; `None` if unknown.
     pub(super) fn spoken_by_all(&self) -> Option<u32> {
-        let counts = |role: Role, known: &Known| role != Role::Gateway || !known.has_left();
+        let counts = |role: Role, known: &MemberEntry| role != Role::Gateway || !known.has_left();
         let counted = self.current_members().filter(|((role, _), known)| counts(*role, known));
         let mut newest = counted.map(|(_, known)| known.speaks.map(|it| it.newest));
         newest.try_fold(VERSION, |lowest, newest| Some(lowest.min(newest?)))
     }
 
     pub(super) fn show_speakers(&self) -> Vec<Speaker> {
-        let here = self.seat.as_ref().map(|seat| Speaker {
+        let here = self.own_replica.as_ref().map(|own_replica| Speaker {
             role: Role::Meta,
-            id: seat.node.0,
-            address: seat.address.clone(),
-            state: seat.state,
+            id: own_replica.node.0,
+            address: own_replica.address.clone(),
+            state: own_replica.state,
             speaks: Some(Versions::OURS),
         });
-        let show = |((role, id), known): (&(Role, u32), &Known)| Speaker {
+        let show = |((role, id), known): (&(Role, u32), &MemberEntry)| Speaker {
             role: *role,
             id: *id,
             address: known.address.clone(),
@@ -215,7 +215,7 @@ impl State {
         here.into_iter().chain(self.current_members().map(show)).collect()
     }
 
-    pub(super) fn of_session(&self, session: u64) -> Option<(&(Role, u32), &Known)> {
+    pub(super) fn of_session(&self, session: u64) -> Option<(&(Role, u32), &MemberEntry)> {
         self.members.iter().find(|(_, known)| known.session == Some(session))
     }
 

@@ -80,7 +80,7 @@ pub struct Condition {
     columns: Vec<Arc<dyn PhysicalExpr>>,
     /// True if the condition failed on earlier rows or is volatile, so it is evaluated term by
     /// term.
-    is_asked_closely: AtomicBool,
+    is_term_by_term: AtomicBool,
 }
 
 impl Condition {
@@ -92,8 +92,8 @@ impl Condition {
             }
             Ok(TreeNodeRecursion::Continue)
         })?;
-        let is_asked_closely = AtomicBool::new(is_volatile(&whole));
-        Ok(Condition { whole, usage, columns, is_asked_closely })
+        let is_term_by_term = AtomicBool::new(is_volatile(&whole));
+        Ok(Condition { whole, usage, columns, is_term_by_term })
     }
 
     pub fn whole(&self) -> &Arc<dyn PhysicalExpr> {
@@ -247,7 +247,7 @@ fn is_of_values(error: &DataFusionError) -> bool {
 }
 
 impl Condition {
-    fn closely(&self, rows: &RecordBatch) -> Result<BooleanArray> {
+    fn term_by_term(&self, rows: &RecordBatch) -> Result<BooleanArray> {
         let closer = Closer { retries: Cell::new(RETRIES_MAX) };
         closer.value(&self.whole, rows, self.usage != Use::Value)
     }
@@ -255,7 +255,7 @@ impl Condition {
     /// True for rows on which it fails, and for some around them.
     fn kept(&self, rows: &RecordBatch) -> Result<ArrayRef> {
         let n_rows = rows.num_rows();
-        match self.closely(rows) {
+        match self.term_by_term(rows) {
             Ok(values) => Ok(Arc::new(values)),
             Err(error) if !is_of_values(&error) => Err(error),
             Err(_) if n_rows <= KEPT_ROWS => Ok(Arc::new(BooleanArray::from(vec![true; n_rows]))),
@@ -373,17 +373,17 @@ fn terms(expr: &Arc<dyn PhysicalExpr>, op: Operator) -> Vec<&Arc<dyn PhysicalExp
 
 impl PhysicalExpr for Condition {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ColumnarValue> {
-        if !self.is_asked_closely.load(Ordering::Relaxed) {
+        if !self.is_term_by_term.load(Ordering::Relaxed) {
             match self.whole.evaluate(rows) {
                 Err(error) if is_of_values(&error) => {
-                    self.is_asked_closely.store(true, Ordering::Relaxed);
+                    self.is_term_by_term.store(true, Ordering::Relaxed);
                 }
                 other => return other,
             }
         }
         Ok(ColumnarValue::Array(match self.usage {
             Use::Copy => self.kept(rows)?,
-            Use::Value | Use::Filter => Arc::new(self.closely(rows)?),
+            Use::Value | Use::Filter => Arc::new(self.term_by_term(rows)?),
         }))
     }
 

@@ -89,8 +89,8 @@ impl BackupConfig {
     pub fn load(flags: BackupFlags) -> Result<BackupConfig> {
         let file = File::default();
         // Only the flag conflicts: its environment variable is a server's listen address.
-        let is_told = std::env::args().any(|it| it.starts_with("--connect"));
-        if flags.meta.is_some() && is_told {
+        let has_connect_flag = std::env::args().any(|it| it.starts_with("--connect"));
+        if flags.meta.is_some() && has_connect_flag {
             bail!("--connect and --meta cannot be used together: omit one of them");
         }
         let from = match maybe_join(flags.meta, &file) {

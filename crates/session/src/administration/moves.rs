@@ -8,7 +8,7 @@ use cortex_cluster::{
     moves::{
         machine::Side,
         plan::runs_of,
-        record::{Phase, Record, Subject, Wish},
+        record::{MoveRequest, Phase, Record, Subject},
         subject,
     },
 };
@@ -229,7 +229,7 @@ pub(super) async fn retry_move(
             format!("move {id} has not failed"),
         ));
     }
-    gateway.moves.records.wish(id, Wish::Retry).await?;
+    gateway.moves.records.wish(id, MoveRequest::Retry).await?;
     gateway.moves.wake();
     Ok(())
 }
@@ -252,7 +252,7 @@ pub(super) async fn abort_move(
         Phase::Aborted => return Ok(()),
         _ => {}
     }
-    gateway.moves.records.wish(id, Wish::Abort).await?;
+    gateway.moves.records.wish(id, MoveRequest::Abort).await?;
     gateway.moves.wake();
     if !wait {
         return Ok(());

@@ -45,12 +45,12 @@ pub(super) async fn promote_replica(
     check_shard(&members, shard)?;
     let promoted = promote_here(&cluster, &members, shard, wanted, is_forced).await?;
     if let Some(given_up) = &promoted.given_up {
-        tell_of_loss(session, shard, promoted.node, given_up);
+        warn_of_lost_commits(session, shard, promoted.node, given_up);
     }
     Ok(vec![vec![Datum::Int4(promoted.node.0 as i32)]])
 }
 
-fn tell_of_loss(session: &mut Session, shard: ShardId, node: NodeId, given_up: &GivenUp) {
+fn warn_of_lost_commits(session: &mut Session, shard: ShardId, node: NodeId, given_up: &GivenUp) {
     let nodes: Vec<String> = given_up.nodes.iter().map(NodeId::to_string).collect();
     let mut detail = format!("Node {node} has the log up to entry {}.", given_up.last);
     if let Some(leader) = given_up.leader {

@@ -56,8 +56,8 @@ pub(crate) fn repeated_query(
     let template = parse::template(text)?;
     let kind = |constant: &Constant| (constant.ty, constant.written(text).starts_with('-'));
     let types: Types = template.constants.iter().map(kind).collect();
-    let ground = session.ground();
-    let (known, came_before) = session.repeated.look_up(&template, &types, text, ground)?;
+    let plan_cache_key = session.plan_cache_key();
+    let (known, came_before) = session.repeated.look_up(&template, &types, text, plan_cache_key)?;
     let plan = match known.clone() {
         CacheEntry::Unfit => return None,
         CacheEntry::Once(_) if !came_before && mode == PlanCache::Auto => return None,
@@ -69,7 +69,7 @@ pub(crate) fn repeated_query(
         }
         known => {
             let known = plan_again(session, text, &template, &known)?;
-            *session.repeated.look_up(&template, &types, text, ground)?.0 = known.clone();
+            *session.repeated.look_up(&template, &types, text, plan_cache_key)?.0 = known.clone();
             let CacheEntry::Plan(plan) = known else { return None };
             let is_large = PreparedPlan::of(&plan.prepared).ok()?.plan.query().is_some();
             session.repeated.n_large_plans += usize::from(is_large);

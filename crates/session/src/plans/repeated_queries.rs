@@ -22,7 +22,7 @@ pub(super) const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 /// A session's plan cache, keyed by the SQL string without its constants.
 #[derive(Debug, Default)]
 pub(crate) struct RepeatedQueries {
-    pub(super) ground: PlanCacheKey,
+    pub(super) plan_cache_key: PlanCacheKey,
     pub(super) texts: HashMap<Box<str>, Vec<(Types, CacheEntry)>>,
     pub(super) n_entries: usize,
     pub(super) n_large_plans: usize,
@@ -83,11 +83,11 @@ impl RepeatedQueries {
         template: &Template,
         types: &Types,
         text: &str,
-        ground: PlanCacheKey,
+        plan_cache_key: PlanCacheKey,
     ) -> Option<(&mut CacheEntry, bool)> {
         let is_full = self.n_entries > TEXTS_MAX || self.n_large_plans > LARGE_PLANS_MAX;
-        if self.ground != ground || is_full {
-            *self = RepeatedQueries { ground, ..RepeatedQueries::default() };
+        if self.plan_cache_key != plan_cache_key || is_full {
+            *self = RepeatedQueries { plan_cache_key, ..RepeatedQueries::default() };
         }
         if !self.texts.contains_key(&*template.text) {
             self.texts.insert(template.text.as_str().into(), Vec::new());

@@ -31,7 +31,7 @@ pub(crate) struct PlanCacheKey {
 #[derive(Debug, Default)]
 pub(crate) struct RecentStatements {
     /// All entries share these versions, so that no old catalog is retained for long.
-    ground: PlanCacheKey,
+    plan_cache_key: PlanCacheKey,
     statements: VecDeque<RecentStatement>,
 }
 
@@ -45,10 +45,10 @@ struct RecentStatement {
 
 impl RecentStatements {
     /// Returns the cached parse result of a SQL string.
-    pub fn parsed(&mut self, text: &str, ground: PlanCacheKey) -> Option<ParsedStatement> {
-        if self.ground != ground {
+    pub fn parsed(&mut self, text: &str, plan_cache_key: PlanCacheKey) -> Option<ParsedStatement> {
+        if self.plan_cache_key != plan_cache_key {
             self.statements.clear();
-            self.ground = ground;
+            self.plan_cache_key = plan_cache_key;
         }
         let known = self.statements.iter().find(|known| *known.text == *text);
         known.map(|known| known.parsed.clone())

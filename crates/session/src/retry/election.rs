@@ -90,7 +90,7 @@ fn lost_quorum(gateway: &Arc<Gateway>, shard: ShardId) -> Option<PgError> {
 /// its earlier state: created tables, settings and advisory locks.
 pub(crate) async fn take_back(session: &mut Session, is_alone: bool) -> bool {
     match &mut session.transaction {
-        Some(transaction) if !is_alone => transaction.begin_anew(&session.gateway.shards).await,
+        Some(transaction) if !is_alone => transaction.restart(&session.gateway.shards).await,
         Some(_) => {
             session.rollback().await;
             true

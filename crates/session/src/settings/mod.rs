@@ -235,8 +235,8 @@ impl Settings {
         self.is_standby = false;
         self.tell("in_hot_standby", "off".to_owned());
         self.tell("cortex.read_from", "leader".to_owned());
-        let told = ["in_hot_standby", "default_transaction_read_only"];
-        self.changed.extend(told.iter().filter_map(|name| Settings::definition(name)));
+        let reported = ["in_hot_standby", "default_transaction_read_only"];
+        self.changed.extend(reported.iter().filter_map(|name| Settings::definition(name)));
         self.refresh();
     }
 

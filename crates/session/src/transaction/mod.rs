@@ -246,7 +246,7 @@ impl Transaction {
 
     /// Rolls back on all shards and continues as a transaction without writes. Returns false if a
     /// shard did not acknowledge: its late rollback could undo later writes.
-    pub async fn begin_anew(&mut self, shards: &Shards) -> bool {
+    pub async fn restart(&mut self, shards: &Shards) -> bool {
         let Ok(clients) = self.clients(shards) else { return false };
         let ended = join_all(clients.iter().map(|client| client.rollback(self.id)));
         let ended = tokio::time::timeout(ROLLBACK_WAIT_MAX, ended).await;
@@ -455,15 +455,15 @@ impl Transaction {
     /// background.
     pub async fn rollback(&self, shards: &Shards) {
         let txn = self.id;
-        let told = self.touched.iter().filter_map(|shard| shards.get(*shard).ok()).map(|client| {
+        let rollbacks = self.touched.iter().filter_map(|shard| shards.get(*shard).ok()).map(|client| {
             tokio::spawn(async move {
                 if let Err(error) = client.rollback(txn).await {
                     tracing::debug!(shard_id = client.id().0, %error, "rollback was not acknowledged");
                 }
             })
         });
-        let told: Vec<_> = told.collect();
-        let _ = tokio::time::timeout(ROLLBACK_WAIT_MAX, join_all(told)).await;
+        let rollbacks: Vec<_> = rollbacks.collect();
+        let _ = tokio::time::timeout(ROLLBACK_WAIT_MAX, join_all(rollbacks)).await;
     }
 }
 

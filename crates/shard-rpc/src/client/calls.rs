@@ -1,5 +1,5 @@
 //! Implements `ShardClient` for `RemoteShard`. Plain requests are sent as their arguments; the
-//! others are in `by_hand`.
+//! others are in `stateful`.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -39,8 +39,9 @@ use cortex_shard_api::{
 };
 
 use super::{
-    RemoteShard, State, by_hand,
+    RemoteShard, State,
     connection::{Tables, remote_snapshot},
+    stateful,
 };
 use crate::protocol::{
     call::Call,
@@ -93,7 +94,7 @@ macro_rules! remote_shard {
             $(async fn $name(&self, $($arg: $ty),*) -> Result<$answer, ShardError> {
                 let _span = sent_trace!($name $($arg)*)
                     .and_then(|sent| request_span("gateway", stringify!($name), self.id(), sent));
-                by_hand::$name(&self.shared, $($arg),*).await
+                stateful::$name(&self.shared, $($arg),*).await
             })*
 
             $(async fn $plain(&self, $($plain_arg: $plain_ty),*) -> Result<$plain_answer, ShardError> {

@@ -26,13 +26,13 @@ use tokio::{
 
 use crate::{KEEP_ALIVE_TIMEOUT, protocol::call::TxnUse, tls::TlsConfig};
 
-mod by_hand;
 mod calls;
 mod connection;
 mod execute;
 mod flight_channels;
 mod link;
 mod refused;
+mod stateful;
 
 use connection::Connection;
 pub(crate) use connection::reason_of;

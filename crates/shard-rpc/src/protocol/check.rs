@@ -12,14 +12,14 @@ use cortex_shard_api::{
 const KEY_BYTES_MIN: usize = 4;
 
 /// The description of a request's defect.
-pub(crate) type Wrong = &'static str;
+pub(crate) type Defect = &'static str;
 
-fn all_below(positions: &[usize], n: usize, wrong: Wrong) -> Result<(), Wrong> {
+fn all_below(positions: &[usize], n: usize, wrong: Defect) -> Result<(), Defect> {
     if positions.iter().all(|position| *position < n) { Ok(()) } else { Err(wrong) }
 }
 
 /// A table descriptor whose parts fit each other.
-pub(crate) fn table(table: &TableDescriptor) -> Result<(), Wrong> {
+pub(crate) fn table(table: &TableDescriptor) -> Result<(), Defect> {
     let n = table.columns.len();
     all_below(&table.primary_key, n, "a primary key column that the table does not have")?;
     for index in &table.indexes {
@@ -61,16 +61,16 @@ pub(crate) fn table(table: &TableDescriptor) -> Result<(), Wrong> {
 }
 
 /// Row keys that have at least a storage id.
-pub(crate) fn keys<'a>(keys: impl IntoIterator<Item = &'a Key>) -> Result<(), Wrong> {
+pub(crate) fn keys<'a>(keys: impl IntoIterator<Item = &'a Key>) -> Result<(), Defect> {
     let is_whole = keys.into_iter().all(|key| key.len() >= KEY_BYTES_MIN);
     if is_whole { Ok(()) } else { Err("a row key without a storage id") }
 }
 
-pub(crate) fn index(table: &TableDescriptor, index: usize) -> Result<(), Wrong> {
+pub(crate) fn index(table: &TableDescriptor, index: usize) -> Result<(), Defect> {
     if index < table.indexes.len() { Ok(()) } else { Err("an index that the table does not have") }
 }
 
-pub(crate) fn scan(spec: &ScanSpec) -> Result<(), Wrong> {
+pub(crate) fn scan(spec: &ScanSpec) -> Result<(), Defect> {
     all_below(&spec.columns, spec.table.columns.len(), "a column that the table does not have")?;
     match &spec.access {
         Access::KeySkips { columns, .. } if *columns > spec.table.primary_key.len() => {
@@ -81,7 +81,7 @@ pub(crate) fn scan(spec: &ScanSpec) -> Result<(), Wrong> {
 }
 
 /// A search that fits its table and stays within bounds.
-pub(crate) fn nearest(table: &TableDescriptor, search: &NearestSearch) -> Result<(), Wrong> {
+pub(crate) fn nearest(table: &TableDescriptor, search: &NearestSearch) -> Result<(), Defect> {
     let index = table.indexes.get(search.index);
     let Some(index) = index.filter(|it| it.vector().is_some() || it.bm25().is_some()) else {
         return Err("a vector index that the table does not have");
@@ -100,12 +100,12 @@ pub(crate) fn nearest(table: &TableDescriptor, search: &NearestSearch) -> Result
     }
 }
 
-fn rows<'a>(rows: impl IntoIterator<Item = &'a Row>, n: usize) -> Result<(), Wrong> {
+fn rows<'a>(rows: impl IntoIterator<Item = &'a Row>, n: usize) -> Result<(), Defect> {
     let is_whole = rows.into_iter().all(|row| row.len() == n);
     if is_whole { Ok(()) } else { Err("a row with the wrong number of columns") }
 }
 
-pub(crate) fn write(request: &WriteRequest) -> Result<(), Wrong> {
+pub(crate) fn write(request: &WriteRequest) -> Result<(), Defect> {
     let n = request.table.columns.len();
     let assigns = |assignments: &[(usize, cortex_shard_api::ScalarExpr)]| {
         let is_in = assignments.iter().all(|(position, _)| *position < n);

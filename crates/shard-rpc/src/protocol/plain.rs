@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     call::{Ranges, TableNumber},
-    check::Wrong,
+    check::Defect,
 };
 
 /// Gives descriptors numbers that the other side knows.
@@ -29,7 +29,7 @@ pub(crate) trait Numbers {
 
 /// Finds them again.
 pub(crate) trait Descriptors {
-    fn descriptor(&self, number: TableNumber) -> Result<Arc<TableDescriptor>, Wrong>;
+    fn descriptor(&self, number: TableNumber) -> Result<Arc<TableDescriptor>, Defect>;
 }
 
 /// The wire form of an argument. Tables are sent as numbers, and other arguments unchanged.
@@ -38,7 +38,7 @@ pub(crate) trait Argument: Sized {
 
     fn send(self, numbers: &mut dyn Numbers) -> Result<Self::Sent, ShardError>;
 
-    fn receive(sent: Self::Sent, descriptors: &dyn Descriptors) -> Result<Self, Wrong>;
+    fn receive(sent: Self::Sent, descriptors: &dyn Descriptors) -> Result<Self, Defect>;
 }
 
 macro_rules! travel_as_they_are {
@@ -50,7 +50,7 @@ macro_rules! travel_as_they_are {
                 Ok(self)
             }
 
-            fn receive(sent: $ty, _descriptors: &dyn Descriptors) -> Result<$ty, Wrong> {
+            fn receive(sent: $ty, _descriptors: &dyn Descriptors) -> Result<$ty, Defect> {
                 Ok(sent)
             }
         })*
@@ -80,7 +80,7 @@ impl<T: Argument> Argument for Vec<T> {
         self.into_iter().map(|item| item.send(numbers)).collect()
     }
 
-    fn receive(sent: Vec<T::Sent>, descriptors: &dyn Descriptors) -> Result<Vec<T>, Wrong> {
+    fn receive(sent: Vec<T::Sent>, descriptors: &dyn Descriptors) -> Result<Vec<T>, Defect> {
         sent.into_iter().map(|item| T::receive(item, descriptors)).collect()
     }
 }
@@ -92,7 +92,7 @@ impl Argument for Arc<TableDescriptor> {
         numbers.number(&self)
     }
 
-    fn receive(sent: TableNumber, descriptors: &dyn Descriptors) -> Result<Self, Wrong> {
+    fn receive(sent: TableNumber, descriptors: &dyn Descriptors) -> Result<Self, Defect> {
         descriptors.descriptor(sent)
     }
 }
@@ -104,7 +104,7 @@ impl Argument for SnapshotId {
         numbers.snapshot(self)
     }
 
-    fn receive(sent: SnapshotId, _descriptors: &dyn Descriptors) -> Result<Self, Wrong> {
+    fn receive(sent: SnapshotId, _descriptors: &dyn Descriptors) -> Result<Self, Defect> {
         Ok(sent)
     }
 }
@@ -116,7 +116,7 @@ impl Argument for TableRanges {
         Ok(Ranges { table: numbers.number(&self.table)?, ranges: self.ranges })
     }
 
-    fn receive(sent: Ranges, descriptors: &dyn Descriptors) -> Result<TableRanges, Wrong> {
+    fn receive(sent: Ranges, descriptors: &dyn Descriptors) -> Result<TableRanges, Defect> {
         Ok(TableRanges { table: descriptors.descriptor(sent.table)?, ranges: sent.ranges })
     }
 }
@@ -128,7 +128,7 @@ impl Argument for HoldRanges {
         Ok((self.id, self.tables.send(numbers)?, self.grace, self.limit))
     }
 
-    fn receive(sent: Self::Sent, descriptors: &dyn Descriptors) -> Result<HoldRanges, Wrong> {
+    fn receive(sent: Self::Sent, descriptors: &dyn Descriptors) -> Result<HoldRanges, Defect> {
         let (id, tables, grace, limit) = sent;
         Ok(HoldRanges { id, tables: Argument::receive(tables, descriptors)?, grace, limit })
     }

@@ -21,13 +21,13 @@ use serde::Serialize;
 
 use super::{
     fragments,
-    response::{Answering, Work, body, lost_snapshot},
+    response::{Responder, Work, body, lost_snapshot},
     session::Session,
     tables::Tables,
 };
 use crate::protocol::{
     call::Call,
-    check::{self, Wrong},
+    check::{self, Defect},
     plain::{Argument, Plain},
 };
 
@@ -35,13 +35,13 @@ type TableList = Vec<Arc<TableDescriptor>>;
 
 /// The reason why a request was not started.
 pub(super) enum NotStarted {
-    Wrong(Wrong),
+    Defect(Defect),
     Refused(ShardError),
 }
 
-impl From<Wrong> for NotStarted {
-    fn from(wrong: Wrong) -> NotStarted {
-        NotStarted::Wrong(wrong)
+impl From<Defect> for NotStarted {
+    fn from(wrong: Defect) -> NotStarted {
+        NotStarted::Defect(wrong)
     }
 }
 
@@ -51,7 +51,7 @@ where
     T: Serialize + 'static,
     F: Future<Output = Result<T, ShardError>> + Send + 'static,
 {
-    let from = Answering::of(session);
+    let from = Responder::of(session);
     let answer = call(session.shard.clone());
     Box::pin(async move { body(from, &answer.await) })
 }
@@ -72,7 +72,7 @@ macro_rules! answer {
             session: &Session,
             tables: &Tables,
             request: Plain,
-        ) -> Result<Work, Wrong> {
+        ) -> Result<Work, Defect> {
             Ok(match request {
                 $(Plain::$variant($($arg),*) => {
                     $(let $arg = <$ty as Argument>::receive($arg, tables)?;)*
@@ -215,7 +215,7 @@ fn open_snapshot(session: &Arc<Session>, context: RequestContext, tables: TableL
     })
 }
 
-fn write(session: &Arc<Session>, request: WriteRequest) -> Result<Work, Wrong> {
+fn write(session: &Arc<Session>, request: WriteRequest) -> Result<Work, Defect> {
     check::write(&request)?;
     let (owner, ends) = (session.clone(), request.context.txn.filter(|_| request.commit));
     Ok(ask(session, move |shard| async move {

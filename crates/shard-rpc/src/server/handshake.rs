@@ -40,7 +40,7 @@ const HTTP: u8 = b'P';
 pub(super) struct Handshakes {
     tls: TlsConfig,
     acceptor: Arc<Renewable<TlsAcceptor>>,
-    complaints: Arc<Complaints>,
+    complaints: Arc<LoggedRejections>,
 }
 
 impl Handshakes {
@@ -92,11 +92,11 @@ async fn shake_hands(
 }
 
 #[derive(Default)]
-struct Complaints {
+struct LoggedRejections {
     said: Mutex<HashMap<(IpAddr, String), Instant>>,
 }
 
-impl Complaints {
+impl LoggedRejections {
     fn say(&self, peer: SocketAddr, reason: Option<String>) {
         let Some(reason) = reason else {
             tracing::debug!(%peer, "a connection ended in its TLS handshake");

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     dispatch::{NotStarted, work},
-    response::{Answering, Work, body, lost_snapshot},
+    response::{Responder, Work, body, lost_snapshot},
     session::{CancelledBy, Session, Turn},
     tables::Tables,
 };
@@ -75,19 +75,19 @@ pub(super) fn start(
     let monitor = has_own_task.then(|| Monitor::new(budget));
     let Some(turn) = turn else {
         // A transaction that is over, or never was here, needs no rollback.
-        let body = body(Answering::of(session), &Ok(()));
+        let body = body(Responder::of(session), &Ok(()));
         return Ok(Started { work: Box::pin(std::future::ready(body)), cancelled_by, monitor });
     };
     let work = match work(session, tables, id, call) {
         Ok(work) => work,
-        Err(NotStarted::Wrong(wrong)) => {
+        Err(NotStarted::Defect(wrong)) => {
             let what = format!("a request with {wrong}");
             return Err(ShardError::Internal { shard, what });
         }
         Err(NotStarted::Refused(error)) => return Err(error),
     };
     let limit = timeout.map(|timeout| Limit { timeout, cancel });
-    let work = run(Answering::of(session), turn, has_own_task, limit, commits, work);
+    let work = run(Responder::of(session), turn, has_own_task, limit, commits, work);
     let work: Work = match &monitor {
         Some(monitor) => Box::pin(monitor.over(work)),
         None => Box::pin(work),
@@ -138,7 +138,7 @@ impl Limit {
 }
 
 async fn run(
-    from: Answering,
+    from: Responder,
     turn: Option<Turn>,
     has_own_task: bool,
     limit: Option<Limit>,
@@ -151,7 +151,7 @@ async fn run(
     };
     if has_own_task {
         // The request has its turn; continue on a separate task.
-        Later::default().await;
+        YieldOnce::default().await;
     }
     let work = AssertUnwindSafe(work).catch_unwind();
     let answer = match limit {
@@ -176,9 +176,9 @@ async fn run(
 
 /// Is not ready the first time.
 #[derive(Default)]
-struct Later(bool);
+struct YieldOnce(bool);
 
-impl Future for Later {
+impl Future for YieldOnce {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {

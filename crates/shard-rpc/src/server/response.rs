@@ -32,20 +32,20 @@ pub(super) fn lost_snapshot(shard: ShardId) -> ShardError {
 
 /// The responding shard and the protocol version of the connection.
 #[derive(Clone, Copy)]
-pub(super) struct Answering {
+pub(super) struct Responder {
     pub shard: ShardId,
     version: u32,
 }
 
-impl Answering {
-    pub fn of(session: &Session) -> Answering {
-        Answering { shard: session.shard.id(), version: session.version }
+impl Responder {
+    pub fn of(session: &Session) -> Responder {
+        Responder { shard: session.shard.id(), version: session.version }
     }
 }
 
 /// The body of an answer.
-pub(super) fn body<T: Serialize>(from: Answering, answer: &Result<T, ShardError>) -> BytesMut {
-    let Answering { shard, version } = from;
+pub(super) fn body<T: Serialize>(from: Responder, answer: &Result<T, ShardError>) -> BytesMut {
+    let Responder { shard, version } = from;
     frame::encode(version, answer).unwrap_or_else(|error| {
         let error = match error {
             FrameError::TooLarge => too_large(),

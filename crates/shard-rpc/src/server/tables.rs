@@ -7,14 +7,14 @@ use cortex_shard_api::{TableDescriptor, client::ScanSpec};
 use crate::protocol::{
     TABLES_MAX,
     call::{Scan, TableNumber},
-    check::{self, Wrong},
+    check::{self, Defect},
     frame::{self, FrameError},
     plain::{Argument, Descriptors},
 };
 
 /// Table descriptors by the client's numbers.
 #[derive(Default)]
-pub(super) struct Tables(HashMap<u32, Result<Arc<TableDescriptor>, Wrong>>);
+pub(super) struct Tables(HashMap<u32, Result<Arc<TableDescriptor>, Defect>>);
 
 impl Tables {
     /// Registers a descriptor. An invalid one fails the requests that use it.
@@ -32,7 +32,7 @@ impl Tables {
         self.0.clear();
     }
 
-    pub fn get(&self, number: TableNumber) -> Result<Arc<TableDescriptor>, Wrong> {
+    pub fn get(&self, number: TableNumber) -> Result<Arc<TableDescriptor>, Defect> {
         match self.0.get(&number.0) {
             Some(table) => table.clone(),
             None => Err("a table that was not sent"),
@@ -40,11 +40,11 @@ impl Tables {
     }
 
     /// Converts an argument from its wire form.
-    pub fn receive<T: Argument>(&self, sent: T::Sent) -> Result<T, Wrong> {
+    pub fn receive<T: Argument>(&self, sent: T::Sent) -> Result<T, Defect> {
         T::receive(sent, self)
     }
 
-    pub fn scan(&self, scan: Scan) -> Result<ScanSpec, Wrong> {
+    pub fn scan(&self, scan: Scan) -> Result<ScanSpec, Defect> {
         let Scan { table, columns, with_identity, access, limit, batch_rows } = scan;
         let table = self.get(table)?;
         let spec = ScanSpec { table, columns, with_identity, access, limit, batch_rows };
@@ -54,7 +54,7 @@ impl Tables {
 }
 
 impl Descriptors for Tables {
-    fn descriptor(&self, number: TableNumber) -> Result<Arc<TableDescriptor>, Wrong> {
+    fn descriptor(&self, number: TableNumber) -> Result<Arc<TableDescriptor>, Defect> {
         self.get(number)
     }
 }

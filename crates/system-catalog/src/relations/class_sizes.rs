@@ -15,7 +15,7 @@ use cortex_cluster::catalog::CatalogStore;
 use cortex_planner::catalog::{Catalog, Table};
 use cortex_shard_api::client::StorageStats;
 
-use super::held::TableSizes;
+use super::table_sizes::TableSizes;
 
 pub(super) const COLUMNS: [&str; 2] = ["reltuples", "relpages"];
 

@@ -16,9 +16,9 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{
-    held::{TableSizes, rows_and_bytes},
     placement::placement_of,
     rows::{Rows, count, maybe_text, oid, text},
+    table_sizes::{TableSizes, rows_and_bytes},
 };
 use crate::monitoring::cluster::{lag_bytes, leaders, members};
 

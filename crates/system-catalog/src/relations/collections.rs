@@ -15,9 +15,9 @@ use cortex_shard_api::{
 
 use super::{
     Source,
-    held::{TableSizes, rows_and_bytes},
     placement::{placement_of, shards_of},
     rows::{Rows, count, maybe_text, oid, text},
+    table_sizes::{TableSizes, rows_and_bytes},
 };
 
 /// Builds the rows of cortex.keyspaces.

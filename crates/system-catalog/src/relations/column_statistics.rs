@@ -13,9 +13,9 @@ use datafusion::{
 };
 
 use super::{
-    held::TableSizes,
     rows::{Rows, array, text},
     source::Source,
+    table_sizes::TableSizes,
     views::schema_name,
 };
 

@@ -78,7 +78,7 @@ mod standard_types;
 
 mod placement;
 
-mod held;
+mod table_sizes;
 
 mod cluster;
 

@@ -10,8 +10,8 @@ use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind, usage::S
 use super::{
     Source,
     activity::HIDDEN,
-    held::{TableSizes, rows_and_bytes},
     rows::{Rows, count, maybe_text, oid, parse, text},
+    table_sizes::{TableSizes, rows_and_bytes},
     views::schema_name,
 };
 use crate::monitoring::{

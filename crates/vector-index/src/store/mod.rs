@@ -10,9 +10,9 @@
 //! A thread that uses slot IDs holds `slots` shared. So briefly locking `slots` exclusively waits
 //! for all threads that might hold a retired ID. Lock order: `slots`, `keys`, then the others.
 
-mod apart;
 pub(crate) mod lines;
 pub(crate) mod slots;
+mod sparse;
 
 use std::{
     collections::HashMap,

@@ -2,7 +2,7 @@
 //! omit, and links.
 //!
 //! ```text
-//! record   payload (codes, values or bits), padded to 32 bytes; sparse vectors are kept `apart`
+//! record   payload (codes, values or bits), padded to 32 bytes; sparse vectors are in `sparse`
 //!          key · from · to · (factor, norm²) · (residual, Σ codes) · (twin, kind)      six words
 //! exact    only if the payload is int8 codes: 16-bit remainders (see `quantize`), or halves
 //! links    2·m ids of the lowest layer, ended by NONE
@@ -17,8 +17,8 @@ mod ranks;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::*};
 
 use super::{
-    apart::Apart,
     lines::{self, Line, plain_f32, plain_i8, plain_i16, plain_u8, plain_u16, plain_u64, word},
+    sparse::SparseStore,
 };
 use crate::{
     direct::{Direct, Sparse, n_words},
@@ -81,8 +81,8 @@ enum Payload {
     F16,
     /// Bits, 64 in each.
     Words,
-    /// Nothing here: see `apart`.
-    Apart,
+    /// Nothing here: see `sparse`.
+    Sparse,
 }
 
 /// Slot data outside the record, which searches do not read.
@@ -160,7 +160,7 @@ impl Layout {
         let dim = options.dim;
         let (payload, n_payload, bytes) = match (options.quantization, options.element) {
             (_, Element::Bit) => (Payload::Words, n_words(dim), 8 * n_words(dim)),
-            (_, Element::Sparse) => (Payload::Apart, 0, 0),
+            (_, Element::Sparse) => (Payload::Sparse, 0, 0),
             (Quantization::Int4, _) => (Payload::Nibbles, int4::n_bytes(dim), int4::n_bytes(dim)),
             (Quantization::Int8, _) => {
                 let n = dim.next_multiple_of(CODE_LANES);
@@ -207,7 +207,7 @@ pub(crate) struct Slots {
     kernels: &'static Kernels,
     records: Vec<Box<[Line]>>,
     exact: Vec<Box<[Line]>>,
-    apart: Apart,
+    sparse: SparseStore,
     links: Vec<Box<[AtomicU32]>>,
     upper: Vec<Box<[AtomicU32]>>,
     cold: Vec<Box<[Cold]>>,
@@ -220,7 +220,7 @@ impl Slots {
             kernels: kernels::best(),
             records: Vec::new(),
             exact: Vec::new(),
-            apart: Apart::default(),
+            sparse: SparseStore::default(),
             links: Vec::new(),
             upper: Vec::new(),
             cold: Vec::new(),
@@ -241,8 +241,8 @@ impl Slots {
         self.records.push(Line::zeroed(CHUNK_SLOTS * layout.record_lines));
         self.exact.push(Line::zeroed(CHUNK_SLOTS * layout.exact_lines));
         self.links.push(ids(CHUNK_SLOTS * layout.n_links));
-        if layout.payload == Payload::Apart {
-            self.apart.grow();
+        if layout.payload == Payload::Sparse {
+            self.sparse.grow();
         }
         self.cold.push(
             (0..CHUNK_SLOTS)
@@ -268,7 +268,7 @@ impl Slots {
             + 4 * layout.n_links
             + size_of::<Cold>();
         let upper = self.upper_capacity() * 4 * layout.n_upper;
-        self.capacity() * slot + upper + self.apart.memory_bytes()
+        self.capacity() * slot + upper + self.sparse.memory_bytes()
     }
 
     #[inline]
@@ -468,7 +468,7 @@ impl Slots {
             Payload::Words => {
                 lines::write_bytes(record, probe.bits.iter().flat_map(|word| word.to_ne_bytes()));
             }
-            Payload::Apart => self.apart.set(id, probe.sparse.clone()),
+            Payload::Sparse => self.sparse.set(id, probe.sparse.clone()),
         }
         self.header(id, 0).store(key, Relaxed);
         self.header(id, 1).store(from, Relaxed);
@@ -484,7 +484,7 @@ impl Slots {
 
     /// Frees the vectors of slots that are no longer referenced.
     pub(crate) fn forget_vectors(&mut self, ids: &[u32]) {
-        self.apart.forget(ids);
+        self.sparse.forget(ids);
     }
 
     /// A vector of an index without codes, as it is compared.
@@ -492,7 +492,7 @@ impl Slots {
     fn direct(&self, id: u32) -> Option<Direct<'_>> {
         self.layout.is_direct.then(|| match self.layout.element {
             Element::F32 | Element::F16 => Direct::Values(self.f32s(id)),
-            Element::Sparse => Direct::Sparse(self.apart.get(id)),
+            Element::Sparse => Direct::Sparse(self.sparse.get(id)),
             Element::Bit => Direct::Bits(plain_u64(self.record(id), self.layout.n_payload)),
         })
     }
@@ -536,7 +536,7 @@ impl Slots {
         match self.layout.element {
             Element::F32 => Stored::F32(&self.f32s(id)[..dim]),
             Element::F16 => Stored::F16(&self.halves(id)[..dim]),
-            Element::Sparse => Stored::Sparse(self.apart.get(id)),
+            Element::Sparse => Stored::Sparse(self.sparse.get(id)),
             Element::Bit => Stored::Words(plain_u64(self.record(id), self.layout.n_payload)),
         }
     }

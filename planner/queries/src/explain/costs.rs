@@ -25,7 +25,7 @@ pub(super) struct Cost {
 
 /// The numbers that are known of a node. The others follow from its inputs.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct NodeEstimate {
     pub rows: Option<f64>,
     pub width: Option<f64>,
     /// Rows that the node reads from storage.
@@ -85,7 +85,7 @@ impl Node {
     }
 
     fn known_output(&self, input: Option<&Output>, context: &Context<'_>) -> Output {
-        let Known { rows, width, n_read } = self.known;
+        let NodeEstimate { rows, width, n_read } = self.known;
         let (rows, width) = match self.node_type {
             // As in PostgreSQL, a write shows the rows of its input only.
             "ModifyTable" => (0.0, 0.0),

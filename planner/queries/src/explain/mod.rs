@@ -13,7 +13,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use serde_json::{Value, json};
 
 use self::{
-    costs::{Cost, Known},
+    costs::{Cost, NodeEstimate},
     search::Searched,
 };
 use crate::route::Route;
@@ -75,7 +75,7 @@ struct Node {
     children: Vec<Node>,
     /// The DataFusion operator that the node shows.
     operator: Option<Arc<dyn ExecutionPlan>>,
-    known: Known,
+    known: NodeEstimate,
     /// `None` with COSTS OFF.
     cost: Option<Cost>,
 }

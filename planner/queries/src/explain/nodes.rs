@@ -198,7 +198,7 @@ fn vector_search(vectors: &VectorTopKExec, counted: MetricsSource<'_>, names: &N
     if !search::is_plain(vectors) {
         children.push(build(vectors.queries(), counted, names));
     }
-    let n_sorted = vectors.happened().exact;
+    let n_sorted = vectors.search_metrics().exact;
     if n_sorted > 0 {
         children.push(Node {
             name: "SortedInstead".to_owned(),
@@ -212,10 +212,10 @@ fn vector_search(vectors: &VectorTopKExec, counted: MetricsSource<'_>, names: &N
 }
 
 fn shard_fragment(fragment: &ShardFragmentExec, analyze: bool, names: &Names) -> Node {
-    let told = fragment.reports().filter_map(|(shard, it)| Some((shard, it.operators()?)));
-    let reports = Reports { shards: told.collect(), next: Cell::new(0) };
-    let untold = fragment.reports().filter(|(_, report)| report.operators().is_none());
-    let untold: Vec<String> = untold.map(|(shard, _)| shard.to_string()).collect();
+    let reported = fragment.reports().filter_map(|(shard, it)| Some((shard, it.operators()?)));
+    let reports = Reports { shards: reported.collect(), next: Cell::new(0) };
+    let unreported = fragment.reports().filter(|(_, report)| report.operators().is_none());
+    let unreported: Vec<String> = unreported.map(|(shard, _)| shard.to_string()).collect();
     let metrics = fragment.metrics().filter(|_| analyze).unwrap_or_default();
     let shards: Vec<(ShardId, Actual)> = if analyze {
         let shards = fragment.shards().iter().enumerate();
@@ -226,9 +226,9 @@ fn shard_fragment(fragment: &ShardFragmentExec, analyze: bool, names: &Names) ->
     let broadcasts = fragment.broadcasts().iter();
     let numbers = fragment.shards().iter().map(|shard| shard.to_string());
     let mut details = vec![("shards", list(numbers))];
-    if analyze && !untold.is_empty() {
+    if analyze && !unreported.is_empty() {
         // The reader stopped early, so these shards reported no statistics.
-        details.push(("stopped", list(untold)));
+        details.push(("stopped", list(unreported)));
     }
     let here = if analyze { MetricsSource::Here } else { MetricsSource::Not };
     let inside = if analyze { MetricsSource::InShards(&reports) } else { MetricsSource::Not };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 pub use cortex_row_executor::StepCounts;
 use cortex_shard_api::{ShardId, client::Access, descriptor::Placement};
 
-use super::{Actual, Explain, Node, costs::Known};
+use super::{Actual, Explain, Node, costs::NodeEstimate};
 use crate::{
     query::LockWait,
     route::{self, Route, ShardScan},
@@ -122,7 +122,7 @@ impl Tree<'_> {
         };
         let Estimate { rows, width, work, setup, .. } = step.estimate;
         let n_read = if matches!(step.source, Source::Table(_)) { work + setup } else { 0.0 };
-        read.known = Known { rows: Some(rows.max(1.0)), width: Some(width), n_read };
+        read.known = NodeEstimate { rows: Some(rows.max(1.0)), width: Some(width), n_read };
         if !step.on.is_empty() || !step.filter.is_empty() {
             read.details.push(("filter", "on the row".to_owned()));
         }

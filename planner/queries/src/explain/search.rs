@@ -15,7 +15,7 @@ use datafusion::physical_plan::placeholder_row::PlaceholderRowExec;
 
 use super::{
     Actual, Explain, Node,
-    costs::Known,
+    costs::NodeEstimate,
     expression::{Names, expression},
 };
 use crate::{
@@ -63,13 +63,13 @@ pub fn explain_fast_search(
     let texts: Vec<String> = parameters.iter().zip(types).map(|(it, ty)| value(it, ty)).collect();
     let filter = fast.filter.as_ref().map(|filter| condition(table, filter, &texts));
     let index = fast.index;
-    let told =
+    let described =
         SearchDetails { table, index, k: k.to_string(), effort, route: Some(route), filter, asked };
     let root = Node {
         name: "FastPath".to_owned(),
         node_type: "Result",
         details: vec![("", format!("search {}", table.name))],
-        children: vec![search(told, vec![])],
+        children: vec![search(described, vec![])],
         ..Node::default()
     };
     Explain { root }
@@ -95,17 +95,17 @@ pub(super) fn operator(
         "0" => limit,
         offset => format!("{limit} + {offset}"),
     };
-    let happened = search_exec.happened();
-    let told = SearchDetails {
+    let search_metrics = search_exec.search_metrics();
+    let described = SearchDetails {
         table,
         index: shape.index,
         k,
         effort: *effort,
         route: route.clone(),
         filter: shape.filter.as_ref().map(|filter| condition(table, filter, &texts)),
-        asked: analyze.then_some(&happened.asked[..]),
+        asked: analyze.then_some(&search_metrics.asked[..]),
     };
-    search(told, children)
+    search(described, children)
 }
 
 /// Whether a plan is the one row of a plain query.
@@ -113,42 +113,47 @@ pub(super) fn is_plain(search: &VectorTopKExec) -> bool {
     search.queries().is::<PlaceholderRowExec>()
 }
 
-fn search(told: SearchDetails<'_>, children: Vec<Node>) -> Node {
-    let mut details = vec![("", told.table.name.clone())];
-    if let Some(index) = told.table.indexes.get(told.index) {
+fn search(described: SearchDetails<'_>, children: Vec<Node>) -> Node {
+    let mut details = vec![("", described.table.name.clone())];
+    if let Some(index) = described.table.indexes.get(described.index) {
         details.push(("index", index.name.clone()));
         if let Some(spec) = index.vector() {
             details.push(("engine", spec.engine.to_string()));
             details.push(("metric", spec.metric.name().to_owned()));
         }
     }
-    details.push(("k", told.k.clone()));
-    let is_text = told.table.indexes.get(told.index).is_some_and(|it| it.bm25().is_some());
-    details.extend((!is_text).then(|| ("ef", told.effort.ef.to_string())));
-    let route = told.route.as_ref().map_or_else(|| "by query".to_owned(), ToString::to_string);
+    details.push(("k", described.k.clone()));
+    let is_text =
+        described.table.indexes.get(described.index).is_some_and(|it| it.bm25().is_some());
+    details.extend((!is_text).then(|| ("ef", described.effort.ef.to_string())));
+    let route = described.route.as_ref().map_or_else(|| "by query".to_owned(), ToString::to_string);
     details.push(("route", route));
-    details.extend(told.filter.map(|filter| ("filter", filter)));
-    let searches: Vec<Searched> = by_shard(told.asked).into_values().map(searched).collect();
+    details.extend(described.filter.map(|filter| ("filter", filter)));
+    let searches: Vec<Searched> = by_shard(described.asked).into_values().map(searched).collect();
     let rows = |searches: &[Searched]| searches.iter().map(|it| it.actual.rows).sum();
     // `k` is an expression if it depends on another row.
-    let k: f64 = told.k.split(" + ").map(|it| it.parse().unwrap_or(1.0)).sum();
+    let k: f64 = described.k.split(" + ").map(|it| it.parse().unwrap_or(1.0)).sum();
     let top_k = Node {
-        known: Known { rows: Some(k), width: None, n_read: k.max(told.effort.ef as f64) },
+        known: NodeEstimate {
+            rows: Some(k),
+            width: None,
+            n_read: k.max(described.effort.ef as f64),
+        },
         name: if is_text { "TextTopK" } else { "VectorTopK" }.to_owned(),
         node_type: "Index Scan",
         details,
-        actual: told.asked.map(|_| Actual { rows: rows(&searches), time: None, bytes: None }),
+        actual: described.asked.map(|_| Actual { rows: rows(&searches), time: None, bytes: None }),
         searches,
         children,
         ..Node::default()
     };
-    if told.route.is_some_and(|route| route.scans.len() < 2) {
+    if described.route.is_some_and(|route| route.scans.len() < 2) {
         return top_k;
     }
     Node {
         name: "TopKMerge".to_owned(),
         node_type: "Gather Merge",
-        details: vec![("k", told.k), ("order", "[distance, key]".to_owned())],
+        details: vec![("k", described.k), ("order", "[distance, key]".to_owned())],
         children: vec![top_k],
         ..Node::default()
     }

@@ -14,17 +14,17 @@ pub fn limited(plan: &Arc<dyn ExecutionPlan>, limit: usize) -> Option<Arc<dyn Ex
     if plan.fetch().is_some_and(|fetch| fetch <= limit) {
         return Some(plan.clone());
     }
-    let told = tell_scan(plan, limit).unwrap_or_else(|| plan.clone());
-    match told.with_fetch(Some(limit)) {
+    let with_scan_limit = limit_scan(plan, limit).unwrap_or_else(|| plan.clone());
+    match with_scan_limit.with_fetch(Some(limit)) {
         Some(limited) => Some(limited),
-        None => Some(Arc::new(LocalLimitExec::new(told, limit))),
+        None => Some(Arc::new(LocalLimitExec::new(with_scan_limit, limit))),
     }
 }
 
-fn tell_scan(plan: &Arc<dyn ExecutionPlan>, limit: usize) -> Option<Arc<dyn ExecutionPlan>> {
+fn limit_scan(plan: &Arc<dyn ExecutionPlan>, limit: usize) -> Option<Arc<dyn ExecutionPlan>> {
     if let Some(scan) = plan.downcast_ref::<TableScanExec>() {
         return Some(Arc::new(scan.with_limit(limit)));
     }
     let input = plan.downcast_ref::<ProjectionExec>()?.input();
-    replace_children_if_necessary(plan.clone(), vec![tell_scan(input, limit)?]).ok()
+    replace_children_if_necessary(plan.clone(), vec![limit_scan(input, limit)?]).ok()
 }

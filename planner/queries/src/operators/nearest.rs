@@ -210,7 +210,7 @@ impl ShardResults {
 /// A query vector whose rows are not known yet.
 struct Open {
     query: usize,
-    told: Vec<ShardResults>,
+    results: Vec<ShardResults>,
 }
 
 /// Returns the rows to request per shard for `wanted` in total. That suffices for most shards if
@@ -228,7 +228,7 @@ fn share(wanted: usize, shards: usize, with_ties: bool) -> usize {
 impl Open {
     fn new(query: usize, wanted: &Wanted, with_ties: bool) -> Open {
         let k = share(wanted.rows, wanted.shards.len(), with_ties);
-        let told = wanted.shards.iter().map(|shard| ShardResults {
+        let results = wanted.shards.iter().map(|shard| ShardResults {
             shard: *shard,
             k,
             is_asked: false,
@@ -236,7 +236,7 @@ impl Open {
             is_cut_short: false,
             is_complete: true,
         });
-        Open { query, told: told.collect() }
+        Open { query, results: results.collect() }
     }
 
     /// Returns the first `wanted` rows, and their ties if requested, once they are certain.
@@ -244,19 +244,22 @@ impl Open {
     fn judge(&mut self, nearest: Nearest<'_>, wanted: usize) -> Option<Found> {
         let order = |one: &Neighbor, other: &Neighbor| one.order(other, nearest.key_header);
         // The rows of all shards are complete up to this row.
-        let bound =
-            self.told.iter().filter_map(ShardResults::bound).min_by(|one, other| order(one, other));
+        let bound = self
+            .results
+            .iter()
+            .filter_map(ShardResults::bound)
+            .min_by(|one, other| order(one, other));
         let bound = bound.cloned();
         let is_known = |row: &Neighbor| bound.as_ref().is_none_or(|it| order(row, it).is_le());
-        let n_known = |told: &ShardResults| told.rows.partition_point(is_known);
-        let n_known: usize = self.told.iter().map(n_known).sum();
-        let is_cut_short = self.told.iter().any(|told| told.is_cut_short);
-        let has_all = self.told.iter().all(|told| told.is_complete);
+        let n_known = |results: &ShardResults| results.rows.partition_point(is_known);
+        let n_known: usize = self.results.iter().map(n_known).sum();
+        let is_cut_short = self.results.iter().any(|results| results.is_cut_short);
+        let has_all = self.results.iter().all(|results| results.is_complete);
         if bound.is_some() && (n_known < wanted || self.is_tied(nearest, wanted, n_known, is_known))
         {
             return self.ask_more(wanted);
         }
-        let parts = self.told.iter_mut().map(|told| std::mem::take(&mut told.rows));
+        let parts = self.results.iter_mut().map(|results| std::mem::take(&mut results.rows));
         // The rows of a single shard are used in place. Without shards there are none.
         let mut rows = parts
             .reduce(|mut rows, more| {
@@ -264,7 +267,7 @@ impl Open {
                 rows
             })
             .unwrap_or_default();
-        if self.told.len() > 1 {
+        if self.results.len() > 1 {
             rows.sort_unstable_by(order);
         }
         rows.truncate(if nearest.with_ties { n_known } else { n_known.min(wanted) });
@@ -286,7 +289,7 @@ impl Open {
         if !nearest.with_ties {
             return false;
         }
-        let all = self.told.iter().flat_map(|told| &told.rows);
+        let all = self.results.iter().flat_map(|results| &results.rows);
         let mut known: Vec<f64> = all.filter(|row| is_known(row)).map(|row| row.distance).collect();
         known.sort_unstable_by(|one, other| Neighbor::order_of(*one, *other));
         let cut = wanted.checked_sub(1).and_then(|last| known.get(last));
@@ -297,21 +300,21 @@ impl Open {
     /// Marks for a larger request each shard that may have rows nearer than the current last
     /// result. Returns a result only if they have already reached the request limit.
     fn ask_more(&mut self, wanted: usize) -> Option<Found> {
-        let seen = self.told.iter().flat_map(|told| &told.rows);
+        let seen = self.results.iter().flat_map(|results| &results.rows);
         let mut seen: Vec<f64> = seen.map(|row| row.distance).collect();
         seen.sort_unstable_by(|one, other| Neighbor::order_of(*one, *other));
         let last = wanted.checked_sub(1).and_then(|last| seen.get(last)).copied();
         let is_near =
             |row: &Neighbor| last.is_none_or(|last| Neighbor::order_of(row.distance, last).is_le());
-        for told in &mut self.told {
-            if !told.bound().is_some_and(is_near) {
+        for results in &mut self.results {
+            if !results.bound().is_some_and(is_near) {
                 continue;
             }
-            if told.k >= NEAREST_ROWS_MAX {
+            if results.k >= NEAREST_ROWS_MAX {
                 return Some(Found::Unknown);
             }
-            told.k = (told.k * GROWTH).min(NEAREST_ROWS_MAX);
-            told.is_asked = false;
+            results.k = (results.k * GROWTH).min(NEAREST_ROWS_MAX);
+            results.is_asked = false;
         }
         None
     }
@@ -329,11 +332,13 @@ async fn ask_all<E, F>(
 where
     F: Future<Output = Result<Vec<NearestRows>, E>>,
 {
-    // Indexes into `open` and into its `told`.
+    // Indexes into `open` and into its `results`.
     let mut requests: BTreeMap<ShardId, Vec<(usize, usize)>> = BTreeMap::new();
     for (place, query) in open.iter().enumerate() {
-        for (part, told) in query.told.iter().enumerate().filter(|(_, told)| !told.is_asked) {
-            requests.entry(told.shard).or_default().push((place, part));
+        for (part, results) in
+            query.results.iter().enumerate().filter(|(_, results)| !results.is_asked)
+        {
+            requests.entry(results.shard).or_default().push((place, part));
         }
     }
     // A request has a single effort. Use that of the query with the fewest shards, which is the
@@ -341,12 +346,12 @@ where
     let fewest = open.iter().map(|query| wanted[query.query].shards.len()).min().unwrap_or(1);
     let effort = effort(fewest);
     let query = |(place, part): &(usize, usize)| {
-        let Open { query, told } = &open[*place];
+        let Open { query, results } = &open[*place];
         let Wanted { vector, parameters, distance_max, .. } = &wanted[*query];
         let Target { elements, other } = vector.clone();
         NearestQuery {
             vector: elements,
-            k: told[*part].k,
+            k: results[*part].k,
             parameters: parameters.clone(),
             distance_max: *distance_max,
             other,
@@ -367,11 +372,11 @@ where
         };
         for ((place, part), answer) in places.into_iter().zip(answers) {
             let NearestRows { rows, statistics } = answer;
-            let told = &mut open[place].told[part];
+            let results = &mut open[place].results[part];
             did.rows += rows.len();
-            (told.is_asked, told.rows) = (true, rows);
-            told.is_cut_short = statistics.is_cut_short;
-            told.is_complete = statistics.is_complete;
+            (results.is_asked, results.rows) = (true, rows);
+            results.is_cut_short = statistics.is_cut_short;
+            results.is_complete = statistics.is_complete;
             did.count(statistics);
         }
         asked.push(did);

@@ -29,7 +29,7 @@ pub(super) fn filtered(input: &TypedExpr, filter: Option<&TypedExpr>) -> TypedEx
 }
 
 impl Binder<'_> {
-    /// Projects the fallible inputs of window functions as columns, where `rules::AskClosely`
+    /// Projects the fallible inputs of window functions as columns, where `rules::GuardConditions`
     /// applies.
     pub(super) fn project_inputs(
         &mut self,

@@ -346,7 +346,7 @@ impl Binder<'_> {
         asked: Option<&Asked>,
     ) -> Result<LogicalPlan, PlanError> {
         match asked {
-            Some(asked) => plan = self.mark_closely(plan, expr, asked)?,
+            Some(asked) => plan = self.mark_where_reached(plan, expr, asked)?,
             None => {
                 for child in expr.children_mut() {
                     plan = self.mark_in(plan, child, None)?;
@@ -448,7 +448,7 @@ impl Binder<'_> {
     }
 
     /// Marks the subqueries in each part of an expression, for only the rows that reach that part.
-    fn mark_closely(
+    fn mark_where_reached(
         &mut self,
         mut plan: LogicalPlan,
         expr: &mut TypedExpr,

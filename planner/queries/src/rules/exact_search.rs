@@ -1,7 +1,7 @@
 //! Removes the conditions that a search in a GIN index answers exactly, and the columns that only
 //! they read. If only key columns remain, the shard reads no rows.
 //!
-//! The rule runs before `AskClosely`, while filters are still plain conjunctions.
+//! The rule runs before `GuardConditions`, while filters are still plain conjunctions.
 
 use std::{collections::BTreeSet, sync::Arc};
 

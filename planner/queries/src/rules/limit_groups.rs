@@ -40,7 +40,7 @@ pub struct LimitGroups;
 
 /// The groups that a sort lets pass.
 #[derive(Clone, Copy)]
-struct Wanted {
+struct GroupLimit {
     limit: usize,
     descending: bool,
     nulls_first: bool,
@@ -74,11 +74,11 @@ impl PhysicalOptimizerRule for LimitGroups {
 }
 
 /// The one column that decides which rows come first.
-fn first_by(sort: &SortExec) -> Option<(usize, Wanted)> {
+fn first_by(sort: &SortExec) -> Option<(usize, GroupLimit)> {
     let [key] = &sort.expr()[..] else { return None };
     let column = key.expr.downcast_ref::<Column>()?.index();
     let (descending, nulls_first) = (key.options.descending, key.options.nulls_first);
-    Some((column, Wanted { limit: sort.fetch()?, descending, nulls_first }))
+    Some((column, GroupLimit { limit: sort.fetch()?, descending, nulls_first }))
 }
 
 /// Limits the aggregate that produces the plan's rows. Returns `None` if an operator between them
@@ -86,7 +86,7 @@ fn first_by(sort: &SortExec) -> Option<(usize, Wanted)> {
 fn limited(
     plan: &Arc<dyn ExecutionPlan>,
     column: usize,
-    wanted: Wanted,
+    wanted: GroupLimit,
 ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let below = |child, column| -> Result<_> {
         let child = limited(child, column, wanted)?;
@@ -132,7 +132,7 @@ fn limited_part(
 
 /// True if the aggregate can find the first groups by this column: its only key, or its only MIN or
 /// MAX with one key.
-fn is_ordered_by(aggregate: &AggregateExec, column: usize, wanted: Wanted) -> bool {
+fn is_ordered_by(aggregate: &AggregateExec, column: usize, wanted: GroupLimit) -> bool {
     let groups = aggregate.group_expr();
     let [(key, _)] = groups.expr() else { return false };
     if groups.has_grouping_set() || aggregate.filter_expr().iter().any(Option::is_some) {

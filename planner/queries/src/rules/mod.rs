@@ -19,7 +19,7 @@ mod placement;
 mod pushable;
 
 /// Term-by-term evaluation of fallible conditions.
-mod ask_closely;
+mod guard_conditions;
 
 /// Keeps fallible projections above filters.
 mod hold_projections;
@@ -61,10 +61,12 @@ mod keep_call_order;
 /// A merge gets inputs whose order DataFusion can prove.
 mod sort_merge_inputs;
 
-pub use ask_closely::AskClosely;
 pub use broadcast_join::BroadcastJoin;
 pub use gather_probe_side::GatherProbeSide;
 pub use gather_windows::GatherWindows;
+pub use guard_conditions::GuardConditions;
+#[doc(hidden)]
+pub use guard_conditions::GuardConditions as AskClosely;
 pub use hold_projections::HoldProjections;
 pub use keep_call_order::KeepCallOrder;
 pub use keep_union_order::KeepUnionOrder;
@@ -92,7 +94,7 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
             _ => {}
         }
     }
-    rules.insert(0, Arc::new(AskClosely));
+    rules.insert(0, Arc::new(GuardConditions));
     rules.insert(0, Arc::new(exact_search::ExactSearch));
     rules.insert(0, Arc::new(KeepCallOrder));
     rules.insert(0, Arc::new(StreamSeries));

@@ -51,7 +51,7 @@ struct Inbox {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ChangedKeys {
     open: HashMap<Bytes, Span>,
     /// Keys of `open`, oldest first.
     order: VecDeque<Bytes>,
@@ -63,17 +63,17 @@ struct Known {
 pub(super) struct Delta {
     /// Locked last, and for a moment.
     inbox: Mutex<Inbox>,
-    known: Mutex<Known>,
+    known: Mutex<ChangedKeys>,
 }
 
-impl Known {
+impl ChangedKeys {
     fn len(&self) -> usize {
         self.open.len() + self.gaps.len()
     }
 
     fn take_in(&mut self, Change { at, key }: Change) {
         if self.lost.is_some() || self.len() >= KEYS_MAX {
-            *self = Known { lost: Some(at), ..Known::default() };
+            *self = ChangedKeys { lost: Some(at), ..ChangedKeys::default() };
             return;
         }
         match self.open.get_mut(&key) {
@@ -100,12 +100,12 @@ impl Delta {
     }
 
     /// Returns all changes so far.
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, ChangedKeys> {
         let mut known = self.known.lock();
         let Inbox { changes, lost } = std::mem::take(&mut *self.inbox.lock());
         changes.into_iter().for_each(|change| known.take_in(change));
         if lost.is_some() {
-            *known = Known { lost, ..Known::default() };
+            *known = ChangedKeys { lost, ..ChangedKeys::default() };
         }
         known
     }
@@ -129,14 +129,14 @@ impl Delta {
         let lost = known.lost;
         if lost.is_some() {
             give_up();
-            *known = Known::default();
+            *known = ChangedKeys::default();
         }
         lost
     }
 
     /// Frees the memory.
     pub(super) fn clear(&self) {
-        *self.known() = Known::default();
+        *self.known() = ChangedKeys::default();
     }
 
     /// Returns the rows that a reader at log index `at` must read directly. Returns `None` if there

@@ -30,7 +30,7 @@ pub(crate) struct Feed<'a> {
     /// All of one storage.
     changes: Vec<Change>,
     /// The indexes that received changes.
-    told: Vec<Arc<Index>>,
+    to_wake: Vec<Arc<Index>>,
 }
 
 impl<'a> Feed<'a> {
@@ -38,7 +38,7 @@ impl<'a> Feed<'a> {
         indexes: &'a VectorIndexes,
         followers: RwLockReadGuard<'a, Followers>,
     ) -> Feed<'a> {
-        Feed { indexes, followers, last: None, changes: Vec::new(), told: Vec::new() }
+        Feed { indexes, followers, last: None, changes: Vec::new(), to_wake: Vec::new() }
     }
 
     /// Returns true if any index needs the changes.
@@ -79,14 +79,14 @@ impl<'a> Feed<'a> {
         }
         for index in self.followers.get(&storage).into_iter().flatten() {
             index.delta.append(changes.iter().cloned());
-            if !self.told.iter().any(|told| Arc::ptr_eq(told, index)) {
-                self.told.push(index.clone());
+            if !self.to_wake.iter().any(|to_wake| Arc::ptr_eq(to_wake, index)) {
+                self.to_wake.push(index.clone());
             }
         }
     }
 
     /// Wakes the indexes once the group is published.
     pub(crate) fn published(self) {
-        self.told.iter().for_each(|index| self.indexes.wake(index));
+        self.to_wake.iter().for_each(|index| self.indexes.wake(index));
     }
 }

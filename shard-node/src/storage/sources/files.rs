@@ -38,17 +38,17 @@ struct Extent {
 }
 
 /// A file with its extents. They stay valid in later versions, because a file never changes.
-struct Known {
+struct FileExtents {
     whole: Extent,
     extents: Mutex<HashMap<Prefix, Option<Extent>>>,
 }
 
-impl Known {
-    fn new(table: &Table, opener: &Arc<FileOpener>) -> Known {
+impl FileExtents {
+    fn new(table: &Table, opener: &Arc<FileOpener>) -> FileExtents {
         let keys = &table.metadata.key_range;
         let (first, last) = (keys.min().clone().into(), keys.max().clone().into());
         let file = Arc::new(File::new(table.clone(), opener.clone()));
-        Known { whole: Extent { file, first, last }, extents: Mutex::default() }
+        FileExtents { whole: Extent { file, first, last }, extents: Mutex::default() }
     }
 
     fn extent(&self, prefix: Option<Prefix>) -> Result<Option<Extent>, Error> {
@@ -82,7 +82,7 @@ impl Known {
 pub(super) struct Files {
     pub version: Option<u64>,
     /// The newest run first. The files of a run are sorted and disjoint.
-    runs: Vec<Vec<Arc<Known>>>,
+    runs: Vec<Vec<Arc<FileExtents>>>,
     by_storage: RwLock<HashMap<Option<Prefix>, Arc<[Run]>>>,
 }
 
@@ -94,11 +94,11 @@ impl Files {
         runs: impl Iterator<Item = &'a [Table]>,
         opener: &Arc<FileOpener>,
     ) -> Files {
-        let known: HashMap<TableId, &Arc<Known>> =
+        let known: HashMap<TableId, &Arc<FileExtents>> =
             self.runs.iter().flatten().map(|it| (it.whole.file.table.id(), it)).collect();
         let file = |table: &Table| match known.get(&table.id()) {
             Some(known) => Arc::clone(known),
-            None => Arc::new(Known::new(table, opener)),
+            None => Arc::new(FileExtents::new(table, opener)),
         };
         let runs = runs.map(|run| run.iter().map(file).collect()).collect();
         Files { version: Some(version), runs, by_storage: RwLock::default() }

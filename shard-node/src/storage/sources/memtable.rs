@@ -46,16 +46,16 @@ fn value_of(kind: ValueType, value: &Slice) -> Option<Bytes> {
     (!kind.is_tombstone()).then(|| value.clone().into())
 }
 
-pub(super) struct Recent {
+pub(super) struct FilteredMemtable {
     memtable: Arc<Memtable>,
     /// A Bloom filter of keys and storage ids: a search of the skip list misses the CPU cache at
     /// each level.
     filter: OnceLock<Box<[AtomicU64]>>,
 }
 
-impl Recent {
-    pub(super) fn new(memtable: Arc<Memtable>) -> Recent {
-        Recent { memtable, filter: OnceLock::new() }
+impl FilteredMemtable {
+    pub(super) fn new(memtable: Arc<Memtable>) -> FilteredMemtable {
+        FilteredMemtable { memtable, filter: OnceLock::new() }
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -84,7 +84,7 @@ impl Recent {
 }
 
 pub(super) struct MemoryCursor {
-    recent: Arc<Recent>,
+    recent: Arc<FilteredMemtable>,
     seqno: SeqNo,
     /// The current entry and those after it.
     batch: VecDeque<(Bytes, Option<Bytes>)>,
@@ -95,7 +95,7 @@ pub(super) struct MemoryCursor {
 }
 
 impl MemoryCursor {
-    pub(super) fn new(recent: Arc<Recent>, seqno: SeqNo) -> MemoryCursor {
+    pub(super) fn new(recent: Arc<FilteredMemtable>, seqno: SeqNo) -> MemoryCursor {
         let (batch, n_keys) = (VecDeque::new(), FIRST_BATCH_KEYS);
         MemoryCursor { recent, seqno, batch, n_keys, passed: None, is_last_batch: false }
     }

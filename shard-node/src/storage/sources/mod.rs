@@ -23,7 +23,7 @@ pub(super) use self::{cache::PageCache, merge::Merge};
 use self::{
     file::FileOpener,
     files::Files,
-    memtable::{MemoryCursor, Recent},
+    memtable::{FilteredMemtable, MemoryCursor},
     merge::Cursor,
 };
 use super::{StorageError, gaps::Span};
@@ -47,8 +47,8 @@ pub(super) struct Tracker {
     opener: Arc<FileOpener>,
     files: Arc<Files>,
     /// The memtables that may not be flushed yet, the newest first.
-    memtables: Arc<[Arc<Recent>]>,
-    /// The hashes of the write in progress, for `Recent::note`.
+    memtables: Arc<[Arc<FilteredMemtable>]>,
+    /// The hashes of the write in progress, for `FilteredMemtable::note`.
     hashes: Vec<u64>,
     last_prefix: Option<Prefix>,
 }
@@ -66,7 +66,7 @@ impl Tracker {
         Tracker {
             opener: Arc::new(FileOpener::new(&tree, pages)),
             files: Arc::default(),
-            memtables: Arc::new([Arc::new(Recent::new(tree.active_memtable()))]),
+            memtables: Arc::new([Arc::new(FilteredMemtable::new(tree.active_memtable()))]),
             hashes: Vec::new(),
             last_prefix: None,
             tree,
@@ -86,7 +86,8 @@ impl Tracker {
             // Counted after the active one was read, so all memtables before `oldest` are flushed.
             let oldest = id.saturating_sub(self.tree.sealed_memtable_count() as u64);
             let older = self.memtables.iter().filter(|it| it.id() >= oldest).cloned();
-            self.memtables = [Arc::new(Recent::new(active))].into_iter().chain(older).collect();
+            self.memtables =
+                [Arc::new(FilteredMemtable::new(active))].into_iter().chain(older).collect();
         }
         id
     }
@@ -143,7 +144,7 @@ impl Tracker {
 /// The memtables and files of one snapshot. Of two versions of a key, the newer one is in the
 /// earlier source.
 pub(super) struct Sources {
-    memtables: Arc<[Arc<Recent>]>,
+    memtables: Arc<[Arc<FilteredMemtable>]>,
     /// The snapshot contains the versions below this number, which includes all that are in files.
     seqno: SeqNo,
     files: Arc<Files>,
@@ -151,7 +152,7 @@ pub(super) struct Sources {
 
 impl Sources {
     /// Returns the memtables that may have keys with this prefix.
-    fn memtables(&self, prefix: Option<Prefix>) -> impl Iterator<Item = &Arc<Recent>> {
+    fn memtables(&self, prefix: Option<Prefix>) -> impl Iterator<Item = &Arc<FilteredMemtable>> {
         let hash = prefix.map(|prefix| memtable::hash(&prefix.to_be_bytes()));
         self.memtables.iter().filter(move |it| hash.is_none_or(|hash| it.may_contain(hash)))
     }

@@ -26,21 +26,21 @@ use crate::{
 const PAUSE: u64 = 500;
 
 /// Something that a process does while the world goes on.
-type Doing<T> = Option<AbortOnDropHandle<Result<T, ShardError>>>;
+type BackgroundTask<T> = Option<AbortOnDropHandle<Result<T, ShardError>>>;
 
 fn begin<T: Send + 'static>(
     doing: impl Future<Output = Result<T, ShardError>> + Send + 'static,
-) -> Doing<T> {
+) -> BackgroundTask<T> {
     Some(AbortOnDropHandle::new(tokio::spawn(doing)))
 }
 
 /// The result, if there is one by now.
-fn done<T>(doing: &mut Doing<T>) -> Option<Result<T, ShardError>> {
+fn done<T>(doing: &mut BackgroundTask<T>) -> Option<Result<T, ShardError>> {
     let finished = doing.take_if(|it| it.is_finished())?;
     Some(finished.now_or_never()?.expect("a task that does not panic"))
 }
 
-fn is_busy<T>(doing: &Doing<T>) -> bool {
+fn is_busy<T>(doing: &BackgroundTask<T>) -> bool {
     doing.as_ref().is_some_and(|it| !it.is_finished())
 }
 
@@ -65,11 +65,11 @@ pub(super) struct Host {
     /// The term in which it leads.
     led: Term,
     rests_until: u64,
-    follows: Doing<bool>,
-    copies: Doing<Disks>,
-    takes_office: Doing<Term>,
+    follows: BackgroundTask<bool>,
+    copies: BackgroundTask<Disks>,
+    takes_office: BackgroundTask<Term>,
     /// With those who are asked.
-    campaigns: Doing<Option<(Term, BTreeSet<NodeId>)>>,
+    campaigns: BackgroundTask<Option<(Term, BTreeSet<NodeId>)>>,
 }
 
 impl fmt::Display for Host {

@@ -1,5 +1,5 @@
 //! A small model of the meta shard's record of a shard: its replicas, voters, leader and term. It
-//! stands in for the `cluster` crate's `held`.
+//! stands in for the `cluster` crate's `replica_set`.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 

@@ -42,8 +42,8 @@ use tokio_util::task::AbortOnDropHandle;
 use self::{
     host::{Host, place},
     meta::{Held, Meta},
-    network::{Fate, Network},
-    plan::{ClientWrite, Event, Round, Who},
+    network::{Delivery, Network},
+    plan::{ClientWrite, Event, FaultTarget, Round},
 };
 use super::{
     column,
@@ -158,10 +158,10 @@ impl World {
         }
     }
 
-    fn at(&self, who: Who) -> usize {
+    fn at(&self, who: FaultTarget) -> usize {
         match who {
-            Who::Leader => place(self.meta.held.leader),
-            Who::Node(at) => at,
+            FaultTarget::Leader => place(self.meta.held.leader),
+            FaultTarget::Node(at) => at,
         }
     }
 
@@ -172,7 +172,7 @@ impl World {
         let weather = [0, 1, 4, 12][rng.random_range(0..4)];
         for _ in 0..ROUNDS {
             let round = Round::draw(&mut rng, world.hosts.len());
-            world.network.set_fates(|| Fate::draw(&mut rng, weather));
+            world.network.set_fates(|| Delivery::draw(&mut rng, weather));
             world.happen(round.event).await;
             world.pass(&round).await;
         }
@@ -199,7 +199,7 @@ impl World {
                 self.hosts[at].jump(time);
             }
             Event::Purge => {
-                let shard = self.network.process(self.at(Who::Leader)).shard;
+                let shard = self.network.process(self.at(FaultTarget::Leader)).shard;
                 shard.keep_followers(&[]);
                 tokio::spawn(async move { shard.checkpoint().await });
             }
@@ -392,7 +392,7 @@ impl World {
         let leader = &self.hosts[place(held.leader)].replica.shard;
         let place = |shard: &Shard| {
             let progress = shard.core.progress();
-            (progress.flushed.index, progress.applied.index, shard.core.openings.all())
+            (progress.flushed.index, progress.applied.index, shard.core.incarnations.all())
         };
         let (flushed, applied, _) = place(leader);
         let has_all = |host: &Host| {

@@ -28,7 +28,7 @@ const ANSWER_MAX: u64 = 5000;
 
 /// The delays of a request and its answer, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Fate {
+pub(super) struct Delivery {
     pub question_is_lost: bool,
     answer_is_lost: bool,
     pub question_takes: u64,
@@ -37,12 +37,12 @@ pub(super) struct Fate {
     pub again_after: Option<u64>,
 }
 
-impl Fate {
+impl Delivery {
     /// `weather` is the number of faulty messages per 64.
-    pub fn draw(rng: &mut StdRng, weather: u32) -> Fate {
+    pub fn draw(rng: &mut StdRng, weather: u32) -> Delivery {
         let (luck, kind) = (rng.random_range(0..64), rng.random_range(0..6));
         let takes = rng.random_range(1..2000);
-        let mut fate = Fate::default();
+        let mut fate = Delivery::default();
         match kind {
             _ if luck >= weather => {}
             0 => fate.question_is_lost = true,
@@ -70,7 +70,7 @@ pub(super) struct Process {
 struct Links {
     /// By sender and receiver, of which the last one is the meta shard: cut until then.
     cut_until: Vec<Vec<u64>>,
-    fates: Vec<Vec<Fate>>,
+    fates: Vec<Vec<Delivery>>,
     processes: Vec<Process>,
 }
 
@@ -97,7 +97,7 @@ impl Network {
         });
         let links = Links {
             cut_until: vec![vec![0; n]; n],
-            fates: vec![vec![Fate::default(); n]; n],
+            fates: vec![vec![Delivery::default(); n]; n],
             processes: processes.collect(),
         };
         let (now, n_travelling) = (watch::Sender::new(0), AtomicUsize::new(0));
@@ -119,15 +119,15 @@ impl Network {
 
     /// Waits with a message.
     async fn travel(&self, time: u64) {
-        struct Travelling<'a>(&'a AtomicUsize);
-        impl Drop for Travelling<'_> {
+        struct InFlight<'a>(&'a AtomicUsize);
+        impl Drop for InFlight<'_> {
             fn drop(&mut self) {
                 self.0.fetch_sub(1, Ordering::AcqRel);
             }
         }
         if time > 0 {
             self.n_travelling.fetch_add(1, Ordering::AcqRel);
-            let _travelling = Travelling(&self.n_travelling);
+            let _travelling = InFlight(&self.n_travelling);
             self.until(self.now() + time).await;
         }
     }
@@ -165,12 +165,12 @@ impl Network {
         self.links.lock().processes[at].paused_until = self.now() + time;
     }
 
-    pub fn set_fates(&self, mut draw: impl FnMut() -> Fate) {
+    pub fn set_fates(&self, mut draw: impl FnMut() -> Delivery) {
         self.links.lock().fates.iter_mut().flatten().for_each(|fate| *fate = draw());
     }
 
     pub fn heal(&self) {
-        self.set_fates(Fate::default);
+        self.set_fates(Delivery::default);
         let mut links = self.links.lock();
         links.cut_until.iter_mut().for_each(|from| from.fill(0));
         links.processes.iter_mut().for_each(|process| process.paused_until = 0);
@@ -192,7 +192,7 @@ impl Network {
         process.shard = shard;
     }
 
-    pub fn fate(&self, from: usize, to: usize) -> Fate {
+    pub fn fate(&self, from: usize, to: usize) -> Delivery {
         self.links.lock().fates[from][to]
     }
 

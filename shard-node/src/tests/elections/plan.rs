@@ -5,7 +5,7 @@ use rand::{Rng, rngs::StdRng, seq::SliceRandom};
 
 /// The target of a fault.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Who {
+pub(super) enum FaultTarget {
     Leader,
     Node(usize),
 }
@@ -20,28 +20,28 @@ pub(super) enum Event {
         time: u64,
     },
     Isolate {
-        who: Who,
+        who: FaultTarget,
         time: u64,
     },
     LosePower {
-        who: Who,
+        who: FaultTarget,
         seed: u64,
         time: u64,
     },
     Kill {
-        who: Who,
+        who: FaultTarget,
         time: u64,
     },
     Pause {
-        who: Who,
+        who: FaultTarget,
         time: u64,
     },
     Stall {
-        who: Who,
+        who: FaultTarget,
         time: u64,
     },
     Jump {
-        who: Who,
+        who: FaultTarget,
         time: u64,
     },
     /// The leader purges its log.
@@ -53,8 +53,8 @@ pub(super) enum Event {
 impl Event {
     fn draw(rng: &mut StdRng, n: usize) -> Event {
         let who = match rng.random_range(0..2) {
-            0 => Who::Leader,
-            _ => Who::Node(rng.random_range(0..n)),
+            0 => FaultTarget::Leader,
+            _ => FaultTarget::Node(rng.random_range(0..n)),
         };
         let (node, seed) = (rng.random_range(0..n), rng.random());
         // The last one is the meta shard.
@@ -80,7 +80,7 @@ impl Event {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientWrite {
     /// The replica that the client believes is the leader.
-    pub to: Who,
+    pub to: FaultTarget,
     pub n_rows: i32,
     /// Whether the answer reaches it.
     pub is_heard: bool,
@@ -107,8 +107,8 @@ impl Round {
         let patience = (0..n).map(|_| rng.random_range(0..400)).collect();
         let event = Event::draw(rng, n);
         let to = match rng.random_range(0..4) {
-            0 => Who::Node(rng.random_range(0..n)),
-            _ => Who::Leader,
+            0 => FaultTarget::Node(rng.random_range(0..n)),
+            _ => FaultTarget::Leader,
         };
         let n_rows = if rng.random_range(0..12) == 0 { 3 } else { 1 };
         let write = ClientWrite { to, n_rows, is_heard: rng.random_range(0..8) > 0 };

@@ -13,7 +13,7 @@ impl Sequencer {
     /// Returns the log's writer, unless this leader's tenure has ended.
     fn log(&self) -> Result<LogWriter<'_>, ShardError> {
         let log = self.core.log_writer()?;
-        match self.core.standing.tenure() == self.tenure {
+        match self.core.replica_state.tenure() == self.tenure {
             true => Ok(log),
             false => Err(ShardError::NotLeader { shard: self.core.id }),
         }

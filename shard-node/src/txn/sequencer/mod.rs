@@ -120,8 +120,8 @@ impl Sequencer {
             end: end.replayed.lsn,
             replayed: end.replayed,
             begun: end.begun,
-            term: core.standing.term(),
-            tenure: core.standing.tenure(),
+            term: core.replica_state.term(),
+            tenure: core.replica_state.tenure(),
             has_opened: false,
             // Each incarnation draws a random ID, so it does not collide with chunks left in the
             // log.
@@ -144,8 +144,8 @@ impl Sequencer {
     pub(crate) async fn run(mut self) {
         let mut committed = self.core.tail.committed.subscribe();
         loop {
-            let standing = &self.core.standing;
-            if standing.role() != ReplicaRole::Follower && !self.core.quorum.is_current() {
+            let replica_state = &self.core.replica_state;
+            if replica_state.role() != ReplicaRole::Follower && !self.core.quorum.is_current() {
                 self.commit_earlier_terms().await;
             }
             committed.mark_unchanged();
@@ -185,7 +185,7 @@ impl Sequencer {
                 Request::Fence { fences, reply } => self.take_fences(&mut group, fences, reply),
                 Request::Barrier { reply } => self.take_barrier(&mut group, reply),
                 Request::Open { reply } => {
-                    if self.core.standing.role() == ReplicaRole::Follower {
+                    if self.core.replica_state.role() == ReplicaRole::Follower {
                         let _ = reply.send(Err(ShardError::NotLeader { shard: self.core.id }));
                         continue;
                     }
@@ -562,7 +562,7 @@ impl Sequencer {
         if !self.has_opened {
             self.has_opened = true;
             let mut writer = OpWriter::batch(&[]);
-            self.core.openings.write(&mut writer);
+            self.core.incarnations.write(&mut writer);
             self.push(group, writer.finish());
         }
     }
@@ -615,7 +615,7 @@ impl Sequencer {
                 // Keep the entries that a move or a follower still reads.
                 let has_room = core.space.has_room(&*core.storage, Need::Rows);
                 let end = core.published.load().lsn;
-                let leads = core.standing.role() != ReplicaRole::Follower;
+                let leads = core.replica_state.role() != ReplicaRole::Follower;
                 let index = core.followers.purge_limit(index, end, leads, has_room);
                 // The lock keeps a truncation from reading an entry that is being purged.
                 let purged = core.log_writer().and_then(|_lock| {

@@ -28,10 +28,10 @@ impl Sequencer {
         let not_leader = ShardError::NotLeader { shard: core.id };
         // Held to the end: no entry of the previous leader may arrive meanwhile.
         let mut log = core.log_writer()?;
-        if term < core.standing.term() {
+        if term < core.replica_state.term() {
             return Err(not_leader);
         }
-        if term > self.term || core.standing.role() == ReplicaRole::Follower {
+        if term > self.term || core.replica_state.role() == ReplicaRole::Follower {
             log.enter_term(term, true)?;
             core.quorum.unsettle();
             core.followers.reset();
@@ -43,7 +43,7 @@ impl Sequencer {
                 self.catch_up()?;
             }
         }
-        self.tenure = core.standing.lead(term).ok_or(not_leader)?;
+        self.tenure = core.replica_state.lead(term).ok_or(not_leader)?;
         // The status of an earlier leader would be reported as current once this replica follows
         // again.
         *core.leader.lock() = None;
@@ -60,7 +60,7 @@ impl Sequencer {
         let committed = self.commit(&mut group).await;
         if let Err(error) = committed.and_then(|_| self.catch_up()) {
             tracing::info!(shard = %self.core.id, term = %self.term, %error, "could not commit the first entry of the term");
-            self.core.standing.follow(self.term);
+            self.core.replica_state.follow(self.term);
         }
     }
 

@@ -38,7 +38,7 @@ const TROUBLES_MAX: u64 = 25;
 
 /// Fault injection state shared by all shards of a simulation.
 #[derive(Debug, Default)]
-pub struct Weather {
+pub struct FaultInjector {
     seed: AtomicU64,
     is_bad: AtomicBool,
     troubles: AtomicU64,
@@ -51,7 +51,7 @@ pub struct Weather {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trouble {
+enum InjectedFault {
     LostRequest,
     LostAnswer,
     Twice,
@@ -69,7 +69,7 @@ fn mixed(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-impl Weather {
+impl FaultInjector {
     pub fn begin(&self, seed: u64) {
         self.seed.store(seed, Ordering::SeqCst);
         self.troubles.store(0, Ordering::SeqCst);
@@ -91,7 +91,7 @@ impl Weather {
         lock(&self.down).iter().copied().collect()
     }
 
-    fn trouble(&self, shard: ShardId, name: &'static str) -> Option<(Trouble, u64)> {
+    fn trouble(&self, shard: ShardId, name: &'static str) -> Option<(InjectedFault, u64)> {
         if !self.is_bad.load(Ordering::SeqCst) {
             return None;
         }
@@ -113,14 +113,14 @@ impl Weather {
             return None;
         }
         let all = [
-            Trouble::LostRequest,
-            Trouble::LostAnswer,
-            Trouble::Twice,
-            Trouble::TwiceLate,
-            Trouble::Late,
-            Trouble::CoordinatorDiesBefore,
-            Trouble::CoordinatorDiesAfter,
-            Trouble::Down,
+            InjectedFault::LostRequest,
+            InjectedFault::LostAnswer,
+            InjectedFault::Twice,
+            InjectedFault::TwiceLate,
+            InjectedFault::Late,
+            InjectedFault::CoordinatorDiesBefore,
+            InjectedFault::CoordinatorDiesAfter,
+            InjectedFault::Down,
         ];
         let trouble = all[(mixed(dice) % all.len() as u64) as usize];
         lock(&self.story).push(format!("shard {shard} {name} #{n}: {trouble:?}"));
@@ -135,12 +135,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug)]
 pub struct Flaky {
     shard: Arc<dyn ShardClient>,
-    weather: Arc<Weather>,
+    injector: Arc<FaultInjector>,
 }
 
 impl Flaky {
-    pub fn new(shard: Arc<dyn ShardClient>, weather: Arc<Weather>) -> Flaky {
-        Flaky { shard, weather }
+    pub fn new(shard: Arc<dyn ShardClient>, injector: Arc<FaultInjector>) -> Flaky {
+        Flaky { shard, injector }
     }
 
     fn unavailable(&self) -> ShardError {
@@ -148,7 +148,7 @@ impl Flaky {
     }
 
     fn arrive(&self) -> Result<(), ShardError> {
-        let is_down = lock(&self.weather.down).contains(&self.shard.id().0);
+        let is_down = lock(&self.injector.down).contains(&self.shard.id().0);
         if is_down { Err(self.unavailable()) } else { Ok(()) }
     }
 
@@ -166,22 +166,22 @@ impl Flaky {
         R: Future<Output = Result<T, ShardError>> + Send + 'static,
     {
         self.arrive()?;
-        let Some((trouble, dice)) = self.weather.trouble(self.shard.id(), name) else {
+        let Some((trouble, dice)) = self.injector.trouble(self.shard.id(), name) else {
             return request(self.shard.clone()).await;
         };
         let pause = Duration::from_millis(1 + mixed(dice) % 8);
         let shard = self.shard.clone();
         match trouble {
-            Trouble::LostRequest => Err(self.unavailable()),
-            Trouble::LostAnswer => {
+            InjectedFault::LostRequest => Err(self.unavailable()),
+            InjectedFault::LostAnswer => {
                 let _ = tokio::spawn(request(shard)).await;
                 Err(lost)
             }
-            Trouble::Twice => {
+            InjectedFault::Twice => {
                 let _ = request(shard.clone()).await;
                 request(shard).await
             }
-            Trouble::TwiceLate => {
+            InjectedFault::TwiceLate => {
                 let late = request(shard.clone());
                 let answer = request(shard).await;
                 tokio::spawn(async move {
@@ -190,27 +190,27 @@ impl Flaky {
                 });
                 answer
             }
-            Trouble::Late => {
+            InjectedFault::Late => {
                 tokio::time::sleep(pause).await;
                 request(shard).await
             }
-            Trouble::CoordinatorDiesBefore => {
-                self.weather.crash.notify_one();
+            InjectedFault::CoordinatorDiesBefore => {
+                self.injector.crash.notify_one();
                 tokio::time::sleep(pause * 10).await;
                 Err(self.unavailable())
             }
-            Trouble::CoordinatorDiesAfter => {
+            InjectedFault::CoordinatorDiesAfter => {
                 let _ = tokio::spawn(request(shard)).await;
-                self.weather.crash.notify_one();
+                self.injector.crash.notify_one();
                 tokio::time::sleep(pause * 10).await;
                 Err(lost)
             }
-            Trouble::Down => {
-                let (weather, id) = (self.weather.clone(), self.shard.id().0);
-                lock(&weather.down).insert(id);
+            InjectedFault::Down => {
+                let (injector, id) = (self.injector.clone(), self.shard.id().0);
+                lock(&injector.down).insert(id);
                 tokio::spawn(async move {
                     tokio::time::sleep(pause * 2).await;
-                    lock(&weather.down).remove(&id);
+                    lock(&injector.down).remove(&id);
                 });
                 Err(self.unavailable())
             }

@@ -44,7 +44,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use super::flaky::{Flaky, Weather};
+use super::flaky::{FaultInjector, Flaky};
 
 /// `.ci/nightly` runs many more.
 const SEEDS: Range<u64> = 0..100;
@@ -86,7 +86,7 @@ const TIMING: Timing = Timing {
 struct Simulation {
     runtime: Runtime,
     target: Target,
-    weather: Arc<Weather>,
+    injector: Arc<FaultInjector>,
     store: Arc<CatalogStore>,
     records: Records,
     guard: Arc<ClusterGuard>,
@@ -109,7 +109,7 @@ impl Simulation {
         let mut data = tempfile::Builder::new();
         data.prefix("cortex-simulation");
         let data = if memory.is_dir() { data.tempdir_in(memory) } else { data.tempdir() }?;
-        let weather = Arc::new(Weather::default());
+        let injector = Arc::new(FaultInjector::default());
         let opened = (0..=SHARDS)
             .map(|id| -> Result<Arc<Shard>> {
                 let directory = data.path().join(id.to_string());
@@ -121,7 +121,7 @@ impl Simulation {
             .collect::<Result<Vec<_>>>()?;
         let clients: Vec<Arc<dyn ShardClient>> = opened
             .iter()
-            .map(|shard| Arc::new(Flaky::new(shard.clone(), weather.clone())) as _)
+            .map(|shard| Arc::new(Flaky::new(shard.clone(), injector.clone())) as _)
             .collect();
         let meta = clients.first().context("no meta shard")?.clone();
         let _followers = {
@@ -149,7 +149,7 @@ impl Simulation {
         Ok(Simulation {
             runtime,
             target,
-            weather,
+            injector,
             store,
             records,
             guard,
@@ -175,10 +175,10 @@ impl Simulation {
                 lives += 1;
                 if lives <= LIVES_TOLD {
                     let life = format!("life {lives}: {:?}, {:?}", record.phase, record.trouble);
-                    self.weather.tell(life);
+                    self.injector.tell(life);
                 }
                 if lives > LIVES_MAX {
-                    self.weather.clear_up();
+                    self.injector.clear_up();
                 }
                 if abort_in == Some(lives) {
                     let _ = self.records.wish(id, cortex_gateway::moves::record::Wish::Abort).await;
@@ -188,13 +188,13 @@ impl Simulation {
                 let mut life = tokio::spawn(driver.run());
                 tokio::select! {
                     _ended = &mut life => {}
-                    () = self.weather.crash.notified() => life.abort(),
+                    () = self.injector.crash.notified() => life.abort(),
                 }
             }
         };
         let ended = self.runtime.block_on(async { tokio::time::timeout(END_WAIT, drive).await });
         ended.map_err(|_| {
-            anyhow!("it has not ended within {END_WAIT:?}; down: {:?}", self.weather.down())
+            anyhow!("it has not ended within {END_WAIT:?}; down: {:?}", self.injector.down())
         })?
     }
 
@@ -372,7 +372,7 @@ fn run_seed(simulation: &Simulation, client: &mut Client, seed: u64) -> Result<P
     };
     let id = MoveId(number(client, &start)? as u32);
     let abort_in = seed.is_multiple_of(5).then_some(1 + (seed / 5 % 4) as u32);
-    simulation.weather.begin(seed);
+    simulation.injector.begin(seed);
     let written = Written::default();
     let ended = thread::scope(|scope| {
         let _end = SetAtEnd(&written.stop);
@@ -384,7 +384,7 @@ fn run_seed(simulation: &Simulation, client: &mut Client, seed: u64) -> Result<P
             .collect();
         let ended = simulation.drive(id, abort_in);
         written.stop.store(true, Ordering::Relaxed);
-        simulation.weather.clear_up();
+        simulation.injector.clear_up();
         for writer in writers {
             writer.join().map_err(|_| anyhow!("a writer panicked"))??;
         }
@@ -441,7 +441,7 @@ fn run_seeds(seeds: impl Iterator<Item = u64>) -> Result<(u64, u64)> {
             Ok(Phase::Aborted) => aborted += 1,
             Ok(_) => done += 1,
             Err(error) => {
-                let story = simulation.weather.story.lock();
+                let story = simulation.injector.story.lock();
                 let status = client.simple("SELECT * FROM cortex.rebalance_status()");
                 let last = status.ok().and_then(|reply| reply.text().into_iter().next_back());
                 let story = story.join("\n");

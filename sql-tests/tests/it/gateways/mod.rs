@@ -53,15 +53,15 @@ fn runtime() -> Result<Runtime> {
 }
 
 /// Shards and a meta service, without a gateway.
-struct Ground {
+struct Backend {
     shards: Vec<Arc<dyn ShardClient>>,
     service: Arc<MetaService>,
     _followers: Vec<Follower>,
     _data: tempfile::TempDir,
 }
 
-impl Ground {
-    async fn new(n_shards: u32) -> Result<Ground> {
+impl Backend {
+    async fn new(n_shards: u32) -> Result<Backend> {
         let data = tempfile::tempdir()?;
         let mut opened = Vec::new();
         for id in 0..=n_shards {
@@ -78,7 +78,7 @@ impl Ground {
             opened.into_iter().map(|shard| shard as Arc<dyn ShardClient>).collect();
         let service = MetaService::open(shards[0].clone()).await.map_err(|e| anyhow!("{e}"))?;
         service.embed((1..=n_shards).map(ShardId));
-        Ok(Ground { shards, service, _followers: followers, _data: data })
+        Ok(Backend { shards, service, _followers: followers, _data: data })
     }
 }
 
@@ -96,10 +96,10 @@ impl Drop for Running {
 }
 
 impl Running {
-    async fn start(ground: &Ground, queries: &Runtime) -> Result<Running> {
+    async fn start(backend: &Backend, queries: &Runtime) -> Result<Running> {
         let life = Arc::new(Life::default());
-        let shards = ground.shards.iter().map(|shard| MortalShard::of(shard.clone(), &life));
-        let meta = MortalMeta::of(ground.service.connect(), &life);
+        let shards = backend.shards.iter().map(|shard| MortalShard::of(shard.clone(), &life));
+        let meta = MortalMeta::of(backend.service.connect(), &life);
         let join = new_gateway(String::new());
         let text = |error: cortex_gateway::error::PgError| anyhow!("{error}");
         let cluster = Cluster::join(meta, Shards::new(shards), join).await.map_err(text)?;
@@ -151,9 +151,9 @@ async fn make_table(client: &Client) -> Result<()> {
 fn what_one_gateway_changes_the_others_see_at_once() -> Result<()> {
     let queries = runtime()?;
     runtime()?.block_on(async {
-        let ground = Ground::new(2).await?;
-        let first = Running::start(&ground, &queries).await?;
-        let second = Running::start(&ground, &queries).await?;
+        let backend = Backend::new(2).await?;
+        let first = Running::start(&backend, &queries).await?;
+        let second = Running::start(&backend, &queries).await?;
         let (a, b) = (first.client().await?, second.client().await?);
         make_table(&a).await?;
         ensure!(value(&b, "SELECT count(*) FROM t").await? == ROWS.to_string());
@@ -198,9 +198,9 @@ fn what_one_gateway_changes_the_others_see_at_once() -> Result<()> {
 fn rows_are_written_and_read_while_another_gateway_changes_the_schema() -> Result<()> {
     let queries = runtime()?;
     runtime()?.block_on(async {
-        let ground = Ground::new(2).await?;
-        let first = Running::start(&ground, &queries).await?;
-        let second = Running::start(&ground, &queries).await?;
+        let backend = Backend::new(2).await?;
+        let first = Running::start(&backend, &queries).await?;
+        let second = Running::start(&backend, &queries).await?;
         let a = first.client().await?;
         make_table(&a).await?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -284,9 +284,9 @@ fn slow_insert(id: i32) -> String {
 fn a_statement_gets_its_turn_among_schema_changes_without_end() -> Result<()> {
     let queries = runtime()?;
     runtime()?.block_on(async {
-        let ground = Ground::new(2).await?;
-        let first = Running::start(&ground, &queries).await?;
-        let second = Running::start(&ground, &queries).await?;
+        let backend = Backend::new(2).await?;
+        let first = Running::start(&backend, &queries).await?;
+        let second = Running::start(&backend, &queries).await?;
         make_table(&first.client().await?).await?;
         let stop = AtomicBool::new(false);
         let write = async {
@@ -311,11 +311,11 @@ fn a_statement_gets_its_turn_among_schema_changes_without_end() -> Result<()> {
 fn changes_of_a_table_are_held_off_once_the_one_under_way_has_ended() -> Result<()> {
     let queries = runtime()?;
     runtime()?.block_on(async {
-        let ground = Ground::new(1).await?;
-        let gateway = Running::start(&ground, &queries).await?;
+        let backend = Backend::new(1).await?;
+        let gateway = Running::start(&backend, &queries).await?;
         let (a, b) = (gateway.client().await?, gateway.client().await?);
         run(&a, "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY)").await?;
-        let cluster = Cluster::beside(&ground.service, Shards::new(ground.shards.clone()));
+        let cluster = Cluster::beside(&backend.service, Shards::new(backend.shards.clone()));
         let store = CatalogStore::open(cluster.await?).await?;
         let table = async |name: &str| {
             let oid = value(&a, &format!("SELECT '{name}'::regclass::oid")).await?;
@@ -341,9 +341,9 @@ fn changes_of_a_table_are_held_off_once_the_one_under_way_has_ended() -> Result<
 #[test]
 fn two_processes_with_one_identity_do_not_both_join() -> Result<()> {
     runtime()?.block_on(async {
-        let ground = Ground::new(1).await?;
+        let backend = Backend::new(1).await?;
         let join = |run: u64| {
-            let session = ground.service.connect();
+            let session = backend.service.connect();
             let join = Join {
                 role: Role::Shard,
                 node: Identity([7; 16]),
@@ -398,9 +398,9 @@ async fn step(
     death: Death,
     queries: &Runtime,
 ) -> Result<bool> {
-    let ground = Ground::new(2).await?;
-    let doomed = Running::start(&ground, queries).await?;
-    let other = Running::start(&ground, queries).await?;
+    let backend = Backend::new(2).await?;
+    let doomed = Running::start(&backend, queries).await?;
+    let other = Running::start(&backend, queries).await?;
     let (a, b) = (doomed.client().await?, other.client().await?);
     make_table(&a).await?;
     ensure!(value(&b, "SELECT count(*) FROM t").await? == ROWS.to_string());
@@ -429,7 +429,7 @@ async fn step(
     let by_index = if truncated { 1 } else { ROWS / 5 + 1 };
     ensure!(value(&b, "SELECT count(*) FROM t WHERE n = 3").await? == by_index.to_string());
     // So does a third gateway, whose cleanup must delete nothing that is still needed.
-    let third = Running::start(&ground, queries).await?;
+    let third = Running::start(&backend, queries).await?;
     let c = third.client().await?;
     run(&c, "ALTER TABLE t ADD COLUMN late int DEFAULT 1").await?;
     let sum = "SELECT sum(late) FROM t WHERE n = 3 OR n <> 3";

@@ -36,10 +36,10 @@ pub struct Death {
 
 /// Liveness state of a gateway.
 #[derive(Debug, Default)]
-pub struct Life(Mutex<Lived>);
+pub struct Life(Mutex<LifeState>);
 
 #[derive(Debug, Default)]
-struct Lived {
+struct LifeState {
     death: Option<Death>,
     requests: usize,
     is_over: bool,
@@ -49,7 +49,7 @@ struct Lived {
 }
 
 impl Life {
-    fn lived(&self) -> parking_lot::MutexGuard<'_, Lived> {
+    fn lived(&self) -> parking_lot::MutexGuard<'_, LifeState> {
         self.0.lock()
     }
 

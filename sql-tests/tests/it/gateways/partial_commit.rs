@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 
-use super::{Death, Ground, Running, STEPS_MAX, run, runtime, value};
+use super::{Backend, Death, Running, STEPS_MAX, run, runtime, value};
 
 #[test]
 fn catalog_failure_after_the_rows_commit_gives_cx001() -> Result<()> {
@@ -21,14 +21,14 @@ fn catalog_failure_after_only_locks_is_no_partial_commit() -> Result<()> {
 fn count_partial_commits(statement: impl Fn(&str) -> String) -> Result<usize> {
     let queries = runtime()?;
     let checked = runtime()?.block_on(async {
-        let ground = Ground::new(1).await?;
-        let survivor = Running::start(&ground, &queries).await?;
+        let backend = Backend::new(1).await?;
+        let survivor = Running::start(&backend, &queries).await?;
         let observer = survivor.client().await?;
         run(&observer, "CREATE TABLE t (id int PRIMARY KEY)").await?;
         run(&observer, "INSERT INTO t VALUES (0)").await?;
         let mut n_partial = 0;
         for at in 1..STEPS_MAX {
-            let victim = Running::start(&ground, &queries).await?;
+            let victim = Running::start(&backend, &queries).await?;
             let client = victim.client().await?;
             let statement = statement(&at.to_string());
             run(&client, &format!("BEGIN; {statement}; CREATE TABLE u{at} ()")).await?;

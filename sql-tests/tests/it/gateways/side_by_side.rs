@@ -7,19 +7,19 @@ use anyhow::{Context, Result, ensure};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 
-use super::{Ground, Running, run, runtime, value};
+use super::{Backend, Running, run, runtime, value};
 
 /// A statement that waits for another transaction is still waiting after this.
 const MOMENT: Duration = Duration::from_millis(300);
 
 /// Two clients, of one gateway or of two.
-async fn pairs(ground: &Ground) -> Result<Vec<(Client, Client, Vec<Running>)>> {
+async fn pairs(backend: &Backend) -> Result<Vec<(Client, Client, Vec<Running>)>> {
     let queries = Box::leak(Box::new(runtime()?));
     let mut pairs = Vec::new();
     for n_gateways in [1, 2] {
         let mut gateways = Vec::new();
         for _ in 0..n_gateways {
-            gateways.push(Running::start(ground, queries).await?);
+            gateways.push(Running::start(backend, queries).await?);
         }
         let last = gateways.last().context("one")?.client().await?;
         pairs.push((gateways[0].client().await?, last, gateways));
@@ -42,8 +42,8 @@ fn code(error: &anyhow::Error) -> Option<String> {
 #[test]
 fn changes_of_different_tables_do_not_wait() -> Result<()> {
     runtime()?.block_on(async {
-        let ground = Ground::new(2).await?;
-        for (a, b, _gateways) in pairs(&ground).await? {
+        let backend = Backend::new(2).await?;
+        for (a, b, _gateways) in pairs(&backend).await? {
             run(&a, "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY)").await?;
             run(&a, "BEGIN; ALTER TABLE t ADD COLUMN x int; CREATE TABLE t2 (id int PRIMARY KEY)").await?;
             run(&b, "BEGIN; ALTER TABLE u ADD COLUMN y int DEFAULT 7").await?;
@@ -68,8 +68,8 @@ fn changes_of_different_tables_do_not_wait() -> Result<()> {
 #[test]
 fn changes_of_the_same_object_wait_and_say_so() -> Result<()> {
     runtime()?.block_on(async {
-        let ground = Ground::new(2).await?;
-        for (a, mut b, gateways) in pairs(&ground).await? {
+        let backend = Backend::new(2).await?;
+        for (a, mut b, gateways) in pairs(&backend).await? {
             let looks = gateways.last().context("one")?.client().await?;
             let a_pid = value(&a, "SELECT pg_backend_pid()").await?;
             run(&a, "CREATE TABLE t (id int PRIMARY KEY); CREATE SCHEMA s").await?;
@@ -114,10 +114,10 @@ fn changes_of_the_same_object_wait_and_say_so() -> Result<()> {
 fn a_table_is_not_dropped_under_a_transaction_that_reads_it() -> Result<()> {
     let queries = runtime()?;
     runtime()?.block_on(async {
-        let ground = Ground::new(2).await?;
-        let reads = Running::start(&ground, &queries).await?;
+        let backend = Backend::new(2).await?;
+        let reads = Running::start(&backend, &queries).await?;
         drops_under_a_reader(&reads, &reads).await?;
-        let changes = Running::start(&ground, &queries).await?;
+        let changes = Running::start(&backend, &queries).await?;
         // It is known that there are two.
         tokio::time::sleep(MOMENT).await;
         drops_under_a_reader(&reads, &changes).await

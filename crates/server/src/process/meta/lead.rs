@@ -69,7 +69,7 @@ impl MetaProcess {
         shard.set_voters(None);
         shard.lead(Term(ours.term.0 + 1)).await?;
         // A promoted follower may have crashed before its first entry.
-        self.take_seat(shard, epoch_of(ours.last_term) < epoch_of(ours.term)).await
+        self.start_meta_service(shard, epoch_of(ours.last_term) < epoch_of(ours.term)).await
     }
 
     /// Runs the meta service for as long as the shard leads.
@@ -82,7 +82,7 @@ impl MetaProcess {
             settled = self.keep_settled(shard) => settled,
             served = self.serve(shard) => served,
         };
-        self.seat.leave();
+        self.leader_slot.leave();
         led
     }
 
@@ -91,7 +91,8 @@ impl MetaProcess {
         let mut readable = Instant::now();
         while shard.role() != ReplicaRole::Follower && shard.term() == term {
             let known = self.refresh(shard)?;
-            if let Some((node, seen)) = self.seat.service().and_then(|it| it.missing_entry()) {
+            if let Some((node, seen)) = self.leader_slot.service().and_then(|it| it.missing_entry())
+            {
                 shard.step_down();
                 let index = seen.index;
                 return Err(self.outdated(&format!("node {node} has seen its log entry {index}")));
@@ -137,8 +138,8 @@ impl MetaProcess {
                 sleep(TICK / 5).await;
                 continue;
             }
-            match self.seat.service() {
-                None => self.take_seat(shard, true).await?,
+            match self.leader_slot.service() {
+                None => self.start_meta_service(shard, true).await?,
                 Some(service) if service.is_stale().await => {
                     bail!("the meta service missed a write of the members, and is opened again");
                 }
@@ -153,14 +154,14 @@ impl MetaProcess {
     }
 
     /// Opens the meta service. `is_new`: another process may have led before.
-    pub(super) async fn take_seat(&self, shard: &Arc<Shard>, is_new: bool) -> Result<()> {
+    pub(super) async fn start_meta_service(&self, shard: &Arc<Shard>, is_new: bool) -> Result<()> {
         let (term, address) = (shard.term(), self.address.clone());
         let here = Here { node: self.identity, address, term };
         if is_new {
             skip_versions(&**shard).await?;
         }
         let service = MetaService::open_at(shard.clone(), here, is_new).await.map_err(failed)?;
-        self.seat.take(service);
+        self.leader_slot.take(service);
         if is_new {
             say(format_args!("this process leads the cluster in term {term}"));
         }

@@ -18,7 +18,7 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use cortex_cluster::{
     MetaService, catalog::store::bootstrap, metas::MetaProcesses, promotion::promote, remote,
-    remote::Seat,
+    remote::LeaderSlot,
 };
 use cortex_errors::PgError;
 use cortex_session_api::auth::scram_verifier;
@@ -80,7 +80,7 @@ struct MetaProcess {
     /// `None` during a full copy.
     shard: Mutex<Option<Arc<Shard>>>,
     server: Shards,
-    seat: Seat,
+    leader_slot: LeaderSlot,
 }
 
 /// Error that ends the process: its data directory is older than the cluster knows it.
@@ -137,10 +137,10 @@ pub async fn run(config: NodeConfig) -> Result<()> {
             cluster
         }
     };
-    let seat = Seat::default();
+    let leader_slot = LeaderSlot::default();
     let server = server
         .with_cluster(cluster.to_string())
-        .add_service(remote::serve_seat(seat.clone()))
+        .add_service(remote::serve_leader_slot(leader_slot.clone()))
         .add_service(ready::serve())
         .add_shard(shard.clone());
     let caller = format!("meta process at {address}");
@@ -158,7 +158,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         config: shard_config,
         shard: Mutex::new(Some(shard)),
         server: server.shards(),
-        seat,
+        leader_slot,
     });
     process.begin().await?;
     open_port::record(&config, server.address(), &directory)?;
@@ -184,7 +184,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     };
     let served = server.serve(stopping).await;
     drop(holding);
-    if let Some(service) = process.seat.service()
+    if let Some(service) = process.leader_slot.service()
         && let Err(error) = service.end().await
     {
         tracing::debug!(%error, "the next start waits for advisory locks");
@@ -262,7 +262,7 @@ impl MetaProcess {
         known.check_own_release().map_err(failed)?;
         if shard.role() != ReplicaRole::Follower {
             // The cluster has just been created.
-            return self.take_seat(&shard, false).await;
+            return self.start_meta_service(&shard, false).await;
         }
         if known.all.len() <= 1 && self.join_addresses.is_empty() {
             self.resume(&shard).await?;
@@ -294,7 +294,7 @@ impl MetaProcess {
         }
         match shard.role() {
             ReplicaRole::Follower => {
-                self.seat.leave();
+                self.leader_slot.leave();
                 self.follow(shard).await
             }
             ReplicaRole::Leader | ReplicaRole::Paused => self.lead(&shard).await,
@@ -346,7 +346,7 @@ impl MetaProcess {
     /// Switches over to a follower before shutdown, if there is a follower and a process that needs
     /// it.
     async fn hand_over(&self) -> Result<()> {
-        let Some(service) = self.seat.service() else { return Ok(()) };
+        let Some(service) = self.leader_slot.service() else { return Ok(()) };
         let session = service.connect();
         let mut members = session.members(0, Duration::ZERO).await.map_err(failed)?;
         members.replicas.retain(|it| it.leads || it.state == MemberState::Up);

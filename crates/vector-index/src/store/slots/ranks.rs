@@ -66,7 +66,7 @@ impl Slots {
                 int4::dot_with_query(dot, probe.code_sum) as f32
             }
             // The last two are direct, and have their rank.
-            Payload::Codes | Payload::Words | Payload::Apart => {
+            Payload::Codes | Payload::Words | Payload::Sparse => {
                 let codes = plain_i8(record, self.layout.n_payload);
                 self.kernels.dot_i8(&probe.codes, codes, self.code_sum(id)) as f32
             }
@@ -112,7 +112,7 @@ impl Slots {
                 let dot = self.kernels.dot_u4(self.nibbles(a), self.nibbles(b));
                 int4::dot_between(dot, self.code_sum(a) + self.code_sum(b), 2 * n) as f32
             }
-            Payload::Codes | Payload::Words | Payload::Apart => {
+            Payload::Codes | Payload::Words | Payload::Sparse => {
                 self.kernels.dot_i8(plain_i8(x, n), plain_i8(y, n), self.code_sum(b)) as f32
             }
         };

@@ -11,7 +11,7 @@
 //! The fast path (`bind::fast_search`) and the analytic plan (`query::search`) share this module
 //! and handle LIMIT. `operators::nearest` runs the search.
 
-mod course;
+mod monotonicity;
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use cortex_shard_api::{
     vector::{VectorIndexSpec, VectorMetric},
 };
 
-use self::course::{Monotonicity, distance_in, limit_of};
+use self::monotonicity::{Monotonicity, distance_in, limit_of};
 use super::{
     bm25,
     names::stand_in,
@@ -157,22 +157,22 @@ impl TableRows {
             return None;
         }
         if let Some(spec) = index.vector() {
-            let (distance, course) = distance_in(sorted, &operator(spec)?)?;
+            let (distance, monotonicity) = distance_in(sorted, &operator(spec)?)?;
             return Some(IndexOrder {
                 distance,
-                course,
+                monotonicity,
                 query: other_side(distance, spec)?,
                 indexed: spec.vector.clone(),
                 predicate: spec.predicate.as_ref(),
                 may_be_nan: spec.metric == VectorMetric::Cosine,
             });
         }
-        let (distance, course) = distance_in(sorted, DISTANCE_SIGNATURE)?;
+        let (distance, monotonicity) = distance_in(sorted, DISTANCE_SIGNATURE)?;
         let (document, query, _) = bm25::operands(distance).filter(|it| it.2 == index.oid)?;
         let indexed = index.keys().next()?.0.expr(&self.table.descriptor);
         bm25::is_key(document, &self.table, index).then_some(IndexOrder {
             distance,
-            course,
+            monotonicity,
             query,
             indexed,
             predicate: index.predicate.as_ref(),
@@ -186,7 +186,8 @@ impl TableRows {
         order: IndexOrder<'_>,
         key: FirstKey<'_>,
     ) -> Option<Search> {
-        let IndexOrder { distance, course, query: vector, indexed, predicate, may_be_nan } = order;
+        let IndexOrder { distance, monotonicity, query: vector, indexed, predicate, may_be_nan } =
+            order;
         if !is_constant(vector) || !implies(&self.conditions, predicate) {
             return None;
         }
@@ -218,7 +219,7 @@ impl TableRows {
                 terms.filter.push(ScalarExpr::Case { branches, otherwise: None, ty: condition.ty });
             }
         }
-        let follows = match course {
+        let follows = match monotonicity {
             Monotonicity::Grows => key.ascending,
             // NaN is the greatest value, so it would sort first, but an index returns it last. Only
             // cosine distances can be NaN.
@@ -236,7 +237,7 @@ impl TableRows {
 /// A sort key that an index provides.
 struct IndexOrder<'e> {
     distance: &'e TypedExpr,
-    course: Monotonicity,
+    monotonicity: Monotonicity,
     /// The operand of the distance that is not indexed.
     query: &'e TypedExpr,
     indexed: ScalarExpr,

@@ -53,7 +53,7 @@ pub struct Asked {
 
 /// Execution statistics for EXPLAIN ANALYZE.
 #[derive(Debug, Default)]
-pub struct Happened {
+pub struct SearchMetrics {
     pub asked: Vec<nearest::Asked>,
     /// Queries that the exact plan answered.
     pub exact: usize,
@@ -70,7 +70,7 @@ pub struct VectorTopKExec {
     exact: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
-    happened: Arc<Mutex<Happened>>,
+    search_metrics: Arc<Mutex<SearchMetrics>>,
 }
 
 /// The parts of the operator that do not depend on its inputs.
@@ -97,7 +97,7 @@ impl VectorTopKExec {
             exact,
             properties,
             metrics: ExecutionPlanMetricsSet::new(),
-            happened: Arc::default(),
+            search_metrics: Arc::default(),
         }
     }
 
@@ -112,8 +112,8 @@ impl VectorTopKExec {
     }
 
     /// Returns the execution statistics so far.
-    pub fn happened(&self) -> parking_lot::MutexGuard<'_, Happened> {
-        self.happened.lock()
+    pub fn search_metrics(&self) -> parking_lot::MutexGuard<'_, SearchMetrics> {
+        self.search_metrics.lock()
     }
 }
 
@@ -185,8 +185,8 @@ impl ExecutionPlan for VectorTopKExec {
         });
         let queries = self.queries.execute(partition, context.clone())?;
         let open = Arc::new(Mutex::new(OpenQueries::new(&self.planned.outputs, &self.schema())?));
-        let happened = self.happened.clone();
-        let (still_open, log) = (open.clone(), happened.clone());
+        let search_metrics = self.search_metrics.clone();
+        let (still_open, log) = (open.clone(), search_metrics.clone());
         let found = queries
             .map_ok(|batch| crate::operators::slices(batch, QUERIES_AT_ONCE))
             .try_flatten()
@@ -205,7 +205,7 @@ impl ExecutionPlan for VectorTopKExec {
             if open.lock().is_empty() {
                 return Ok::<_, DataFusionError>(stream::empty().boxed());
             }
-            happened.lock().exact += open.lock().count;
+            search_metrics.lock().exact += open.lock().count;
             let rows = exact.execute(0, context)?;
             Ok(rows.and_then(move |batch| std::future::ready(open.lock().only(&batch))).boxed())
         })

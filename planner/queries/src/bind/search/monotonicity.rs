@@ -20,7 +20,7 @@ pub(super) enum Monotonicity {
 }
 
 impl Monotonicity {
-    fn turned(self) -> Monotonicity {
+    fn reversed(self) -> Monotonicity {
         match self {
             Monotonicity::Grows => Monotonicity::Falls,
             Monotonicity::Falls => Monotonicity::Grows,
@@ -49,12 +49,12 @@ fn following<'e>(
     let Kind::Call { call, args } = &expr.kind else { return None };
     match (call.signature.as_str(), args.as_slice()) {
         ("float8um(float8)", [arg]) => {
-            let (distance, course) = following(arg, is_distance)?;
-            Some((distance, course.turned()))
+            let (distance, monotonicity) = following(arg, is_distance)?;
+            Some((distance, monotonicity.reversed()))
         }
         ("float8mi(float8,float8)", [left, right]) if is_constant(left) => {
-            let (distance, course) = following(right, is_distance)?;
-            Some((distance, course.turned()))
+            let (distance, monotonicity) = following(right, is_distance)?;
+            Some((distance, monotonicity.reversed()))
         }
         ("float8mi(float8,float8)" | "float8pl(float8,float8)", [left, right])
             if is_constant(right) =>
@@ -70,11 +70,11 @@ fn following<'e>(
                 (None, Some(factor)) => (factor, left),
                 (None, None) => return None,
             };
-            let (distance, course) = following(arg, is_distance)?;
+            let (distance, monotonicity) = following(arg, is_distance)?;
             // A factor of 0 makes all values equal.
             match factor.partial_cmp(&0.0)? {
-                std::cmp::Ordering::Greater => Some((distance, course)),
-                std::cmp::Ordering::Less => Some((distance, course.turned())),
+                std::cmp::Ordering::Greater => Some((distance, monotonicity)),
+                std::cmp::Ordering::Less => Some((distance, monotonicity.reversed())),
                 std::cmp::Ordering::Equal => None,
             }
         }
@@ -105,10 +105,10 @@ pub(super) fn limit_of<'e>(condition: &'e TypedExpr, distance: &TypedExpr) -> Op
         (true, false) => (right, comparison.flipped(), left),
         _ => return None,
     };
-    let (_, course) = following(followed, &|expr| expr.same(distance))?;
+    let (_, monotonicity) = following(followed, &|expr| expr.same(distance))?;
     // The cosine distance of a zero vector is NaN, for which `1 - distance > x` is true. Such rows are left out, as by pgvector's
     // index.
-    let is_limit = match course {
+    let is_limit = match monotonicity {
         Monotonicity::Grows => matches!(comparison, Comparison::Less | Comparison::LessOrEqual),
         Monotonicity::Falls => {
             matches!(comparison, Comparison::Greater | Comparison::GreaterOrEqual)

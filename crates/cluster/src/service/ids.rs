@@ -12,8 +12,8 @@ use cortex_shard_api::{
 
 use super::{GATEWAYS_MAX, MetaService, MetaSession};
 use crate::{
-    held::{Held, refused},
     records::{Change, NodeRecord, ShardRecord},
+    replica_set::{ReplicaSet, refused},
 };
 
 /// How long a process waits for another one with the same identity to disconnect. A lost host is
@@ -84,7 +84,7 @@ impl MetaSession {
         };
         let mut head = records.head.clone();
         head.next_shard = head.next_shard.max(id.0 + 1);
-        let held = Held::of(id, &record);
+        let held = ReplicaSet::of(id, &record);
         let change = Some(Change::Shard(id, record));
         records.change(&*self.service.meta, head, change).await?;
         self.service.state.lock().replicas.insert(id, held);

@@ -30,9 +30,9 @@ use datafusion::{
 
 /// Rule that makes fallible conditions evaluate term by term.
 #[derive(Debug)]
-pub struct AskClosely;
+pub struct GuardConditions;
 
-impl PhysicalOptimizerRule for AskClosely {
+impl PhysicalOptimizerRule for GuardConditions {
     fn optimize(
         &self,
         plan: Arc<dyn ExecutionPlan>,
@@ -49,6 +49,7 @@ impl PhysicalOptimizerRule for AskClosely {
     }
 
     fn name(&self) -> &'static str {
+        // Callers select a rule by its released name.
         "AskClosely"
     }
 

@@ -15,13 +15,13 @@ use crate::direct::Sparse;
 static NOTHING: Sparse = Sparse { places: Vec::new(), values: Vec::new() };
 
 #[derive(Default)]
-pub(crate) struct Apart {
+pub(crate) struct SparseStore {
     chunks: Vec<Box<[OnceLock<Sparse>]>>,
     /// Memory of the vectors themselves.
     bytes: AtomicUsize,
 }
 
-impl Apart {
+impl SparseStore {
     pub(crate) fn grow(&mut self) {
         self.chunks.push((0..CHUNK_SLOTS).map(|_| OnceLock::new()).collect());
     }

@@ -16,7 +16,7 @@ const FOLLOWERS_MAX: usize = 8;
 
 /// The replicas of a shard.
 #[derive(Clone, Debug)]
-pub(super) struct Held {
+pub(super) struct ReplicaSet {
     pub leader: NodeId,
     pub term: Term,
     pub followers: Vec<NodeId>,
@@ -27,10 +27,10 @@ pub(super) struct Held {
     pub positions: BTreeMap<NodeId, LogPosition>,
 }
 
-impl Held {
+impl ReplicaSet {
     /// Returns the state of a shard that has one replica.
-    pub fn alone(leader: NodeId) -> Held {
-        Held {
+    pub fn alone(leader: NodeId) -> ReplicaSet {
+        ReplicaSet {
             leader,
             term: Term(1),
             followers: Vec::new(),
@@ -40,8 +40,8 @@ impl Held {
         }
     }
 
-    pub fn of(shard: ShardId, record: &ShardRecord) -> Held {
-        Held {
+    pub fn of(shard: ShardId, record: &ShardRecord) -> ReplicaSet {
+        ReplicaSet {
             leader: record.leader.unwrap_or(NodeId(shard.0)),
             // The stored term is 0 if the shard never changed its leader.
             term: Term(record.term.max(1)),
@@ -211,9 +211,9 @@ mod tests {
         Records { head, stored: Vec::new(), shards: BTreeMap::new(), nodes: BTreeMap::new() }
     }
 
-    fn held() -> Held {
+    fn held() -> ReplicaSet {
         let followers = vec![NodeId(2), NodeId(3)];
-        Held { followers, ..Held::alone(NodeId(1)) }
+        ReplicaSet { followers, ..ReplicaSet::alone(NodeId(1)) }
     }
 
     #[test]
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn forced_promotion_demotes_voters_and_rejects_their_old_positions() {
-        let mut held = Held { voters: [1, 2, 3].map(NodeId).into(), ..held() };
+        let mut held = ReplicaSet { voters: [1, 2, 3].map(NodeId).into(), ..held() };
         let at = |term, index| LogPosition { term: Term(term), index: LogIndex(index), opening: 7 };
         held.positions.insert(NodeId(1), at(1, 90));
         let (node, term, demoted) = (NodeId(3), Term(2), vec![NodeId(1), NodeId(2)]);
