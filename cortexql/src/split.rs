@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pinned_language_does_not_look() {
+    fn pinned_language_skips_detection() {
         use Language::{CortexQl, Sql};
         assert_eq!(pieces("GET 'a'; # b", Preference::Sql), [(Sql, "GET 'a'"), (Sql, "# b")]);
         assert_eq!(

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_shard_that_was_lost_is_not_made_anew() {
+    async fn lost_shard_is_not_recreated() {
         let directory = std::env::temp_dir().join(format!("cortex-lost-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&directory);
         let open = || open_shards(&directory, 2, 100);

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_history_has_forgotten_is_refused() {
+    fn view_older_than_the_fence_history_is_rejected() {
         let mut history = History::default();
         for n in 1..=HISTORY_MAX as u64 + 2 {
             history.raise(n, LogIndex(n * 10), None);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_kept_out_of_what_moved_commits_behind_the_fence() {
+    fn writer_kept_out_of_moved_ranges_commits_after_the_fence() {
         let mut history = History::default();
         let moved = Some(Arc::new(HashSet::from([Oid(1)])));
         history.raise(2, LogIndex(10), moved.clone());

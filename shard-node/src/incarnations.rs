@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_behind_an_older_backup_is_of_another_log() {
+    fn position_after_an_older_backup_belongs_to_another_log() {
         let incarnations = Incarnations::default();
         let at = |incarnations: &Incarnations, index| {
             incarnations.marked(CopyCursor::behind(LogIndex(index)))
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_forgotten() {
+    fn oldest_incarnations_are_dropped() {
         let incarnations = Incarnations::default();
         (1..=INCARNATIONS_MAX as u64 + 5).for_each(|index| open(&incarnations, index * 10));
         let all = incarnations.all();

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lost_doubled_or_late_is_found() {
+    fn checker_finds_lost_duplicated_and_late_writes() {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let write = |value, began, ended, outcome| Write {

@@ -168,7 +168,7 @@ fn no_text_panics() {
 
 /// What a recursive parser dies of: deep nesting of everything that nests.
 #[test]
-fn depth_is_refused_and_not_run_into() {
+fn deep_nesting_is_rejected_without_stack_overflow() {
     const DEEP: usize = 1_000_000;
     let texts = [
         format!("SCAN ALL | WHERE {}", "(".repeat(DEEP)),

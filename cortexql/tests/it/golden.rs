@@ -50,7 +50,7 @@ fn replay(text: &str, of: impl Fn(&str) -> String) -> String {
 }
 
 #[test]
-fn statements_are_what_the_files_say() {
+fn parsed_statements_match_the_golden_files() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parse");
     let mut n_files = 0;
     for entry in fs::read_dir(folder).expect("the folder") {
@@ -86,7 +86,7 @@ fn every_problem_has_a_case() {
 }
 
 #[test]
-fn statements_of_a_text_keep_their_places() {
+fn statements_keep_their_source_positions() {
     let text = "PUT 'a' 'x;y'; -- one\n# two\n\nGET \"a\\\";\" ;; SCAN ALL | LIMIT 5";
     let parsed = parse_all(text).expect("three statements");
     let texts: Vec<&str> = parsed.iter().map(|parsed| parsed.statement.span.of(text)).collect();

@@ -241,7 +241,7 @@ fn is_said_in_words(problem: &Problem) -> bool {
 }
 
 #[test]
-fn what_the_grammar_makes_parses() {
+fn statements_generated_from_the_grammar_parse() {
     let mut generator = Generator {
         productions: productions(),
         lexical: lexical(),

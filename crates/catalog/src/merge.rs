@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_different_objects_come_together() {
+    fn changes_of_different_objects_merge() {
         let base = base();
         let ours = changed(&base, |next| {
             next.put_view(view(20_001, 1, "w", &[20_000]));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_locks_should_have_kept_apart_is_found() {
+    fn merge_detects_conflicting_changes() {
         let base = base();
         let code = |ours: &Catalog, newest: &Catalog| {
             merge(&base, ours, newest).err().map(|error| error.code.0)

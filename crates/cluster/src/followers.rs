@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_is_read_when_it_has_what_is_asked_for() {
+    fn follower_is_read_when_it_meets_the_requirements() {
         let shard = ShardId(1);
         let (nothing, position) = (Position::new(), Position::from([(shard, LogIndex(30))]));
         let wanted = |catalog, max_lag: Option<u64>, at_least| Wanted {

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn one_leads_in_each_term() {
+    fn each_term_has_one_leader() {
         let (mut held, records) = (held(), records());
         let mut lead = |node, term| {
             let change = ReplicaChange::Lead(NodeId(node), Term(term));

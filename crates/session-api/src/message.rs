@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_lies_takes_no_memory() {
+    fn forged_count_allocates_no_memory() {
         assert!(is_fatal(Bind::decode(Bytes::from_static(b"\0\0\0\0\xff\xff\0\0"))));
         assert!(is_fatal(Parse::decode(Bytes::from_static(b"\0\0\xff\xff"))));
     }

@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_half_with_the_leader() {
+    fn majority_includes_the_leader() {
         assert_eq!([0, 1, 2, 3, 4].map(followers_needed), [0, 1, 1, 2, 2]);
     }
 

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stored_keeps_its_meaning() {
+    fn stored_expressions_keep_their_meaning() {
         for (memory, disk) in [
             ("lower(text)", "lower@2(text)"),
             ("lower@1(text)", "lower(text)"),

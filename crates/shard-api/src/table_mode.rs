@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn who_took_two_modes_keeps_out_what_either_keeps_out() {
+    fn combined_modes_have_the_conflicts_of_both() {
         for a in TableMode::ALL {
             for b in TableMode::ALL {
                 for other in TableMode::ALL {

@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn places_and_counts_stay() {
+    fn positions_and_counts_remain_constants() {
         gives(
             "SELECT a FROM t WHERE b = 2 ORDER BY 1, e <-> '[1]' LIMIT 10",
             "SELECT a FROM t WHERE b = $1 ORDER BY 1, e <-> $2 LIMIT 10",
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_mean_something_else_has_no_template() {
+    fn ambiguous_statements_have_no_template() {
         for text in [
             "SELECT a FROM t",
             "SELECT $1, 2",

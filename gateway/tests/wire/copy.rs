@@ -63,7 +63,7 @@ fn a_failed_copy_is_undone_and_its_data_swallowed() {
 }
 
 #[test]
-fn a_client_that_goes_during_copy_leaves_nothing() {
+fn disconnect_during_copy_leaves_no_rows() {
     let server = TestServer::start();
     let mut client = server.session();
     client.query("copyin");

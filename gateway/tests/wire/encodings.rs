@@ -94,7 +94,7 @@ fn errors_and_notices_arrive_whatever_is_in_them() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_and_the_session_goes_on() {
+fn unconvertible_text_fails_and_the_session_continues() {
     let server = TestServer::start();
     let mut client = server.session();
     client.send(&[parse("euro", "say 5 €", &[]), sync()].concat());

@@ -107,7 +107,7 @@ fn a_query_behind_a_wrong_password_is_not_run() {
 }
 
 #[test]
-fn lengths_that_cannot_be_end_the_connection() {
+fn invalid_lengths_end_the_connection() {
     let server = TestServer::start();
     for kind in *b"QPBDECHSXdcf" {
         for length in [0, 1, 2, 3, -1, i32::MIN] {

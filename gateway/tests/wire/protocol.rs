@@ -276,7 +276,7 @@ fn a_commit_is_not_interrupted() {
 }
 
 #[test]
-fn a_client_that_goes_takes_its_query_along() {
+fn disconnect_cancels_the_query() {
     let server = TestServer::start();
     let mut client = server.session();
     client.query("hang");
@@ -351,7 +351,7 @@ fn a_stop_does_not_wait_for_ever() {
 }
 
 #[test]
-fn there_is_a_place_for_so_many() {
+fn connection_over_limit_fails_with_53300() {
     let server = TestServer::with(2, Duration::from_secs(5), None);
     let _first = server.session();
     let mut second = server.session();

@@ -16,7 +16,7 @@ fn one_byte(client: &mut crate::client::Client) -> u8 {
 }
 
 #[test]
-fn a_session_begins_with_what_drivers_want_to_know() {
+fn startup_reports_the_parameters_that_drivers_need() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.send(&GSSENC_REQUEST);
@@ -51,7 +51,7 @@ fn newer_protocols_are_negotiated_down() {
 }
 
 #[test]
-fn who_is_not_let_in_reads_why() {
+fn rejected_login_receives_the_reason() {
     let server = TestServer::start();
     for (parameters, code) in [
         (&[("user", "nobody")][..], "28000"),

@@ -231,7 +231,7 @@ fn a_table_takes_names_as_in_postgres() {
 }
 
 #[test]
-fn types_that_the_release_before_does_not_know_wait_for_it() {
+fn new_types_wait_for_the_cluster_upgrade() {
     let mut f = Fixture::new();
     f.version = VERSION_MIN;
     f.ok("CREATE TABLE hosts (id int PRIMARY KEY, name text)");

@@ -264,14 +264,14 @@ async fn run(seed: u64, memory_bytes: usize, steps: usize) {
 }
 
 #[tokio::test]
-async fn copies_show_what_the_rows_say() {
+async fn column_cache_matches_the_rows() {
     for seed in 0..60 {
         run(seed, 1 << 30, 400).await;
     }
 }
 
 #[tokio::test]
-async fn copies_that_lack_memory_show_the_same() {
+async fn column_cache_matches_the_rows_when_memory_is_short() {
     for seed in 0..20 {
         run(seed, 40_000, 300).await;
     }
@@ -279,7 +279,7 @@ async fn copies_that_lack_memory_show_the_same() {
 
 #[tokio::test]
 #[ignore = "the nightly length of the same: CORTEX_COLUMN_SEEDS=from..to"]
-async fn copies_show_what_the_rows_say_over_many_seeds() {
+async fn column_cache_matches_the_rows_over_many_seeds() {
     for seed in seeds_of("CORTEX_COLUMN_SEEDS", 100..5100) {
         println!("seed {seed}");
         run(seed, if seed % 5 == 0 { 40_000 } else { 1 << 30 }, 400).await;
@@ -422,7 +422,7 @@ async fn columns_that_come_later_take_no_more_memory() {
 
 /// The sequencer tells of changes while scans are anywhere in the copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn scans_beside_a_writer_show_what_the_rows_say() {
+async fn scans_match_the_rows_under_concurrent_writes() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), 1 << 30);
     let t = Arc::new(t());
@@ -455,7 +455,7 @@ async fn scans_beside_a_writer_show_what_the_rows_say() {
 }
 
 #[tokio::test]
-async fn whole_scans_alone_make_copies() {
+async fn only_full_scans_build_a_column_cache() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), 1 << 30);
     let t = Arc::new(t());
@@ -475,7 +475,7 @@ fn reopen(directory: &std::path::Path) -> Arc<Shard> {
 }
 
 #[tokio::test]
-async fn a_start_goes_on_with_the_columns_of_the_last_stop() {
+async fn restart_reuses_the_saved_column_cache() {
     let directory = tempfile::tempdir().expect("a directory");
     let t = Arc::new(t());
     let spec = scan_spec(&t, Access::Full);

@@ -516,7 +516,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_synced_survives_and_what_was_not_may_not() {
+    fn only_synced_data_is_certain_to_survive_a_crash() {
         let disk = CrashDisk::new();
         let files = disk.directory("d");
         let file = files.create("a").expect("create");

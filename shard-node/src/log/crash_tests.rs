@@ -386,7 +386,7 @@ fn a_crash_under_concurrent_writers_keeps_what_was_acknowledged() {
 /// Regression test: after a failed sync, the restart read the batch from the page cache, treated it
 /// as durable and appended to it. A power loss then lost the batch, and the log did not open.
 #[test]
-fn what_a_failed_fsync_left_in_memory_is_written_again() {
+fn cached_data_of_a_failed_fsync_is_rewritten() {
     for seed in 0..50 {
         let disk = CrashDisk::new();
         let options = || LogOptions { prefill: Prefill::Inline, ..LogOptions::default() };

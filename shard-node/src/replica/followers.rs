@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_kept_for_those_who_are_near_or_new() {
+    fn log_is_retained_for_new_and_slightly_lagging_followers() {
         let followers = Followers::default();
         let end = Lsn(10 * LOG_KEPT_BYTES);
         let limit = |has_room| followers.purge_limit(LogIndex(100), end, true, has_room).0;
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_is_the_time_since_the_leader_had_more() {
+    fn lag_is_the_time_since_the_leader_had_a_newer_log() {
         let followers = Followers::default();
         hear(&followers, 1, Place::default());
         followers.published(Lsn(10));

@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_half_make_a_lease() {
+    fn majority_grants_a_lease() {
         let (clock, nobody) = (Clock::by_hand(), |_| None);
         let quorum = Quorum::new(clock.clone(), false);
         let nodes = [2, 3, 4, 5].map(NodeId);

@@ -619,7 +619,7 @@ mod tests {
 
     /// fjall's commits wait for its workers, also for those that have ended.
     #[test]
-    fn work_that_fails_behind_the_scenes_is_told_and_not_waited_for() {
+    fn background_failure_is_reported_and_not_awaited() {
         let directory = tempfile::tempdir().expect("a directory");
         let storage = DiskStorage::open(directory.path(), SMALL);
         let storage = Arc::new(storage.expect("a storage"));
@@ -744,7 +744,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_beyond_the_bound_are_asked_for_and_not_there() {
+    fn lookups_of_oversized_keys_find_nothing() {
         let directory = tempfile::tempdir().expect("a directory");
         let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
         let key = |byte: u8, length: usize| Bytes::from(vec![byte; length]);

@@ -206,7 +206,7 @@ async fn a_copy_that_the_log_has_left_behind_takes_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_source_that_is_restored_from_an_older_backup_is_copied_anew() {
+async fn source_restored_from_an_older_backup_is_copied_again() {
     let (mut source, copy) = (Node::new(SOURCE), Node::new(COPY));
     let t = Arc::new(reference(100));
     let all = storages(&[&t]);

@@ -149,7 +149,7 @@ fn is_violation<T: std::fmt::Debug>(result: &Result<T, ShardError>, side: &str) 
 }
 
 #[tokio::test]
-async fn what_was_put_off_holds_before_the_commit_or_nothing_is_committed() {
+async fn deferred_constraints_hold_or_nothing_commits() {
     let family = Family::new(usize::MAX);
     let (parent, child) = (&family.parent, &family.child);
     let txn = family.begin();
@@ -182,7 +182,7 @@ async fn what_was_put_off_holds_before_the_commit_or_nothing_is_committed() {
 }
 
 #[tokio::test]
-async fn parents_that_go_must_have_no_children_in_the_end() {
+async fn deleted_parents_must_have_no_children_at_commit() {
     let family = Family::new(usize::MAX);
     let (parent, child) = (&family.parent, &family.child);
     family.parent(1).await;
@@ -281,7 +281,7 @@ async fn a_commit_takes_no_much_longer_when_its_rows_have_gone_to_disk() {
 
 /// One deletes the parent while another one commits its child, some thousand times and with each side checked at once or later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn of_who_deletes_a_parent_and_who_commits_its_child_one_loses() {
+async fn parent_delete_and_child_insert_do_not_both_commit() {
     const PAIRS: i32 = 16;
     const ROUNDS: i32 = 250;
     let family = Arc::new(Family::new(usize::MAX));

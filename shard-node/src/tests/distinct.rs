@@ -47,7 +47,7 @@ async fn commit(
 }
 
 #[tokio::test]
-async fn who_wants_a_value_that_another_transaction_wrote_waits_for_it() {
+async fn writer_of_an_uncommitted_duplicate_waits() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), StorageKind::Memory);
     let table = distinct();

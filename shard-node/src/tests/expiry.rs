@@ -118,7 +118,7 @@ async fn the_statement_s_time_decides_and_space_comes_back() {
 }
 
 #[tokio::test]
-async fn a_row_that_somebody_has_is_left_alone() {
+async fn sweeper_skips_a_locked_row() {
     let node = Node::new(ShardId(1));
     let (shard, t) = (&node.shard, Arc::new(expiring()));
     let all = (1..6).map(|id| row(id, Some(10))).collect();
@@ -193,7 +193,7 @@ async fn renewals_and_the_sweeper_race_and_no_renewal_is_lost() {
 }
 
 #[tokio::test]
-async fn what_was_swept_stays_away_after_a_crash() {
+async fn ttl_deletes_survive_a_crash() {
     let mut node = Node::new(ShardId(1));
     let t = Arc::new(expiring());
     let all = (0..100).map(|id| row(id, Some(i64::from(id)))).collect();
@@ -244,7 +244,7 @@ async fn a_changed_table_is_swept_when_the_change_is_known() {
 }
 
 #[tokio::test]
-async fn of_a_hash_table_only_what_is_here_is_swept() {
+async fn sweeper_deletes_only_rows_of_owned_slots() {
     let node = Node::new(ShardId(1));
     let placed = |epoch, elsewhere: bool| {
         let owner = |slot| ShardId(if elsewhere && slot % 2 == 0 { 2 } else { 1 });

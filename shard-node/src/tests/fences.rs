@@ -94,7 +94,7 @@ async fn an_older_version_is_refused_from_the_fence_on_and_after_a_crash() {
 
 /// What is left of tables that are gone would add up for ever.
 #[tokio::test]
-async fn a_fence_of_a_dropped_table_goes_and_stays_away() {
+async fn fence_of_a_dropped_table_is_removed_permanently() {
     let mut node = Node::new(ShardId(1));
     write(&node.shard, own(), &version(1), insert(vec![int_row(1, 1)])).await.expect("a row");
     node.shard.fence(&own(), shape(2)).await.expect("a fence");
@@ -172,7 +172,7 @@ async fn a_schema_change_fences_with_its_commit() {
 }
 
 #[tokio::test]
-async fn what_was_written_before_a_fence_is_not_committed_behind_it() {
+async fn write_before_a_fence_cannot_commit_after_it() {
     let node = Node::new(ShardId(1));
     let shard = &node.shard;
     for (txn, t) in [(1, epoch(1)), (2, epoch(2)), (3, Arc::new(table(200)))] {

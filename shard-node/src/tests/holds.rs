@@ -68,7 +68,7 @@ async fn waits<T>(request: impl Future<Output = T> + Unpin) -> bool {
 }
 
 #[tokio::test]
-async fn writers_of_what_moves_wait_and_others_do_not() {
+async fn hold_blocks_only_writers_of_moving_rows() {
     let node = Node::new(SHARDS[0]);
     let shard = &node.shard;
     let (moving, staying) = tenants();
@@ -101,7 +101,7 @@ async fn writers_of_what_moves_wait_and_others_do_not() {
 }
 
 #[tokio::test]
-async fn a_transaction_inside_may_end_in_its_grace() {
+async fn transaction_in_a_held_range_may_end_in_the_grace_period() {
     let node = Node::new(SHARDS[0]);
     let shard = node.shard.clone();
     let (moving, staying) = tenants();
@@ -128,7 +128,7 @@ async fn a_transaction_inside_may_end_in_its_grace() {
 }
 
 #[tokio::test]
-async fn who_stays_inside_is_doomed() {
+async fn transaction_that_outlasts_the_grace_period_is_aborted() {
     let node = Node::new(SHARDS[0]);
     let shard = &node.shard;
     let (moving, _) = tenants();
@@ -154,7 +154,7 @@ async fn who_stays_inside_is_doomed() {
 }
 
 #[tokio::test]
-async fn a_hold_ends_by_itself() {
+async fn hold_expires() {
     let node = Node::new(SHARDS[0]);
     let shard = &node.shard;
     let (moving, _) = tenants();

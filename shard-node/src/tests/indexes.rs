@@ -101,7 +101,7 @@ async fn entries_follow_what_is_computed_of_a_row() {
 }
 
 #[tokio::test]
-async fn what_an_index_refuses_leaves_nothing() {
+async fn write_rejected_by_an_index_leaves_no_trace() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), StorageKind::Memory);
     let t = indexed();

@@ -185,7 +185,7 @@ async fn a_range_leaves_its_neighbours_and_their_index_entries() {
 }
 
 #[tokio::test]
-async fn the_log_is_kept_for_a_reader_and_one_that_comes_late_is_told() {
+async fn log_is_retained_for_a_reader_and_a_late_reader_is_notified() {
     let node = Node::new(SOURCE);
     let shard = &node.shard;
     let t = Arc::new(home(SOURCE));
@@ -231,7 +231,7 @@ async fn the_log_is_kept_for_a_reader_and_one_that_comes_late_is_told() {
 }
 
 #[tokio::test]
-async fn damage_is_said() {
+async fn corruption_is_reported() {
     let (source, target) = (Node::new(SOURCE), Node::new(TARGET));
     let t = home(SOURCE);
     fill(&source.shard, &t, 0..10).await;
@@ -318,7 +318,7 @@ async fn a_sequence_that_moves_gives_no_value_twice() {
 }
 
 #[tokio::test]
-async fn what_comes_late_changes_no_sequence() {
+async fn late_request_changes_no_sequence() {
     let mut node = Node::new(SOURCE);
     let (storage, max) = (StorageId(900), i64::MAX);
     let spec = SequenceSpec { storage, start: 1, increment: 1, min: 1, max, cycle: false };

@@ -338,7 +338,7 @@ fn confirmed_writes_outlive_cuts_crashes_and_promotions_over_many_seeds() {
 /// Two instances of a shard never share a directory: the first would write into files of the
 /// second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_is_replaced_when_nobody_has_it_any_more() {
+async fn replica_is_replaced_once_it_is_no_longer_in_use() {
     let (one, other) = (tempfile::tempdir(), tempfile::tempdir());
     let (one, other) = (one.expect("a directory"), other.expect("a directory"));
     let leader = open(one.path(), StorageKind::Disk);

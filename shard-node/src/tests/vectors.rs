@@ -486,7 +486,7 @@ async fn check_distances(shard: &Shard, t: &Arc<TableDescriptor>, rng: &mut StdR
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_is_made_anew() {
+async fn damaged_snapshot_is_rebuilt() {
     let directory = tempfile::tempdir().expect("a directory");
     let t = Arc::new(vectors(100, VectorMetric::L2));
     let (mut rng, mut model) = (StdRng::seed_from_u64(4), Model::new());
@@ -577,7 +577,7 @@ async fn more_changes_at_once_than_are_remembered_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_of_a_newer_table_wait_for_who_knows_it() {
+async fn rows_of_a_newer_table_version_wait_for_its_descriptor() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), StorageKind::Memory);
     let (mut rng, mut model) = (StdRng::seed_from_u64(7), Model::new());
@@ -789,7 +789,7 @@ async fn every_kind_of_index_finds_the_nearest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn indexes_that_lack_memory_go_on_when_there_is_some() {
+async fn indexes_resume_when_memory_becomes_available() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), StorageKind::Memory);
     let (mut rng, auto) = (StdRng::seed_from_u64(14), RequestContext::default);

@@ -249,7 +249,7 @@ fn a_backup_that_is_not_whole_is_refused() -> Result<()> {
 }
 
 #[test]
-fn who_copies_a_database_needs_a_password() -> Result<()> {
+fn backup_requires_a_password() -> Result<()> {
     let server = CortexServer::start(1)?;
     server.connect()?.simple("ALTER ROLE postgres PASSWORD 'it''s secret'")?;
     let directory = tempfile::tempdir()?;

@@ -298,7 +298,7 @@ fn rows_move_as_the_operations_say() -> Result<()> {
 }
 
 #[test]
-fn what_the_operations_ask_and_set_is_there() -> Result<()> {
+fn queries_and_settings_of_the_operations_page_exist() -> Result<()> {
     let text = page("docs/operations.md")?;
     let server = CortexServer::start(2)?;
     for heading in ["Upgrades", "The log"] {
@@ -516,7 +516,7 @@ const REFUSED_ON: &[&str] = &[
 ];
 
 #[test]
-fn what_is_called_refused_is_refused() -> Result<()> {
+fn statements_documented_as_refused_are_refused() -> Result<()> {
     let server = CortexServer::start(2)?;
     let mut client = server.connect()?;
     for sql in REFUSED_ON {

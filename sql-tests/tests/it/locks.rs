@@ -103,7 +103,7 @@ fn await_locks(client: &mut Client, n: u32) -> Result<()> {
 }
 
 #[test]
-fn a_circle_of_advisory_locks_is_a_deadlock() -> Result<()> {
+fn advisory_lock_cycle_is_a_deadlock() -> Result<()> {
     let server = CortexServer::start(1)?;
     let (mut a, mut b) = (server.connect()?, server.connect()?);
     a.simple("SELECT pg_advisory_lock(1)")?;
@@ -121,7 +121,7 @@ fn a_circle_of_advisory_locks_is_a_deadlock() -> Result<()> {
 
 /// Checks PostgreSQL's lock conflict table, and which modes block writers.
 #[test]
-fn lock_table_keeps_out_whom_postgres_keeps_out() -> Result<()> {
+fn lock_table_conflicts_match_postgresql() -> Result<()> {
     const MODES: [(&str, &str); 8] = [
         ("ACCESS SHARE", "00000001"),
         ("ROW SHARE", "00000011"),

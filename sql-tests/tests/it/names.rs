@@ -27,7 +27,7 @@ fn code(error: &tokio_postgres::Error) -> Option<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn sql_knows_what_the_protocol_has_named() -> Result<()> {
+async fn sql_sees_statements_and_portals_of_the_protocol() -> Result<()> {
     let server = CortexServer::start(2)?;
     let mut client = connect(&server).await?;
     let statement = client.prepare("SELECT g FROM generate_series(1, 9) g WHERE g > $1").await?;

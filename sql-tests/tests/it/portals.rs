@@ -79,7 +79,7 @@ fn a_query_message_is_a_transaction_for_its_cursors() -> Result<()> {
 
 /// About 40 MB of rows spill to disk and are read back.
 #[test]
-fn rows_that_no_memory_is_for_are_read_from_disk() -> Result<()> {
+fn rows_beyond_the_memory_limit_are_read_from_disk() -> Result<()> {
     const ROWS: u32 = 100_000;
     let server = CortexServer::start(1)?;
     let mut client = Client::connect(&server.target)?;

@@ -71,7 +71,7 @@ fn refuses(command: &mut Command, what: &str) -> Result<()> {
 }
 
 #[test]
-fn what_cannot_start_says_why_in_one_line() -> Result<()> {
+fn failed_start_reports_its_cause_in_one_line() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let here = directory.path();
     let listen = format!("127.0.0.1:{}", free_port()?);

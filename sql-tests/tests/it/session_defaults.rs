@@ -12,7 +12,7 @@ fn shown(client: &mut Client, name: &str) -> Result<(String, String)> {
 }
 
 #[test]
-fn sessions_begin_with_what_their_role_is_given() -> Result<()> {
+fn sessions_begin_with_the_defaults_of_their_role() -> Result<()> {
     let mut server = CortexServer::start(1)?;
     let mut admin = server.connect()?;
     for sql in [

@@ -105,7 +105,7 @@ fn space_comes_back_also_after_a_crash() -> Result<()> {
 /// A schema change that waited for the table uses the time after the wait, so rows that expired
 /// meanwhile are invisible.
 #[test]
-fn rows_that_end_while_a_schema_change_waits_stay_away() -> Result<()> {
+fn rows_that_expire_during_a_schema_change_stay_invisible() -> Result<()> {
     let server = CortexServer::start(1)?;
     let (mut holder, mut changer) = (server.connect()?, server.connect()?);
     holder.simple("CREATE TABLE t (id int PRIMARY KEY, e timestamptz) WITH (ttl = 'e')")?;

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_does_not_stand_in_its_own_way_and_goes_in_front() {
+    fn lock_holder_skips_the_queue_and_does_not_block_itself() {
         let mut table = Table::default();
         assert_eq!(table.ask(1, request(1, 1, 7, SHARED), true), RequestOutcome::Granted);
         assert_eq!(table.ask(1, request(2, 2, 7, EXCLUSIVE), true), RequestOutcome::Queued);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn who_closes_a_circle_is_told_and_the_others_go_on() {
+    fn request_that_closes_a_cycle_fails_and_others_continue() {
         let mut table = Table::default();
         for session in 1..=3 {
             let own = request(session, session, session as i64, EXCLUSIVE);

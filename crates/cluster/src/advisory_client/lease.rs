@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_over_here_before_it_is_over_there() {
+    fn lease_expires_in_the_gateway_before_the_meta_process() {
         let mut lease = Lease::default();
         let (sent, lasts) = (Instant::now(), Duration::from_secs(10));
         lease.renewal();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_a_new_meta_process_was_not_told_of_is_not_held() {
+    fn lock_unknown_to_a_new_meta_process_is_not_held() {
         let mut lease = Lease::default();
         lease.renewal();
         lease.kept(Instant::now(), 5, None, &[]);

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_release_stored_is_refused() {
+    fn pages_of_a_later_release_are_rejected() {
         let later = Start { format: FORMAT_VERSION + 1, ..start() };
         let error = Start::decode(&later.encode().expect("encodes")).expect_err("refused");
         assert!(error.to_string().contains("a later one"), "{error}");

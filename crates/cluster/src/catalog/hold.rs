@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_statement_that_waits_for_who_is_held_off_gets_its_answer() {
+    async fn statement_that_waits_for_a_blocked_schema_change_completes() {
         let (held, let_go) = oneshot::channel::<()>();
         let answer = run_holding(held, Duration::from_millis(10), let_go);
         let answer = timeout(Duration::from_secs(60), answer).await.expect("no circle");

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_circle_is_a_deadlock() {
+    async fn lock_cycle_is_a_deadlock() {
         let locks = Arc::new(TableLocks::default());
         let (a, b) = (Oid(1), Oid(2));
         locks.lock(TxnId(1), a, TableLock::Shared, None).await.expect("free");

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_changes_the_same_is_in_the_way() {
+    fn only_changes_of_the_same_object_conflict() {
         let mut base = Catalog::default();
         let (oid, name, owner, home) = (Oid(2200), "public".to_owned(), Oid(10), ShardId(1));
         base.put_schema(Schema {

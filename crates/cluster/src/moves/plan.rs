@@ -447,13 +447,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_even_stays() {
+    fn balanced_shards_need_no_move() {
         let owner = (0..1024).map(|slot| ShardId(1 + slot % 2)).collect();
         assert_eq!(planned(&catalog(owner), &[1, 2], &[]), []);
     }
 
     #[test]
-    fn who_gives_all_slots_away_has_nothing_left_to_move() {
+    fn shard_without_slots_has_nothing_left_to_move() {
         let (catalog, sizes, nobody) = (Catalog::default(), Sizes::new(), BTreeSet::new());
         let situation = Situation {
             catalog: &catalog,

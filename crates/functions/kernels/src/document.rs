@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schema_is_refused_with_its_place() {
+    fn invalid_schema_is_rejected_with_its_path() {
         for (schema, at, message) in [
             (r#"{"a": "txt"}"#, "\"txt\"", "$.a has the unknown type \"txt\""),
             (r#"{"a": {"type": 1}}"#, "1}", "the type of $.a must be a name in quotes"),

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_configuration_is_rejected() {
         let flags = Flags { shards: Some(0), ..Flags::default() };
         assert!(Config::merge(flags, |_| None, &File::default()).is_err());
         let flags = Flags { tls_key: Some("k".into()), ..Flags::default() };

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_folders_that_nobody_uses_are_removed() {
+    fn only_unused_directories_are_removed() {
         let parent = std::env::temp_dir().join(format!("cortex-folders-{}", std::process::id()));
         let left = parent.join(format!("{PREFIX}left"));
         fs::create_dir_all(&left).expect("a folder");

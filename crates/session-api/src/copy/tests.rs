@@ -64,7 +64,7 @@ fn words(rows: &[&[Option<&str>]]) -> Rows {
 }
 
 #[test]
-fn text_in_any_cut() {
+fn text_is_read_across_any_chunk_boundary() {
     let data = b"1\tx\n2\t\\N\n3\t\n4\ta\\tb\\\\c\\x41\\101\\\nd\\q\n5\t\xc3\xa9\\303\\251";
     let expected = words(&[
         &[Some("1"), Some("x")],
@@ -80,7 +80,7 @@ fn text_in_any_cut() {
 }
 
 #[test]
-fn csv_in_any_cut() {
+fn csv_is_read_across_any_chunk_boundary() {
     let data = b"1,x\r\n2,\r\n3,\"\"\r\n4,\"a,\"\"b\"\"\r\nc\"\r\n5,x\"y\"z\r\n";
     let expected = words(&[
         &[Some("1"), Some("x")],
@@ -246,7 +246,7 @@ fn fields() -> Vec<Option<&'static str>> {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn written_rows_read_back() {
     let all = fields();
     let rows: Vec<Vec<Option<&str>>> = (0..all.len())
         .map(|i| vec![all[i], all[(i * 5 + 3) % all.len()], all[(i * 7 + 1) % all.len()]])

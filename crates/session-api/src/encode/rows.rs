@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_on_rows_is_kept() {
+    fn encoding_stops_at_the_row_limit() {
         let columns = [OutputColumn { name: "c".into(), ty: SqlType::Int4.into(), source: (0, 0) }];
         let array: arrow::array::ArrayRef = Arc::new(Int32Array::from_iter_values(0..100_000));
         let batch = RecordBatch::try_from_iter([("c", array)]).expect("a batch");

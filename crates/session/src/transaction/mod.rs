@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_multi_shard_commit_is_reported_for_what_it_is() {
+    fn multi_shard_commit_reports_its_outcome() {
         let ok = |shard| (ShardId(shard), Ok(()));
         assert_eq!(code(&[ok(1), ok(2)]), None);
         assert_eq!(code(&[failed(1), failed(2)]), Some("58000"));

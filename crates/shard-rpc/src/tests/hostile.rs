@@ -191,7 +191,7 @@ async fn requests_that_cannot_be_right_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batches_are_only_for_whoever_has_the_ticket() {
+async fn batches_require_the_ticket() {
     let served = Served::start().await;
     let shard = served.client().await;
     let _hanging = shard.execute(fragment("hang 1")).await.expect("batches");

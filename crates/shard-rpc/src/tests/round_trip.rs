@@ -376,7 +376,7 @@ async fn batches_come_in_order_and_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_report_comes_behind_the_batches_for_who_asks() {
+async fn requested_report_follows_the_batches() {
     let served = Served::start().await;
     let shard = served.client().await;
     let report = Arc::new(FragmentReport::default());

@@ -229,7 +229,7 @@ async fn a_write_that_commits_ends_its_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_ends_by_itself_when_its_time_is_over() {
+async fn request_ends_at_its_timeout() {
     let served = Served::start().await;
     let shard = served.client().await;
     served.shard.held.lock().extend(["get", "write"]);
@@ -244,7 +244,7 @@ async fn a_request_ends_by_itself_when_its_time_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_write_that_commits_says_what_became_of_it() {
+async fn cancelled_committing_write_reports_its_outcome() {
     let served = Served::start().await;
     let shard = served.client().await;
     served.shard.held.lock().insert("write");

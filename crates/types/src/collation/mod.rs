@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_language_does_not_tell_apart_is_ordered_by_its_bytes() {
+    fn strings_equal_in_a_collation_are_ordered_by_bytes() {
         // A soft hyphen is ignored, and an accent may be a letter of its own.
         assert_eq!(sorted("und-x-icu", "a\u{ad}b ab a\u{ad}b ab"), "ab ab a\u{ad}b a\u{ad}b");
         assert_eq!(sorted("und-x-icu", "é e\u{301}"), "e\u{301} é");

@@ -37,7 +37,7 @@ fn names_are_compared_by_letters_and_digits() {
 
 /// What PostgreSQL's convert_to gives.
 #[test]
-fn text_goes_there_and_back() {
+fn text_survives_a_round_trip() {
     for (name, text, bytes) in [
         ("LATIN1", "Käse é \u{85}", &b"K\xe4se \xe9 \x85"[..]),
         ("WIN1252", "„5 €“", b"\x845 \x80\x93"),
@@ -63,7 +63,7 @@ fn text_goes_there_and_back() {
 }
 
 #[test]
-fn what_does_not_fit_is_named() {
+fn error_names_the_unconvertible_character() {
     let mut out = Vec::new();
     for (name, text, message) in [
         (

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_always_a_place_between() {
+    fn new_value_fits_between_any_two_values() {
         let mut places = vec!["V".to_owned()];
         // At the ends, and again and again at one place.
         for step in 0..300 {

@@ -251,7 +251,7 @@ fn run(options: Options, seed: u64, n_steps: u64) {
 }
 
 #[test]
-fn graph_agrees_with_a_list_of_what_happened() {
+fn graph_agrees_with_the_model() {
     for (i, metric) in [Metric::L2, Metric::InnerProduct, Metric::Cosine].into_iter().enumerate() {
         for element in [Element::F32, Element::F16] {
             for quantization in [Quantization::Int8, Quantization::None] {
@@ -277,7 +277,7 @@ pub const DIRECT: [(Element, Metric); 7] = [
 ];
 
 #[test]
-fn graphs_without_codes_agree_with_a_list_of_what_happened() {
+fn graphs_without_codes_agree_with_the_model() {
     for (i, (element, metric)) in DIRECT.into_iter().enumerate() {
         for (dim, m) in [(3, 4), (70, 16)] {
             let base = Options::new(dim, metric);
@@ -288,7 +288,7 @@ fn graphs_without_codes_agree_with_a_list_of_what_happened() {
 }
 
 #[test]
-fn library_agrees_with_a_list_of_what_happened() {
+fn library_agrees_with_the_model() {
     for metric in [Metric::L2, Metric::InnerProduct, Metric::Cosine] {
         let base = Options::new(24, metric);
         run(Options { engine: Engine::HnswRs, ..base }, 5, 700);
@@ -314,7 +314,7 @@ fn equal_vectors_come_by_key() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_input_is_rejected() {
     let options = Options::new(3, Metric::L2);
     let index = create(&options).expect("is made");
     let two = index.insert(1, 1, Vector::Dense(&[1.0, 2.0]));
@@ -377,7 +377,7 @@ fn a_few_matching_keys_are_compared_alone() {
 }
 
 #[test]
-fn a_bound_on_visits_is_kept_and_told() {
+fn visit_limit_is_enforced_and_reported() {
     for engine in [Engine::Graph, Engine::HnswRs] {
         let index = create(&Options { engine, ..Options::new(8, Metric::L2) }).expect("is made");
         let mut rng = StdRng::seed_from_u64(6);

@@ -160,7 +160,7 @@ fn ivfflat_indexes_are_graphs_that_say_so_and_keep_their_definition() {
 }
 
 #[test]
-fn what_the_release_before_does_not_know_waits_for_it() {
+fn new_index_features_wait_for_the_cluster_upgrade() {
     let mut f = items();
     f.version = VERSION_MIN;
     f.ok("CREATE INDEX ON items USING hnsw (e vector_l2_ops)");

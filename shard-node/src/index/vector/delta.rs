@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_looks_at_what_changed_before_it_until_the_index_has_it() {
+    fn reader_sees_earlier_changes_until_they_are_indexed() {
         let delta = Delta::default();
         delta.append(changes(&[("a", 10), ("b", 20), ("b", 30), ("c", 40)]));
         assert_eq!(unseen(&delta, 9), [] as [Bytes; 0]);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn more_changes_than_are_remembered_are_known_to_be_lost() {
+    fn overflow_of_changes_is_detected() {
         let delta = Delta::default();
         let many = |n: u64| {
             let key = |at: u64| Bytes::copy_from_slice(&at.to_be_bytes());

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_there_is_is_refused() {
+    fn reservation_beyond_the_limit_is_rejected() {
         check(0).expect("a test is small");
         check(usize::MAX / 2).expect_err("nobody has so much");
     }

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_while_somebody_works_is_not_forgotten() {
+    fn wakeup_during_work_is_not_lost() {
         let turn = Turn::default();
         assert!(turn.wake() && !turn.wake(), "queued once");
         turn.begin();

@@ -165,7 +165,7 @@ fn a_gateway_without_the_meta_process_ends_the_sessions_that_hold_locks() -> Res
 }
 
 #[test]
-fn what_a_dead_or_stopped_gateway_held_is_free_after_a_while() -> Result<()> {
+fn locks_of_a_dead_or_stopped_gateway_expire() -> Result<()> {
     let _alone = super::alone();
     let mut cluster = ClusterServer::start_with_lease(1, 2, SHORT_LEASE)?;
     let (mut first, mut second) = (cluster.connect(1)?, cluster.connect(2)?);

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use super::Database;
 
 #[test]
-fn queries_say_what_they_took_from_columns() -> Result<()> {
+fn queries_report_their_use_of_the_column_cache() -> Result<()> {
     let database = Database::start(2)?;
     let mut client = database.connect()?;
     client.simple(

@@ -218,7 +218,7 @@ fn commit_with_one_written_shard_has_the_outcome_of_that_shard() -> Result<()> {
 }
 
 #[test]
-fn one_shard_needs_no_word_about_others() -> Result<()> {
+fn single_shard_commit_reports_no_other_shards() -> Result<()> {
     let mut case = Case::start()?;
     // A write by key commits in the same request. A block commits at COMMIT.
     for statements in [

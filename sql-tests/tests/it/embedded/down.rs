@@ -116,7 +116,7 @@ impl Case {
 }
 
 #[test]
-fn what_needs_a_lost_shard_says_so_and_all_else_works() -> Result<()> {
+fn only_statements_that_need_a_lost_shard_fail() -> Result<()> {
     let mut case = Case::start()?;
     let (there, gone) = (case.id_on(2)?, case.id_on(LOST)?);
     case.health(LOST, Health::Down);
@@ -175,7 +175,7 @@ fn what_needs_a_lost_shard_says_so_and_all_else_works() -> Result<()> {
 }
 
 #[test]
-fn a_shard_that_hangs_holds_up_nobody_longer_than_the_statement_may_take() -> Result<()> {
+fn hanging_shard_blocks_no_longer_than_the_statement_timeout() -> Result<()> {
     let mut case = Case::start()?;
     let (there, gone) = (case.id_on(2)?, case.id_on(LOST)?);
     case.ok("SET statement_timeout = '300ms'")?;
@@ -289,8 +289,7 @@ fn a_transaction_that_a_shard_has_forgotten_commits_nowhere() -> Result<()> {
 }
 
 #[test]
-fn a_shard_that_goes_before_the_commit_keeps_all_from_it_and_one_that_goes_within_is_told()
--> Result<()> {
+fn shard_loss_aborts_before_the_commit_and_is_reported_during_it() -> Result<()> {
     let mut case = Case::start()?;
     case.ok("BEGIN")?;
     case.ok("UPDATE t SET v = 1")?;

@@ -313,7 +313,7 @@ fn run_form(
 }
 
 #[test]
-fn each_key_type_answers_alike_on_both_roads() -> Result<()> {
+fn each_key_type_gives_the_same_rows_on_both_paths() -> Result<()> {
     let database = Database::start(4)?;
     let mut pair = Pair::new(&database)?;
     let modes = [Mode::Simple, Mode::Text, Mode::Binary];

@@ -76,7 +76,7 @@ impl Pair<'_> {
 }
 
 #[test]
-fn searches_answer_alike_on_both_roads() -> Result<()> {
+fn searches_give_the_same_rows_on_both_paths() -> Result<()> {
     let database = Database::start(4)?;
     let (mut fast, mut slow) = (database.connect()?, database.connect()?);
     slow.simple("SET cortex.fast_path = off")?;

@@ -62,7 +62,7 @@ fn await_waiting(client: &mut Client) -> Result<String> {
 }
 
 #[test]
-fn others_go_on_while_an_index_is_built() -> Result<()> {
+fn other_sessions_continue_during_an_index_build() -> Result<()> {
     let (database, mut client) = start()?;
     let create = "CREATE INDEX i ON t USING hnsw (e vector_l2_ops)";
     let statement = in_background(database.connect()?, create);
@@ -84,7 +84,7 @@ fn others_go_on_while_an_index_is_built() -> Result<()> {
 }
 
 #[test]
-fn who_stops_waiting_has_the_index_all_the_same() -> Result<()> {
+fn index_is_built_after_its_client_stops_waiting() -> Result<()> {
     let (database, mut client) = start()?;
     let waiting = database.connect()?;
     let key = waiting.cancel_key.clone();

@@ -28,7 +28,7 @@ fn first(client: &mut Client, sql: &str, oid: u32, value: &str) -> Result<String
 }
 
 #[test]
-fn the_second_time_nothing_is_planned() -> Result<()> {
+fn repeated_query_is_not_planned_again() -> Result<()> {
     let (database, mut client) = start()?;
     client.simple("CREATE KEYSPACE kv; PUT 'a' 'b'")?;
     for (sql, value, answer) in [
@@ -75,7 +75,7 @@ fn a_prepared_statement_is_planned_once_after_a_schema_change() -> Result<()> {
 }
 
 #[test]
-fn what_has_changed_is_seen() -> Result<()> {
+fn cached_plans_see_changes() -> Result<()> {
     let (_database, mut client) = start()?;
     let sql = "SELECT * FROM t WHERE id = $1";
     ensure!(first(&mut client, sql, 0, "1")? == "1|one|2026-01-01 12:00:00+00");

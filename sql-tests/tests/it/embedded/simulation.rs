@@ -494,7 +494,7 @@ fn whatever_happens_a_move_ends_and_no_row_is_lost() -> Result<()> {
 /// A meta process crash during a cutover releases the locks, so another gateway resumes the move
 /// while the first is still publishing.
 #[test]
-fn who_takes_over_a_cutover_that_is_through_undoes_nothing() -> Result<()> {
+fn new_coordinator_does_not_undo_a_completed_cutover() -> Result<()> {
     let simulation = Simulation::start()?;
     let mut client = Client::connect(&simulation.target)?;
     client.simple("CREATE TABLE t (id int PRIMARY KEY) WITH (shard_by = 'hash(id)')")?;

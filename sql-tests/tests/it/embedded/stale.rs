@@ -61,7 +61,7 @@ fn a_query_runs_again_before_its_first_row() -> Result<()> {
 }
 
 #[test]
-fn a_change_without_end_is_told_to_the_client() -> Result<()> {
+fn endless_schema_changes_are_reported_to_the_client() -> Result<()> {
     let (database, mut client) = start()?;
     client.simple("SET statement_timeout = '2s'")?;
     database.faults.make_stale(0, u64::MAX);

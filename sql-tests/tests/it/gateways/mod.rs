@@ -148,7 +148,7 @@ async fn make_table(client: &Client) -> Result<()> {
 }
 
 #[test]
-fn what_one_gateway_changes_the_others_see_at_once() -> Result<()> {
+fn schema_change_is_visible_on_other_gateways_at_once() -> Result<()> {
     let queries = runtime()?;
     runtime()?.block_on(async {
         let backend = Backend::new(2).await?;

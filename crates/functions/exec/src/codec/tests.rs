@@ -476,7 +476,7 @@ async fn functions_see_the_settings_of_the_sender() {
 }
 
 #[test]
-fn a_scan_leaves_behind_what_a_scan_does_not_need() {
+fn encoded_scan_omits_unneeded_fields() {
     let decoded = decode(VERSION, &bytes_of(&scan())).expect("a plan").plan;
     let scan = decoded.downcast_ref::<TableScanExec>().expect("a scan");
     let table = &scan.partitions()[0].spec.table;
@@ -488,7 +488,7 @@ fn a_scan_leaves_behind_what_a_scan_does_not_need() {
 }
 
 #[test]
-fn what_must_not_travel_is_refused() {
+fn unserializable_plans_are_rejected() {
     let operator: Plan = Arc::new(EmptyExec::new(scan_schema()));
     let refused = encode(&operator, &EvalContext::default());
     assert!(matches!(refused, Err(CodecError::Operator(name)) if name == "Empty"));

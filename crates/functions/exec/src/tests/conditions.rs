@@ -127,7 +127,7 @@ fn terms_guard_each_other_in_every_order() {
 }
 
 #[test]
-fn an_error_that_nothing_excludes_is_one() {
+fn error_is_raised_if_no_term_excludes_its_row() {
     let rows = rows(1);
     for (condition, expected) in [
         (divides(), "division by zero"),
@@ -163,7 +163,7 @@ fn alternatives_and_negations_guard_too() {
 }
 
 #[test]
-fn a_copy_lets_pass_what_it_fails_on() {
+fn copied_condition_passes_rows_on_which_it_fails() {
     let many = rows(200);
     let copy = marked(Mark::OrFails, reads());
     let holds = ask(&copy, Use::Filter, &many).expect("a copy never fails");

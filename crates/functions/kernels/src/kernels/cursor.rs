@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_changed_in_a_token_is_found() {
+    fn modified_token_is_detected() {
         let good = token("user:1");
         let refused = |token: &str, pipeline| {
             let error = call(cursor_key, [token, pipeline]).expect_err(token);

@@ -260,7 +260,7 @@ mod tests {
 
     /// The expected values are PostgreSQL's results.
     #[test]
-    fn what_users_write_is_read_as_in_postgres() {
+    fn input_is_parsed_as_in_postgres() {
         let odd = r#" a => 1 , "b c"=> "d\"e\\" , n=>NULL, m=>"NULL", a"b=>c"d, x\=y=>z\,w, "#;
         let known = [
             ("", Ok("")),

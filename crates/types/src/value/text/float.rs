@@ -307,7 +307,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_short_way_prints_the_same(bits in 0x3800_0000u32..0x4b00_0000, sign: bool) {
+        fn fast_path_prints_the_same_text(bits in 0x3800_0000u32..0x4b00_0000, sign: bool) {
             let value = f32::from_bits(bits | u32::from(sign) << 31);
             let (mut short, mut long) = (String::new(), String::new());
             format_f32(value, 1, &mut short);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_of_embeddings_take_it() {
+    fn elements_of_embeddings_take_the_fast_path() {
         assert!([0.012_345_678, -0.4321, 1.1].into_iter().all(has_one_plain_form));
         assert!(
             ![0.0, 0.5, 3.0, 1e-5, 1e7, f32::NAN, f32::INFINITY]

@@ -13,7 +13,7 @@ use super::{ELSEWHERE, HERE, Model, at, filters, int, item, items, op};
 use crate::{index::vector::rows::CHUNK_ROWS, tests::column};
 
 #[test]
-fn filters_over_columns_say_what_each_row_says() {
+fn column_filters_match_row_filters() {
     let mut model = Model::new(items(|_| HERE));
     model.change(300, 10_000);
     assert!(model.rows.is_all_owned(&model.table, HERE));
@@ -67,7 +67,7 @@ fn every_comparison_of_bytes_is_right() {
 }
 
 #[test]
-fn an_error_is_left_to_who_reads_the_row() {
+fn filter_error_is_left_to_the_row_reader() {
     let mut model = Model::new(items(|_| HERE));
     model.change(2_000, 1_000);
     let quotient = op("/", int(100), at(1, SqlType::Int4));
@@ -120,7 +120,7 @@ fn columns_come_and_go() {
 }
 
 #[test]
-fn rows_that_columns_cannot_hold_are_left_to_who_reads_them() {
+fn rows_that_columns_cannot_hold_are_left_to_the_row_reader() {
     let mut model = Model::new(items(|_| HERE));
     model.change(500, 1_000);
     let newer = TableDescriptor { version: 2, ..(*model.table).clone() };
