@@ -2,6 +2,44 @@
 //!
 //! The gateway uses only `Shard`, through `cortex_shard_api::client::ShardClient`. Modules are
 //! listed in reading order.
+//!
+//! # Subsystems
+//!
+//! - **GIN indexes**: the terms of a value and of a condition; the intersection of their entries;
+//!   conditions that need no recheck.
+//!   - `crates/functions/kernels/src/terms/`
+//!   - `planner/queries/src/route/terms.rs`
+//!   - `planner/queries/src/rules/exact_search.rs`
+//!   - `shard-node/src/scan/terms/`
+//! - **BM25 indexes**: global statistics, cached postings and block skipping (docs/adr/0027).
+//!   - `planner/queries/src/bind/bm25.rs`
+//!   - `crates/session/src/session/corpus.rs`
+//!   - `shard-node/src/index/bm25/`
+//! - **Page cache**: reads of the LSM tree's memtables and files, with decoded blocks in one cache
+//!   per process (docs/adr/0020).
+//!   - `shard-node/src/storage/sources/`
+//! - **Column cache**: Arrow copies of tables that are scanned, brought up to date between scans or
+//!   by the next one (docs/adr/0017).
+//!   - `shard-node/src/columns/`
+//! - **Vector indexes**: each shard builds them from its rows and follows the sequencer; searches
+//!   also read the rows that are not yet indexed (docs/adr/0011).
+//!   - `shard-node/src/index/vector/`
+//! - **TTL**: expired rows are invisible, block no writer, and are deleted in the background.
+//!   - `shard-node/src/expiry/`
+//!   - `shard-node/src/write/expired.rs`
+//!   - `crates/cluster/src/catalog/expiring.rs`
+//! - **Disk space**: new rows are rejected before a volume is full; space reclamation
+//!   (docs/operations.md).
+//!   - `shard-node/src/{space,maintenance}.rs`
+//! - **Replicas**: log shipping, replica states assigned by the meta shard, synchronous commit and
+//!   promotion (docs/adr/0015).
+//!   - `shard-node/src/replica/`
+//!   - `crates/server/src/process/replicas/`
+//!   - `crates/cluster/src/promotion.rs`
+//!   - `crates/session/src/{transaction/standbys,administration/promotion}.rs`
+//! - **Raft**: commit index, leases, elections and truncation (docs/adr/0016).
+//!   - `shard-node/src/replica/{tail,quorum,election,diverged,pacing}.rs`
+//!   - `crates/server/src/process/replicas/terms.rs`
 
 /// The facade that serves requests.
 mod shard;

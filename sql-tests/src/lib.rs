@@ -2,6 +2,13 @@
 //!
 //! The test binary in `tests/it` and `cargo xtask` share this crate. The test cases are in `slt/`.
 //! The kit uses no CortexDB internals: it connects to a database process over TCP, as a user does.
+//!
+//! # Subsystems
+//!
+//! - **Simulation**: a cluster on one thread under seeded faults (docs/testing.md).
+//!   - `sql-tests/tests/simulation/`
+//!   - `crates/shard-rpc/src/network.rs`
+//!   - `shard-node/src/simulation.rs`
 
 pub mod at_end;
 

@@ -22,6 +22,14 @@
 //! - `package`: builds a server archive and a Python wheel from a release build.
 //! - `kill9 [rounds]`: runs kill -9 under load and checks durability. `cargo test` runs 5 rounds;
 //!   `cargo xtask kill9 100` takes a night.
+//!
+//! # Subsystems
+//!
+//! - **Packages**: an archive, a wheel and an image; `crates/git-hash/` is the macro that embeds
+//!   the commit hash.
+//!   - `xtask/src/package/`
+//!   - `xtask/packaging/`
+//!   - `docker/`
 
 mod bench;
 mod bench_analytics;

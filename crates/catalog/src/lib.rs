@@ -8,8 +8,35 @@
 //! - `dependencies`, `links`, `expressions`, `domain_casts`: references between objects.
 //! - `format`, `earlier_releases`: the entries in the meta shard, and older definitions.
 //!
-//! The crate does no I/O. `cortex_cluster::catalog` loads, locks and publishes versions, and the
-//! gateway's `system_catalog` presents them as `pg_catalog`.
+//! The crate does no I/O. `cortex_cluster::catalog` loads, locks and publishes versions, and
+//! `cortex_system_catalog` presents them as `pg_catalog`.
+//!
+//! # Subsystems
+//!
+//! - **Catalog**: immutable catalog versions, their publication, and concurrent schema changes
+//!   (docs/adr/0009, 0014).
+//!   - `crates/catalog/src/`
+//!   - `crates/cluster/src/catalog/store.rs`
+//!   - `crates/session/src/catalog/transaction.rs`
+//! - **Databases**: one catalog, of which each session sees the schemas of its database.
+//!   - `crates/catalog/src/databases.rs`
+//!   - `crates/cluster/src/catalog/databases.rs`
+//! - **Privileges and policies**: stored in the catalog records, collected by the binder and
+//!   checked before each execution (docs/adr/0023).
+//!   - `crates/catalog/src/security/`
+//!   - `planner/queries/src/bind/security/`
+//!   - `planner/ddl/src/access/`
+//!   - `planner/queries/src/operators/barrier.rs`
+//! - **Enum types and domains**: enum values carry their sort order; a domain is its base type with
+//!   constraints.
+//!   - `crates/catalog/src/{user_types,domain_casts}.rs`
+//!   - `crates/types/src/value/enumerated.rs`
+//! - **Dependencies**: one graph of the objects that stored definitions use, for DROP, renames and
+//!   `pg_depend`.
+//!   - `crates/catalog/src/dependencies.rs`
+//!   - `planner/ddl/src/cascade.rs`
+//! - **Definitions of earlier releases**: adapted in memory when the catalog is loaded.
+//!   - `crates/catalog/src/earlier_releases.rs`
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -197,8 +224,8 @@ pub struct Table {
     /// Each write tells the shard which checks to defer.
     #[serde(default)]
     pub deferrable: BTreeMap<Oid, Deferral>,
-    /// Positions of the INCLUDE columns, by index. The index entries do not store them, so shards
-    /// do not need this.
+    /// Positions of the INCLUDE columns, by index. Shards use `IndexDescriptor::included`, which is
+    /// empty if the entries of the index do not store the columns.
     #[serde(default)]
     pub included: BTreeMap<Oid, Vec<usize>>,
     /// DISABLE TRIGGER ALL: writes to the table check no foreign key and run no referential action.

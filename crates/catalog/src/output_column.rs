@@ -7,6 +7,7 @@ use cortex_shard_api::TypeMod;
 pub struct OutputColumn {
     pub name: String,
     pub ty: TypeMod,
-    /// Table OID and attribute number where the column comes straight from a table; (0, 0) otherwise.
+    /// Table OID and attribute number where the column comes straight from a table; (0, 0)
+    /// otherwise.
     pub source: (u32, i16),
 }

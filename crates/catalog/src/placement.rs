@@ -1,7 +1,7 @@
 //! Edits the shard maps of a catalog: the owners of slots, ranges and home tables.
 //!
 //! Each change raises only the epoch of its map; table versions track definitions.
-//! `cortex_cluster::moves` transfers the rows, and the planner's `bind::ddl` places new tables.
+//! `cortex_cluster::moves` transfers the rows, and `cortex_ddl` places new tables.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -17,6 +17,23 @@
 //!
 //! The catalog's data structures are in `cortex_catalog`. Processes and their flags are in
 //! `cortex_server`.
+//!
+//! # Subsystems
+//!
+//! - **Advisory locks**: the locks of sessions, held under their gateway's lease; the lock table of
+//!   the meta process (docs/adr/0013).
+//!   - `crates/cluster/src/advisory_client/`
+//!   - `crates/cluster/src/advisory/`
+//! - **Cluster**: membership, locks and ID allocation; the meta service, in process or over the
+//!   network.
+//!   - `crates/cluster/src/`
+//!   - `crates/shard-api/src/cluster.rs`
+//! - **Failover of clients**: waiting through an election; leaving a frozen meta leader.
+//!   - `crates/cluster/src/{elections.rs,remote/failover.rs}`
+//! - **Shard moves**: a pure state machine (`machine.rs`), its driver (`driver.rs`) and durable
+//!   records; the shard's side of a move (docs/adr/0008).
+//!   - `crates/cluster/src/moves/`
+//!   - `shard-node/src/moves/`
 
 mod records;
 

@@ -1,7 +1,7 @@
 //! Converts the errors of all layers into a SQLSTATE, message, position and hint for the client.
 //!
-//! Defines `SqlState` and `PgError`, with exhaustive matches on the errors of the lower layers. The
-//! gateway's `encode` module serializes errors, and its `wire` module decides when a connection
+//! Defines `SqlState` and `PgError`, with exhaustive matches on the errors of the lower layers.
+//! `cortex_session_api::encode` serializes errors, and `cortex_wire` decides when a connection
 //! ends.
 
 use std::{

@@ -4,6 +4,13 @@
 //! [`poll`], and code that is about to allocate a large buffer calls [`reserve`]. These calls end
 //! the statement after a cancel, after a timeout or when memory is short. They also move long work
 //! off the runtime's worker thread. Outside of a monitor they do nothing.
+//!
+//! # Subsystems
+//!
+//! - **Limits**: cancellation checks, memory accounts, long polls and temporary files
+//!   (docs/adr/0021).
+//!   - `crates/limits/src/`
+//!   - `crates/allocator/`
 
 mod clock;
 mod in_place;

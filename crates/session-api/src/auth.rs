@@ -2,7 +2,7 @@
 //!
 //! This module implements the server side of SCRAM-SHA-256 (RFC 5802 and 7677) as a state machine
 //! over strings, with TLS channel binding (RFC 5929). It also creates the verifier that the catalog
-//! stores instead of a password. `startup` handles the messages and sockets.
+//! stores instead of a password. `cortex_wire` handles the messages and sockets.
 //!
 //! A password is never stored, logged or compared. A role that does not exist or has no password
 //! goes through the same exchange and fails at its end.

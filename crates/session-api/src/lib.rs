@@ -2,6 +2,12 @@
 //!
 //! Start with `statement`: `cortex_session` implements its traits, and `cortex_wire` calls them.
 //! The other modules hold the state and the formats that both sides use. None opens a socket.
+//!
+//! # Subsystems
+//!
+//! - **Cursors**: cursor positions, backward scrolling and WITH HOLD.
+//!   - `crates/session-api/src/cursor/`
+//!   - `crates/session/src/read/cursor.rs`
 
 pub mod statement;
 

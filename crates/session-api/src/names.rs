@@ -1,8 +1,9 @@
 //! The named objects of a session: prepared statements and portals (cursors in SQL).
 //!
 //! The protocol and SQL share one namespace, as in PostgreSQL. EXECUTE runs a statement from Parse,
-//! FETCH reads a portal from Bind, and Close closes a cursor from DECLARE. `wire::portal`,
-//! `exec::read::cursor` and `cursor` run and read portals.
+//! FETCH reads a portal from Bind, and Close closes a cursor from DECLARE.
+//! `cortex_wire::connection::portal`, `cortex_session::read::cursor` and `cursor` run and read
+//! portals.
 //!
 //! Running plans read these objects (`pg_prepared_statements`, `pg_cursors`). The lock is therefore
 //! held only for a lookup, and no statement or portal is dropped while it is held.

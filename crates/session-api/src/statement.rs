@@ -1,4 +1,5 @@
-//! The interface between the wire protocol (`wire`) and statement execution (`exec`).
+//! The interface between the wire protocol (`cortex_wire`) and statement execution
+//! (`cortex_session`).
 //!
 //! The wire layer turns messages into `SqlSession` calls and results into bytes, and contains no
 //! SQL logic. The execution layer contains no protocol logic. Tests drive the wire layer with a

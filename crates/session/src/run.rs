@@ -2,8 +2,8 @@
 //!
 //! The wire layer (`cortex_wire::connection`) calls the session in this order:
 //!
-//! 1. `parse` turns the SQL string into statements (`parse::parse`). Recent strings are cached
-//!    (`plans::statement_cache`).
+//! 1. `parse` turns the SQL string into statements (`cortex_session_api::parse`). Recent strings
+//!    are cached (`plans::statement_cache`).
 //! 2. `prepare` resolves names and types, and produces a plan with its result columns
 //!    (`plans::prepare::prepare_now`).
 //! 3. `execute` runs the plan (`Session::run`):
@@ -16,7 +16,8 @@
 //!      (`Session::run_again`). During a leader change, it waits for the new leader
 //!      (`retry::election`).
 //!    - A single statement commits (`transaction::commit`).
-//! 4. The wire layer encodes the rows while the shards are still sending (`cortex_session_api::encode`).
+//! 4. The wire layer encodes the rows while the shards are still sending
+//!    (`cortex_session_api::encode`).
 //! 5. `sync` ends the implicit transaction. After an error, `failed` runs first and rolls it back.
 
 use std::{

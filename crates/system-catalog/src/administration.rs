@@ -3,7 +3,7 @@
 //!
 //! They wait for shards and other gateways, so they are not expression kernels. Each call is its
 //! own statement, which the session executes. This module has the names, arguments and results that
-//! pg_proc shows. `exec::administration` recognizes and executes calls.
+//! pg_proc shows. `cortex_session::administration` recognizes and executes calls.
 
 use cortex_planner::catalog::{
     edit::{CORTEX, PG_CATALOG},
@@ -11,7 +11,8 @@ use cortex_planner::catalog::{
 };
 use cortex_shard_api::{Oid, SqlType, TypeMod, value::text::type_name};
 
-/// The operation of an administration function. `exec::administration` handles each variant.
+/// The operation of an administration function. `cortex_session::administration` handles each
+/// variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Administration {
     SplitRange,

@@ -1,4 +1,15 @@
 //! The relations and functions of `pg_catalog`, `information_schema` and `cortex`.
+//!
+//! # Subsystems
+//!
+//! - **System catalogs**: the relations and functions of `pg_catalog`, `information_schema` and
+//!   `cortex`.
+//!   - `crates/system-catalog/src/`
+//! - **Monitoring**: statement statistics, counters, lock waits, problems and metrics
+//!   (docs/adr/0024).
+//!   - `crates/system-catalog/src/monitoring/`
+//!   - `crates/session/src/session/recorder.rs`
+//!   - `shard-node/src/usage.rs`
 
 pub mod relations;
 

@@ -1,4 +1,10 @@
 //! Sets up the log and the export of traces, from environment variables.
+//!
+//! # Subsystems
+//!
+//! - **Logs and traces**: the log format, spans of statements and shard requests, and their export.
+//!   - `crates/telemetry/src/`
+//!   - `crates/shard-api/src/trace.rs`
 
 #[cfg(feature = "otlp")]
 mod otlp;

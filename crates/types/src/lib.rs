@@ -1,6 +1,13 @@
 //! SQL types and values: their text, binary, stored, key and Arrow representations.
 //!
 //! This crate is independent of tables, shards and DataFusion.
+//!
+//! # Subsystems
+//!
+//! - **Collations**: language-specific ordering compares collation keys; equality, row keys and
+//!   index keys use only code points.
+//!   - `crates/types/src/collation/`
+//!   - `planner/queries/src/bind/collation.rs`
 
 pub mod collation;
 pub mod encoding;

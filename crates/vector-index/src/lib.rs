@@ -4,6 +4,12 @@
 //! This crate has the engines that implement [`VectorIndex`], and their kernels, strategies and
 //! snapshots. The shard handles rows, SQL and the log, and decides when to collect and save. The
 //! rows are authoritative, and an index can always be rebuilt from them.
+//!
+//! There are three engines: the crate's own `graph`, the library `hnsw_rs` (a cargo feature, on by
+//! default) and exact scans. `kernels` has the SIMD code, `quantize` and `int4` the int8 and int4
+//! codes, and `plan` chooses a strategy under filters. `docs/format/vector-index.md` describes
+//! snapshots. Each point has a numeric ID and is visible in a range of log indexes.
+//! `shard-node/src/index/vector/` connects points to rows.
 
 mod error;
 

@@ -1,6 +1,6 @@
 //! Accepts connections, enforces the connection limit and shuts down gracefully.
 //!
-//! This module holds the state that all connections share; `wire` handles the messages of one
+//! This module holds the state that all connections share; `connection` handles the messages of one
 //! connection. Connections are spawned only here, and `serve` returns after the last one has ended.
 
 use std::{

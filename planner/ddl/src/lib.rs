@@ -3,6 +3,12 @@
 //! A `Ddl` applies one command to its own copy of a catalog version. It validates the command and
 //! records the work that shards must complete before the edit commits. It executes none of that
 //! work.
+//!
+//! # Subsystems
+//!
+//! - **Materialized views**: a view and a table with one OID; REFRESH fills another storage and
+//!   switches.
+//!   - `planner/ddl/src/materialized.rs`
 
 use std::sync::Arc;
 

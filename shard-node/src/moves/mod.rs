@@ -1,9 +1,9 @@
 //! One shard's part in a move: it sends rows, receives rows, blocks writers, or cleans up.
 //!
-//! This file has the shard's move state, both durable (`DurableState`, under `move/` in the state) and in
-//! memory (log leases, holds). `source` reads on the source, `target` stores on the target, `hold`
-//! blocks writers, `clean` deletes obsolete rows, and `checksum` compares both sides. The `cluster`
-//! crate's `moves` orders the steps. Shard maps and `fences` define ownership.
+//! This file has the shard's move state, both durable (`DurableState`, under `move/` in the state)
+//! and in memory (log leases, holds). `source` reads on the source, `target` stores on the target,
+//! `hold` blocks writers, `clean` deletes obsolete rows, and `checksum` compares both sides. The
+//! `cluster` crate's `moves` orders the steps. Shard maps and `fences` define ownership.
 //!
 //! ```text
 //!  source: read_moving ─► pages, log ─────────► target: apply_moving ─► one entry: rows, index entries, position

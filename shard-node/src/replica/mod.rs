@@ -13,7 +13,8 @@
 //!
 //! - Only committed entries are applied. Without Raft, an entry is committed once it is durable
 //!   on the leader, and it is shipped after it is applied.
-//! - Two logs that agree on the incarnation of an entry agree on all earlier entries (`incarnations`).
+//! - Two logs that agree on the incarnation of an entry agree on all earlier entries
+//!   (`incarnations`).
 
 pub(crate) mod barrier;
 

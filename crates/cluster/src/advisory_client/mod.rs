@@ -2,7 +2,7 @@
 //!
 //! The meta process grants the locks (`advisory`), so they apply across all gateways. This module
 //! renews the gateway's `lease`, and `session` counts the locks of each session. The SQL functions
-//! are in the gateway's `system_catalog`. A gateway that cannot renew its lease ends the sessions
+//! are in `cortex_system_catalog`. A gateway that cannot renew its lease ends the sessions
 //! that hold locks before another gateway can acquire them (docs/adr/0013).
 
 mod lease;
@@ -35,7 +35,7 @@ use self::lease::{Lease, Until};
 use crate::{Cluster, shield::CommitShield};
 
 /// Limit on concurrently waiting sessions. Each occupies a thread of the query runtime
-/// (`embedded::QUERY_THREADS_MAX`).
+/// (`THREADS_MAX` in `crates/limits/src/threads.rs`).
 pub const WAITERS_MAX: usize = 1000;
 
 /// Interval between renewals. Several fit into one lease.

@@ -1,9 +1,10 @@
 //! Blocks schema changes for a statement that they would otherwise starve.
 //!
 //! In PostgreSQL a statement queues for its table's lock and eventually gets it. Here a shard may
-//! report that another gateway has changed the table. The statement is then bound again (the
-//! gateway's `exec::retry`), and meets the next change if changes arrive faster than it reaches its
-//! tables. After a few retries it therefore queues for the catalog object, like a schema change.
+//! report that another gateway has changed the table. The statement is then bound again
+//! (`cortex_session::retry`), and meets the next change if changes arrive faster than it reaches
+//! its tables. After a few retries it therefore queues for the catalog object, like a schema
+//! change.
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 

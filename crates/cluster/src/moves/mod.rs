@@ -5,7 +5,7 @@
 //! its commands, and `record` stores them. `subject` applies a move to a catalog, and `plan`
 //! chooses moves.
 //!
-//! The SQL functions are in the gateway's `exec::administration`, and the shard side is in
+//! The SQL functions are in `cortex_session::administration`, and the shard side is in
 //! `shard_node::moves`.
 
 pub mod record;

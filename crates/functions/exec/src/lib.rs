@@ -3,6 +3,15 @@
 //! `lower` turns a call into a DataFusion expression. That is vectorized where worthwhile, and
 //! otherwise calls the kernel row by row. `codec` serializes plans. The modules are in reading
 //! order.
+//!
+//! # Subsystems
+//!
+//! - **Lookup joins**: the keys of a hash join's small side narrow the scan of its large side
+//!   (docs/adr/0019).
+//!   - `crates/functions/exec/src/lookup_join/`
+//! - **Spilling**: the memory pool; hash joins, windows and DISTINCT aggregates beyond the budget.
+//!   - `crates/functions/exec/src/bounded/`
+//!   - `planner/queries/src/query/distinct_groups.rs`
 
 pub mod session;
 

@@ -5,7 +5,7 @@
 //! some CPUs lack. The results are the same with and without AVX2.
 //!
 //! The functions take slices of elements, from values or stored rows. `kernels::vector` handles
-//! types, NULLs and errors, and `lower::distance` handles columns.
+//! types, NULLs and errors, and `cortex_exec::lower::distance` handles columns.
 
 use cortex_shard_api::value::SparseVector;
 use half::f16;

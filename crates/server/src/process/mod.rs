@@ -2,7 +2,7 @@
 //!
 //! Each process binds its port, locks its data directory, joins the cluster and serves until it is
 //! stopped. This module holds that sequence and the shared code. The services are in `cluster`,
-//! `exec` and `cortex_shard_node`, and the transport is in `cortex_shard_rpc`.
+//! `cortex_session` and `cortex_shard_node`, and the transport is in `cortex_shard_rpc`.
 
 pub mod meta;
 

@@ -1,7 +1,7 @@
 //! Cursors: incremental reading of a result, with FETCH and MOVE in both directions.
 //!
-//! `crate::names` stores cursors by name, `exec::read::cursor` runs the statements, and
-//! `wire::portal` sends the rows.
+//! `crate::names` stores cursors by name, `cortex_session::read::cursor` runs the statements, and
+//! `cortex_wire::connection::portal` sends the rows.
 //!
 //! ```text
 //!   before the first    row 1    row 2   ...   row n    after the last

@@ -1,7 +1,7 @@
 //! Encodes the backend messages of the PostgreSQL protocol.
 //!
-//! `text` and `binary` encode values, and `rows` encodes Arrow batches. `wire` decides what to send
-//! and when to flush. The message encoders append to a `Vec<u8>` and cannot fail.
+//! `text` and `binary` encode values, and `rows` encodes Arrow batches. `cortex_wire` decides what
+//! to send and when to flush. The message encoders append to a `Vec<u8>` and cannot fail.
 
 use cortex_catalog::OutputColumn;
 use cortex_errors::PgError;

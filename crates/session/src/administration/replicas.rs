@@ -1,7 +1,7 @@
 //! Implements `cortex.add_replica`, `cortex.remove_replica` and `cortex.verify_replicas`.
 //!
 //! The meta shard records the replicas and the leader of each shard. The processes apply that
-//! assignment automatically (`process::replicas`). `promotion` changes the leader.
+//! assignment automatically (`cortex_server::process::replicas`). `promotion` changes the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! The session's side of the catalog: schema changes, temporary objects and cached statistics.
 //!
 //! `cortex_catalog` defines a catalog version and its stored format. `cortex_cluster::catalog`
-//! stores and publishes versions. `cortex_planner::bind::ddl` computes the effect of a command.
+//! stores and publishes versions. `cortex_ddl` computes the effect of a command.
 //! `cortex_system_catalog` has the system relations.
 
 pub mod transaction;

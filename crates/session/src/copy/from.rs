@@ -1,7 +1,7 @@
 //! COPY FROM STDIN: parses data into rows and writes them to shards in one transaction.
 //!
 //! The wire layer holds the session while data arrives, so the sink writes with its own scope
-//! (`exec::session::scope`). That scope borrows the session's transaction and returns it when the
+//! (`session::scope`). That scope borrows the session's transaction and returns it when the
 //! sink ends, on success or failure.
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Runs PREPARE and DEALLOCATE, and resolves the statement and arguments of EXECUTE.
 //!
-//! `exec::run` runs the statement, and `cortex_session_api::names` stores the names.
+//! `run` runs the statement, and `cortex_session_api::names` stores the names.
 
 use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 

@@ -2,9 +2,9 @@
 //!
 //! Drivers that interpolate values (psycopg2, PHP) send `... WHERE id = 17`, then `... WHERE id =
 //! 18`. From the second such query on, they share one plan with parameters in place of the
-//! constants (`parse::constants`). Only the constants are parsed again. The cache stores plans that
-//! run without the analytic planner, which optimizes constants in ways that parameters do not
-//! allow.
+//! constants (`cortex_sql_parser::constants`). Only the constants are parsed again. The cache
+//! stores plans that run without the analytic planner, which optimizes constants in ways that
+//! parameters do not allow.
 //!
 //! Some plans have parameters only for the constants that have changed. ORMs query the catalogs for
 //! one table after another, in long queries with many constants, which DataFusion plans. A plan of

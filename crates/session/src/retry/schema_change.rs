@@ -5,8 +5,8 @@
 //! made the change, this gateway's catalog may be old. That gateway may also be between the shard
 //! commit and the catalog commit, or may have crashed there.
 //!
-//! The gateway's table locks and the shards' table versions detect the change. `exec::run`,
-//! `transaction::constraints` and `exec::copy` perform the retry.
+//! The gateway's table locks and the shards' table versions detect the change. `run`,
+//! `transaction::constraints` and `copy` perform the retry.
 
 use std::{
     collections::BTreeSet,

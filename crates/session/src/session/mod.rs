@@ -1,8 +1,8 @@
 //! The state of a session between statements, and its accessors.
 //!
-//! `exec::run` runs statements, `transaction::commit` begins and ends transactions, and
-//! `cortex_wire::connection` implements the protocol. Every other part of `exec` is a set of functions that
-//! take the session, or only the gateway, so the imports show what depends on what.
+//! `run` runs statements, `transaction::commit` begins and ends transactions, and
+//! `cortex_wire::connection` implements the protocol. Every other part of the crate is a set of
+//! functions that take the session, or only the gateway, so the imports show what depends on what.
 
 pub(crate) mod functions;
 

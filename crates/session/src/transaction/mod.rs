@@ -455,14 +455,14 @@ impl Transaction {
     /// background.
     pub async fn rollback(&self, shards: &Shards) {
         let txn = self.id;
-        let rollbacks = self.touched.iter().filter_map(|shard| shards.get(*shard).ok()).map(|client| {
+        let sent = self.touched.iter().filter_map(|shard| shards.get(*shard).ok()).map(|client| {
             tokio::spawn(async move {
                 if let Err(error) = client.rollback(txn).await {
                     tracing::debug!(shard_id = client.id().0, %error, "rollback was not acknowledged");
                 }
             })
         });
-        let rollbacks: Vec<_> = rollbacks.collect();
+        let rollbacks: Vec<_> = sent.collect();
         let _ = tokio::time::timeout(ROLLBACK_WAIT_MAX, join_all(rollbacks)).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Builds and sends write requests to shards.
 //!
-//! `insert` and `update` route the rows. `exec::session::scope` provides the transaction.
+//! `insert` and `update` route the rows. `session::scope` provides the transaction.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Statements that change the catalog.
 //!
 //! Turns tokens into typed commands. sqlparser reads too little of PostgreSQL's DDL, so only its
-//! expression parser is used. `cortex_planner::bind::ddl::plan` applies a command to the catalog.
+//! expression parser is used. `cortex_ddl` applies a command to the catalog.
 
 use cortex_shard_api::{
     Oid, SqlType, TypeMod, collation::Collation, descriptor::ReferentialAction,

@@ -22,7 +22,7 @@ const STATES: [&str; 4] =
 /// Linux reports CPU times in hundredths of a second on every architecture.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The time of its first use, which `process::control` forces at the start.
+/// The time of its first use, which `cortex_server::process::control` forces at the start.
 pub static STARTED_MICROS: LazyLock<i64> = LazyLock::new(now_micros);
 
 /// The shards whose metrics a gateway includes.

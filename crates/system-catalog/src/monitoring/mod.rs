@@ -1,6 +1,6 @@
 //! The source of the statistics views, the metrics and the console.
 //!
-//! `system_catalog` turns these facts into rows, and `http` into Prometheus metrics.
+//! `relations` turns these facts into rows, and `cortex_http` into Prometheus metrics.
 
 pub mod activity;
 pub(crate) mod cluster;

@@ -2,7 +2,7 @@
 //!
 //! All other modules use only UTF-8. Single-byte encodings use PostgreSQL's tables
 //! (`single_byte.txt`), and multibyte encodings use the crate `encoding_rs`. SQL_ASCII performs no
-//! conversion, and its input must be valid UTF-8. The crate `gateway` selects the encoding of a
+//! conversion, and its input must be valid UTF-8. `cortex_wire` selects the encoding of a
 //! session or a COPY.
 
 use std::borrow::Cow;

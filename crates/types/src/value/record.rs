@@ -1,7 +1,8 @@
 //! Row values: `ROW(1, 'a b')`, or the whole row of a relation.
 //!
 //! A record is a `Datum::Text` that contains the name, type and value of each field, so it needs
-//! no catalog to be printed, compared or sent. Records are never stored in tables.
+//! no catalog to be printed, compared or sent. A column can store records of a named type
+//! (`row_type`).
 //!
 //! The first character is the nesting depth, counted from `a`. Each field follows as
 //! `OID:LENGTH:NAME` and one of `-` for NULL, `tLENGTH:TEXT` or `xLENGTH:HEX`. Values have the

@@ -1,8 +1,8 @@
 //! Splits the socket's byte stream into messages and buffers the output.
 //!
 //! This module also enforces the size limit of each message type. `message` decodes the bodies, and
-//! the session loop in `wire` decides when to flush. A frame's length is checked before its body is
-//! awaited. Memory grows with the bytes received, never with the declared length.
+//! the session loop in `connection` decides when to flush. A frame's length is checked before its
+//! body is awaited. Memory grows with the bytes received, never with the declared length.
 
 use std::{
     io,

@@ -1,7 +1,7 @@
 //! Serves one connection of the PostgreSQL wire protocol, from accept to close.
 //!
-//! This file holds the message loop. `exec` handles SQL and transactions behind `SqlSession`, and
-//! `encode` encodes values.
+//! This file holds the message loop. `cortex_session` handles SQL and transactions behind
+//! `SqlSession`, and `encode` encodes values.
 //!
 //! Invariants: nothing executes before AuthenticationOk, nothing is read after a FATAL error, and a
 //! panic closes only its own connection.

@@ -1,6 +1,6 @@
 //! Decides how a client must authenticate: by the rules of `--hba-file`, or by the default policy.
 //!
-//! `wire::startup` exchanges the messages, and `wire::auth` verifies passwords.
+//! `connection::startup` exchanges the messages, and `cortex_session_api::auth` verifies passwords.
 
 pub mod hba;
 

@@ -1,6 +1,6 @@
 //! Maps named arguments to their positions: `make_interval(days => 3)`.
 //!
-//! Covers only built-in functions. `gateway::exec::administration` has the argument names of its
+//! Covers only built-in functions. `cortex_session::administration` has the argument names of its
 //! own functions.
 
 use std::{borrow::Cow, sync::LazyLock};

@@ -2,8 +2,8 @@
 //! (`indkey[0]`).
 //!
 //! They are stored as 1-based arrays and identified by their type modifier. This module handles the
-//! functions whose results depend on the lower bound. `gateway::encode` formats the values for
-//! clients.
+//! functions whose results depend on the lower bound. `cortex_session_api::encode` formats the
+//! values for clients.
 
 use cortex_shard_api::{Datum, SqlType, TypeMod};
 

@@ -4,7 +4,7 @@
 //! built from SQL tokens that carry their positions in the CortexQL source, so later errors point
 //! into that source. Both languages then share one binder, one planner and one set of fast paths.
 //!
-//! The crate `cortexql` parses the language, and `gateway::exec` runs the statements. The modules
+//! The crate `cortexql` parses the language, and `cortex_session` runs the statements. The modules
 //! are listed in reading order.
 
 /// Builder of SQL tokens with source positions.

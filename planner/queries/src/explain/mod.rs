@@ -1,7 +1,7 @@
 //! Formats a plan for EXPLAIN, as text or as the JSON that PostgreSQL plan viewers read.
 //!
 //! `nodes` builds the tree from a physical plan, and `expression` prints expressions.
-//! `gateway::exec` handles the statement and its options.
+//! `cortex_session` handles the statement and its options.
 //!
 //! For each table, the tree shows the shards that are read and their access path. Nodes below
 //! `ShardFragment` run in the shards, and nodes above it run in the gateway.

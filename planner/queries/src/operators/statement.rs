@@ -5,7 +5,7 @@
 //! request reads a consistent view anyway (`open`).
 //!
 //! The state is an extension of the execution's session config, where `operators::scatter` finds
-//! it. `gateway::exec` handles transactions and writes.
+//! it. `cortex_session` handles transactions and writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -5,7 +5,7 @@
 //! WHERE id IN (SELECT id FROM jobs WHERE NOT taken ORDER BY id LIMIT 5 FOR UPDATE SKIP LOCKED)
 //! ```
 //!
-//! Operators do not lock rows; the session does, between plans (`gateway::exec::read::locking`). A
+//! Operators do not lock rows; the session does, between plans (`cortex_session::read::locking`). A
 //! locking subquery is therefore a leaf of its statement's plan. It runs first, once, and is
 //! replaced by its rows.
 

@@ -1,4 +1,4 @@
-//! A model of a process that holds a replica. It stands in for the gateway's `process::replicas`:
+//! A model of a process that holds a replica. It stands in for `cortex_server::process::replicas`:
 //! the same calls in the same order, one step per simulation round.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};

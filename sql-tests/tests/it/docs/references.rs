@@ -85,11 +85,37 @@ fn is_there(path: &str) -> bool {
     names.any(|name| name.starts_with(start) && name.ends_with(end))
 }
 
+/// Returns the path of each crate's root file.
+fn crate_roots(folder: &Path) -> Result<Vec<String>> {
+    let mut roots = Vec::new();
+    for entry in std::fs::read_dir(path_of("").join(folder))? {
+        let child = folder.join(entry?.file_name());
+        let name = child.display().to_string();
+        if name == "crates" || is_there(&format!("{name}/Cargo.toml")) {
+            let files = ["lib", "main"].map(|file| format!("{name}/src/{file}.rs"));
+            roots.extend(files.into_iter().find(|file| is_there(file)));
+            roots.extend(crate_roots(&child)?);
+        }
+    }
+    Ok(roots)
+}
+
+/// Returns the text of a page, or the module documentation of a Rust file.
+fn documentation(name: &str) -> Result<String> {
+    let text = page(name)?;
+    Ok(match name.ends_with(".rs") {
+        true => text.lines().filter_map(|line| line.strip_prefix("//!")).collect(),
+        false => text,
+    })
+}
+
 #[test]
 fn files_are_where_pages_say() -> Result<()> {
+    let roots = crate_roots(Path::new(""))?;
+    ensure!(roots.len() > 20, "{roots:?}");
     let mut n_files = 0;
-    for name in pages()? {
-        for code in codes(&without_blocks(&page(&name)?)) {
+    for name in pages()?.into_iter().chain(roots) {
+        for code in codes(&without_blocks(&documentation(&name)?)) {
             let Some((folder, _)) =
                 code.split_once('/').filter(|_| !code.contains(char::is_whitespace))
             else {

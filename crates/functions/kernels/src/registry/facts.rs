@@ -1,8 +1,8 @@
 //! Signature data from PostgreSQL 15's catalogs: names, OIDs, types and strictness.
 //!
-//! `crates/functions/kernels/src/registry/facts/generate.sh` generates `facts/*.tsv` from a PostgreSQL server.
-//! `facts/own.tsv` lists the functions that PostgreSQL has in its grammar instead of `pg_proc`.
-//! Rows without an implementation are ignored.
+//! `crates/functions/kernels/src/registry/facts/generate.sh` generates `facts/*.tsv` from a
+//! PostgreSQL server. `facts/own.tsv` lists the functions that PostgreSQL has in its grammar
+//! instead of `pg_proc`. Rows without an implementation are ignored.
 
 use std::{collections::HashMap, sync::LazyLock};
 

@@ -1,8 +1,8 @@
 //! `cortexdb meta`: runs the meta shard and the meta service, as leader or follower.
 //!
 //! One meta process leads; the others, started with `--join`, hold replicas of its shard. Only
-//! their terms record which process leads (`cluster::metas`). A follower becomes leader through
-//! `cortex.promote(0)` or an election. A process is identified by the identity in its data
+//! their terms record which process leads (`cortex_cluster::metas`). A follower becomes leader
+//! through `cortex.promote(0)` or an election. A process is identified by the identity in its data
 //! directory.
 
 mod follow;

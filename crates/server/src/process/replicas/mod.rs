@@ -4,7 +4,8 @@
 //! per replica applies that record: it copies a new replica, follows the leader, or leads. A leader
 //! also follows the reference tables of other shards and deletes expired rows.
 //!
-//! `exec::administration::replicas` chooses leaders, and `cortex_shard_node` replicates the log.
+//! `cortex_session::administration::replicas` chooses leaders, and `cortex_shard_node` replicates
+//! the log.
 
 mod directory;
 mod positions;

@@ -54,7 +54,7 @@ impl Host {
             return Ok(());
         }
         if !self.may_lead(shard, term) {
-            // `keep_leading` retries.
+            // `renew_term` retries.
             let Ok(renewed) = self.request_term(shard, term).await else { return Ok(()) };
             term = renewed;
         }

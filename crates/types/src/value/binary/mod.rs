@@ -1,6 +1,6 @@
 //! Binary wire formats, identical to PostgreSQL's send and recv functions.
 //!
-//! This module handles one value without its length prefix. The crate `gateway` handles messages
+//! This module handles one value without its length prefix. `cortex_wire` handles messages
 //! and COPY framing. The input is untrusted, so every read is checked, and malformed input fails
 //! with 22P03.
 

@@ -4,7 +4,7 @@
 //! shard executes that form under the row lock, without DataFusion. Every other write reads its
 //! rows through a bound query with the hidden identity columns.
 //!
-//! `gateway::exec::write` sends writes to the shards, which enforce the constraints.
+//! `cortex_session::write` sends writes to the shards, which enforce the constraints.
 
 pub mod conflict_target;
 pub mod current_of;
