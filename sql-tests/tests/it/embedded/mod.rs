@@ -15,6 +15,7 @@ mod index_builds;
 mod introspection;
 mod leftovers;
 mod moves;
+mod no_socket;
 mod reference;
 mod repeated;
 mod requests;
