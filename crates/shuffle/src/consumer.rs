@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use cortex_functions::shuffle::{ShuffleStepExec, Step};
+use cortex_functions::{
+    shuffle::{ShuffleStepExec, Step},
+    walk::Walk,
+};
 use datafusion::{
-    common::{
-        internal_err,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{internal_err, tree_node::Transformed},
     error::Result,
     execution::{TaskContext, config::SessionConfig},
     physical_expr::{Partitioning, expressions::lit},

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::WalkPlan;
 use cortex_planner::{
     bind::Binder,
     catalog::{Catalog, Namespace, Schema, SystemRelation, SystemRelations},
@@ -80,7 +81,7 @@ impl Scope {
         );
         binder.uses_vector_indexes = self.uses_vector_indexes;
         let bound = binder.bind_query(&query).unwrap_or_else(|error| panic!("{sql}: {error}"));
-        let plan = bound.plan.transform_up_with_subqueries(|plan| Ok(self.replaced(plan)));
+        let plan = bound.plan.rewrite_up_with_subqueries(|plan| Ok(self.replaced(plan)));
         plan.expect("a plan").data
     }
 

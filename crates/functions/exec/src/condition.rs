@@ -29,7 +29,7 @@ use cortex_shard_api::ValueError;
 use datafusion::{
     common::{
         exec_err,
-        tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TreeNodeRecursion},
     },
     error::{DataFusionError, Result},
     logical_expr::{ColumnarValue, Operator, ScalarUDF, Volatility},
@@ -43,6 +43,7 @@ use datafusion::{
 use crate::{
     failure::find,
     lower::{Mark, is_volatile_function, parts::is_mark, physical_can_fail, runs_in_shard},
+    walk::Walk,
 };
 
 /// Maximum nesting (through CASE) of conditions that are evaluated term by term. Each level may

@@ -10,12 +10,11 @@ use cortex_kernels::{
 };
 use cortex_shard_api::ScalarExpr;
 use datafusion::{
-    common::tree_node::TreeNode,
     logical_expr::{Expr, ScalarUDF},
     physical_expr::{PhysicalExpr, ScalarFunctionExpr},
 };
 
-use crate::lower::function_calls;
+use crate::{lower::function_calls, walk::Walk};
 
 /// Prefixes of the built-in functions with effects. `currval` and `lastval` have none, but depend
 /// on the defaults of a write, which are computed outside of its query.

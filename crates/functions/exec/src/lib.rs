@@ -15,6 +15,8 @@
 
 pub mod session;
 
+pub mod walk;
+
 pub mod lower;
 
 pub mod condition;

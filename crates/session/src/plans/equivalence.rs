@@ -7,7 +7,13 @@
 
 use std::borrow::Cow;
 
-use cortex_functions::{lower, registry::compared_with_any, scalar, session::EvalContext};
+use cortex_functions::{
+    lower,
+    registry::compared_with_any,
+    scalar,
+    session::EvalContext,
+    walk::{Walk, WalkPlan},
+};
 use cortex_planner::{
     bind::{
         OutputColumn,
@@ -26,7 +32,7 @@ use cortex_shard_api::{
     value::{ArrayValue, text},
 };
 use datafusion::{
-    common::tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+    common::tree_node::{Transformed, TreeNodeRecursion},
     logical_expr::{Expr, LogicalPlan},
 };
 
@@ -154,9 +160,9 @@ fn outline(plan: &LogicalPlan, values: &[Expr]) -> Option<Vec<String>> {
     };
     let replaced = plan
         .clone()
-        .transform_up_with_subqueries(|node| node.map_expressions(|it| it.transform_up(replace)));
+        .rewrite_up_with_subqueries(|node| node.rewrite_expressions(|it| it.transform_up(replace)));
     let mut lines = Vec::new();
-    let visited = replaced.ok()?.data.apply_with_subqueries(|node| {
+    let visited = replaced.ok()?.data.walk_with_subqueries(|node| {
         lines.push(node.display().to_string());
         lines.extend(node.expressions().iter().map(Expr::to_string));
         Ok(TreeNodeRecursion::Continue)

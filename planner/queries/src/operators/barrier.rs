@@ -7,7 +7,7 @@
 
 use std::{fmt, sync::Arc};
 
-use cortex_functions::lower::is_leakproof;
+use cortex_functions::{lower::is_leakproof, walk::WalkPlan};
 use datafusion::{
     common::{
         DFSchemaRef, internal_err,
@@ -104,7 +104,7 @@ pub(crate) fn without_barriers(plan: &LogicalPlan) -> Result<Option<LogicalPlan>
     if may_leak(plan, false)? {
         return Ok(None);
     }
-    let opened = plan.clone().transform_up_with_subqueries(|plan| {
+    let opened = plan.clone().rewrite_up_with_subqueries(|plan| {
         Ok(match Barrier::of(&plan) {
             Some(barrier) => Transformed::yes(barrier.input.clone()),
             None => Transformed::no(plan),
@@ -120,7 +120,7 @@ fn may_leak(plan: &LogicalPlan, is_below_condition: bool) -> Result<bool> {
         if let Some(barrier) = Barrier::of(plan) {
             // The owner's expressions matter only if they read other hidden rows.
             let mut is_nested = false;
-            barrier.input.apply_with_subqueries(|plan| {
+            barrier.input.walk_with_subqueries(|plan| {
                 is_nested |= Barrier::of(plan).is_some();
                 Ok(TreeNodeRecursion::Continue)
             })?;
@@ -133,7 +133,7 @@ fn may_leak(plan: &LogicalPlan, is_below_condition: bool) -> Result<bool> {
             is_below_condition || matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
         leaks |= moves && !plan.expressions().iter().all(is_leakproof);
         let mut has_subquery = false;
-        plan.apply_subqueries(|subquery| {
+        plan.walk_subqueries(|subquery| {
             has_subquery = true;
             leaks = leaks || may_leak(subquery, true)?;
             Ok(TreeNodeRecursion::Continue)

@@ -15,7 +15,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use cortex_functions::{leaf, operator};
+use cortex_functions::{leaf, operator, walk::WalkPlan};
 use datafusion::{
     arrow::record_batch::RecordBatch,
     catalog::Session,
@@ -137,7 +137,7 @@ pub(crate) fn share_in_statement(
     if names.is_empty() {
         return Ok(plan);
     }
-    let shared = plan.transform_up_with_subqueries(|plan| {
+    let shared = plan.rewrite_up_with_subqueries(|plan| {
         Ok(match Once::of(&plan) {
             Some(once @ Once { name: Some(name), .. }) if names.contains(name) => {
                 let name = Some(format!("{OF_STATEMENT}{name}"));
@@ -152,7 +152,7 @@ pub(crate) fn share_in_statement(
 /// Counts the nodes with each name. Other queries of the statement count as one reader.
 pub fn readers(plan: &LogicalPlan) -> Result<HashMap<String, usize>> {
     let mut readers: HashMap<String, usize> = HashMap::new();
-    plan.apply_with_subqueries(|plan| {
+    plan.walk_with_subqueries(|plan| {
         if let Some(name) = Once::of(plan).and_then(|once| once.name.clone()) {
             let n_others = usize::from(name.starts_with(OF_STATEMENT));
             *readers.entry(name).or_insert(n_others) += 1;

@@ -20,7 +20,7 @@ use std::{
 
 use cortex_functions::{
     broadcast_rows::BroadcastRowsExec, fragment::PlanFragment, leaf, lookup_join::lookups_of,
-    operator, session, table_scan::TableScanExec,
+    operator, session, table_scan::TableScanExec, walk::Walk,
 };
 use cortex_shard_api::{
     ShardError, ShardId,
@@ -29,10 +29,7 @@ use cortex_shard_api::{
 };
 use datafusion::{
     arrow::record_batch::RecordBatch,
-    common::{
-        Statistics, internal_datafusion_err, internal_err,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{Statistics, internal_datafusion_err, internal_err, tree_node::Transformed},
     error::{DataFusionError, Result},
     execution::{SendableRecordBatchStream, TaskContext},
     physical_expr::{Distribution, Partitioning},

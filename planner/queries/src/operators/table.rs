@@ -7,7 +7,10 @@
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use async_trait::async_trait;
-use cortex_functions::table_scan::{ScanPartition, TableScanExec};
+use cortex_functions::{
+    table_scan::{ScanPartition, TableScanExec},
+    walk::WalkPlan,
+};
 use cortex_shard_api::{
     Oid, SqlType, TableDescriptor,
     client::{Access, ScanSpec},
@@ -71,7 +74,7 @@ pub(crate) fn scanned_table(node: &LogicalPlan) -> Option<Arc<TableDescriptor>> 
 /// Tables that a query reads, in its subqueries, too.
 pub fn tables_read(plan: &LogicalPlan) -> BTreeSet<Oid> {
     let mut tables = BTreeSet::new();
-    let walked = plan.apply_with_subqueries(|node| {
+    let walked = plan.walk_with_subqueries(|node| {
         if let Some(table) = scanned_table(node) {
             tables.insert(table.oid);
         } else if let Some(locked) = LockedSubquery::of(node) {
@@ -298,7 +301,7 @@ async fn expected_rows(
 /// Whether a plan joins anything, in a subquery too.
 pub fn has_joins(plan: &LogicalPlan) -> Result<bool> {
     let mut found = false;
-    plan.apply_with_subqueries(|node| {
+    plan.walk_with_subqueries(|node| {
         found |= matches!(node, LogicalPlan::Join(_));
         Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;

@@ -6,7 +6,7 @@
 //! CASE branch or a later operand of COALESCE, AND or OR, these are only the rows that reach the
 //! subquery.
 
-use cortex_functions::lower::can_refuse;
+use cortex_functions::{lower::can_refuse, walk::WalkPlan};
 use cortex_shard_api::{Datum, SqlType};
 use datafusion::{
     common::tree_node::TreeNodeRecursion,
@@ -30,7 +30,7 @@ use crate::{
 pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
     let mut refuses = |plan: &LogicalPlan| {
         let mut found = false;
-        plan.apply_expressions(|expr| {
+        plan.walk_expressions(|expr| {
             found |= can_refuse(expr);
             Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;

@@ -8,9 +8,12 @@
 
 use std::collections::HashSet;
 
-use cortex_functions::lower::{balanced, is_volatile, single_value};
+use cortex_functions::{
+    lower::{balanced, is_volatile, single_value},
+    walk::Walk,
+};
 use datafusion::{
-    common::{Column, JoinType, tree_node::TreeNode},
+    common::{Column, JoinType},
     logical_expr::{
         BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, lit, utils::split_conjunction,
         when,

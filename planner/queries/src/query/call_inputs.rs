@@ -1,9 +1,9 @@
 //! Avoids evaluating the arguments of aggregates and window functions for rows that FILTER, or a
 //! condition inside the argument, excludes.
 
-use cortex_functions::lower::can_fail;
+use cortex_functions::{lower::can_fail, walk::Walk};
 use datafusion::{
-    common::{Column, tree_node::TreeNode},
+    common::Column,
     logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator},
 };
 

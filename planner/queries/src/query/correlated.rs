@@ -8,11 +8,11 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use cortex_functions::lower::balanced;
+use cortex_functions::{lower::balanced, walk::Walk};
 use datafusion::{
     common::{
         Column, DFSchema, JoinType, TableReference,
-        tree_node::{Transformed, TransformedResult, TreeNode},
+        tree_node::{self, Transformed, TransformedResult},
     },
     logical_expr::{Aggregate, Expr, LogicalPlan, LogicalPlanBuilder, Operator, lit},
     optimizer::decorrelate::PullUpCorrelatedExpr,
@@ -124,7 +124,7 @@ fn pulled_up(
     }
     let mut correlated = HashSet::new();
     correlated_aliases(plan, &mut correlated);
-    let plan = plan.clone().rewrite(&mut pull_up).data().ok()?;
+    let plan = tree_node::TreeNode::rewrite(plan.clone(), &mut pull_up).data().ok()?;
     let is_whole = pull_up.can_pull_up
         && plan.all_out_ref_exprs().is_empty()
         && aliases_have_distinct_names(&plan, &correlated);
@@ -233,7 +233,9 @@ impl Binder<'_> {
         }
         let mut pull_up = PullUpCorrelatedExpr::new();
         // The rewrite fails if pulled-up columns collide with others of the same name.
-        let Ok(rows) = input.rewrite(&mut pull_up).data() else { return Ok(None) };
+        let Ok(rows) = tree_node::TreeNode::rewrite(input, &mut pull_up).data() else {
+            return Ok(None);
+        };
         if !pull_up.can_pull_up || !rows.all_out_ref_exprs().is_empty() {
             return Ok(None);
         }

@@ -5,9 +5,12 @@
 //! arrives. An invalid token must raise an error, because an empty page signals the end of the
 //! scan.
 
-use cortex_functions::lower::is_cursor_key;
+use cortex_functions::{
+    lower::is_cursor_key,
+    walk::{Walk, WalkPlan},
+};
 use datafusion::{
-    common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+    common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     error::DataFusionError,
     execution::context::SessionState,
     logical_expr::{Expr, LogicalPlan},
@@ -25,7 +28,7 @@ pub fn compute_cursor_keys(
     if !has_cursor(&plan)? {
         return Ok(plan);
     }
-    plan.transform_down_with_subqueries(|plan| {
+    plan.rewrite_down_with_subqueries(|plan| {
         let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
         let computed = filter.predicate.transform_up(|expr| {
             if !is_cursor_key(&expr) || is_open(&expr)? {
@@ -42,7 +45,7 @@ pub fn compute_cursor_keys(
 
 fn has_cursor(plan: &LogicalPlan) -> Result<bool, PlanError> {
     let mut found = false;
-    plan.apply_with_subqueries(|plan| {
+    plan.walk_with_subqueries(|plan| {
         if let LogicalPlan::Filter(filter) = plan {
             found = filter.predicate.exists(|expr| Ok(is_cursor_key(expr)))?;
         }

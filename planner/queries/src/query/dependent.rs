@@ -14,13 +14,16 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use cortex_functions::lower::{balanced, row_count};
+use cortex_functions::{
+    lower::{balanced, row_count},
+    walk::Walk,
+};
 use cortex_shard_api::SqlType;
 use datafusion::{
     catalog::cte_worktable::CteWorkTable,
     common::{
         Column, DFSchema, ExprSchema, JoinType, TableReference,
-        tree_node::{Transformed, TransformedResult, TreeNode},
+        tree_node::{Transformed, TransformedResult},
     },
     datasource::provider_as_source,
     error::DataFusionError,

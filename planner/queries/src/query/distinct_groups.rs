@@ -16,6 +16,7 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::WalkPlan;
 use datafusion::{
     arrow::datatypes::DataType,
     common::{
@@ -47,7 +48,7 @@ pub fn group_distinct_values(
     budget: usize,
     shuffles: Option<&Shuffles>,
 ) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.rewrite_up_with_subqueries(|node| {
         let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
         let n_distinct = distinct_arguments(aggregate).count() as f64;
         let is_shuffled = shuffles.is_some_and(|it| {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cortex_functions::effects::Calls;
+use cortex_functions::{effects::Calls, walk::WalkPlan};
 use cortex_shard_api::{Datum, SqlType};
 use datafusion::{
     common::tree_node::TreeNodeRecursion,
@@ -24,7 +24,7 @@ use crate::{
 /// Returns true if each run of the plan makes calls with effects.
 pub fn has_effects(plan: &LogicalPlan) -> bool {
     let found = any_node(plan, &mut |node| {
-        let walked = node.apply_expressions(|expr| {
+        let walked = node.walk_expressions(|expr| {
             Ok(match Calls::WithEffects.in_logical(expr) {
                 true => TreeNodeRecursion::Stop,
                 false => TreeNodeRecursion::Continue,

@@ -16,9 +16,10 @@ use std::sync::Arc;
 use cortex_functions::{
     effects::Calls,
     lower::{balanced, can_fail, is_volatile},
+    walk::Walk,
 };
 use datafusion::{
-    common::tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+    common::tree_node::{Transformed, TreeNodeRecursion},
     error::Result,
     logical_expr::{
         Aggregate, Expr, Filter, LogicalPlan, Operator, Projection,

@@ -9,13 +9,13 @@
 
 use std::sync::Arc;
 
-use cortex_functions::lower as functions;
+use cortex_functions::{lower as functions, walk::Walk};
 use cortex_shard_api::TypeMod;
 use datafusion::{
     arrow::datatypes::DataType,
     common::{
         Column, ExprSchema,
-        tree_node::{Transformed, TransformedResult, TreeNode},
+        tree_node::{Transformed, TransformedResult},
     },
     functions_aggregate::{
         first_last::{first_value_udaf, last_value_udaf},

@@ -19,11 +19,14 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use cortex_functions::lower::{Mark, can_fail, marked, runs_in_shard, unmarked};
+use cortex_functions::{
+    lower::{Mark, can_fail, marked, runs_in_shard, unmarked},
+    walk::{Walk, WalkPlan},
+};
 use datafusion::{
     common::{
         DFSchema, JoinType,
-        tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TreeNodeRecursion},
     },
     error::Result,
     logical_expr::{
@@ -233,14 +236,14 @@ impl OptimizerRule for KeepWhole {
         config: &dyn OptimizerConfig,
     ) -> Result<Transformed<LogicalPlan>> {
         let mut is_plain = true;
-        plan.apply_with_subqueries(|plan| {
+        plan.walk_with_subqueries(|plan| {
             is_plain &= !matches!(plan, LogicalPlan::Filter(it) if can_fail(&it.predicate));
             Ok(if is_plain { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
         })?;
         if is_plain {
             return self.0.rewrite(plan, config);
         }
-        let kept = plan.transform_down_with_subqueries(|plan| {
+        let kept = plan.rewrite_down_with_subqueries(|plan| {
             Ok(match plan {
                 LogicalPlan::Filter(mut filter) if can_fail(&filter.predicate) => {
                     filter.predicate = marked(Mark::Whole, filter.predicate);
@@ -251,7 +254,7 @@ impl OptimizerRule for KeepWhole {
         })?;
         let computed = self.0.rewrite(kept.data, config)?;
         computed.map_data(|plan| {
-            let plain = plan.transform_down_with_subqueries(|plan| {
+            let plain = plan.rewrite_down_with_subqueries(|plan| {
                 let LogicalPlan::Filter(mut filter) = plan else {
                     return Ok(Transformed::no(plan));
                 };

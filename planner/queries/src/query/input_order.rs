@@ -6,12 +6,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use cortex_functions::effects::Calls;
+use cortex_functions::{effects::Calls, walk::Walk};
 use datafusion::{
-    common::{
-        Column,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{Column, tree_node::Transformed},
     logical_expr::{Expr, Filter, Limit, LogicalPlan, Projection, Sort, SortExpr, SubqueryAlias},
 };
 

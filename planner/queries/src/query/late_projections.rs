@@ -28,12 +28,12 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use cortex_functions::lower::{can_fail, runs_in_shard};
+use cortex_functions::{
+    lower::{can_fail, runs_in_shard},
+    walk::Walk,
+};
 use datafusion::{
-    common::{
-        Column, JoinType, TableReference,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{Column, JoinType, TableReference, tree_node::Transformed},
     error::Result,
     logical_expr::{
         Expr, Join, LogicalPlan, Projection, SubqueryAlias, expr::Alias, utils::expr_to_columns,

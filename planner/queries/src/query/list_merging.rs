@@ -7,9 +7,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use cortex_functions::lower::balanced;
+use cortex_functions::{lower::balanced, walk::Walk};
 use datafusion::{
-    common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+    common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     error::Result,
     logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, expr::InList},
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cortex_functions::leaf;
+use cortex_functions::{leaf, walk::WalkPlan};
 use datafusion::{
     arrow::{
         datatypes::{Schema, SchemaRef},
@@ -83,7 +83,7 @@ impl LockedSubquery {
     /// Returns the distinct locking subqueries of a plan, without those nested inside them.
     pub fn all_in(plan: &LogicalPlan) -> Vec<LockedSubquery> {
         let mut all: Vec<LockedSubquery> = Vec::new();
-        let walked = plan.apply_with_subqueries(|node| {
+        let walked = plan.walk_with_subqueries(|node| {
             let new = LockedSubquery::of(node).filter(|new| !all.iter().any(|it| it.is_same(new)));
             all.extend(new);
             Ok(TreeNodeRecursion::Continue)
@@ -108,7 +108,7 @@ impl LockedSubquery {
         let is_short = rows.iter().map(RecordBatch::num_rows).sum::<usize>() <= LISTED_MAX;
         let table = MemTable::try_new(self.schema.clone(), vec![rows.clone()])?;
         let source = provider_as_source(Arc::new(table));
-        plan.transform_down_with_subqueries(|node| {
+        plan.rewrite_down_with_subqueries(|node| {
             let is_read = self.is_read_by(&node);
             Ok(match node {
                 LogicalPlan::TableScan(scan) if is_read => {
@@ -181,7 +181,7 @@ impl LockedSubquery {
 
 /// Returns the plan with its locking subqueries as ordinary subqueries, for EXPLAIN.
 pub fn without_locks(plan: LogicalPlan) -> Result<LogicalPlan> {
-    plan.transform_down_with_subqueries(|node| {
+    plan.rewrite_down_with_subqueries(|node| {
         let Some(locked) = LockedSubquery::of(&node) else { return Ok(Transformed::no(node)) };
         let rows = locked.query.plan.clone();
         let columns = rows.schema().columns().into_iter().zip(node.schema().columns());

@@ -15,6 +15,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use cortex_functions::walk::{Walk, WalkPlan};
 use cortex_shard_api::{LogIndex, client::Key};
 use datafusion::{
     arrow::{array::BooleanArray, datatypes::DataType},
@@ -22,7 +23,7 @@ use datafusion::{
         Column,
         cast::{as_binary_array, as_uint64_array},
         internal_err, not_impl_err,
-        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     },
     error::Result,
     logical_expr::{
@@ -110,8 +111,8 @@ fn without_skipped(plan: LogicalPlan, mut key: Column, marker: &ScalarUDF) -> Re
 /// Returns the locks that the correlated subqueries of a plan take.
 pub fn locks_in(plan: &LogicalPlan) -> Vec<Arc<Locking>> {
     let mut all = Vec::new();
-    let walked = plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
+    let walked = plan.walk_with_subqueries(|node| {
+        node.walk_expressions(|expr| {
             expr.apply(|expr| {
                 all.extend(Marker::of(expr).map(|(marker, _)| marker.locking.clone()));
                 Ok(TreeNodeRecursion::Continue)
@@ -141,8 +142,8 @@ pub fn recording(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Arc<RowsToLock>>
         let marker = Marker { locking: locking.clone(), rows: Some(all[place].clone()) };
         Ok(Transformed::yes(ScalarUDF::from(marker).call(args.to_vec())))
     };
-    let plan = plan.transform_up_with_subqueries(|node| {
-        node.map_expressions(|expr| expr.transform(&mut attach))
+    let plan = plan.rewrite_up_with_subqueries(|node| {
+        node.rewrite_expressions(|expr| expr.transform(&mut attach))
     });
     Ok((plan.data()?, all))
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cortex_functions::lower::balanced;
+use cortex_functions::{lower::balanced, walk::WalkPlan};
 use datafusion::{
     common::tree_node::{Transformed, TreeNodeRecursion},
     error::Result,
@@ -70,7 +70,7 @@ fn is_deep(condition: &Expr) -> bool {
 /// Returns the stack that optimizing needs if a rule nests all AND terms of the plan to the left.
 pub(super) fn stack_needed(plan: &LogicalPlan) -> Result<usize> {
     let mut n_terms = 0;
-    plan.apply_with_subqueries(|node| {
+    plan.walk_with_subqueries(|node| {
         let condition = match node {
             LogicalPlan::Filter(filter) => Some(&filter.predicate),
             LogicalPlan::Join(join) => join.filter.as_ref(),

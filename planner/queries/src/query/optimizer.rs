@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::{Walk, WalkPlan};
 use datafusion::{
-    common::tree_node::{TreeNode, TreeNodeRecursion},
+    common::tree_node::TreeNodeRecursion,
     error::DataFusionError,
     execution::SessionState,
     logical_expr::{Expr, LogicalPlan},
@@ -137,7 +138,7 @@ impl Parts {
                 LogicalPlan::Limit(_) => parts.limits = true,
                 _ => {}
             }
-            node.apply_expressions(|expr| {
+            node.walk_expressions(|expr| {
                 parts.subqueries |= expr.exists(|part| Ok(is_subquery(part)))?;
                 Ok(TreeNodeRecursion::Continue)
             })?;
@@ -208,8 +209,8 @@ pub fn verify(before: &LogicalPlan, after: &LogicalPlan) -> Result<(), PlanError
 /// Whether subqueries are left that the physical planner could not run.
 fn is_correlated(plan: &LogicalPlan) -> Result<bool, DataFusionError> {
     let mut correlated = false;
-    plan.apply_with_subqueries(|plan| {
-        plan.apply_expressions(|expr| {
+    plan.walk_with_subqueries(|plan| {
+        plan.walk_expressions(|expr| {
             expr.apply(|inner| {
                 correlated |= matches!(
                     inner,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::WalkPlan;
 use cortex_shard_api::{
     Datum, SqlType,
     client::Row,
@@ -94,7 +95,7 @@ impl ReturningQuery {
         }
         let batch = RecordBatch::try_new(self.schema.clone(), columns);
         let source = source(&self.schema, vec![batch.map_err(|it| engine_error(it.into()))?])?;
-        let plan = self.query.plan.clone().transform_up_with_subqueries(|plan| {
+        let plan = self.query.plan.clone().rewrite_up_with_subqueries(|plan| {
             Ok(match plan {
                 LogicalPlan::TableScan(scan) if scan.table_name == self.rows => {
                     let scan = TableScan { source: source.clone(), ..scan };

@@ -5,7 +5,10 @@
 
 use std::sync::Arc;
 
-use cortex_functions::lower::row_count_of;
+use cortex_functions::{
+    lower::row_count_of,
+    walk::{Walk, WalkPlan},
+};
 use cortex_shard_api::Datum;
 use datafusion::{
     arrow::{
@@ -14,7 +17,7 @@ use datafusion::{
     },
     common::{
         DFSchema, ScalarValue,
-        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     },
     error::DataFusionError,
     execution::context::SessionState,
@@ -43,7 +46,7 @@ pub fn compute_row_counts(
     if !has_open_count(&plan)? {
         return Ok(plan);
     }
-    plan.transform_down_with_subqueries(|plan| {
+    plan.rewrite_down_with_subqueries(|plan| {
         let mut limit = match plan {
             LogicalPlan::Limit(limit) => limit,
             LogicalPlan::Filter(_) => return with_counts(plan, which, state),
@@ -68,7 +71,7 @@ fn with_counts(
     which: RowCounts,
     state: &SessionState,
 ) -> Result<Transformed<LogicalPlan>, DataFusionError> {
-    plan.map_expressions(|expr| {
+    plan.rewrite_expressions(|expr| {
         expr.transform_up(|expr| {
             let value = match row_count_of(&expr) {
                 Some((count, clause)) if which == RowCounts::All || is_constant(count)? => {
@@ -92,7 +95,7 @@ fn is_open(expr: &Expr) -> bool {
 
 fn has_open_count(plan: &LogicalPlan) -> Result<bool, PlanError> {
     let mut found = false;
-    plan.apply_with_subqueries(|plan| {
+    plan.walk_with_subqueries(|plan| {
         if let LogicalPlan::Limit(limit) = plan {
             found |= [&limit.fetch, &limit.skip].into_iter().flatten().any(|expr| is_open(expr));
         }

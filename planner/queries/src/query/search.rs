@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use cortex_functions::lower as functions;
+use cortex_functions::{lower as functions, walk::Walk};
 use cortex_shard_api::SqlType;
 use datafusion::{
     common::{
         Column, JoinType,
-        tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TreeNodeRecursion},
     },
     functions::core::expr_fn::{coalesce, least},
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SortExpr, lit},

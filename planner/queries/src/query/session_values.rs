@@ -3,9 +3,12 @@
 //! A shard cannot evaluate these calls. As constants they prune shards and select indexes, which
 //! the policy of a tenant depends on.
 
-use cortex_functions::lower::runs_in_shard;
+use cortex_functions::{
+    lower::runs_in_shard,
+    walk::{Walk, WalkPlan},
+};
 use datafusion::{
-    common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+    common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     execution::SessionState,
     logical_expr::{Expr, LogicalPlan},
 };
@@ -25,7 +28,7 @@ fn needs_row(expr: &Expr) -> bool {
 /// Returns true if a condition has such a call, and the statement cannot change its value.
 pub fn has_session_values(plan: &LogicalPlan) -> bool {
     let mut found = false;
-    let visited = plan.apply_with_subqueries(|plan| {
+    let visited = plan.walk_with_subqueries(|plan| {
         if let LogicalPlan::Filter(filter) = plan {
             found = filter.predicate.exists(|expr| Ok(asks_session(expr)))?;
         }
@@ -39,7 +42,7 @@ pub fn compute_session_values(
     plan: LogicalPlan,
     state: &SessionState,
 ) -> Result<LogicalPlan, PlanError> {
-    let computed = plan.transform_down_with_subqueries(|plan| {
+    let computed = plan.rewrite_down_with_subqueries(|plan| {
         let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
         let predicate = filter.predicate.transform_down(|expr| {
             Ok(match asks_session(&expr).then(|| constant(&expr, state)) {

@@ -7,13 +7,14 @@ use cortex_functions::{
     effects::Calls,
     lower as functions, registry,
     series::{self, ORDINALITY_COLUMN, SERIES_COLUMN},
+    walk::{Walk, WalkPlan},
 };
 use cortex_shard_api::{SqlType, TypeMod};
 use datafusion::{
     arrow::datatypes::DataType,
     common::{
         Column, NullHandling, ScalarValue, UnnestOptions,
-        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     },
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit, when},
 };
@@ -202,7 +203,7 @@ pub(super) fn limit_series(
     };
     plan.transform_down(|plan| match plan {
         LogicalPlan::Unnest(_) => {
-            let plan = plan.map_children(|lists| lists.map_expressions(cut))?;
+            let plan = plan.map_children(|lists| lists.rewrite_expressions(cut))?;
             Ok(Transformed::new(plan.data, plan.transformed, TreeNodeRecursion::Stop))
         }
         plan if is_row_by_row(&plan) => Ok(Transformed::no(plan)),

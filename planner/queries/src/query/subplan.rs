@@ -9,13 +9,11 @@ use std::{collections::HashSet, sync::Arc};
 use cortex_functions::{
     lower::{self as functions, balanced},
     registry::RoutineCall,
+    walk::{Walk, WalkPlan},
 };
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::arrow::plan_field};
 use datafusion::{
-    common::{
-        Column,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{Column, tree_node::Transformed},
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Operator, expr::Placeholder},
 };
 
@@ -175,7 +173,7 @@ impl Binder<'_> {
                     Transformed::no(node)
                 })
             };
-            plan = plan.transform_up_with_subqueries(replace).map_err(engine_error)?.data;
+            plan = plan.rewrite_up_with_subqueries(replace).map_err(engine_error)?.data;
         }
         Ok(plan)
     }

@@ -11,12 +11,13 @@ use cortex_functions::{
     effects::Calls,
     lower::{aggregate, array_of_list, balanced, literal},
     registry,
+    walk::Walk,
 };
 use cortex_shard_api::{Datum, TypeMod, value::ArrayValue, version::is_spoken_by_all};
 use datafusion::{
     common::{
         Column, DFSchema, ExprSchema, JoinType,
-        tree_node::{Transformed, TransformedResult, TreeNode},
+        tree_node::{Transformed, TransformedResult},
     },
     logical_expr::{
         Case, Distinct, Expr, LogicalPlan, LogicalPlanBuilder, Operator, SortExpr,

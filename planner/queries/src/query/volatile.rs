@@ -3,12 +3,15 @@
 //! Also finds where a plan that is read twice must return the same rows. `operators::once` enforces
 //! both.
 
-use cortex_functions::lower::is_volatile;
+use cortex_functions::{
+    lower::is_volatile,
+    walk::{Walk, WalkPlan},
+};
 use datafusion::{
     catalog::cte_worktable::CteWorkTable,
     common::{
         Column,
-        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     },
     datasource::source_as_provider,
     error::DataFusionError,
@@ -75,7 +78,7 @@ fn volatile_columns(plan: &LogicalPlan) -> Vec<bool> {
 pub fn is_volatile_plan(plan: &LogicalPlan) -> Result<bool, PlanError> {
     any_node(plan, &mut |plan| {
         let mut volatile = false;
-        plan.apply_expressions(|expr| {
+        plan.walk_expressions(|expr| {
             volatile |= is_volatile(expr);
             Ok(if volatile { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;
@@ -89,7 +92,7 @@ pub(super) fn any_node(
     test: &mut dyn FnMut(&LogicalPlan) -> Result<bool, DataFusionError>,
 ) -> Result<bool, PlanError> {
     let mut found = false;
-    plan.apply_with_subqueries(|plan| {
+    plan.walk_with_subqueries(|plan| {
         if Once::of(plan).is_some_and(|once| once.name.is_some()) {
             return Ok(TreeNodeRecursion::Jump);
         }
@@ -151,7 +154,7 @@ impl OptimizerRule for OnlyReader {
         if !readers.values().any(|readers| *readers == 1) {
             return Ok(Transformed::no(plan));
         }
-        plan.transform_up_with_subqueries(|plan| {
+        plan.rewrite_up_with_subqueries(|plan| {
             let only = Once::of(&plan)
                 .filter(|once| once.name.as_ref().and_then(|name| readers.get(name)) == Some(&1));
             Ok(match only {

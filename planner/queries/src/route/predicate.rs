@@ -7,7 +7,10 @@
 //! Comparison keys from `functions::lower` are unwrapped. They preserve equality; their order is
 //! used only if it is the order of the values.
 
-use cortex_functions::lower::{self, Mark, comparison_key_argument};
+use cortex_functions::{
+    lower::{self, Mark, comparison_key_argument},
+    walk::Walk,
+};
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TableDescriptor,
     key::{KeyOrder, decode_datum},
@@ -18,10 +21,7 @@ use cortex_shard_api::{
 };
 use datafusion::{
     arrow::{array::Array, datatypes::DataType},
-    common::{
-        Column, ScalarValue,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{Column, ScalarValue, tree_node::Transformed},
     logical_expr::{BinaryExpr, Expr, Operator},
 };
 

@@ -30,14 +30,9 @@
 
 use std::sync::Arc;
 
-use cortex_functions::broadcast_rows::BroadcastRowsExec;
+use cortex_functions::{broadcast_rows::BroadcastRowsExec, walk::Walk};
 use datafusion::{
-    common::{
-        JoinSide,
-        config::ConfigOptions,
-        stats::Precision,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{JoinSide, config::ConfigOptions, stats::Precision, tree_node::Transformed},
     error::Result,
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::{

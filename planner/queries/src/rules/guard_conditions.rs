@@ -10,12 +10,12 @@
 
 use std::sync::Arc;
 
-use cortex_functions::condition::{Use, check_constants, guarded};
+use cortex_functions::{
+    condition::{Use, check_constants, guarded},
+    walk::Walk,
+};
 use datafusion::{
-    common::{
-        config::ConfigOptions,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{config::ConfigOptions, tree_node::Transformed},
     error::Result,
     physical_expr::PhysicalExpr,
     physical_optimizer::PhysicalOptimizerRule,

@@ -21,12 +21,9 @@
 
 use std::sync::Arc;
 
-use cortex_functions::lower::physical_can_fail;
+use cortex_functions::{lower::physical_can_fail, walk::Walk};
 use datafusion::{
-    common::{
-        config::ConfigOptions,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{config::ConfigOptions, tree_node::Transformed},
     error::Result,
     physical_optimizer::{PhysicalOptimizerRule, projection_pushdown::ProjectionPushdown},
     physical_plan::{

@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use cortex_functions::effects::Calls;
+use cortex_functions::{effects::Calls, walk::Walk};
 use datafusion::{
     common::{
         config::ConfigOptions,
-        tree_node::{Transformed, TransformedResult, TreeNode},
+        tree_node::{Transformed, TransformedResult},
     },
     error::Result,
     physical_expr::expressions::Column,

@@ -20,11 +20,9 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::Walk;
 use datafusion::{
-    common::{
-        config::ConfigOptions,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{config::ConfigOptions, tree_node::Transformed},
     error::Result,
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::{

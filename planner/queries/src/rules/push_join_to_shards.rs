@@ -22,12 +22,9 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::Walk;
 use datafusion::{
-    common::{
-        JoinType,
-        config::ConfigOptions,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{JoinType, config::ConfigOptions, tree_node::Transformed},
     error::Result,
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::{

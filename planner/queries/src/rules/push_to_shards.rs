@@ -23,12 +23,9 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::Walk;
 use datafusion::{
-    common::{
-        config::ConfigOptions,
-        internal_err,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{config::ConfigOptions, internal_err, tree_node::Transformed},
     error::Result,
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::{

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use cortex_functions::{
-    condition::Condition, lower::runs_in_shard, window_filter::is_filtered_window,
+    condition::Condition, lower::runs_in_shard, walk::Walk, window_filter::is_filtered_window,
 };
 use datafusion::{
-    common::tree_node::{TreeNode, TreeNodeRecursion},
+    common::tree_node::TreeNodeRecursion,
     error::Result,
     physical_expr::{PhysicalExpr, ScalarFunctionExpr, scalar_subquery::ScalarSubqueryExpr},
     physical_plan::ExecutionPlan,

@@ -7,11 +7,9 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::Walk;
 use datafusion::{
-    common::{
-        config::ConfigOptions,
-        tree_node::{TreeNode, TreeNodeRecursion},
-    },
+    common::{config::ConfigOptions, tree_node::TreeNodeRecursion},
     datasource::source::DataSourceExec,
     error::Result,
     physical_optimizer::PhysicalOptimizerRule,

@@ -11,7 +11,7 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use datafusion::{
-    common::tree_node::{TreeNode, TreeNodeRecursion},
+    common::tree_node::TreeNodeRecursion,
     error::Result,
     logical_expr::ColumnarValue,
     physical_expr::{
@@ -29,6 +29,7 @@ use super::{
     plan::{Plan, with_children},
     source::{Batches, Source},
 };
+use crate::walk::Walk;
 
 /// The copies in one batch take about this much.
 const COPIES_BYTES_MAX: usize = 4 << 20;

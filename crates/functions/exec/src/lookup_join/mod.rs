@@ -19,7 +19,7 @@ use std::sync::Arc;
 use datafusion::{
     common::{
         JoinType, NullEquality,
-        tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TreeNodeRecursion},
     },
     error::Result,
     physical_expr::{
@@ -35,7 +35,7 @@ use datafusion::{
 
 use self::tap::JoinKeys;
 pub use self::{ranges::Lookup, tap::KeyTapExec};
-use crate::table_scan::TableScanExec;
+use crate::{table_scan::TableScanExec, walk::Walk};
 
 type Plan = Arc<dyn ExecutionPlan>;
 

@@ -15,10 +15,7 @@ use cortex_kernels::{
 };
 use cortex_shard_api::SqlType;
 use datafusion::{
-    common::{
-        ScalarValue,
-        tree_node::{TreeNode, TreeNodeRecursion},
-    },
+    common::{ScalarValue, tree_node::TreeNodeRecursion},
     error::Result,
     logical_expr::{
         ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
@@ -32,7 +29,10 @@ use super::{
     arithmetic::ArithmeticUdf, cast::CastUdf, list::MakeList, quantified::Quantified,
     row_by_row::RowByRow, udf::KernelUdf,
 };
-use crate::condition::{Condition, Use};
+use crate::{
+    condition::{Condition, Use},
+    walk::Walk,
+};
 
 /// Returns true if the expression can fail on some row, ignoring parts inside `or_fails`.
 pub fn can_fail(expr: &Expr) -> bool {

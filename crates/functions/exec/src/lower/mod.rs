@@ -19,11 +19,11 @@ use cortex_shard_api::{
     value::arrow::{array_from_datums, arrow_type},
 };
 use datafusion::{
-    common::{ScalarValue, tree_node::TreeNode},
+    common::ScalarValue,
     logical_expr::{BinaryExpr, Expr, Like, Operator, ScalarUDF, Volatility, cast as native_cast},
 };
 
-use crate::series::Bounds;
+use crate::{series::Bounds, walk::Walk};
 
 mod accumulate;
 mod aggregate;

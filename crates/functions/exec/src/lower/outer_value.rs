@@ -10,15 +10,14 @@ use std::{
 
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::{
-    common::{
-        Result, ScalarValue, internal_datafusion_err,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{Result, ScalarValue, internal_datafusion_err, tree_node::Transformed},
     logical_expr::{
         ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
     },
 };
 use parking_lot::Mutex;
+
+use crate::walk::Walk;
 
 /// The values of the current outer row that the subquery references, in order.
 #[derive(Debug, Default)]

@@ -13,11 +13,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use datafusion::{
-    common::{
-        NullHandling,
-        config::ConfigOptions,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{NullHandling, config::ConfigOptions, tree_node::Transformed},
     error::Result,
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::{
@@ -29,6 +25,7 @@ use datafusion::{
 pub(crate) use self::bounds::Bounds;
 pub use self::bounds::{bounds, limited};
 use self::exec::SeriesExec;
+use crate::walk::Walk;
 
 /// The beginning of the name of a column that holds the arguments of a series.
 pub const SERIES_COLUMN: &str = "series bounds";

@@ -20,12 +20,15 @@ use std::{
 };
 
 use async_trait::async_trait;
-use cortex_functions::lower::{OuterRow, of_outer_row, outer_value};
+use cortex_functions::{
+    lower::{OuterRow, of_outer_row, outer_value},
+    walk::{Walk, WalkPlan},
+};
 use datafusion::{
     catalog::Session,
     common::{
         DFSchema, DFSchemaRef, JoinType, internal_err, not_impl_err,
-        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     },
     error::Result,
     logical_expr::{
@@ -142,14 +145,14 @@ impl ForEachRow {
 /// Gives each node of the plan its own slot for the outer row.
 pub(super) fn about_to_run(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     let mut found = false;
-    plan.apply_with_subqueries(|plan| {
+    plan.walk_with_subqueries(|plan| {
         found |= ForEachRow::of(plan).is_some();
         Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     if !found {
         return Ok(None);
     }
-    let ready = plan.clone().transform_up_with_subqueries(|plan| {
+    let ready = plan.clone().rewrite_up_with_subqueries(|plan| {
         Ok(match ForEachRow::of(&plan) {
             Some(node) => Transformed::yes(node.about_to_run()?.into_plan()),
             None => Transformed::no(plan),
@@ -166,7 +169,7 @@ pub(crate) fn map_exprs(
 ) -> Result<LogicalPlan> {
     plan.transform_up(|plan| {
         let names = NamePreserver::new(&plan);
-        let changed = plan.map_expressions(|expr| {
+        let changed = plan.rewrite_expressions(|expr| {
             let name = names.save(&expr);
             let expr = change(expr)?;
             Ok(match expr.transformed {

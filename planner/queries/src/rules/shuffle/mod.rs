@@ -16,12 +16,15 @@ mod stages;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use cortex_functions::shuffle::SINCE;
+use cortex_functions::{
+    shuffle::SINCE,
+    walk::{Walk, WalkPlan},
+};
 use cortex_shard_api::{ShardId, TableDescriptor, version::is_spoken_by_all};
 use datafusion::{
     common::{
         config::ConfigOptions,
-        tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TreeNodeRecursion},
     },
     error::Result,
     logical_expr::{Expr, LogicalPlan},
@@ -70,7 +73,7 @@ impl Shuffles {
             return Ok(None);
         }
         let (mut tables, mut has_keys) = (Vec::new(), false);
-        plan.apply_with_subqueries(|node| {
+        plan.walk_with_subqueries(|node| {
             tables.extend(scanned_table(node));
             has_keys |= match node {
                 LogicalPlan::Aggregate(it) => {

@@ -17,14 +17,14 @@ use arrow::{
     datatypes::{Schema, SchemaRef},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use cortex_functions::{lower, registry, scalar, session::EvalContext};
+use cortex_functions::{lower, registry, scalar, session::EvalContext, walk::Walk};
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod,
     descriptor::ColumnDescriptor,
     value::{arrow::field, numeric::SCALE_BYTES},
 };
 use datafusion::{
-    common::{Column, DFSchema, ScalarValue, tree_node::TreeNode},
+    common::{Column, DFSchema, ScalarValue},
     config::ConfigOptions,
     logical_expr::{
         BinaryExpr, Expr, Operator, execution_props::ExecutionProps,
