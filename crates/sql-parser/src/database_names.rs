@@ -64,6 +64,11 @@ pub fn may_name_database(sql: &str) -> bool {
 
 /// Removes the database from all names in the tree and returns those names.
 pub fn take_database_names(node: &mut impl VisitMut) -> Vec<DatabaseName> {
+    remove_databases(&mut walk::AnyTree(node))
+}
+
+/// Like `take_database_names`, but does not compile a walk in the caller's crate.
+pub fn remove_databases(node: &mut impl walk::TreeMut) -> Vec<DatabaseName> {
     let mut taker = Taker(Vec::new());
     let ControlFlow::Continue(()) = walk::visit_mut(node, &mut taker);
     taker.0

@@ -56,7 +56,7 @@ pub(crate) async fn ensure_default_keyspace(
 fn wants_default_keyspace(ast: &Ast, context: &Context<'_>) -> bool {
     match ast {
         Ast::CortexQl(parsed) => cortexql::wants_default_keyspace(&parsed.statement.node, context),
-        Ast::Sql(statement) => cortexql::reads_missing_default_keyspace(&**statement, context),
+        Ast::Sql(statement) => cortexql::lacks_default_keyspace(&**statement, context),
         Ast::Explain { statement, .. } => wants_default_keyspace(statement, context),
         Ast::Prepare { statement, .. } => wants_default_keyspace(&statement.ast, context),
         Ast::DeclareCursor { query, .. } => wants_default_keyspace(&query.ast, context),
@@ -70,7 +70,7 @@ fn wants_default_keyspace(ast: &Ast, context: &Context<'_>) -> bool {
                 DdlCommand::CreateTable(table) => table.as_query.as_ref().map(|it| &it.query),
                 _ => None,
             };
-            query.is_some_and(|query| cortexql::reads_missing_default_keyspace(&**query, context))
+            query.is_some_and(|query| cortexql::lacks_default_keyspace(&**query, context))
         }
         _ => false,
     }

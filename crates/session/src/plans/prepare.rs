@@ -24,7 +24,7 @@ use cortex_session_api::{
     statement::Prepared,
 };
 use cortex_shard_api::{SqlType, TypeMod};
-use cortex_sql_parser::database_names::{may_name_database, take_database_names};
+use cortex_sql_parser::database_names::{may_name_database, remove_databases};
 use sqlparser::ast::{LockClause, LockType, Query, Statement};
 
 use super::{
@@ -288,7 +288,7 @@ fn bind_statement(
 ) -> Result<Bound, PgError> {
     let mut local = may_name_database(sql).then(|| statement.clone());
     if let Some(local) = &mut local {
-        namespace.catalog.check_database_names(&take_database_names(local))?;
+        namespace.catalog.check_database_names(&remove_databases(local))?;
     }
     let statement = local.as_ref().unwrap_or(statement);
     let settings = session.eval_context().settings;

@@ -30,7 +30,7 @@ use sqlparser::{
         AccessExpr, DataType, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
         GroupByExpr, Ident, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem,
         SelectItemQualifiedWildcardKind, SetExpr, Spanned, Statement, TableFactor, Value,
-        ValueWithSpan, VisitMut, VisitorMut,
+        ValueWithSpan, VisitorMut,
     },
     keywords::ALL_KEYWORDS,
     tokenizer::Span,
@@ -248,7 +248,7 @@ impl<'a> Speller<'a> {
     }
 
     /// Rewrites the tree that was resolved. The caller prints it.
-    fn rewrite(mut self, tree: &mut impl VisitMut) -> SpelledOut {
+    fn rewrite(mut self, tree: &mut impl walk::TreeMut) -> SpelledOut {
         let ControlFlow::Continue(()) = walk::visit_mut(tree, &mut self);
         let Constants { change, mut uses, named_types, unresolved } = self.constants;
         let relations: BTreeSet<Oid> =

@@ -12,7 +12,7 @@ use datafusion::{
 };
 use sqlparser::ast::{
     DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, JoinOperator, ObjectName,
-    TableFactor, TableWithJoins, Visit,
+    TableFactor, TableWithJoins,
 };
 
 use super::{
@@ -174,7 +174,7 @@ impl Binder<'_> {
     }
 
     /// Records the names in `clauses` that may be whole-row references, if `from` has outer joins.
-    pub(crate) fn note_whole_rows(&mut self, from: &[TableWithJoins], clauses: &impl Visit) {
+    pub(crate) fn note_whole_rows(&mut self, from: &[TableWithJoins], clauses: &impl walk::Tree) {
         if from.iter().any(has_outer_join) {
             self.whole_rows.extend(lone_names(clauses));
         }
@@ -274,7 +274,7 @@ fn has_outer_join(from: &TableWithJoins) -> bool {
 }
 
 /// Returns the names that stand alone or before `.*` in the expressions of `clauses`.
-fn lone_names(clauses: &impl Visit) -> HashSet<String> {
+fn lone_names(clauses: &impl walk::Tree) -> HashSet<String> {
     let mut names = HashSet::new();
     let last = |name: &ObjectName| name.0.last().and_then(|part| part.as_ident()).map(fold_ident);
     let _: ControlFlow<()> = walk::expressions(clauses, |expr| {

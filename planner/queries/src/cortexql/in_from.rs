@@ -182,10 +182,7 @@ fn syntax_error(error: &SyntaxError, source: &str) -> PlanError {
 }
 
 /// Replaces the calls by subqueries in a query that will be stored.
-pub fn expand(
-    query: &mut impl sqlparser::ast::VisitMut,
-    context: &Context<'_>,
-) -> Result<(), PlanError> {
+pub fn expand(query: &mut impl walk::TreeMut, context: &Context<'_>) -> Result<(), PlanError> {
     struct Expander<'a>(&'a Context<'a>);
     impl VisitorMut for Expander<'_> {
         type Break = PlanError;
@@ -208,6 +205,11 @@ pub fn expand(
 /// True if SQL reads the default keyspace through `cortexql(...)` and the keyspace does not exist
 /// yet.
 pub fn reads_missing_default_keyspace(statement: &impl Visit, context: &Context<'_>) -> bool {
+    lacks_default_keyspace(&walk::AnyTree(statement), context)
+}
+
+/// Like `reads_missing_default_keyspace`, but does not compile a walk in the caller's crate.
+pub fn lacks_default_keyspace(statement: &impl walk::Tree, context: &Context<'_>) -> bool {
     struct Finder<'a>(&'a Context<'a>);
     impl Visitor for Finder<'_> {
         type Break = ();

@@ -48,7 +48,7 @@ use cortexql::{
 };
 
 pub use self::{
-    in_from::reads_missing_default_keyspace,
+    in_from::{lacks_default_keyspace, reads_missing_default_keyspace},
     schema::default_keyspace,
     storage::{
         default_ttl, document_schema, is_collection, is_keyspace, metric, metric_by_name,

@@ -6,7 +6,7 @@ use cortex_sql_parser::walk;
 use sqlparser::{
     ast::{
         Expr, FunctionArguments, JoinOperator, Query, Select, SetExpr, SetOperator, SetQuantifier,
-        Spanned, TableFactor, TableWithJoins, Visit, Visitor, With,
+        Spanned, TableFactor, TableWithJoins, Visitor, With,
     },
     tokenizer::Span,
 };
@@ -135,7 +135,7 @@ struct Reference {
 }
 
 /// Returns the FROM items in `part` that read `name`, except where an inner WITH redefines it.
-fn references(part: &impl Visit, name: &str) -> Vec<Reference> {
+fn references(part: &impl walk::Tree, name: &str) -> Vec<Reference> {
     let mut finder = Finder { name, hidden_depth: 0, found: Vec::new() };
     let ControlFlow::Continue(()) = walk::visit(part, &mut finder);
     finder.found
@@ -191,7 +191,7 @@ struct Places<'a> {
 }
 
 impl Places<'_> {
-    fn refuse(&mut self, part: &impl Visit, place: &'static str) {
+    fn refuse(&mut self, part: &impl walk::Tree, place: &'static str) {
         struct Search<'a>(&'a [Reference]);
         impl Visitor for Search<'_> {
             type Break = Span;
