@@ -23,6 +23,7 @@ use cortex_shard_api::{
 
 pub use self::{
     block::identity,
+    ranges::{Fitted, fit},
     run::{Options, Run, Statement, StepCounts},
 };
 

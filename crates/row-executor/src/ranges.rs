@@ -25,14 +25,14 @@ const RANGE_WORK: usize = 4;
 pub(super) type Ranges = Vec<(Bytes, Bytes)>;
 
 /// A value for a key column, or its position relative to all values of the column's type.
-enum Fitted {
+pub enum Fitted {
     Value(Datum),
     Below,
     Above,
 }
 
 /// Converts an integer to the width of a key column. Other values already have the column's type.
-fn fit(value: Datum, ty: SqlType) -> Fitted {
+pub fn fit(value: Datum, ty: SqlType) -> Fitted {
     let number = match value {
         Datum::Int2(number) => i64::from(number),
         Datum::Int4(number) => i64::from(number),

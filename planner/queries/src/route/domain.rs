@@ -2,7 +2,7 @@
 //!
 //! The sets consist of points and ranges, and support intersection and union. Values are compared
 //! by their key encoding, so the order always matches key order. A set may be too large, but never
-//! too small. `predicate` and `scalar` build the sets, and `prune` uses them.
+//! too small. `condition` builds the sets, and `prune` uses them.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 

@@ -79,7 +79,7 @@ fn exactly(table: &TableDescriptor, term: &ScalarExpr) -> Option<Constraint> {
     }
     // A comparison with a non-constant has no constraint, and alternatives over several columns
     // have an inexact one.
-    scalar::constraint(table, term, &[], &EvalContext::default()).of_one_column()
+    scalar::constraint(table, Some(term), &[], &EvalContext::default()).of_one_column()
 }
 
 #[cfg(test)]

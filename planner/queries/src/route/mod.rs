@@ -1,8 +1,8 @@
 //! Computes a `Route`: the shards that can hold matching rows, and the access path on each.
 //!
-//! `domain`, `predicate` and `scalar` derive column constraints from a predicate. Hash and range
-//! lookup select the shards, and `access` chooses between row keys and indexes. All functions are
-//! pure; `operators::scatter` sends the requests and `rules` rewrites plans.
+//! `condition` derives column constraints from a predicate in either form, `predicate` or `scalar`.
+//! Hash and range lookup select the shards, and `access` chooses among the `keys`. All functions
+//! are pure; `operators::scatter` sends the requests and `rules` rewrites plans.
 //!
 //! Invariant: a route may include too many shards and rows, never too few. The caller applies the
 //! whole predicate to the rows that it reads, except for the terms of `with_searched`.
@@ -18,6 +18,9 @@ use datafusion::logical_expr::Expr;
 /// How the rows are found: by row key or by an index.
 mod access;
 
+/// Conditions as constraints.
+pub(crate) mod condition;
+
 /// Value sets of columns and rows.
 pub mod domain;
 
@@ -27,7 +30,7 @@ mod hash;
 /// Expressions and predicates of indexes.
 mod indexed;
 
-/// DataFusion's expressions as constraints.
+/// DataFusion's expressions as conditions.
 pub(crate) mod predicate;
 
 /// Constraint and placement to a route.
@@ -36,7 +39,7 @@ mod prune;
 /// Ranges of range tables.
 mod range;
 
-/// Scalar expressions as constraints.
+/// Scalar expressions as conditions.
 mod scalar;
 // Searches in inverted indexes.
 pub(crate) mod terms;
@@ -45,7 +48,7 @@ use predicate::Filters;
 
 pub use access::Path;
 pub use domain::Constraint;
-pub(crate) use scalar::comparison;
+pub(crate) use scalar::{comparison, term};
 
 /// The shards and the access path for reading a table.
 #[derive(Clone, Debug)]
@@ -100,10 +103,7 @@ pub fn for_scalar(
     parameters: &[Datum],
     context: &EvalContext,
 ) -> Route {
-    let constraint = match predicate {
-        Some(predicate) => scalar::constraint(table, predicate, parameters, context),
-        None => Constraint::everything(),
-    };
+    let constraint = scalar::constraint(table, predicate, parameters, context);
     let has_all =
         |index: &IndexDescriptor| indexed::has_all(table, index, &constraint, &demands(predicate));
     terms::refine(
@@ -124,10 +124,7 @@ pub fn shards_for_scalar(
     parameters: &[Datum],
     context: &EvalContext,
 ) -> Vec<ShardId> {
-    let constraint = match predicate {
-        Some(predicate) => scalar::constraint(table, predicate, parameters, context),
-        None => Constraint::everything(),
-    };
+    let constraint = scalar::constraint(table, predicate, parameters, context);
     prune::owners(table, &constraint)
 }
 
@@ -137,10 +134,7 @@ pub fn has_all_rows(
     index: &IndexDescriptor,
     predicate: Option<&ScalarExpr>,
 ) -> bool {
-    let constraint = match predicate {
-        Some(predicate) => scalar::constraint(table, predicate, &[], &EvalContext::default()),
-        None => Constraint::everything(),
-    };
+    let constraint = scalar::constraint(table, predicate, &[], &EvalContext::default());
     indexed::has_all(table, index, &constraint, &demands(predicate))
 }
 

@@ -1,4 +1,4 @@
-//! Derives column constraints from a DataFusion predicate.
+//! Recognizes conditions in the filters of a DataFusion scan.
 //!
 //! Supports comparisons of a column with a constant of its type (or another integer type), IN, =
 //! ANY, BETWEEN, LIKE, `^@`, `IS [NOT] NULL`, boolean columns, and AND, OR and NOT of these.
@@ -26,13 +26,11 @@ use datafusion::{
 };
 
 use super::{
-    domain::{Comparison, Constraint, Domain},
+    condition::{self, DEPTH_MAX, Form, Target, Term, Test},
+    domain::{Comparison, Constraint},
     indexed, scalar,
 };
 use crate::catalog::domain_casts::remove_markers;
-
-/// Maximum nesting that is analyzed. Deeper parts narrow nothing.
-const DEPTH_MAX: usize = 200;
 
 /// The filters of a scan, all of which must hold, with the table's index expressions.
 pub struct Filters<'a> {
@@ -61,7 +59,7 @@ impl<'a> Filters<'a> {
 
     /// Returns the constraint on the rows that pass the filters.
     pub fn constraint(&self) -> Constraint {
-        Constraint::all(self.terms.iter().map(|term| constraint_at(self, term, 0)).collect())
+        Constraint::all(self.terms.iter().map(|term| condition::constraint(self, term)).collect())
     }
 
     /// True if one of the filters is exactly this term.
@@ -152,109 +150,112 @@ fn unqualified(expr: &Expr) -> Expr {
     plain.map_or_else(|_| expr.clone(), |plain| plain.data)
 }
 
-fn constraint_at(filters: &Filters<'_>, filter: &Expr, depth: usize) -> Constraint {
-    if depth > DEPTH_MAX {
-        return Constraint::everything();
-    }
-    known(filters, filter, depth).unwrap_or_else(Constraint::everything)
-}
+impl Form for Filters<'_> {
+    type Expr = Expr;
 
-/// Returns the constraint of a filter, or `None` if it narrows nothing.
-#[expect(clippy::wildcard_enum_match_arm, reason = "an unknown expression may be true of any row")]
-fn known(filters: &Filters<'_>, filter: &Expr, depth: usize) -> Option<Constraint> {
-    let deeper = |expr: &Expr| constraint_at(filters, expr, depth + 1);
-    match filter {
-        Expr::Alias(alias) => Some(deeper(&alias.expr)),
-        Expr::Literal(ScalarValue::Boolean(Some(true)), _) => None,
-        Expr::Literal(ScalarValue::Boolean(_), _) => Some(Constraint::nothing()),
-        Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => {
-            Some(Constraint::all(flatten(filter, Operator::And).into_iter().map(deeper).collect()))
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other expressions may be true of any row")]
+    fn term(expr: &Expr) -> Option<Term<'_, Expr>> {
+        Some(match expr {
+            Expr::Alias(alias) => Term::And(vec![&*alias.expr]),
+            Expr::Literal(ScalarValue::Boolean(_), _) => Term::Constant,
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => match op {
+                Operator::And => Term::And(flatten(expr, *op)),
+                Operator::Or => Term::Or(flatten(expr, *op)),
+                _ => Term::Test(&**left, Test::Compare(comparison(*op)?, &**right)),
+            },
+            Expr::Between(it) if !it.negated => Term::Between(&*it.expr, &*it.low, &*it.high),
+            Expr::InList(it) if !it.negated => {
+                Term::Test(&*it.expr, Test::Equal(it.list.iter().collect()))
+            }
+            Expr::Like(it) if !it.negated && !it.case_insensitive && it.escape_char.is_none() => {
+                Term::Test(&*it.expr, Test::Like(&*it.pattern))
+            }
+            Expr::ScalarFunction(call) => {
+                let [left, right] = call.args.as_slice() else { return None };
+                let name = call.func.name();
+                // `lower::quantified` names `op ANY (array)` after the comparison.
+                match name.strip_suffix("_any").and_then(scalar::comparison) {
+                    Some(Comparison::Equal) => Term::Test(left, Test::Element(right)),
+                    _ => Term::Test(left, Test::of_prefix(name, right)?),
+                }
+            }
+            Expr::IsNull(arg) => Term::Test(&**arg, Test::Null),
+            Expr::IsNotNull(arg) => Term::Test(&**arg, Test::NotNull),
+            Expr::Column(_) => Term::Is(expr, true),
+            Expr::IsTrue(arg) => Term::Is(&**arg, true),
+            Expr::Not(arg) => match &**arg {
+                Expr::IsNull(arg) => Term::Test(&**arg, Test::NotNull),
+                arg => Term::Is(arg, false),
+            },
+            _ => return None,
+        })
+    }
+
+    fn target(&self, expr: &Expr) -> Option<Target> {
+        let found = |position, ty| Some(Target { position, ty, has_sql_order: false });
+        if let Some((position, ty, _)) = self.indexed.iter().find(|(.., form)| form == expr) {
+            return found(*position, *ty);
         }
-        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => {
-            let any = flatten(filter, Operator::Or);
-            Some(Constraint::any(any.into_iter().map(deeper).collect()))
-        }
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
-            let comparison = comparison(*op)?;
-            compare(filters, left, comparison, right)
-                .or_else(|| compare(filters, right, comparison.flipped(), left))
-        }
-        Expr::Between(between) if !between.negated => {
-            let low = compare(filters, &between.expr, Comparison::GreaterOrEqual, &between.low);
-            let high = compare(filters, &between.expr, Comparison::LessOrEqual, &between.high);
-            let everything = Constraint::everything;
-            Some(low.unwrap_or_else(everything).and(high.unwrap_or_else(everything)))
-        }
-        Expr::InList(list) if !list.negated => {
-            let equals = |value| compare(filters, &list.expr, Comparison::Equal, value);
-            Some(Constraint::any(list.list.iter().map(equals).collect::<Option<_>>()?))
-        }
-        Expr::Like(like)
-            if !like.negated && !like.case_insensitive && like.escape_char.is_none() =>
-        {
-            begins(filters, &like.expr, Domain::like, &like.pattern)
-        }
-        Expr::ScalarFunction(call) => {
-            let [left, right] = call.args.as_slice() else { return None };
-            match scalar::beginning(call.func.name()) {
-                Some(beginning) => begins(filters, left, beginning, right),
-                None => equals_any(filters, call.func.name(), left, right),
+        match expr {
+            Expr::Alias(alias) => self.target(&alias.expr),
+            Expr::Column(name) => {
+                let position = self.table.column(&name.name)?;
+                found(position, self.table.columns.get(position)?.ty.ty)
+            }
+            // Widening an integer keeps its value, and so the constant it is compared with.
+            Expr::Cast(cast) if is_integer(cast.field.data_type()) => {
+                self.target(&cast.expr).filter(|it| it.ty.is_integer())
+            }
+            _ => {
+                let (arg, ty) = comparison_key_argument(expr)?;
+                Some(Target { has_sql_order: true, ..self.target(arg).filter(|it| it.ty == ty)? })
             }
         }
-        Expr::IsNull(arg) => {
-            Some(Constraint::column(column(filters, arg)?.position, Domain::null()))
-        }
-        Expr::IsNotNull(arg) => {
-            Some(Constraint::column(column(filters, arg)?.position, Domain::not_null()))
-        }
-        Expr::Column(_) => boolean(filters, filter, true),
-        Expr::IsTrue(arg) => boolean(filters, arg, true),
-        Expr::Not(arg) => boolean(filters, arg, false).or_else(|| match arg.as_ref() {
-            Expr::IsNull(arg) => {
-                Some(Constraint::column(column(filters, arg)?.position, Domain::not_null()))
+    }
+
+    fn constant(&self, expr: &Expr) -> Option<Datum> {
+        let value = match expr {
+            Expr::Literal(ScalarValue::Boolean(value), _) => value.map(Datum::Bool),
+            Expr::Literal(ScalarValue::Utf8(text), _) => {
+                text.as_deref().map(|text| Datum::Text(text.into()))
             }
-            _ => None,
-        }),
-        _ => None,
+            _ => return None,
+        };
+        Some(value.unwrap_or(Datum::Null))
     }
-}
 
-/// `column LIKE 'beginning%'` and `column ^@ 'beginning'`.
-fn begins(
-    filters: &Filters<'_>,
-    left: &Expr,
-    beginning: fn(&str, SqlType) -> Domain,
-    right: &Expr,
-) -> Option<Constraint> {
-    let column = column(filters, left)?;
-    let ty = column.ty;
-    let Expr::Literal(ScalarValue::Utf8(text), _) = right else { return None };
-    let domain = text.as_ref().map_or_else(Domain::nothing, |text| beginning(text, ty));
-    scalar::is_string(ty).then(|| Constraint::column(column.position, domain))
-}
+    fn compared(
+        &self,
+        Target { ty, has_sql_order, .. }: Target,
+        comparison: Comparison,
+        expr: &Expr,
+    ) -> Option<(Comparison, Datum)> {
+        let (value, is_key) = literal(expr)?;
+        Some(match integer(value) {
+            _ if value.is_null() => (comparison, Datum::Null),
+            Some(value) if ty.is_integer() => (comparison, Datum::Int8(value)),
+            _ if has_sql_order && is_key => (comparison, datum(value, ty)?),
+            _ if has_sql_order => (comparison, datum_of_key(value, ty)?),
+            _ => (arrow_comparison(comparison, ty)?, datum(value, ty)?),
+        })
+    }
 
-/// `column = ANY (array)` with the array known: what `lower::quantified` makes of a parameter.
-fn equals_any(filters: &Filters<'_>, name: &str, left: &Expr, array: &Expr) -> Option<Constraint> {
-    if scalar::comparison(name.strip_suffix("_any")?)? != Comparison::Equal {
-        return None;
+    fn elements(&self, target: Target, array: &Expr) -> Option<Vec<Datum>> {
+        let Expr::Literal(ScalarValue::List(list), _) = array else { return None };
+        if list.is_null(0) {
+            return Some(Vec::new());
+        }
+        let elements = list.value(0);
+        let element = |number| {
+            let element = ScalarValue::try_from_array(&elements, number).ok()?;
+            match integer(&element) {
+                _ if element.is_null() => Some(Datum::Null),
+                Some(value) if target.ty.is_integer() => Some(Datum::Int8(value)),
+                _ => datum(&element, target.ty),
+            }
+        };
+        (0..elements.len()).map(element).collect()
     }
-    let column = column(filters, left)?;
-    let Expr::Literal(ScalarValue::List(list), _) = array else { return None };
-    if list.is_null(0) {
-        return Some(Constraint::nothing());
-    }
-    let elements = list.value(0);
-    let mut domains = Vec::with_capacity(elements.len());
-    for number in 0..elements.len() {
-        let element = ScalarValue::try_from_array(&elements, number).ok()?;
-        let ty = column.ty;
-        domains.push(match integer(&element) {
-            _ if element.is_null() => continue,
-            Some(value) if ty.is_integer() => integer_domain(ty, Comparison::Equal, value),
-            _ => Domain::compare(Comparison::Equal, &datum(&element, ty)?, ty),
-        });
-    }
-    Some(Constraint::column(column.position, Domain::union(domains)))
 }
 
 /// The operands of a chain of one operator, without recursion: chains are long.
@@ -272,43 +273,6 @@ fn flatten(filter: &Expr, operator: Operator) -> Vec<&Expr> {
     operands
 }
 
-/// A column inside an expression, or an expression that an index is ordered by.
-struct FoundColumn {
-    position: usize,
-    ty: SqlType,
-    /// Seen through a comparison key.
-    keyed: bool,
-}
-
-fn column(filters: &Filters<'_>, expr: &Expr) -> Option<FoundColumn> {
-    if let Some((position, ty, _)) = filters.indexed.iter().find(|(.., form)| form == expr) {
-        return Some(FoundColumn { position: *position, ty: *ty, keyed: false });
-    }
-    match expr {
-        Expr::Alias(alias) => column(filters, &alias.expr),
-        Expr::Column(name) => {
-            let position = filters.table.column(&name.name)?;
-            let ty = filters.table.columns.get(position)?.ty.ty;
-            Some(FoundColumn { position, ty, keyed: false })
-        }
-        // Widening an integer keeps its value, and so the constant it is compared with.
-        Expr::Cast(cast) if is_integer(cast.field.data_type()) => {
-            column(filters, &cast.expr).filter(|column| column.ty.is_integer())
-        }
-        _ => {
-            let (arg, ty) = comparison_key_argument(expr)?;
-            let column = column(filters, arg).filter(|column| column.ty == ty)?;
-            Some(FoundColumn { keyed: true, ..column })
-        }
-    }
-}
-
-fn boolean(filters: &Filters<'_>, expr: &Expr, value: bool) -> Option<Constraint> {
-    let column = column(filters, expr).filter(|column| column.ty == SqlType::Bool)?;
-    let domain = Domain::compare(Comparison::Equal, &Datum::Bool(value), SqlType::Bool);
-    Some(Constraint::column(column.position, domain))
-}
-
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other operators compare nothing")]
 pub(crate) fn comparison(operator: Operator) -> Option<Comparison> {
     Some(match operator {
@@ -320,27 +284,6 @@ pub(crate) fn comparison(operator: Operator) -> Option<Comparison> {
         Operator::GtEq => Comparison::GreaterOrEqual,
         _ => return None,
     })
-}
-
-fn compare(
-    filters: &Filters<'_>,
-    left: &Expr,
-    comparison: Comparison,
-    right: &Expr,
-) -> Option<Constraint> {
-    let column = column(filters, left)?;
-    let ty = column.ty;
-    let (value, is_key) = literal(right)?;
-    if value.is_null() {
-        return Some(Constraint::nothing());
-    }
-    let domain = match integer(value) {
-        Some(value) if ty.is_integer() => integer_domain(ty, comparison, value),
-        _ if column.keyed && is_key => Domain::compare(comparison, &datum(value, ty)?, ty),
-        _ if column.keyed => Domain::compare(comparison, &datum_of_key(value, ty)?, ty),
-        _ => Domain::compare(arrow_comparison(comparison, ty)?, &datum(value, ty)?, ty),
-    };
-    Some(Constraint::column(column.position, domain))
 }
 
 /// A constant, and whether it stands inside a comparison key (which the optimizer folds away).
@@ -444,24 +387,4 @@ fn arrow_comparison(comparison: Comparison, ty: SqlType) -> Option<Comparison> {
         | SqlType::Cidr => (comparison == Comparison::Equal).then_some(comparison),
         _ => None,
     }
-}
-
-/// A comparison of an integer column with an integer of any width.
-pub fn integer_domain(ty: SqlType, comparison: Comparison, value: i64) -> Domain {
-    let datum = match ty {
-        SqlType::Int2 => i16::try_from(value).ok().map(Datum::Int2),
-        SqlType::Int4 => i32::try_from(value).ok().map(Datum::Int4),
-        _ => Some(Datum::Int8(value)),
-    };
-    if let Some(datum) = datum {
-        return Domain::compare(comparison, &datum, ty);
-    }
-    // The constant lies outside of the column's type: on one side of all its values.
-    let holds = match comparison {
-        Comparison::Equal => false,
-        Comparison::NotEqual => true,
-        Comparison::Less | Comparison::LessOrEqual => value > 0,
-        Comparison::Greater | Comparison::GreaterOrEqual => value < 0,
-    };
-    if holds { Domain::not_null() } else { Domain::nothing() }
 }

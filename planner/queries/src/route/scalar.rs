@@ -1,204 +1,146 @@
-//! Derives column constraints from a scalar predicate, as `predicate` does, for the fast path and
-//! DML.
-//!
-//! Constant parts are evaluated here, with the statement's parameters.
+//! Recognizes conditions in scalar expressions, the form of the row executor and the fast paths.
 
 use cortex_functions::{
-    lower::comparison_operator, registry::type_by_name, scalar::evaluate, session::EvalContext,
+    lower::comparison_operator,
+    registry::{compared_with_any, type_by_name},
+    scalar::evaluate,
+    session::EvalContext,
 };
 use cortex_shard_api::{Datum, ScalarExpr, SqlType, TableDescriptor};
 
 use super::{
-    domain::{Comparison, Constraint, Domain},
-    indexed,
-    predicate::{self, integer_domain},
+    condition::{self, Form, Target, Term, Test, is_comparable, is_text},
+    domain::{Comparison, Constraint},
+    indexed, predicate,
 };
 
-/// The context of routing, apart from the predicate.
+/// Returns the term that an expression is, if a key could answer it.
+pub fn term(expr: &ScalarExpr) -> Option<Term<'_, ScalarExpr>> {
+    Some(match expr {
+        ScalarExpr::And(parts) => Term::And(parts.iter().collect()),
+        ScalarExpr::Or(parts) => Term::Or(parts.iter().collect()),
+        ScalarExpr::Literal { .. } | ScalarExpr::Parameter { .. } => Term::Constant,
+        ScalarExpr::Column { .. } => Term::Is(expr, true),
+        ScalarExpr::IsNull(arg) => Term::Test(&**arg, Test::Null),
+        ScalarExpr::Not(arg) => match &**arg {
+            ScalarExpr::IsNull(arg) => Term::Test(&**arg, Test::NotNull),
+            arg => Term::Is(arg, false),
+        },
+        ScalarExpr::Call { function, args, .. } => {
+            let [left, right] = args.as_slice() else { return None };
+            let test = match compared_with_any(function) {
+                Some(it) => (comparison(it)? == Comparison::Equal).then_some(Test::Element(right)),
+                None => Test::of_prefix(function, right)
+                    .or_else(|| Some(Test::Compare(comparison(function)?, right))),
+            };
+            Term::Test(left, test?)
+        }
+        ScalarExpr::Cast { .. }
+        | ScalarExpr::Case { .. }
+        | ScalarExpr::Coalesce { .. }
+        | ScalarExpr::IsDistinct { .. }
+        | ScalarExpr::Array { .. } => return None,
+    })
+}
+
+/// Recognizes `array @> ARRAY[column]`, which is `= ANY` in the filter of a vector search.
+fn contained(expr: &ScalarExpr) -> Option<Term<'_, ScalarExpr>> {
+    let ScalarExpr::Call { function, args, .. } = expr else { return None };
+    let [array, ScalarExpr::Array { elements, .. }] = args.as_slice() else { return None };
+    let [element] = elements.as_slice() else { return None };
+    // For an array column, the operator tests each of its elements.
+    (function.starts_with("arraycontains(") && element.ty().ty.element().is_none())
+        .then_some(Term::Test(element, Test::Element(array)))
+}
+
+/// Returns the comparison with a signature such as `int4eq(int4,int4)`, if it has key order.
+pub fn comparison(signature: &str) -> Option<Comparison> {
+    let (_, args) = signature.strip_suffix(')')?.split_once('(')?;
+    let (left, right) = args.split_once(',')?;
+    is_comparable(type_by_name(left)?, type_by_name(right)?)
+        .then(|| predicate::comparison(comparison_operator(signature)?))?
+}
+
+/// Returns the constraint on the rows that satisfy the predicate. `None` matches every row.
+pub fn constraint(
+    table: &TableDescriptor,
+    predicate: Option<&ScalarExpr>,
+    parameters: &[Datum],
+    context: &EvalContext,
+) -> Constraint {
+    let scope = Scope { table, parameters, context };
+    predicate.map_or_else(Constraint::everything, |it| condition::constraint(&scope, it))
+}
+
+/// The table and the values that an expression refers to.
 struct Scope<'a> {
     table: &'a TableDescriptor,
     parameters: &'a [Datum],
     context: &'a EvalContext,
 }
 
-/// Returns the constraint on the rows that satisfy the predicate.
-pub fn constraint(
-    table: &TableDescriptor,
-    predicate: &ScalarExpr,
-    parameters: &[Datum],
-    context: &EvalContext,
-) -> Constraint {
-    let scope = Scope { table, parameters, context };
-    known(&scope, predicate).unwrap_or_else(Constraint::everything)
-}
+impl Form for Scope<'_> {
+    type Expr = ScalarExpr;
 
-/// Returns the constraint, or `None` if the predicate narrows nothing. The binder limits the depth.
-fn known(scope: &Scope<'_>, predicate: &ScalarExpr) -> Option<Constraint> {
-    let deeper = |expr: &ScalarExpr| known(scope, expr).unwrap_or_else(Constraint::everything);
-    match predicate {
-        ScalarExpr::And(parts) => Some(Constraint::all(parts.iter().map(deeper).collect())),
-        ScalarExpr::Or(parts) => Some(Constraint::any(parts.iter().map(deeper).collect())),
-        ScalarExpr::IsNull(arg) => Some(Constraint::column(column(scope, arg)?.0, Domain::null())),
-        ScalarExpr::Not(arg) => match arg.as_ref() {
-            ScalarExpr::IsNull(arg) => {
-                Some(Constraint::column(column(scope, arg)?.0, Domain::not_null()))
-            }
-            _ => boolean(scope, arg, false),
-        },
-        ScalarExpr::Column { .. } => boolean(scope, predicate, true),
-        ScalarExpr::Call { function, args, .. } => {
-            let [left, right] = args.as_slice() else { return None };
-            if function.starts_with("arraycontains(") {
-                return one_of(scope, left, right);
-            }
-            if let Some(beginning) = beginning(function) {
-                let (position, ty) = column(scope, left).filter(|(_, ty)| is_string(*ty))?;
-                return match constant(scope, right)? {
-                    Datum::Text(text) => Some(Constraint::column(position, beginning(&text, ty))),
-                    Datum::Null => Some(Constraint::nothing()),
-                    _ => None,
-                };
-            }
-            let comparison = comparison(function)?;
-            compare(scope, left, comparison, right)
-                .or_else(|| compare(scope, right, comparison.flipped(), left))
+    fn term(expr: &ScalarExpr) -> Option<Term<'_, ScalarExpr>> {
+        contained(expr).or_else(|| term(expr))
+    }
+
+    fn target(&self, expr: &ScalarExpr) -> Option<Target> {
+        let found = |position, ty| Some(Target { position, ty, has_sql_order: true });
+        if let Some(position) = indexed::position_of(self.table, expr) {
+            return found(position, expr.ty().ty);
         }
-        ScalarExpr::Literal { .. } | ScalarExpr::Parameter { .. } => {
-            match constant(scope, predicate)? {
-                Datum::Bool(true) => None,
-                _ => Some(Constraint::nothing()),
+        match expr {
+            ScalarExpr::Column { position, .. } => {
+                found(*position, self.table.columns.get(*position)?.ty.ty)
             }
+            // These casts keep the value.
+            ScalarExpr::Cast { arg, to, .. } if to.typmod < 0 => self.target(arg).filter(|it| {
+                it.ty.is_integer() && to.ty.is_integer()
+                    || is_text(it.ty) && is_text(to.ty)
+                    || (it.ty, to.ty) == (SqlType::Cidr, SqlType::Inet)
+            }),
+            _ => None,
         }
-        ScalarExpr::Cast { .. }
-        | ScalarExpr::Case { .. }
-        | ScalarExpr::Coalesce { .. }
-        | ScalarExpr::IsDistinct { .. }
-        | ScalarExpr::Array { .. } => None,
     }
-}
 
-/// A column, or an expression that an index is ordered by.
-fn column(scope: &Scope<'_>, expr: &ScalarExpr) -> Option<(usize, SqlType)> {
-    if let Some(position) = indexed::position_of(scope.table, expr) {
-        return Some((position, expr.ty().ty));
+    fn constant(&self, expr: &ScalarExpr) -> Option<Datum> {
+        is_constant(expr).then(|| evaluate(expr, &[], self.parameters, self.context).ok())?
     }
-    match expr {
-        ScalarExpr::Column { position, .. } => {
-            Some((*position, scope.table.columns.get(*position)?.ty.ty))
-        }
-        // Widening an integer, going between text and varchar, and from cidr to inet keep the value.
-        ScalarExpr::Cast { arg, to, .. } if to.typmod < 0 => {
-            let (position, ty) = column(scope, arg)?;
-            let kept = (ty.is_integer() && to.ty.is_integer())
-                || (is_text(ty) && is_text(to.ty))
-                || (ty, to.ty) == (SqlType::Cidr, SqlType::Inet);
-            kept.then_some((position, ty))
-        }
-        _ => None,
+
+    fn compared(
+        &self,
+        target: Target,
+        comparison: Comparison,
+        expr: &ScalarExpr,
+    ) -> Option<(Comparison, Datum)> {
+        let value = self.constant(expr)?;
+        is_key_value(&value, expr.ty().ty, target.ty).then_some((comparison, value))
     }
-}
 
-fn is_text(ty: SqlType) -> bool {
-    matches!(ty, SqlType::Text | SqlType::Varchar)
-}
-
-/// True for string types whose key is the string itself.
-pub fn is_string(ty: SqlType) -> bool {
-    is_text(ty) || ty == SqlType::Name
-}
-
-/// Looks up a prefix test (LIKE or `^@`) by name or signature. The returned function computes the
-/// domain of the first argument from the second.
-pub fn beginning(function: &str) -> Option<fn(&str, SqlType) -> Domain> {
-    match function.split('(').next()? {
-        "textlike" | "namelike" => Some(Domain::like),
-        "starts_with" => Some(Domain::prefix),
-        _ => None,
-    }
-}
-
-fn boolean(scope: &Scope<'_>, expr: &ScalarExpr, value: bool) -> Option<Constraint> {
-    let (position, _) = column(scope, expr).filter(|(_, ty)| *ty == SqlType::Bool)?;
-    let domain = Domain::compare(Comparison::Equal, &Datum::Bool(value), SqlType::Bool);
-    Some(Constraint::column(position, domain))
-}
-
-/// A comparison by its signature, `int4eq(int4,int4)`. Both sides must be of one type, or both integers, or both text, so that the
-/// order is that of keys.
-pub fn comparison(signature: &str) -> Option<Comparison> {
-    let (_, args) = signature.strip_suffix(')')?.split_once('(')?;
-    let (left, right) = args.split_once(',')?;
-    let (left, right) = (type_by_name(left)?, type_by_name(right)?);
-    let comparable = left == right
-        || (left.is_integer() && right.is_integer())
-        || (is_text(left) && is_text(right));
-    comparable.then(|| predicate::comparison(comparison_operator(signature)?))?
-}
-
-/// `array @> ARRAY[column]`: the column has one of the array's values.
-fn one_of(scope: &Scope<'_>, array: &ScalarExpr, only: &ScalarExpr) -> Option<Constraint> {
-    let ScalarExpr::Array { elements, .. } = only else { return None };
-    let [element] = elements.as_slice() else { return None };
-    // The elements of an array, each of which has to be among the values.
-    if element.ty().ty.element().is_some() {
-        return None;
-    }
-    let Datum::Array(values) = constant(scope, array)? else {
-        return Some(Constraint::nothing());
-    };
-    let equals = |value: &Datum| {
-        let value = ScalarExpr::literal(value.clone(), values.element);
-        compare(scope, element, Comparison::Equal, &value)
-    };
-    Some(Constraint::any(values.elements.iter().map(equals).collect::<Option<_>>()?))
-}
-
-fn compare(
-    scope: &Scope<'_>,
-    left: &ScalarExpr,
-    comparison: Comparison,
-    right: &ScalarExpr,
-) -> Option<Constraint> {
-    let (position, ty) = column(scope, left)?;
-    let value = constant(scope, right)?;
-    if matches!(value, Datum::Null) {
-        return Some(Constraint::nothing());
-    }
-    let domain = match value {
-        Datum::Int2(value) if ty.is_integer() => integer_domain(ty, comparison, value.into()),
-        Datum::Int4(value) if ty.is_integer() => integer_domain(ty, comparison, value.into()),
-        Datum::Int8(value) if ty.is_integer() => integer_domain(ty, comparison, value),
-        value => {
-            let right_ty = right.ty().ty;
-            let same = right_ty == ty
-                || (is_text(ty) && is_text(right_ty))
-                || (ty.is_network() && right_ty.is_network());
-            if !same || !has_key_order(ty) {
-                return None;
+    fn elements(&self, target: Target, array: &ScalarExpr) -> Option<Vec<Datum>> {
+        match self.constant(array)? {
+            Datum::Array(array) => {
+                let fit =
+                    array.elements.iter().all(|it| is_key_value(it, array.element, target.ty));
+                fit.then_some(array.elements)
             }
-            Domain::compare(comparison, &value, ty)
+            Datum::Null => Some(Vec::new()),
+            _ => None,
         }
-    };
-    Some(Constraint::column(position, domain))
-}
-
-/// Types whose comparison is the order of their keys.
-fn has_key_order(ty: SqlType) -> bool {
-    !matches!(
-        ty,
-        SqlType::Json | SqlType::Unknown | SqlType::Void | SqlType::Record | SqlType::Array(_)
-    )
-}
-
-/// The value of an expression without columns; `None` if it has some, or fails.
-fn constant(scope: &Scope<'_>, expr: &ScalarExpr) -> Option<Datum> {
-    if !is_constant(expr) {
-        return None;
     }
-    evaluate(expr, &[], scope.parameters, scope.context).ok()
 }
 
-/// Literals, parameters and casts of them. Calls are left alone: a volatile one must not run here too.
+/// True if a value of type `ty` compares with a column as their keys do.
+fn is_key_value(value: &Datum, ty: SqlType, column: SqlType) -> bool {
+    use SqlType::{Array, Json, Record, Unknown, Void};
+    matches!(value, Datum::Null)
+        || (is_comparable(ty, column) || ty.is_network() && column.is_network())
+            && !matches!(column, Array(_) | Json | Record | Unknown | Void)
+}
+
+/// True for literals, parameters and casts of them. A call may be volatile and must not run twice.
 fn is_constant(expr: &ScalarExpr) -> bool {
     match expr {
         ScalarExpr::Literal { .. } | ScalarExpr::Parameter { .. } => true,

@@ -1,10 +1,13 @@
-//! Recognizes the terms of a filter that a key or an index can answer.
+//! Selects the terms of a filter that a lookup can answer at one place of a join order.
 
-use cortex_functions::registry::compared_with_any;
 use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 
 use super::{is_exactly_keyed, is_keyed};
-use crate::route::{comparison, domain::Comparison};
+use crate::route::{
+    self,
+    condition::{self, Term, either_side, is_comparable, is_text},
+    domain::Comparison,
+};
 
 /// Branches of an OR at most that are looked up one by one.
 const BRANCHES_MAX: usize = 8;
@@ -18,25 +21,7 @@ pub(super) struct Condition {
     pub exact_term: Option<usize>,
 }
 
-#[derive(Clone, Debug)]
-pub(super) enum Test {
-    /// Equal to one of these values.
-    Equal(Vec<ScalarExpr>),
-    /// Equal to an element of this array.
-    Element(ScalarExpr),
-    Null,
-    NotNull,
-    Compare(Comparison, ScalarExpr),
-    Like(ScalarExpr),
-    StartsWith(ScalarExpr),
-}
-
-impl Test {
-    /// True if all matching rows have the same value.
-    pub fn is_fixed(&self) -> bool {
-        matches!(self, Test::Null) || matches!(self, Test::Equal(values) if values.len() == 1)
-    }
-}
+pub(super) type Test = condition::Test<ScalarExpr>;
 
 /// Finds conditions on one relation.
 pub(super) struct Finder<'a> {
@@ -86,22 +71,14 @@ impl Finder<'_> {
 
     /// Returns the condition that a term is, if it is one.
     pub fn condition(&self, term: &ScalarExpr) -> Option<Condition> {
-        let boolean =
-            |value| Test::Equal(vec![ScalarExpr::literal(Datum::Bool(value), SqlType::Bool)]);
-        match term {
-            ScalarExpr::Column { .. } => self.on(term, boolean(true)),
-            ScalarExpr::IsNull(arg) => self.on(arg, Test::Null),
-            ScalarExpr::Not(arg) => match &**arg {
-                ScalarExpr::IsNull(arg) => self.on(arg, Test::NotNull),
-                ScalarExpr::Column { .. } => self.on(arg, boolean(false)),
-                _ => None,
-            },
-            ScalarExpr::Or(parts) => self.list(parts),
-            ScalarExpr::Call { function, args, .. } => {
-                let [left, right] = args.as_slice() else { return None };
-                self.call(function, left, right)
+        match route::term(term)? {
+            Term::Is(column @ ScalarExpr::Column { .. }, value) => {
+                let value = ScalarExpr::literal(Datum::Bool(value), SqlType::Bool);
+                self.on(column, Test::Equal(vec![value]))
             }
-            _ => None,
+            Term::Or(parts) => self.list(&parts),
+            Term::Test(target, test) => either_side(target, test, |it, test| self.tested(it, test)),
+            Term::And(_) | Term::Constant | Term::Is(..) | Term::Between(..) => None,
         }
     }
 
@@ -112,7 +89,7 @@ impl Finder<'_> {
     }
 
     /// Recognizes `a = x OR a = y`, which is also the form of `a IN (x, y)`.
-    fn list(&self, parts: &[ScalarExpr]) -> Option<Condition> {
+    fn list(&self, parts: &[&ScalarExpr]) -> Option<Condition> {
         let (first, rest) = parts.split_first()?;
         let mut list = self.condition(first)?;
         let Test::Equal(values) = &mut list.test else { return None };
@@ -129,44 +106,23 @@ impl Finder<'_> {
         Some(list)
     }
 
-    fn call(&self, function: &str, left: &ScalarExpr, right: &ScalarExpr) -> Option<Condition> {
-        let with =
-            |target: &ScalarExpr, value: &ScalarExpr, ty, test: &dyn Fn(ScalarExpr) -> Test| {
-                let is_fit = is_comparable(target.ty().ty, ty) && (self.is_value)(value);
-                is_fit.then(|| self.on(target, test(value.clone())))?
-            };
-        if let Some(inner) = compared_with_any(function) {
-            (comparison(inner)? == Comparison::Equal).then_some(())?;
-            return with(left, right, right.ty().ty.element()?, &Test::Element);
+    fn tested(&self, target: &ScalarExpr, test: condition::Test<&ScalarExpr>) -> Option<Condition> {
+        let is_array = matches!(test, condition::Test::Element(_));
+        for value in test.operands() {
+            let ty = if is_array { value.ty().ty.element()? } else { value.ty().ty };
+            (is_comparable(target.ty().ty, ty) && (self.is_value)(value)).then_some(())?;
         }
-        match function.split_once('(')?.0 {
-            "textlike" if !begins_with_wildcard(right) => {
-                return with(left, right, right.ty().ty, &Test::Like);
-            }
-            "starts_with" => return with(left, right, right.ty().ty, &Test::StartsWith),
-            _ => {}
+        match test.cloned() {
+            Test::Compare(Comparison::NotEqual, _) => None,
+            Test::Like(pattern) if begins_with_wildcard(&pattern) => None,
+            Test::Compare(Comparison::Equal, value) => self.on(target, Test::Equal(vec![value])),
+            test => self.on(target, test),
         }
-        let compare = |target, comparison, value: &ScalarExpr| match comparison {
-            Comparison::NotEqual => None,
-            Comparison::Equal => with(target, value, value.ty().ty, &|it| Test::Equal(vec![it])),
-            _ => with(target, value, value.ty().ty, &|it| Test::Compare(comparison, it)),
-        };
-        let comparison = comparison(function)?;
-        compare(left, comparison, right).or_else(|| compare(right, comparison.flipped(), left))
     }
 }
 
 fn begins_with_wildcard(pattern: &ScalarExpr) -> bool {
     matches!(pattern, ScalarExpr::Literal { value: Datum::Text(text), .. } if text.starts_with(['%', '_']))
-}
-
-fn is_text(ty: SqlType) -> bool {
-    matches!(ty, SqlType::Text | SqlType::Varchar)
-}
-
-/// True if the executor can convert a value of one type to a key of the other.
-fn is_comparable(left: SqlType, right: SqlType) -> bool {
-    left == right || left.is_integer() && right.is_integer() || is_text(left) && is_text(right)
 }
 
 /// Removes the casts that change neither a value nor its order.

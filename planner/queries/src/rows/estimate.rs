@@ -133,28 +133,19 @@ impl Restriction {
     fn is_sensitive(&self) -> bool {
         let is_skewed = self.column().is_some_and(|column| !column.common.is_empty());
         self.tests.iter().any(|test| {
-            (is_skewed || !matches!(test, Test::Equal(_))) && !operands(test).iter().all(is_literal)
+            (is_skewed || !matches!(test, Test::Equal(_)))
+                && !test.operands().iter().all(is_literal)
         })
     }
 
     fn is_same(&self, other: &Restriction) -> bool {
         let is_same = |(a, b): (&Test, &Test)| {
-            let (a, b) = (operands(a), operands(b));
+            let (a, b) = (a.operands(), b.operands());
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.is_same(b))
         };
         Arc::ptr_eq(&self.table, &other.table)
             && (self.position, self.tests.len()) == (other.position, other.tests.len())
             && self.tests.iter().zip(&other.tests).all(is_same)
-    }
-}
-
-fn operands(test: &Test) -> &[ScalarExpr] {
-    match test {
-        Test::Null | Test::NotNull => &[],
-        Test::Equal(values) => values,
-        Test::Element(it) | Test::Compare(_, it) | Test::Like(it) | Test::StartsWith(it) => {
-            std::slice::from_ref(it)
-        }
     }
 }
 
@@ -296,7 +287,7 @@ impl Estimator {
     }
 
     fn target_share(&self, target: &ScalarExpr, tests: &[&Test], n_rows: f64) -> f64 {
-        let is_known = |test: &&Test| operands(test).iter().all(is_constant);
+        let is_known = |test: &&Test| test.operands().iter().all(is_constant);
         let (known, mut unknown): (Vec<&Test>, Vec<&Test>) =
             tests.iter().copied().partition(is_known);
         let share = self.known_share(target, &known);
