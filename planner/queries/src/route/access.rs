@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    Datum, ShardId, SqlType, StorageId, TableDescriptor,
+    Datum, ShardId, SqlType, TableDescriptor,
     client::Access,
-    descriptor::{IndexDescriptor, IndexState, Placement},
+    descriptor::{IndexDescriptor, Placement},
     key::{self, KeyOrder, encode_datum, prefix_end},
 };
 
 use super::{
     domain::{Constraint, Cut, Span},
     hash, indexed,
+    keys::{self, Key, Limits},
     prune::ShardSlots,
 };
 
@@ -64,18 +65,8 @@ impl std::fmt::Display for Path {
     }
 }
 
-/// The columns of a row key or an index.
-struct KeyShape {
-    storage: StorageId,
-    /// Position of the column (or of an index's expression, see `indexed`), type, order in the key.
-    columns: Vec<(usize, SqlType, KeyOrder)>,
-    /// Position in the descriptor; `None` for the row key.
-    index: Option<usize>,
-    is_partial: bool,
-    unique: bool,
-    /// False for an index of a hash table whose entries do not begin with the slot.
-    uses_slots: bool,
-}
+/// A key whose parts are positions (see `indexed`) with their types.
+type KeyShape = Key<(usize, SqlType)>;
 
 /// The part of a key that a constraint restricts: all combinations of listed values of the leading
 /// columns, and a range on the next.
@@ -95,49 +86,33 @@ pub fn choose(
     shards: &BTreeMap<ShardId, Option<ShardSlots>>,
     has_all: &dyn Fn(&IndexDescriptor) -> bool,
 ) -> (Path, Vec<(ShardId, Access)>) {
-    let mut best: Option<(usize, KeyShape, KeyPrefix)> = None;
-    for shape in shapes(table, has_all) {
-        let reach = reach(&shape, constraint);
-        let worth = worth(&shape, &reach);
-        if worth > best.as_ref().map_or(0, |(known, ..)| *known) {
-            best = Some((worth, shape, reach));
-        }
-    }
+    let keys = keys::usable(table, has_all, |key| indexed::part(table, key));
+    let ranked = keys.iter().filter(|it| !it.is_key_order).filter_map(|shape| {
+        let reach = reach(shape, constraint);
+        Some((rank(shape, &reach)?, shape, reach))
+    });
+    let best = ranked.reduce(|best, next| if next.0 < best.0 { next } else { best });
     if let Some((_, shape, reach)) = best
-        && let Some(scans) = encode(table, &shape, &reach, shards)
+        && let Some(scans) = encode(table, shape, &reach, shards)
     {
-        return (path(table, &shape, &reach), scans);
+        return (path(table, shape, &reach), scans);
     }
-    skips(table, constraint, shards).unwrap_or_else(|| everything(table, shards))
+    skips(table, &keys[0], constraint, shards).unwrap_or_else(|| everything(table, shards))
 }
 
-/// Plans a skip scan if only a later key column has known values. It seeks from each value of the
-/// leading columns to the next, so it reads few rows if they have few values.
+/// Plans a skip scan, unless the slots are known.
 fn skips(
     table: &TableDescriptor,
+    row_key: &KeyShape,
     constraint: &Constraint,
     shards: &BTreeMap<ShardId, Option<ShardSlots>>,
 ) -> Option<(Path, Vec<(ShardId, Access)>)> {
-    let is_pruned = |slots: &Option<ShardSlots>| slots.as_ref().is_some_and(|slots| slots.pruned);
-    if key::has_shard_key_prefix(table) || shards.values().any(is_pruned) {
+    if shards.values().flatten().any(|slots| slots.pruned) {
         return None;
     }
-    let row_key = table.primary_key.iter().map(|position| (*position, KeyOrder::default()));
-    let row_key = typed(table, row_key);
-    let is_listed =
-        |position: usize| constraint.domain(position).is_some_and(|it| it.points().is_some());
-    let columns = row_key.iter().position(|(position, ..)| is_listed(*position))?;
-    if columns == 0 || row_key.len() != table.primary_key.len() {
-        return None;
-    }
-    let shape = KeyShape {
-        storage: table.storage,
-        columns: row_key.into_iter().skip(columns).collect(),
-        index: None,
-        is_partial: false,
-        unique: true,
-        uses_slots: true,
-    };
+    let shape = row_key.skipping(table, |(position, _)| {
+        constraint.domain(*position).is_some_and(|it| it.points().is_some())
+    })?;
     let reach = reach(&shape, constraint);
     let mut ranges = Vec::new();
     for prefix in &reach.prefixes {
@@ -147,91 +122,38 @@ fn skips(
     if ranges.is_empty() || ranges.len() > SKIP_RANGES_MAX {
         return None;
     }
-    let access = Access::KeySkips { columns, ranges };
+    let access = Access::KeySkips { columns: shape.n_skipped, ranges };
     Some((Path::KeySkips, shards.keys().map(|shard| (*shard, access.clone())).collect()))
 }
 
-fn shapes(table: &TableDescriptor, has_all: &dyn Fn(&IndexDescriptor) -> bool) -> Vec<KeyShape> {
-    let row_key = key::row_key_columns(table);
-    let mut shapes = vec![KeyShape {
-        storage: table.storage,
-        columns: typed(table, row_key.iter().map(|position| (*position, KeyOrder::default()))),
-        index: None,
-        is_partial: false,
-        unique: !table.primary_key.is_empty(),
-        uses_slots: true,
-    }];
-    for (number, index) in table.ordered_indexes() {
-        if index.state == IndexState::Public && (index.predicate.is_none() || has_all(index)) {
-            shapes.push(KeyShape {
-                storage: index.storage,
-                columns: indexed::keys(table, index),
-                index: Some(number),
-                is_partial: index.predicate.is_some(),
-                unique: index.unique,
-                uses_slots: index.has_slot(table),
-            });
-        }
-    }
-    shapes
-}
-
-/// Adds the columns' types; a column that is not there ends the key.
-fn typed(
-    table: &TableDescriptor,
-    columns: impl Iterator<Item = (usize, KeyOrder)>,
-) -> Vec<(usize, SqlType, KeyOrder)> {
-    columns
-        .map_while(|(position, order)| {
-            let column = table.columns.get(position).filter(|column| !column.dropped)?;
-            Some((position, column.ty.ty, order))
-        })
-        .collect()
-}
-
 fn reach(shape: &KeyShape, constraint: &Constraint) -> KeyPrefix {
-    let mut reach = KeyPrefix { prefixes: vec![vec![]], n_listed: 0, range: None };
-    for (position, ..) in &shape.columns {
-        let Some(domain) = constraint.domain(*position) else { break };
-        let points = domain
-            .points()
-            .filter(|points| reach.prefixes.len().saturating_mul(points.len()) <= PREFIXES_MAX);
-        let Some(points) = points else {
-            if domain.is_bounded() {
-                reach.range = Some((domain.spans().to_vec(), domain.has_nulls()));
-            }
-            break;
-        };
-        let longer = |prefix: &Vec<Datum>, point: &Datum| {
-            let mut longer = prefix.clone();
-            longer.push(point.clone());
-            longer
-        };
-        reach.prefixes = reach
-            .prefixes
-            .iter()
-            .flat_map(|prefix| points.iter().map(move |point| longer(prefix, point)))
-            .collect();
-        reach.n_listed += 1;
+    let mut n_prefixes = 1_usize;
+    let (lists, next) = shape.prefix(|(position, _)| {
+        let points = constraint.domain(*position)?.points()?;
+        n_prefixes = n_prefixes.saturating_mul(points.len());
+        (n_prefixes <= PREFIXES_MAX).then_some(points)
+    });
+    let mut prefixes: Vec<Vec<Datum>> = vec![vec![]];
+    for points in &lists {
+        let pairs = prefixes.iter().flat_map(|prefix| points.iter().map(move |it| (prefix, it)));
+        prefixes = pairs.map(|(prefix, it)| prefix.iter().chain([it]).cloned().collect()).collect();
     }
-    reach
+    let domain = next.and_then(|(position, _)| constraint.domain(*position));
+    let range = domain.filter(|it| it.is_bounded()).map(|it| (it.spans().to_vec(), it.has_nulls()));
+    KeyPrefix { prefixes, n_listed: lists.len(), range }
 }
 
-/// Scores how much a key narrows the search; 0 is not at all. Without statistics, a whole unique
-/// key ranks first, then more listed columns, then a closed range. An open range is worthwhile on
-/// the row key, but not on an index with its row lookups.
-fn worth(shape: &KeyShape, reach: &KeyPrefix) -> usize {
-    let is_row_key = usize::from(shape.index.is_none());
-    // Prefer a partial index, which has fewer rows.
-    let is_small = usize::from(shape.is_partial);
-    let whole = shape.unique && reach.n_listed == shape.columns.len() && reach.n_listed > 0;
-    let range = match &reach.range {
-        Some((spans, false)) if spans.iter().all(Span::is_bounded) => 5,
-        Some(_) if is_row_key == 1 || reach.n_listed > 0 => 2,
-        Some(_) | None => 0,
+/// Returns the rank of a key, of which the lowest is best, or `None` if a scan is no slower. An
+/// open range is worthwhile on the row key, but not on an index with its row lookups.
+fn rank(shape: &KeyShape, reach: &KeyPrefix) -> Option<(f64, Limits, bool)> {
+    let limits = match &reach.range {
+        Some((spans, false)) if spans.iter().all(Span::is_bounded) => Limits::Closed,
+        Some(_) if shape.index.is_none() || reach.n_listed > 0 => Limits::Open,
+        None if reach.n_listed > 0 => Limits::Absent,
+        Some(_) | None => return None,
     };
-    let narrowing = if whole { 1000 } else { reach.n_listed * 10 + range };
-    if narrowing == 0 { 0 } else { narrowing + is_row_key + is_small }
+    let rows = keys::assumed_rows(shape.is_unique_by(reach.n_listed), reach.n_listed, limits);
+    Some((rows, limits, !shape.is_preferred()))
 }
 
 fn path(table: &TableDescriptor, shape: &KeyShape, reach: &KeyPrefix) -> Path {
@@ -240,9 +162,7 @@ fn path(table: &TableDescriptor, shape: &KeyShape, reach: &KeyPrefix) -> Path {
             let name = table.indexes.get(index).map_or(String::new(), |index| index.name.clone());
             Path::Index { index, name }
         }
-        None if shape.unique && reach.n_listed == shape.columns.len() => {
-            Path::KeyPoints(reach.prefixes.len())
-        }
+        None if shape.is_unique_by(reach.n_listed) => Path::KeyPoints(reach.prefixes.len()),
         None => Path::KeyRanges,
     }
 }
@@ -283,7 +203,7 @@ fn encode(
     let mut scans = Vec::new();
     for (shard, slots) in shards {
         let mut ranges = Vec::new();
-        match slots.as_ref().filter(|_| shape.uses_slots) {
+        match slots.as_ref().filter(|_| shape.has_slot) {
             None => {
                 let start = key::storage_prefix(shape.storage);
                 for prefix in &reach.prefixes {
@@ -325,8 +245,8 @@ fn slot_of_prefix(
 ) -> Option<cortex_shard_api::ids::Slot> {
     let Placement::Hash { key, .. } = &table.placement else { return None };
     let values = key.iter().map(|position| {
-        let at = shape.columns.iter().position(|(column, ..)| column == position)?;
-        Some((prefix.get(at)?.clone(), shape.columns.get(at)?.1))
+        let at = shape.parts.iter().position(|((column, _), _)| column == position)?;
+        Some((prefix.get(at)?.clone(), shape.parts.get(at)?.0.1))
     });
     Some(hash::slot_of(&values.collect::<Option<Vec<_>>>()?))
 }
@@ -340,16 +260,18 @@ fn add_ranges(
     prefix: &[Datum],
 ) -> Option<()> {
     let mut bytes = start.to_vec();
-    for (value, (_, ty, order)) in prefix.iter().zip(&shape.columns) {
+    for (value, ((_, ty), order)) in prefix.iter().zip(&shape.parts) {
         encode_datum(&mut bytes, value, *ty, *order);
     }
     let Some((spans, nulls)) = &reach.range else {
-        let is_row = shape.index.is_none() && shape.unique && prefix.len() == shape.columns.len();
+        let is_row = shape.index.is_none()
+            && (shape.is_unique || shape.n_skipped > 0)
+            && prefix.len() == shape.parts.len();
         let end = if is_row { successor(&bytes) } else { prefix_end(&bytes)? };
         ranges.push((bytes.into(), end));
         return Some(());
     };
-    let (_, ty, order) = *shape.columns.get(prefix.len())?;
+    let ((_, ty), order) = *shape.parts.get(prefix.len())?;
     for span in spans {
         let from = span_start(&bytes, span, ty, order);
         let to = match span_end(&bytes, span, ty, order) {

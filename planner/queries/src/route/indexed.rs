@@ -7,7 +7,6 @@ use cortex_functions::session::EvalContext;
 use cortex_shard_api::{
     ScalarExpr, SqlType, TableDescriptor,
     descriptor::{IndexDescriptor, IndexKey},
-    key::KeyOrder,
 };
 
 use super::{domain::Constraint, scalar};
@@ -23,16 +22,15 @@ pub fn position_of(table: &TableDescriptor, expr: &ScalarExpr) -> Option<usize> 
     expressions(table).find(|(_, indexed)| indexed.is_same(expr)).map(|(position, _)| position)
 }
 
-/// Returns the keys of an index: positions, types and orders.
-pub fn keys(table: &TableDescriptor, index: &IndexDescriptor) -> Vec<(usize, SqlType, KeyOrder)> {
-    let key = |(key, order): (IndexKey<'_>, KeyOrder)| {
-        let position = match key {
-            IndexKey::Column(position) => position,
-            IndexKey::Expression(expression) => position_of(table, &expression.expr)?,
-        };
-        Some((position, key.ty(table)?, order))
+/// Returns the position and the type of one part of a key.
+pub fn part(table: &TableDescriptor, key: IndexKey<'_>) -> Option<(usize, SqlType)> {
+    let position = match key {
+        IndexKey::Column(position) => {
+            (!table.columns.get(position)?.dropped).then_some(position)?
+        }
+        IndexKey::Expression(expression) => position_of(table, &expression.expr)?,
     };
-    index.keys().map_while(key).collect()
+    Some((position, key.ty(table)?))
 }
 
 /// True if an index contains all rows that a WHERE clause accepts. Each term of its predicate must

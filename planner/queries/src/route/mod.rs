@@ -30,6 +30,9 @@ mod hash;
 /// Expressions and predicates of indexes.
 mod indexed;
 
+/// The usable keys of a table, and their ranking.
+pub(crate) mod keys;
+
 /// DataFusion's expressions as conditions.
 pub(crate) mod predicate;
 

@@ -1,7 +1,7 @@
-//! Chooses the keys and indexes through which a table is read.
+//! Builds the candidate access paths of a table from its keys (`route::keys`).
 //!
-//! The fixed estimates here rank the kinds of conditions while there are no statistics. `cost` has
-//! the estimates from statistics. The executor's work limit corrects a wrong guess.
+//! Fixed estimates rank the candidates while there are no statistics. `cost` has the estimates from
+//! statistics. The executor's work limit corrects a wrong guess.
 
 mod cost;
 
@@ -14,8 +14,8 @@ use cortex_functions::{
 use cortex_shard_api::{
     ScalarExpr, SqlType, TableDescriptor,
     client::Access,
-    descriptor::{IndexKey, IndexState, Placement},
-    key::{KeyOrder, has_shard_key_prefix, row_key_columns},
+    descriptor::{IndexDescriptor, IndexKey, Placement},
+    key::{KeyOrder, row_key_columns},
     version::is_spoken_by_all,
 };
 
@@ -24,14 +24,15 @@ use super::{
     conditions::{Condition, Finder, Test, unconverted},
     is_exactly_keyed,
 };
-use crate::route::{domain::Comparison, has_all_rows};
+use crate::route::{
+    domain::Comparison,
+    has_all_rows,
+    keys::{self, EQUAL_ROWS, Limits},
+};
 
-/// Assumed rows for each kind of access, from the most selective one.
-const EQUAL_ROWS: f64 = 20.0;
-const CLOSED_RANGE_ROWS: f64 = 200.0;
+/// Assumed rows for the kinds of access that `keys` does not rank.
 const SLOT_ROWS: f64 = 500.0;
 const SKIPPED_ROWS: f64 = 800.0;
-const OPEN_RANGE_ROWS: f64 = 1_000.0;
 const LIMITED_ROWS: f64 = 100_000.0;
 pub(super) const TABLE_ROWS: f64 = 1e9;
 
@@ -51,24 +52,8 @@ pub(super) struct Table<'a> {
     pub is_limited: bool,
 }
 
-/// The row key or an index.
-#[derive(Clone, Debug)]
-struct Key {
-    index: Option<usize>,
-    /// Expressions over the table's registers.
-    parts: Vec<(ScalarExpr, KeyOrder)>,
-    is_unique: bool,
-    /// The registers that the predicate of a partial index reads.
-    partial: Option<BTreeSet<usize>>,
-    /// True if each entry begins with the slot of a hash table.
-    has_slot: bool,
-    /// Columns of the row key before `parts`.
-    n_skipped: usize,
-    /// True for the row key of a hash table that is searched in every slot.
-    merges_slots: bool,
-    /// The search in a GIN index that selects among the row keys, with its values.
-    terms: Option<(TermPlan, Vec<ScalarExpr>)>,
-}
+/// A key whose parts are expressions over the table's registers.
+type Key = keys::Key<ScalarExpr>;
 
 /// The conditions that a probe of one key uses.
 #[derive(Clone, Debug)]
@@ -80,10 +65,21 @@ struct Lookup {
     rows: f64,
 }
 
+/// The way in which a candidate visits the ranges of its keys.
+#[derive(Clone, Debug)]
+enum Method {
+    Ranges,
+    /// Searches the row key of a hash table in every slot.
+    AcrossSlots,
+    /// Selects among the row keys by a search in a GIN index, with these values.
+    Terms(TermPlan, Vec<ScalarExpr>),
+}
+
 /// One way to read a table.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     paths: Vec<(Key, Vec<Lookup>)>,
+    method: Method,
     direction: Option<Direction>,
     pub rows: f64,
     pub extent: Extent,
@@ -126,26 +122,20 @@ impl Table<'_> {
 
     /// Returns the searches in GIN indexes. They find rows in the order of the row key.
     fn term_searches(&self, row_key: &Key, common: &[Condition], whole: &Lookup) -> Vec<Candidate> {
-        let usable = gin_indexes(self.table).filter(|(_, index)| {
-            index.predicate.is_none()
-                || has_all_rows(self.table, index, Some(&self.filter_over_row()))
-        });
+        let usable = gin_indexes(self.table).filter(|(_, index)| self.has_all(index));
         let searches = usable.filter_map(|(number, index)| {
-            let keys = index
-                .keys()
-                .map(|(key, _)| replace_columns(&key.expr(self.table), &|at| self.column(at)));
+            let keys = index.keys().map(|(key, _)| self.part(key));
             let condition = ScalarExpr::And(self.terms.iter().map(|it| it.1.clone()).collect());
             let (mut plan, values) =
                 TermPlan::new((number, &Vec::from_iter(keys)), &condition, self.finder.is_value)?;
             plan.covered.iter_mut().for_each(|at| *at = self.terms[*at].0);
-            let terms = Some((plan, values));
             let mut lookup = self.lookup(row_key, common).unwrap_or_else(|| whole.clone());
             if is_unique(row_key, &lookup.prefix) {
                 return None;
             }
             lookup.rows = lookup.rows.min(EQUAL_ROWS) * 0.9;
-            let mut candidate =
-                self.candidate(vec![(Key { terms, ..row_key.clone() }, vec![lookup])], common);
+            let mut candidate = self.candidate(vec![(row_key.clone(), vec![lookup])], common);
+            candidate.method = Method::Terms(plan, values);
             // The entries of terms are only intersected forward.
             if candidate.direction == Some(Direction::Backward) {
                 (candidate.direction, candidate.is_ordered) = (None, false);
@@ -158,19 +148,17 @@ impl Table<'_> {
     /// Returns a search for a later column of the primary key, which is fast if the columns before
     /// it have few values.
     fn skipping(&self, row_key: &Key, common: &[Condition]) -> Option<Candidate> {
-        let is_listed = |(part, _): &(ScalarExpr, KeyOrder)| {
+        let key = row_key.skipping(self.table, |part| {
             common.iter().any(|it| it.target.is_same(part) && count_values(&it.test).is_some())
-        };
-        let n_skipped = row_key.parts.iter().position(is_listed).filter(|first| *first > 0)?;
-        let parts = row_key.parts[n_skipped..].to_vec();
-        let key = Key { parts, is_unique: false, has_slot: false, n_skipped, ..row_key.clone() };
-        let mut lookup = self.lookup(&key, common).filter(|_| !has_shard_key_prefix(self.table))?;
+        })?;
+        let mut lookup = self.lookup(&key, common)?;
         // The search also returns rows outside of its ranges.
         lookup.prefix.iter_mut().chain(&mut lookup.bounds).for_each(|it| it.exact_term = None);
         (lookup.shard_key, lookup.rows) = (None, SKIPPED_ROWS);
         let is_ordered = self.order.is_some_and(<[_]>::is_empty);
         let (paths, extent) = (vec![(key, vec![lookup])], Extent::Narrow);
-        Some(Candidate { paths, direction: None, rows: SKIPPED_ROWS, extent, is_ordered })
+        let method = Method::Ranges;
+        Some(Candidate { paths, method, direction: None, rows: SKIPPED_ROWS, extent, is_ordered })
     }
 
     /// Returns a scan in primary key order of a hash table that has no index for it yet. It needs
@@ -179,15 +167,12 @@ impl Table<'_> {
         let order = self.order.filter(|order| !order.is_empty() && self.is_limited)?;
         (row_key.has_slot && is_spoken_by_all(Access::LATER_VARIANTS_SINCE)).then_some(())?;
         self.table.key_order_index().is_none().then_some(())?;
-        let key = Key { is_unique: false, has_slot: false, merges_slots: true, ..row_key.clone() };
+        let key = Key { is_unique: false, has_slot: false, ..row_key.clone() };
         let lookup = self.lookup(&key, common).filter(|lookup| lookup.shard_key.is_none())?;
         let direction = Some(self.direction(&key, std::slice::from_ref(&lookup), order, common)?);
         let (paths, extent) = (vec![(key, vec![lookup])], Extent::Limited);
-        Some(Candidate { paths, direction, rows: 2.0 * LIMITED_ROWS, extent, is_ordered: true })
-    }
-
-    fn is_key_order(&self, key: &Key) -> bool {
-        key.index.is_some_and(|index| self.table.indexes[index].is_key_order())
+        let (method, rows) = (Method::AcrossSlots, 2.0 * LIMITED_ROWS);
+        Some(Candidate { paths, method, direction, rows, extent, is_ordered: true })
     }
 
     fn column(&self, position: usize) -> ScalarExpr {
@@ -200,43 +185,28 @@ impl Table<'_> {
         columns.map(|position| (self.column(position), KeyOrder::default())).collect()
     }
 
-    /// Returns the row key, and then the indexes that contain all matching rows.
-    fn keys(&self) -> Vec<Key> {
-        let table = self.table;
-        let mut keys = vec![Key {
-            index: None,
-            parts: self.row_key(),
-            is_unique: !table.primary_key.is_empty(),
-            partial: None,
-            has_slot: matches!(table.placement, Placement::Hash { .. }),
-            n_skipped: 0,
-            merges_slots: false,
-            terms: None,
-        }];
-        for (number, index) in table.ordered_indexes().chain(table.key_order_index()) {
-            let over_registers = |expr: &ScalarExpr| replace_columns(expr, &|at| self.column(at));
-            let partial = index.predicate.as_ref().map(|it| columns_of(&over_registers(it)));
-            if index.state != IndexState::Public
-                || partial.is_some() && !has_all_rows(table, index, Some(&self.filter_over_row()))
-            {
-                continue;
-            }
-            let part = |key: IndexKey<'_>| match key {
-                IndexKey::Column(position) => self.column(position),
-                IndexKey::Expression(it) => over_registers(&it.expr),
-            };
-            keys.push(Key {
-                index: Some(number),
-                parts: index.keys().map(|(key, order)| (part(key), order)).collect(),
-                is_unique: index.unique,
-                partial,
-                has_slot: index.has_slot(table),
-                n_skipped: 0,
-                merges_slots: false,
-                terms: None,
-            });
+    fn part(&self, key: IndexKey<'_>) -> ScalarExpr {
+        match key {
+            IndexKey::Column(position) => self.column(position),
+            IndexKey::Expression(it) => replace_columns(&it.expr, &|at| self.column(at)),
         }
-        keys
+    }
+
+    fn keys(&self) -> Vec<Key> {
+        keys::usable(self.table, &|index| self.has_all(index), |key| Some(self.part(key)))
+    }
+
+    /// True if the index contains all matching rows.
+    fn has_all(&self, index: &IndexDescriptor) -> bool {
+        index.predicate.is_none() || has_all_rows(self.table, index, Some(&self.filter_over_row()))
+    }
+
+    /// True if the predicate of a partial index reads all columns that the condition tests.
+    fn is_in_predicate(&self, key: &Key, condition: &Condition) -> bool {
+        key.partial.as_ref().is_some_and(|read| {
+            let is_read = |register| read.iter().any(|at| self.registers.start + at == register);
+            columns_of(&condition.target).into_iter().all(is_read)
+        })
     }
 
     /// Returns the terms that read only this table, over its stored row.
@@ -254,23 +224,20 @@ impl Table<'_> {
     /// Follows the columns of a key as far as the conditions list their values. Returns `None` if
     /// the key would have to be searched in every slot.
     fn lookup(&self, key: &Key, conditions: &[Condition]) -> Option<Lookup> {
-        let (mut prefix, mut bounds) = (Vec::new(), Vec::new());
-        for (part, _) in &key.parts {
-            let on_part = || conditions.iter().filter(|it| it.target.is_same(part));
-            let listed = on_part().filter_map(|it| Some((it, count_values(&it.test)?)));
-            let Some((best, _)) = listed.min_by(|a, b| a.1.total_cmp(&b.1)) else {
-                bounds = on_part().cloned().collect();
-                break;
-            };
-            prefix.push(best.clone());
-        }
+        let (prefix, next) = key.prefix(|part| {
+            let on_part = conditions.iter().filter(|it| it.target.is_same(part));
+            let listed = on_part.filter_map(|it| Some((it, count_values(&it.test)?)));
+            listed.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(best, _)| best.clone())
+        });
+        let on_next = conditions.iter().filter(|it| next.is_some_and(|at| it.target.is_same(at)));
+        let bounds: Vec<Condition> = on_next.cloned().collect();
         let shard_key = self.shard_key(&prefix, conditions);
         // With one shard key, the row key finds the same rows without a second lookup.
         let has_one_slot = shard_key.is_some() && prefix.iter().all(|it| it.test.is_fixed());
-        if key.has_slot && shard_key.is_none() || has_one_slot && self.is_key_order(key) {
+        if key.has_slot && shard_key.is_none() || has_one_slot && key.is_key_order {
             return None;
         }
-        let mut rows = estimate(key, &prefix, &bounds, conditions);
+        let mut rows = estimate(self, key, &prefix, &bounds, conditions);
         if key.has_slot {
             rows = rows.min(SLOT_ROWS);
         }
@@ -321,7 +288,7 @@ impl Table<'_> {
             }
             false => (TABLE_ROWS, Extent::Whole),
         };
-        Candidate { paths, direction, rows, extent, is_ordered }
+        Candidate { paths, method: Method::Ranges, direction, rows, extent, is_ordered }
     }
 
     /// Returns the direction in which a key delivers the rows in `order`.
@@ -345,7 +312,7 @@ impl Table<'_> {
         }
         // Entries with equal values are ordered by their row key, which begins with the slot.
         let tail = if key.index.is_some() && is_one_slot { self.row_key() } else { Vec::new() };
-        let ends_with_row_key = key.index.is_none() || is_one_slot || self.is_key_order(key);
+        let ends_with_row_key = key.index.is_none() || is_one_slot || key.is_key_order;
         let mut parts = key.parts.iter().chain(&tail).filter(|(part, _)| !is_fixed(part));
         let mut is_backward = None;
         for (expr, wanted) in order {
@@ -389,12 +356,11 @@ fn count_values(test: &Test) -> Option<f64> {
 
 /// True if each combination of the prefix matches at most one row.
 fn is_unique(key: &Key, prefix: &[Condition]) -> bool {
-    key.is_unique
-        && prefix.len() == key.parts.len()
-        && prefix.iter().all(|it| !matches!(it.test, Test::Null))
+    key.is_unique_by(prefix.len()) && prefix.iter().all(|it| !matches!(it.test, Test::Null))
 }
 
 fn estimate(
+    table: &Table<'_>,
     key: &Key,
     prefix: &[Condition],
     bounds: &[Condition],
@@ -405,9 +371,8 @@ fn estimate(
         |it: &&Condition| !matches!(it.test, Test::Null) && it.target.ty().ty != SqlType::Bool;
     // `WHERE state = 'ready'` selects as much in the predicate of an index as in its key.
     let is_implied = |it: &&Condition| {
-        let is_in_predicate = |read: &BTreeSet<usize>| columns_of(&it.target).is_subset(read);
         it.test.is_fixed()
-            && key.partial.as_ref().is_some_and(is_in_predicate)
+            && table.is_in_predicate(key, it)
             && !prefix.iter().any(|listed| listed.target.is_same(&it.target))
     };
     let n_selective =
@@ -420,15 +385,14 @@ fn estimate(
     };
     let lower = limits([Comparison::Greater, Comparison::GreaterOrEqual]);
     let upper = limits([Comparison::Less, Comparison::LessOrEqual]);
-    let rows = match (n_selective, lower, upper) {
-        _ if is_unique(key, prefix) => 1.0,
-        (0, true, true) => CLOSED_RANGE_ROWS,
-        (0, false, false) if prefix.is_empty() && key.partial.is_none() => return TABLE_ROWS,
-        (0, ..) => OPEN_RANGE_ROWS,
-        (n, ..) => 2.0 + EQUAL_ROWS / (n as f64 + if lower || upper { 0.5 } else { 0.0 }),
+    let limits = match (lower, upper) {
+        (true, true) => Limits::Closed,
+        (true, false) | (false, true) => Limits::Open,
+        (false, false) if prefix.is_empty() && key.partial.is_none() => return TABLE_ROWS,
+        (false, false) => Limits::Absent,
     };
-    // The row key saves a lookup for each row, and a partial index has fewer entries.
-    n_prefixes * rows * if key.index.is_none() || key.partial.is_some() { 0.9 } else { 1.0 }
+    let rows = keys::assumed_rows(is_unique(key, prefix), n_selective, limits);
+    n_prefixes * rows * if key.is_preferred() { 0.9 } else { 1.0 }
 }
 
 impl Candidate {
@@ -449,10 +413,8 @@ impl Candidate {
 
     /// Returns the numbers of the terms that need no check if the search in a GIN index is exact.
     pub fn searched_terms(&self) -> Vec<usize> {
-        match &self.paths[..] {
-            [(Key { terms: Some((plan, _)), .. }, _)] if self.extent != Extent::Whole => {
-                plan.covered.clone()
-            }
+        match &self.method {
+            Method::Terms(plan, _) if self.extent != Extent::Whole => plan.covered.clone(),
             _ => Vec::new(),
         }
     }
@@ -495,15 +457,18 @@ impl Candidate {
             paths.push(Path {
                 index: key.index,
                 n_skipped: key.n_skipped,
-                merges_slots: key.merges_slots,
+                merges_slots: matches!(self.method, Method::AcrossSlots),
                 columns: key.parts.iter().map(|(part, order)| (part.ty().ty, *order)).collect(),
                 probes: lookups.into_iter().map(|lookup| lookup.into_probe(expr)).collect(),
                 is_points,
                 is_index_only,
                 direction: self.direction,
-                terms: key
-                    .terms
-                    .map(|(plan, values)| (plan, values.iter().map(&mut *expr).collect())),
+                terms: match &self.method {
+                    Method::Terms(plan, values) => {
+                        Some((plan.clone(), values.iter().map(&mut *expr).collect()))
+                    }
+                    Method::Ranges | Method::AcrossSlots => None,
+                },
             });
         }
         paths

@@ -1,9 +1,8 @@
 //! Estimates the cost of access paths.
 
-use cortex_functions::scalar::columns_of;
 use cortex_shard_api::descriptor::SLOTS;
 
-use super::{Candidate, Key, Lookup, SKIPPED_ROWS, Table, count_values, is_unique};
+use super::{Candidate, Key, Lookup, Method, SKIPPED_ROWS, Table, count_values, is_unique};
 use crate::rows::{Estimate, Extent, SMALL_TABLE_ROWS, conditions::Condition, estimate::Estimator};
 
 /// Efforts relative to a row that is read through an index.
@@ -35,45 +34,50 @@ impl Table<'_> {
         let (mut n_read, mut work) = (0.0, 0.0);
         for (key, lookups) in &candidate.paths {
             for lookup in lookups {
-                let rows = self.rows_of(estimator, key, lookup, n_rows);
+                let rows = self.rows_of(estimator, &candidate.method, key, lookup, n_rows);
                 n_read += rows;
-                work += self.seek_work(key, lookup);
+                work += self.seek_work(&candidate.method, key, lookup);
                 work += rows * if key.index.is_some() { 1.0 } else { KEY_ROW_WORK };
             }
         }
         Estimate { rows: n_read.min(n_rows * share), work, ..Estimate::default() }
     }
 
-    fn rows_of(&self, estimator: &Estimator, key: &Key, lookup: &Lookup, n_rows: f64) -> f64 {
+    fn rows_of(
+        &self,
+        estimator: &Estimator,
+        method: &Method,
+        key: &Key,
+        lookup: &Lookup,
+        n_rows: f64,
+    ) -> f64 {
         let n_prefixes = || lookup.prefix.iter().filter_map(|it| count_values(&it.test)).product();
         if is_unique(key, &lookup.prefix) {
             return n_prefixes();
         }
         let mut conditions: Vec<&Condition> = lookup.prefix.iter().chain(&lookup.bounds).collect();
         // The conditions that imply the predicate of a partial index stand for that predicate.
-        let common = key.partial.as_ref().map(|read| (read, self.finder.common(self.terms)));
-        if let Some((read, common)) = &common {
-            conditions.extend(common.iter().filter(|it| columns_of(&it.target).is_subset(read)));
-        }
+        let common = key.partial.as_ref().map(|_| self.finder.common(self.terms));
+        conditions.extend(common.iter().flatten().filter(|it| self.is_in_predicate(key, it)));
         let mut share = estimator.share(&conditions, n_rows);
         if key.has_slot {
             share = share.min(self.table.written_shards().len() as f64 / f64::from(SLOTS));
         }
-        if key.terms.is_some() {
+        if matches!(method, Method::Terms(..)) {
             (n_rows * share * TERMS_SHARE).min(TERMS_ROWS_MAX)
         } else {
             n_rows * share
         }
     }
 
-    fn seek_work(&self, key: &Key, lookup: &Lookup) -> f64 {
+    fn seek_work(&self, method: &Method, key: &Key, lookup: &Lookup) -> f64 {
         let n_shards = match lookup.shard_key {
             Some(_) => 1,
             None => self.table.written_shards().len(),
         };
-        let n_seeks = match key {
-            Key { merges_slots: true, .. } => f64::from(SLOTS),
-            Key { n_skipped: 1.., .. } => SKIPPED_ROWS,
+        let n_seeks = match method {
+            Method::AcrossSlots => f64::from(SLOTS),
+            _ if key.n_skipped > 0 => SKIPPED_ROWS,
             _ => 0.0,
         };
         n_shards as f64 * REQUEST_WORK + n_seeks
