@@ -250,7 +250,7 @@ impl SqlSession for Session {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Vec<Arc<Notification>>, PgError>> {
-        poll_delivery(self, cx)
+        poll_delivery(self.subscription.as_ref(), self.transaction.as_ref(), cx)
     }
 
     fn take_notices(&mut self) -> Vec<Notice> {
@@ -290,7 +290,7 @@ impl Session {
                 .filter_map(|(at, oid)| Some((at, catalog.row_type_by_oid(*oid)?)))
                 .collect();
             let prepare_now = |session: &Session, parsed, types| {
-                super::plans::prepare::with_row_parameters(session, &rows, || {
+                super::plans::prepare::with_row_parameters(&session.routines, &rows, || {
                     prepare_now(session, parsed, types)
                 })
             };
@@ -480,7 +480,7 @@ impl Session {
             Err(error)
                 if is_alone
                     && autocommit
-                    && is_conflict(self, &error)
+                    && is_conflict(&self.settings, &error)
                     && PreparedPlan::of(prepared)?.plan.can_run_again() =>
             {
                 let run = Rerun { prepared, parameters, autocommit, is_alone };
@@ -716,7 +716,7 @@ impl Session {
         mut error: PgError,
     ) -> Result<Execution, PgError> {
         let plan = PreparedPlan::of(prepared)?;
-        let mut tables: Vec<Oid> = tables_to_await(self, &plan.plan);
+        let mut tables: Vec<Oid> = tables_to_await(&self.catalog(), &plan.plan);
         let mut attempts = Attempts::new(plan.catalog_version, tables_of(self, &plan.plan));
         for _ in 0..RERUNS_MAX {
             await_tables(self, &tables).await?;
@@ -725,7 +725,7 @@ impl Session {
             self.command.renew_snapshot();
             let fresh = refreshed(self, prepared)?;
             let plan = PreparedPlan::of(&fresh)?;
-            tables = tables_to_await(self, &plan.plan);
+            tables = tables_to_await(&self.catalog(), &plan.plan);
             attempts.tables = tables_of(self, &plan.plan);
             let run = self.dispatch_once(&fresh, plan, parameters.clone(), autocommit);
             match run_holding(held, attempts.hold_limit(), run).await {

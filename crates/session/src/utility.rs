@@ -37,19 +37,20 @@ pub(crate) async fn run_utility(
         Ast::SetConstraints { names, deferred } => {
             run_set_constraints(session, names.as_deref(), *deferred).await
         }
-        Ast::Show { name } => run_show(session, name.as_deref(), prepared),
+        Ast::Show { name } => run_show(&session.settings, name.as_deref(), prepared),
         Ast::Reset { name } => run_reset(session, name.as_deref()),
         Ast::Discard(target) => run_discard(session, *target).await,
         Ast::Maintenance { command: word, tables, schema, concurrently } => {
             run_maintenance(session, word, tables, schema.as_deref(), *concurrently).await
         }
         Ast::Analyze(statement) => run_analyze(session, statement).await,
-        Ast::Checkpoint => require_checkpoint(session).map(|()| Execution::command("CHECKPOINT")),
+        Ast::Checkpoint => require_checkpoint(&session.catalog(), &session.settings)
+            .map(|()| Execution::command("CHECKPOINT")),
         Ast::LockTable(lock) => run_lock_table(session, lock).await,
         Ast::Prepare { name, types, statement } => {
             run_prepare(session, name, types, statement, parsed)
         }
-        Ast::Deallocate { name } => run_deallocate(session, name.as_deref()),
+        Ast::Deallocate { name } => run_deallocate(session.names(), name.as_deref()),
         Ast::CloseCursor { name } => run_close(session, name.as_deref()),
         Ast::Listen(channel) => run_listen(session, channel),
         Ast::Notify { channel, payload } => run_notify(session, channel, payload),

@@ -13,7 +13,10 @@ use cortex_cluster::{
     },
 };
 use cortex_errors::{PgError, SqlState};
-use cortex_planner::catalog::placement::{range_column, schemas_tied_to};
+use cortex_planner::catalog::{
+    Catalog,
+    placement::{range_column, schemas_tied_to},
+};
 use cortex_shard_api::{
     Datum, MoveId, Oid, ShardId,
     client::{RequestContext, Row},
@@ -299,10 +302,10 @@ pub(super) async fn verify_move(
 pub(super) async fn rebalance_status(session: &mut Session) -> Result<Vec<Row>, PgError> {
     let records = session.gateway.moves.records.all().await?;
     let now = now_micros();
-    Ok(records.iter().map(|record| status_row(session, record, now)).collect())
+    Ok(records.iter().map(|record| status_row(&session.catalog(), record, now)).collect())
 }
 
-fn status_row(session: &Session, record: &Record, now: i64) -> Row {
+fn status_row(catalog: &Catalog, record: &Record, now: i64) -> Row {
     let number = |value: u64| Datum::Int8(i64::try_from(value).unwrap_or(i64::MAX));
     let shard = |shard: ShardId| Datum::Int4(shard.0 as i32);
     let text = |text: &str| Datum::Text(text.into());
@@ -314,7 +317,7 @@ fn status_row(session: &Session, record: &Record, now: i64) -> Row {
     let error = record.failed.as_deref().or(record.trouble.as_deref());
     vec![
         Datum::Int8(i64::from(record.id.0)),
-        Datum::Text(subject_text(session, &record.subject).into()),
+        Datum::Text(subject_text(catalog, &record.subject).into()),
         shard(record.from),
         shard(record.to),
         text(phase),
@@ -332,8 +335,7 @@ fn status_row(session: &Session, record: &Record, now: i64) -> Row {
 }
 
 /// Describes the subject of a move, for example `slots 0-99 of public.t`.
-pub(super) fn subject_text(session: &Session, subject: &Subject) -> String {
-    let catalog = session.catalog();
+pub(super) fn subject_text(catalog: &Catalog, subject: &Subject) -> String {
     let table = |oid: &Oid| match catalog.tables.get(oid) {
         Some(table) => table.descriptor.qualified_name(),
         None => format!("table {oid}"),
@@ -345,7 +347,7 @@ pub(super) fn subject_text(session: &Session, subject: &Subject) -> String {
                 .map(|(a, b)| if a == b { a.to_string() } else { format!("{a}-{b}") })
                 .collect();
             let tables: Vec<String> =
-                subject.tables(&catalog).iter().map(|table| table.qualified_name()).collect();
+                subject.tables(catalog).iter().map(|table| table.qualified_name()).collect();
             let of = if tables.is_empty() { format!("group {group}") } else { tables.join(", ") };
             format!("slots {} of {of}", runs.join(","))
         }

@@ -22,7 +22,10 @@ use super::{
     Arguments,
     replicas::{check_has_processes, check_shard},
 };
-use crate::session::{Session, shared::Gateway};
+use crate::{
+    session::{Session, shared::Gateway},
+    settings::Settings,
+};
 
 /// Maximum wait that `pg_promote` accepts.
 const WAIT_SECONDS_MAX: usize = 86_400;
@@ -45,17 +48,22 @@ pub(super) async fn promote_replica(
     check_shard(&members, shard)?;
     let promoted = promote_here(&cluster, &members, shard, wanted, is_forced).await?;
     if let Some(given_up) = &promoted.given_up {
-        warn_of_lost_commits(session, shard, promoted.node, given_up);
+        session.tell([lost_commits_warning(&session.settings, shard, promoted.node, given_up)]);
     }
     Ok(vec![vec![Datum::Int4(promoted.node.0 as i32)]])
 }
 
-fn warn_of_lost_commits(session: &mut Session, shard: ShardId, node: NodeId, given_up: &GivenUp) {
+fn lost_commits_warning(
+    settings: &Settings,
+    shard: ShardId,
+    node: NodeId,
+    given_up: &GivenUp,
+) -> Notice {
     let nodes: Vec<String> = given_up.nodes.iter().map(NodeId::to_string).collect();
     let mut detail = format!("Node {node} has the log up to entry {}.", given_up.last);
     if let Some(leader) = given_up.leader {
         let at = Datum::Timestamptz(leader.seen_micros);
-        let settings = session.settings.value_settings();
+        let settings = settings.value_settings();
         let mut seen = String::new();
         value::text::format(&at, SqlType::Timestamptz, settings, &mut seen);
         let _ = write!(
@@ -64,7 +72,7 @@ fn warn_of_lost_commits(session: &mut Session, shard: ShardId, node: NodeId, giv
             leader.place.index
         );
     }
-    session.tell([Notice {
+    Notice {
         severity: "WARNING",
         code: SqlState::WARNING.0,
         message: format!(
@@ -77,7 +85,7 @@ fn warn_of_lost_commits(session: &mut Session, shard: ShardId, node: NodeId, giv
              report its name."
                 .to_owned(),
         ),
-    }]);
+    }
 }
 
 /// Runs `pg_promote()`: promotes a replica of each shard whose leader is unreachable, and makes

@@ -27,7 +27,7 @@ pub(super) async fn rebalance_plan(
     let shard = |shard: ShardId| Datum::Int4(shard.0 as i32);
     let rows = moves.iter().map(|planned| {
         vec![
-            Datum::Text(subject_text(session, &planned.subject).into()),
+            Datum::Text(subject_text(&session.catalog(), &planned.subject).into()),
             shard(planned.from),
             shard(planned.to),
             Datum::Int8(i64::try_from(planned.bytes).unwrap_or(i64::MAX)),

@@ -76,7 +76,7 @@ pub(super) async fn copy_from(
     let related = related(&catalog, table);
     let new_run = |session: &Session| WriteRun {
         table: written_as(session, table),
-        deferred: deferred(session, &catalog, table, &related),
+        deferred: deferred(session.transaction.as_ref(), &catalog, table, &related),
         related: related.clone(),
         parameters: Arc::from(Vec::<Datum>::new()),
         types: Vec::new(),

@@ -47,7 +47,7 @@ pub(crate) async fn run_copy(
             for _ in 0..RERUNS_MAX {
                 let table = copy_table(session, name)?;
                 let positions = column_positions(&table, columns)?;
-                require_copy(session, &table, &positions)?;
+                require_copy(&session.catalog(), &session.settings, &table, &positions)?;
                 let filter =
                     copy.filter.as_ref().map(|it| bind_filter(session, &table, it, parsed));
                 let filter = filter.transpose().map_err(|error| error.shifted(parsed.offset))?;

@@ -24,7 +24,7 @@ use cortex_shard_api::{
 };
 
 use super::change_schema;
-use crate::session::Session;
+use crate::session::{Session, shared::Gateway};
 
 /// Rows of one transaction. Their writers wait for a few milliseconds.
 const BATCH_ROWS: usize = 1_024;
@@ -42,7 +42,7 @@ pub(crate) async fn convert_indexes(session: &mut Session, oid: Oid) -> Result<(
         conversion_step(session, &table, ConversionStep::Begin).await?;
         let version = session.gateway.store.version();
         let Some(table) = unconverted(session, oid) else { return Ok(()) };
-        match fill_indexes(session, &table).await {
+        match fill_indexes(&session.gateway, session.request_base(), &table).await {
             Ok(()) => {
                 let pending = table.indexes.iter().filter(|it| it.state != IndexState::Public);
                 let filled = pending.map(|index| index.storage).collect();
@@ -82,12 +82,13 @@ async fn conversion_step(
 }
 
 pub(super) async fn fill_indexes(
-    session: &mut Session,
+    gateway: &Gateway,
+    base: RequestContext,
     table: &Arc<TableDescriptor>,
 ) -> Result<(), PgError> {
-    let filler = Filler { table, base: session.request_base() };
+    let filler = Filler { table, base };
     for shard in table.written_shards() {
-        filler.fill_shard(&*session.gateway.shards.get(shard)?).await?;
+        filler.fill_shard(&*gateway.shards.get(shard)?).await?;
     }
     Ok(())
 }

@@ -3,17 +3,20 @@
 //!
 //! `cortex_cluster::catalog::databases` changes the catalog.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use cortex_cluster::catalog::{database_options::DatabaseOptions, databases::authorize};
 use cortex_errors::{PgError, SqlState};
-use cortex_planner::{bind::ddl::DatabaseCommand, catalog::edit::DATABASE};
+use cortex_planner::{
+    bind::ddl::DatabaseCommand,
+    catalog::{Catalog, edit::DATABASE},
+};
 use cortex_shard_api::Oid;
 
-use crate::session::{Session, shared::Gateway};
+use crate::{
+    session::{Session, shared::Gateway},
+    settings::Settings,
+};
 
 /// Time to wait for other sessions to exit, as in PostgreSQL. A client does not wait for a closed
 /// session to end, so test runners drop a database while its last sessions still exist.
@@ -22,15 +25,19 @@ const LEAVE_STEP: Duration = Duration::from_millis(5);
 
 /// Replaces a keyword such as CURRENT_USER by the name of its role. The meta process does not know
 /// the session.
-pub(super) fn with_named_owner(session: &Session, command: &DatabaseCommand) -> DatabaseCommand {
+pub(super) fn with_named_owner(
+    catalog: &Catalog,
+    settings: &Settings,
+    command: &DatabaseCommand,
+) -> DatabaseCommand {
     let mut command = command.clone();
     if let DatabaseCommand::Owner { owner, .. } = &mut command {
         let role = match owner.as_str() {
-            "current_user" | "current_role" => session.settings.current_role(),
-            "session_user" => session.settings.session_role(),
+            "current_user" | "current_role" => settings.current_role(),
+            "session_user" => settings.session_role(),
             _ => return command,
         };
-        if let Some(role) = session.catalog().role(role) {
+        if let Some(role) = catalog.role(role) {
             owner.clone_from(&role.name);
         }
     }
@@ -61,8 +68,12 @@ pub(crate) async fn change_databases(
     // The check must precede FORCE, which terminates sessions.
     authorize(&session.gateway.catalog(), command, role)?;
     match command {
-        DatabaseCommand::Drop { name, force, .. } => await_unused(session, name, *force).await,
-        DatabaseCommand::Rename { name, .. } => await_unused(session, name, false).await,
+        DatabaseCommand::Drop { name, force, .. } => {
+            await_unused(&session.gateway, &session.settings, session.database, name, *force).await
+        }
+        DatabaseCommand::Rename { name, .. } => {
+            await_unused(&session.gateway, &session.settings, session.database, name, false).await
+        }
         DatabaseCommand::Create { .. }
         | DatabaseCommand::Owner { .. }
         | DatabaseCommand::Options { .. } => {}
@@ -90,21 +101,27 @@ pub(super) fn report_options(
 
 /// Waits up to `LEAVE_WAIT` until the sessions of a database have ended. `force` terminates
 /// them.
-async fn await_unused(session: &Session, name: &str, force: bool) {
-    let database = session.gateway.store.current().database_by_name(name);
+async fn await_unused(
+    gateway: &Gateway,
+    settings: &Settings,
+    current: Oid,
+    name: &str,
+    force: bool,
+) {
+    let database = gateway.store.current().database_by_name(name);
     // The current and the default database cannot be dropped, so there is no reason to wait.
-    let Some(database) = database.filter(|it| ![session.database, DATABASE].contains(it)) else {
+    let Some(database) = database.filter(|it| ![current, DATABASE].contains(it)) else {
         return;
     };
     let since = Instant::now();
     loop {
-        let sessions = sessions_in(&session.gateway, database);
+        let sessions = sessions_in(gateway, database);
         if sessions.is_empty() || since.elapsed() >= LEAVE_WAIT {
             return;
         }
-        if force && let Some(connections) = session.gateway.connections() {
+        if force && let Some(connections) = gateway.connections() {
             for process_id in sessions {
-                if session.gateway.may_signal(session.settings.current_role(), process_id) {
+                if gateway.may_signal(settings.current_role(), process_id) {
                     connections.terminate(process_id);
                 }
             }
@@ -114,7 +131,7 @@ async fn await_unused(session: &Session, name: &str, force: bool) {
 }
 
 /// Returns the process IDs of this gateway's sessions in the database.
-fn sessions_in(gateway: &Arc<Gateway>, database: Oid) -> Vec<i32> {
+fn sessions_in(gateway: &Gateway, database: Oid) -> Vec<i32> {
     let sessions = gateway.activities.list().into_iter();
     sessions.filter(|it| it.database == database).map(|it| it.process_id).collect()
 }

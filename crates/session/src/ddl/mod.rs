@@ -116,7 +116,7 @@ async fn run_ddl(
     let command = executed.as_ref().unwrap_or(command);
     refuse_before_upgrade(&session.gateway, command)?;
     if let DdlCommand::Database(change) = command {
-        let change = &databases::with_named_owner(session, change);
+        let change = &databases::with_named_owner(&session.catalog(), &session.settings, change);
         if databases::is_transactional(session, change) {
             cortex_cluster::catalog::databases::authorize(
                 &session.catalog(),

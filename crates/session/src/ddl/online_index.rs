@@ -58,7 +58,7 @@ pub(super) async fn create_online(
         let mut tables = catalog.tables.values().map(|table| &table.descriptor);
         let has_it = |table: &&Arc<TableDescriptor>| table.indexes.iter().any(|it| it.oid == oid);
         let Some(table) = tables.find(has_it) else { continue };
-        match fill_indexes(session, table).await {
+        match fill_indexes(&session.gateway, session.request_base(), table).await {
             Ok(()) => {}
             Err(error) if error.is_stale => continue,
             Err(error) => return Err(as_build_error(error)),

@@ -23,11 +23,12 @@ use cortex_shard_api::{
     notifications::{Notification, SINCE},
 };
 
-use self::outbox::Action;
+use self::{hub::Subscription, outbox::Action};
 use super::{
     session::{Session, functions::SessionHandle, shared::needs_upgrade},
     transaction::Transaction,
 };
+use crate::session::shared::Gateway;
 
 /// PostgreSQL's limits, in bytes.
 const CHANNEL_BYTES_MAX: usize = 63;
@@ -181,14 +182,20 @@ impl Committing {
 
     /// Applies LISTEN and UNLISTEN. As in PostgreSQL, the listeners of this gateway have the
     /// notifications before the sender gets its response.
-    pub async fn finish(self, session: &mut Session, is_committed: bool) {
-        let hub = session.gateway.listeners.clone();
+    pub async fn finish(
+        self,
+        gateway: &Gateway,
+        functions: &SessionHandle,
+        subscription: &mut Option<Subscription>,
+        is_committed: bool,
+    ) {
+        let hub = gateway.listeners.clone();
         if let Some((before, after)) = self.channels {
             let channels = if is_committed { after } else { before };
             if channels.is_empty() {
-                session.subscription = None;
+                *subscription = None;
             }
-            hub.set_channels(session.functions.process_id, channels);
+            hub.set_channels(functions.process_id, channels);
         }
         if let Some(shard) = self.awaited.filter(|_| is_committed) {
             hub.catch_up(shard).await;
@@ -198,11 +205,12 @@ impl Committing {
 
 /// Returns the notifications for the client. There are none during a transaction.
 pub(crate) fn poll_delivery(
-    session: &Session,
+    subscription: Option<&Subscription>,
+    transaction: Option<&Transaction>,
     cx: &mut Context<'_>,
 ) -> Poll<Result<Vec<Arc<Notification>>, PgError>> {
-    match &session.subscription {
-        Some(subscription) => subscription.poll(cx, session.transaction.is_none()),
+    match subscription {
+        Some(subscription) => subscription.poll(cx, transaction.is_none()),
         None => Poll::Pending,
     }
 }

@@ -15,6 +15,7 @@ use cortex_planner::{
         OutputColumn,
         write::{BoundWrite, InsertSource},
     },
+    catalog::Catalog,
     explain::{self, Detail, Explain},
     query::locked::without_locks,
     route::for_scalar,
@@ -47,7 +48,7 @@ use crate::{
     },
     routines::served::ServedQuery,
     row_executor::explain::explain_row_plan,
-    session::Session,
+    session::{Session, shared::Gateway},
     write::{
         parts::{PartPlan, PartsPlan, run_parts},
         run_write,
@@ -81,10 +82,13 @@ pub(crate) fn run_explain<'a>(
             return explain_prepared(session, options, query, parameters).await;
         }
         let shows_costs = options.costs != Some(false);
+        let (gateway, catalog) = (&session.gateway, session.catalog());
         let tables = match inner.plan.query().filter(|_| shows_costs) {
-            Some(query) => explained_statistics(session, inner, query.tables_read()).await,
+            Some(query) => {
+                explained_statistics(gateway, &catalog, inner, query.tables_read()).await
+            }
             None if shows_costs && matches!(*inner.plan, Plan::FastSearch(_) | Plan::Parts(_)) => {
-                explained_statistics(session, inner, &inner.plan.tables_read()).await
+                explained_statistics(gateway, &catalog, inner, &inner.plan.tables_read()).await
             }
             None => Statistics::new(),
         };
@@ -188,17 +192,18 @@ async fn explain_prepared(
 /// Returns the cached statistics of some tables with their current row counts. Tools estimate
 /// the size of a result by EXPLAIN, so the counts must not wait for a sample.
 async fn explained_statistics(
-    session: &Session,
+    gateway: &Gateway,
+    catalog: &Catalog,
     plan: &PreparedPlan,
     tables: &BTreeSet<Oid>,
 ) -> Statistics {
     // An estimate from the values of all rows would reveal the hidden ones.
-    let shows_values = !plan.access.hides_rows(&session.catalog());
-    let (catalog, store) = (session.catalog(), &session.gateway.store);
+    let shows_values = !plan.access.hides_rows(catalog);
+    let store = &gateway.store;
     let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
     let statistics = tables.map(|table| async move {
         let table = &table.descriptor;
-        let cached = session.gateway.statistics.for_plan(table, now_micros()).unwrap_or_default();
+        let cached = gateway.statistics.for_plan(table, now_micros()).unwrap_or_default();
         let counts = table.written_shards().into_iter().map(|shard| async move {
             Ok::<_, PgError>(store.shard(shard)?.storage_stats(table.storage).await?.rows)
         });

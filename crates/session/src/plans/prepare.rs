@@ -20,6 +20,7 @@ use cortex_planner::{
 };
 use cortex_session_api::{
     encode::rows::check_row_width,
+    names::Names,
     parse::{Ast, Parsed},
     statement::Prepared,
 };
@@ -36,7 +37,7 @@ use crate::{
     administration::{AdministrationPlan, Call},
     command::{CommandPlan, subplans::SubplanQuery},
     read::cursor::{check_declared, missing},
-    routines::UserCode,
+    routines::{Routines, UserCode},
     session::Session,
     settings::{RowExecutor, Settings},
     write::parts::PartsPlan,
@@ -73,7 +74,7 @@ pub(crate) fn refreshed(
     }
     let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
     let bind = || prepare_in(session, &plan.parsed, types, plan.access.variables.clone());
-    let fresh = with_row_parameters(session, &prepared.rows, bind)?;
+    let fresh = with_row_parameters(&session.routines, &prepared.rows, bind)?;
     if PreparedPlan::of(&fresh)?.access.read != plan.access.read {
         return Err(PgError::schema_changed("A name in a routine has another meaning now."));
     }
@@ -116,7 +117,7 @@ fn bind(
     parameters: Vec<Option<SqlType>>,
 ) -> Result<Prepared, PgError> {
     let bound = bind_plan(session, parsed, &parsed.ast, parameters)?;
-    let columns = columns(session, &bound)?;
+    let columns = columns(session.names(), &bound)?;
     check_row_width(columns.as_ref().map_or(0, |columns| columns.len()))?;
     Ok(Prepared {
         parameters: bound.parameters.clone(),
@@ -147,7 +148,8 @@ fn bind_plan(
                 session.routines.binding.lock().clone(),
             );
             let mut binder = new_binder(
-                session,
+                &session.settings,
+                &session.routines,
                 (&namespace, &settings),
                 &parsed.sql,
                 parameters,
@@ -218,24 +220,25 @@ fn bind_sql(
 
 /// Returns a binder for a statement of the session, or of a routine with these variables.
 fn new_binder<'a>(
-    session: &Session,
-    (namespace, settings): (&'a Namespace, &'a cortex_shard_api::value::ValueSettings),
+    settings: &Settings,
+    routines: &Routines,
+    (namespace, value_settings): (&'a Namespace, &'a cortex_shard_api::value::ValueSettings),
     sql: &Arc<str>,
     parameters: Vec<Option<SqlType>>,
     variables: Option<&Variables>,
 ) -> Binder<'a> {
     let mut binder = Binder::for_principal(
-        session.settings.principal(),
+        settings.principal(),
         namespace,
-        settings,
+        value_settings,
         sql.clone(),
         if variables.is_some() { Vec::new() } else { parameters },
     );
-    binder.allows_views = session.settings.allows_views();
-    binder.records_shapes = session.settings.row_executor() != RowExecutor::Off;
+    binder.allows_views = settings.allows_views();
+    binder.records_shapes = settings.row_executor() != RowExecutor::Off;
     binder.routines.variables = variables.cloned();
-    binder.routines.is_maintenance = session.routines.is_cascade || session.routines.is_rewriting();
-    binder.routines.row_parameters.clone_from(&session.routines.row_parameters.lock());
+    binder.routines.is_maintenance = routines.is_cascade || routines.is_rewriting();
+    binder.routines.row_parameters.clone_from(&routines.row_parameters.lock());
     binder
 }
 
@@ -292,8 +295,14 @@ fn bind_statement(
     }
     let statement = local.as_ref().unwrap_or(statement);
     let settings = session.eval_context().settings;
-    let mut binder =
-        new_binder(session, (namespace, &settings), sql, parameters, variables.as_deref());
+    let mut binder = new_binder(
+        &session.settings,
+        &session.routines,
+        (namespace, &settings),
+        sql,
+        parameters,
+        variables.as_deref(),
+    );
     binder.enable_subplans();
     let plan = match statement {
         Statement::Query(query) if has_writes_in_with(query) => {
@@ -470,7 +479,7 @@ pub(crate) fn spare_query<'p>(
 }
 
 /// Returns the result columns, or `None` for a statement without rows.
-fn columns(session: &Session, plan: &PreparedPlan) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
+fn columns(names: &Names, plan: &PreparedPlan) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
     Ok(match &*plan.plan {
         Plan::FastRow(fast) => Some(fast.columns.clone()),
         Plan::FastSelect(fast) => Some(fast.columns.clone()),
@@ -485,12 +494,12 @@ fn columns(session: &Session, plan: &PreparedPlan) -> Result<Option<Arc<[OutputC
             Ast::Explain { options, .. } => Some(explain::columns(options.format)),
             _ => return Err(PgError::internal("EXPLAIN of another statement")),
         },
-        Plan::Utility => utility_columns(session, &plan.parsed.ast)?,
+        Plan::Utility => utility_columns(names, &plan.parsed.ast)?,
     })
 }
 
 /// Returns the result columns of a utility statement.
-fn utility_columns(session: &Session, ast: &Ast) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
+fn utility_columns(names: &Names, ast: &Ast) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
     Ok(match ast {
         Ast::Show { name: None } => Some(text_columns(&["name", "setting", "description"])),
         Ast::Show { name: Some(name) } => {
@@ -498,10 +507,10 @@ fn utility_columns(session: &Session, ast: &Ast) -> Result<Option<Arc<[OutputCol
             Some(text_columns(&[shown]))
         }
         Ast::Fetch { cursor, discard: false, .. } => {
-            session.names().describe_portal(cursor).ok_or_else(|| missing(cursor))?.0
+            names.describe_portal(cursor).ok_or_else(|| missing(cursor))?.0
         }
         Ast::Execute { name, .. } => {
-            session.names().statement(name)?.prepared.and_then(|prepared| prepared.columns.clone())
+            names.statement(name)?.prepared.and_then(|prepared| prepared.columns.clone())
         }
         _ => None,
     })
@@ -556,12 +565,12 @@ pub(crate) fn prepare_in(
 
 /// Binds a statement whose parameters of a named row type are known.
 pub(crate) fn with_row_parameters<T>(
-    session: &Session,
+    routines: &Routines,
     rows: &std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
     bind: impl FnOnce() -> T,
 ) -> T {
-    session.routines.row_parameters.lock().clone_from(rows);
+    routines.row_parameters.lock().clone_from(rows);
     let bound = bind();
-    session.routines.row_parameters.lock().clear();
+    routines.row_parameters.lock().clear();
     bound
 }

@@ -11,7 +11,7 @@ use cortex_planner::bind::{
     types::{Target, data_type},
 };
 use cortex_session_api::{
-    names::{Statement, no_statement},
+    names::{Names, Statement, no_statement},
     parse::{Ast, Parsed, ParsedText, parse_type},
     statement::{Execution, Prepared},
 };
@@ -157,16 +157,13 @@ fn bind_arguments(
     Ok(values)
 }
 
-pub(crate) fn run_deallocate(
-    session: &mut Session,
-    name: Option<&str>,
-) -> Result<Execution, PgError> {
+pub(crate) fn run_deallocate(names: &Names, name: Option<&str>) -> Result<Execution, PgError> {
     match name {
         None => {
-            session.names().drop_statements();
+            names.drop_statements();
             Ok(Execution::command("DEALLOCATE ALL"))
         }
-        Some(name) if session.names().drop_statement(name) => Ok(Execution::command("DEALLOCATE")),
+        Some(name) if names.drop_statement(name) => Ok(Execution::command("DEALLOCATE")),
         Some(name) => Err(no_statement(name)),
     }
 }

@@ -30,7 +30,10 @@ use super::{
     prepare::{is_current, prepare_now},
     repeated_queries::{CacheEntry, CachedPlan, Partial, TIMES, Types, changed, written},
 };
-use crate::{session::Session, settings::PlanCache};
+use crate::{
+    session::Session,
+    settings::{PlanCache, Settings},
+};
 
 /// Returns the constants that are parameters, in order.
 fn parameters<'t>(
@@ -108,7 +111,7 @@ fn plan_again(
     };
     let for_all = || prove(plan_for_all(session, template)?, None);
     let for_some = || {
-        let open = open_constants(session, text, template, known)?;
+        let open = open_constants(&session.settings, text, template, known)?;
         let prepared = plan_for_some(session, text, template, &open)?;
         prove(prepared, Some(Partial { written: written(template, text), open }))
     };
@@ -123,13 +126,13 @@ fn plan_again(
 
 /// Returns the positions of the constants that become parameters in `plan_for_some`.
 fn open_constants(
-    session: &Session,
+    settings: &Settings,
     text: &str,
     template: &Template,
     known: &CacheEntry,
 ) -> Option<BTreeSet<usize>> {
     match known {
-        CacheEntry::Once(_) if session.settings.plan_cache() == PlanCache::Always => {
+        CacheEntry::Once(_) if settings.plan_cache() == PlanCache::Always => {
             Some((0..template.constants.len()).collect())
         }
         CacheEntry::Once(before) => Some(changed(before, template, text).collect()),

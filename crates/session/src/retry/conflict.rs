@@ -7,11 +7,11 @@ use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Execution;
 
 use super::election::{Rerun, awaited_leader, run_when_led};
-use crate::{session::Session, write::RETRIES_MAX};
+use crate::{session::Session, settings::Settings, write::RETRIES_MAX};
 
 /// True if a new snapshot may avoid the error.
-pub(crate) fn is_conflict(session: &Session, error: &PgError) -> bool {
-    error.code == SqlState::SERIALIZATION_FAILURE && session.settings.modes().keeps_snapshot()
+pub(crate) fn is_conflict(settings: &Settings, error: &PgError) -> bool {
+    error.code == SqlState::SERIALIZATION_FAILURE && settings.modes().keeps_snapshot()
 }
 
 pub(crate) async fn run_after_conflict(
@@ -25,7 +25,7 @@ pub(crate) async fn run_after_conflict(
             Err(again) if awaited_leader(&session.gateway, &again).is_some() => {
                 return run_when_led(session, run, again).await;
             }
-            Err(again) if is_conflict(session, &again) => error = again,
+            Err(again) if is_conflict(&session.settings, &again) => error = again,
             done => return done,
         }
     }

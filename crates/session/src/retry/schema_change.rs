@@ -15,9 +15,16 @@ use std::{
 
 use cortex_cluster::advisory_client::objects::ObjectsHeld;
 use cortex_errors::{PgError, SqlState};
+use cortex_planner::catalog::Catalog;
 use cortex_shard_api::Oid;
 
-use crate::{plans::plan::Plan, session::Session, write::related};
+use crate::{
+    catalog::CatalogTransaction,
+    plans::plan::Plan,
+    session::{Session, shared::Gateway},
+    transaction::Transaction,
+    write::related,
+};
 
 /// Maximum number of rebinds before the statement fails with 40001. After `LOST_MAX` schema changes
 /// a statement blocks further ones. It therefore reaches this limit only if it needs longer than
@@ -81,7 +88,8 @@ pub(crate) async fn next_attempt(
     session: &mut Session,
     attempts: &mut Attempts,
 ) -> Result<Option<ObjectsHeld>, PgError> {
-    next_version(session, attempts).await?;
+    next_version(&session.gateway, session.ddl.as_mut(), session.transaction.as_ref(), attempts)
+        .await?;
     attempts.lost += u32::from(session.catalog().version != attempts.version);
     let is_passed = attempts.lost >= LOST_MAX;
     let held = match is_passed {
@@ -99,11 +107,16 @@ pub(crate) async fn next_attempt(
 
 /// Waits for a version newer than the last attempt's. The wait is limited, because there may be
 /// none.
-async fn next_version(session: &mut Session, attempts: &mut Attempts) -> Result<(), PgError> {
-    if let Some(ddl) = &mut session.ddl {
+async fn next_version(
+    gateway: &Gateway,
+    ddl: Option<&mut CatalogTransaction>,
+    transaction: Option<&Transaction>,
+    attempts: &mut Attempts,
+) -> Result<(), PgError> {
+    if let Some(ddl) = ddl {
         ddl.catch_up().await?;
     }
-    let (store, before) = (&session.gateway.store, attempts.version);
+    let (store, before) = (&gateway.store, attempts.version);
     if store.version() != before {
         return Ok(());
     }
@@ -118,7 +131,7 @@ async fn next_version(session: &mut Session, attempts: &mut Attempts) -> Result<
     }
     // Queue after the schema change in progress. Afterwards there is a newer version, or
     // nothing to undo.
-    let is_open = session.transaction.is_some();
+    let is_open = transaction.is_some();
     let wait = if is_open { RECOVER_WAIT_HOLDING } else { RECOVER_WAIT };
     match store.recover(wait).await {
         Err(error) if is_open && error.code == SqlState::LOCK_NOT_AVAILABLE => {
@@ -134,16 +147,16 @@ async fn next_version(session: &mut Session, attempts: &mut Attempts) -> Result<
 
 pub(crate) fn tables_of(session: &Session, plan: &Plan) -> BTreeSet<Oid> {
     let mut tables = plan.tables_read();
-    tables.extend(tables_to_await(session, plan));
+    tables.extend(tables_to_await(&session.catalog(), plan));
     tables
 }
 
 /// Returns the tables whose schema changes a statement waits for: the tables that it writes or
 /// locks, and those that it reads for foreign keys.
-pub(crate) fn tables_to_await(session: &Session, plan: &Plan) -> Vec<Oid> {
+pub(crate) fn tables_to_await(catalog: &Catalog, plan: &Plan) -> Vec<Oid> {
     let written = |write: &crate::plans::plan::WritePlan| -> Vec<Oid> {
         let table = write.bound.table();
-        let related = related(&session.catalog(), table);
+        let related = related(catalog, table);
         let related = related.iter().map(|table| table.oid);
         std::iter::once(table.descriptor.oid).chain(related).collect()
     };
@@ -153,7 +166,7 @@ pub(crate) fn tables_to_await(session: &Session, plan: &Plan) -> Vec<Oid> {
         Plan::Query(query) => query.tables_locked().collect(),
         Plan::FastSelect(fast) => vec![fast.table.descriptor.oid],
         Plan::FastSearch(search) => vec![search.fast.table.descriptor.oid],
-        Plan::Explain(inner) => tables_to_await(session, &inner.plan),
+        Plan::Explain(inner) => tables_to_await(catalog, &inner.plan),
         Plan::FastRow(_)
         | Plan::Ddl(_)
         | Plan::Use(_)

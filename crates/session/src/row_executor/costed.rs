@@ -14,7 +14,7 @@ use cortex_planner::{
 use cortex_shard_api::Datum;
 
 use super::compiled::{Cached, Costed, CostedPlans};
-use crate::session::Session;
+use crate::session::{Session, shared::Gateway};
 
 /// Classes of parameter values for which a statement keeps a plan.
 const CLASSES_MAX: usize = 16;
@@ -31,7 +31,7 @@ pub(super) fn costed_plan(
         return None;
     }
     let cached = &mut *plans.cached.lock();
-    follow_statistics(session, cached, fixed);
+    follow_statistics(&session.gateway, session.statement_micros, cached, fixed);
     let statistics = cached.statistics.as_ref()?;
     let class_by = |sensitivity: &Sensitivity| match sensitivity.is_empty() {
         true => Vec::new(),
@@ -53,13 +53,18 @@ pub(super) fn costed_plan(
 }
 
 /// Drops the cached plans if the statistics of a table have changed.
-fn follow_statistics(session: &Session, cached: &mut Cached, fixed: &RowPlan) {
-    let cache = &session.gateway.statistics;
+fn follow_statistics(
+    gateway: &Gateway,
+    statement_micros: i64,
+    cached: &mut Cached,
+    fixed: &RowPlan,
+) {
+    let cache = &gateway.statistics;
     if cached.entries.is_empty() {
         cached.entries = fixed.tables.iter().map(|table| cache.entry(table)).collect();
     }
     let tables = || fixed.tables.iter().zip(&cached.entries);
-    tables().for_each(|(table, entry)| cache.check(entry, table, session.statement_micros));
+    tables().for_each(|(table, entry)| cache.check(entry, table, statement_micros));
     let generation = cached.entries.iter().map(|entry| entry.generation()).sum();
     if generation == cached.generation {
         return;

@@ -25,12 +25,10 @@ use self::{
     in_shards::{run_in_shards, sends_programs},
 };
 use super::{
-    plans::plan::QueryPlan,
-    read::{locking::RECHECKS_MAX, partial::allows_partial_reads},
-    session::Session,
-    settings::RowExecutor,
+    plans::plan::QueryPlan, read::locking::RECHECKS_MAX, session::Session, settings::RowExecutor,
     write::RETRIES_MAX,
 };
+use crate::settings::Settings;
 
 /// The plans that one execution tries.
 struct Attempts<'q> {
@@ -109,7 +107,9 @@ async fn run_variants(
         match result {
             Ok((rows, counts)) => return Ok(Some(Answer { rows, attempt, counts })),
             Err(Stop::TooLarge) => {}
-            Err(Stop::Failed(error)) if error.down.is_none() || !can_avoid_shard(session, plan) => {
+            Err(Stop::Failed(error))
+                if error.down.is_none() || !can_avoid_shard(&session.settings, plan) =>
+            {
                 return Err(*error);
             }
             Err(_) => break,
@@ -120,8 +120,8 @@ async fn run_variants(
 
 /// True if DataFusion may answer although a shard that the plan needs is down: it can read
 /// another copy of a reference table, prune more ranges, or return a partial result.
-fn can_avoid_shard(session: &Session, plan: &RowPlan) -> bool {
-    allows_partial_reads(session)
+fn can_avoid_shard(settings: &Settings, plan: &RowPlan) -> bool {
+    settings.allows_partial_reads()
         || plan.tables.iter().any(|table| {
             matches!(table.placement, Placement::Reference(_) | Placement::Range { .. })
         })

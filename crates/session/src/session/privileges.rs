@@ -8,13 +8,10 @@ use cortex_planner::catalog::{
 use cortex_shard_api::Oid;
 
 use super::Session;
+use crate::settings::Settings;
 
-pub(crate) fn require_checkpoint(session: &Session) -> Result<(), PgError> {
-    match session
-        .catalog()
-        .authority(session.settings.current_role())
-        .acts_as(predefined::CHECKPOINT)
-    {
+pub(crate) fn require_checkpoint(catalog: &Catalog, settings: &Settings) -> Result<(), PgError> {
+    match catalog.authority(settings.current_role()).acts_as(predefined::CHECKPOINT) {
         true => Ok(()),
         false => {
             Err(denied("must be superuser or have privileges of pg_checkpoint to do CHECKPOINT")
@@ -41,12 +38,12 @@ pub(crate) fn may_maintain(session: &mut Session, table: Oid, verb: &str) -> boo
 
 /// Checks COPY FROM into these columns.
 pub(crate) fn require_copy(
-    session: &Session,
+    catalog: &Catalog,
+    settings: &Settings,
     table: &Table,
     positions: &[usize],
 ) -> Result<(), PgError> {
-    let catalog = session.catalog();
-    let authority = catalog.authority(session.settings.current_role());
+    let authority = catalog.authority(settings.current_role());
     authority.require(table.schema, Privileges::USAGE)?;
     if let Some(object) = catalog.securable(table.descriptor.oid) {
         let may_insert =
@@ -63,7 +60,7 @@ pub(crate) fn require_copy(
         .try_for_each(|it| authority.require(it, Privileges::EXECUTE))?;
     match authority.is_under_policies(table) {
         false => Ok(()),
-        true if session.settings.principal().row_security => Err(PgError::unsupported(
+        true if settings.principal().row_security => Err(PgError::unsupported(
             "COPY FROM not supported with row-level security",
             "Use INSERT statements instead.",
         )),

@@ -50,7 +50,7 @@ pub(crate) fn with_good_default(
     command: &DdlCommand,
 ) -> Result<Option<DdlCommand>, PgError> {
     if let DdlCommand::Routine(command) = command {
-        return with_good_clauses(session, command).map(Some);
+        return with_good_clauses(&session.shared_catalog(), &session.settings, command).map(Some);
     }
     let DdlCommand::AlterDefaults(alter) = command else { return Ok(None) };
     let shown = |name: &str| match Settings::definition(name) {
@@ -61,7 +61,7 @@ pub(crate) fn with_good_default(
     let catalog = session.shared_catalog();
     let changed: Vec<&String> = match &alter.change {
         DefaultsChange::Set { name, .. } | DefaultsChange::Reset(name) => vec![name],
-        DefaultsChange::ResetAll => stored_defaults(&catalog, session, alter).collect(),
+        DefaultsChange::ResetAll => stored_defaults(&catalog, &session.settings, alter).collect(),
     };
     changed.into_iter().try_for_each(|name| session.settings.check_privilege(&catalog, name))?;
     let change = match &alter.change {
@@ -90,20 +90,20 @@ pub(crate) fn run_reset(session: &mut Session, name: Option<&str>) -> Result<Exe
 }
 
 pub(crate) fn run_show(
-    session: &mut Session,
+    settings: &Settings,
     name: Option<&str>,
     prepared: &Arc<Prepared>,
 ) -> Result<Execution, PgError> {
     let text = |value: &str| Datum::Text(value.into());
     let rows = match name {
         Some(name) => {
-            let value = session.settings.get(name).ok_or_else(|| unrecognized(name))?;
+            let value = settings.get(name).ok_or_else(|| unrecognized(name))?;
             vec![vec![text(&value)]]
         }
         None => {
             let mut shown: Vec<&Definition> = DEFINITIONS.iter().collect();
             shown.sort_by_key(|definition| definition.name.to_ascii_lowercase());
-            let value = |it: &Definition| session.settings.get(it.name).unwrap_or_default();
+            let value = |it: &Definition| settings.get(it.name).unwrap_or_default();
             shown
                 .into_iter()
                 .map(|it| vec![text(it.name), text(&value(it)), text(it.description)])
@@ -135,13 +135,13 @@ fn quote_if_needed(name: &str) -> String {
 /// Returns the names of the defaults that RESET ALL would remove from a role or database.
 fn stored_defaults<'c>(
     catalog: &'c Catalog,
-    session: &Session,
+    settings: &Settings,
     alter: &AlterDefaults,
 ) -> impl Iterator<Item = &'c String> {
     let of = match &alter.of {
-        DefaultsOf::Role(name) if name == "session_user" => Some(session.settings.session_role()),
+        DefaultsOf::Role(name) if name == "session_user" => Some(settings.session_role()),
         DefaultsOf::Role(name) => {
-            Some(catalog.role_by_name(name).map_or(session.settings.current_role(), |it| it.oid))
+            Some(catalog.role_by_name(name).map_or(settings.current_role(), |it| it.oid))
         }
         DefaultsOf::Database => alter.database.as_ref().and_then(|it| catalog.database_by_name(it)),
         DefaultsOf::EveryRole | DefaultsOf::System => None,
@@ -160,7 +160,11 @@ fn stored_defaults<'c>(
 }
 
 /// Checks the SET clauses of a routine, and gives each its value as one text.
-fn with_good_clauses(session: &Session, command: &RoutineCommand) -> Result<DdlCommand, PgError> {
+fn with_good_clauses(
+    catalog: &Catalog,
+    settings: &Settings,
+    command: &RoutineCommand,
+) -> Result<DdlCommand, PgError> {
     let mut command = command.clone();
     let options = match &mut command {
         RoutineCommand::Create(routine) => &mut routine.options[..],
@@ -171,10 +175,10 @@ fn with_good_clauses(session: &Session, command: &RoutineCommand) -> Result<DdlC
         let RoutineOption::Setting(DefaultsChange::Set { name, values }) = option else { continue };
         let value = match values {
             Some(values) => joined(name, values),
-            None => session.settings.get(name).ok_or_else(|| unrecognized(name))?,
+            None => settings.get(name).ok_or_else(|| unrecognized(name))?,
         };
-        session.settings.check_privilege(&session.shared_catalog(), name)?;
-        session.settings.check_default(name, &value)?;
+        settings.check_privilege(catalog, name)?;
+        settings.check_default(name, &value)?;
         *values = Some(vec![value]);
     }
     Ok(command.into())

@@ -68,7 +68,9 @@ impl Session {
             let finished = self.finish_requests(&mut transaction, &mut notifications);
             if let Err(error) = Box::pin(finished).await {
                 self.abandon(transaction).await;
-                notifications.finish(self, false).await;
+                notifications
+                    .finish(&self.gateway, &self.functions, &mut self.subscription, false)
+                    .await;
                 return Err(error);
             }
         }
@@ -91,7 +93,13 @@ impl Session {
         self.sync_settings();
         self.forget_snapshots();
         if !notifications.is_empty() {
-            Box::pin(notifications.finish(self, result.is_ok())).await;
+            Box::pin(notifications.finish(
+                &self.gateway,
+                &self.functions,
+                &mut self.subscription,
+                result.is_ok(),
+            ))
+            .await;
         }
         result
     }

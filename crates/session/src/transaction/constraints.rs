@@ -20,7 +20,9 @@ use cortex_shard_api::{
 use super::ConstraintModes;
 use crate::{
     retry::schema_change::{Attempts, RERUNS_MAX, next_attempt},
-    session::{Session, scope::lock_error},
+    session::{Session, scope::lock_error, shared::Gateway},
+    settings::Settings,
+    transaction::Transaction,
 };
 
 /// The constraints that a statement's requests defer, sorted by OID.
@@ -42,13 +44,13 @@ impl Deferred {
 
 /// Returns the constraints that writes to this table currently defer.
 pub(crate) fn deferred(
-    session: &Session,
+    transaction: Option<&Transaction>,
     catalog: &Catalog,
     table: &Table,
     related: &[Arc<TableDescriptor>],
 ) -> Deferred {
     let initial = ConstraintModes::default();
-    let modes = session.transaction.as_ref().map_or(&initial, |it| &it.constraints);
+    let modes = transaction.map_or(&initial, |it| &it.constraints);
     let (mut whole, mut but_last) = (BTreeSet::new(), BTreeSet::new());
     let related = related.iter().filter_map(|table| catalog.tables.get(&table.oid));
     for table in related.map(|table| &**table).chain([table]) {
@@ -78,7 +80,9 @@ pub(crate) async fn run_set_constraints(
     if !session.in_any_block() {
         session.warning("25P01", "SET CONSTRAINTS can only be used in transaction blocks");
     }
-    let named = names.map(|names| deferrable_constraints(session, names, deferred)).transpose()?;
+    let named = names
+        .map(|names| deferrable_constraints(&session.catalog(), &session.settings, names, deferred))
+        .transpose()?;
     if !deferred {
         check_deferred(session, named.as_deref()).await?;
     }
@@ -92,14 +96,14 @@ pub(crate) async fn run_set_constraints(
 /// Resolves names to DEFERRABLE constraints. A name selects all its matches in the first schema
 /// that has one.
 fn deferrable_constraints(
-    session: &Session,
+    catalog: &Catalog,
+    settings: &Settings,
     names: &[Vec<String>],
     deferred: bool,
 ) -> Result<Vec<Oid>, PgError> {
-    let catalog = session.catalog();
     let mut found = Vec::new();
     for parts in names {
-        let (schemas, name) = constraint_schemas(session, &catalog, parts)?;
+        let (schemas, name) = constraint_schemas(settings, catalog, parts)?;
         let mut is_known = false;
         for schema in schemas {
             for table in catalog.tables.values().filter(|table| table.schema == schema) {
@@ -143,7 +147,7 @@ fn deferrable_constraints(
 
 /// Returns the schemas to search for a constraint, and its name.
 fn constraint_schemas<'n>(
-    session: &Session,
+    settings: &Settings,
     catalog: &Catalog,
     parts: &'n [String],
 ) -> Result<(Vec<Oid>, &'n str), PgError> {
@@ -151,7 +155,7 @@ fn constraint_schemas<'n>(
     catalog.check_database_of(parts)?;
     let (schema, name) = match parts {
         [name] => {
-            let path = session.settings.search_path();
+            let path = settings.search_path();
             return Ok((path.iter().filter_map(by_name).collect(), name));
         }
         [.., schema, name] => (schema, name),
@@ -204,7 +208,7 @@ async fn check_deferred_once(
     let shards = transaction.touched().clone();
     let mut waiting = BTreeSet::new();
     for shard in shards {
-        reach_copies(session, &tables, shard).await?;
+        reach_copies(&session.gateway, &session.settings, &tables, shard).await?;
         let Some(transaction) = &session.transaction else { return Ok(waiting) };
         let context = RequestContext {
             base: transaction.base_on(shard)?,
@@ -222,7 +226,7 @@ async fn check_deferred_once(
         let client = session.gateway.shards.get(shard)?;
         let checked = client.check_deferred(request).await;
         waiting.extend(checked.map_err(|error| {
-            unseen_parent(session, shard, &tables, &error)
+            unseen_parent(session.transaction.as_ref(), shard, &tables, &error)
                 .unwrap_or_else(|| lock_error(&session.settings, shard, &context, error))
         })?);
     }
@@ -231,14 +235,15 @@ async fn check_deferred_once(
 
 /// Waits until the shard's copies of these reference tables include all acknowledged writes.
 async fn reach_copies(
-    session: &Session,
+    gateway: &Gateway,
+    settings: &Settings,
     tables: &[Arc<TableDescriptor>],
     shard: ShardId,
 ) -> Result<(), PgError> {
     let sources: BTreeSet<ShardId> =
         tables.iter().filter_map(|table| table.primary_copy()).collect();
     for source in sources {
-        session.gateway.copies.reach(source, shard, session.settings.lock_timeout()).await?;
+        gateway.copies.reach(source, shard, settings.lock_timeout()).await?;
     }
     Ok(())
 }
@@ -246,7 +251,7 @@ async fn reach_copies(
 /// Returns the 0A000 error if the referenced row may be missing only because this transaction
 /// wrote it to a reference table. Copies on other shards receive it at commit.
 fn unseen_parent(
-    session: &Session,
+    transaction: Option<&Transaction>,
     shard: ShardId,
     tables: &[Arc<TableDescriptor>],
     error: &ShardError,
@@ -259,7 +264,7 @@ fn unseen_parent(
     let key = keys.find(|key| key.name == *constraint)?;
     let parent = tables.iter().find(|table| table.oid == key.parent)?;
     let primary = parent.primary_copy().filter(|primary| *primary != shard)?;
-    if !session.transaction.as_ref()?.wrote_reference(primary) {
+    if !transaction?.wrote_reference(primary) {
         return None;
     }
     Some(

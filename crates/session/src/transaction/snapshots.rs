@@ -11,7 +11,11 @@ use cortex_shard_api::{
 };
 
 use super::{exported::Snapshot, serializable::Footprint};
-use crate::session::{Session, functions::SessionHandle};
+use crate::{
+    session::{Session, functions::SessionHandle},
+    settings::Settings,
+    transaction::Transaction,
+};
 
 /// Maximum number of attempts to open the snapshots while the schema changes.
 const ATTEMPTS: u32 = 20;
@@ -34,7 +38,8 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
     }
     session.readers = None;
     let allows_writes = session.gateway.supports(isolation::SINCE);
-    let tracks_reads = allows_writes && may_need_validation(session);
+    let tracks_reads =
+        allows_writes && may_need_validation(&session.settings, session.transaction.as_ref());
     for _ in 0..ATTEMPTS {
         let store = &session.gateway.store;
         let catalog = store.seen_from(session.database, store.refresh().await?);
@@ -64,11 +69,10 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
 
 /// True for SERIALIZABLE, unless the transaction is read-only. That cannot change after its first
 /// query.
-fn may_need_validation(session: &Session) -> bool {
-    let modes = session.settings.modes();
+fn may_need_validation(settings: &Settings, transaction: Option<&Transaction>) -> bool {
+    let modes = settings.modes();
     // READ ONLY ends with the savepoint in which it was set.
-    let may_write =
-        !modes.read_only || session.transaction.as_ref().is_some_and(|it| it.has_savepoint());
+    let may_write = !modes.read_only || transaction.is_some_and(|it| it.has_savepoint());
     modes.isolation == IsolationLevel::Serializable && may_write
 }
 
@@ -109,7 +113,8 @@ pub(crate) fn import_snapshot(session: &mut Session, name: &str) -> Result<(), P
             "Connect to the database of the exporting transaction.",
         ));
     }
-    let footprint = may_need_validation(session).then(Footprint::imported);
+    let footprint = may_need_validation(&session.settings, session.transaction.as_ref())
+        .then(Footprint::imported);
     keep_snapshot(session, snapshot, footprint);
     Ok(())
 }

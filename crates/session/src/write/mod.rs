@@ -132,7 +132,7 @@ fn new_run(
     session.functions.begin_write(table.descriptor.oid);
     WriteRun {
         table: written_as(session, table),
-        deferred: deferred(session, catalog, table, &related),
+        deferred: deferred(session.transaction.as_ref(), catalog, table, &related),
         related,
         parameters,
         types: types.to_vec(),
