@@ -49,6 +49,7 @@ impl<K: Ord, V> Default for SharedMap<K, V> {
     }
 }
 
+// With `inline(never)`, other crates call this crate's instances instead of compiling their own.
 impl<K: Ord + Clone, V: Shared> SharedMap<K, V> {
     pub fn len(&self) -> usize {
         self.0.len()
@@ -62,6 +63,7 @@ impl<K: Ord + Clone, V: Shared> SharedMap<K, V> {
         self.0.get(key).map(|value| &value.0)
     }
 
+    #[inline(never)]
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.0.get_mut(key).map(|value| &mut value.0)
     }
@@ -92,10 +94,12 @@ impl<K: Ord + Clone, V: Shared> SharedMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
+    #[inline(never)]
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         self.0.insert(key, Value(value)).map(|old| old.0)
     }
 
+    #[inline(never)]
     pub fn remove(&mut self, key: &K) -> Option<V> {
         self.0.remove(key).map(|old| old.0)
     }

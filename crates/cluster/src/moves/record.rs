@@ -350,6 +350,7 @@ impl Records {
     }
 }
 
+#[inline(never)] // Shares the instances with the crates that poll the callers.
 fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, ShardError> {
     let mut bytes = Vec::new();
     ciborium::into_writer(value, &mut bytes).map_err(|error| ShardError::Internal {
@@ -359,6 +360,7 @@ fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, ShardError> {
     Ok(bytes)
 }
 
+#[inline(never)] // Shares the instances with the crates that poll the callers.
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ShardError> {
     ciborium::from_reader(bytes).map_err(|error| corrupt(&error.to_string()))
 }

@@ -13,7 +13,7 @@ use cortex_shard_api::{
     cluster::MemberState,
     usage::{LockTarget, LockWait, session_of},
 };
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -97,40 +97,51 @@ pub struct ClusterActivity {
 }
 
 impl ClusterActivity {
-    pub async fn collect(monitoring: &Monitoring, gateways: Gateways) -> ClusterActivity {
-        let store = &monitoring.store;
-        let mut found = ClusterActivity::default();
-        let mut reports = vec![(store.cluster().number(), Report::of(monitoring))];
-        if gateways == Gateways::All {
-            for (gateway, report) in other_reports(monitoring).await {
-                match report {
-                    Some(report) => reports.push((gateway, report)),
-                    None => found
-                        .warnings
-                        .push(format!("gateway {gateway} did not report its sessions")),
+    // Boxed, so that the future is compiled in this crate only.
+    pub fn collect(monitoring: &Monitoring, gateways: Gateways) -> BoxFuture<'_, ClusterActivity> {
+        Box::pin(async move {
+            let store = &monitoring.store;
+            let mut found = ClusterActivity::default();
+            let mut reports = vec![(store.cluster().number(), Report::of(monitoring))];
+            if gateways == Gateways::All {
+                for (gateway, report) in other_reports(monitoring).await {
+                    match report {
+                        Some(report) => reports.push((gateway, report)),
+                        None => found
+                            .warnings
+                            .push(format!("gateway {gateway} did not report its sessions")),
+                    }
                 }
             }
-        }
-        let mut waits = Vec::new();
-        for (gateway, report) in reports {
-            found.sessions.extend(report.sessions.into_iter().map(|it| (gateway, it)));
-            waits.extend(report.table_waits.into_iter().map(|(table, txn, blockers)| {
-                (
-                    None,
-                    LockWait { txn, blockers, target: LockTarget::Table(table), since_micros: 0 },
-                )
-            }));
-        }
-        let (of_shards, advisory) = tokio::join!(
-            ask_shards(store, store.data_shards(), |shard| async move { shard.lock_waits().await }),
-            store.advisory().entries(ANSWER_WAIT),
-        );
-        for (shard, of_shard) in of_shards {
-            waits.extend(of_shard.into_iter().map(|wait| (Some(shard), wait)));
-        }
-        found.add_transaction_waits(waits);
-        found.add_advisory_waits(&advisory);
-        found
+            let mut waits = Vec::new();
+            for (gateway, report) in reports {
+                found.sessions.extend(report.sessions.into_iter().map(|it| (gateway, it)));
+                waits.extend(report.table_waits.into_iter().map(|(table, txn, blockers)| {
+                    (
+                        None,
+                        LockWait {
+                            txn,
+                            blockers,
+                            target: LockTarget::Table(table),
+                            since_micros: 0,
+                        },
+                    )
+                }));
+            }
+            let (of_shards, advisory) =
+                tokio::join!(
+                    ask_shards(store, store.data_shards(), |shard| async move {
+                        shard.lock_waits().await
+                    }),
+                    store.advisory().entries(ANSWER_WAIT),
+                );
+            for (shard, of_shard) in of_shards {
+                waits.extend(of_shard.into_iter().map(|wait| (Some(shard), wait)));
+            }
+            found.add_transaction_waits(waits);
+            found.add_advisory_waits(&advisory);
+            found
+        })
     }
 
     fn add_transaction_waits(&mut self, waits: Vec<(Option<ShardId>, LockWait)>) {
