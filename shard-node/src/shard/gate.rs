@@ -268,7 +268,7 @@ impl Admitted<'_> {
     /// Runs the request, and checks the lease again if its result describes the shard's state.
     async fn serve<T>(
         &self,
-        request: Pin<&mut impl Future<Output = Result<T, ShardError>>>,
+        request: Pin<&mut (dyn Future<Output = Result<T, ShardError>> + Send)>,
     ) -> Result<T, ShardError> {
         let result = match self.access {
             Access::AnyReplica => return request.await,

@@ -196,6 +196,16 @@ impl Connection {
         shared: &Shared,
         build: impl FnOnce(&mut Tables<'_>) -> Result<Call, ShardError>,
     ) -> Result<Option<InFlight>, ShardError> {
+        let mut build = Some(build);
+        self.send_call(shared, &mut |tables| build.take().expect("a call is built once")(tables))
+    }
+
+    /// Implements `send` without type parameters, so that all kinds of requests share the code.
+    fn send_call(
+        self: &Arc<Connection>,
+        shared: &Shared,
+        build: &mut dyn FnMut(&mut Tables<'_>) -> Result<Call, ShardError>,
+    ) -> Result<Option<InFlight>, ShardError> {
         let mut out = self.out.lock();
         if let Some(reason) = &out.closed {
             return Err(shared.unavailable(&**reason));
