@@ -11,10 +11,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use cortex_cluster::catalog::CatalogStore;
 use cortex_planner::operators;
 use cortex_shard_api::{LogIndex, ShardError, ShardId, client::ShardClient};
-use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 
@@ -144,52 +144,22 @@ impl StatementCopies {
     }
 }
 
+#[async_trait]
 impl operators::Copies for StatementCopies {
     fn known(&self, source: ShardId, copy: ShardId) -> Option<LogIndex> {
         self.copies.known(source, copy)
     }
 
-    fn required<'a: 'f, 'f>(
-        &'a self,
-        source: ShardId,
-    ) -> BoxFuture<'f, Result<LogIndex, ShardError>>
-    where
-        Self: 'f,
-    {
-        self.required_boxed(source)
+    async fn required(&self, source: ShardId) -> Result<LogIndex, ShardError> {
+        let cell = self.required.lock().entry(source).or_default().clone();
+        cell.get_or_try_init(|| self.copies.required(source)).await.copied()
     }
 
-    fn reach<'a: 'f, 'f>(
-        &'a self,
-        source: ShardId,
-        copy: ShardId,
-    ) -> BoxFuture<'f, Result<(), ShardError>>
-    where
-        Self: 'f,
-    {
-        self.reach_boxed(source, copy)
-    }
-}
-
-// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
-impl StatementCopies {
-    fn required_boxed(&self, source: ShardId) -> BoxFuture<'_, Result<LogIndex, ShardError>> {
-        Box::pin(async move {
-            let cell = {
-                let mut required = self.required.lock();
-                required.entry(source).or_default().clone()
-            };
-            cell.get_or_try_init(|| self.copies.required(source)).await.copied()
-        })
-    }
-
-    fn reach_boxed(&self, source: ShardId, copy: ShardId) -> BoxFuture<'_, Result<(), ShardError>> {
-        Box::pin(async move {
-            if source == copy {
-                return Ok(());
-            }
-            let required = self.required_boxed(source).await?;
-            self.copies.wait(source, copy, required, self.limit).await
-        })
+    async fn reach(&self, source: ShardId, copy: ShardId) -> Result<(), ShardError> {
+        if source == copy {
+            return Ok(());
+        }
+        let required = self.required(source).await?;
+        self.copies.wait(source, copy, required, self.limit).await
     }
 }
