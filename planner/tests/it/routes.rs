@@ -1,7 +1,10 @@
 //! Tests that a route visits every row that its predicate accepts, for every placement, and few
 //! other rows for predicates on keys.
 
-use cortex_functions::{scalar::index_entry, session::EvalContext};
+use cortex_functions::{
+    scalar::{evaluate, index_entry},
+    session::EvalContext,
+};
 use cortex_planner::{catalog::Table, route};
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod,
@@ -49,6 +52,10 @@ fn rows() -> Vec<Row> {
 /// A random predicate, for our binder's form and evaluated by hand.
 enum Predicate {
     Compare(usize, &'static str, i32),
+    /// Compares an int4 column with an int8, which may be out of its range.
+    CompareWide(usize, &'static str, i64),
+    /// Compares an int4 column with any element of an array that also contains NULL.
+    Any(usize, &'static str, [i32; 2]),
     IsNull(usize),
     And(Vec<Predicate>),
     Or(Vec<Predicate>),
@@ -59,7 +66,15 @@ fn random(rng: &mut StdRng, depth: usize) -> Predicate {
     let operator = ["eq", "eq", "eq", "ne", "lt", "le", "gt", "ge"][rng.random_range(0..8)];
     match rng.random_range(0..if depth == 0 { 8 } else { 14 }) {
         0 => Predicate::IsNull(rng.random_range(0..4)),
-        1..8 => {
+        1 => {
+            let value = [i64::MIN, 2, (1 << 32) + 2][rng.random_range(0..3)];
+            Predicate::CompareWide(rng.random_range(0..3), operator, value)
+        }
+        2 => {
+            let values = [rng.random_range(0..VALUES), rng.random_range(0..VALUES)];
+            Predicate::Any(rng.random_range(0..3), operator, values)
+        }
+        3..8 => {
             let value = rng.random_range(-1..VALUES + 1);
             Predicate::Compare(rng.random_range(0..4), operator, value)
         }
@@ -92,6 +107,26 @@ impl Predicate {
                 ScalarExpr::Call {
                     function: format!("{name}{separator}{operator}({name},{name})"),
                     args: vec![column(*position), ScalarExpr::literal(value, ty)],
+                    ty: TypeMod::plain(SqlType::Bool),
+                }
+            }
+            Predicate::CompareWide(position, operator, value) => ScalarExpr::Call {
+                function: format!("int48{operator}(int4,int8)"),
+                args: vec![
+                    column(*position),
+                    ScalarExpr::literal(Datum::Int8(*value), SqlType::Int8),
+                ],
+                ty: TypeMod::plain(SqlType::Bool),
+            },
+            Predicate::Any(position, operator, [first, second]) => {
+                let values = [Datum::Int4(*first), Datum::Null, Datum::Int4(*second)];
+                let elements = values.map(|it| ScalarExpr::literal(it, SqlType::Int4)).to_vec();
+                let ty = SqlType::Int4.array().expect("an array type");
+                let array = ScalarExpr::Array { elements, ty: ty.into() };
+                let array = evaluate(&array, &[], &[], &EvalContext::default()).expect("an array");
+                ScalarExpr::Call {
+                    function: format!("any:int4{operator}(int4,int4)"),
+                    args: vec![column(*position), ScalarExpr::literal(array, ty)],
                     ty: TypeMod::plain(SqlType::Bool),
                 }
             }
@@ -150,8 +185,7 @@ fn no_matching_row_is_left_out() {
         let predicate = random(&mut rng, 2).scalar();
         let matching: Vec<usize> = (0..rows.len())
             .filter(|row| {
-                let value =
-                    cortex_functions::scalar::evaluate(&predicate, &rows[*row], &[], &context);
+                let value = evaluate(&predicate, &rows[*row], &[], &context);
                 matches!(value.expect("a value"), Datum::Bool(true))
             })
             .collect();
@@ -216,6 +250,7 @@ fn routes_read_well() {
     let both = |a, b| Predicate::And(vec![a, b]);
     let either = |a, b| Predicate::Or(vec![a, b]);
     let cases = [
+        (show(0, both(equal(0, 1), Predicate::Any(1, "eq", [2, 4]))), "One(shard 1), 2 keys"),
         (show(0, equal(0, 1)), "One(shard 1), key range"),
         (show(0, both(equal(0, 1), equal(1, 2))), "One(shard 1), 1 key"),
         (show(0, equal(2, 1)), "One(shard 1), full scan"),
