@@ -103,6 +103,17 @@ impl Data {
     }
 }
 
+/// Returns the exact distance, computed without the kernels under test.
+pub fn cosine_distance(a: &[f32], b: &[f32]) -> f64 {
+    let (mut dot, mut aa, mut bb) = (0.0_f32, 0.0_f32, 0.0_f32);
+    for (x, y) in a.iter().zip(b) {
+        dot += x * y;
+        aa += x * x;
+        bb += y * y;
+    }
+    1.0 - f64::from(dot) / (f64::from(aa) * f64::from(bb)).sqrt()
+}
+
 pub fn folder() -> Option<PathBuf> {
     let folder = PathBuf::from(std::env::var_os("CORTEX_TEST_DATA")?);
     let queries = folder.join("queries.f16.npy");

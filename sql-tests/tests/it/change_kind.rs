@@ -16,6 +16,9 @@ use cortex_sql_tests::{
 /// Enough for a change to take a good part of a second in a debug build.
 const ROWS: i64 = 100_000;
 
+/// The rows that concurrent readers check. Their test does not interrupt a change.
+const READ_ROWS: i64 = 24_000;
+
 const TO_HASH: &str = "SELECT create_distributed_table('t', 'tenant', colocate_with => 'none')";
 
 fn value(client: &mut Client, sql: &str) -> Result<String> {
@@ -32,7 +35,7 @@ fn code(client: &mut Client, sql: &str) -> Result<String> {
     }
 }
 
-fn start() -> Result<(CortexServer, Client)> {
+fn start(n_rows: i64) -> Result<(CortexServer, Client)> {
     let server = CortexServer::start(4)?;
     let mut client = server.connect()?;
     for sql in [
@@ -40,7 +43,7 @@ fn start() -> Result<(CortexServer, Client)> {
         "CREATE INDEX t_v ON t (v)",
         "CREATE TABLE names (tenant int8 PRIMARY KEY, name text) WITH (shard_by = 'reference')",
         "INSERT INTO names SELECT g, 'name ' || g FROM generate_series(0, 19) g",
-        &format!("INSERT INTO t SELECT g % 20, g, 1 FROM generate_series(1, {ROWS}) g"),
+        &format!("INSERT INTO t SELECT g % 20, g, 1 FROM generate_series(1, {n_rows}) g"),
     ] {
         client.simple(sql).with_context(|| sql.to_owned())?;
     }
@@ -49,7 +52,7 @@ fn start() -> Result<(CortexServer, Client)> {
 
 #[test]
 fn readers_go_on_and_see_the_table_whole() -> Result<()> {
-    let (server, mut client) = start()?;
+    let (server, mut client) = start(READ_ROWS)?;
     let (ended, inserted, reads) = (AtomicBool::new(false), AtomicI64::new(0), AtomicI64::new(0));
     thread::scope(|scope| {
         let _end = SetAtEnd(&ended);
@@ -76,7 +79,7 @@ fn readers_go_on_and_see_the_table_whole() -> Result<()> {
         let (over, done) = (&ended, &inserted);
         others.push(scope.spawn(move || -> Result<()> {
             while !over.load(Ordering::SeqCst) {
-                let id = ROWS + 1 + done.load(Ordering::SeqCst);
+                let id = READ_ROWS + 1 + done.load(Ordering::SeqCst);
                 writer.simple(&format!("INSERT INTO t VALUES ({}, {id}, 1)", id % 20))?;
                 done.fetch_add(1, Ordering::SeqCst);
             }
@@ -107,7 +110,7 @@ fn readers_go_on_and_see_the_table_whole() -> Result<()> {
     let inserted = inserted.load(Ordering::SeqCst);
     ensure!(inserted > 0, "nothing was written");
     let found = value(&mut client, "SELECT count(*), count(DISTINCT id), sum(v) FROM t")?;
-    let all = ROWS + inserted;
+    let all = READ_ROWS + inserted;
     ensure!(found == format!("{all} {all} {all}"), "{found}, not {all}");
     Ok(())
 }
@@ -132,7 +135,7 @@ fn change_in_vain(client: &mut Client, end: &str) -> Result<()> {
 
 #[test]
 fn a_change_shows_how_far_it_is_and_can_be_ended() -> Result<()> {
-    let (server, mut client) = start()?;
+    let (server, mut client) = start(ROWS)?;
     let mut other = server.connect()?;
     let watch = "SELECT to_kind, phase, rows_done > 0, rows_total FROM cortex.table_changes";
     // An interrupted statement leaves the table unchanged for readers and writers.
@@ -151,6 +154,7 @@ fn a_change_shows_how_far_it_is_and_can_be_ended() -> Result<()> {
                         }
                         return Ok(true);
                     }
+                    thread::sleep(Duration::from_millis(5));
                 }
                 Ok(false)
             });
@@ -189,7 +193,7 @@ fn a_change_shows_how_far_it_is_and_can_be_ended() -> Result<()> {
 
 #[test]
 fn kill_9_leaves_the_table_as_before_or_as_after() -> Result<()> {
-    let (mut server, mut client) = start()?;
+    let (mut server, mut client) = start(ROWS)?;
     let mut kinds = Vec::new();
     for delay in [50, 200, 400] {
         let process = &mut server;

@@ -51,16 +51,6 @@ fn literal(vector: &[f32]) -> String {
     format!("[{}]", values.join(","))
 }
 
-fn cosine_distance(a: &[f32], b: &[f32]) -> f64 {
-    let (mut dot, mut aa, mut bb) = (0.0_f32, 0.0_f32, 0.0_f32);
-    for (x, y) in a.iter().zip(b) {
-        dot += x * y;
-        aa += x * x;
-        bb += y * y;
-    }
-    1.0 - f64::from(dot) / (f64::from(aa) * f64::from(bb)).sqrt()
-}
-
 impl Items {
     fn load() -> Items {
         let data = Data::load(ROWS);
@@ -72,7 +62,8 @@ impl Items {
 
     /// All rows, nearest first.
     fn ranked(&self, query: &[f32]) -> Vec<usize> {
-        let distance = |(id, vector): (&usize, &Vec<f32>)| (cosine_distance(query, vector), *id);
+        let distance =
+            |(id, vector): (&usize, &Vec<f32>)| (embeddings::cosine_distance(query, vector), *id);
         let mut all: Vec<(f64, usize)> = self.rows.iter().map(distance).collect();
         all.sort_by(|a, b| a.0.total_cmp(&b.0));
         all.into_iter().map(|(_, id)| id).collect()
@@ -111,7 +102,7 @@ impl Items {
                     let vector =
                         self.rows.get(&id).with_context(|| format!("{when}: no row {id}"))?;
                     ensure!(matches(id, tenant(id)), "{when}: row {id} does not match {sql}");
-                    let expected = cosine_distance(query, vector);
+                    let expected = embeddings::cosine_distance(query, vector);
                     ensure!((distance - expected).abs() < 1e-5, "{distance} for {expected}");
                     ensure!(last <= distance, "{when}: {last} before {distance}");
                     last = distance;
