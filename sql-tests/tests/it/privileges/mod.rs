@@ -2,7 +2,7 @@
 
 mod cluster_access;
 mod dumps;
-mod matrix;
+mod matrix_cases;
 mod other_sessions;
 
 use anyhow::{Result, ensure};
