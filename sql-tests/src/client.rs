@@ -28,7 +28,7 @@ use pgwire::{
 };
 
 /// Read timeout, which turns a hang into a test failure with a message.
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval for polling the activity of other sessions.
 const POLL: Duration = Duration::from_millis(20);
 /// Size of one read or write, as in drivers.

@@ -146,7 +146,8 @@ fn no_text_panics() {
     let mut random = StdRng::seed_from_u64(0x00C0_47E7_DB5E_ED01);
     let start = Instant::now();
     let mut rounds = 0_u32;
-    while start.elapsed() < Duration::from_secs(SECONDS_MAX) {
+    // A busy machine must not reduce the test to a few rounds.
+    while rounds <= 100 || start.elapsed() < Duration::from_secs(SECONDS_MAX) {
         let bytes: Vec<u8> = (0..random.random_range(0..40)).map(|_| random.random()).collect();
         exercise(&String::from_utf8_lossy(&bytes));
         let fragments: String = (0..random.random_range(0..12))
@@ -163,7 +164,6 @@ fn no_text_panics() {
         }
         rounds += 1;
     }
-    assert!(rounds > 100, "only {rounds} rounds");
 }
 
 /// What a recursive parser dies of: deep nesting of everything that nests.

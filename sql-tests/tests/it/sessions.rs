@@ -12,6 +12,8 @@ use cortex_sql_tests::{
     client::{ClientError, DbError},
 };
 
+use crate::limits::eventually;
+
 /// Returns the error of a statement.
 fn refusal<T>(result: std::result::Result<T, ClientError>) -> Result<DbError> {
     match result {
@@ -67,16 +69,13 @@ fn reads_that_keep_memory_are_shown() -> Result<()> {
         Ok(other.simple(&held)?.text().remove(0).remove(0))
     };
     // Background work may still be reading the last writes.
-    thread::sleep(Duration::from_secs(1));
-    ensure!(n_shown("'-infinity'")?.as_deref() == Some("0"), "nobody reads");
+    eventually("no read is shown", || Ok(n_shown("'-infinity'")?.as_deref() == Some("0")))?;
     reader.simple("BEGIN; DECLARE c CURSOR FOR SELECT * FROM t; FETCH 1 FROM c")?;
     let mut writer = Client::connect(&server.target)?;
     writer.simple("INSERT INTO t SELECT generate_series(200001, 201000)")?;
     ensure!(n_shown("now() - interval '1 minute'")?.as_deref() == Some("2"), "a cursor is open");
     reader.simple("COMMIT")?;
-    thread::sleep(Duration::from_secs(1));
-    ensure!(n_shown("'-infinity'")?.as_deref() == Some("0"), "it is closed");
-    Ok(())
+    eventually("the cursor is closed", || Ok(n_shown("'-infinity'")?.as_deref() == Some("0")))
 }
 
 #[test]
