@@ -200,7 +200,7 @@ fn reindex_converts_the_indexes_of_a_hash_table_while_it_is_written() -> Result<
     ];
     client.simple("SET statement_timeout = '60s'; DROP INDEX hashed_partial")?;
     // An interrupted conversion leaves indexes that no query may use, and that moves tolerate.
-    converter.simple("SET statement_timeout = '150ms'")?;
+    converter.simple("SET statement_timeout = '50ms'")?;
     ensure!(
         converter.simple("REINDEX TABLE hashed").is_err(),
         "the conversion was not interrupted"
@@ -209,6 +209,8 @@ fn reindex_converts_the_indexes_of_a_hash_table_while_it_is_written() -> Result<
         ensure!(!reads_index(&mut client, clauses, index)?, "{index} is used too early");
     }
     client.simple("SELECT cortex.move_slots('hashed', 1, 2, '0-40')")?;
+    // The short timeout would also apply to another SET.
+    converter = server.connect()?;
     converter.simple("SET statement_timeout = '120s'")?;
     let conversion = thread::spawn(move || converter.simple("REINDEX TABLE hashed").map(drop));
     let mut rival = server.connect()?;
