@@ -53,7 +53,9 @@ impl FenceKey {
     /// A fence's key and version.
     pub(crate) fn of(fence: Fence) -> (FenceKey, u64) {
         match fence {
-            Fence::Shape { table, version } => (FenceKey::Shape(table), u64::from(version)),
+            Fence::Shape { table, version } | Fence::Privileges { table, version } => {
+                (FenceKey::Shape(table), u64::from(version))
+            }
             Fence::Placement { id, epoch } => (FenceKey::Placement(id), epoch),
         }
     }
@@ -112,7 +114,7 @@ pub(crate) fn raised(op: &Op, index: LogIndex) -> Result<Option<Raised>, Storage
 }
 
 /// Tables whose writers may commit earlier writes despite a fence, because a hold kept them out of
-/// all moving ranges.
+/// all moving ranges, or because only privileges have changed.
 pub(crate) type Excused = Option<Arc<HashSet<Oid>>>;
 
 /// The version with which a transaction has written a table.
@@ -133,6 +135,11 @@ pub(crate) struct Raised {
 }
 
 impl Raised {
+    /// Returns true for the fence of a move that has sealed its hold.
+    pub(crate) fn ends_hold(&self) -> bool {
+        matches!(self.key, FenceKey::Placement(_)) && self.excused.is_some()
+    }
+
     /// Returns true if a write with this version must not commit after this fence.
     pub(crate) fn forbids(&self, used: &Used) -> bool {
         self.key == used.key && forbids(self.version, &self.excused, used)

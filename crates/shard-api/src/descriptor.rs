@@ -99,8 +99,20 @@ pub enum Placement {
 /// object was permanently dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fence {
-    Shape { table: Oid, version: u32 },
-    Placement { id: Oid, epoch: u64 },
+    Shape {
+        table: Oid,
+        version: u32,
+    },
+    Placement {
+        id: Oid,
+        epoch: u64,
+    },
+    /// Like `Shape`, but rows that were written before the fence can still commit. Needs protocol
+    /// version 14.
+    Privileges {
+        table: Oid,
+        version: u32,
+    },
 }
 
 /// Slots to shards, for one co-location group.

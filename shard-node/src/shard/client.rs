@@ -100,8 +100,7 @@ impl Admitted<'_> {
             if state.fences.len() + fences.len() > FENCES_MAX {
                 return Err(Shard::limit("number of fences", FENCES_MAX));
             }
-            let marked = fences.into_iter().map(FenceKey::of);
-            state.fences.extend(marked.map(|(key, version)| (context.mark, key, version)));
+            state.fences.extend(fences.into_iter().map(|fence| (context.mark, fence)));
             return Ok(self.core.published.load().applied);
         }
         let mut raised = BTreeMap::new();
@@ -568,7 +567,7 @@ impl Admitted<'_> {
                 *deferred = None;
             }
             state.put_off.rollback_to(mark);
-            state.fences.retain(|(raised_by, _, _)| *raised_by < mark);
+            state.fences.retain(|(raised_by, _)| *raised_by < mark);
             // The version of an undone schema change would make the committed version stale.
             state.versions.retain(|_, written_by| *written_by < mark);
             drop(state);

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cortex_shard_api::{StorageId, notifications::Notification};
+use cortex_shard_api::{StorageId, descriptor::Fence, notifications::Notification};
 use smallvec::SmallVec;
 
 use super::{Follows, Txn, write_set::FinalWrite};
 use crate::{
     entry::OpWriter,
-    fences::{self, FenceKey, Used},
+    fences::{self, Excused, FenceKey, Used},
     moves::Step,
     reference_copies::{Linked, position_op},
     stats::{Delta, DeltaSum},
@@ -22,6 +22,8 @@ pub(super) struct CommitMetadata {
     pub used: SmallVec<[Used; 2]>,
     /// Fences that it raises, each with the highest version of all its statements.
     pub fences: BTreeMap<FenceKey, u64>,
+    /// The keys of `fences` that also reject the commits of earlier writes.
+    strict: BTreeSet<FenceKey>,
     /// Minimum versions that apply to other transactions from now on, without being logged.
     pub versions: BTreeMap<FenceKey, u64>,
     pub copied: BTreeSet<StorageId>,
@@ -35,19 +37,32 @@ impl CommitMetadata {
     pub fn by(txn: &Txn) -> CommitMetadata {
         let mut state = txn.state.lock();
         let mut fences = BTreeMap::new();
-        for (_, key, version) in state.fences.drain(..) {
+        let mut strict = BTreeSet::new();
+        for (_, fence) in state.fences.drain(..) {
+            let (key, version) = FenceKey::of(fence);
+            if !matches!(fence, Fence::Privileges { .. }) {
+                strict.insert(key);
+            }
             let raised = fences.entry(key).or_insert(version);
             *raised = version.max(*raised);
         }
         CommitMetadata {
             used: state.used.clone(),
             fences,
+            strict,
             versions: state.take_versions(),
             copied: std::mem::take(&mut state.copied),
             follows: state.follows,
             moving: state.moving.take(),
             notifications: std::mem::take(&mut state.notifications),
         }
+    }
+
+    /// Returns the table of a fence if only its privileges change.
+    pub fn excused_by(&self, key: FenceKey) -> Excused {
+        let FenceKey::Shape(table) = key else { return None };
+        let is_strict = self.strict.contains(&key) || self.versions.contains_key(&key);
+        (!is_strict).then(|| std::sync::Arc::new([table].into()))
     }
 }
 

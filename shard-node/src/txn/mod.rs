@@ -38,7 +38,7 @@ use std::{
 
 use self::{read_set::ReadSet, snapshot::ReadView, write_set::WriteSet};
 use cortex_shard_api::{
-    LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId,
+    LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId, descriptor::Fence,
     notifications::Notification,
 };
 use hashbrown::{HashMap, HashSet};
@@ -84,7 +84,7 @@ pub(crate) struct TxnState {
     /// commits.
     pub used: SmallVec<[Used; 2]>,
     /// Fences that it raises, each with the mark of its statement.
-    pub fences: Vec<(u32, FenceKey, u64)>,
+    pub fences: Vec<(u32, Fence)>,
     /// Versions of tables that the transaction wrote under an exclusive lock. After the commit they
     /// apply to other transactions, until a restart. Each has the mark of the first statement that
     /// wrote with it.

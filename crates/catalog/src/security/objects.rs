@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Acl, AclItem, Privileges};
 use crate::{
-    Catalog,
+    Catalog, Objects,
     edit::{CORTEX, EVERYBODY, INFORMATION_SCHEMA, PG_CATALOG, SUPERUSER, TEMPORARY_SCHEMA},
+    format::encode,
 };
 
 /// The privileges that were granted on an object.
@@ -217,6 +218,24 @@ impl Catalog {
         changed
     }
 
+    /// Returns true if an object other than a database differs from `before` only in its
+    /// privileges.
+    pub fn changes_only_grants(&self, before: &Catalog, oid: Oid) -> bool {
+        let Some((old, new)) = before.securable(oid).zip(self.securable(oid)) else { return false };
+        let none = Grants::default;
+        old.grants != new.grants
+            && old.kind != SecurableKind::Database
+            && is_equal([&before.tables, &self.tables], oid, |it| {
+                it.grants = none();
+                Arc::make_mut(&mut it.descriptor).version = 0;
+            })
+            && is_equal([&before.views, &self.views], oid, |it| it.grants = none())
+            && is_equal([&before.sequences, &self.sequences], oid, |it| it.grants = none())
+            && is_equal([&before.schemas, &self.schemas], oid, |it| it.grants = none())
+            && is_equal([&before.types, &self.types], oid, |it| it.grants = none())
+            && is_equal([&before.routines, &self.routines], oid, |it| it.grants = none())
+    }
+
     /// Replaces the privileges of an object.
     pub fn set_grants(&mut self, oid: Oid, grants: Grants) {
         if let Some(it) = self.tables.get_mut(&oid) {
@@ -312,4 +331,18 @@ impl Catalog {
         roles.remove(&EVERYBODY);
         roles
     }
+}
+
+/// Compares the stored forms of an object in two versions, without the fields that `clear` resets.
+fn is_equal<T: Clone + Serialize>(
+    versions: [&Objects<T>; 2],
+    oid: Oid,
+    clear: impl Fn(&mut T),
+) -> bool {
+    let stored = versions.map(|objects| {
+        let mut object = objects.get(&oid).map(|it| T::clone(it));
+        object.iter_mut().for_each(&clear);
+        encode(&object)
+    });
+    matches!(stored, [Ok(old), Ok(new)] if old == new)
 }

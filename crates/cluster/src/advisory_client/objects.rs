@@ -29,6 +29,9 @@ impl SessionLocks {
         lock: AdvisoryLock,
         timeout: Option<Duration>,
     ) -> Result<(), PgError> {
+        if objects::covering(lock).any(|it| self.is_holding(&it)) {
+            return Ok(());
+        }
         let wait = match timeout {
             Some(limit) => Wait::AtMost(limit),
             None if self.holds_rows() => Wait::AtMost(HOLDING_WAIT_MAX),

@@ -174,6 +174,10 @@ impl SessionLocks {
         Ok(())
     }
 
+    pub(super) fn is_holding(&self, lock: &AdvisoryLock) -> bool {
+        self.locks.lock().held.contains_key(lock)
+    }
+
     /// Counts a lock that is already held or was just granted. Returns false if it is not held.
     fn note(&self, lock: AdvisoryLock, scope: Scope, granted: &[LockId]) -> bool {
         let mut locks = self.locks.lock();

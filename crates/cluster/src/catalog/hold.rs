@@ -26,8 +26,9 @@ impl CatalogStore {
         &self,
         tables: &BTreeSet<Oid>,
     ) -> Result<Option<ObjectsHeld>, PgError> {
-        let shared = |table: &Oid| AdvisoryLock { is_shared: true, ..objects::table(*table) };
-        let held = self.advisory().hold_objects(tables.iter().map(shared), HOLD_WAIT).await?;
+        let locks = tables.iter().flat_map(|it| [objects::privileges(*it), objects::table(*it)]);
+        let shared: BTreeSet<_> = locks.map(|it| AdvisoryLock { is_shared: true, ..it }).collect();
+        let held = self.advisory().hold_objects(shared, HOLD_WAIT).await?;
         if held.is_some() {
             self.undo_behind(tables).await?;
             self.refresh().await?;

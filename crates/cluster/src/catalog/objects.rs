@@ -107,6 +107,26 @@ pub fn table(oid: Oid) -> AdvisoryLock {
     object(class::RELATION, oid, false)
 }
 
+/// The classes of the objects that have a `privileges` lock.
+const GRANTABLE: [Oid; 4] = [class::RELATION, class::SCHEMA, class::TYPE, class::PROC];
+
+/// Returns the lock that orders GRANT and REVOKE on an object. These commands only share the
+/// object's own lock, because a role could otherwise delay its revocation by using the object.
+/// The shared lock excludes all other changes, and the GRANT of a 0.3 gateway.
+///
+/// The lock sorts first, so that a waiting GRANT does not yet share the object.
+pub(crate) fn privileges(oid: Oid) -> AdvisoryLock {
+    object(Oid::INVALID, oid, false)
+}
+
+/// Returns the locks whose holder does not need `lock`. The holder could otherwise deadlock with a
+/// GRANT that is waiting for the object.
+pub(crate) fn covering(lock: AdvisoryLock) -> impl Iterator<Item = AdvisoryLock> {
+    let oid = Oid(lock.key.object);
+    let covering = (lock == privileges(oid)).then(|| GRANTABLE.map(|it| object(it, oid, false)));
+    covering.into_iter().flatten()
+}
+
 fn name(schema: Oid, name: &str) -> AdvisoryLock {
     // The hash must be the same in all releases.
     let object = xxh3_64(name.as_bytes()) as u32;
@@ -236,6 +256,9 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     for changed in after.changed_securables(before).into_iter().filter_map(|it| after.securable(it))
     {
         locks.owners.extend(after.roles_of(&changed));
+        if after.changes_only_grants(before, changed.oid) {
+            locks.weaken_for_grants(changed.oid);
+        }
     }
     for (_, role) in changed(&before.roles, &after.roles) {
         locks.owners.extend(role.iter().flat_map(|it| &it.member_of).map(|it| it.role));
@@ -263,6 +286,14 @@ impl Locks {
         for (_, schema, owner) in versions.into_iter().flatten() {
             self.schemas.insert(schema);
             self.owners.insert(owner);
+        }
+    }
+
+    fn weaken_for_grants(&mut self, oid: Oid) {
+        for exclusive in covering(privileges(oid)) {
+            if self.own.remove(&exclusive) {
+                self.own.extend([privileges(oid), AdvisoryLock { is_shared: true, ..exclusive }]);
+            }
         }
     }
 
@@ -375,6 +406,16 @@ mod tests {
         let dropped = locks(&|next| next.remove_view(Oid(20_000)));
         assert!(meet(&read, &dropped));
         assert!(!meet(&make(20_002, "b"), &dropped));
+        let grant = locks(&|next| {
+            let mut granted = view(20_000, "v", &[]);
+            granted.grants.acl = Some(Default::default());
+            next.put_view(granted);
+        });
+        assert!(!meet(&grant, &read));
+        assert!(meet(&grant, &grant) && meet(&grant, &dropped));
+        let grant_of_0_3 = BTreeSet::from([table(Oid(20_000))]);
+        assert!(meet(&grant, &grant_of_0_3));
+        assert_eq!(grant.first(), Some(&privileges(Oid(20_000))));
         let schema = locks(&|next| {
             next.schemas.remove(&Oid(2200));
         });

@@ -47,6 +47,7 @@ use cortex_shard_api::{
     client::RequestContext,
     descriptor::Fence,
     value::enumerated::{EnumTypes, place},
+    version::is_spoken_by_all,
 };
 use futures::future::try_join_all;
 
@@ -133,6 +134,9 @@ pub struct CatalogTransaction {
 /// Maximum number of times that a command is replanned after concurrent schema changes. Each
 /// attempt holds more locks.
 const PLANS_MAX: usize = 100;
+
+/// The protocol version that introduced `Fence::Privileges`.
+const PRIVILEGE_FENCES_SINCE: u32 = 14;
 
 impl CatalogTransaction {
     /// Begins a catalog transaction on the newest version.
@@ -365,8 +369,14 @@ impl CatalogTransaction {
         let mut fences: BTreeMap<ShardId, Vec<Fence>> = BTreeMap::new();
         for (old, version) in &changed {
             let new = self.current.tables.get(&old.oid).map(|table| table.descriptor.shards());
+            let (table, version) = (old.oid, *version);
+            let spares_writers = is_spoken_by_all(PRIVILEGE_FENCES_SINCE)
+                && self.current.changes_only_grants(&self.base, table);
+            let fence = match spares_writers {
+                true => Fence::Privileges { table, version },
+                false => Fence::Shape { table, version },
+            };
             for shard in old.shards().into_iter().chain(new.into_iter().flatten()) {
-                let fence = Fence::Shape { table: old.oid, version: *version };
                 let fences = fences.entry(shard).or_default();
                 if fences.last() != Some(&fence) {
                     fences.push(fence);

@@ -78,12 +78,12 @@ impl Sequencer {
             return;
         }
         let committed = self.commit(&mut group).await;
-        let has_excused = group.fences.iter().any(|raised| raised.excused.is_some());
+        let ends_hold = group.fences.iter().any(|raised| raised.ends_hold());
         let published = committed.and_then(|last| {
             let published = self.publish(&group.to_apply, last, Some(group.fences));
             published.map_err(|_| ShardError::OutcomeUnknown { shard: self.core.id })
         });
-        if has_excused {
+        if ends_hold {
             self.core.moves.holds.unseal();
         }
         let outcome = published.map(|effects| self.tell(effects));

@@ -249,7 +249,7 @@ impl Sequencer {
     fn log_commit(&mut self, group: &mut Group, txn: &Txn) -> Result<LogIndex, ShardError> {
         txn.check_tenure(&self.core)?;
         self.core.locks.check_doomed(txn.id)?;
-        let left = CommitMetadata::by(txn);
+        let mut left = CommitMetadata::by(txn);
         self.check_used(group, &left.used)?;
         self.validate_reads(group, txn)?;
         let mut others = Vec::new();
@@ -268,9 +268,14 @@ impl Sequencer {
         // It will be in the log with this group.
         self.linked.logged(&left.copied);
         group.queue = queue;
-        group.moves.extend(left.moving.map(|step| MoveChange::Reached(step.id, step.to)));
-        let raised = left.fences.into_iter().chain(left.versions);
-        let raised = raised.map(|(key, version)| Raised { key, version, index, excused: None });
+        group.moves.extend(left.moving.take().map(|step| MoveChange::Reached(step.id, step.to)));
+        let raised = left.fences.iter().chain(&left.versions);
+        let raised = raised.map(|(&key, &version)| Raised {
+            key,
+            version,
+            index,
+            excused: left.excused_by(key),
+        });
         group.fences.extend(raised);
         Ok(index)
     }

@@ -56,3 +56,8 @@ fn temporary_objects_block_drops_and_follow_renames() -> Result<()> {
 fn extensions_limits_and_role_settings_belong_to_one_database() -> Result<()> {
     compare(include_str!("databases.txt"))
 }
+
+#[test]
+fn grant_and_revoke_neither_await_nor_abort_open_transactions() -> Result<()> {
+    compare(include_str!("open_transactions.txt"))
+}
