@@ -570,10 +570,9 @@ impl Admitted<'_> {
             state.fences.retain(|(raised_by, _)| *raised_by < mark);
             // The version of an undone schema change would make the committed version stale.
             state.versions.retain(|_, written_by| *written_by < mark);
-            drop(state);
             // A statement that is retried keeps its locks: they carry `mark` itself. A savepoint
             // has a mark that no statement shares.
-            self.core.locks.release_rows_after(txn, mark);
+            self.core.locks.release_after(txn, mark, |table, left| state.weaken(table, left));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Row and table locks, held to the end of the transaction. ROLLBACK TO SAVEPOINT releases the row
+//! Row and table locks, held to the end of the transaction. ROLLBACK TO SAVEPOINT releases the
 //! locks that were taken after the savepoint.
 //!
 //! This module tracks holders and waiters, and implements fairness, timeouts and deadlock
@@ -289,11 +289,11 @@ impl LockManager {
     pub(crate) fn try_table(
         &self,
         txn: TxnId,
+        mark: u32,
         table: Oid,
         mode: LockMode,
     ) -> Result<bool, ShardError> {
-        // Table locks outlive savepoints, so their mark does not matter.
-        let request = LockRequest { txn, mark: 0, mode, wait: WaitPolicy::NoWait, timeout: None };
+        let request = LockRequest { txn, mark, mode, wait: WaitPolicy::NoWait, timeout: None };
         let attempt = self.inner.lock().attempt(&LockKey::Table(table), request)?;
         Ok(matches!(attempt, Attempt::Granted))
     }
@@ -365,19 +365,26 @@ impl LockManager {
         }
     }
 
-    /// Returns row locks to the modes that the transaction held at `mark`.
-    pub(crate) fn release_rows_after(&self, txn: TxnId, mark: u32) {
+    /// Returns locks to the modes that the transaction held at `mark`. Calls `weakened` with each
+    /// affected table and its remaining mode.
+    pub(crate) fn release_after(
+        &self,
+        txn: TxnId,
+        mark: u32,
+        mut weakened: impl FnMut(Oid, Option<LockMode>),
+    ) {
         let mut inner = self.inner.lock();
         let Some(grants) = inner.held.get_mut(&txn) else { return };
-        let is_older = |grant: &Grant| matches!(grant.key, LockKey::Row(_)) && grant.mark <= mark;
-        let first = grants.iter().rposition(is_older).map_or(0, |last| last + 1);
-        let released: Vec<Grant> =
-            grants.extract_if(first.., |grant| matches!(grant.key, LockKey::Row(_))).collect();
+        let first = grants.iter().rposition(|grant| grant.mark <= mark).map_or(0, |last| last + 1);
+        let released = grants.split_off(first);
         for Grant { key, before, .. } in released.into_iter().rev() {
             let Some(state) = inner.locks.get_mut(&key) else { continue };
             state.holders.retain(|(holder, _)| *holder != txn);
             state.holders.extend(before.map(|mode| (txn, mode)));
             inner.serve(&key);
+            if let LockKey::Table(table) = key {
+                weakened(table, before);
+            }
         }
     }
 

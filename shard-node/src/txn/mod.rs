@@ -36,7 +36,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use self::{read_set::ReadSet, snapshot::ReadView, write_set::WriteSet};
+use self::{locks::LockMode, read_set::ReadSet, snapshot::ReadView, write_set::WriteSet};
 use cortex_shard_api::{
     LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId, descriptor::Fence,
     notifications::Notification,
@@ -135,6 +135,18 @@ impl TxnState {
             highest.insert(key, version);
         }
         highest
+    }
+
+    /// Forgets what relied on a table lock that a rollback has reduced to `left`.
+    pub(crate) fn weaken(&mut self, table: Oid, left: Option<LockMode>) {
+        self.tables.remove(&table);
+        self.sole.remove(&table);
+        self.exclusive.remove(&table);
+        if left.is_none() {
+            // No write of the table remains, so a schema change must not fail the commit.
+            self.used.retain(|used| used.table != table);
+            self.rebuilt.retain(|rebuilt| *rebuilt != table);
+        }
     }
 
     /// Notes with which versions it writes a table.

@@ -324,7 +324,12 @@ impl<'a> Statement<'a> {
         if before / ROW_LOCKS_MAX == *count / ROW_LOCKS_MAX {
             return Ok(());
         }
-        if self.shard.core.locks.try_table(self.txn.id, table, LockMode::SOLE_WRITER)? {
+        if self.shard.core.locks.try_table(
+            self.txn.id,
+            self.context.mark,
+            table,
+            LockMode::SOLE_WRITER,
+        )? {
             state.sole.insert(table);
         }
         Ok(())

@@ -38,7 +38,8 @@ pub struct TableLocks {
 #[derive(Debug, Default)]
 struct State {
     tables: HashMap<Oid, BTreeMap<TxnId, TableLock>>,
-    held: HashMap<TxnId, Vec<Oid>>,
+    /// The grants of each transaction, oldest first, each with the lock that it replaced.
+    held: HashMap<TxnId, Vec<(Oid, Option<TableLock>)>>,
     waiting: HashMap<TxnId, (Oid, TableLock)>,
 }
 
@@ -84,15 +85,12 @@ impl State {
     }
 
     fn grant(&mut self, txn: TxnId, table: Oid, lock: TableLock) {
-        let held = self.tables.entry(table).or_default().entry(txn);
-        let mut new = false;
-        let entry = held.or_insert_with(|| {
-            new = true;
-            lock
-        });
-        *entry = stronger(*entry, lock);
-        if new {
-            self.held.entry(txn).or_default().push(table);
+        let holders = self.tables.entry(table).or_default();
+        let before = holders.get(&txn).copied();
+        let after = before.map_or(lock, |held| stronger(held, lock));
+        if before != Some(after) {
+            holders.insert(txn, after);
+            self.held.entry(txn).or_default().push((table, before));
         }
     }
 
@@ -217,11 +215,26 @@ impl TableLocks {
 
     /// Releases everything a transaction holds.
     pub fn release(&self, txn: TxnId) {
+        self.rollback_to(txn, 0);
+    }
+
+    /// Returns the argument with which `rollback_to` restores the transaction's present locks.
+    pub fn savepoint(&self, txn: TxnId) -> usize {
+        self.state.lock().held.get(&txn).map_or(0, Vec::len)
+    }
+
+    /// Releases the locks that a transaction took after `savepoint`.
+    pub fn rollback_to(&self, txn: TxnId, savepoint: usize) {
         let mut state = self.state.lock();
-        let Some(tables) = state.held.remove(&txn) else { return };
-        for table in tables {
+        let undone = match savepoint {
+            0 => state.held.remove(&txn),
+            n => state.held.get_mut(&txn).filter(|it| it.len() > n).map(|it| it.split_off(n)),
+        };
+        let Some(undone) = undone else { return };
+        for (table, before) in undone.into_iter().rev() {
             if let Some(holders) = state.tables.get_mut(&table) {
                 holders.remove(&txn);
+                holders.extend(before.map(|lock| (txn, lock)));
                 if holders.is_empty() {
                     state.tables.remove(&table);
                 }

@@ -105,7 +105,9 @@ fn run_savepoint(session: &mut Session, name: &str) -> Result<Execution, PgError
 }
 
 pub(crate) fn saved_state(session: &mut Session) -> SavepointState {
+    let txn = session.ensure_transaction().id;
     SavepointState {
+        table_locks: session.gateway.store.locks().savepoint(txn),
         constraints: session.ensure_transaction().constraints.clone(),
         settings: session.settings.mark(),
         ddl: session.ddl.as_ref().map(|ddl| ddl.savepoint()),
@@ -121,6 +123,7 @@ async fn run_rollback_to(session: &mut Session, name: &str) -> Result<Execution,
         return Err(PgError::internal("a block without its transaction"));
     };
     let (mark, saved) = transaction.rollback_to(name, &session.gateway.shards).await?;
+    session.gateway.store.locks().rollback_to(transaction.id, saved.table_locks);
     session.functions.advisory().return_to(mark).await;
     restore_state(session, saved).map(|()| Execution::command("ROLLBACK"))
 }

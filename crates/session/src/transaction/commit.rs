@@ -206,7 +206,10 @@ impl Session {
         let Some(mut transaction) = self.transaction.take_if(|it| !it.failed) else { return };
         transaction.failed = true;
         match transaction.undo_last_savepoint(&self.gateway.shards).await {
-            Some(mark) => self.advisory().return_to(mark).await,
+            Some((mark, table_locks)) => {
+                self.gateway.store.locks().rollback_to(transaction.id, table_locks);
+                self.advisory().return_to(mark).await;
+            }
             None => self.release(&transaction).await,
         }
         self.transaction = Some(transaction);

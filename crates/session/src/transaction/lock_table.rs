@@ -1,5 +1,5 @@
 //! LOCK TABLE: takes locks on the table's shards, so they apply across all gateways until the
-//! transaction ends.
+//! transaction ends or rolls back to an earlier savepoint.
 //!
 //! The locks of writers and schema changes conflict with the lock modes as in PostgreSQL. Readers
 //! take no locks, so ACCESS EXCLUSIVE does not block them. They see the previously committed data.

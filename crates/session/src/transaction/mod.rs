@@ -114,6 +114,8 @@ pub(crate) struct SavepointState {
     pub portals: u64,
     /// The length of the outbox of notifications.
     pub notifications: usize,
+    /// The result of `TableLocks::savepoint`.
+    pub table_locks: usize,
 }
 
 /// The modes that SET CONSTRAINTS has set in a transaction.
@@ -316,10 +318,11 @@ impl Transaction {
         Ok((mark, saved))
     }
 
-    /// After an error, undoes what followed the last savepoint, so that other sessions get its row
-    /// locks. Returns the mark of the savepoint, or `None` if there is no savepoint.
-    pub async fn undo_last_savepoint(&mut self, shards: &Shards) -> Option<u32> {
-        let (txn, mark) = (self.id, self.savepoints.last()?.mark);
+    /// After an error, undoes what followed the last savepoint, so that other sessions get its
+    /// locks. Returns the savepoint's mark and `table_locks`, or `None` if there is no savepoint.
+    pub async fn undo_last_savepoint(&mut self, shards: &Shards) -> Option<(u32, usize)> {
+        let last = self.savepoints.last()?;
+        let (txn, mark, table_locks) = (self.id, last.mark, last.saved.table_locks);
         let clients = self.clients(shards).unwrap_or_default();
         let mut undoing = tokio::spawn(async move {
             // ROLLBACK TO repeats the request and reports its errors.
@@ -328,7 +331,7 @@ impl Transaction {
         if tokio::time::timeout(ROLLBACK_WAIT_MAX, &mut undoing).await.is_err() {
             self.undoing = Some(undoing);
         }
-        Some(mark)
+        Some((mark, table_locks))
     }
 
     /// Undoes everything with this mark or a later one, on every shard.

@@ -61,3 +61,8 @@ fn extensions_limits_and_role_settings_belong_to_one_database() -> Result<()> {
 fn grant_and_revoke_neither_await_nor_abort_open_transactions() -> Result<()> {
     compare(include_str!("open_transactions.txt"))
 }
+
+#[test]
+fn rollback_to_savepoint_releases_later_table_locks() -> Result<()> {
+    compare(include_str!("savepoint_locks.txt"))
+}
