@@ -6,7 +6,7 @@ use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{
         SessionDefaults,
-        edit::{CLUSTER, DATABASE, EVERYBODY},
+        edit::{CLUSTER, EVERYBODY},
         security::DatabaseAccess,
     },
 };
@@ -63,10 +63,6 @@ impl Ddl<'_> {
                 "00000",
                 "the setting applies to all databases, because the cluster is being upgraded",
             );
-        }
-        // Scripts for earlier releases, which had one list for each role, rely on this.
-        if is_role && name.is_none() && command.change == DefaultsChange::ResetAll {
-            self.catalog.set_role_settings(DATABASE, of, Vec::new());
         }
         let before = match is_local {
             true => self.catalog.role_settings(database, of),

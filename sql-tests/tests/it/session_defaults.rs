@@ -50,6 +50,7 @@ fn sessions_begin_with_the_defaults_of_their_role() -> Result<()> {
 
     for sql in [
         "ALTER ROLE keeper RESET ALL",
+        "ALTER ROLE keeper IN DATABASE postgres RESET ALL",
         "ALTER DATABASE postgres RESET statement_timeout",
         "ALTER ROLE ALL RESET ALL",
     ] {
