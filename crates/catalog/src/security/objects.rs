@@ -32,6 +32,11 @@ impl Grants {
         *self == NO_GRANTS
     }
 
+    /// Returns the grantees and the grantors.
+    pub fn roles(&self) -> impl Iterator<Item = Oid> {
+        self.acl.iter().chain(self.columns.values()).flat_map(Acl::roles)
+    }
+
     pub fn lists_mut(&mut self) -> impl Iterator<Item = &mut Acl> {
         self.acl.iter_mut().chain(self.columns.values_mut())
     }
@@ -167,7 +172,7 @@ impl<'a> Securable<'a> {
 
     /// Returns the roles that the lists of the object and of its columns name.
     pub fn listed_roles(&self) -> impl Iterator<Item = Oid> + use<'a> {
-        self.grants.acl.iter().chain(self.grants.columns.values()).flat_map(Acl::roles)
+        self.grants.roles()
     }
 }
 

@@ -34,7 +34,7 @@ const TEMPORARY_USE: u8 = 6;
 /// objects, so their session holds a lock for each dependency, which ends with the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TemporaryUse {
-    /// A relation, type, routine or schema.
+    /// A relation, type, routine, schema or role.
     pub object: Oid,
     pub part: UsedPart,
     /// Equal for all uses of one temporary object.
@@ -59,6 +59,11 @@ impl TemporaryUse {
         };
         let dependent = xxh3_64(format!("{:?}", edge.dependent).as_bytes()) as u32;
         TemporaryUse { object: edge.on.owner(), part, dependent }
+    }
+
+    /// Returns the use of a role, which all objects of a session share.
+    pub fn of_role(role: Oid) -> TemporaryUse {
+        TemporaryUse { object: role, part: UsedPart::Whole, dependent: 0 }
     }
 
     pub fn lock(self) -> AdvisoryLock {

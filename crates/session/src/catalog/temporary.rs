@@ -417,7 +417,21 @@ impl Objects {
     }
 
     fn locks(&self) -> BTreeSet<AdvisoryLock> {
-        self.uses.iter().map(|it| TemporaryUse::of(it).lock()).collect()
+        let roles = self.roles().filter(|it| *it >= Oid::FIRST_USER).map(TemporaryUse::of_role);
+        self.uses.iter().map(TemporaryUse::of).chain(roles).map(TemporaryUse::lock).collect()
+    }
+
+    /// Returns the owners, the grantees and the roles of policies.
+    fn roles(&self) -> impl Iterator<Item = Oid> {
+        let tables = self.tables.values().map(|it| (it.owner, &it.grants));
+        let objects = tables
+            .chain(self.views.values().map(|it| (it.owner, &it.grants)))
+            .chain(self.sequences.values().map(|it| (it.owner, &it.grants)))
+            .chain(self.routines.values().map(|it| (it.owner, &it.grants)));
+        let policies = self.tables.values().flat_map(|it| &it.row_security.policies);
+        objects
+            .flat_map(|(owner, grants)| grants.roles().chain([owner]))
+            .chain(policies.flat_map(|it| it.roles.iter().copied()))
     }
 
     /// Returns the objects after a planned command.

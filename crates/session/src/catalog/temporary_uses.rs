@@ -78,7 +78,9 @@ pub(super) async fn refuse_used(
     context: &DdlContext<'_>,
 ) -> Result<(), PgError> {
     let retyped = retyped(before, &plan.catalog);
-    if plan.restricted.is_empty() && retyped.is_empty() {
+    let roles = before.roles.changes(&plan.catalog.roles);
+    let dropped_roles: Vec<Oid> = roles.filter(|it| it.2.is_none()).map(|it| *it.0).collect();
+    if plan.restricted.is_empty() && retyped.is_empty() && dropped_roles.is_empty() {
         return Ok(());
     }
     let own = (store.cluster().number(), context.process_id);
@@ -87,6 +89,16 @@ pub(super) async fn refuse_used(
     let uses: Vec<_> = others
         .filter_map(|it| Some((TemporaryUse::of_lock(&it.request.lock)?, it.request.process_id)))
         .collect();
+    if let Some((used, process_id)) = uses.iter().find(|it| dropped_roles.contains(&it.0.object)) {
+        let name = before.role_name(used.object);
+        let message =
+            format!("role \"{name}\" cannot be dropped because some objects depend on it");
+        return Err(PgError::new(SqlState("2BP01"), message)
+            .with_detail(format!("A temporary object of process {process_id} depends on the role."))
+            .with_hint(
+                "Drop the temporary object, or end its session with pg_terminate_backend.",
+            ));
+    }
     // An earlier CASCADE has dropped these objects, although their sessions still hold the locks.
     let dropped: BTreeSet<u32> = uses
         .iter()
