@@ -10,6 +10,7 @@ use cortex_query_planner::{
 use cortex_shard_api::{
     ScalarExpr, TableDescriptor, ValueErrorKind,
     descriptor::{CheckDescriptor, ForeignKeyDescriptor, ReferentialAction},
+    vector::VectorIndexSpec,
 };
 use cortex_sql_parser::ddl::{
     ConstraintDefinition, ConstraintKind, KeyColumns, QualifiedName, SourceExpr,
@@ -309,6 +310,35 @@ impl Ddl<'_> {
             constraint: check.name.clone(),
         };
         self.verify(sql, violation);
+    }
+
+    /// Evaluates the expressions of a new vector index for the existing rows. The build runs after
+    /// the commit, so it cannot fail the statement.
+    pub(crate) fn verify_vector_index(
+        &mut self,
+        table: &Table,
+        name: &str,
+        spec: &VectorIndexSpec,
+    ) {
+        let is_column = matches!(spec.vector, ScalarExpr::Column { .. });
+        if is_column && spec.predicate.is_none() {
+            return;
+        }
+        let columns = deparse::column_names(table);
+        let deparser =
+            deparse::Deparser { catalog: &self.catalog, columns: &columns, pretty: false };
+        let text = |expr: &ScalarExpr| {
+            deparser.rebindable(&cortex_query_planner::catalog::written_calls::unmarked(expr))
+        };
+        // The query finds no row, but can fail.
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE {} HAVING count({}) < 0",
+            qualified(&table.descriptor),
+            spec.predicate.as_ref().map_or_else(|| "true".to_owned(), text),
+            if is_column { "*".to_owned() } else { text(&spec.vector) },
+        );
+        let (table, constraint) = (table.descriptor.name.clone(), name.to_owned());
+        self.verify(sql, Violation::Check { table, constraint });
     }
 
     pub(crate) fn verify_not_null(&mut self, table: &Table, position: usize) {

@@ -49,6 +49,8 @@ impl Ddl<'_> {
         let spec = self.vector_spec(&table, &definition.vector.expr, class, predicate, options)?;
         let column = deparse::index_column_name(&spec.vector, &table);
         let name = self.index_name(command, &table, &column);
+        // Before the lock, so that the scan blocks no writer.
+        self.verify_vector_index(&table, &name, &spec);
         let mut index = self.new_index(name, false, false, plain_column(&spec.vector))?;
         index.method = IndexMethod::Vector(Arc::new(spec));
         self.keep_written_keys(

@@ -9,7 +9,7 @@ use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, ShardError, SqlType, TableDescriptor, ValueError, ValueErrorKind,
     client::Row,
-    descriptor::{IndexDescriptor, IndexKey, IndexState},
+    descriptor::{IndexDescriptor, IndexKey, IndexMethod, IndexState},
     key,
     value::{ValueSettings, text},
 };
@@ -32,7 +32,7 @@ pub(super) fn generate(
     Ok(())
 }
 
-/// NOT NULL and CHECK.
+/// Checks NOT NULL, CHECK and the expressions of vector indexes.
 pub(super) fn check_row(
     table: &TableDescriptor,
     row: &[Datum],
@@ -41,7 +41,7 @@ pub(super) fn check_row(
     check_changed_row(table, None, row, eval)
 }
 
-/// Checks NOT NULL and CHECK for a row that replaces `old`. An unchanged value may violate its
+/// Like `check_row`, for a row that replaces `old`. An unchanged value may violate its
 /// domain, because it can be older than a constraint that is NOT VALID.
 pub(super) fn check_changed_row(
     table: &TableDescriptor,
@@ -83,6 +83,32 @@ pub(super) fn check_changed_row(
                 constraint: check.name.clone(),
                 detail: failing_row(table, row),
             });
+        }
+    }
+    check_indexed_vectors(table, old, row, eval)
+}
+
+/// Evaluates the expressions of vector indexes, which read the row only after its commit. Earlier
+/// releases stored rows for which they fail, and the other columns of those rows can be updated.
+fn check_indexed_vectors(
+    table: &TableDescriptor,
+    old: Option<&[Datum]>,
+    row: &[Datum],
+    eval: &EvalContext,
+) -> Result<(), ShardError> {
+    for index in &table.indexes {
+        let IndexMethod::Vector(spec) = &index.method else { continue };
+        let check = |row: &[Datum]| -> Result<(), ValueError> {
+            if spec.predicate.as_ref().map_or(Ok(true), |it| scalar::holds(it, row, &[], eval))? {
+                scalar::evaluate(&spec.vector, row, &[], eval)?;
+            }
+            Ok(())
+        };
+        if let Err(error) = check(row)
+            && !old
+                .is_some_and(|old| check(old).is_err() && has_same_inputs(&spec.vector, old, row))
+        {
+            return Err(error.into());
         }
     }
     Ok(())

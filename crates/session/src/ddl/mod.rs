@@ -81,6 +81,9 @@ use crate::catalog::{CatalogTransaction, DdlContext, DdlHost, DdlOutcome};
 /// vectors, generated columns, materialized views, INCLUDE and databases.
 const TYPES_SINCE: u32 = 10;
 
+/// Rows per batch while the expression of a vector index is verified. A vector has up to 64 kB.
+const VECTOR_BATCH_ROWS: &str = "64";
+
 /// Runs the commands of one statement in order.
 pub(crate) async fn run_schema_changes(
     session: &mut Session,
@@ -318,6 +321,11 @@ pub(crate) async fn change_schema(
     let catalog = session.catalog();
     let namespace = session.namespace_of(&catalog);
     let shards = session.gateway.store.cluster().placeable(&catalog);
+    let mut settings = session.settings.clone();
+    if matches!(command, DdlCommand::CreateIndex(it) if matches!(it.definition, IndexDefinition::Vector(_)))
+    {
+        settings.set("cortex.batch_rows", Some(VECTOR_BATCH_ROWS), false)?;
+    }
     let host = Host {
         active_tables: session
             .routines
@@ -328,7 +336,7 @@ pub(crate) async fn change_schema(
             .collect(),
         gateway: session.gateway.clone(),
         functions: session.functions.clone(),
-        settings: session.settings.clone(),
+        settings,
         eval: Arc::new(eval.clone()),
         request: request.clone(),
     };
