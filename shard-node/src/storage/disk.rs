@@ -74,8 +74,27 @@ impl From<fjall::Error> for StorageError {
                     .to_owned(),
             ),
             fjall::Error::Locked => StorageError::Io("another process uses the state".to_owned()),
-            other => StorageError::Corrupt(other.to_string()),
+            other => StorageError::Corrupt(describe_damage(&other).to_owned()),
         }
+    }
+}
+
+/// Returns a cause in words. fjall displays its errors in Rust's debug format.
+fn describe_damage(error: &fjall::Error) -> &'static str {
+    use fjall::{Error, LsmError};
+    match error {
+        Error::Storage(LsmError::ChecksumMismatch { .. }) => "the data does not match its checksum",
+        Error::Decompress(_) | Error::Storage(LsmError::Decompress(_)) => {
+            "the data cannot be decompressed"
+        }
+        Error::InvalidVersion(_) | Error::Storage(LsmError::InvalidVersion(_)) => {
+            "a storage file has an unknown format version"
+        }
+        Error::Unrecoverable | Error::Storage(LsmError::Unrecoverable) => {
+            "a storage file is missing or incomplete"
+        }
+        Error::JournalRecovery(_) => "the storage journal is damaged",
+        _ => "the stored data is malformed",
     }
 }
 
@@ -665,6 +684,26 @@ mod tests {
         let found =
             [before, storage.snapshot()].map(|it| it.get(Keyspace::Rows, b"key").expect("a read"));
         assert_eq!(found, [Some(Bytes::from(L0_RUNS_MAX.to_string())), None]);
+    }
+
+    #[test]
+    fn damaged_block_is_reported_with_its_file_and_offset() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
+        for keyspace in &storage.keyspaces {
+            let mut file = keyspace.tree.ingestion().expect("an ingestion");
+            file.write("key", "0123456789abcdefghijklmnopqrstuvwxyz").expect("a row");
+            file.finish().expect("a file");
+            for table in keyspace.tree.current_version().iter_tables() {
+                let mut bytes = fs::read(&*table.path).expect("a file");
+                // The first block is the data block, and its header is shorter than this.
+                bytes[50] ^= 1;
+                fs::write(&*table.path, bytes).expect("a file");
+            }
+        }
+        let error = storage.snapshot().get(Keyspace::Rows, b"key").expect_err("damage").to_string();
+        assert!(error.starts_with("could not read the block at offset 0 of /"), "{error}");
+        assert!(error.ends_with(": the data does not match its checksum"), "{error}");
     }
 
     /// Each flushed memtable stays in memory for as long as a snapshot from before it is open.

@@ -7,7 +7,7 @@ use std::sync::{
 
 use bytes::Bytes;
 use lsm_tree::{
-    AbstractTree, AnyTree, CompressionType, DescriptorTable, Error, GlobalTableId, Table, TreeId,
+    AbstractTree, AnyTree, CompressionType, DescriptorTable, GlobalTableId, Table, TreeId,
     table::{
         Block, BlockHandle,
         block::BlockType,
@@ -19,6 +19,7 @@ use super::{
     cache::{PageCache, PageId},
     page::Page,
 };
+use crate::storage::StorageError;
 
 /// Numbers the files of all trees of this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
@@ -57,7 +58,7 @@ impl File {
         1 + usize::from(self.table.regions.index.is_some())
     }
 
-    pub(super) fn root(&self) -> Result<Arc<Page>, Error> {
+    pub(super) fn root(&self) -> Result<Arc<Page>, StorageError> {
         self.page(self.table.regions.tli, BlockType::Index)
     }
 
@@ -65,11 +66,15 @@ impl File {
         self.opener.pages.get((self.number, handle.offset().0))
     }
 
-    pub(super) fn page(&self, handle: BlockHandle, kind: BlockType) -> Result<Arc<Page>, Error> {
+    pub(super) fn page(
+        &self,
+        handle: BlockHandle,
+        kind: BlockType,
+    ) -> Result<Arc<Page>, StorageError> {
         self.cached(handle).map_or_else(|| self.load(handle, kind), Ok)
     }
 
-    fn open(&self) -> Result<Arc<std::fs::File>, Error> {
+    fn open(&self) -> lsm_tree::Result<Arc<std::fs::File>> {
         let id = GlobalTableId::from((self.opener.tree, self.table.id()));
         let descriptors = self.opener.descriptors.as_ref();
         if let Some(file) = descriptors.and_then(|all| all.access_for_table(&id)) {
@@ -81,16 +86,26 @@ impl File {
     }
 
     /// Reads a block, verifies its checksum, and adds it to the cache.
-    fn load(&self, handle: BlockHandle, kind: BlockType) -> Result<Arc<Page>, Error> {
+    fn load(&self, handle: BlockHandle, kind: BlockType) -> Result<Arc<Page>, StorageError> {
         let metadata = &self.table.metadata;
         let (compression, decode): (_, fn(Block) -> Page) = match kind {
             BlockType::Index => (metadata.index_block_compression, Page::of_index),
             BlockType::Filter => (CompressionType::None, Page::of_filter),
             BlockType::Data | BlockType::Meta => (metadata.data_block_compression, Page::of_data),
         };
-        let block = Block::from_file(&*self.open()?, handle, compression)?;
+        let damaged = |cause: &str| {
+            let (offset, path) = (handle.offset().0, self.table.path.display());
+            StorageError::Corrupt(format!(
+                "could not read the block at offset {offset} of {path}: {cause}"
+            ))
+        };
+        let read = Block::from_file(&*self.open()?, handle, compression);
+        let block = read.map_err(|error| match StorageError::from(error) {
+            StorageError::Corrupt(cause) => damaged(&cause),
+            other => other,
+        })?;
         if block.header.block_type != kind {
-            return Err(Error::InvalidTag(("BlockType", block.header.block_type.into())));
+            return Err(damaged("the block has the wrong type"));
         }
         let page = Arc::new(decode(block));
         self.opener.pages.insert((self.number, handle.offset().0), page.clone());
@@ -98,15 +113,15 @@ impl File {
     }
 
     /// Returns the block that an index page names for a key.
-    fn child(&self, index: BlockHandle, key: &[u8]) -> Result<Option<BlockHandle>, Error> {
+    fn child(&self, index: BlockHandle, key: &[u8]) -> Result<Option<BlockHandle>, StorageError> {
         Ok(self.page(index, BlockType::Index)?.child(key))
     }
 
     /// Asks the file's Bloom filter.
-    fn may_contain(&self, key: &[u8]) -> Result<bool, Error> {
+    fn may_contain(&self, key: &[u8]) -> Result<bool, StorageError> {
         let (regions, hash) = (&self.table.regions, Builder::get_hash(key));
         if let Some(filter) = &self.table.pinned_filter_block {
-            return filter.maybe_contains_hash(hash);
+            return Ok(filter.maybe_contains_hash(hash)?);
         }
         let handle = regions.filter_tli.map_or(Ok(regions.filter), |it| self.child(it, key))?;
         let handle = handle.filter(|handle| self.opener.pages.has_room_for(handle.size()));
@@ -116,7 +131,7 @@ impl File {
     }
 
     /// Returns the newest version of a key: `Some(None)` is a tombstone.
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, Error> {
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, StorageError> {
         let page = self.page_for(key, &mut IndexPath::default())?;
         Ok(page.and_then(|page| Some(page.find(key)?.map(|value| page.data().slice(value)))))
     }
@@ -126,7 +141,7 @@ impl File {
         &self,
         key: &[u8],
         path: &mut IndexPath,
-    ) -> Result<Option<Arc<Page>>, Error> {
+    ) -> Result<Option<Arc<Page>>, StorageError> {
         let mut handle = self.table.regions.tli;
         for level in &mut path[..self.n_index_levels()] {
             let id = (self.number, handle.offset().0);

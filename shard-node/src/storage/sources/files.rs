@@ -7,7 +7,7 @@ use std::{hash::Hash, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use lsm_tree::{Error, Table, TableId, table::block::BlockType};
+use lsm_tree::{Table, TableId, table::block::BlockType};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
@@ -17,7 +17,7 @@ use super::{
     page::Page,
     prefix_of,
 };
-use crate::storage::gaps::Span;
+use crate::storage::{StorageError, gaps::Span};
 
 /// Storages that a map remembers. A full map is cleared, and reads fill it again.
 const STORAGES_MAX: usize = 4_096;
@@ -51,7 +51,7 @@ impl FileExtents {
         FileExtents { whole: Extent { file, first, last }, extents: Mutex::default() }
     }
 
-    fn extent(&self, prefix: Option<Prefix>) -> Result<Option<Extent>, Error> {
+    fn extent(&self, prefix: Option<Prefix>) -> Result<Option<Extent>, StorageError> {
         let Some(prefix) = prefix else { return Ok(Some(self.whole.clone())) };
         let (first, last) = (prefix_of(&self.whole.first), prefix_of(&self.whole.last));
         if first.is_some_and(|first| first > prefix) || last.is_some_and(|last| last < prefix) {
@@ -68,7 +68,7 @@ impl FileExtents {
             let mut cursor = FileCursor::new(Arc::new([self.whole.clone()]), 0..1);
             let is_found = cursor.advance(&scan)?;
             // A copy, because the extent outlives the page.
-            Ok::<_, Error>(is_found.then(|| Bytes::copy_from_slice(cursor.key())))
+            Ok::<_, StorageError>(is_found.then(|| Bytes::copy_from_slice(cursor.key())))
         };
         let extent = outermost(false)?.zip(outermost(true)?);
         let extent =
@@ -105,14 +105,14 @@ impl Files {
     }
 
     /// Returns the runs that have keys of a storage, or all runs. The newest comes first.
-    pub(super) fn of(&self, prefix: Option<Prefix>) -> Result<Arc<[Run]>, Error> {
+    pub(super) fn of(&self, prefix: Option<Prefix>) -> Result<Arc<[Run]>, StorageError> {
         if let Some(known) = self.by_storage.read().get(&prefix) {
             return Ok(known.clone());
         }
         let mut runs = Vec::new();
         for run in &self.runs {
             let extents = run.iter().filter_map(|file| file.extent(prefix).transpose());
-            let extents = extents.collect::<Result<Vec<Extent>, Error>>()?;
+            let extents = extents.collect::<Result<Vec<Extent>, StorageError>>()?;
             runs.extend((!extents.is_empty()).then(|| Run(extents.into())));
         }
         let runs: Arc<[Run]> = runs.into();
@@ -186,14 +186,14 @@ impl FileCursor {
 
     /// Moves to the first or the next entry. Returns false at the end of the scan.
     #[inline]
-    pub(super) fn advance(&mut self, scan: &Scan) -> Result<bool, Error> {
+    pub(super) fn advance(&mut self, scan: &Scan) -> Result<bool, StorageError> {
         self.step(scan);
         let is_inside = self.path.last().is_some_and(|(page, at)| (1..page.len()).contains(at));
         Ok((is_inside || self.descend(scan)?) && !scan.is_beyond(self.key()))
     }
 
     /// Completes the path to an entry. Returns false after the last file.
-    fn descend(&mut self, scan: &Scan) -> Result<bool, Error> {
+    fn descend(&mut self, scan: &Scan) -> Result<bool, StorageError> {
         loop {
             let Some((page, at)) = self.path.last() else {
                 let next = if scan.reverse { self.unread.next_back() } else { self.unread.next() };

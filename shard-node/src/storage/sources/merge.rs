@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use lsm_tree::Error;
 
 use super::{Scan, files::FileCursor, memtable::MemoryCursor};
 use crate::storage::{StorageError, Visitor, gaps::Span};
@@ -16,7 +15,7 @@ pub(super) enum Cursor {
 
 impl Cursor {
     #[inline]
-    fn advance(&mut self, scan: &Scan) -> Result<bool, Error> {
+    fn advance(&mut self, scan: &Scan) -> Result<bool, StorageError> {
         match self {
             Cursor::Memory(cursor) => Ok(cursor.advance(scan)),
             Cursor::Files(cursor) => cursor.advance(scan),
@@ -65,7 +64,7 @@ pub(in crate::storage) struct Merge {
     cursors: Vec<Cursor>,
     /// The source whose entry was returned last. It advances only when another entry is needed.
     returned: Option<usize>,
-    error: Option<Error>,
+    error: Option<StorageError>,
 }
 
 impl Merge {
@@ -86,13 +85,13 @@ impl Merge {
         }
     }
 
-    pub(super) fn fail(&mut self, error: Error) {
+    pub(super) fn fail(&mut self, error: StorageError) {
         self.error = Some(error);
     }
 
     /// Moves all sources past the key of the source at `at`.
     #[inline]
-    fn pass(&mut self, at: usize) -> Result<(), Error> {
+    fn pass(&mut self, at: usize) -> Result<(), StorageError> {
         for other in (at..self.cursors.len()).rev() {
             if (other == at || self.cursors[other].key() == self.cursors[at].key())
                 && !self.cursors[other].advance(&self.scan)?
@@ -105,7 +104,7 @@ impl Merge {
 
     /// Returns the position of the source that has the next entry.
     #[inline]
-    fn find_next(&mut self) -> Result<Option<usize>, Error> {
+    fn find_next(&mut self) -> Result<Option<usize>, StorageError> {
         self.error.take().map_or(Ok(()), Err)?;
         loop {
             if let Some(at) = self.returned.take() {
@@ -170,7 +169,7 @@ impl Iterator for Merge {
                 // The remaining sources alone could show a version that was replaced.
                 self.cursors.clear();
                 self.returned = None;
-                Some(Err(error.into()))
+                Some(Err(error))
             }
         }
     }
