@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cortex_functions::{registry, scalar};
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
-    bind::{records::numbered_fields, routines::signature::resolve_type},
+    bind::{records::numbered_fields, routines::signature::resolve_type_for},
     catalog::{
         Catalog, TypeDefinition, UserType,
         dependencies::Object,
@@ -102,7 +102,7 @@ impl Ddl<'_> {
                 "Write COLLATE where the field is compared.",
             ));
         }
-        match resolve_type(&self.namespace(), &written.ty)? {
+        match resolve_type_for(self.env.current_role, &self.namespace(), &written.ty)? {
             DeclaredType::Value(ty, domain)
                 if !matches!(ty.ty, SqlType::Void | SqlType::Unknown)
                     && (!record::is_in(ty.ty) || RowTypeId::of(ty).is_some()) =>

@@ -6,7 +6,7 @@ use cortex_functions::registry::ArgType;
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
     bind::{
-        routines::signature::{arg_type, resolve_type, unmodified},
+        routines::signature::{arg_type, resolve_type_for, unmodified},
         spelled_out::Change,
     },
     catalog::{
@@ -177,7 +177,7 @@ impl Ddl<'_> {
         &self,
         name: &cortex_sql_parser::ddl::routine::TypeName,
     ) -> Result<DeclaredType, PlanError> {
-        Ok(match resolve_type(&self.namespace(), name)? {
+        Ok(match resolve_type_for(self.env.current_role, &self.namespace(), name)? {
             DeclaredType::Value(ty, None) => DeclaredType::Value(unmodified(ty), None),
             other => other,
         })

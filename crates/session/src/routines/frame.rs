@@ -9,7 +9,7 @@ use cortex_planner::{
         Binder, OutputColumn,
         routines::{
             TransitionTable, VariableType,
-            signature::{column_collation, resolve_type},
+            signature::{column_collation, resolve_type_for},
         },
         security::Principal,
     },
@@ -134,6 +134,7 @@ fn declared_types(
         session.namespace(),
         cortex_planner::bind::routines::signature::parameter_types(routine, args)?,
     );
+    let role = session.settings.current_role();
     let mut types: Vec<VariableType> = Vec::new();
     for (slot, variable) in program.variables.iter().enumerate() {
         types.push(match &variable.ty {
@@ -144,7 +145,7 @@ fn declared_types(
             Declared::Result => result.into(),
             Declared::LikeVariable(other) => types[*other].clone(),
             Declared::Assigned => TypeMod::plain(SqlType::Unknown).into(),
-            Declared::Type(name) => match resolve_type(&namespace, name)? {
+            Declared::Type(name) => match resolve_type_for(role, &namespace, name)? {
                 DeclaredType::Value(ty, domain) => VariableType {
                     domain,
                     collations: Vec::from_iter(column_collation(&namespace, name).map(Some)),

@@ -66,3 +66,8 @@ fn grant_and_revoke_neither_await_nor_abort_open_transactions() -> Result<()> {
 fn rollback_to_savepoint_releases_later_table_locks() -> Result<()> {
     compare(include_str!("savepoint_locks.txt"))
 }
+
+#[test]
+fn declared_type_needs_usage_of_its_schema() -> Result<()> {
+    compare(include_str!("declared_types.txt"))
+}

@@ -13,7 +13,7 @@ use sqlparser::ast::Statement;
 
 use super::{
     Variables,
-    signature::{parameter_types, resolve_type},
+    signature::{parameter_types, resolve_type_for},
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -46,7 +46,7 @@ pub fn check_body_for(
     let program = routine.program()?;
     for variable in &program.variables {
         if let Declared::Type(name) = &variable.ty {
-            resolve_type(namespace, name)?;
+            resolve_type_for(creator, namespace, name)?;
         }
     }
     let mut uses = Vec::new();

@@ -2,7 +2,7 @@
 
 use cortex_functions::registry::{self, ArgType};
 use cortex_shard_api::{
-    SqlType, TypeMod,
+    Oid, SqlType, TypeMod,
     value::row_type::{RowField, RowTypeId, RowTypes},
 };
 use cortex_sql_parser::ddl::routine::TypeName;
@@ -16,6 +16,22 @@ use crate::{
 };
 
 const ANYENUM: u32 = 3500;
+
+/// Like `resolve_type`. Fails with 42501 if the name has a schema that the role may not use.
+pub fn resolve_type_for(
+    role: Oid,
+    namespace: &Namespace,
+    name: &TypeName,
+) -> Result<DeclaredType, PlanError> {
+    let schema = match name {
+        TypeName::BuiltIn(_) => None,
+        TypeName::Named(named) => named.name.schema.as_ref(),
+        TypeName::OfRow(name) => name.schema.as_ref(),
+        TypeName::OfColumn(parts) => parts.iter().nth_back(2),
+    };
+    schema.map_or(Ok(()), |it| namespace.catalog.authority(role).require_usage(it))?;
+    resolve_type(namespace, name)
+}
 
 /// Resolves the name of a type in a declaration.
 pub fn resolve_type(namespace: &Namespace, name: &TypeName) -> Result<DeclaredType, PlanError> {
