@@ -1,4 +1,4 @@
-//! Connections to CortexDB, with the flags, variables and TLS rules of `cortexdb backup`.
+//! Connections of `cortexdb import` and `cortexdb backup` to CortexDB.
 
 use std::{error::Error as _, io::ErrorKind, path::PathBuf, time::Duration};
 
@@ -13,6 +13,8 @@ use crate::{error::server, options::LoginFlags, tls};
 /// A server that accepts no login within this time is unreachable.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+const PORT_DEFAULT: u16 = 5432;
+
 pub const APPLICATION_NAME: &str = "cortexdb import";
 
 /// Gives values one text form on every server, and lifts timeouts that are meant for applications.
@@ -20,7 +22,8 @@ pub const SESSION: &str = "SET DateStyle = 'ISO, YMD'; SET IntervalStyle = 'post
     SET extra_float_digits = 3; SET standard_conforming_strings = on; SET statement_timeout = 0; \
     SET idle_in_transaction_session_timeout = 0";
 
-/// The CortexDB server that receives the rows.
+/// A CortexDB server, and the login for it.
+#[derive(Debug)]
 pub struct Target {
     address: String,
     config: Config,
@@ -33,33 +36,45 @@ pub fn variable(name: &str) -> Option<String> {
 }
 
 impl Target {
-    pub fn new(flags: &LoginFlags) -> Result<Target> {
+    /// Returns HOST:PORT from `--connect`, or else from `PGHOST` and `PGPORT`.
+    pub fn address(flag: Option<&str>) -> Result<String> {
         let port = variable("PGPORT").map(|text| text.trim().parse()).transpose();
-        let port = port.context("PGPORT is not a port number")?.unwrap_or(5432);
-        let address = flags.connect.as_deref().filter(|it| !it.is_empty());
+        let port = port.context("PGPORT is not a port number")?.unwrap_or(PORT_DEFAULT);
         let default_host = variable("PGHOST").unwrap_or_else(|| "127.0.0.1".into());
-        let (host, port) = match address {
+        let (host, port) = match flag.filter(|it| !it.is_empty()) {
             Some(address) => host_and_port(address, port)?,
             None if default_host.contains(',') => {
                 bail!("PGHOST names several hosts: choose one with --connect")
             }
             None => (default_host.as_str(), port),
         };
+        Ok(format!("{host}:{port}"))
+    }
+
+    /// Takes the role, the password and the database from `config`. `tls_ca` enables TLS.
+    pub fn at(address: String, mut config: Config, tls_ca: Option<PathBuf>) -> Result<Target> {
+        let (host, port) = host_and_port(&address, PORT_DEFAULT)?;
+        config.host(host.trim_matches(['[', ']'])).port(port);
+        config.ssl_mode(if tls_ca.is_some() { SslMode::Require } else { SslMode::Disable });
+        // Without TLS there is no channel, and with TLS the certificate is verified.
+        config.channel_binding(ChannelBinding::Disable);
+        Ok(Target { address, config, tls_ca })
+    }
+
+    pub(crate) fn new(flags: &LoginFlags) -> Result<Target> {
         let name = |flag: &Option<String>, fallback| {
             flag.clone().or_else(|| variable(fallback)).unwrap_or_else(|| "postgres".into())
         };
         let mut config = Config::new();
-        config.host(host.trim_matches(['[', ']'])).port(port).application_name(APPLICATION_NAME);
         config.user(name(&flags.user, "PGUSER")).dbname(name(&flags.database, "PGDATABASE"));
-        config.ssl_mode(if flags.tls_ca.is_some() { SslMode::Require } else { SslMode::Disable });
-        // Without TLS there is no channel, and with TLS the certificate is verified.
-        config.channel_binding(ChannelBinding::Disable);
+        config.application_name(APPLICATION_NAME);
         if let Some(password) = variable("PGPASSWORD") {
             config.password(password);
         }
-        Ok(Target { address: format!("{host}:{port}"), config, tls_ca: flags.tls_ca.clone() })
+        Target::at(Target::address(flags.connect.as_deref())?, config, flags.tls_ca.clone())
     }
 
+    /// Opens a session without timeouts.
     pub async fn connect(&self) -> Result<Client> {
         let connecting = async {
             let tls = tls::connector(self.tls_ca.as_deref())?;

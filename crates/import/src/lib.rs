@@ -15,6 +15,7 @@ pub mod tls;
 
 use std::io::Write as _;
 
+pub use connect::Target;
 pub use options::Options;
 
 /// Prints a line of the report. A closed pipe must not end an import halfway, as `println!` would.
@@ -28,7 +29,7 @@ pub(crate) use say;
 
 /// Runs one import. An error states which rows the server has stored.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let target = connect::Target::new(&options.login)?;
+    let target = Target::new(&options.login)?;
     // Standard output begins with the CREATE TABLE statement, which scripts read.
     let _ = writeln!(std::io::stderr(), "Target: {target}.");
     match options.source.to_str().filter(|source| postgres::is_url(source)) {

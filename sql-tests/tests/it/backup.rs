@@ -68,7 +68,7 @@ pub(crate) fn answers(client: &mut Client) -> Result<Vec<Vec<Vec<Option<String>>
 
 pub(crate) fn program(command: &str) -> Result<Command> {
     let mut program = Command::new(server::binary()?);
-    for name in ["CORTEX_LISTEN", "PGPORT", "PGUSER", "PGPASSWORD"] {
+    for name in ["CORTEX_LISTEN", "PGHOST", "PGPORT", "PGUSER", "PGPASSWORD"] {
         program.env_remove(name);
     }
     program.arg(command);
@@ -263,6 +263,16 @@ fn backup_requires_a_password() -> Result<()> {
     refused(backup()?.env("PGPASSWORD", "wrong"), &["password authentication failed"])?;
     ensure!(!folder.exists(), "a refused backup made a folder");
     done(backup()?.env("PGPASSWORD", "it's secret"))
+}
+
+#[test]
+fn backup_without_an_address_uses_pghost() -> Result<()> {
+    let (server, directory) = (CortexServer::start(1)?, tempfile::tempdir()?);
+    let mut backup = program("backup")?;
+    backup.arg(directory.path().join("backup")).env("PGPORT", server.target.port.to_string());
+    let no_socket = directory.path().display().to_string();
+    refused(backup.env("PGHOST", &no_socket), &["could not connect", &no_socket])?;
+    done(backup.env("PGHOST", &server.target.host))
 }
 
 #[test]

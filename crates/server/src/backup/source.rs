@@ -3,18 +3,13 @@
 //! The command is either a client of a gateway, with user and password, or a process of the
 //! cluster, with cluster certificates. Both read the same data (`copy`).
 
-use std::{error::Error as _, io::ErrorKind, path::Path, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use cortex_cluster::backup::copy;
+use cortex_import::Target;
 use cortex_shard_api::{ShardId, cluster::Report};
-use tokio::net::TcpStream;
-use tokio_postgres::{
-    Client, NoTls, Statement,
-    config::{ChannelBinding, SslMode},
-    tls::{MakeTlsConnect, TlsConnect},
-    types::Type,
-};
+use tokio_postgres::{Client, Config, Statement, types::Type};
 
 use crate::{
     config::{Login, NodeTls, Reached},
@@ -40,31 +35,31 @@ pub enum Source {
 
 impl Source {
     pub async fn connect(to: &Reached) -> Result<Source> {
-        let connecting = async {
-            match to {
-                Reached::Gateway(login) => Source::log_in(login).await,
-                Reached::Cluster { meta, tls } => Source::join(meta, tls.as_ref()).await,
-            }
-        };
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
-        let connected = connected.unwrap_or_else(|_| Err(anyhow!("the connection timed out")));
-        connected.with_context(|| format!("could not connect to {}", to.address()))
+        match to {
+            Reached::Gateway(login) => Source::log_in(login).await,
+            Reached::Cluster { meta, tls } => Source::join(meta, tls.as_ref()).await,
+        }
     }
 
     async fn join(address: &str, tls: Option<&NodeTls>) -> Result<Source> {
-        Ok(Source::Cluster(Visitor::join(address, tls, "cortexdb backup").await?))
+        let joining = Visitor::join(address, tls, "cortexdb backup");
+        let joined = tokio::time::timeout(CONNECT_TIMEOUT, joining).await;
+        let joined = joined.unwrap_or_else(|_| Err(anyhow!("the connection timed out")));
+        joined.map(Source::Cluster).with_context(|| format!("could not connect to {address}"))
     }
 
     async fn log_in(login: &Login) -> Result<Source> {
-        let stream = TcpStream::connect(&login.address).await?;
-        stream.set_nodelay(true)?;
-        let client = match &login.tls_ca {
-            Some(ca) => begin(stream, login, SslMode::Require, tls(&login.address, ca)?).await?,
-            None => begin(stream, login, SslMode::Disable, NoTls).await?,
-        };
+        let mut config = Config::new();
+        config.user(&login.user).dbname("postgres").application_name("cortexdb backup");
+        if let Some(password) = &login.password {
+            config.password(password);
+        }
+        let target = Target::at(login.address.clone(), config, login.tls_ca.clone())?;
+        let client = target.connect().await?;
         let types = [Type::INT4, Type::INT8, Type::BYTEA];
         let read = "SELECT pages, next FROM cortex.backup_read($1, $2, $3)";
-        let read = client.prepare_typed(read, &types).await.map_err(said)?;
+        let read = client.prepare_typed(read, &types).await.map_err(said);
+        let read = read.with_context(|| format!("could not back up {}", login.address))?;
         Ok(Source::Gateway { client, read })
     }
 
@@ -115,52 +110,6 @@ impl Source {
             // If this fails, the membership expires a little later.
             let _ = visitor.cluster.report(Report::Leaving).await;
         }
-    }
-}
-
-async fn begin<T>(stream: TcpStream, login: &Login, mode: SslMode, tls: T) -> Result<Client>
-where
-    T: TlsConnect<TcpStream, Stream: Send + 'static>,
-{
-    let mut config = tokio_postgres::Config::new();
-    config.user(&login.user).dbname("postgres").application_name("cortexdb backup").ssl_mode(mode);
-    // Without TLS there is no channel, and with TLS the certificate is verified.
-    config.channel_binding(ChannelBinding::Disable);
-    if let Some(password) = &login.password {
-        config.password(password);
-    }
-    let (client, connection) = config.connect_raw(stream, tls).await.map_err(not_connected)?;
-    // A connection error surfaces in the next query.
-    tokio::spawn(connection);
-    Ok(client)
-}
-
-/// Returns a TLS connector that requires a certificate for the host name of `address`.
-fn tls(
-    address: &str,
-    ca: &Path,
-) -> Result<impl TlsConnect<TcpStream, Stream: Send + 'static> + use<>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let mut connector = cortex_import::tls::connector(Some(ca))?;
-    Ok(MakeTlsConnect::<TcpStream>::make_tls_connect(&mut connector, host)?)
-}
-
-/// Converts a login error, and names the remedy where there is one.
-fn not_connected(error: tokio_postgres::Error) -> anyhow::Error {
-    let Some(cause) = error.source() else { return said(error) };
-    let kind = cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
-    let is_handshake = error.to_string().starts_with("error performing TLS handshake");
-    match cause.to_string().as_str() {
-        "password missing" => anyhow!("the server requires a password: set PGPASSWORD"),
-        "server does not support TLS" => anyhow!(
-            "the server does not offer TLS: start it with --tls-cert and --tls-key, or omit \
-             --tls-ca"
-        ),
-        cause if is_handshake && kind == Some(ErrorKind::InvalidData) => {
-            anyhow!("the server's certificate was rejected: {cause}")
-        }
-        _ => said(error),
     }
 }
 

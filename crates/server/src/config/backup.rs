@@ -6,8 +6,8 @@ use anyhow::{Result, bail};
 
 use super::{
     File, NodeTls,
-    node::{CertificateFlags, certificates, maybe_join, reachable},
-    sql_listen, variable,
+    node::{CertificateFlags, certificates, maybe_join},
+    variable,
 };
 
 /// Flags of `cortexdb backup`.
@@ -16,7 +16,7 @@ pub struct BackupFlags {
     /// Backup directory; it must be new or empty
     #[arg(value_name = "FOLDER")]
     pub folder: PathBuf,
-    /// Address of `cortexdb start` or of a gateway [default: 127.0.0.1:5432]
+    /// Address of `cortexdb start` or of a gateway [default: PGHOST:PGPORT, or 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub connect: Option<String>,
     /// Role; password from PGPASSWORD [default: PGUSER or postgres]
@@ -96,7 +96,7 @@ impl BackupConfig {
         let from = match maybe_join(flags.meta, &file) {
             Some(meta) => Reached::Cluster { meta, tls: certificates(&flags.certificates, &file)? },
             None => Reached::Gateway(Login {
-                address: reachable(sql_listen(flags.connect, variable, &file)?),
+                address: cortex_import::Target::address(flags.connect.as_deref())?,
                 user: flags.user.or_else(|| variable("PGUSER")).unwrap_or("postgres".into()),
                 password: variable("PGPASSWORD"),
                 tls_ca: flags.tls_ca,
