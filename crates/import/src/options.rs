@@ -27,6 +27,9 @@ pub struct Options {
     /// Copies a database without the objects that CortexDB refuses
     #[arg(long, help_heading = "PostgreSQL")]
     pub(crate) skip_refused: bool,
+    /// Role that may have more access to the copy than to the source, or `public`; repeatable
+    #[arg(long, value_name = "NAME", help_heading = "PostgreSQL")]
+    pub(crate) trust_role: Vec<String>,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -158,6 +161,7 @@ impl Options {
 
     pub(crate) fn refuse_database_flags(&self) -> Result<()> {
         ensure!(!self.skip_refused, "--skip-refused applies only to a postgres:// URL");
+        ensure!(self.trust_role.is_empty(), "--trust-role applies only to a postgres:// URL");
         ensure!(self.shard_by.len() <= 1, "a file has one --shard-by, such as 'hash(a, b)'");
         Ok(())
     }

@@ -107,7 +107,7 @@ async fn check(
     let mut schema =
         Schema::new(section("pre-data").await?, section("post-data").await?, placements);
     partitions::merge(&mut schema, snapshot).await?;
-    access::add(&mut schema, &snapshot.client, client)
+    let access = access::add(&mut schema, &snapshot.client, client)
         .await
         .context("could not read the privileges")?;
     schema.remove_refused(client).await?;
@@ -130,6 +130,8 @@ async fn check(
         !refused.iter().any(|(object, _)| object.kind == "PLACEMENT"),
         "a placement of --shard-by was refused, and nothing was changed"
     );
+    let gains = access.gains(&schema, client, &options.trust_role).await?;
+    gains.iter().for_each(|gain| say!("More open: {gain}."));
     let is_created = |id| schema.objects().any(|it| it.id == id);
     for (object, _) in refused {
         ensure!(
@@ -143,6 +145,11 @@ async fn check(
         "CortexDB refuses {}, and nothing was changed: change the source, or copy the rest with \
          --skip-refused",
         counted(n_refused, "object")
+    );
+    ensure!(
+        gains.is_empty(),
+        "the copy would be more open than the source, and nothing was changed: remove the \
+         differences under \"More open\", or accept those of a role with --trust-role"
     );
     Ok(schema)
 }

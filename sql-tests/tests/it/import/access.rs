@@ -119,6 +119,11 @@ fn objects_that_run_as_a_missing_owner_are_closed() -> Result<()> {
         CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
             AS 'BEGIN RETURN new; END';
         CREATE TRIGGER p BEFORE INSERT ON members FOR EACH ROW EXECUTE FUNCTION pass();
+        CREATE FUNCTION dynamic(OUT n int) LANGUAGE plpgsql SECURITY DEFINER
+            AS $$ BEGIN EXECUTE 'SELECT count(*) FROM inner' || '_view' INTO n; END $$;
+        CREATE TABLE visits (name text DEFAULT who());
+        CREATE FUNCTION visit() RETURNS text LANGUAGE sql SECURITY DEFINER
+            AS 'INSERT INTO public.visits DEFAULT VALUES RETURNING name';
         ALTER VIEW inner_view OWNER TO absent;
         ALTER FUNCTION who OWNER TO absent;
         ALTER FUNCTION pass OWNER TO absent";
@@ -126,6 +131,8 @@ fn objects_that_run_as_a_missing_owner_are_closed() -> Result<()> {
     let parts = ["role \"absent\" does not exist", "Refused: TRIGGER", "only its owner can use"];
     it.target.succeeds(&[&it.url, "--skip-refused"], &parts)?;
     it.expect("SELECT who()", ["absent", "42501"])?;
+    it.expect("SELECT visit()", ["absent", "42501"])?;
+    it.expect("SELECT dynamic()", ["0", "42501"])?;
     it.expect("SELECT count(*) FROM inner_view", ["0", "42501"])?;
     it.expect("SELECT count(*) FROM outer_view", ["0", "42501"])
 }
@@ -146,12 +153,46 @@ fn table_that_loses_a_restrictive_policy_shows_no_rows() -> Result<()> {
 }
 
 #[test]
-fn role_that_bypasses_policies_only_in_the_target_is_granted_nothing() -> Result<()> {
-    let sql = "ALTER POLICY everyone ON notes USING (tenant = 1)";
+fn role_with_more_access_in_the_target_stops_the_import() -> Result<()> {
+    let sql = "CREATE POLICY staff ON notes TO tenants USING (true);
+               REVOKE USAGE ON SCHEMA public FROM PUBLIC";
     let Some(it) = Servers::start(sql)? else { return Ok(()) };
-    it.target.rows("ALTER ROLE reader BYPASSRLS")?;
-    it.target.succeeds(&[&it.url], &["BYPASSRLS"])?;
-    it.expect("SELECT count(*) FROM notes", ["1", "42501"])
+    it.target.rows(
+        "ALTER ROLE reader BYPASSRLS; ALTER ROLE keeper SUPERUSER; CREATE ROLE guest NOINHERIT;
+         GRANT tenants, pg_read_all_data TO guest; GRANT USAGE ON SCHEMA public TO guest;
+         CREATE ROLE unrelated; GRANT unrelated TO tenants; CREATE ROLE boss SUPERUSER",
+    )?;
+    let gains = [
+        "\"reader\" has BYPASSRLS",
+        "\"keeper\" has SUPERUSER",
+        "\"guest\" has the privileges of \"tenants\"",
+        "\"guest\" has the privileges of \"pg_read_all_data\"",
+        "\"guest\" has USAGE ON SCHEMA public",
+    ];
+    it.target.fails(&[&it.url, "--skip-refused"], &gains)?;
+    assert!(it.target.lacks_table("notes")?);
+    it.target.rows("ALTER ROLE reader NOBYPASSRLS; ALTER ROLE keeper NOSUPERUSER")?;
+    it.target.succeeds(&[&it.url, "--trust-role", "guest"], &["\"boss\" is a superuser"])
+}
+
+#[test]
+fn skip_refused_does_not_skip_a_protection() -> Result<()> {
+    let sql = "
+        REVOKE EXECUTE ON FUNCTION pg_sleep FROM PUBLIC;
+        CREATE RULE keep AS ON DELETE TO members DO INSTEAD NOTHING;
+        CREATE VIEW names AS TABLE members;
+        GRANT DELETE ON members TO keeper;
+        GRANT DELETE ON names TO tenants";
+    let Some(it) = Servers::start(sql)? else { return Ok(()) };
+    let gains = [
+        "\"public\" would not be restricted by REVOKE",
+        "\"keeper\" would not be restricted by RULE",
+        "\"tenants\" would not be restricted by RULE",
+    ];
+    let mut arguments = vec![it.url.as_str(), "--skip-refused"];
+    it.target.fails(&arguments, &gains)?;
+    arguments.extend(["--trust-role=public", "--trust-role=keeper", "--trust-role=tenants"]);
+    it.target.succeeds(&arguments, &["2 refused"])
 }
 
 #[test]

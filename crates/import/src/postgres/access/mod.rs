@@ -3,11 +3,13 @@
 //! Privileges are revoked in the transaction that creates the objects, and granted after the
 //! policies exist. A copy that fails in between is closed to other roles.
 
+mod gains;
 mod roles;
 mod securables;
 mod shared;
+mod uses;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use anyhow::Result;
 use tokio_postgres::Client;
@@ -15,6 +17,7 @@ use tokio_postgres::Client;
 use self::{
     roles::{PUBLIC, Roles, quoted},
     securables::Securable,
+    uses::Uses,
 };
 use super::{
     dump::{Id, Object},
@@ -28,8 +31,17 @@ pub const REVOCATION: &str = "REVOCATION OF";
 /// The kind of a step that sets the owner of an object and grants its privileges.
 pub const PRIVILEGES: &str = "PRIVILEGES ON";
 
+/// The roles of both servers, and the privileges of the source.
+pub struct Access {
+    roles: Roles,
+    securables: Vec<Securable>,
+    uses: Uses,
+    /// The views and routines that only their owner can use in the copy.
+    escalating: HashSet<Id>,
+}
+
 /// Adds the steps for owners and privileges, and refuses the objects that would be unsafe.
-pub async fn add(schema: &mut Schema, source: &Client, target: &Client) -> Result<()> {
+pub async fn add(schema: &mut Schema, source: &Client, target: &Client) -> Result<Access> {
     let mut roles = Roles::read(source, target).await?;
     let database = texts(target, "SELECT current_database()::text").await?.concat();
     let schemas = texts(target, "SELECT nspname::text FROM pg_namespace").await?;
@@ -43,7 +55,8 @@ pub async fn add(schema: &mut Schema, source: &Client, target: &Client) -> Resul
     let ids: HashSet<Id> = schema.objects().map(|it| it.id).collect();
     let oids: Vec<u32> = ids.iter().map(|it| it.1).collect();
     let securables = securables::read(source, &database, &oids).await?;
-    let escalating = escalating(schema, &securables, &roles);
+    let uses = Uses::read(schema, source).await?;
+    let escalating = escalating(&uses, &securables, &roles);
     refuse_unsafe(schema, source, &escalating, &roles).await?;
 
     for it in &securables {
@@ -90,7 +103,7 @@ pub async fn add(schema: &mut Schema, source: &Client, target: &Client) -> Resul
     }
     schema.before.extend(shared::revocations(source, target, &database).await?);
     roles.report();
-    Ok(())
+    Ok(Access { roles, securables, uses, escalating })
 }
 
 async fn texts(client: &Client, sql: &str) -> Result<Vec<String>> {
@@ -99,9 +112,7 @@ async fn texts(client: &Client, sql: &str) -> Result<Vec<String>> {
 
 fn grants(object: &Securable, roles: &mut Roles, except: &[&str]) -> Vec<String> {
     let grants = object.grants.iter().filter(|it| !except.contains(&it.grantee.as_str()));
-    let mut is_kept =
-        |role: &str| roles.require(role) && (role == object.owner || !roles.escapes_policies(role));
-    grants.filter(|it| is_kept(&it.grantee)).map(|it| object.grant(it)).collect()
+    grants.filter(|it| roles.require(&it.grantee)).map(|it| object.grant(it)).collect()
 }
 
 fn default_privileges(defaults: &Securable, roles: &mut Roles) -> Vec<String> {
@@ -112,38 +123,13 @@ fn default_privileges(defaults: &Securable, roles: &mut Roles) -> Vec<String> {
 }
 
 /// Returns the views and routines that could run with more privileges than in the source, and
-/// those that use them. PostgreSQL records no dependencies of bodies, so a mention counts as a use.
-fn escalating(schema: &Schema, securables: &[Securable], roles: &Roles) -> HashSet<Id> {
+/// those that use them.
+fn escalating(uses: &Uses, securables: &[Securable], roles: &Roles) -> HashSet<Id> {
     let gains = |owner: &str| {
         !roles.is_source_superuser(owner) && (!roles.can_own(owner) || roles.is_elevated(owner))
     };
-    let mut definitions: HashMap<Id, String> = HashMap::new();
-    for object in schema.objects().filter(|it| it.kind != "COMMENT") {
-        *definitions.entry(object.id).or_default() += &object.sql.to_lowercase();
-    }
-    let has_code = |it: &&Securable| {
-        ["FUNCTION", "PROCEDURE", "VIEW", "MATERIALIZED VIEW"].contains(&it.kind.as_str())
-    };
-    let (mut pending, mut others): (Vec<_>, Vec<_>) =
-        securables.iter().filter(has_code).partition(|it| it.runs_as_owner && gains(&it.owner));
-    let mut found = HashSet::new();
-    while let Some(used) = pending.pop() {
-        let word = used.word.to_lowercase().replace('"', "\"\"");
-        pending.extend(
-            others.extract_if(.., |it| {
-                definitions.get(&it.id).is_some_and(|sql| mentions(sql, &word))
-            }),
-        );
-        found.extend(used.runs_as_owner.then_some(used.id));
-    }
-    found
-}
-
-fn mentions(sql: &str, word: &str) -> bool {
-    let is_letter = |it: char| it.is_alphanumeric() || it == '_';
-    sql.match_indices(word).any(|(at, _)| {
-        !sql[..at].ends_with(is_letter) && !sql[at + word.len()..].starts_with(is_letter)
-    })
+    let users = uses.closure(securables, |it| it.runs_as_owner && gains(&it.owner));
+    users.into_iter().filter(|it| it.runs_as_owner).map(|it| it.id).collect()
 }
 
 /// Refuses the triggers and policies that would protect less than in the source.

@@ -30,6 +30,13 @@ pub struct Grant {
     is_grantable: bool,
 }
 
+impl Grant {
+    /// True if the grant has the privilege, on the object or on a column.
+    pub fn has(&self, privilege: &str) -> bool {
+        self.privileges.split(", ").any(|it| it.starts_with(privilege))
+    }
+}
+
 /// Returns the objects with these OIDs, all schemas and default privileges, and the database under
 /// the name that it has in the target.
 pub async fn read(source: &Client, database: &str, oids: &[u32]) -> Result<Vec<Securable>> {
