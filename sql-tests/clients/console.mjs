@@ -320,6 +320,20 @@ const tests = {
     assert.doesNotMatch(await output.innerText(), /canceled/);
   },
 
+  async "query that writes through a function runs to its end"() {
+    await open("Query");
+    await run(`CREATE TABLE calls (n int);
+      CREATE FUNCTION noted(n int) RETURNS text LANGUAGE sql
+        AS 'INSERT INTO calls VALUES (n) RETURNING repeat(''x'', 200)';
+      CREATE VIEW noting AS SELECT noted(g) FROM generate_series(1, 1500) g`);
+    await see("CREATE VIEW", output);
+    await run("TABLE noting");
+    await see("only its first rows", output);
+    await run(`SELECT 'stored ' || count(*) FROM calls;
+      DROP FUNCTION noted CASCADE; DROP TABLE calls`);
+    await see("stored 1500", output);
+  },
+
   async "downloaded CSV has no formulas"() {
     await open("Query");
     await run(`SELECT '=1+1' "@a", -1.5 b, '-"' c, NULL d, '' e`);

@@ -19,6 +19,7 @@ const CONSOLE: &[(&str, &str)] = console![
     "demo.js",
     "dom.js",
     "editor.js",
+    "effects.js",
     "format.js",
     "grid.js",
     "history.js",

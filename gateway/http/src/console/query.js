@@ -4,6 +4,7 @@ import { ApiError, isAbort, stream } from "./api.js";
 import { downloadCsv } from "./csv.js";
 import { h, replace } from "./dom.js";
 import { editor } from "./editor.js";
+import { mayCallWriter } from "./effects.js";
 import { bytes, count, millis, plural } from "./format.js";
 import { grid } from "./grid.js";
 import { historyList } from "./history.js";
@@ -40,13 +41,14 @@ async function collect(text, options) {
   /** @type {Result | undefined} */
   let open;
   let size = 0;
-  const readsToEnd = mayWrite(text);
+  let readsToEnd = mayWrite(text);
   try {
     for await (const [line, length] of stream(text, options)) {
       const isFull = line.row && open?.rows.length === ROWS_MAX;
       if (!isFull) size += length;
       if (isFull || size > BYTES_MAX) {
         outcome.limit = isFull ? plural(ROWS_MAX, "row") : bytes(BYTES_MAX);
+        readsToEnd ||= await mayCallWriter(text);
         outcome.isStopped = !readsToEnd;
         if (outcome.isStopped) break;
         if (line.row || line.notice) continue;

@@ -72,7 +72,7 @@ const READ_COMMAND = /^(select|with|values|table|show|set|explain|in|scan|get|mg
 const WRITE_WORD = /^(insert|update|delete|merge|into|execute|put|incr|expire)$/i;
 
 /**
- * Returns false if all statements are plain queries. A write inside a function is not detected.
+ * Returns false if all statements are plain queries. `mayCallWriter` checks their functions.
  * @param {string} text
  */
 export function mayWrite(text) {
@@ -84,4 +84,12 @@ export function mayWrite(text) {
     isFirst = false;
   }
   return false;
+}
+
+/** Returns the names that a text can refer to. @param {string} text */
+export function namesIn(text) {
+  return [...text.matchAll(TOKEN)].flatMap(({ 0: token, groups }) => {
+    if (groups?.quoted) return [token.slice(1, -1)];
+    return groups?.word ? [token.replace(/[A-Z]/g, (it) => it.toLowerCase())] : [];
+  });
 }
