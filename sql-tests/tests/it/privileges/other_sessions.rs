@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use anyhow::{Context, Result};
-use cortex_sql_tests::{Client, ClusterServer, client::Target};
+use cortex_sql_tests::{Client, ClusterServer, CortexServer, client::Target};
 
 use super::{Pair, outcome, statements};
 
@@ -70,4 +70,19 @@ fn rollback_to_savepoint_releases_later_table_locks() -> Result<()> {
 #[test]
 fn declared_type_needs_usage_of_its_schema() -> Result<()> {
     compare(include_str!("declared_types.txt"))
+}
+
+#[test]
+fn snapshot_of_another_database_cannot_be_imported() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut exporter = server.connect()?;
+    exporter.simple("CREATE DATABASE other")?;
+    let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
+    exporter.simple(begin)?;
+    let name = exporter.simple("SELECT pg_export_snapshot()")?.text().concat().remove(0);
+    let import = format!("{begin}; SET TRANSACTION SNAPSHOT '{}'", name.context("no snapshot")?);
+    let other = Target { database: "other".to_owned(), ..server.target.clone() };
+    assert_eq!(outcome(Client::connect(&other)?.simple(&import))?, "error 0A000");
+    server.connect()?.simple(&import)?;
+    Ok(())
 }
