@@ -22,7 +22,7 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
     take(&base.roles, &ours.roles, &mut merged.roles, encode)?;
     take(&base.types, &ours.types, &mut merged.types, encode)?;
     take(&base.routines, &ours.routines, &mut merged.routines, encode)?;
-    take(&base.database_access, &ours.database_access, &mut merged.database_access, encode)?;
+    take_database_access(base, ours, &mut merged)?;
     // REASSIGN OWNED changes the owners of databases.
     take(&base.databases, &ours.databases, &mut merged.databases, encode)?;
     let (before, after) = (&base.session_defaults, &ours.session_defaults);
@@ -64,6 +64,36 @@ fn take<T>(
             Some(after) => merged.insert(oid, after.clone()),
             None => merged.remove(&oid),
         };
+    }
+    Ok(())
+}
+
+/// Like `take`. The admission and the defaults of a database have separate locks, so two
+/// transactions can each change one of them.
+fn take_database_access(
+    base: &Catalog,
+    ours: &Catalog,
+    merged: &mut Catalog,
+) -> Result<(), PgError> {
+    for (&oid, before, after) in base.database_access.changes(&ours.database_access) {
+        let Some(after) = after else {
+            merged.database_access.remove(&oid);
+            continue;
+        };
+        let found = merged.database_access.get(&oid);
+        let is_dropped = before.is_some() && found.is_none();
+        let [before, found] = [before, found].map(|it| it.cloned().unwrap_or_default());
+        let keeps_admission = before.has_same_admission(after);
+        let keeps_defaults = before.has_same_defaults(after);
+        if is_dropped
+            || !(keeps_admission || before.has_same_admission(&found))
+            || !(keeps_defaults || before.has_same_defaults(&found))
+        {
+            return Err(conflict());
+        }
+        let admission = if keeps_admission { &found } else { after };
+        let defaults = if keeps_defaults { &found } else { after };
+        merged.database_access.insert(oid, Arc::new(defaults.with_admission_of(admission)));
     }
     Ok(())
 }

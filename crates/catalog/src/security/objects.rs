@@ -63,6 +63,27 @@ pub struct DatabaseAccess {
 }
 
 impl DatabaseAccess {
+    /// Compares the parts that only the owner changes: the privileges and the connection options.
+    pub fn has_same_admission(&self, other: &DatabaseAccess) -> bool {
+        (&self.grants, self.connection_limit, self.is_closed)
+            == (&other.grants, other.connection_limit, other.is_closed)
+    }
+
+    /// Compares the other parts. Every role can change its own defaults.
+    pub fn has_same_defaults(&self, other: &DatabaseAccess) -> bool {
+        let stored = [&self.with_admission_of(other), other].map(encode);
+        matches!(stored, [Ok(own), Ok(other)] if own == other)
+    }
+
+    pub(crate) fn with_admission_of(&self, other: &DatabaseAccess) -> DatabaseAccess {
+        DatabaseAccess {
+            grants: other.grants.clone(),
+            connection_limit: other.connection_limit,
+            is_closed: other.is_closed,
+            ..self.clone()
+        }
+    }
+
     /// Returns false while a process runs that would lose all fields except the privileges.
     pub fn stores_options() -> bool {
         cortex_shard_api::version::is_spoken_by_all(14)

@@ -13,6 +13,7 @@ use cortex_catalog::{
     dependencies::{Dependency, Object},
     edit::{Grouped, SUPERUSER, class},
     expressions::nextval_sequence,
+    security::DatabaseAccess,
 };
 use cortex_shard_api::{
     Oid,
@@ -255,8 +256,16 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     for (key, ..) in before.comments.changes(&after.comments).filter(|(_, old, new)| old != new) {
         locks.own.insert(object(key.class, key.object, false));
     }
-    for (oid, ..) in before.database_access.changes(&after.database_access) {
-        locks.own.insert(object(class::DATABASE, *oid, false));
+    for (oid, old, new) in before.database_access.changes(&after.database_access) {
+        // An open change of a role's own defaults must not delay REVOKE CONNECT.
+        let [old, new] = [old, new].map(|it| it.cloned().unwrap_or_default());
+        if !old.has_same_admission(&new) {
+            locks.own.insert(privileges(*oid));
+        }
+        // A 0.3 gateway takes this lock for both parts.
+        if !old.has_same_defaults(&new) || !DatabaseAccess::stores_options() {
+            locks.own.insert(object(class::DATABASE, *oid, false));
+        }
     }
     for changed in after.changed_securables(before).into_iter().filter_map(|it| after.securable(it))
     {
