@@ -35,6 +35,8 @@ pub(crate) fn corrected(query: &str, values: &[Value], described: &[u32]) -> Opt
     (0..described.len()).find_map(own_type)?;
     let mut uses = Uses::default();
     uses.add(&parse::parse(query, Default::default()).ok()?.first()?.ast);
+    uses.in_sql.sort_unstable();
+    uses.untyped_in_sql.sort_unstable();
     let mut types = declared(values);
     types.resize(described.len(), 0);
     let mut is_changed = false;
@@ -57,8 +59,11 @@ struct Uses {
 }
 
 impl Uses {
+    /// Returns the type to declare. The lists must be sorted.
     fn type_of(&self, number: usize, own: SqlType) -> Option<SqlType> {
-        let count = |uses: &[usize]| uses.iter().filter(|it| **it == number).count();
+        let count = |uses: &[usize]| {
+            uses.partition_point(|it| *it <= number) - uses.partition_point(|it| *it < number)
+        };
         let n_untyped = count(&self.untyped_in_sql);
         if count(&self.in_sql) > n_untyped {
             None
