@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{
     Client, CortexServer,
     embeddings::{self, Data},
+    patience::await_value,
 };
 
 /// Above the default threshold for exact search, so that the graph is used.
@@ -191,4 +192,22 @@ fn nearest_rows_of_one_shard() -> Result<()> {
 #[test]
 fn nearest_rows_over_four_shards() -> Result<()> {
     run(4)
+}
+
+/// The index takes half of the memory, so it does not fit beside a copy of its file. Sparse rows
+/// keep the table small.
+#[test]
+fn index_that_fitted_in_memory_loads_after_a_restart() -> Result<()> {
+    let mut server = CortexServer::start_with(1, &["--memory", "256MB"])?;
+    server.connect()?.simple(
+        "CREATE TABLE wide AS
+             SELECT format('{1:%s}/16000', g)::sparsevec AS e FROM generate_series(1, 1700) g;
+         CREATE INDEX dense ON wide USING hnsw ((e::vector(16000)) vector_l2_ops)
+             WITH (m = 2, ef_construction = 4, quantization = 'none')",
+    )?;
+    let ready = "SELECT count(*) FROM cortex.indexes WHERE state = 'ready' AND bytes > 100e6";
+    await_value(&mut server.connect()?, ready, "1")?;
+    server.stop()?;
+    server.restart()?;
+    await_value(&mut server.connect()?, ready, "1")
 }
