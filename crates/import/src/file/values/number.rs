@@ -93,7 +93,9 @@ pub fn exceeds_double(number: &str) -> bool {
 
 /// Removes the currency symbol of the type `money`.
 pub fn without_symbol(text: &str) -> Cow<'_, str> {
-    match text.split_once('$') {
+    // Between digits, as in the escudo amount 12$50, the symbol is a decimal separator.
+    let has_digit = |part: &str| part.bytes().any(|it| it.is_ascii_digit());
+    match text.split_once('$').filter(|it| !(has_digit(it.0) && has_digit(it.1))) {
         Some((before, after)) => [before.trim(), after.trim()].concat().into(),
         None => text.into(),
     }
