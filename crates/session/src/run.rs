@@ -526,7 +526,7 @@ impl Session {
         self.advisory().begin_statement(open.map_or(0, |it| it.mark), has_written)?;
         check_parameters(&prepared, &parameters)?;
         self.begin_statement(&plan.parsed.sql);
-        share_read_tables(self, plan);
+        share_read_tables(&self.gateway, self.transaction.as_ref(), self.advisory(), plan);
         choose_readers(self, &plan.plan, &plan.parsed.ast).await;
         let execution = self.dispatch(&prepared, plan, parameters, autocommit).await?;
         let transaction = self.transaction.as_mut();
@@ -719,7 +719,7 @@ impl Session {
         let mut tables: Vec<Oid> = tables_to_await(&self.catalog(), &plan.plan);
         let mut attempts = Attempts::new(plan.catalog_version, tables_of(self, &plan.plan));
         for _ in 0..RERUNS_MAX {
-            await_tables(self, &tables).await?;
+            await_tables(&self.gateway, &self.settings, self.transaction.as_ref(), &tables).await?;
             let held = next_attempt(self, &mut attempts).await?;
             self.look_at_catalog();
             self.command.renew_snapshot();

@@ -51,7 +51,7 @@ pub(crate) async fn run_utility(
             run_prepare(session, name, types, statement, parsed)
         }
         Ast::Deallocate { name } => run_deallocate(session.names(), name.as_deref()),
-        Ast::CloseCursor { name } => run_close(session, name.as_deref()),
+        Ast::CloseCursor { name } => run_close(session.names(), name.as_deref()),
         Ast::Listen(channel) => run_listen(session, channel),
         Ast::Notify { channel, payload } => run_notify(session, channel, payload),
         Ast::Unlisten => run_unlisten(session, None),

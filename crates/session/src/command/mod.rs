@@ -128,7 +128,7 @@ impl Checkpoint {
     /// Undoes what a savepoint would, but keeps the command's row locks and all advisory locks.
     /// The next attempt would otherwise wait for them again.
     pub async fn restore(self, session: &mut Session) -> Result<(), PgError> {
-        undo_from(session, self.mark).await?;
+        undo_from(&session.gateway, session.transaction.as_mut(), self.mark).await?;
         session.functions.take_changes();
         session.truncate_notices(self.n_notices);
         restore_state(session, self.saved)?;

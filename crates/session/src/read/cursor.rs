@@ -10,7 +10,7 @@ use cortex_planner::query::{LockStrength, Locking};
 use cortex_session_api::{
     cursor::{Cursor, KeptRows, Scroll},
     message::Formats,
-    names::{Lifetime, Portal, PortalState},
+    names::{Lifetime, Names, Portal, PortalState},
     parse::{Ast, CursorOptions, FetchDirection, Parsed},
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
@@ -128,12 +128,12 @@ pub(crate) async fn fetch(
 }
 
 /// Runs CLOSE.
-pub(crate) fn run_close(session: &mut Session, name: Option<&str>) -> Result<Execution, PgError> {
+pub(crate) fn run_close(names: &Names, name: Option<&str>) -> Result<Execution, PgError> {
     let Some(name) = name else {
-        session.names().close_portals();
+        names.close_portals();
         return Ok(Execution::command("CLOSE CURSOR ALL"));
     };
-    drop(session.names().take_portal(name).ok_or_else(|| missing(name))?);
+    drop(names.take_portal(name).ok_or_else(|| missing(name))?);
     Ok(Execution::command("CLOSE CURSOR"))
 }
 

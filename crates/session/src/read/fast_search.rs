@@ -26,10 +26,7 @@ use cortex_shard_api::{
     vector::{NearestRequest, NearestSearch, Neighbor, SearchEffort, VectorEngine},
 };
 
-use super::{
-    partial::allows_partial_reads,
-    query::{cut_short, run_query},
-};
+use super::query::{cut_short, run_query};
 use crate::{
     plans::{plan::SearchPlan, prepare::spare_query},
     session::Session,
@@ -76,7 +73,9 @@ pub(crate) async fn search_rows(
     let mut found = match find(session, fast, &search.wanted, asked).await {
         Ok(found) => found,
         // The fallback query skips the shards that are down and sends a notice.
-        Err(error) if error.down.is_some() && allows_partial_reads(session) => return Ok(None),
+        Err(error) if error.down.is_some() && session.settings.allows_partial_reads() => {
+            return Ok(None);
+        }
         Err(error) => return Err(error),
     };
     let rows = match found.pop() {

@@ -21,7 +21,7 @@ use cortex_shard_api::{
 use futures::{StreamExt, stream};
 
 use super::query::{Batches, physical_plan, query_run_without, reads_primary_only};
-use crate::{plans::plan::QueryPlan, session::Session};
+use crate::{plans::plan::QueryPlan, session::Session, transaction::Transaction};
 
 /// SQLSTATE of the NOTICE for a partial result, so that programs can recognize it.
 const PARTIAL_ANSWER: &str = "CX002";
@@ -68,7 +68,10 @@ pub(crate) async fn run_partially(
             match error.down {
                 // Each round excludes another shard, so the loop ends. A copy on another shard
                 // may report the same shard.
-                Some(shard) if !left_out.contains(&shard) && !wrote_on(session, shard) => {
+                Some(shard)
+                    if !left_out.contains(&shard)
+                        && !wrote_on(session.transaction.as_ref(), shard) =>
+                {
                     missing.entry(shard).or_insert(error);
                 }
                 _ => return Err(error),
@@ -87,7 +90,10 @@ pub(crate) async fn get_from_copies(
     let Some(source) = request.table.primary_copy().filter(|it| error.down == Some(*it)) else {
         return Ok(None);
     };
-    if !allows_partial_reads(session) || reads_primary_only(session) || wrote_on(session, source) {
+    if !session.settings.allows_partial_reads()
+        || reads_primary_only(session)
+        || wrote_on(session.transaction.as_ref(), source)
+    {
         return Ok(None);
     }
     for copy in request.table.shards().into_iter().filter(|copy| *copy != source) {
@@ -113,13 +119,9 @@ pub(crate) async fn get_from_copies(
     Ok(None)
 }
 
-pub(crate) fn allows_partial_reads(session: &Session) -> bool {
-    session.settings.allows_partial_reads()
-}
-
 /// A transaction must see what it wrote.
-fn wrote_on(session: &Session, shard: ShardId) -> bool {
-    session.transaction.as_ref().is_some_and(|it| it.touched().contains(&shard))
+fn wrote_on(transaction: Option<&Transaction>, shard: ShardId) -> bool {
+    transaction.is_some_and(|it| it.touched().contains(&shard))
 }
 
 fn not_without(error: PgError, needed: Needed) -> PgError {

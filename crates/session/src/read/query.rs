@@ -45,13 +45,9 @@ use futures::{Stream, StreamExt, stream};
 use tokio::{runtime::Handle, sync::mpsc, task::JoinHandle};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    copies::StatementCopies,
-    locking::run_locking_query,
-    partial::{allows_partial_reads, run_partially},
-};
+use super::{copies::StatementCopies, locking::run_locking_query, partial::run_partially};
 use crate::{
-    command::snapshot::open_everywhere,
+    command::{CommandState, snapshot::open_everywhere},
     plans::{counters::Counters, plan::QueryPlan},
     row_executor::try_rows,
     session::{Session, shared::Gateway},
@@ -117,8 +113,8 @@ impl QueryRun {
     }
 
     /// Lets the query read the results of its statement's earlier parts.
-    pub fn with_parts_of(self, session: &Session) -> QueryRun {
-        if let Some(command) = &session.command.running {
+    pub fn with_parts_of(self, command: &CommandState) -> QueryRun {
+        if let Some(command) = &command.running {
             self.context.part_rows.get_or_init(|| command.rows.clone());
         }
         self
@@ -228,7 +224,7 @@ pub(crate) fn query_run_without(
     let shards = (session.readers().clone(), left_out);
     let run =
         QueryRun::new(&session.gateway, &session.settings, eval, base, copy_use(session), shards)?;
-    Ok(run.with_parts_of(session))
+    Ok(run.with_parts_of(&session.command))
 }
 
 pub(crate) fn reads_primary_only(session: &Session) -> bool {
@@ -279,7 +275,7 @@ pub(crate) async fn run_query(
 ) -> Result<Execution, PgError> {
     let batches = if session.routines.code.calls {
         crate::routines::served_rows(session, query, types, parameters).await?
-    } else if allows_partial_reads(session) {
+    } else if session.settings.allows_partial_reads() {
         run_partially(session, query, types, parameters).await?
     } else {
         let run = query_run(session, session.read_base())?;

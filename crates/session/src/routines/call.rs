@@ -12,7 +12,10 @@ use cortex_planner::{
             signature::{output_fields, parameter_types},
         },
     },
-    catalog::routines::{Language, Routine},
+    catalog::{
+        Catalog,
+        routines::{Language, Routine},
+    },
 };
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{Datum, Oid, SqlType, TypeMod, value::ArrayValue};
@@ -105,7 +108,7 @@ async fn run_body(
     frame.set_found(false);
     fill(&mut frame);
     let value = frame.interpret(session).await;
-    frame.share_statements(session);
+    frame.share_statements(&mut session.routines);
     value.map(
         |value| if frame.routine.returns_set { set_of(frame.result.ty, frame.set) } else { value },
     )
@@ -115,8 +118,8 @@ fn set_of(ty: TypeMod, rows: Vec<Datum>) -> Datum {
     Datum::Array(Box::new(ArrayValue::flat(ty.ty, rows)))
 }
 
-pub(super) fn routine_of(session: &Session, oid: Oid) -> Result<Arc<Routine>, PgError> {
-    session.catalog().routines.get(&oid).cloned().ok_or_else(|| {
+pub(super) fn routine_of(catalog: &Catalog, oid: Oid) -> Result<Arc<Routine>, PgError> {
+    catalog.routines.get(&oid).cloned().ok_or_else(|| {
         PgError::new(
             SqlState::UNDEFINED_FUNCTION,
             format!("function with OID {oid} does not exist"),
@@ -130,7 +133,7 @@ async fn call(
     mut args: Vec<Datum>,
     may_commit: bool,
 ) -> Result<Datum, PgError> {
-    let routine = routine_of(session, call.routine)?;
+    let routine = routine_of(&session.catalog(), call.routine)?;
     // Defaults and the conditions of triggers were bound for their creator.
     session
         .catalog()

@@ -11,7 +11,10 @@ use super::{
     loops::{Items, Loop},
     values::text,
 };
-use crate::{session::Session, transaction::block::run_transaction};
+use crate::{
+    session::Session,
+    transaction::{Transaction, block::run_transaction},
+};
 
 /// A construct that a routine has entered.
 pub(super) enum Control {
@@ -22,7 +25,7 @@ pub(super) enum Control {
 }
 
 /// No handler may hide a cancellation, or a commit whose outcome is partial or unknown.
-fn is_catchable(session: &Session, error: &PgError) -> bool {
+fn is_catchable(transaction: Option<&Transaction>, error: &PgError) -> bool {
     let is_final = [
         SqlState::QUERY_CANCELED,
         SqlState::PARTIAL_COMMIT,
@@ -32,7 +35,7 @@ fn is_catchable(session: &Session, error: &PgError) -> bool {
     !is_final
         && error.severity == cortex_errors::client::Severity::Error
         && cortex_limits::check().is_ok()
-        && session.transaction.is_some()
+        && transaction.is_some()
 }
 
 async fn savepoint(
@@ -56,7 +59,7 @@ impl Frame {
                 session.ensure_transaction().release(BLOCK_SAVEPOINT).map(drop)
             }
             Some(Control::Loop(state)) => {
-                self.end_loop(session, state);
+                self.end_loop(session.names(), state);
                 Ok(())
             }
             Some(Control::Handler(_)) | None => Ok(()),
@@ -65,7 +68,7 @@ impl Frame {
 
     /// Undoes the blocks up to one that handles the error, and continues with its handler.
     pub async fn catch(&mut self, session: &mut Session, error: PgError) -> Result<(), PgError> {
-        while is_catchable(session, &error)
+        while is_catchable(session.transaction.as_ref(), &error)
             && let Some(control) = self.controls.pop()
         {
             let program = self.program.clone();

@@ -32,7 +32,11 @@ use super::{
     statements::Statement,
     values::{self, Fields, convert, mismatch},
 };
-use crate::session::Session;
+use crate::{
+    routines::Routines,
+    session::{Session, functions::SessionHandle},
+    settings::Settings,
+};
 
 /// A session keeps the bound statements of this many routines.
 const INSTANCES_MAX: usize = 1_000;
@@ -213,7 +217,7 @@ impl Frame {
     }
 
     /// Keeps the bound statements for later calls, unless they read transition tables.
-    pub fn share_statements(&self, session: &mut Session) {
+    pub fn share_statements(&self, routines: &mut Routines) {
         let is_current = self
             .instance
             .bound_in
@@ -222,7 +226,7 @@ impl Frame {
             .get(&self.routine.oid)
             .is_some_and(|it| Arc::ptr_eq(it, &self.routine));
         if is_current && self.tables.is_empty() {
-            let instances = &mut session.routines.instances;
+            let instances = &mut routines.instances;
             if instances.len() >= INSTANCES_MAX {
                 instances.clear();
             }
@@ -430,7 +434,8 @@ impl Frame {
         {
             let wanted = values::row_fields(&self.instance.declared[*variable], &self.eval);
             check_width(
-                session,
+                &session.settings,
+                &session.functions,
                 columns.len(),
                 wanted.as_ref().map_or(columns.len(), |it| it.len()),
             )?;
@@ -459,7 +464,7 @@ impl Frame {
         targets: &[Target],
         given: Fields,
     ) -> Result<(), PgError> {
-        check_width(session, given.len(), targets.len())?;
+        check_width(&session.settings, &session.functions, given.len(), targets.len())?;
         let mut given = given.into_iter();
         for target in targets {
             let (ty, value) = given.next().unwrap_or((SqlType::Text.into(), Datum::Null));
@@ -480,18 +485,28 @@ impl Frame {
     }
 }
 
-fn check_width(session: &Session, n_values: usize, n_targets: usize) -> Result<(), PgError> {
+fn check_width(
+    settings: &Settings,
+    functions: &SessionHandle,
+    n_values: usize,
+    n_targets: usize,
+) -> Result<(), PgError> {
     if n_values == n_targets {
         return Ok(());
     }
     let error = mismatch("number of source and target fields in assignment does not match");
-    extra_check(session, "strict_multi_assignment", error)
+    extra_check(settings, functions, "strict_multi_assignment", error)
 }
 
 /// Reports a finding if `plpgsql.extra_errors` or `plpgsql.extra_warnings` lists its check.
-pub(super) fn extra_check(session: &Session, check: &str, error: PgError) -> Result<(), PgError> {
+pub(super) fn extra_check(
+    settings: &Settings,
+    functions: &SessionHandle,
+    check: &str,
+    error: PgError,
+) -> Result<(), PgError> {
     let is_in = |setting| {
-        let list = session.settings.get(setting).unwrap_or_default().to_lowercase();
+        let list = settings.get(setting).unwrap_or_default().to_lowercase();
         list.split(',').any(|it| ["all", check].contains(&it.trim()))
     };
     if is_in("plpgsql.extra_errors") {
@@ -499,7 +514,7 @@ pub(super) fn extra_check(session: &Session, check: &str, error: PgError) -> Res
     }
     if is_in("plpgsql.extra_warnings") {
         let (code, message) = (error.code.0, error.message.clone());
-        session.functions.keep_notice(cortex_session_api::statement::Notice {
+        functions.keep_notice(cortex_session_api::statement::Notice {
             severity: "WARNING",
             code,
             message,

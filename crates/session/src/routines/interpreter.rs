@@ -179,7 +179,7 @@ impl Frame {
             Op::Fetch { cursor, direction, targets } => {
                 Box::pin(self.fetch(session, *cursor, direction, targets)).await?
             }
-            Op::Close(cursor) => self.close(session, *cursor)?,
+            Op::Close(cursor) => self.close(session.names(), *cursor)?,
             Op::EndTransaction { commits, chains } => {
                 Box::pin(self.end_transaction(session, *commits, *chains)).await?
             }
@@ -305,7 +305,7 @@ impl Frame {
                         return Err(error);
                     }
                     if is_static {
-                        extra_check(session, "too_many_rows", error)?;
+                        extra_check(&session.settings, &session.functions, "too_many_rows", error)?;
                     }
                 }
                 self.assign_row(session, &into.targets, columns, first).await

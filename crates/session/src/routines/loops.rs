@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use cortex_errors::{PgError, SqlState};
-use cortex_session_api::parse::{Ast, CursorOptions, FetchDirection, Parsed, ParsedText};
+use cortex_session_api::{
+    names::Names,
+    parse::{Ast, CursorOptions, FetchDirection, Parsed, ParsedText},
+};
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::ArrayValue};
 use cortex_sql_parser::plpgsql::{Direction, Iteration, Slot, Source, Sql, Target};
 
@@ -160,12 +163,12 @@ impl Frame {
         Ok(has_row)
     }
 
-    pub fn end_loop(&mut self, session: &mut Session, state: Loop) {
+    pub fn end_loop(&mut self, names: &Names, state: Loop) {
         self.set_found(state.has_run);
         if let Items::Cursor(slot, before) = state.items
             && let Datum::Text(name) = std::mem::replace(&mut self.values[slot], before)
         {
-            session.names().take_portal(&name);
+            names.take_portal(&name);
         }
     }
 
@@ -267,8 +270,8 @@ impl Frame {
         self.assign_row(session, targets, &rows.columns(), row).await
     }
 
-    pub fn close(&self, session: &mut Session, cursor: Slot) -> Result<(), PgError> {
-        run_close(session, Some(&self.cursor_name(cursor)?)).map(drop)
+    pub fn close(&self, names: &Names, cursor: Slot) -> Result<(), PgError> {
+        run_close(names, Some(&self.cursor_name(cursor)?)).map(drop)
     }
 }
 

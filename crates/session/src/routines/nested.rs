@@ -52,7 +52,7 @@ pub(crate) async fn run_nested(
         session.routines.n_writes += 1;
     }
     session.look_at_catalog();
-    share_read_tables(session, plan);
+    share_read_tables(&session.gateway, session.transaction.as_ref(), session.advisory(), plan);
     choose_readers(session, &plan.plan, &plan.parsed.ast).await;
     let execution = session.dispatch(prepared, plan, parameters, false).await;
     (session.readers, session.observed, session.command, session.routines.code) =

@@ -170,7 +170,7 @@ impl ServedQuery {
                 copies,
                 shards,
             )?;
-            let run = Arc::new(run.with_parts_of(session));
+            let run = Arc::new(run.with_parts_of(&session.command));
             let stop = StopOnDrop(stop, Some(run.monitor.clone()));
             let mut own = query.with_plan(query.bound.plan.clone());
             own.optimized = query.optimized.clone();

@@ -32,6 +32,7 @@ use crate::{
         prepare::prepare_in,
     },
     session::Session,
+    settings::Settings,
 };
 
 /// A bound statement or expression.
@@ -59,9 +60,9 @@ fn read_variables(expr: &mut ScalarExpr, read: &[Slot]) {
 }
 
 impl Frame {
-    fn variables(&self, session: &Session, sql: Option<&Sql>) -> Variables {
+    fn variables(&self, settings: &Settings, sql: Option<&Sql>) -> Variables {
         let conflict = self.program.conflict.unwrap_or_else(|| {
-            match session.settings.get("plpgsql.variable_conflict").as_deref() {
+            match settings.get("plpgsql.variable_conflict").as_deref() {
                 Some("use_variable") => Conflict::UseVariable,
                 Some("use_column") => Conflict::UseColumn,
                 _ => Conflict::Error,
@@ -94,7 +95,7 @@ impl Frame {
             sql.text.clone(),
             Vec::new(),
         );
-        binder.routines.variables = Some(self.variables(session, Some(sql)));
+        binder.routines.variables = Some(self.variables(&session.settings, Some(sql)));
         let (mut expr, ty) = cortex_limits::guard(|| binder.bind_simple_expression(query, wanted))
             .ok()?
             .filter(|it| !scalar::waits(&it.0))?;
@@ -148,7 +149,7 @@ impl Frame {
         mut parsed: Parsed,
         sql: &Sql,
     ) -> Result<Prepared, PgError> {
-        let variables = Arc::new(self.variables(session, Some(sql)));
+        let variables = Arc::new(self.variables(&session.settings, Some(sql)));
         let prepared = prepare_in(session, &parsed, Vec::new(), Some(variables.clone()))?;
         let n_used = match &self.program.code[self.next.saturating_sub(1)].op {
             Op::Run { source: Source::Static(own), into: Some(into) } if own.id == sql.id => {
@@ -333,7 +334,7 @@ impl Frame {
             return Err(PgError::internal("a statement was bound as an expression"));
         };
         if let Plan::Ddl(_) = *PreparedPlan::of(prepared)?.plan {
-            let variables = self.variables(session, Some(sql));
+            let variables = self.variables(&session.settings, Some(sql));
             session.routines.lent = Some(Lent { variables, values: self.values.clone() });
         }
         Ok((
@@ -391,7 +392,8 @@ impl Frame {
             .map_err(|error| add_context(error, &context))?;
         for parsed in statements {
             Rows::of(last.1)?.finish().await?;
-            let variables = Variables { types: types.clone(), ..self.variables(session, None) };
+            let variables =
+                Variables { types: types.clone(), ..self.variables(&session.settings, None) };
             let prepared = Arc::new(
                 prepare_in(session, &parsed, Vec::new(), Some(Arc::new(variables.clone())))
                     .map_err(|error| add_context(error, &context))?,

@@ -38,7 +38,10 @@ use super::{
     frame::Frame,
     values::{self, text},
 };
-use crate::{session::Session, transaction::constraints::check_deferred, write::cascade::Cascade};
+use crate::{
+    routines::Routines, session::Session, settings::Settings,
+    transaction::constraints::check_deferred, write::cascade::Cascade,
+};
 
 /// A change of a row, or a whole statement if it has no rows. Rows have the table's layout.
 #[derive(Clone, Debug)]
@@ -97,7 +100,8 @@ impl Event {
     pub fn triggers<'t>(
         &self,
         table: &'t Table,
-        session: &Session,
+        settings: &Settings,
+        routines: &Routines,
         timing: TriggerTiming,
         is_for_each_row: bool,
     ) -> Vec<&'t Trigger> {
@@ -117,13 +121,12 @@ impl Event {
         let fits = |it: &&Trigger| {
             (it.timing, it.is_for_each_row) == (timing, is_for_each_row)
                 && it.events.contains(&self.kind)
-                && it.is_enabled(session.settings.is_replica_role())
+                && it.is_enabled(settings.is_replica_role())
                 && (self.kind != TriggerEvent::Update
                     || it.columns.is_empty()
                     || it.columns.iter().any(is_assigned))
         };
-        let is_rewritten =
-            session.routines.rewritten == Some((table.descriptor.oid, session.routines.depth));
+        let is_rewritten = routines.rewritten == Some((table.descriptor.oid, routines.depth));
         table.triggers.iter().filter(|_| !is_rewritten).filter(fits).collect()
     }
 
@@ -162,7 +165,8 @@ impl Event {
         trigger: &Trigger,
         tables: Vec<TransitionTable>,
     ) -> Result<Option<Row>, PgError> {
-        let (table, routine) = (&self.table.descriptor, routine_of(session, trigger.function)?);
+        let (table, routine) =
+            (&self.table.descriptor, routine_of(&session.catalog(), trigger.function)?);
         let row_type = VariableType::from(RowTypeId::Relation(table.oid).value_type());
         let arguments = ArrayValue {
             lower_bound: 0,
@@ -248,11 +252,21 @@ impl Event {
         if event.table.triggers.iter().any(|it| {
             it.events.contains(&event.kind) && (it.old_table.is_some() || it.new_table.is_some())
         }) {
-            level(session)?.transitions.push(event.clone());
+            session.routines.level()?.transitions.push(event.clone());
         }
-        for trigger in event.triggers(&event.table, session, TriggerTiming::After, true) {
+        for trigger in event.triggers(
+            &event.table,
+            &session.settings,
+            &session.routines,
+            TriggerTiming::After,
+            true,
+        ) {
             if event.satisfies(session, trigger).await? {
-                level(session)?.queue.push_back(Queued::Trigger(event.clone(), trigger.oid));
+                session
+                    .routines
+                    .level()?
+                    .queue
+                    .push_back(Queued::Trigger(event.clone(), trigger.oid));
             }
         }
         Ok(cortex_limits::check()?)
@@ -270,12 +284,12 @@ pub(crate) fn table_row(table: &Table, record: &Datum) -> Row {
     row
 }
 
-pub(crate) fn level(session: &mut Session) -> Result<&mut Level, PgError> {
-    session
-        .routines
-        .levels
-        .last_mut()
-        .ok_or_else(|| PgError::internal("a trigger fires outside of a statement"))
+impl Routines {
+    pub(crate) fn level(&mut self) -> Result<&mut Level, PgError> {
+        self.levels
+            .last_mut()
+            .ok_or_else(|| PgError::internal("a trigger fires outside of a statement"))
+    }
 }
 
 impl Level {
@@ -378,11 +392,11 @@ fn run_with_triggers<'a>(
         let (is_cascade, n_levels) =
             (std::mem::take(&mut session.routines.is_cascade), session.routines.levels.len());
         session.routines.levels.extend((!is_cascade).then(Level::default));
-        let lengths = level(session)?.lengths();
+        let lengths = session.routines.level()?.lengths();
         let result = async {
             begin_write(session, &events).await?;
             run(session, &&()).await?;
-            level(session)?.end_write(events);
+            session.routines.level()?.end_write(events);
             if !is_cascade {
                 end_statement(session).await?;
             }
@@ -392,7 +406,7 @@ fn run_with_triggers<'a>(
         session.routines.levels.truncate(n_levels);
         if is_cascade && result.is_err() {
             // The action may run again.
-            level(session)?.truncate(lengths);
+            session.routines.level()?.truncate(lengths);
             session.routines.is_cascade = true;
         }
         result
@@ -402,12 +416,18 @@ fn run_with_triggers<'a>(
 /// Fires the BEFORE STATEMENT triggers of a write, unless an earlier write of the statement has.
 pub(crate) async fn begin_write(session: &mut Session, events: &[Event]) -> Result<(), PgError> {
     for event in events {
-        let begun = &mut level(session)?.begun;
+        let begun = &mut session.routines.level()?.begun;
         if begun.contains(&event.subject()) {
             continue;
         }
         begun.push(event.subject());
-        for trigger in event.triggers(&event.table, session, TriggerTiming::Before, false) {
+        for trigger in event.triggers(
+            &event.table,
+            &session.settings,
+            &session.routines,
+            TriggerTiming::Before,
+            false,
+        ) {
             if event.satisfies(session, trigger).await? {
                 event.call(session, trigger, Vec::new()).await?;
             }
@@ -419,26 +439,27 @@ pub(crate) async fn begin_write(session: &mut Session, events: &[Event]) -> Resu
 /// Runs the actions of foreign keys and the AFTER triggers, in the order of their rows.
 async fn end_statement(session: &mut Session) -> Result<(), PgError> {
     let is_action = |it: &Queued| matches!(it, Queued::Cascade(_));
-    let mut n_actions = level(session)?.queue.iter().filter(|it| is_action(it)).count();
+    let mut n_actions = session.routines.level()?.queue.iter().filter(|it| is_action(it)).count();
     // A transition table must have the rows of all actions, so its triggers wait for them.
     let mut waiting = VecDeque::new();
     while n_actions > 0
-        && let Some(queued) = level(session)?.queue.pop_front()
+        && let Some(queued) = session.routines.level()?.queue.pop_front()
     {
-        if !is_action(&queued) && !level(session)?.transitions.is_empty() {
+        if !is_action(&queued) && !session.routines.level()?.transitions.is_empty() {
             waiting.push_back(queued);
             continue;
         }
         n_actions -= usize::from(is_action(&queued));
-        let n_queued = level(session)?.queue.len();
+        let n_queued = session.routines.level()?.queue.len();
         run_queued(session, queued).await?;
-        n_actions += level(session)?.queue.range(n_queued..).filter(|it| is_action(it)).count();
+        n_actions +=
+            session.routines.level()?.queue.range(n_queued..).filter(|it| is_action(it)).count();
     }
-    let unchecked = Vec::from_iter(std::mem::take(&mut level(session)?.unchecked));
+    let unchecked = Vec::from_iter(std::mem::take(&mut session.routines.level()?.unchecked));
     if !unchecked.is_empty() {
         Box::pin(check_deferred(session, Some(&unchecked))).await?;
     }
-    for queued in waiting.into_iter().chain(std::mem::take(&mut level(session)?.queue)) {
+    for queued in waiting.into_iter().chain(std::mem::take(&mut session.routines.level()?.queue)) {
         run_queued(session, queued).await?;
     }
     Ok(())
@@ -457,11 +478,17 @@ async fn run_queued(session: &mut Session, queued: Queued) -> Result<(), PgError
             done
         }
         Queued::Statement(event, position) => {
-            if level(session)?.ended[position + 1..].contains(&event.subject()) {
+            if session.routines.level()?.ended[position + 1..].contains(&event.subject()) {
                 return Ok(());
             }
             let event = Arc::new(event);
-            for trigger in event.triggers(&event.table, session, TriggerTiming::After, false) {
+            for trigger in event.triggers(
+                &event.table,
+                &session.settings,
+                &session.routines,
+                TriggerTiming::After,
+                false,
+            ) {
                 if event.satisfies(session, trigger).await? {
                     fire_queued(session, event.clone(), trigger.oid, true).await?;
                 }
@@ -502,7 +529,7 @@ async fn fire_queued(
     let mut tables = Vec::new();
     for (name, is_new) in [(&trigger.old_table, false), (&trigger.new_table, true)] {
         if let Some(name) = name {
-            tables.push(level(session)?.transition_table(&event, is_new, name)?);
+            tables.push(session.routines.level()?.transition_table(&event, is_new, name)?);
         }
     }
     event.call(session, trigger, tables).await.map(drop)

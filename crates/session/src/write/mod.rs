@@ -67,7 +67,11 @@ use self::{
     table_lock::share_table,
     update::{attempt_delete_by_key, attempt_update_by_key, delete_found, update_found},
 };
-use super::{plans::plan::WritePlan, session::Session, transaction::constraints::deferred};
+use super::{
+    plans::plan::WritePlan,
+    session::{Session, shared::Gateway},
+    transaction::{Transaction, constraints::deferred},
+};
 
 /// Maximum number of retries after concurrent row changes, before the statement fails with 40001.
 /// Each retry waits for a lock holder to finish, so only a pathological schedule reaches the limit.
@@ -114,7 +118,9 @@ pub(crate) async fn run_write(
     drop(guard);
     match answer(session, plan.verb, write.returning(), &run, written, subqueries).await {
         // The statement is bound and run again.
-        Err(error) if error.is_stale => undo_from(session, start).await.and(Err(error)),
+        Err(error) if error.is_stale => {
+            undo_from(&session.gateway, session.transaction.as_mut(), start).await.and(Err(error))
+        }
         answer => answer,
     }
 }
@@ -177,9 +183,11 @@ async fn attempts(
         let start = session.transaction.as_mut().map_or(0, |it| it.next_mark());
         match attempt(session, plan, run).await {
             Ok(Attempt::Done(written)) => return Ok(written),
-            Ok(Attempt::Retry) => undo_from(session, start).await?,
+            Ok(Attempt::Retry) => {
+                undo_from(&session.gateway, session.transaction.as_mut(), start).await?
+            }
             Err(error) if error.is_stale => {
-                undo_from(session, start).await?;
+                undo_from(&session.gateway, session.transaction.as_mut(), start).await?;
                 return Err(error);
             }
             Err(error) => return Err(error),
@@ -197,11 +205,15 @@ pub(crate) fn concurrent_update() -> PgError {
 }
 
 /// Undoes an attempt's writes on all shards, and keeps its locks.
-pub(crate) async fn undo_from(session: &mut Session, start: u32) -> Result<(), PgError> {
-    match &mut session.transaction {
+pub(crate) async fn undo_from(
+    gateway: &Gateway,
+    transaction: Option<&mut Transaction>,
+    start: u32,
+) -> Result<(), PgError> {
+    match transaction {
         Some(transaction) => {
             super::routines::triggers::undo_deferred(&mut transaction.triggers, start);
-            transaction.undo(start, &session.gateway.shards).await
+            transaction.undo(start, &gateway.shards).await
         }
         None => Ok(()),
     }

@@ -44,7 +44,7 @@ use crate::{
     command::running,
     plans::plan::{QueryPlan, WritePlan},
     read::query::run_select,
-    routines::triggers::{begin_write, level},
+    routines::triggers::begin_write,
     session::{Session, shared::needs_upgrade},
 };
 
@@ -194,7 +194,7 @@ async fn run_attempt(
                     plan.parts.get(position + 1).filter(|it| matches!(it, PartPlan::Write(_)));
                 let read = reader.and_then(|it| streamed_part(&it.query()?.bound.plan));
                 if fires && read != Some(position) {
-                    let level = level(session)?;
+                    let level = session.routines.level()?;
                     unended.drain(..).for_each(|events| level.end_write(events));
                 }
                 let returning = write.bound.returning();

@@ -52,7 +52,7 @@ pub(super) async fn open_returning(
         CopyUse::PrimaryOnly,
         (session.readers().clone(), BTreeSet::new()),
     )?
-    .with_parts_of(session);
+    .with_parts_of(&session.command);
     try_join_all(shards.into_iter().map(|shard| run.context.context(shard))).await?;
     Ok(Some(Box::new(run)))
 }

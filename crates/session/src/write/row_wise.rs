@@ -192,7 +192,9 @@ async fn apply(
         return writer.write(session, event, stored, joined, policy_check).await;
     }
     // PostgreSQL skips the row when it locks it: for a BEFORE trigger, or else after the policies.
-    let is_checked = event.triggers(&writer.table, session, TriggerTiming::Before, true).is_empty();
+    let is_checked = event
+        .triggers(&writer.table, &session.settings, &session.routines, TriggerTiming::Before, true)
+        .is_empty();
     match policy_check.zip(event.new).filter(|_| is_checked) {
         Some((check, new)) => Box::pin(check_rows(session, check, &writer.run, vec![new])).await,
         None => Ok(()),

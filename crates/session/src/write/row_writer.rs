@@ -38,7 +38,7 @@ use crate::{
     read::locking::request_locks,
     routines::{
         evaluate_all,
-        triggers::{Event, Queued, level},
+        triggers::{Event, Queued},
     },
     session::Session,
     transaction::constraints::Deferred,
@@ -141,7 +141,9 @@ impl RowWriter {
             .map(|it| it.oid)
             .chain(outer.deferred.but_last.iter().copied())
             .collect();
-        level(session)?
+        session
+            .routines
+            .level()?
             .unchecked
             .extend(deferred.iter().filter(|it| !outer.deferred.whole.contains(it)));
         let deferred: Arc<[Oid]> = deferred.into_iter().collect();
@@ -191,7 +193,8 @@ impl RowWriter {
     ) -> Result<bool, PgError> {
         let triggers = event.triggers(
             &self.table,
-            session,
+            &session.settings,
+            &session.routines,
             if self.is_view { TriggerTiming::InsteadOf } else { TriggerTiming::Before },
             true,
         );
@@ -369,7 +372,7 @@ impl RowWriter {
         }
         if self.cascades {
             let actions = Cascade::all_of(&session.catalog(), &event);
-            level(session)?.queue.extend(actions.into_iter().map(Queued::Cascade));
+            session.routines.level()?.queue.extend(actions.into_iter().map(Queued::Cascade));
         }
         event.queue(session).await?;
         if let (Some(list), Some(row)) = (&self.list, self.written.rows.last()) {

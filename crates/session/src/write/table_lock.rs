@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 
-use cortex_cluster::catalog::CatalogStore;
+use cortex_cluster::{advisory_client::session::SessionLocks, catalog::CatalogStore};
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{Oid, TableDescriptor, TableMode, TxnId, client::TableLock};
 
-use crate::{plans::plan::PreparedPlan, session::Session, transaction::Block};
+use crate::{
+    plans::plan::PreparedPlan,
+    session::{Session, shared::Gateway},
+    settings::Settings,
+    transaction::{Block, Transaction},
+};
 
 /// Releases the lock of a write that is its own transaction.
 pub(super) struct Shared {
@@ -65,12 +70,17 @@ pub(crate) async fn share_table(
 /// Takes shared locks on the tables that a transaction reads. As in PostgreSQL, a schema change
 /// waits for such transactions. A change on another gateway also waits, if they last more than
 /// a moment. Readers never wait: during a change they see the old table.
-pub(crate) fn share_read_tables(session: &Session, plan: &PreparedPlan) {
-    let Some(transaction) = &session.transaction else { return };
+pub(crate) fn share_read_tables(
+    gateway: &Gateway,
+    transaction: Option<&Transaction>,
+    advisory: &Arc<SessionLocks>,
+    plan: &PreparedPlan,
+) {
+    let Some(transaction) = transaction else { return };
     if transaction.block != Block::Explicit || transaction.failed {
         return;
     }
-    let (store, lock) = (&session.gateway.store, TableLock::Mode(TableMode::AccessShare));
+    let (store, lock) = (&gateway.store, TableLock::Mode(TableMode::AccessShare));
     let mut fresh = plan.plan.tables_read();
     let subplans = plan.access.command.iter().flat_map(|it| &it.subplans);
     fresh.extend(subplans.flat_map(|it| it.query.tables_read()));
@@ -79,18 +89,23 @@ pub(crate) fn share_read_tables(session: &Session, plan: &PreparedPlan) {
         store.locks().try_lock(transaction.id, *table, lock) && !is_known
     });
     if !fresh.is_empty() && store.cluster().has_other_gateways() {
-        session.advisory().share_tables_soon(fresh);
+        advisory.share_tables_soon(fresh);
     }
 }
 
 /// Waits until no schema change of these tables is in progress. A transaction keeps the locks.
-pub(crate) async fn await_tables(session: &mut Session, tables: &[Oid]) -> Result<(), PgError> {
-    let store = session.gateway.store.clone();
-    let timeout = session.settings.lock_timeout();
-    let (txn, own) = match &session.transaction {
+pub(crate) async fn await_tables(
+    gateway: &Gateway,
+    settings: &Settings,
+    transaction: Option<&Transaction>,
+    tables: &[Oid],
+) -> Result<(), PgError> {
+    let store = gateway.store.clone();
+    let timeout = settings.lock_timeout();
+    let (txn, own) = match transaction {
         Some(transaction) => (transaction.id, None),
         None => {
-            let txn = session.gateway.next_txn();
+            let txn = gateway.next_txn();
             (txn, Some(txn))
         }
     };
