@@ -1,8 +1,8 @@
 //! Executes statements: the SQL side of a session.
 //!
-//! Start with `run`, which describes the life cycle of a statement. `cortex_wire` implements the
-//! protocol, `cortex_planner` resolves names and types, and the shards execute their own part of a
-//! statement.
+//! Start with `session::run`, which describes the life cycle of a statement. `cortex_wire`
+//! implements the protocol, `cortex_planner` resolves names and types, and the shards execute their
+//! own part of a statement.
 //!
 //! # Subsystems
 //!
@@ -64,8 +64,6 @@
 //! - **Administration**: functions that change the cluster, each called as its own statement.
 //!   - `crates/session/src/administration/`
 //!   - `crates/system-catalog/src/administration.rs`
-
-mod run;
 
 pub mod session;
 

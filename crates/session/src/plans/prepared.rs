@@ -1,6 +1,6 @@
 //! Runs PREPARE and DEALLOCATE, and resolves the statement and arguments of EXECUTE.
 //!
-//! `run` runs the statement, and `cortex_session_api::names` stores the names.
+//! `session::run` runs the statement, and `cortex_session_api::names` stores the names.
 
 use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 

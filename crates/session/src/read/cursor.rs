@@ -1,6 +1,6 @@
 //! Runs DECLARE, FETCH, MOVE and CLOSE. Cursors and protocol portals are the same objects.
 //!
-//! `cortex_session_api::cursor` moves a cursor, and `run` runs its query.
+//! `cortex_session_api::cursor` moves a cursor, and `session::run` runs its query.
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 //! made the change, this gateway's catalog may be old. That gateway may also be between the shard
 //! commit and the catalog commit, or may have crashed there.
 //!
-//! The gateway's table locks and the shards' table versions detect the change. `run`,
+//! The gateway's table locks and the shards' table versions detect the change. `session::run`,
 //! `transaction::constraints` and `copy` perform the retry.
 
 use std::{

@@ -4,6 +4,8 @@
 //! `cortex_wire::connection` implements the protocol. Every other part of the crate is a set of
 //! functions that take the session, or only the gateway, so the imports show what depends on what.
 
+mod run;
+
 pub(crate) mod functions;
 
 pub(crate) mod shared;
@@ -66,7 +68,7 @@ pub(crate) struct Session {
     pub(crate) settings: Settings,
     pub(crate) transaction: Option<Transaction>,
     /// True while a simple query with several statements runs.
-    pub(crate) is_implicit_block: bool,
+    is_implicit_block: bool,
     /// The transaction's own version of the catalog, from its first schema change.
     pub(crate) ddl: Option<CatalogTransaction>,
     /// The session's temporary tables, views and sequences.
@@ -76,7 +78,7 @@ pub(crate) struct Session {
     /// Signals to the wire layer that the statement must not be dropped.
     pub(crate) shield: Arc<CommitShield>,
     pub(crate) recorder: Recorder,
-    pub(crate) recent: RecentStatements,
+    recent: RecentStatements,
     pub(crate) repeated: RepeatedQueries,
     notices: Vec<Notice>,
     activity: Arc<ActivityHandle>,

@@ -41,8 +41,9 @@ use cortex_session_api::{
 use cortex_shard_api::{Datum, Oid, SqlType, notifications::Notification, value::ValueSettings};
 use futures::future::BoxFuture;
 
-use super::{
+use crate::{
     administration::run_administration,
+    catalog::CatalogTransaction,
     command::run_command,
     ddl::{
         index_build::await_index,
@@ -86,7 +87,6 @@ use super::{
         table_lock::{await_tables, share_read_tables},
     },
 };
-use crate::catalog::CatalogTransaction;
 
 impl SqlSession for Session {
     fn parse(&mut self, sql: &str) -> Result<Vec<ParsedStatement>, PgError> {
@@ -290,7 +290,7 @@ impl Session {
                 .filter_map(|(at, oid)| Some((at, catalog.row_type_by_oid(*oid)?)))
                 .collect();
             let prepare_now = |session: &Session, parsed, types| {
-                super::plans::prepare::with_row_parameters(&session.routines, &rows, || {
+                crate::plans::prepare::with_row_parameters(&session.routines, &rows, || {
                     prepare_now(session, parsed, types)
                 })
             };
@@ -668,7 +668,7 @@ impl Session {
         match &*plan.plan {
             Plan::Call(call) => routines::run_call(self, call, &parameters).await,
             Plan::FastRow(fast) if plan.access.code.calls => {
-                Box::pin(super::read::fast::run_calling_row(self, fast, &parameters)).await
+                Box::pin(crate::read::fast::run_calling_row(self, fast, &parameters)).await
             }
             Plan::FastRow(fast) => run_fast_row(self, fast, &parameters),
             Plan::FastSelect(fast) => run_fast_select(self, fast, &parameters).await,
