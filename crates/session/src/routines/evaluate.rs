@@ -46,7 +46,9 @@ pub(crate) fn evaluate<'a>(
         if let Some(value) = repeated::value_of(expr) {
             let value = evaluate(session, value, row, parameters, eval).await?;
             if let Some(checks) = repeated::element_checks(expr, &value) {
-                evaluate_all(session, &checks, row, parameters, eval).await?;
+                for check in checks {
+                    evaluate(session, &check, row, parameters, eval).await?;
+                }
                 return Ok(Datum::Bool(true));
             }
             let known = repeated::with_value(expr, value);

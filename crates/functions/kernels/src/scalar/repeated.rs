@@ -60,23 +60,33 @@ pub(super) fn evaluated(
         };
         let ty = value.ty();
         let value = evaluate(value, row, parameters, context)?;
-        let with = |value: Datum, ty: TypeMod| {
-            let mut body = body.clone();
-            replace(&mut body, *name, &ScalarExpr::Literal { value, ty });
-            evaluate(&body, row, parameters, context)
-        };
         if *name != EACH_ELEMENT {
-            return with(value, ty);
+            return evaluate(&substituted(body, *name, value, ty), row, parameters, context);
         }
-        if let Datum::Array(array) = &value {
-            let ty = TypeMod { ty: ty.ty.element().unwrap_or(ty.ty), typmod: ty.typmod };
-            for element in &array.elements {
-                with(element.clone(), ty)?;
-            }
+        for check in for_each_element(body, &value, ty) {
+            evaluate(&check, row, parameters, context)?;
         }
         Ok(Datum::Bool(true))
     };
     Some(evaluated())
+}
+
+/// Returns a copy of `body` with a constant in place of each reference to `name`.
+fn substituted(body: &ScalarExpr, name: i32, value: Datum, ty: TypeMod) -> ScalarExpr {
+    let mut body = body.clone();
+    replace(&mut body, name, &ScalarExpr::Literal { value, ty });
+    body
+}
+
+/// Returns `body` for each element of an array of type `ty`, one copy at a time.
+fn for_each_element(
+    body: &ScalarExpr,
+    array: &Datum,
+    ty: TypeMod,
+) -> impl Iterator<Item = ScalarExpr> + Send {
+    let elements: &[Datum] = if let Datum::Array(array) = array { &array.elements } else { &[] };
+    let ty = TypeMod { ty: ty.ty.element().unwrap_or(ty.ty), ..ty };
+    (0..elements.len()).map(move |at| substituted(body, EACH_ELEMENT, elements[at].clone(), ty))
 }
 
 /// Returns the expression as originally written, with each reference replaced by its value.
@@ -131,22 +141,17 @@ pub fn value_of(expr: &ScalarExpr) -> Option<&ScalarExpr> {
 
 /// Returns the checks for the elements of `array`, if `once` has built the expression with
 /// `EACH_ELEMENT`.
-pub fn element_checks(expr: &ScalarExpr, array: &Datum) -> Option<Vec<ScalarExpr>> {
+pub fn element_checks(
+    expr: &ScalarExpr,
+    array: &Datum,
+) -> Option<impl Iterator<Item = ScalarExpr> + Send> {
     let ScalarExpr::Call { function, args, .. } = expr else { return None };
     let [ScalarExpr::Literal { value: Datum::Int4(EACH_ELEMENT), .. }, value, body] =
         parts(function, args)?
     else {
         return None;
     };
-    let Datum::Array(array) = array else { return Some(Vec::new()) };
-    let TypeMod { ty, typmod } = value.ty();
-    let ty = TypeMod { ty: ty.element().unwrap_or(ty), typmod };
-    let check = |element: &Datum| {
-        let mut check = body.clone();
-        replace(&mut check, EACH_ELEMENT, &ScalarExpr::Literal { value: element.clone(), ty });
-        check
-    };
-    Some(array.elements.iter().map(check).collect())
+    Some(for_each_element(body, array, value.ty()))
 }
 
 /// Returns an expression that `once` has built, with its repeated value known.
