@@ -121,9 +121,7 @@ fn term_condition(keys: &[(Expr, ScalarExpr)], filter: &Expr, depth: usize) -> O
 /// A cast that keeps the bytes, such as from `text[]` to `citext[]`, leaves no node in a filter. Only
 /// the type of the argument shows that it is compared differently than the key.
 fn compare_alike(key: SqlType, argument: SqlType) -> bool {
-    let is_text =
-        |ty: SqlType| matches!(ty.element().unwrap_or(ty), SqlType::Text | SqlType::Varchar);
-    key == argument || is_text(key) && is_text(argument)
+    key == argument || cortex_functions::terms::are_both_text(key, argument)
 }
 
 /// An expression over the row as one over the table's columns by name.

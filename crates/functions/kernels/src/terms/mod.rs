@@ -18,7 +18,7 @@ use cortex_text_search::{
     vector::Vector,
 };
 
-pub use self::plan::{TermPlan, TermSearch, gin_indexes, search_clauses, uncast};
+pub use self::plan::{TermPlan, TermSearch, are_both_text, gin_indexes, search_clauses, uncast};
 use self::search::Search;
 use crate::kernels::values::text;
 

@@ -193,17 +193,17 @@ pub fn search_clauses(
     searches.filter(|it| !it.1.clauses.is_empty()).max_by_key(|it| it.1.clauses.len())
 }
 
-/// Removes a cast between `varchar` and `text`, or between their arrays.
-pub fn uncast(expr: &ScalarExpr) -> &ScalarExpr {
+/// True if both types are `varchar` or `text`, or both are arrays of these. They compare alike.
+pub fn are_both_text(left: SqlType, right: SqlType) -> bool {
     let is_text =
         |ty: SqlType| matches!(ty.element().unwrap_or(ty), SqlType::Text | SqlType::Varchar);
+    is_text(left) && is_text(right) && left.element().is_some() == right.element().is_some()
+}
+
+/// Removes a cast between `varchar` and `text`, or between their arrays.
+pub fn uncast(expr: &ScalarExpr) -> &ScalarExpr {
     match expr {
-        ScalarExpr::Cast { arg, to, .. }
-            if to.typmod < 0
-                && is_text(to.ty)
-                && is_text(arg.ty().ty)
-                && to.ty.element().is_some() == arg.ty().ty.element().is_some() =>
-        {
+        ScalarExpr::Cast { arg, to, .. } if to.typmod < 0 && are_both_text(arg.ty().ty, to.ty) => {
             uncast(arg)
         }
         _ => expr,
