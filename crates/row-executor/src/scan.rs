@@ -11,8 +11,7 @@ use cortex_shard_api::{
         ScanRowsRequest, ScanSpec, ShardClient, StoredRow,
     },
     descriptor::SLOTS,
-    key::{self, KeyOrder, datum_len, decode_datum},
-    row,
+    key, row,
     version::is_spoken_by_all,
 };
 use futures::future::try_join_all;
@@ -593,31 +592,22 @@ fn decode_entry(
             }
         }
     }
-    let mut read = |bytes: &mut &[u8], position: Option<usize>, ty, order| {
-        // An included value is exact, but the key of a numeric has lost its scale.
-        let position =
-            position.filter(|at| access.columns.contains(at) && !index.included.contains(at));
-        let length = match position {
-            Some(position) => {
-                let (value, length) = decode_datum(bytes, ty, order)?;
-                registers[position] = value;
-                length
-            }
-            None => datum_len(bytes, ty, order)?,
-        };
-        *bytes = &bytes[length..];
-        Ok::<(), Halt>(())
-    };
+    // An included value is exact, but the key of a numeric has lost its scale.
+    let is_wanted = |at: &usize| access.columns.contains(at) && !index.included.contains(at);
     let mut entry = &entry[key::entry_header(table, index)..];
     for (column, (ty, order)) in index.columns.iter().zip(&path.columns) {
-        read(&mut entry, column.column, *ty, *order)?;
+        let target = column.column.filter(is_wanted).map(|at| &mut registers[at]);
+        key::take_datum(&mut entry, *ty, *order, target)?;
     }
     let is_indexed = |at: &usize| index.columns.iter().any(|column| column.column == Some(*at));
     if !access.columns.iter().all(is_indexed) {
-        let mut row_key = &stored.key[key::row_key_header(table)..];
-        for position in key::row_key_columns(table) {
-            read(&mut row_key, Some(position), table.columns[position].ty.ty, KeyOrder::default())?;
-        }
+        key::decode_row_key(
+            table,
+            &stored.key,
+            &key::row_key_columns(table),
+            is_wanted,
+            registers,
+        )?;
     }
     Ok(())
 }

@@ -228,6 +228,42 @@ pub fn row_key_columns(table: &TableDescriptor) -> Vec<usize> {
     columns
 }
 
+/// Decodes the wanted columns of a row key into `row`. `in_key` is the result of `row_key_columns`.
+pub fn decode_row_key(
+    table: &TableDescriptor,
+    key: &[u8],
+    in_key: &[usize],
+    is_wanted: impl Fn(&usize) -> bool,
+    row: &mut [Datum],
+) -> Result<(), ValueError> {
+    let mut rest = key.get(row_key_header(table)..).ok_or_else(malformed)?;
+    for at in in_key {
+        let target = is_wanted(at).then(|| &mut row[*at]);
+        take_datum(&mut rest, table.columns[*at].ty.ty, KeyOrder::default(), target)?;
+    }
+    Ok(())
+}
+
+/// Advances `rest` past its first value, and decodes that value if there is a target.
+#[inline]
+pub fn take_datum(
+    rest: &mut &[u8],
+    ty: SqlType,
+    order: KeyOrder,
+    target: Option<&mut Datum>,
+) -> Result<(), ValueError> {
+    let length = match target {
+        Some(target) => {
+            let (value, length) = decode_datum(rest, ty, order)?;
+            *target = value;
+            length
+        }
+        None => datum_len(rest, ty, order)?,
+    };
+    *rest = &rest[length..];
+    Ok(())
+}
+
 /// Returns the position in the map of the range for these encoded shard key columns.
 pub fn range_of(map: &RangeMap, encoded: &[u8]) -> usize {
     map.splits.partition_point(|split| split.as_slice() <= encoded)

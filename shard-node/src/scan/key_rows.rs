@@ -4,8 +4,7 @@ use bytes::Bytes;
 use cortex_shard_api::{
     Datum, LogIndex, ShardError,
     client::{ScanSpec, StoredRow},
-    key::{self, KeyOrder},
-    row,
+    key, row,
 };
 
 use super::Rows;
@@ -28,14 +27,7 @@ pub(super) fn of(
         (key::row_key_columns(&table), vec![Datum::Null; table.columns.len()]);
     Box::new(keys.map(move |key| {
         let key = key?;
-        let mut rest = key.get(key::row_key_header(&table)..).unwrap_or_default();
-        for position in &in_key {
-            let (ty, order) = (table.columns[*position].ty.ty, KeyOrder::default());
-            if read.contains(position) {
-                values[*position] = key::decode_datum(rest, ty, order)?.0;
-            }
-            rest = &rest[key::datum_len(rest, ty, order)?..];
-        }
+        key::decode_row_key(&table, &key, &in_key, |at| read.contains(at), &mut values)?;
         Ok(StoredRow { key, value: row::encode(&table, &values).into(), version: LogIndex(0) })
     }))
 }
