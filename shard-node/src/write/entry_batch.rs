@@ -4,6 +4,8 @@ use std::hint::black_box;
 
 use cortex_shard_api::StorageId;
 
+use crate::storage::key_word::word_at;
+
 const PRELOADED_ENTRIES: usize = 64;
 
 /// Where an entry is in the buffer.
@@ -30,16 +32,12 @@ pub(super) struct EntryBatch {
 impl EntryBatch {
     /// The batch must stay below 4 GB.
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
-        let mut head = [0; 16];
-        let rest = key.get(size_of::<StorageId>()..).unwrap_or_default();
-        let n_bytes = rest.len().min(head.len());
-        head[..n_bytes].copy_from_slice(&rest[..n_bytes]);
-        let head = u128::from_be_bytes(head);
+        let head = [0, 8].map(|at| word_at(key, size_of::<StorageId>() + at));
         let start = self.bytes.len() as u32;
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
         let (value_start, end) = (start + key.len() as u32, self.bytes.len() as u32);
-        self.slots.push(Slot { head: [(head >> 64) as u64, head as u64], start, value_start, end });
+        self.slots.push(Slot { head, start, value_start, end });
     }
 
     pub(super) fn memory(&self) -> usize {
