@@ -35,8 +35,8 @@ use super::{CodecError, frame::malformed};
 use crate::lower::{
     parts::{
         ArithmeticUdf, ArrayOfList, CastUdf, CheckedSum, FinishUdf, KernelUdf, KeyUdf, MakeList,
-        OrderedBy, Ordinality, Quantified, Record, RecordSet, SingleValue, StateUdaf, Step,
-        arithmetic, kept, lag, lead, nth_value, ntile, state_function,
+        OrderedBy, Ordinality, Quantified, RealSum, Record, RecordSet, SingleValue, StateUdaf,
+        Step, arithmetic, kept, lag, lead, nth_value, ntile, state_function,
     },
     runs_in_shard,
 };
@@ -70,6 +70,8 @@ enum Aggregate {
     Native(String),
     /// A native aggregate that fails on overflow. Since protocol version 11.
     Checked(String),
+    /// Since protocol version 14.
+    RealSum,
 }
 
 /// Whether the function is one of this crate's.
@@ -191,6 +193,8 @@ pub(super) fn encode_aggregate(
         }
     } else if inner.is::<SingleValue>() {
         Aggregate::SingleValue
+    } else if inner.is::<RealSum>() {
+        Aggregate::RealSum
     } else if inner.is::<CheckedSum>() {
         Aggregate::Checked(function.name().to_owned())
     } else {
@@ -211,6 +215,7 @@ pub(super) fn decode_aggregate(name: &str, bytes: &[u8]) -> Result<Arc<Aggregate
             function.ok_or(CodecError::Function(name))
         }
         Aggregate::SingleValue => Ok(Arc::new(AggregateUDF::from(SingleValue::new()))),
+        Aggregate::RealSum => Ok(RealSum::function()),
         Aggregate::Native(native) if native == name => native_aggregate(&native),
         Aggregate::Checked(native) if native == name => {
             Ok(Arc::new(CheckedSum(native_aggregate(&native)?).into()))

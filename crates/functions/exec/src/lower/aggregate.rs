@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 
 use arrow::datatypes::DataType;
 use cortex_kernels::registry::ResolvedAggregate;
-use cortex_shard_api::{SqlType, TypeMod, ValueError, ValueErrorKind};
+use cortex_shard_api::{SqlType, TypeMod, ValueError, ValueErrorKind, version::is_spoken_by_all};
 use datafusion::{
     functions_aggregate::{
         average::avg_udaf,
@@ -28,6 +28,7 @@ use super::{
     checked_sum::checked,
     finish,
     keys::comparison_key,
+    real_sum::{self, RealSum},
     window::WindowSpec,
 };
 
@@ -188,6 +189,12 @@ pub(super) fn lower(
                     first(parts) / count
                 }),
             });
+        }
+        // The rounding depends on the order of the values, so `collect` sorts them.
+        ("sum", Some(SqlType::Float4 | SqlType::Float8))
+            if (place.distinct() || !order_by.is_empty()) && is_spoken_by_all(real_sum::SINCE) => {}
+        ("sum", Some(SqlType::Float4)) if is_spoken_by_all(real_sum::SINCE) => {
+            return single(place.part(RealSum::function(), args));
         }
         ("sum", Some(SqlType::Float8)) => return single(place.part(checked(sum_udaf()), args)),
         ("sum", Some(SqlType::Float4)) => {

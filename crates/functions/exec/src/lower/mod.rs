@@ -43,6 +43,7 @@ mod numeric;
 mod ordinality;
 mod outer_value;
 mod quantified;
+mod real_sum;
 mod record;
 mod record_set;
 mod row_by_row;
@@ -90,6 +91,7 @@ pub(crate) mod parts {
         list::{ArrayOfList, MakeList},
         ordinality::Ordinality,
         quantified::Quantified,
+        real_sum::RealSum,
         record::Record,
         record_set::RecordSet,
         shifted::{lag, lead},

@@ -3,7 +3,7 @@
 //! Float addition has no inverse: subtracting a value that leaves the frame does not remove its
 //! rounding error, an infinity or a NaN. As in PostgreSQL, the frame is summed again in row order.
 
-use std::{collections::VecDeque, mem::size_of_val};
+use std::{collections::VecDeque, mem::size_of_val, ops::Add};
 
 use arrow::{
     array::{ArrayRef, AsArray},
@@ -27,6 +27,15 @@ pub(super) fn is_for(spec: &Spec) -> bool {
 /// The error for an infinite result of finite inputs.
 pub(crate) fn overflow() -> ValueError {
     ValueError::new(ValueErrorKind::OutOfRange, "value out of range: overflow")
+}
+
+/// Adds two floats in their own precision. Fails with 22003 on overflow.
+pub(crate) fn add_floats<F: Copy + Add<Output = F> + Into<f64>>(
+    left: F,
+    right: F,
+) -> Result<F, ValueError> {
+    let (sum, is_finite) = (left + right, |value: F| f64::is_finite(value.into()));
+    if !is_finite(sum) && is_finite(left) && is_finite(right) { Err(overflow()) } else { Ok(sum) }
 }
 
 /// Sum of the values of a moving frame.
@@ -71,13 +80,10 @@ impl Accumulator for SlidingFloatSum {
     fn evaluate(&mut self) -> Result<ScalarValue> {
         for value in self.values.range(self.n_added..) {
             let sum = match self.is_real {
-                true => f64::from(self.sum as f32 + *value as f32),
-                false => self.sum + value,
+                true => add_floats(self.sum as f32, *value as f32).map(f64::from),
+                false => add_floats(self.sum, *value),
             };
-            if sum.is_infinite() && self.sum.is_finite() && value.is_finite() {
-                return Err(external(overflow()));
-            }
-            self.sum = sum;
+            self.sum = sum.map_err(external)?;
         }
         self.n_added = self.values.len();
         let sum = (self.n_added > 0).then_some(self.sum);

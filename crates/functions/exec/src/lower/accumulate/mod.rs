@@ -22,7 +22,7 @@ mod simple;
 mod udaf;
 mod vectors;
 
-pub(super) use float_sum::overflow;
+pub(super) use float_sum::{add_floats, overflow};
 pub(crate) use udaf::StateUdaf;
 
 /// One key of ORDER BY inside an aggregate.

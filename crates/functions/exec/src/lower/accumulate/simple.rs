@@ -8,7 +8,7 @@ use cortex_kernels::{
 use cortex_shard_api::{Datum, SqlType, ValueError};
 
 use super::{
-    Spec,
+    Spec, add_floats,
     saved::{State, heap_size, put_datum, take_datum},
 };
 
@@ -33,6 +33,7 @@ pub(super) fn state(spec: &Spec) -> Option<Box<dyn State>> {
         {
             Step::Sum
         }
+        "sum" if matches!(ty, SqlType::Float4 | SqlType::Float8) => Step::Sum,
         "sum" if ty.is_number() => return Some(Box::new(NumberSum::new(ty, spec.returns))),
         "min" => Step::Min,
         "max" => Step::Max,
@@ -66,6 +67,12 @@ impl Folded {
         let folded = match (self.step, &self.value, &next) {
             (Step::Sum, Datum::Numeric(sum), Datum::Numeric(next)) => {
                 Datum::Numeric(sum.add(next)?)
+            }
+            (Step::Sum, Datum::Float4(sum), Datum::Float4(next)) => {
+                Datum::Float4(add_floats(*sum, *next)?)
+            }
+            (Step::Sum, Datum::Float8(sum), Datum::Float8(next)) => {
+                Datum::Float8(add_floats(*sum, *next)?)
             }
             (Step::Sum, Datum::Interval(sum), Datum::Interval(next)) => {
                 Datum::Interval(add_intervals(*sum, *next)?)
@@ -127,7 +134,7 @@ impl State for Folded {
     }
 }
 
-/// `sum(DISTINCT ...)` of integers and floats goes this way.
+/// Sum of integers, computed as a numeric.
 #[derive(Debug)]
 struct NumberSum {
     ty: SqlType,
