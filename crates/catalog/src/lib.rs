@@ -82,6 +82,8 @@ pub mod placement;
 
 mod databases;
 
+mod letter_variants;
+
 mod properties;
 
 mod user_types;
@@ -630,7 +632,12 @@ impl Catalog {
     pub fn outdated_indexes(&self) -> impl Iterator<Item = (&Table, usize)> {
         self.tables.values().flat_map(|table| {
             let indexes = table.descriptor.indexes.iter().enumerate();
-            let outdated = indexes.filter(|(_, index)| index.has_first_meaning());
+            let outdated = indexes.filter(|(_, index)| {
+                index.has_first_meaning()
+                    || table
+                        .written_expressions(index)
+                        .any(|it| letter_variants::is_missing(table, it))
+            });
             outdated.map(|(position, _)| (&**table, position))
         })
     }

@@ -5,12 +5,16 @@
 //! its name, such as `lower@2(text)`. A stored name without a revision means the first one. In
 //! memory it becomes `lower@1(text)`, keeps the old behavior, and differs from `lower(text)` in a
 //! query. Queries do not use an index on such an expression until REINDEX rebuilds it.
+//!
+//! A function that classifies letters also has variants for collations, such as `lower@C(text)`.
+//! Earlier releases stored no variants, so their expressions keep their behavior in the same way.
 
 use std::borrow::Cow;
 
 use serde::{Deserialize, Deserializer, Serializer};
 
 use crate::{
+    collation::Collation,
     descriptor::IndexDescriptor,
     expr::ScalarExpr,
     value::{
@@ -62,6 +66,40 @@ const CHANGED_IN_11: [&str; 21] = [
 pub const FIRST: &str = "@1";
 /// Name suffix of a changed function's second revision in stored expressions.
 const SECOND: &str = "@2";
+
+/// Name suffix of the variant for the ctype C, in which only ASCII has letters.
+pub const ASCII: &str = "@C";
+/// Name suffix of the variant for ICU collations, which apply Unicode's special casing.
+pub const ICU: &str = "@icu";
+
+/// The first protocol version whose processes have the variants.
+const VARIANTS_SINCE: u32 = 14;
+
+/// True if the function converts case or matches character classes.
+pub fn classifies_letters(signature: &str) -> bool {
+    match name_of(signature) {
+        "substring" => signature.contains("(text,text"),
+        "similar_escape" | "similar_to_escape" => false,
+        "regexp_matches" | "regexp_split_to_table" => true,
+        name => CHANGED.contains(&name) || CHANGED_IN_11.contains(&name),
+    }
+}
+
+/// Returns the signature of the function's variant for a collation, if it needs one. During a
+/// rolling upgrade no call has a variant, so that all processes compute the same results.
+pub fn in_collation(signature: &str, collation: Collation) -> Option<String> {
+    let suffix = match collation.name() {
+        "C" | "POSIX" | "ucs_basic" if classifies_letters(signature) => ASCII,
+        _ if collation.is_by_code_point() => return None,
+        _ if name_of(signature) == "upper" => ICU,
+        // In Turkish and Azeri, the lower case of `İ` has no additional dot.
+        name if name.starts_with("tr-") || name.starts_with("az-") => return None,
+        _ if name_of(signature) == "lower" => ICU,
+        _ => return None,
+    };
+    let (head, args) = signature.split_once('(').filter(|(head, _)| !head.contains('@'))?;
+    is_spoken_by_all(VARIANTS_SINCE).then(|| format!("{head}{suffix}({args}"))
+}
 
 /// Splits the signature of a changed function into the name, with any `any:` prefix, and the rest
 /// from the revision or the arguments on.
@@ -146,9 +184,12 @@ fn read(signature: String) -> String {
     }
 }
 
-/// Returns the signature of the function's current revision.
+/// Returns the signature of the function's current revision, in the default collation.
 pub fn as_written(signature: &str) -> Cow<'_, str> {
-    match split(signature).and_then(|(name, rest)| Some((name, rest.strip_prefix(FIRST)?))) {
+    let plain = split(signature).and_then(|(name, rest)| {
+        Some((name, [FIRST, ASCII, ICU].into_iter().find_map(|it| rest.strip_prefix(it))?))
+    });
+    match plain {
         Some((name, arguments)) => format!("{name}{arguments}").into(),
         None => signature.into(),
     }
@@ -217,7 +258,7 @@ impl ScalarExpr {
         }
     }
 
-    /// Returns the expression with the current revision of every function.
+    /// Returns the expression with the current revision of every function, and without variants.
     pub fn in_todays_meaning(&self) -> ScalarExpr {
         let mut expr = self.clone();
         each_function(&mut expr, &mut |function| *function = as_written(function).into_owned());
@@ -229,7 +270,7 @@ impl ScalarExpr {
         let mut expr = self.clone();
         each_function(&mut expr, &mut |function| {
             if let Some((name, rest)) = split(function)
-                && !rest.starts_with(FIRST)
+                && !rest.starts_with('@')
             {
                 *function = format!("{name}{FIRST}{rest}");
             }
@@ -256,13 +297,26 @@ impl ScalarExpr {
                 old.push(name_of(function).to_owned());
             }
         });
-        let mut expr = self.in_todays_meaning();
+        let mut expr = self.clone();
         each_function(&mut expr, &mut |function| {
             if split(function).is_some() && old.iter().any(|name| name == name_of(function)) {
-                *function = first_revision(function);
+                *function = first_revision(&as_written(function));
+            } else if function.contains(FIRST) {
+                *function = as_written(function).into_owned();
             }
         });
         expr
+    }
+
+    /// Returns the signatures of the calls that classify letters.
+    pub fn letter_functions(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        each_function(&mut self.clone(), &mut |function| {
+            if classifies_letters(function) {
+                found.push(function.clone());
+            }
+        });
+        found
     }
 
     /// Returns true if the expression calls an outdated function revision.
@@ -318,6 +372,7 @@ mod tests {
         for (memory, disk) in [
             ("lower(text)", "lower@2(text)"),
             ("lower@1(text)", "lower(text)"),
+            ("lower@C(text)", "lower@2@C(text)"),
             ("any:texticlike(text,text)", "any:texticlike@2(text,text)"),
             ("any:texticlike@1(text,text)", "any:texticlike(text,text)"),
             ("textregexeq(text,text)", "textregexeq@2(text,text)"),

@@ -7,7 +7,7 @@ use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{Identity, Table, deparse, deparse::Deparser},
 };
-use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TableDescriptor, TypeMod};
 use cortex_sql_parser::ddl::{SequenceOptions, SourceExpr};
 use sqlparser::ast::{Expr, Ident};
 
@@ -183,7 +183,8 @@ impl Ddl<'_> {
             self.catalog.put_table(table);
             return Ok(());
         }
-        if using.is_none() && domain.is_none() && is_same_stored(old, ty) {
+        let keeps_letters = letter_functions(&from) == letter_functions(&table.descriptor);
+        if using.is_none() && domain.is_none() && is_same_stored(old, ty) && keeps_letters {
             self.verify_length(&table, position, old, ty);
             self.catalog.put_table(table.clone());
             // Comparisons can have other results in another collation.
@@ -477,4 +478,14 @@ fn not_identity(table: &Table, column: &str) -> PlanError {
             table.descriptor.name
         ),
     )
+}
+
+/// Returns the calls in indexes and checks whose results depend on the collation of a column.
+fn letter_functions(table: &TableDescriptor) -> Vec<String> {
+    let indexed = table
+        .indexes
+        .iter()
+        .flat_map(|index| index.expressions.iter().map(|it| &it.expr).chain(&index.predicate));
+    let checked = table.checks.iter().map(|it| &it.expr);
+    indexed.chain(checked).flat_map(ScalarExpr::letter_functions).collect()
 }

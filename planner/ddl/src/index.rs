@@ -246,6 +246,11 @@ impl Ddl<'_> {
                 self.env.binder.generation(&self.namespace(), table, &index.name, ty, key)?;
             if !unmarked(&written).is_same(&written) {
                 table.written_keys.entry(index.oid).or_default().insert(at, written);
+            } else if !written.letter_functions().is_empty()
+                && !written.is_same(table.written_keys(index)[at])
+            {
+                // Without its COLLATE clause, REINDEX or a restore would choose another variant.
+                table.written_keys.entry(index.oid).or_default().insert(at, written);
             }
         }
         self.describe_keys(table, index);

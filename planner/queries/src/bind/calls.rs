@@ -271,7 +271,7 @@ impl Binder<'_> {
         if let Some(call) = self.with_search_setting(&call, &args)? {
             return Ok(call.at(position));
         }
-        let ordered = self.compare_in_order(call, args);
+        let ordered = self.compare_in_order(call, args, clause == Clause::Default);
         let (call, args) = ordered.map_err(|error| error.at(position))?;
         Ok(self.finish_call(call, args).at(position))
     }

@@ -13,13 +13,13 @@ use cortex_functions::{
     quoting::{in_quotes, quote_identifier},
     registry::{self, ResolvedAggregate, ResolvedCall},
 };
-use cortex_shard_api::{Datum, SqlType, TypeMod, version::is_spoken_by_all};
+use cortex_shard_api::{Datum, SqlType, TypeMod, revision, version::is_spoken_by_all};
 use cortex_sql_parser::collation::{named, unknown_to_some};
 use datafusion::logical_expr::Operator;
 use sqlparser::ast::ObjectName;
 
 use super::{
-    Binder,
+    Binder, Clause,
     records::Constructor,
     syntax_marks::mark_collation,
     typed::{Kind, SortKey, SubqueryKind, TypedExpr},
@@ -372,6 +372,7 @@ impl Binder<'_> {
         arg: TypedExpr,
         collation: &ObjectName,
         position: Option<usize>,
+        clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
         let collation = named(collation).map_err(|error| error.at(position))?;
         if Collated::of_type(arg.ty.ty) == Collated::Not {
@@ -379,18 +380,19 @@ impl Binder<'_> {
         }
         // An untyped literal is text from here on.
         let mut arg = self.default_to_text(arg)?;
-        if self.marks_syntax && collation.is_by_code_point() {
+        if (self.marks_syntax || clause == Clause::Default) && collation.is_by_code_point() {
             arg = mark_collation(arg, collation);
         }
         Ok(arg.with_collation(Collated::Explicit(collation)))
     }
 
     /// Builds a call that compares its arguments. Strings with a collation other than code point
-    /// order are compared by their keys.
+    /// order are compared by their keys. `is_default` is true inside a DEFAULT expression.
     pub(super) fn compare_in_order(
         &mut self,
         call: ResolvedCall,
         args: Vec<TypedExpr>,
+        is_default: bool,
     ) -> Result<(ResolvedCall, Vec<TypedExpr>), PlanError> {
         if let [left, right] = args.as_slice()
             && is_order(&call)
@@ -413,7 +415,7 @@ impl Binder<'_> {
             other => other.known(),
         };
         let Some(collation) = collation.filter(|collation| !collation.is_by_code_point()) else {
-            return Ok((call, args));
+            return Ok((in_collation(call, collated), args));
         };
         let op = match comparison_operator(&call.signature) {
             Some(Operator::Lt) => "<",
@@ -422,14 +424,32 @@ impl Binder<'_> {
             Some(Operator::GtEq) => ">=",
             _ if matches!(collation.name().split('-').next(), Some("tr" | "az")) => {
                 let args = with_dotted_i(&call.signature, args)?;
-                return Ok((call, args));
+                return Ok((in_collation(call, collated), args));
             }
-            _ => return Ok((call, args)),
+            _ if (self.marks_syntax || is_default)
+                && revision::classifies_letters(&call.signature) =>
+            {
+                // No collation key names the collation here, so the COLLATE clause needs a mark.
+                let mark = |arg: TypedExpr| match arg.collated {
+                    Collated::Explicit(_) => mark_collation(arg, collation),
+                    _ => arg,
+                };
+                return Ok((in_collation(call, collated), args.into_iter().map(mark).collect()));
+            }
+            _ => return Ok((in_collation(call, collated), args)),
         };
         let args =
             args.into_iter().map(|arg| key(arg, collation)).collect::<Result<Vec<_>, _>>()?;
         let call = registry::resolve_operator(op, Some(args[0].ty.ty), args[1].ty.ty)?;
         Ok((call, args))
+    }
+}
+
+/// Selects the variant of a function that classifies letters as the collation does.
+pub(super) fn in_collation(call: ResolvedCall, collated: Collated) -> ResolvedCall {
+    match collated.known().and_then(|it| revision::in_collation(&call.signature, it)) {
+        Some(signature) => ResolvedCall { signature, ..call },
+        None => call,
     }
 }
 

@@ -302,7 +302,7 @@ impl Binder<'_> {
             Expr::Collate { expr: arg, collation } => {
                 let position = self.operator_position(arg);
                 let arg = self.bind_expr(arg, scope, clause)?;
-                self.collate(arg, collation, position)
+                self.collate(arg, collation, position, clause)
             }
             Expr::IsNormalized { expr: arg, form, negated } => {
                 let mut args = vec![self.bind_expr(arg, scope, clause)?];

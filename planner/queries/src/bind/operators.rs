@@ -14,7 +14,7 @@ use sqlparser::ast::{BinaryOperator, Expr, ValueWithSpan};
 
 use super::{
     Binder,
-    collation::{key, quantified_order},
+    collation::{in_collation, key, quantified_order},
     names::{Clause, Scope, fold_ident},
     repeated::Repeated,
     typed::{Kind, TypedExpr},
@@ -101,7 +101,7 @@ impl Binder<'_> {
         if let Some(call) = self.with_search_setting(&call, &args)? {
             return Ok(call.at(start));
         }
-        let ordered = self.compare_in_order(call, args);
+        let ordered = self.compare_in_order(call, args, false);
         let (call, args) = ordered.map_err(|error| error.at(position))?;
         Ok(self.finish_call(call, args).at(start))
     }
@@ -448,6 +448,7 @@ impl Binder<'_> {
         {
             return Ok(expand_quantified(left, array, Arc::new(equality), false).negate());
         }
+        let call = in_collation(call, left.collation().and(array.collation()));
         Ok(expand_quantified(left, array, Arc::new(call), all))
     }
 }

@@ -116,7 +116,7 @@ fn lower_kind(expr: &TypedExpr) -> Result<Expr, PlanError> {
 }
 
 pub(crate) fn function_name(signature: &str) -> &str {
-    signature.split('(').next().unwrap_or(signature)
+    signature.split(['(', '@']).next().unwrap_or(signature)
 }
 
 fn lower_call(call: &Arc<ResolvedCall>, args: &[TypedExpr]) -> Result<Expr, PlanError> {

@@ -285,7 +285,10 @@ fn native_like(call: &BoundCall, args: &[Expr]) -> Option<Expr> {
     // Arrow's time grows with the product of both lengths, and it cannot be interrupted.
     const PATTERN_BYTES_MAX: usize = 256;
     // Arrow folds case, and PostgreSQL lowers it. They disagree on whether İ is an i and ſ an s.
-    let folds_alike = pattern.is_ascii() && !pattern.contains(['i', 'I', 's', 'S']);
+    // The variants for ASCII also do not take the Kelvin sign for a k.
+    let folds_alike = pattern.is_ascii()
+        && !pattern.contains(['i', 'I', 's', 'S'])
+        && !(call.signature.contains('@') && pattern.contains(['k', 'K']));
     if pattern.len() > PATTERN_BYTES_MAX
         || pattern.contains('\\')
         || (case_insensitive && !folds_alike)

@@ -6,7 +6,7 @@
 
 use std::sync::LazyLock;
 
-use cortex_shard_api::SqlType;
+use cortex_shard_api::{SqlType, revision};
 
 use self::{
     call::{Comparison, Implementation},
@@ -120,6 +120,16 @@ const FIRST_REVISIONS: &[&[Entry]] = &[
     first_revision::FIRST_REVISIONS,
 ];
 
+/// The kernels for the ctype C. The first revisions of case conversion handled only ASCII, too.
+const ASCII_VARIANTS: &[&[Entry]] = &[
+    strings::FIRST_REVISIONS,
+    regex::like::FIRST_REVISIONS,
+    regex::ASCII_VARIANTS,
+    regex::ASCII_SET_VARIANTS,
+];
+
+const ICU_VARIANTS: &[&[Entry]] = &[strings::ICU_VARIANTS];
+
 /// Returns the entry that implements a signature.
 pub(crate) fn find(signature: &Signature<'_>) -> Option<Entry> {
     static BY_NAME: LazyLock<Index> = LazyLock::new(|| Index::new(GENERAL));
@@ -143,9 +153,15 @@ pub(crate) fn find(signature: &Signature<'_>) -> Option<Entry> {
     BY_NAME.find(signature).or_else(|| is_arithmetic.then(|| search(&[arithmetic::OPERATORS]))?)
 }
 
-/// Returns the first revision of a changed function.
-pub(crate) fn first_meaning(name: &str) -> Option<Implementation> {
-    let mut entries = FIRST_REVISIONS.iter().copied().flatten();
+/// Returns the revision or variant of a function that the suffix of its name selects.
+pub(crate) fn variant(name: &str, suffix: &str) -> Option<Implementation> {
+    let tables = match suffix {
+        revision::FIRST => FIRST_REVISIONS,
+        revision::ASCII => ASCII_VARIANTS,
+        revision::ICU => ICU_VARIANTS,
+        _ => return None,
+    };
+    let mut entries = tables.iter().copied().flatten();
     entries.find(|entry| entry.names.contains(&name)).map(|entry| entry.implementation)
 }
 

@@ -51,7 +51,7 @@ pub(super) const SET_FUNCTIONS: &[Entry] = &[
     }),
 ];
 
-fn column(values: Vec<Datum>) -> Vec<Row> {
+pub(super) fn column(values: Vec<Datum>) -> Vec<Row> {
     cortex_limits::reserve(values.len() * (size_of::<Row>() + size_of::<Datum>()));
     values.into_iter().inspect(|_| cortex_limits::poll()).map(|value| vec![value]).collect()
 }

@@ -11,15 +11,15 @@ use std::{
 };
 
 use cortex_errors::{PlanError, PlanErrorKind};
-use cortex_shard_api::{Oid, SqlType, TypeMod, revision::FIRST, version::VERSION_UNSAID};
+use cortex_shard_api::{Oid, SqlType, TypeMod, version::VERSION_UNSAID};
 use facts::{Kind, Procedure, facts};
 use parking_lot::RwLock;
 
 use self::casts::depends_on_session;
 use crate::kernels::{
     call::{Implementation, arguments_text},
-    first_meaning,
     table::Totality,
+    variant,
 };
 
 pub mod aggregates;
@@ -375,7 +375,7 @@ pub fn set_columns(call: &ResolvedCall) -> Vec<(String, SqlType)> {
     if let Some(procedure) = records::record_function(call) {
         return records::fields(procedure, call.arg_types.first().and_then(|ty| ty.element()));
     }
-    let name = call.signature.split('(').next().unwrap_or_default();
+    let name = call.signature.split(['(', '@']).next().unwrap_or_default();
     let column = facts()
         .named(name)
         .filter(|p| p.out.len() == 1)
@@ -479,14 +479,11 @@ fn bind_signature(signature: &str) -> Option<BoundCall> {
             inner: None,
         });
     }
-    let (name, is_first) = match name.strip_suffix(FIRST) {
-        Some(name) => (name, true),
-        None => (name, false),
-    };
+    let (name, suffix) = name.split_at(name.find('@').unwrap_or(name.len()));
     let choice = resolve::function(name, &[Kind::Function], &args).ok()?;
     let procedure = choice.item;
     let implementation =
-        if is_first { first_meaning(name)? } else { procedure.entry.implementation };
+        if suffix.is_empty() { procedure.entry.implementation } else { variant(name, suffix)? };
     Some(BoundCall {
         signature: signature.to_owned(),
         name: procedure.name,

@@ -132,6 +132,21 @@ fn find(
     keys: &[ScalarExpr],
     predicate: Option<&ScalarExpr>,
 ) -> Result<Arbiter, PlanError> {
+    let indexes = &table.descriptor.indexes;
+    find_among(table, indexes, keys, predicate).or_else(|_| {
+        // An index created before its functions changed is still an arbiter.
+        let indexes = Vec::from_iter(indexes.iter().map(IndexDescriptor::in_todays_meaning));
+        let keys = Vec::from_iter(keys.iter().map(ScalarExpr::in_todays_meaning));
+        find_among(table, &indexes, &keys, predicate.map(ScalarExpr::in_todays_meaning).as_ref())
+    })
+}
+
+fn find_among(
+    table: &Table,
+    indexes: &[IndexDescriptor],
+    keys: &[ScalarExpr],
+    predicate: Option<&ScalarExpr>,
+) -> Result<Arbiter, PlanError> {
     let descriptor = &table.descriptor;
     let is_same = |indexed: IndexKey<'_>, key: &ScalarExpr| match (indexed, key) {
         (IndexKey::Column(column), ScalarExpr::Column { position, .. }) => column == *position,
@@ -147,12 +162,10 @@ fn find(
         return Ok(Arbiter::PrimaryKey);
     }
     let is_arbiter = |index: &IndexDescriptor| {
-        // An index created before its functions changed is still an arbiter.
-        let index = &index.in_todays_meaning();
         let keys: Vec<IndexKey<'_>> = index.keys().map(|(key, _)| key).collect();
         index.is_distinct() && is_over(&keys) && has_all_rows(descriptor, index, predicate)
     };
-    let fitting = descriptor.indexes.iter().enumerate().filter(|(_, index)| is_arbiter(index));
+    let fitting = indexes.iter().enumerate().filter(|(_, index)| is_arbiter(index));
     let found = fitting.min_by_key(|(_, index)| index.predicate.is_some());
     found.map(|(position, _)| Arbiter::Index(position)).ok_or_else(no_arbiter)
 }

@@ -50,6 +50,11 @@ impl CharSet {
         CharSet(gaps)
     }
 
+    /// Returns the ASCII characters of the set.
+    pub fn only_ascii(&self) -> CharSet {
+        self.without(&CharSet(vec![(0x80, CODE_MAX)]))
+    }
+
     fn union(&self, other: &CharSet) -> CharSet {
         CharSet::new([self.ranges(), other.ranges()].concat())
     }

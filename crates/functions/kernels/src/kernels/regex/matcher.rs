@@ -47,6 +47,7 @@ pub(super) struct Pattern {
     /// True if a constraint can hold elsewhere than at the two ends of a text.
     has_inner_constraints: bool,
     ignores_case: bool,
+    is_ascii: bool,
     accelerator: Option<Accelerator>,
     automata: RefCell<Automata>,
 }
@@ -71,10 +72,16 @@ impl Pattern {
             lookarounds,
             has_inner_constraints: !syntax.constraints.iter().all(is_at_end),
             ignores_case: syntax.ignores_case,
+            is_ascii: options.is_ascii,
             accelerator: Accelerator::new(&syntax),
             constraints: syntax.constraints,
             automata: RefCell::new(automata),
         })
+    }
+
+    /// True if the ctype of the pattern can give the character a case or a class.
+    fn classifies(&self, c: char) -> bool {
+        c.is_ascii() || !self.is_ascii
     }
 
     pub fn is_match(&self, text: &str) -> Result<bool> {
@@ -239,6 +246,7 @@ impl<'a> Search<'a> {
             return 0;
         }
         let (before, next) = (self.text[..at].chars().next_back(), self.text[at..].chars().next());
+        let is_word = |c| self.pattern.classifies(c) && is_word(c);
         let words = || (before.is_some_and(is_word), next.is_some_and(is_word));
         let mut context = 0;
         // While a look-around is being prepared, only the constraints before it are evaluated.
@@ -400,8 +408,9 @@ impl<'a> Search<'a> {
         if captured.is_empty() {
             return Ok(vec![span.start]);
         }
-        let (text, ignores_case) = (self.text, self.pattern.ignores_case);
-        let fold = |c: char| if ignores_case { lower_char(c) } else { c };
+        let (text, pattern) = (self.text, self.pattern);
+        let fold =
+            |c: char| if pattern.ignores_case && pattern.classifies(c) { lower_char(c) } else { c };
         let mut rest = text[span.clone()].chars();
         let mut ends = Vec::new();
         for copies in 0..=count.max.unwrap_or(u32::MAX) {

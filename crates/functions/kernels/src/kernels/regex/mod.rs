@@ -13,7 +13,8 @@ use self::{
 };
 use super::{
     call::{Call, Result, STRING_BYTES_MAX, error, invalid_parameter},
-    table::{Entry, scalar},
+    sets::column,
+    table::{Entry, scalar, set},
     values::{int4, make_array, make_text, text},
 };
 
@@ -35,19 +36,33 @@ const CACHE_MAX: usize = 32;
 enum Revision {
     First,
     Current,
+    /// The current revision in the ctype C.
+    Ascii,
 }
 
-pub(super) const FUNCTIONS: &[Entry] = &functions::<false>();
+pub(super) const FUNCTIONS: &[Entry] = &functions::<{ Revision::Current as usize }>();
 
 /// Returns the kernel that stored expressions of earlier releases call.
-pub(super) const FIRST_REVISIONS: &[Entry] = &functions::<true>();
+pub(super) const FIRST_REVISIONS: &[Entry] = &functions::<{ Revision::First as usize }>();
 
-const fn functions<const IS_FIRST: bool>() -> [Entry; 15] {
+pub(super) const ASCII_VARIANTS: &[Entry] = &functions::<{ Revision::Ascii as usize }>();
+
+pub(super) const ASCII_SET_VARIANTS: &[Entry] = &[
+    set(&["regexp_matches"], |call, args| {
+        match_rows(&Arguments { call, args, revision: Revision::Ascii }).map(column)
+    }),
+    set(&["regexp_split_to_table"], |call, args| {
+        split(&Arguments { call, args, revision: Revision::Ascii }, "regexp_split_to_table")
+            .map(column)
+    }),
+];
+
+const fn functions<const REVISION: usize>() -> [Entry; 15] {
     // A kernel is a function pointer, so its revision has to be a constant.
     macro_rules! kernel {
         ($function:ident $(, $more:expr)*) => {
             |call, args| {
-                let revision = if IS_FIRST { Revision::First } else { Revision::Current };
+                let revision = [Revision::First, Revision::Current, Revision::Ascii][REVISION];
                 $function(&Arguments { call, args, revision } $(, $more)*)
             }
         };
@@ -133,8 +148,10 @@ fn compile(source: &str, flags: &str, revision: Revision) -> Result<Rc<Compiled>
             None => {
                 let compiled = Rc::new(match revision {
                     Revision::First => Compiled::First(first_revision::translate(source, flags)?),
-                    Revision::Current => {
-                        let pattern = Pattern::new(source, Options::of_flags(flags)?)?;
+                    Revision::Current | Revision::Ascii => {
+                        let mut options = Options::of_flags(flags)?;
+                        options.is_ascii = revision == Revision::Ascii;
+                        let pattern = Pattern::new(source, options)?;
                         Compiled::Current(Box::new(pattern))
                     }
                 });
@@ -177,7 +194,7 @@ impl Arguments<'_> {
     /// Compiles the pattern of a function that rejects the flag `g`.
     fn pattern_without_global(&self, index: usize, function: &str) -> Result<Rc<Compiled>> {
         let flags = self.flags(index)?;
-        if flags.contains('g') && self.revision == Revision::Current {
+        if flags.contains('g') && self.revision != Revision::First {
             let message = format!("{function}() does not support the \"global\" option");
             let error = ValueError::new(ValueErrorKind::InvalidParameter, message);
             return Err(match function {
@@ -311,7 +328,10 @@ fn regexp_match(args: &Arguments<'_>) -> Result<Datum> {
 
 /// Returns the rows of `regexp_matches`.
 pub(super) fn all_matches(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Datum>> {
-    let args = Arguments { call, args, revision: Revision::Current };
+    match_rows(&Arguments { call, args, revision: Revision::Current })
+}
+
+fn match_rows(args: &Arguments<'_>) -> Result<Vec<Datum>> {
     let (value, flags) = (args.text()?, args.flags(2)?);
     let mut rows = Vec::new();
     args.pattern(flags)?.for_each_match(value, 0, true, |_, captures| {
@@ -363,7 +383,9 @@ fn selected(args: &Arguments<'_>, flags: usize, function: &str) -> Result<Option
     let found = args.pattern_without_global(flags, function)?.nth_match(args.text()?, from, nth)?;
     Ok(found.and_then(|captures| match (group, args.revision) {
         (0, _) | (_, Revision::First) => captures.get(group).cloned().flatten(),
-        (_, Revision::Current) => groups(&captures).get(group - 1).cloned().flatten(),
+        (_, Revision::Current | Revision::Ascii) => {
+            groups(&captures).get(group - 1).cloned().flatten()
+        }
     }))
 }
 

@@ -31,8 +31,8 @@ pub(super) fn to_regex(pattern: &str, escape: &str, revision: Revision) -> Resul
                 let is_first = matches!(&out[contents..], "" | "^");
                 match (c, revision) {
                     (']', Revision::First) => depth = 0,
-                    (']', Revision::Current) if !is_first => depth -= 1,
-                    ('[', Revision::Current) => depth += 1,
+                    (']', _) if !is_first => depth -= 1,
+                    ('[', Revision::Current | Revision::Ascii) => depth += 1,
                     _ => {}
                 }
                 out.push(c);

@@ -52,6 +52,8 @@ enum Dialect {
 pub(super) struct Options {
     dialect: Dialect,
     pub ignores_case: bool,
+    /// Only ASCII characters have a case or belong to a class.
+    pub is_ascii: bool,
     /// `.` and `[^x]` do not match a newline.
     stops_at_newline: bool,
     /// `^` and `$` match at each line.
@@ -250,7 +252,10 @@ impl Parser<'_> {
 
     /// Skips whitespace and `#` comments in expanded syntax.
     fn skip_whitespace(&mut self) {
-        let is_space = |c| class("space").is_some_and(|space| space.contains(c));
+        let is_ascii = self.options.is_ascii;
+        let is_space = |c: char| {
+            (c.is_ascii() || !is_ascii) && class("space").is_some_and(|space| space.contains(c))
+        };
         if !self.options.is_expanded {
             return;
         }
@@ -399,7 +404,7 @@ impl Parser<'_> {
     fn add_range(&self, first: u32, last: u32, ranges: &mut Vec<(u32, u32)>) {
         ranges.push((first, last));
         if self.options.ignores_case {
-            add_cases(first, last, ranges);
+            add_cases(first, if self.options.is_ascii { last.min(0x7f) } else { last }, ranges);
         }
     }
 
@@ -594,7 +599,9 @@ impl Parser<'_> {
     fn class(&self, name: &str) -> Result<CharSet> {
         let is_cased = self.options.ignores_case && matches!(name, "lower" | "upper");
         let set = class(if is_cased { "alpha" } else { name });
-        set.cloned().ok_or_else(|| bad_pattern("invalid character class"))
+        let set = set.ok_or_else(|| bad_pattern("invalid character class"))?;
+        // PostgreSQL has the same control characters in every ctype.
+        Ok(if self.options.is_ascii && name != "cntrl" { set.only_ascii() } else { set.clone() })
     }
 
     /// Parses a bracket expression after its `[`.

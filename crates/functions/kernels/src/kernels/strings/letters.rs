@@ -75,6 +75,31 @@ pub(crate) fn upper(text: &str) -> String {
     if text.is_ascii() { text.to_ascii_uppercase() } else { text.chars().map(upper_char).collect() }
 }
 
+/// Converts to upper case with Unicode's special casing, in which `ß` becomes `SS`.
+pub(crate) fn full_upper(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c.to_uppercase() {
+            several if several.len() > 1 && is_in_word(c) => out.extend(several),
+            _ => out.push(upper_char(c)),
+        }
+    }
+    out
+}
+
+/// Converts to lower case with Unicode's special casing: `İ` keeps its dot, and `Σ` becomes `ς` at
+/// the end of a word.
+pub(crate) fn full_lower(text: &str) -> String {
+    if !text.contains(['İ', 'Σ']) {
+        return lower(text);
+    }
+    let text = text.replace('İ', "i\u{307}");
+    // All other characters have a lower case of one character, so the two strings align.
+    let in_context = text.to_lowercase();
+    let pairs = text.chars().zip(in_context.chars());
+    pairs.map(|(c, lowered)| if c == 'Σ' { lowered } else { lower_char(c) }).collect()
+}
+
 /// The first letter of each word in upper case, the others in lower case.
 pub(crate) fn initcap(text: &str) -> String {
     let mut is_inside = false;

@@ -145,6 +145,12 @@ pub(super) const FIRST_REVISIONS: &[Entry] = &[
     scalar(&["initcap"], ascii_initcap),
 ];
 
+/// The kernels for ICU collations.
+pub(super) const ICU_VARIANTS: &[Entry] = &[
+    scalar(&["lower"], |_, args| Ok(make_text(letters::full_lower(text(&args[0])?)))),
+    scalar(&["upper"], |_, args| Ok(make_text(letters::full_upper(text(&args[0])?)))),
+];
+
 fn ascii_initcap(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let mut out = String::new();
     let mut inside = false;
