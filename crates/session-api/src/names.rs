@@ -312,6 +312,11 @@ impl Names {
         inner.portals.get(name).map(|portal| (portal.columns(), portal.formats.clone()))
     }
 
+    /// Returns the statement that a portal runs.
+    pub fn portal_statement(&self, name: &str) -> Option<Arc<Prepared>> {
+        self.0.lock().portals.get(name)?.prepared.clone()
+    }
+
     /// Closes all portals.
     pub fn close_portals(&self) {
         let _closed = mem::take(&mut self.0.lock().portals);

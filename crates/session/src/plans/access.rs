@@ -22,6 +22,8 @@ pub(crate) struct Access {
     pub variables: Option<Arc<cortex_planner::bind::routines::Variables>>,
     /// The variable that each parameter stands for.
     pub read: Arc<[usize]>,
+    /// The collation of each result column.
+    pub collations: Arc<[cortex_planner::bind::collation::Collated]>,
     /// The parameters that have a named row type.
     pub rows: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
 }

@@ -251,6 +251,10 @@ pub(crate) fn bound_by(
     let mut access = Access::new(binder.take_requirements(), &binder.namespace.catalog);
     let state = &binder.routines;
     access.rows.clone_from(&state.row_parameters);
+    access.collations = match &plan {
+        Plan::Query(query) => query.bound.collated.as_slice().into(),
+        _ => state.result_collations.as_slice().into(),
+    };
     let types = variables.as_ref().map_or_else(
         || binder.parameter_types(),
         |it| state.read.iter().map(|slot| it.types[*slot].ty.ty).collect(),

@@ -18,14 +18,23 @@ fn field_type(field: &RowField) -> VariableType {
     VariableType { domain: field.domain, ..field.ty.into() }
 }
 
-/// Returns the type of a query's rows, with the domains and collations of the tables' columns.
-pub(super) fn query_row_type(catalog: &Catalog, columns: &[OutputColumn]) -> VariableType {
+/// Returns the type of a query's rows, with their collations and the domains of table columns.
+pub(super) fn query_row_type(
+    catalog: &Catalog,
+    columns: &[OutputColumn],
+    collated: &[cortex_planner::bind::collation::Collated],
+) -> VariableType {
     let fields = values::column_fields(columns);
     let fields = fields.iter().zip(columns).map(|(field, column)| RowField {
         domain: catalog.source_domain(column.source),
         ..field.clone()
     });
-    let collations = columns.iter().map(|it| catalog.source_column(it.source)?.collation);
+    let collations = columns.iter().enumerate().map(|(at, column)| {
+        match collated.get(at).filter(|it| it.known().is_some()) {
+            Some(collated) => collated.declared(column.ty.ty),
+            None => catalog.source_column(column.source)?.collation,
+        }
+    });
     let collations =
         if collations.clone().any(|it| it.is_some()) { collations.collect() } else { Vec::new() };
     VariableType { collations, ..values::anonymous(fields.collect()) }
@@ -96,7 +105,7 @@ impl Frame {
                     ..only.ty.into()
                 }
             }
-            _ => query_row_type(self.catalog(), columns),
+            _ => query_row_type(self.catalog(), columns, &[]),
         };
         self.check_converted(session, value, &from, &to).await
     }

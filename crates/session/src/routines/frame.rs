@@ -7,6 +7,7 @@ use cortex_functions::session::EvalContext;
 use cortex_planner::{
     bind::{
         Binder, OutputColumn,
+        collation::Collated,
         routines::{
             TransitionTable, VariableType,
             signature::{column_collation, resolve_type_for},
@@ -120,6 +121,8 @@ pub(super) struct Frame {
     /// The loops and exception blocks that are open, outermost first.
     pub controls: Vec<Control>,
     pub row_count: u64,
+    /// The collations of the columns that the latest statement or FETCH has returned.
+    pub row_collations: Arc<[Collated]>,
     pub eval: EvalContext,
     /// The position of the next instruction.
     pub next: usize,
@@ -209,6 +212,7 @@ impl Frame {
             tables: Vec::new(),
             controls: Vec::new(),
             row_count: 0,
+            row_collations: Arc::default(),
             eval,
             next: 0,
             settings_version: session.settings.version(),
@@ -451,7 +455,7 @@ impl Frame {
                     session,
                     target,
                     row_type::build(&fields, &row)?,
-                    &super::domains::query_row_type(self.catalog(), columns),
+                    &super::domains::query_row_type(self.catalog(), columns, &self.row_collations),
                 )
                 .await;
         }

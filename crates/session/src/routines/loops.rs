@@ -77,7 +77,9 @@ impl Frame {
                 Items::Integers { next, last, step: if *is_reverse { -step } else { step } }
             }
             Iteration::Rows(source) => {
-                Items::Rows(Box::new(returning_rows(self.rows(session, source).await?)?))
+                let mut rows = returning_rows(self.rows(session, source).await?)?;
+                rows.collations = self.row_collations.clone();
+                Items::Rows(Box::new(rows))
             }
             Iteration::Cursor { cursor, query } => {
                 let before = self.values[*cursor].clone();
@@ -120,7 +122,10 @@ impl Frame {
         };
         let has_run = std::mem::replace(&mut state.has_run, true);
         let (columns, row) = match &mut state.items {
-            Items::Rows(rows) => (rows.columns(), rows.next().await?),
+            Items::Rows(rows) => {
+                self.row_collations = rows.collations.clone();
+                (rows.columns(), rows.next().await?)
+            }
             Items::Cursor(cursor, _) => {
                 let cursor = *cursor;
                 let mut rows =
@@ -244,7 +249,13 @@ impl Frame {
         direction: FetchDirection,
         discard: bool,
     ) -> Result<Rows, PgError> {
-        Rows::of(Box::pin(session.run_fetch(&self.cursor_name(cursor)?, direction, discard)).await?)
+        let name = self.cursor_name(cursor)?;
+        if let Some(query) = session.names().portal_statement(&name) {
+            self.row_collations = PreparedPlan::of(&query)?.access.collations.clone();
+        }
+        let mut rows = Rows::of(Box::pin(session.run_fetch(&name, direction, discard)).await?)?;
+        rows.collations = self.row_collations.clone();
+        Ok(rows)
     }
 
     pub async fn fetch(

@@ -68,6 +68,8 @@ pub(crate) struct Rows {
     pub columns: Option<Arc<[OutputColumn]>>,
     /// The number of rows that a write has changed.
     pub n_changed: Option<u64>,
+    /// The collations of the columns, if a loop reads the rows.
+    pub collations: Arc<[cortex_planner::bind::collation::Collated]>,
     ready: VecDeque<Row>,
     batches: Option<Batches>,
 }
@@ -84,7 +86,7 @@ impl Rows {
                     RowSource::Rows(rows) => (rows.collect(), None),
                     RowSource::Batches(batches) => (VecDeque::new(), Some(batches)),
                 };
-                Rows { columns: Some(columns), n_changed, ready, batches }
+                Rows { columns: Some(columns), n_changed, ready, batches, ..Rows::default() }
             }
             Execution::Command(tag) => Rows {
                 n_changed: tag.rsplit(' ').next().and_then(|it| it.parse().ok()),

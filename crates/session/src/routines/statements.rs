@@ -312,6 +312,7 @@ impl Frame {
         if let Ast::Prepare { .. } = &*PreparedPlan::of(prepared)?.parsed.ast {
             session.routines.refuse_if_restricted("execute PREPARE")?;
         }
+        self.row_collations = PreparedPlan::of(prepared)?.access.collations.clone();
         self.check_allowed(PreparedPlan::of(prepared)?)
             .inspect_err(|_| session.routines.lent = None)?;
         session.routines.stack.push(self.caller(Some(context.clone())));

@@ -210,6 +210,8 @@ impl Binder<'_> {
         }
         let bound = self.default_to_text(bound).ok()?;
         projection.push(bound.to_scalar()?);
+        self.routines.result_collations.resize(columns.len(), Default::default());
+        self.routines.result_collations.push(bound.collation());
         columns.push(output(&bound, name));
         Some(())
     }

@@ -98,6 +98,7 @@ impl Binder<'_> {
         if predicate.iter().chain(&projection).any(always_fails) {
             return None;
         }
+        self.routines.result_collations = items.iter().map(|it| it.expr.collation()).collect();
         Some(FastScan {
             predicate,
             descending,

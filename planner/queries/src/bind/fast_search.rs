@@ -122,6 +122,7 @@ impl Binder<'_> {
         let projection = exprs.iter().map(|expr| over_row(expr)).collect::<Option<Vec<_>>>()?;
         let columns = items.iter().map(|item| output(&item.expr, item.name.clone())).collect();
         let Search { index, vector, filter, parameters, distance_max, radius, .. } = search;
+        self.routines.result_collations = items.iter().map(|it| it.expr.collation()).collect();
         Some(FastSearch {
             table,
             index,

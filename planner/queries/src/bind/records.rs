@@ -285,6 +285,7 @@ impl Binder<'_> {
         }
         let position = value.position;
         let declared = self.namespace.catalog.field_collation(value.ty, index);
+        let declared = declared.or_else(|| self.variable_field_collation(&value, index));
         let index = TypedExpr::literal(Datum::Int4(index as i32), SqlType::Int4);
         let args = vec![value, index, TypedExpr::literal(Datum::Null, ty.ty)];
         let call = self.call("cortex_field", args, position, Clause::Select)?;

@@ -89,7 +89,11 @@ impl Binder<'_> {
         let position = parts.len();
         parts.push(match is_write(&main) {
             true => BoundPart::Write(Box::new(self.bind_with_write(&main, false)?)),
-            false => BoundPart::Query(Box::new(self.bind_query(&main)?)),
+            false => {
+                let query = self.bind_query(&main)?;
+                self.routines.result_collations.clone_from(&query.collated);
+                BoundPart::Query(Box::new(query))
+            }
         });
         // As in PostgreSQL, writes that nothing reads run after the main part, last first.
         parts.extend(unread.into_iter().rev());
@@ -117,8 +121,9 @@ impl Binder<'_> {
             return Err(PlanError::new(PlanErrorKind::InvalidRecursion, message).at(position));
         }
         let write = self.bind_with_write(&cte.query, false)?;
+        let collated = std::mem::take(&mut self.routines.result_collations);
         let Some(columns) = write.result_columns() else { return Ok((write, None)) };
-        let rows = self.rows_of_part(part, columns, &[])?;
+        let rows = self.rows_of_part(part, columns, &collated)?;
         let names: Vec<_> = cte.alias.columns.iter().map(|column| &column.name).collect();
         let rows = self.rename(rows, &names, &name)?;
         Ok((write, Some(rows)))

@@ -23,6 +23,9 @@ pub struct RoutineState {
     pub variables: Option<Variables>,
     /// The variables that the statement reads. Each is a parameter, in this order.
     pub read: Vec<cortex_sql_parser::plpgsql::Slot>,
+    /// The collation of each result column, for the fields of a `record` variable. A plain query
+    /// has `BoundQuery::collated` instead.
+    pub result_collations: Vec<super::collation::Collated>,
     /// True if the statement calls a routine that is not inlined.
     pub has_calls: bool,
     /// True if the statement fires triggers that are not inlined.

@@ -153,6 +153,16 @@ impl Binder<'_> {
         Some(select(self))
     }
 
+    /// Returns the collation of a field, if the value is a `record` variable.
+    pub(crate) fn variable_field_collation(
+        &self,
+        value: &TypedExpr,
+        field: usize,
+    ) -> Option<Collation> {
+        let Kind::Parameter(index) = value.kind else { return None };
+        *self.variables()?.types.get(*self.routines.read.get(index)?)?.collations.get(field)?
+    }
+
     /// Decides between a column and a variable of the same name.
     pub(crate) fn column_or_variable(
         &mut self,
@@ -215,12 +225,15 @@ impl Binder<'_> {
         );
         let plan = scan.and_then(LogicalPlanBuilder::build).map_err(engine_error)?;
         let columns = table.fields.into_iter().zip(plan.schema().columns());
-        let columns = columns.map(|(it, column)| PlanColumn {
+        // NEW follows FOUND, and has the row type of the trigger's table.
+        let row = self.variables().and_then(|it| it.types.get(it.program.found + 1));
+        let declared = |index| self.namespace.catalog.field_collation(row?.ty, index);
+        let columns = columns.enumerate().map(|(index, (it, column))| PlanColumn {
             name: it.name,
             ty: it.ty,
             column,
             source: (0, 0),
-            collated: Collated::of_type(it.ty.ty),
+            collated: Collated::of_column(it.ty.ty, declared(index)),
         });
         Ok(Some(Relational {
             columns: columns.collect(),
@@ -255,7 +268,9 @@ impl Binder<'_> {
             .filter(|_| super::signature::unmodified(value.ty).typmod < 0)
         {
             Some(fields) => VariableType {
-                collations: Vec::new(),
+                collations: (self.all_fields(&value).ok()?.iter())
+                    .map(|(_, it)| it.collation().declared(it.ty.ty))
+                    .collect(),
                 ty: SqlType::Record.into(),
                 domain: None,
                 fields: Some(

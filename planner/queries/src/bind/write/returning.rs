@@ -56,7 +56,10 @@ impl Binder<'_> {
         let mut exprs: Vec<ScalarExpr> = Vec::new();
         let mut columns = Vec::new();
         let mut items_bound = Vec::new();
-        for ScopeColumn { name, expr } in self.returned(items.unwrap_or_default(), scope)? {
+        let returned = self.returned(items.unwrap_or_default(), scope)?;
+        self.routines.result_collations =
+            returned.iter().map(|it| it.expr.collation().as_column()).collect();
+        for ScopeColumn { name, expr } in returned {
             let source = match &expr.kind {
                 Kind::Column { column, level: 0 } => column.source(),
                 _ => (0, 0),
