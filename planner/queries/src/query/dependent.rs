@@ -444,6 +444,9 @@ impl Push<'_, '_> {
 
     /// Limits the rows per domain value, by their row number in the order of the sort below.
     fn push_limit(&mut self, limit: &Limit) -> Result<Option<Pushed>, PlanError> {
+        if let Some(input) = self.binder.outputs_after_sort(&limit.input)? {
+            return self.push_limit(&Limit { input: Arc::new(input), ..limit.clone() });
+        }
         // A projection drops sort columns on the way: it works row by row, so the limit moves below it.
         if let LogicalPlan::Projection(projection) = &*limit.input {
             let below = Limit { input: projection.input.clone(), ..limit.clone() };

@@ -133,6 +133,9 @@ mod held_conditions;
 /// Evaluation of fallible expressions above joins.
 mod late_projections;
 
+/// Evaluation of fallible expressions above the LIMIT of a correlated subquery.
+mod limited_outputs;
+
 /// The DataFusion rules that are safe for our typed plans.
 pub mod optimizer;
 

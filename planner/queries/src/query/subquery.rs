@@ -34,7 +34,9 @@ use super::{
     dependent::{join_on_domain, looks_further},
     distinct_rows, engine_error,
     expr::{lower, lower_native_subquery, subquery_node},
-    filtered, project,
+    filtered,
+    limited_outputs::has_late_outputs,
+    project,
     set_returning::limit_series,
     subplan::run_keys_first,
     volatile::is_volatile_plan,
@@ -785,6 +787,10 @@ fn one_row(
         if !correlated {
             // DataFusion gives a subquery the nullability of its column, although it may have no
             // row. The result of an aggregate is nullable.
+            return aggregate_as(plan, only, &column.name);
+        }
+        if has_late_outputs(&limit.input) {
+            // `first_value` would compute its argument for every row.
             return aggregate_as(plan, only, &column.name);
         }
         let (rows, order_by) = ordered_rows(binder, limit.input.as_ref().clone())?;
