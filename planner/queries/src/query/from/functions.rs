@@ -282,6 +282,10 @@ impl Binder<'_> {
             }
         };
         let single = calls.len() == 1;
+        // The records of `unnest` and other plain functions are converted, as in earlier releases.
+        if single && !matches!(calls[0].kind, Kind::Call { .. }) {
+            self.check_defined_types(&calls[0], function.alias)?;
+        }
         // Use the resolved function, which differs from the written name for 0-based arrays.
         let called = match calls.first().map(|call| &call.kind) {
             Some(Kind::Call { call, .. }) => function_of(&call.signature).to_owned(),

@@ -34,11 +34,7 @@ impl Binder<'_> {
             return known.map(|_| self.all_fields(&record)).transpose();
         }
         if let Some(known) = known.as_ref().filter(|known| known.len() != defined.len()) {
-            return Err(PlanError::new(
-                PlanErrorKind::DatatypeMismatch,
-                "function return row and query-specified return row do not match",
-            )
-            .with_detail(format!(
+            return Err(row_mismatch().with_detail(format!(
                 "Returned row contains {} attributes, but query expects {}.",
                 known.len(),
                 defined.len()
@@ -53,6 +49,29 @@ impl Binder<'_> {
             fields.push((fold_ident(name), self.as_domain(field, domain, Clause::FromFunction)?));
         }
         Ok(Some(fields))
+    }
+
+    /// Fails with 42804 if a column definition list gives a field of `row` another type.
+    pub(super) fn check_defined_types(
+        &self,
+        row: &TypedExpr,
+        alias: Option<&TableAlias>,
+    ) -> Result<(), PlanError> {
+        let defined =
+            alias.into_iter().flat_map(|it| &it.columns).filter_map(|it| it.data_type.as_ref());
+        let fields = self.row_type(row.ty).unwrap_or_default();
+        for (index, ((_, own), defined)) in fields.iter().zip(defined).enumerate() {
+            let (own, defined) = (own.ty, self.named_type(defined)?.0.ty);
+            if own != defined && !(own.is_string() && defined.is_string()) {
+                return Err(row_mismatch().with_detail(format!(
+                    "Returned type {} at ordinal position {}, but query expects {}.",
+                    own.sql_name(),
+                    index + 1,
+                    defined.sql_name()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Replaces the first column with the fields.
@@ -75,4 +94,9 @@ impl Binder<'_> {
         columns.splice(..1, replacements);
         project(plan, exprs)
     }
+}
+
+fn row_mismatch() -> PlanError {
+    let message = "function return row and query-specified return row do not match";
+    PlanError::new(PlanErrorKind::DatatypeMismatch, message)
 }
