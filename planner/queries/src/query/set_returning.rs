@@ -54,6 +54,7 @@ pub(super) fn expand(
         true => binder.project_subqueries(input, &mut calls.iter_mut().collect::<Vec<_>>())?,
         false => input,
     };
+    let populated: Vec<_> = calls.iter_mut().map(take_populated).collect();
     let kept = input.schema().columns();
     let has_keys = !input.schema().functional_dependencies().is_empty();
     let mut exprs: Vec<Expr> = kept.iter().cloned().map(Expr::Column).collect();
@@ -145,7 +146,18 @@ pub(super) fn expand(
     let mut columns = Vec::new();
     let mut fields: Vec<Expr> = kept.into_iter().map(Expr::Column).collect();
     let mut needs_projection = first_row.is_some();
-    for (((column, outputs), collated), call) in found.into_iter().zip(collated).zip(&calls) {
+    let calls = calls.iter().zip(populated);
+    for (((column, outputs), collated), (call, row)) in found.into_iter().zip(collated).zip(calls) {
+        if let Some(mut row) = row {
+            let (object, own) = (Expr::Column(column), binder.fresh("populated"));
+            replace_same(&mut row, &[(call, Kind::Plan(object.clone()))]);
+            // The NULL that pads a shorter set must not become the base row.
+            let value = when(object.is_not_null(), lower(&row)?).end().map_err(engine_error)?;
+            fields.push(value.alias(&own));
+            columns.push(plan_column(name, row.ty, Column::from_name(own)));
+            needs_projection = true;
+            continue;
+        }
         match outputs.as_slice() {
             [(name, ty)] => {
                 let (mut value, mut column) = (Expr::Column(column.clone()), column);
@@ -180,6 +192,21 @@ pub(super) fn expand(
         builder = builder.project(fields).map_err(engine_error)?;
     }
     Ok((builder.build().map_err(engine_error)?, columns))
+}
+
+/// Replaces a call of `json_populate_recordset` by the set of its objects. Returns the original
+/// call, which builds a row from each object.
+fn take_populated(call: &mut TypedExpr) -> Option<TypedExpr> {
+    let mut sets = Vec::new();
+    call.any(&mut |expr| {
+        if let Kind::Call { call, args } = &expr.kind
+            && function_name(&call.signature) == "cortex_populate"
+        {
+            collect_sets(&args[1], &mut sets);
+        }
+        !sets.is_empty()
+    });
+    sets.pop().map(|objects| std::mem::replace(call, objects))
 }
 
 /// Cuts the series directly below a LIMIT after the rows that it reads.
