@@ -26,7 +26,6 @@ impl Binder<'_> {
         if !args.first().is_some_and(|array| array.ty.counts_from_zero()) {
             return Ok(Err(args));
         }
-        let one = || TypedExpr::literal(Datum::Int4(1), SqlType::Int4);
         match name {
             "array_subscript" | "array_slice" => {
                 args[0].ty.typmod = -1;
@@ -41,6 +40,10 @@ impl Binder<'_> {
                 args[0].ty.typmod = -1;
                 let found = self.call(name, args, position, clause)?;
                 self.binary("-", found, one(), position).map(Ok)
+            }
+            "array_dims" if args.len() == 1 => {
+                args[0].ty.typmod = -1;
+                self.bounds_from_zero(args.remove(0), "]").map(Ok)
             }
             "generate_subscripts" if args.len() == 2 => {
                 args[0].ty.typmod = -1;
@@ -69,17 +72,40 @@ impl Binder<'_> {
                 self.call("array_to_string", vec![array, blank], position, Clause::Select)?;
             return self.cast(text, to).map(Ok);
         }
-        if is_vector && arg.ty.ty == to.ty && to.typmod == -1 {
-            let ty = TypeMod { ty: to.ty, typmod: TypeMod::VECTOR_ARRAY };
-            return Ok(Ok(TypedExpr { ty, ..arg }));
+        let (plain, from_zero) =
+            (TypeMod::plain(arg.ty.ty), TypeMod { typmod: TypeMod::VECTOR_ARRAY, ..to });
+        if !arg.ty.counts_from_zero() {
+            return Ok(Err(arg));
         }
-        if is_vector && to.ty.element() == Some(SqlType::Regtype) {
-            let types = self.cast(TypedExpr { ty: TypeMod::plain(arg.ty.ty), ..arg }, to)?;
-            return Ok(Ok(TypedExpr {
-                ty: TypeMod { typmod: TypeMod::VECTOR_ARRAY, ..to },
-                ..types
-            }));
+        if from_zero.counts_from_zero() {
+            let array = self.cast(TypedExpr { ty: plain, ..arg }, to)?;
+            return Ok(Ok(TypedExpr { ty: from_zero, ..array }));
         }
-        Ok(Err(arg))
+        if !to.ty.element().unwrap_or(to.ty).is_string() {
+            return Ok(Err(arg));
+        }
+        // The modifier of a string is its length, so the value itself must contain the bounds.
+        let (position, array) = (arg.position, TypedExpr { ty: plain, ..arg });
+        let bounds = self.bounds_from_zero(array.clone(), "]=")?;
+        let bounds = TypedExpr::new(Kind::Coalesce(vec![bounds, text("")]), SqlType::Text);
+        let elements = self.cast(array, SqlType::Text.into())?;
+        let whole = self.binary("||", bounds, elements, position)?;
+        self.cast(whole, to).map(Ok)
     }
+
+    /// Returns `[0:n` and `end` for a 1-based array of n + 1 elements, or NULL for an empty array.
+    fn bounds_from_zero(&mut self, array: TypedExpr, end: &str) -> Result<TypedExpr, PlanError> {
+        let length = self.call("array_length", vec![array, one()], None, Clause::Select)?;
+        let last = self.binary("-", length, one(), None)?;
+        let start = self.binary("||", text("[0:"), last, None)?;
+        self.binary("||", start, text(end), None)
+    }
+}
+
+fn one() -> TypedExpr {
+    TypedExpr::literal(Datum::Int4(1), SqlType::Int4)
+}
+
+fn text(value: &str) -> TypedExpr {
+    TypedExpr::literal(Datum::Text(value.into()), SqlType::Text)
 }
