@@ -152,8 +152,7 @@ pub(crate) fn rows(
         }
         Access::AcrossSlots(ranges) => slots::merge(view, &spec.table, ranges, reverse, shard)?,
         Access::Terms { index, clauses, ranges, is_exact } => {
-            let has_prefix = || clauses.iter().flat_map(|it| &it.terms).any(|it| it.is_prefix);
-            if *is_exact && (reverse || has_prefix()) {
+            if *is_exact && (reverse || terms::has_prefix(clauses)) {
                 return Err(ShardError::Internal {
                     shard,
                     what: "this search cannot be exact".to_owned(),
@@ -474,7 +473,14 @@ impl ScanSource for ShardScan {
             Access::IndexRanges { index, ranges } | Access::IndexLookups { index, ranges } => {
                 Ok(index_probe::scan(self.clone(), spec, (*index, ranges), copied.clone()))
             }
-            Access::Terms { is_exact: false, .. } => {
+            Access::Terms { is_exact: true, clauses, .. }
+                if spec.limit.is_some()
+                    || key_rows::suffice(spec)
+                    || terms::has_prefix(clauses) =>
+            {
+                self.read(spec, copied)
+            }
+            Access::Terms { .. } => {
                 Ok(index_probe::scan_terms(self.clone(), spec.clone(), copied.clone()))
             }
             _ => self.read(spec, copied),

@@ -2,7 +2,8 @@
 //!
 //! The gateway chooses an index without knowing its selectivity. Reading an entry costs a small
 //! part of fetching its row, so the shard collects the row keys first and then decides. A fragment
-//! checks its conditions on every row, so additional rows do not change the result.
+//! checks its conditions on every row, so additional rows do not change the result. An exact
+//! search has no such check, so its table scan keeps only the rows that the index names.
 
 use std::sync::{Arc, atomic::AtomicU64};
 
@@ -13,7 +14,7 @@ use cortex_shard_api::{
 };
 use futures::{TryStreamExt, stream};
 
-use super::{ShardScan, rows};
+use super::{Rows, ShardScan, rows};
 
 /// Fewer entries always use the index. Other tasks also run after this many entries.
 const STEP_KEYS: usize = 2_048;
@@ -65,20 +66,16 @@ pub(super) fn scan(
     Box::pin(stream::once(batches).try_flatten())
 }
 
-/// Answers an `Access::Terms` that need not be exact.
+/// Answers an `Access::Terms`.
 pub(super) fn scan_terms(source: ShardScan, spec: ScanSpec, copied: Arc<AtomicU64>) -> BatchStream {
     let batches = async move {
-        let Access::Terms { index, clauses, ranges, .. } = &spec.access else {
+        let Access::Terms { index, clauses, ranges, is_exact } = &spec.access else {
             return source.read(&spec, &copied);
         };
-        let probed = match super::terms::row_keys(
-            &source.view,
-            &spec.table,
-            *index,
-            clauses,
-            ranges,
-            source.shard,
-        )? {
+        let search = || {
+            super::terms::row_keys(&source.view, &spec.table, *index, clauses, ranges, source.shard)
+        };
+        let probed = match search()? {
             Some(found) => probe(&source, &spec, found).await?,
             None => Probed::TooMany,
         };
@@ -94,9 +91,36 @@ pub(super) fn scan_terms(source: ShardScan, spec: ScanSpec, copied: Arc<AtomicU6
             }
             (Probed::TooMany, _) => Access::KeyRanges(ranges.clone()),
         };
-        source.read(&ScanSpec { access, ..spec.clone() }, &copied)
+        let whole = ScanSpec { access, ..spec.clone() };
+        if *is_exact && let Some(keys) = search()? {
+            let all =
+                rows(&source.view, &whole, false, source.shard, &source.fences, &source.dropped)?;
+            return Ok(source.batches(with_keys(all, keys), &spec, &copied));
+        }
+        source.read(&whole, &copied)
     };
     Box::pin(stream::once(batches).try_flatten())
+}
+
+/// Keeps the rows that have one of the keys. Both inputs are in key order.
+fn with_keys(
+    mut rows: Rows,
+    mut keys: impl Iterator<Item = Result<Bytes, ShardError>> + Send + 'static,
+) -> Rows {
+    let mut wanted = Bytes::new();
+    let mut next = move || -> Result<_, ShardError> {
+        while let Some(row) = rows.next().transpose()? {
+            while wanted < row.key {
+                let Some(key) = keys.next() else { return Ok(None) };
+                wanted = key?;
+            }
+            if wanted == row.key {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    };
+    Box::new(std::iter::from_fn(move || next().transpose()))
 }
 
 /// Reads the rows that an index has named.
@@ -143,7 +167,9 @@ async fn probe(
 fn break_even(source: &ShardScan, spec: &ScanSpec) -> u64 {
     let Some(core) = source.core.upgrade() else { return u64::MAX };
     let n_rows = core.counters.lock().get(spec.table.storage).rows;
+    // An exact search compares row keys, so it scans the stored rows.
     let is_cached = source.column_memory != Some(0)
+        && !matches!(spec.access, Access::Terms { is_exact: true, .. })
         && core.columns.n_rows(spec.table.storage).saturating_mul(2) > n_rows;
     n_rows / if is_cached { CACHED_ROWS_PER_FETCH } else { STORED_ROWS_PER_FETCH }
 }

@@ -186,6 +186,27 @@ fn only_exact_searches_skip_the_check_of_the_rows() -> Result<()> {
     Ok(())
 }
 
+/// Above 2,048 keys and an eighth of the table, the shard scans the table.
+#[test]
+fn exact_search_for_a_common_term_returns_only_its_rows() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TABLE t (id int PRIMARY KEY, n int, tags int[]);
+         INSERT INTO t SELECT g, g, ARRAY[g % 4] FROM generate_series(1, 3200) g;
+         CREATE INDEX ON t USING gin (tags)",
+    )?;
+    client.simple("SET cortex.row_executor = off")?;
+    client.simple("BEGIN; DELETE FROM t WHERE id = 5; INSERT INTO t VALUES (0, 7, '{3}')")?;
+    for range in ["true", "id BETWEEN 10 AND 3100"] {
+        let query = format!("SELECT count(*), sum(n) FROM t WHERE {range}");
+        let found = client.simple(&format!("{query} AND tags && '{{1,2,3}}'"))?.text();
+        let expected = client.simple(&format!("{query} AND n % 4 > 0"))?.text();
+        ensure!(found == expected, "{range}: {found:?}");
+    }
+    Ok(())
+}
+
 #[test]
 fn cast_to_a_type_with_another_equality_finds_all_rows() -> Result<()> {
     let server = CortexServer::start(1)?;

@@ -118,6 +118,11 @@ impl Iterator for RowKeys {
     }
 }
 
+/// True if a clause has a prefix. `row_keys` may skip such a clause, so the search cannot be exact.
+pub(super) fn has_prefix(clauses: &[Clause]) -> bool {
+    clauses.iter().flat_map(|it| &it.terms).any(|it| it.is_prefix)
+}
+
 /// Starts a search. Returns `None` if no clause can be used.
 pub(crate) fn row_keys(
     view: &ReadView,
