@@ -17,6 +17,7 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 use crate::{
     sequence_keys::sequence_key,
     shard::Shard,
+    simulation::Protection,
     storage::{Keyspace, Op, StorageSnapshot, storage_error},
     txn::request::{Request, await_reply},
 };
@@ -331,6 +332,9 @@ impl RowIds {
             let value = Some(Bytes::copy_from_slice(&end.to_be_bytes()));
             let key = Bytes::from_static(ROW_ID_KEY);
             let ops = vec![Op { keyspace: Keyspace::Meta, key, value }];
+            if Protection::RowIdReservation.is_off() {
+                range.end = end;
+            }
             // An unknown outcome only wastes ids: the statement has written nothing with them.
             log(id, tenure, &shard.requests, ops).await.map_err(|error| match error {
                 ShardError::OutcomeUnknown { shard } => {

@@ -21,6 +21,28 @@ pub use crate::blocking::blocking;
 /// Small, so that a short run fills and recycles segments.
 const SEGMENT_BYTES: u64 = 32 << 10;
 
+/// A safety rule that a simulation can turn off, to prove that a test depends on the rule.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Protection {
+    /// This shard's leader applies and acknowledges an entry only after a quorum has stored it.
+    CommitIndex(ShardId),
+    /// A replica stops if its directory lacks the log position that the replica has reported.
+    DirectoryCheck,
+    /// A transaction ends with the tenure in which it began.
+    TransactionTenure,
+    /// Row IDs are used only after their reservation is committed.
+    RowIdReservation,
+}
+
+impl Protection {
+    /// Always false in a server: only a `Host` can turn a rule off, and a server has no `Host`.
+    pub fn is_off(self) -> bool {
+        IS_SIMULATED.get() && host().is_some_and(|host| host.disabled_protection() == Some(self))
+    }
+}
+
 /// The machine of the simulated process that is running.
 pub trait Host {
     /// Opens a directory of a shard, and creates it if it is missing.
@@ -32,6 +54,12 @@ pub trait Host {
     /// Returns how long a leader's next log sync takes. Followers fetch the entries meanwhile.
     fn sync_time(&self) -> Duration {
         Duration::ZERO
+    }
+
+    /// Returns the rule that this simulation runs without.
+    #[doc(hidden)]
+    fn disabled_protection(&self) -> Option<Protection> {
+        None
     }
 
     /// Lets the simulation observe a shard that has opened.

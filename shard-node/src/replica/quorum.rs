@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use crate::{
     core::Core,
     replica::{clock::Clock, followers::Followers},
+    simulation::Protection,
 };
 
 /// How long a leader holds a request when it has no new entries. This is the heartbeat interval.
@@ -289,7 +290,7 @@ impl Core {
     /// Waits until a majority has stored an entry of this leader. Returns false if the tenure ends
     /// first: the entry may or may not be committed later.
     pub(crate) async fn await_quorum(&self, index: LogIndex, tenure: u64) -> bool {
-        if !self.quorum.is_on() {
+        if !self.quorum.is_on() || Protection::CommitIndex(self.id).is_off() {
             return true;
         }
         let (mut heard, mut tenures) = (self.followers.subscribe(), self.replica_state.tenures());

@@ -46,6 +46,7 @@ use crate::{
     reference_copies,
     replica::{barrier, source},
     scan::ShardScan,
+    simulation::Protection,
     space::Need,
     statistics,
     storage::{KeyRange, Keyspace, Op},
@@ -751,7 +752,9 @@ impl Admitted<'_> {
         let index = self.ask(write).await?;
         // A change that the next leader lacks would be allocated or decided a second time. An
         // unreachable follower does not delay the request.
-        if let Some(request) = self.core.followers.any_near(META_CONFIRM_WAIT) {
+        if let Some(request) = self.core.followers.any_near(META_CONFIRM_WAIT)
+            && !Protection::CommitIndex(self.core.id).is_off()
+        {
             let confirmed = source::confirm(&self.core, request).await;
             // Another replica leads now, and may lack the change.
             confirmed.map_err(|_| ShardError::OutcomeUnknown { shard: self.core.id })?;

@@ -49,6 +49,7 @@ use crate::{
     core::Core,
     fences::{FenceKey, Used},
     moves::Step,
+    simulation::Protection,
     storage::{Keyspace, StorageError},
 };
 
@@ -184,6 +185,9 @@ impl Txn {
 
     /// Fails with 40001 if the replica has stepped down since the transaction began.
     pub(crate) fn check_tenure(&self, core: &Core) -> Result<(), ShardError> {
+        if Protection::TransactionTenure.is_off() {
+            return Ok(());
+        }
         core.check_tenure(self.tenure).map_err(|_| ShardError::TransactionLost { shard: core.id })
     }
 

@@ -119,7 +119,8 @@ impl Fault {
     }
 }
 
-fn cut_replica(process: &Process, shard: ShardId, time: Duration) {
+/// Blocks the packets between one replica of a shard and the other replicas.
+pub fn cut_replica(process: &Process, shard: ShardId, time: Duration) {
     match process.kind {
         Kind::Meta => cut(process, process.peers(), Direction::Both, time),
         _ => network::block_raft(process, shard, time),

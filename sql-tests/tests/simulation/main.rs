@@ -2,7 +2,8 @@
 //! shards, and two gateways, all running their production code on one thread.
 //!
 //! `world` replaces the operating system. `scenario` turns a seed into `workloads` and `faults`,
-//! heals the cluster and checks the invariants. `runner` runs the seeds. See docs/testing.md.
+//! heals the cluster and checks the invariants. `scripts` has fixed sequences of faults. `runner`
+//! runs the seeds. See docs/testing.md.
 
 // The clock and the source of randomness are replaced by overriding functions of glibc.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -13,6 +14,7 @@ mod directory_faults;
 mod faults;
 mod runner;
 mod scenario;
+mod scripts;
 mod stale_catalogs;
 mod workloads;
 mod world;
@@ -26,27 +28,20 @@ const SEEDS_VARIABLE: &str = "CORTEX_CLUSTER_SEEDS";
 
 const FIXED_SEEDS: Range<u64> = 0..2;
 
-/// Seeds that failed when one protection was removed, in this order: the commit index of the meta
-/// shard, the check for an outdated directory, the tenure of transactions, the committed reservation
-/// of row IDs, and the commit index under copies of reference tables.
-const REGRESSION_SEEDS: &[u64] = &[592, 162, 301, 297, 219];
-
-fn seeds() -> Result<Vec<u64>> {
-    let Ok(text) = std::env::var(SEEDS_VARIABLE) else {
-        return Ok(FIXED_SEEDS.chain(REGRESSION_SEEDS.iter().copied()).collect());
-    };
+fn seeds(default: Range<u64>) -> Result<Vec<u64>> {
+    let Ok(text) = std::env::var(SEEDS_VARIABLE) else { return Ok(default.collect()) };
     let number = |text: &str| text.parse::<u64>().context(SEEDS_VARIABLE);
-    match text.split_once("..") {
-        Some((first, end)) => Ok((number(first)?..number(end)?).collect()),
-        None => Ok(vec![number(&text)?]),
-    }
+    let seeds: Vec<u64> = match text.split_once("..") {
+        Some((first, end)) => (number(first)?..number(end)?).collect(),
+        None => vec![number(&text)?],
+    };
+    ensure!(!seeds.is_empty(), "{SEEDS_VARIABLE} names no seed");
+    Ok(seeds)
 }
 
 #[test]
 fn cluster_under_faults_keeps_its_invariants() -> Result<()> {
-    let seeds = seeds()?;
-    ensure!(!seeds.is_empty(), "{SEEDS_VARIABLE} names no seed");
-    check(scenario::run, &seeds)
+    check(scenario::run, &seeds(FIXED_SEEDS)?)
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! the `CrashDisk` lets survive is written back.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
@@ -18,6 +18,7 @@ use cortex_shard_api::ShardId;
 use cortex_shard_node::{
     Shard,
     log::{DirLock, LogFile, LogFiles, crash_files::CrashDisk},
+    simulation::Protection,
 };
 use parking_lot::Mutex;
 
@@ -38,6 +39,19 @@ pub type Trap = Box<dyn FnMut(&'static Process, ShardId) -> bool>;
 
 thread_local! {
     static TRAP: RefCell<Option<Trap>> = const { RefCell::new(None) };
+    static HAS_SLOW_SYNCS: Cell<bool> = const { Cell::new(true) };
+    static DISABLED: Cell<Option<Protection>> = const { Cell::new(None) };
+}
+
+/// Makes leaders sync at once from now on, so that a trap fires before followers get the entry.
+pub fn end_slow_syncs() {
+    HAS_SLOW_SYNCS.set(false);
+}
+
+/// Turns a protection off in all processes.
+pub fn disable(protection: Protection) {
+    history::note(format_args!("{protection:?} is off"));
+    DISABLED.set(Some(protection));
 }
 
 /// Replaces the trap.
@@ -112,7 +126,12 @@ impl cortex_shard_node::simulation::Host for Disks {
 
     /// A slow sync lets followers store entries that a power loss then takes from the leader.
     fn sync_time(&self) -> Duration {
-        if random::one_in(3) { random::millis(4..20) } else { Duration::ZERO }
+        let is_slow = HAS_SLOW_SYNCS.get() && random::one_in(3);
+        if is_slow { random::millis(4..20) } else { Duration::ZERO }
+    }
+
+    fn disabled_protection(&self) -> Option<Protection> {
+        DISABLED.get()
     }
 
     fn shard_opened(&self, shard: &Arc<Shard>) {

@@ -9,7 +9,9 @@ use anyhow::{Context, Result};
 use cortex_shard_api::{
     ShardId, client::ShardClient, cluster::Replica, ids::Term, position::LogPosition,
 };
-use cortex_shard_node::{OpenReport, Shard, ShardConfig, blocking, put_in_place, release_shard};
+use cortex_shard_node::{
+    OpenReport, Shard, ShardConfig, blocking, put_in_place, release_shard, simulation::Protection,
+};
 use cortex_telemetry::say;
 use futures::future::join_all;
 
@@ -98,7 +100,9 @@ impl Host {
             Err(error) => return Ok(self.stop(id, Fault::Unreadable(format!("{error:#}")))),
         };
         let status = shard.replica_status().await?;
-        if let Some(lacked) = position.filter(|position| !position.is_in(&status)) {
+        if let Some(lacked) = position.filter(|position| !position.is_in(&status))
+            && !Protection::DirectoryCheck.is_off()
+        {
             release_shard(shard).await?;
             return Ok(self.stop(id, Fault::Outdated(lacked)));
         }
