@@ -1,9 +1,19 @@
-//! Tests which statements are traced, by the spans in the log.
+//! Tests which statements are traced, by the spans in the log, and the export over HTTPS.
 
-use std::{fs, net::TcpListener};
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    net::TcpListener,
+    sync::{Arc, mpsc},
+    thread,
+    time::Duration,
+};
 
 use anyhow::Result;
 use cortex_sql_tests::{Client, KillAtEnd, client::Target, cluster::free_port};
+use tokio_rustls::rustls::{
+    ServerConfig, ServerConnection, StreamOwned, pki_types::PrivatePkcs8KeyDer,
+};
 
 use super::{JSON, curl};
 use crate::backup::program;
@@ -74,5 +84,49 @@ fn statement_continues_the_trace_of_its_comment_or_header() -> Result<()> {
     let count =
         |trace: u32| spans().filter(|it| it.contains(&format!("trace_id={trace:032x}"))).count();
     assert_eq!([0, 1, 2, 3, 4, 5, 6, 7].map(count), [0, 4, 4, 4, 4, 4, 0, 0], "{log}");
+    Ok(())
+}
+
+/// Accepts a TLS connection, and returns the head of its first request.
+fn request_head(collector: &TcpListener, config: &Arc<ServerConfig>) -> Result<Vec<String>> {
+    let stream = StreamOwned::new(ServerConnection::new(config.clone())?, collector.accept()?.0);
+    let lines = BufReader::new(stream).lines();
+    Ok(lines.take_while(|it| !it.as_ref().is_ok_and(String::is_empty)).collect::<Result<_, _>>()?)
+}
+
+#[test]
+fn exporter_sends_its_headers_over_https_only_to_a_trusted_collector() -> Result<()> {
+    let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]);
+    let (own, other) = (generate()?, generate()?);
+    let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+    let config = ServerConfig::builder().with_no_client_auth();
+    let config = Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key.into())?);
+    for (trusted, is_own) in [(&own, true), (&other, false)] {
+        let file = tempfile::NamedTempFile::new()?;
+        fs::write(&file, trusted.cert.pem())?;
+        let collector = TcpListener::bind("127.0.0.1:0")?;
+        let address = collector.local_addr()?;
+        let (url, path) = (format!("https://{address}"), file.path().display().to_string());
+        let variables = [
+            ("OTEL_EXPORTER_OTLP_ENDPOINT", url.as_str()),
+            ("OTEL_EXPORTER_OTLP_CERTIFICATE", path.as_str()),
+            ("OTEL_EXPORTER_OTLP_HEADERS", "Authorization=Basic%20secret==, team = a%2Cb,secret,"),
+        ];
+        let (config, (sender, heads)) = (config.clone(), mpsc::channel());
+        thread::spawn(move || drop(sender.send(request_head(&collector, &config))));
+        let log = log_of(&variables, |client, _| {
+            client.simple("SELECT 1")?;
+            let head = heads.recv_timeout(Duration::from_secs(60))?;
+            assert_eq!(head.is_ok(), is_own, "{head:?}");
+            let Ok(head) = head else { return Ok(()) };
+            assert_eq!(head[0], "POST /v1/traces HTTP/1.1");
+            let host = format!("host: {address}");
+            for line in [host.as_str(), "authorization: Basic secret==", "team: a,b"] {
+                assert!(head.iter().any(|it| it == line), "{head:?}");
+            }
+            Ok(())
+        })?;
+        assert!(log.contains("ignoring entry 3 of") && !log.contains("secret"), "{log}");
+    }
     Ok(())
 }

@@ -3,17 +3,15 @@
 //! A thread sends batches. Spans that do not fit into its queue are dropped, so a slow collector
 //! never delays a statement.
 
+mod collector;
+
 use std::{
     fmt,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Result, ensure};
-use bytes::Bytes;
+use anyhow::Result;
 use cortex_shard_api::trace;
-use http_body_util::Full;
-use hyper::{Request, Uri, header};
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::{
@@ -22,6 +20,8 @@ use tracing::{
     span,
 };
 use tracing_subscriber::{Layer, Registry, filter::Targets, layer::Context, registry::LookupSpan};
+
+use self::collector::Collector;
 
 const QUEUED_MAX: usize = 8192;
 const BATCH_MAX: usize = 1024;
@@ -36,16 +36,12 @@ const STATUS_ERROR: u8 = 2;
 
 /// Returns a layer that exports the spans of statements to `url`.
 pub(crate) fn layer(url: &str, service: String) -> Result<Box<dyn Layer<Registry> + Send + Sync>> {
-    let url: Uri = url.parse()?;
-    ensure!(
-        url.scheme_str() == Some("http"),
-        "the URL must begin with http://; use a local collector for TLS"
-    );
+    let collector = Collector::new(url)?;
     let (sender, spans) = mpsc::channel(QUEUED_MAX);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::Builder::new()
         .name("otlp".to_owned())
-        .spawn(move || runtime.block_on(send_all(url, service, spans)))?;
+        .spawn(move || runtime.block_on(send_all(collector, service, spans)))?;
     Ok(Exporter(sender).with_filter(Targets::new().with_target(trace::TARGET, Level::INFO)).boxed())
 }
 
@@ -138,8 +134,7 @@ impl<S: tracing::Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporter {
     }
 }
 
-async fn send_all(url: Uri, service: String, mut queue: mpsc::Receiver<Value>) {
-    let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
+async fn send_all(mut collector: Collector, service: String, mut queue: mpsc::Receiver<Value>) {
     let resource = json!({ "attributes": [
         { "key": "service.name", "value": { "stringValue": service } },
         { "key": "process.pid", "value": { "intValue": std::process::id().to_string() } },
@@ -147,20 +142,12 @@ async fn send_all(url: Uri, service: String, mut queue: mpsc::Receiver<Value>) {
     let (mut spans, mut has_failed) = (Vec::new(), false);
     while queue.recv_many(&mut spans, BATCH_MAX).await > 0 {
         let body = json!({ "resourceSpans": [{ "resource": resource, "scopeSpans": [{ "scope": { "name": "cortexdb" }, "spans": spans }] }] });
-        let send = async {
-            let request = Request::post(&url).header(header::CONTENT_TYPE, "application/json");
-            let response = tokio::time::timeout(
-                SEND_TIMEOUT,
-                client.request(request.body(body.to_string().into())?),
-            )
-            .await??;
-            ensure!(response.status().is_success(), "the collector answered {}", response.status());
-            Ok(())
-        };
-        let sent = send.await;
+        let sent = tokio::time::timeout(SEND_TIMEOUT, collector.post(body.to_string())).await;
+        let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.into()));
         // One line per outage.
         if let (Err(error), false) = (&sent, has_failed) {
-            tracing::warn!(%url, error = format!("{error:#}"), "could not export traces; dropping them");
+            let (url, error) = (&collector.url, format!("{error:#}"));
+            tracing::warn!(%url, error, "could not export traces; dropping them");
         }
         has_failed = sent.is_err();
         if spans.len() < BATCH_MAX {
