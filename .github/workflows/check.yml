@@ -34,4 +34,6 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v4
+      - name: Check the lock file of the fuzz targets
+        run: cargo metadata --locked --format-version 1 --manifest-path sql-tests/fuzz/Cargo.toml >/dev/null
       - uses: EmbarkStudios/cargo-deny-action@v2
