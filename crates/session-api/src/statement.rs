@@ -19,6 +19,7 @@ use cortex_shard_api::{
 };
 use futures::Stream;
 
+use crate::cursor::{Cursor, Suspended};
 pub use crate::names::Names;
 
 /// One parsed, unbound statement of a query string.
@@ -179,6 +180,21 @@ pub trait SqlSession: Send {
         parameters: Vec<Datum>,
         autocommit: bool,
     ) -> Result<Execution, PgError>;
+
+    /// Announces that the client reads only `n_rows` of the next `execute` for now. The caller must
+    /// then call `take_suspended`.
+    fn limit_rows(&mut self, _n_rows: u64) {}
+
+    /// Returns the query that `limit_rows` has stopped, if computing its other rows has effects.
+    fn take_suspended(&mut self) -> Option<Suspended> {
+        None
+    }
+
+    /// Takes `Cursor::suspended`, and computes up to `n_rows` more rows into `Cursor::source`.
+    /// Stores the query again unless it has ended.
+    async fn resume(&mut self, _cursor: &mut Cursor, _n_rows: u64) -> Result<(), PgError> {
+        Err(PgError::internal("this session suspends no query"))
+    }
 
     /// Reports that the client has received the result of `execute`, or a part of its rows.
     fn completed(&mut self, _prepared: &Prepared, _rows: u64) {}

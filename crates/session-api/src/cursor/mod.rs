@@ -8,7 +8,7 @@
 //!        row 0                                          row n, is_past_end
 //! ```
 
-use std::sync::Arc;
+use std::{any::Any, sync::Arc};
 
 use arrow::record_batch::RecordBatch;
 use cortex_catalog::OutputColumn;
@@ -17,7 +17,7 @@ use futures::StreamExt;
 
 use crate::{
     parse::{ALL_ROWS, FetchDirection},
-    statement::{RowSource, RowsTag},
+    statement::{RowSource, RowsTag, SqlSession},
 };
 
 mod encode;
@@ -35,12 +35,17 @@ pub enum Scroll {
     Always,
 }
 
+/// A query that only its session can continue.
+pub type Suspended = Box<dyn Any + Send>;
+
 /// A result that is read incrementally.
 pub struct Cursor {
     pub columns: Arc<[OutputColumn]>,
     pub tag: RowsTag,
     /// The rows that have not been read yet.
     pub source: RowSource,
+    /// The query that computes the rows after those of `source`.
+    pub suspended: Option<Suspended>,
     /// The batch that is being read, and its next row.
     pub batch: Option<(RecordBatch, usize)>,
     /// The number of the current row; 0 is before the first.
@@ -63,6 +68,7 @@ impl Cursor {
             columns,
             tag,
             source,
+            suspended: None,
             batch: None,
             row: 0,
             is_past_end: false,
@@ -98,7 +104,12 @@ impl Cursor {
     }
 
     /// Loads the rows after the current position into `batch`. Returns false if there are none.
-    pub async fn read_on(&mut self) -> Result<bool, PgError> {
+    /// A suspended query computes at most `n_wanted` rows.
+    pub async fn read_on(
+        &mut self,
+        session: &mut dyn SqlSession,
+        n_wanted: u64,
+    ) -> Result<bool, PgError> {
         if self.is_past_end {
             return Ok(false);
         }
@@ -108,10 +119,16 @@ impl Cursor {
             self.batch = Some(found);
             return Ok(true);
         }
-        let batch = match &mut self.source {
-            RowSource::Batches(batches) => batches.next().await.transpose()?,
-            RowSource::Rows(rows) if rows.len() == 0 => None,
-            RowSource::Rows(rows) => Some(kept::batch_of(&self.columns, rows.collect())?),
+        let batch = loop {
+            let batch = match &mut self.source {
+                RowSource::Batches(batches) => batches.next().await.transpose()?,
+                RowSource::Rows(rows) if rows.len() == 0 => None,
+                RowSource::Rows(rows) => Some(kept::batch_of(&self.columns, rows.collect())?),
+            };
+            if batch.is_some() || self.suspended.is_none() {
+                break batch;
+            }
+            session.resume(self, n_wanted).await?;
         };
         let Some(batch) = batch else {
             // Release the source's snapshots immediately.
@@ -135,7 +152,7 @@ impl Cursor {
 
     /// Materializes the remaining rows of the query. The cursor then needs no shard and no
     /// transaction.
-    pub async fn hold(&mut self) -> Result<(), PgError> {
+    pub async fn hold(&mut self, session: &mut dyn SqlSession) -> Result<(), PgError> {
         if self.kept.is_none() {
             let mut kept = KeptRows::after(self.row);
             if let Some((batch, next)) = self.batch.take() {
@@ -144,7 +161,7 @@ impl Cursor {
             self.kept = Some(Box::new(kept));
         }
         let place = (self.row, self.is_past_end);
-        self.forward(ALL_ROWS, None).await?;
+        self.forward(session, ALL_ROWS, None).await?;
         (self.row, self.is_past_end) = place;
         self.batch = None;
         Ok(())
@@ -154,6 +171,7 @@ impl Cursor {
     /// PostgreSQL's `DoPortalRunFetch`, so that a forward-only cursor rejects the same requests.
     pub async fn fetch(
         &mut self,
+        session: &mut dyn SqlSession,
         direction: FetchDirection,
         rows: Option<&mut KeptRows>,
     ) -> Result<u64, PgError> {
@@ -164,9 +182,9 @@ impl Cursor {
             Forward(0) | Relative(0) if rows.is_none() => Ok(is_on_row.into()),
             Forward(0) | Relative(0) if is_on_row => {
                 self.backward(1, None)?;
-                self.forward(1, rows).await
+                self.forward(session, 1, rows).await
             }
-            Forward(count) => self.forward(count, rows).await,
+            Forward(count) => self.forward(session, count, rows).await,
             Backward(ALL_ROWS) if rows.is_none() => {
                 let passed = self.rows_behind();
                 self.rewind()?;
@@ -179,17 +197,17 @@ impl Cursor {
                 if number <= self.row + u64::from(self.is_past_end) {
                     self.rewind()?;
                 }
-                self.forward(number - 1 - self.row, None).await?;
-                self.forward(1, rows).await
+                self.forward(session, number - 1 - self.row, None).await?;
+                self.forward(session, 1, rows).await
             }
             Absolute(from_end) => {
-                self.forward(ALL_ROWS, None).await?;
+                self.forward(session, ALL_ROWS, None).await?;
                 self.step_back(from_end.unsigned_abs(), rows)
             }
             Relative(count) if count < 0 => self.step_back(count.unsigned_abs(), rows),
             Relative(count) => {
-                self.forward(count.unsigned_abs().saturating_sub(1), None).await?;
-                self.forward(count.unsigned_abs().min(1), rows).await
+                self.forward(session, count.unsigned_abs().saturating_sub(1), None).await?;
+                self.forward(session, count.unsigned_abs().min(1), rows).await
             }
         }
     }
@@ -197,6 +215,7 @@ impl Cursor {
     /// Moves `count` rows forward and copies them.
     async fn forward(
         &mut self,
+        session: &mut dyn SqlSession,
         count: u64,
         mut rows: Option<&mut KeptRows>,
     ) -> Result<u64, PgError> {
@@ -213,7 +232,7 @@ impl Cursor {
         }
         while passed < count {
             let Some((batch, next)) = &mut self.batch else {
-                if self.read_on().await? {
+                if self.read_on(session, count - passed).await? {
                     continue;
                 }
                 break;

@@ -62,6 +62,7 @@ pub(crate) struct Command {
     /// The marks of its own writes after `number`, ascending. Nested statements have the others.
     own_marks: Mutex<Vec<u32>>,
     is_outdated: AtomicBool,
+    can_retry: AtomicBool,
 }
 
 impl Drop for Command {
@@ -86,9 +87,17 @@ impl Command {
         concurrent_update()
     }
 
+    /// Leaves changed rows to the query of a cursor, whose earlier rows the client has received.
+    pub fn forbid_retries(&self) {
+        self.can_retry.store(false, Ordering::Relaxed);
+    }
+
     /// Ends the attempt if a row to lock has changed. A query cannot repeat itself, because it
     /// would repeat its calls and may read the same snapshot.
     pub fn check_locked(&self, rows: &mut [LockedRow], wait: LockWait) -> Result<(), PgError> {
+        if !self.can_retry.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         for row in rows.iter_mut().filter(|row| matches!(row, LockedRow::Changed)) {
             if wait != LockWait::SkipLocked || self.attempt < RECHECKS_MAX {
                 return Err(self.retry());
@@ -159,6 +168,7 @@ pub(crate) fn begin_command(
         calls: OnceLock::new(),
         own_marks: Mutex::default(),
         is_outdated: AtomicBool::new(false),
+        can_retry: AtomicBool::new(true),
     };
     session.routines.commands.push(plan.clone());
     let is_pinned = plan.is_pinned || session.command.is_pinned;

@@ -56,14 +56,13 @@ pub(crate) async fn open_cursor(
         None => Scroll::WhileSmall,
     };
     let mut cursor = opened(name, execution)?.scrolling(scroll);
-    if let Some(query) =
-        PreparedPlan::of(query)?.plan.query().filter(|it| !it.identified.is_empty())
-    {
+    cursor.suspended = session.routines.suspension.take();
+    if let Some(query) = PreparedPlan::of(query)?.plan.query() {
         keep_locked_keys(&mut cursor, &query.identified).await?;
     }
     if options.hold && !session.in_block() {
         // Materialize now, because the commit at Sync cannot be cancelled.
-        cursor.hold().await?;
+        cursor.hold(session).await?;
     }
     let (formats, state) = (Formats::default(), PortalState::Open(cursor));
     let mut portal = Portal::new(Some(query.clone()), declare.sql.clone(), formats, state);
@@ -76,17 +75,26 @@ pub(crate) async fn open_cursor(
 }
 
 /// Moves the row keys out of the batches of `QueryPlan::with_identities`, for WHERE CURRENT OF.
-async fn keep_locked_keys(cursor: &mut Cursor, locking: &[Locking]) -> Result<(), PgError> {
+pub(super) async fn keep_locked_keys(
+    cursor: &mut Cursor,
+    locking: &[Locking],
+) -> Result<(), PgError> {
+    if locking.is_empty() {
+        return Ok(());
+    }
+    if cursor.locked_keys.is_empty() {
+        cursor.locked_keys.extend(locking.iter().map(|it| (it.table.descriptor.oid, Vec::new())));
+    }
     let RowSource::Batches(batches) = &mut cursor.source else {
         return Err(PgError::internal("a locking cursor without batches"));
     };
     let batches: Vec<RecordBatch> = batches.try_collect().await?;
-    for locked in locking {
+    for (locked, (_, known)) in locking.iter().zip(&mut cursor.locked_keys) {
         let keys = batches
             .iter()
             .filter_map(|batch| batch.column(locked.key_column).as_binary_opt::<i32>());
         let keys = keys.flatten().map(|key| key.map(Key::copy_from_slice));
-        cursor.locked_keys.push((locked.table.descriptor.oid, keys.collect()));
+        known.extend(keys);
     }
     let shown: Vec<usize> = (0..cursor.columns.len()).collect();
     let project = move |batch: RecordBatch| {
@@ -97,11 +105,11 @@ async fn keep_locked_keys(cursor: &mut Cursor, locking: &[Locking]) -> Result<()
 }
 
 /// Materializes the remaining rows of cursors WITH HOLD before the transaction commits.
-pub(crate) async fn hold_cursors(session: &Session, names: &[String]) -> Result<(), PgError> {
+pub(crate) async fn hold_cursors(session: &mut Session, names: &[String]) -> Result<(), PgError> {
     for name in names {
         let Some(mut portal) = session.names().portal_to_run(name) else { continue };
         if let PortalState::Open(cursor) = &mut portal.state {
-            cursor.hold().await?;
+            cursor.hold(session).await?;
         }
         session.names().return_portal(name, portal);
     }
@@ -118,7 +126,7 @@ pub(crate) async fn fetch(
 ) -> Result<Execution, PgError> {
     let PortalState::Open(cursor) = &mut portal.state else { return Err(cannot_run(name)) };
     let mut rows = KeptRows::default();
-    let passed = cursor.fetch(direction, (!discard).then_some(&mut rows)).await?;
+    let passed = cursor.fetch(session, direction, (!discard).then_some(&mut rows)).await?;
     let (columns, is_binary) = (cursor.columns.clone(), portal.is_binary);
     session.names().return_portal(name, portal);
     if discard {

@@ -278,7 +278,7 @@ fn counted(
 }
 
 /// Locks rows in order until `n_wanted` are locked. Returns `None` if a row has changed.
-async fn lock_first(
+pub(super) async fn lock_first(
     session: &mut Session,
     query: &QueryPlan,
     found: &[RecordBatch],
@@ -417,6 +417,20 @@ fn shown(
         offset = offset.saturating_sub(batch.num_rows());
     }
     Ok(shown)
+}
+
+/// Returns for each row its keys in the locked tables.
+pub(super) fn row_keys(
+    tables: &[Locking],
+    batch: &RecordBatch,
+) -> Result<Vec<Vec<Option<Key>>>, PgError> {
+    let mut keys = vec![vec![None; tables.len()]; batch.num_rows()];
+    for (table, locking) in tables.iter().enumerate() {
+        for (row, key, _) in targets(locking, batch)? {
+            keys[row][table] = Some(key);
+        }
+    }
+    Ok(keys)
 }
 
 /// Returns the rows to lock. Outer joins produce rows without an identity.

@@ -16,6 +16,8 @@ pub(crate) mod rows;
 
 pub(crate) mod cursor;
 
+pub(crate) mod suspended;
+
 pub(crate) mod readers;
 
 pub mod copies;

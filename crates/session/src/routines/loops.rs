@@ -221,10 +221,10 @@ impl Frame {
                     unlocked.flatten().map_or_else(|| with_row_identities(prepared), Ok)?;
                 (
                     Some(prepared.clone()),
-                    self.execute(session, &prepared, parameters, sql.context.clone()).await?,
+                    self.execute(session, &prepared, parameters, sql.context.clone(), true).await?,
                 )
             }
-            dynamic => self.run(session, dynamic).await?,
+            dynamic => self.run(session, dynamic, true).await?,
         };
         let prepared = prepared.filter(|it| it.columns.is_some()).ok_or_else(not_a_query)?;
         let Parsed { sql, ast, .. } = PreparedPlan::of(&prepared)?.parsed.clone();

@@ -70,6 +70,7 @@ pub(crate) struct Routines {
     pub copy: Option<Box<super::copy::PendingCopy>>,
     /// The running commands, outermost first.
     pub commands: Vec<Arc<super::command::CommandPlan>>,
+    pub suspension: crate::read::suspended::Suspension,
     pub levels: Vec<triggers::Level>,
     /// True while the next statement is a foreign key's action, which joins the current level.
     pub is_cascade: bool,

@@ -185,6 +185,13 @@ impl ServedQuery {
         })
     }
 
+    /// Takes the query's snapshots before its first row is needed.
+    pub async fn open(&mut self, session: &mut Session) -> Result<(), PgError> {
+        let step = Box::pin(start(self.plan.clone(), self.run.task()));
+        self.batches = Some(serve(session, &self.run, step).await?);
+        Ok(())
+    }
+
     /// Returns the next batch. It has one row if computing a row has effects.
     pub fn next<'a>(
         &'a mut self,

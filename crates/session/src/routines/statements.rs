@@ -308,6 +308,7 @@ impl Frame {
         prepared: &Arc<Prepared>,
         parameters: Row,
         context: Arc<str>,
+        is_cursor: bool,
     ) -> Result<Execution, PgError> {
         if let Ast::Prepare { .. } = &*PreparedPlan::of(prepared)?.parsed.ast {
             session.routines.refuse_if_restricted("execute PREPARE")?;
@@ -316,8 +317,11 @@ impl Frame {
         self.check_allowed(PreparedPlan::of(prepared)?)
             .inspect_err(|_| session.routines.lent = None)?;
         session.routines.stack.push(self.caller(Some(context.clone())));
+        if is_cursor {
+            session.routines.suspension = crate::read::suspended::Suspension::after(0);
+        }
         let execution = run_nested(session, prepared, parameters.into()).await;
-        session.routines.lent = None;
+        (session.routines.lent, session.routines.suspension.n_rows) = (None, None);
         session.routines.stack.pop();
         let execution = execution.map_err(|error| add_context(error, &context))?;
         self.follow_session(session).map(|()| execution)
@@ -351,10 +355,11 @@ impl Frame {
 
     pub async fn rows_of(&mut self, session: &mut Session, sql: &Sql) -> Result<Rows, PgError> {
         let (prepared, parameters) = self.prepared(session, sql)?;
-        let rows =
-            Rows::of(self.execute(session, &prepared, parameters, sql.context.clone()).await?)?
-                .keep()
-                .await;
+        let rows = Rows::of(
+            self.execute(session, &prepared, parameters, sql.context.clone(), false).await?,
+        )?
+        .keep()
+        .await;
         let rows = rows.map_err(|error| add_context(error, &sql.context))?;
         // While the rows were read, the query may have called `set_config` or waited for a REVOKE.
         self.follow_session(session)?;
@@ -367,6 +372,7 @@ impl Frame {
         &mut self,
         session: &mut Session,
         source: &Source,
+        is_cursor: bool,
     ) -> Result<(Option<Arc<Prepared>>, Execution), PgError> {
         let (text, arguments) = match source {
             Source::Dynamic { text, arguments } => (text, arguments),
@@ -374,7 +380,8 @@ impl Frame {
                 let (prepared, parameters) = self.prepared(session, sql)?;
                 return Ok((
                     Some(prepared.clone()),
-                    self.execute(session, &prepared, parameters, sql.context.clone()).await?,
+                    self.execute(session, &prepared, parameters, sql.context.clone(), is_cursor)
+                        .await?,
                 ));
             }
         };
@@ -391,6 +398,7 @@ impl Frame {
             (format!("SQL statement \"{text}\"").into(), (None, Execution::Empty));
         let statements = cortex_limits::guard(|| parse::parse_sql_text(&text))?
             .map_err(|error| add_context(error, &context))?;
+        let is_cursor = is_cursor && statements.len() == 1;
         for parsed in statements {
             Rows::of(last.1)?.finish().await?;
             let variables =
@@ -409,7 +417,8 @@ impl Frame {
                 .map(|it| values[*it].clone())
                 .collect();
             let may_commit = std::mem::take(&mut session.routines.may_commit);
-            let execution = self.execute(session, &prepared, parameters, context.clone()).await;
+            let execution =
+                self.execute(session, &prepared, parameters, context.clone(), is_cursor).await;
             session.routines.may_commit = may_commit;
             last = (Some(prepared), execution?);
         }
@@ -419,7 +428,7 @@ impl Frame {
     pub async fn rows(&mut self, session: &mut Session, source: &Source) -> Result<Rows, PgError> {
         match source {
             Source::Static(sql) => self.rows_of(session, sql).await,
-            dynamic => Rows::of(self.run(session, dynamic).await?.1)?.keep().await,
+            dynamic => Rows::of(self.run(session, dynamic, false).await?.1)?.keep().await,
         }
     }
 }

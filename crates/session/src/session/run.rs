@@ -30,6 +30,7 @@ use cortex_cluster::{catalog::hold::run_holding, clock::now_micros};
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::{Catalog, is_restore_path};
 use cortex_session_api::{
+    cursor::{Cursor, Suspended},
     names::{Names, PortalState},
     parse,
     parse::{Ast, FetchDirection, Parsed, TransactionStatement},
@@ -66,6 +67,7 @@ use crate::{
         fast_search::run_fast_search,
         query::run_select,
         readers::choose_readers,
+        suspended::{Suspension, is_suspendable, resume, run_suspended},
     },
     retry::{
         conflict::{is_conflict, run_after_conflict},
@@ -134,6 +136,25 @@ impl SqlSession for Session {
         Self: 'f,
     {
         self.execute_boxed(prepared, parameters, autocommit)
+    }
+
+    fn limit_rows(&mut self, n_rows: u64) {
+        self.routines.suspension = Suspension::after(n_rows);
+    }
+
+    fn take_suspended(&mut self) -> Option<Suspended> {
+        self.routines.suspension.take()
+    }
+
+    fn resume<'a: 'f, 'b: 'f, 'f>(
+        &'a mut self,
+        cursor: &'b mut Cursor,
+        n_rows: u64,
+    ) -> BoxFuture<'f, Result<(), PgError>>
+    where
+        Self: 'f,
+    {
+        resume(self, cursor, n_rows)
     }
 
     fn completed(&mut self, prepared: &Prepared, rows: u64) {
@@ -584,7 +605,7 @@ impl Session {
     }
 
     /// Fails with 25P02 in a failed transaction, unless the statement ends it.
-    fn check_not_failed(&self, ast: &Ast) -> Result<(), PgError> {
+    pub(crate) fn check_not_failed(&self, ast: &Ast) -> Result<(), PgError> {
         let ends_transaction = matches!(
             ast,
             Ast::Transaction(
@@ -637,7 +658,11 @@ impl Session {
             (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,
             (own, _) => own,
         };
-        let result = if plan.access.command.is_some() {
+        // The limit applies to a retry, but not to nested statements.
+        let n_rows = self.routines.suspension.n_rows.take();
+        let result = if let Some(n_rows) = n_rows.filter(|_| is_suspendable(plan)) {
+            run_suspended(self, prepared, parameters, n_rows).await
+        } else if plan.access.command.is_some() {
             let statement = (running, &plan.access);
             run_command(
                 self,
@@ -652,6 +677,7 @@ impl Session {
             self.run_plan(prepared, plan, parameters, autocommit).await
         };
         result.map_err(|error| {
+            self.routines.suspension.n_rows = n_rows;
             let cause = self.functions.shard_error.lock().take();
             cause.filter(|it| it.message == error.message).unwrap_or(error)
         })
@@ -746,6 +772,7 @@ impl Session {
     ) -> Result<Execution, PgError> {
         check_new_cursor(self, declare, autocommit)?;
         let plan = PreparedPlan::of(query)?;
+        self.limit_rows(0);
         let execution = self.dispatch(query, plan, parameters, false).await?;
         open_cursor(self, declare, query, execution).await
     }

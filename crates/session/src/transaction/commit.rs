@@ -124,8 +124,11 @@ impl Session {
     /// Runs the work that statements deferred to the end of the transaction.
     async fn finish_statements(&mut self, holdable: &[String]) -> Result<(), PgError> {
         crate::routines::triggers::fire_deferred(self, true).await?;
-        check_deferred(self, None).await?;
-        hold_cursors(self, holdable).await
+        hold_cursors(self, holdable).await?;
+        // The queries of the cursors may have called functions that write.
+        crate::routines::triggers::fire_deferred(self, true).await?;
+        self.take_setting_changes()?;
+        check_deferred(self, None).await.map(drop)
     }
 
     /// Makes shards reject requests for the table versions that this transaction replaces.

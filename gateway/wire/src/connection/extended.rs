@@ -167,12 +167,17 @@ impl Connection {
             PortalState::Bound(parameters) => {
                 let autocommit = !self.implicit_open && self.wire.next_is_sync();
                 self.implicit_open |= !autocommit;
+                if rows_max > 0 {
+                    self.sql.limit_rows(rows_max);
+                }
                 let work = self.sql.execute(prepared, parameters, autocommit);
-                let done = match self.guard.run(&mut self.wire, work).await? {
+                let execution = self.guard.run(&mut self.wire, work).await;
+                let suspended = self.sql.take_suspended();
+                let done = match execution? {
                     Execution::Rows { columns, rows, tag } => {
-                        return self
-                            .run_cursor(portal, Cursor::new(columns, rows, tag), rows_max)
-                            .await;
+                        let mut cursor = Cursor::new(columns, rows, tag);
+                        cursor.suspended = suspended;
+                        return self.run_cursor(portal, cursor, rows_max).await;
                     }
                     Execution::Command(tag) => Completion::Tag(tag),
                     Execution::Empty => Completion::Empty,

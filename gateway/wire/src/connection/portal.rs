@@ -51,7 +51,7 @@ pub(crate) async fn send(
         match step? {
             Some(n) => sent += n,
             None => {
-                if !guard.run(wire, cursor.read_on()).await? {
+                if !guard.run(wire, cursor.read_on(sql, left)).await? {
                     return Ok(Progress::Finished(sent));
                 }
             }

@@ -108,7 +108,11 @@ impl Generator {
                 depth += 1;
                 steps.push(Step::fixed("SAVEPOINT s"));
             }
-            self.add(steps);
+            if self.one_in(8) {
+                self.cursor(steps)
+            } else {
+                self.add(steps)
+            }
             if depth > 0 && self.one_in(4) {
                 depth -= 1;
                 steps.push(Step::fixed("RELEASE s"));
@@ -118,6 +122,17 @@ impl Generator {
             }
         }
         steps.push(Step::fixed(if self.one_in(8) { "ROLLBACK" } else { "COMMIT" }));
+    }
+
+    /// Fetches some rows of a cursor before and after another statement.
+    fn cursor(&mut self, steps: &mut Vec<Step>) {
+        (self.is_ordered, self.n_notes) = (true, 0);
+        let step = |sql: String| Step { is_counted: true, is_ordered: true, ..Step::fixed(sql) };
+        steps.push(step(format!("DECLARE c CURSOR FOR {}", self.cursor_query())));
+        steps.push(step(format!("FETCH {} FROM c", self.below(3))));
+        self.add(steps);
+        steps.push(step(format!("FETCH {} FROM c", self.pick(&["1", "2", "ALL"]))));
+        steps.push(Step::fixed("CLOSE ALL"));
     }
 
     fn add(&mut self, steps: &mut Vec<Step>) {

@@ -226,6 +226,11 @@ impl Generator {
         format!("WITH s AS ({part}) {main}")
     }
 
+    pub fn cursor_query(&mut self) -> String {
+        let (items, source) = (self.items(SOURCE), self.source());
+        format!("SELECT {items} FROM {source}{}", self.maybe("WHERE", SOURCE))
+    }
+
     /// Returns a query without its first keyword.
     fn query(&mut self) -> String {
         let (table, source) = (self.target(), self.source());

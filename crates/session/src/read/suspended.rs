@@ -1,0 +1,242 @@
+//! Computes the rows of a cursor or portal only when they are fetched, if that has effects.
+//!
+//! Such a query makes calls with effects, or locks rows that other sessions would skip. It stays a
+//! command between the fetches, so it does not see the later writes of its transaction.
+
+use std::{collections::HashMap, mem, sync::Arc};
+
+use arrow::record_batch::RecordBatch;
+use cortex_errors::PgError;
+use cortex_functions::failure::query_error;
+use cortex_planner::query::LockWait;
+use cortex_session_api::{
+    cursor::{Cursor, KeptRows, Suspended},
+    statement::{Execution, Prepared, RowSource, RowsTag},
+};
+use cortex_shard_api::{Datum, client::Key};
+use datafusion::logical_expr::LogicalPlan;
+use futures::future::BoxFuture;
+
+use super::{
+    cursor::keep_locked_keys,
+    locking::{RECHECKS_MAX, lock_first, row_keys},
+    readers::choose_readers,
+};
+use crate::{
+    command::{Checkpoint, CommandPlan, CommandState, begin_command, end_command, running},
+    plans::plan::{Plan, PreparedPlan, QueryPlan},
+    routines::served::ServedQuery,
+    session::Session,
+    transaction::snapshots::schema_changed,
+    write::{RETRIES_MAX, concurrent_update},
+};
+
+/// Passes a row limit to the next statement, and its suspended query back.
+#[derive(Debug, Default)]
+pub(crate) struct Suspension {
+    /// The number of rows to compute at once.
+    pub n_rows: Option<u64>,
+    query: parking_lot::Mutex<Option<Suspended>>,
+}
+
+impl Suspension {
+    pub fn after(n_rows: u64) -> Suspension {
+        Suspension { n_rows: Some(n_rows), ..Suspension::default() }
+    }
+
+    pub fn take(&mut self) -> Option<Suspended> {
+        mem::take(self).query.into_inner()
+    }
+}
+
+struct SuspendedQuery {
+    prepared: Arc<Prepared>,
+    parameters: Arc<[Datum]>,
+    plan: Arc<CommandPlan>,
+    command: CommandState,
+    /// `None` before the start, and after a row to lock has changed.
+    rows: Option<ServedQuery>,
+    /// Rows that are read, but neither locked nor returned.
+    ahead: Option<RecordBatch>,
+    /// The rows that are locked or skipped, counted by their keys. A join can repeat a key.
+    passed: HashMap<Vec<Option<Key>>, usize>,
+    /// The part of `passed` that the query has not met since its restart.
+    to_pass: HashMap<Vec<Option<Key>>, usize>,
+    is_over: bool,
+}
+
+/// Returns true if a client could tell that the statement has computed rows in advance.
+pub(crate) fn is_suspendable(plan: &PreparedPlan) -> bool {
+    let Plan::Query(query) = &*plan.plan else { return false };
+    let mut subplans = plan.access.command.iter().flat_map(|it| &it.subplans);
+    if subplans.any(|it| it.query.locks_rows()) {
+        return false;
+    }
+    if !query.locks_rows() {
+        return query.has_effects();
+    }
+    // A restart would repeat the effects, and would count a LIMIT again.
+    query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked)
+        && query.locked.is_empty()
+        && query.locked_per_row.is_empty()
+        && !query.has_effects()
+        && !matches!(query.bound.plan, LogicalPlan::Limit(_))
+}
+
+/// Takes the snapshot of a query and returns its first rows. The rest is left in `Suspension`.
+pub(crate) fn run_suspended<'a>(
+    session: &'a mut Session,
+    prepared: &'a Arc<Prepared>,
+    parameters: Arc<[Datum]>,
+    n_rows: u64,
+) -> BoxFuture<'a, Result<Execution, PgError>> {
+    Box::pin(async move {
+        let (plan, query) = plans_of(prepared)?;
+        if query.locks_rows() {
+            session.refuse_in_read_only("SELECT FOR UPDATE")?;
+        }
+        let checkpoint = Checkpoint::new(session)?;
+        let plan = plan.access.command.clone().unwrap_or_default();
+        let outer = begin_command(session, &plan, parameters.clone(), 0);
+        running(session)?.forbid_retries();
+        let command = session.command.clone();
+        end_command(session, outer);
+        let mut suspended = Box::new(SuspendedQuery {
+            prepared: prepared.clone(),
+            parameters,
+            plan,
+            command,
+            rows: None,
+            ahead: None,
+            passed: HashMap::new(),
+            to_pass: HashMap::new(),
+            is_over: false,
+        });
+        let rows = match suspended.fetch(session, n_rows).await {
+            Err(error) if error.is_stale => checkpoint.restore(session).await.and(Err(error))?,
+            rows => rows?,
+        };
+        *session.routines.suspension.query.get_mut() = suspended.unless_over();
+        Ok(Execution::Rows { columns: query.columns.clone(), rows, tag: RowsTag::Select })
+    })
+}
+
+/// Implements `SqlSession::resume`.
+pub(crate) fn resume<'a>(
+    session: &'a mut Session,
+    cursor: &'a mut Cursor,
+    n_rows: u64,
+) -> BoxFuture<'a, Result<(), PgError>> {
+    Box::pin(async move {
+        let suspended = cursor.suspended.take().and_then(|it| it.downcast::<SuspendedQuery>().ok());
+        let mut suspended = suspended.ok_or_else(|| PgError::internal("no query is suspended"))?;
+        let prepared = suspended.prepared.clone();
+        let (plan, query) = plans_of(&prepared)?;
+        session.check_not_failed(&plan.parsed.ast)?;
+        let outer = (session.readers.take(), session.observed.take());
+        choose_readers(session, &plan.plan, &plan.parsed.ast).await;
+        let rows = suspended.fetch(session, n_rows).await;
+        (session.readers, session.observed) = outer;
+        cursor.source = rows.map_err(|error| match error.is_stale {
+            true => schema_changed(),
+            false => session.functions.hide_values(error),
+        })?;
+        cursor.suspended = suspended.unless_over();
+        keep_locked_keys(cursor, &query.identified).await
+    })
+}
+
+fn plans_of(prepared: &Prepared) -> Result<(&PreparedPlan, &QueryPlan), PgError> {
+    let plan = PreparedPlan::of(prepared)?;
+    let query = plan.plan.query().ok_or_else(|| PgError::internal("a cursor has no query"))?;
+    Ok((plan, query))
+}
+
+impl SuspendedQuery {
+    fn unless_over(self: Box<Self>) -> Option<Suspended> {
+        (!self.is_over).then_some(self)
+    }
+
+    /// Runs the query's command until it has `n_rows` more rows.
+    async fn fetch(&mut self, session: &mut Session, n_rows: u64) -> Result<RowSource, PgError> {
+        let code = PreparedPlan::of(&self.prepared)?.access.code;
+        let outer_code = mem::replace(&mut session.routines.code, code);
+        mem::swap(&mut session.command, &mut self.command);
+        session.routines.commands.push(self.plan.clone());
+        let rows = self.compute(session, usize::try_from(n_rows).unwrap_or(usize::MAX)).await;
+        session.routines.commands.pop();
+        mem::swap(&mut session.command, &mut self.command);
+        session.routines.code = outer_code;
+        rows
+    }
+
+    async fn compute(
+        &mut self,
+        session: &mut Session,
+        mut n_wanted: usize,
+    ) -> Result<RowSource, PgError> {
+        let prepared = self.prepared.clone();
+        let (plan, query) = plans_of(&prepared)?;
+        let shown = Vec::from_iter(0..query.bound.columns.len());
+        let (mut kept, mut n_restarts) = (KeptRows::default(), 0);
+        while n_restarts < RETRIES_MAX {
+            cortex_limits::check()?;
+            let Some(rows) = &mut self.rows else {
+                let rows = ServedQuery::new(session, query, &plan.parameters, &self.parameters);
+                self.rows.insert(rows.await?).open(session).await?;
+                continue;
+            };
+            if n_wanted == 0 || self.is_over {
+                return Ok(kept.into_source());
+            }
+            let Some(batch) = self.ahead.take().filter(|it| it.num_rows() > 0) else {
+                self.ahead = rows.next(session).await?;
+                self.is_over = self.ahead.is_none();
+                continue;
+            };
+            let n_taken = n_wanted.min(batch.num_rows());
+            self.ahead = Some(batch.slice(n_taken, batch.num_rows() - n_taken));
+            let (taken, rechecks) = (batch.slice(0, n_taken), n_restarts < RECHECKS_MAX);
+            let Some(locked) = self.lock(session, query, taken, rechecks).await? else {
+                (self.rows, self.ahead, self.to_pass) = (None, None, self.passed.clone());
+                session.command.renew_snapshot();
+                n_restarts += 1;
+                continue;
+            };
+            for batch in locked {
+                n_wanted -= batch.num_rows();
+                kept.push(batch.project(&shown).map_err(|error| query_error(error.into()))?)?;
+            }
+        }
+        Err(concurrent_update())
+    }
+
+    /// Returns the rows that are new and now locked, or `None` if one of them has changed.
+    async fn lock(
+        &mut self,
+        session: &mut Session,
+        query: &QueryPlan,
+        rows: RecordBatch,
+        rechecks: bool,
+    ) -> Result<Option<Vec<RecordBatch>>, PgError> {
+        if !query.locks_rows() {
+            return Ok(Some(vec![rows]));
+        }
+        let (mut is_new, mut new_keys) = (Vec::new(), Vec::new());
+        for keys in row_keys(&query.bound.locking, &rows)? {
+            let n_passed = self.to_pass.get_mut(&keys).filter(|it| **it > 0);
+            is_new.push(n_passed.is_none());
+            match n_passed {
+                Some(n_passed) => *n_passed -= 1,
+                None => new_keys.push(keys),
+            }
+        }
+        let rows = arrow::compute::filter_record_batch(&rows, &is_new.into());
+        let rows = [rows.map_err(|error| query_error(error.into()))?];
+        let locked = lock_first(session, query, &rows, usize::MAX, rechecks).await?;
+        for keys in new_keys.into_iter().filter(|_| locked.is_some()) {
+            *self.passed.entry(keys).or_default() += 1;
+        }
+        Ok(locked)
+    }
+}
