@@ -177,6 +177,12 @@ impl Statement<'_> {
         self.deferred.binary_search(&constraint).is_ok()
     }
 
+    /// Returns true if a foreign key waits for a check.
+    pub(super) fn is_pending(&self, key: Oid) -> bool {
+        let state = self.txn.state.lock();
+        [Side::Child, Side::Parent].into_iter().any(|side| state.put_off.is_waiting(key, side))
+    }
+
     /// Records the pending checks, with the tables whose rows were changed.
     pub(super) async fn put_off(
         &self,
@@ -277,7 +283,7 @@ impl Statement<'_> {
             let Some(old) = self.storage(before.stored_row(&key))? else { continue };
             let old = self.decode(parent, &old)?;
             let new = value.map(|value| row::decode(parent, &value)).transpose()?;
-            let effect = Effect { table: parent.clone(), old: Some(old), new };
+            let effect = Effect { table: parent.clone(), old: Some(old), new, is_unchecked: false };
             let is_gone = effect.new.is_none() || self.is_changed(&effect, columns);
             let Some(old) = effect.old.filter(|old| is_gone && !has_null(&values_of(old, columns)))
             else {

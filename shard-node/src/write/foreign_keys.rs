@@ -153,14 +153,16 @@ impl Statement<'_> {
                     effect.table.ttl.is_some_and(|ttl| self.is_changed(&effect, &[ttl]));
                 for (position, foreign_key) in effect.table.foreign_keys.iter().enumerate() {
                     let columns = &foreign_key.columns;
+                    let needs_parent = is_renewed
+                        || self.is_changed(&effect, columns)
+                        || effect.is_unchecked && self.is_pending(foreign_key.oid);
                     if self.is_deferred(foreign_key.oid) {
                         // A new row waits for its check even without a parent to look for, as in Postgres.
-                        if self.is_changed(&effect, columns) || is_renewed {
+                        if needs_parent {
                             put_off.insert((foreign_key.oid, Side::Child), effect.table.clone());
                         }
                         continue;
                     }
-                    let needs_parent = is_renewed || self.is_changed(&effect, columns);
                     if !needs_parent || !references_row(&effect.table, foreign_key, new)? {
                         continue;
                     }
@@ -639,6 +641,7 @@ impl Statement<'_> {
                 table: child.clone(),
                 old: Some(update.old_row.clone()),
                 new: Some(update.new_row.clone()),
+                is_unchecked: update.is_unchecked,
             });
             planned.push(update);
         }

@@ -127,19 +127,16 @@ impl Statement<'_> {
                     returned.extend(returning.then_some(existing));
                     continue;
                 }
-                Placed::Updated { old, new } => Some((old, new)),
+                Placed::Updated { old, new, is_unchecked } => Some((Some(old), new, is_unchecked)),
             };
             affected += 1;
             n_updated += u64::from(stored.is_some());
-            let (old, new) = match stored {
-                Some((old, new)) => (Some(old), new),
-                None => (None, new.row),
-            };
+            let (old, new, is_unchecked) = stored.unwrap_or((None, new.row, false));
             if returning {
                 returned.push(new.clone());
             }
             if follows || (old.is_some() && !table.referenced_by.is_empty()) {
-                effects.push(Effect { table: table.clone(), old, new: Some(new) });
+                effects.push(Effect { table: table.clone(), old, new: Some(new), is_unchecked });
             }
         }
         self.shard.core.usage.count(table.storage, |it| {
@@ -334,9 +331,9 @@ impl Statement<'_> {
         }
         let new_row = update::assign(&old_row, &both, assignments, parameters, &self.eval)?;
         let planned = self.planned(table, existing, old_row.clone(), new_row)?;
-        let new_row = planned.new_row.clone();
+        let (new_row, is_unchecked) = (planned.new_row.clone(), planned.is_unchecked);
         self.update_planned(table, vec![planned]).await?;
-        Ok(Placed::Updated { old: old_row, new: new_row })
+        Ok(Placed::Updated { old: old_row, new: new_row, is_unchecked })
     }
 }
 
@@ -345,7 +342,7 @@ enum Placed {
     Inserted,
     Skipped,
     Locked(Row),
-    Updated { old: Row, new: Row },
+    Updated { old: Row, new: Row, is_unchecked: bool },
 }
 
 fn violation(

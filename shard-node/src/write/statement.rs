@@ -94,6 +94,8 @@ pub(super) struct Effect {
     pub table: Arc<TableDescriptor>,
     pub old: Option<Row>,
     pub new: Option<Row>,
+    /// See `PlannedUpdate::is_unchecked`.
+    pub is_unchecked: bool,
 }
 
 /// Effects of a statement's requests so far, while more are to come.

@@ -30,6 +30,8 @@ pub(super) struct PlannedUpdate {
     pub old: StoredRow,
     pub old_row: Row,
     pub new_row: Row,
+    /// True if the transaction wrote the old row, and checks of foreign keys are pending.
+    pub is_unchecked: bool,
 }
 
 /// An update that the shard computes.
@@ -110,7 +112,10 @@ impl Statement<'_> {
         mut new_row: Row,
     ) -> Result<PlannedUpdate, ShardError> {
         generate(table, &mut new_row, &self.eval)?;
-        Ok(PlannedUpdate { old, old_row, new_row })
+        let has_pending = table.foreign_keys.iter().any(|key| self.is_pending(key.oid));
+        let is_unchecked =
+            has_pending && self.storage(self.txn.written_since(&old.key, 0))?.is_some();
+        Ok(PlannedUpdate { old, old_row, new_row, is_unchecked })
     }
 
     async fn update_and_answer(
@@ -130,6 +135,7 @@ impl Statement<'_> {
                 table: table.clone(),
                 old: Some(update.old_row.clone()),
                 new: Some(update.new_row.clone()),
+                is_unchecked: update.is_unchecked,
             }));
         }
         self.update_planned(table, planned).await?;
@@ -311,7 +317,12 @@ impl Statement<'_> {
                 returned.push(row.clone());
             }
             if follows {
-                effects.push(Effect { table: table.clone(), old: Some(row), new: None });
+                effects.push(Effect {
+                    table: table.clone(),
+                    old: Some(row),
+                    new: None,
+                    is_unchecked: false,
+                });
             }
         }
         gone.sort_unstable_by(|left, right| left.key.cmp(&right.key));
