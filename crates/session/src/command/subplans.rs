@@ -1,12 +1,13 @@
 //! Runs the subqueries that the planner has turned into calls (`cortex_planner::query::Subplan`).
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::registry::RoutineCall;
 use cortex_planner::query::{Subplan, SubplanResult};
 use cortex_shard_api::{Datum, SqlType, value::ArrayValue};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::{CommandPlan, running};
@@ -24,27 +25,45 @@ impl From<Subplan> for SubplanQuery {
     }
 }
 
+/// The values of subplans, by their numbers.
+type Values = Arc<Mutex<HashMap<usize, Arc<OnceCell<Datum>>>>>;
+
 /// The subplans of one command.
 #[derive(Clone, Debug)]
 pub(crate) struct Subplans {
     plan: Arc<CommandPlan>,
     parameters: Arc<[Datum]>,
-    values: Arc<[OnceCell<Datum>]>,
+    /// Uncorrelated subplans run once.
+    of_command: Values,
+    of_row: Values,
 }
 
 impl Subplans {
     pub fn new(plan: Arc<CommandPlan>, parameters: Arc<[Datum]>) -> Subplans {
-        Subplans {
-            values: plan.subplans.iter().map(|_| OnceCell::new()).collect(),
-            plan,
-            parameters,
+        Subplans { of_command: Values::default(), of_row: Values::default(), plan, parameters }
+    }
+
+    /// Returns the value of a call, which `run` computes unless a subplan has it already.
+    pub async fn cached<E, F: Future<Output = Result<Datum, E>>>(
+        &self,
+        call: RoutineCall,
+        args: Vec<Datum>,
+        run: impl FnOnce(RoutineCall, Vec<Datum>) -> F,
+    ) -> Result<Datum, E> {
+        let cell = number(&args).filter(|_| call.routine == RoutineCall::SUBPLAN).and_then(|at| {
+            let is_fields = self.plan.subplans.get(at)?.result == SubplanResult::Fields;
+            let cells = if args.len() == 1 { &self.of_command } else { &self.of_row };
+            (args.len() == 1 || is_fields).then(|| cells.lock().entry(at).or_default().clone())
+        });
+        match cell {
+            Some(cell) => cell.get_or_try_init(|| run(call, args)).await.cloned(),
+            None => run(call, args).await,
         }
     }
 
-    /// Returns the cache for the result of a call, if it is that of an uncorrelated subplan.
-    pub fn cache(&self, call: &RoutineCall, args: &[Datum]) -> Option<&OnceCell<Datum>> {
-        let is_uncorrelated = call.routine == RoutineCall::SUBPLAN && args.len() == 1;
-        self.values.get(number(args)?).filter(|_| is_uncorrelated)
+    /// Forgets the values of `SubplanResult::Fields`.
+    pub fn begin_row(&self) {
+        self.of_row.lock().clear();
     }
 }
 
@@ -77,7 +96,7 @@ pub(crate) fn run_subplan<'a>(
                         return Ok(Datum::Bool(value));
                     }
                     (SubplanResult::DecidedBy(_), value) => has_null |= value.is_null(),
-                    (SubplanResult::Scalar, _) if !values.is_empty() => {
+                    (SubplanResult::Scalar | SubplanResult::Fields, _) if !values.is_empty() => {
                         let message =
                             "more than one row returned by a subquery used as an expression";
                         return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, message));
@@ -87,7 +106,7 @@ pub(crate) fn run_subplan<'a>(
             }
         }
         Ok(match result {
-            SubplanResult::Scalar => values.pop().unwrap_or_default(),
+            SubplanResult::Scalar | SubplanResult::Fields => values.pop().unwrap_or_default(),
             SubplanResult::DecidedBy(_) if has_null => Datum::Null,
             SubplanResult::DecidedBy(wanted) => Datum::Bool(!wanted),
             SubplanResult::All => {

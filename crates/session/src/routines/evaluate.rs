@@ -76,11 +76,12 @@ pub(crate) fn evaluate<'a>(
                     open_everywhere(session).await;
                 }
                 let command = session.command.running.clone();
-                match command.as_ref().and_then(|it| it.subplans.cache(&call, &args)) {
-                    Some(cache) => {
-                        cache.get_or_try_init(|| call_function(session, &call, args)).await.cloned()
-                    }
-                    None => call_function(session, &call, args).await,
+                let run = |call: RoutineCall, args| async move {
+                    call_function(session, &call, args).await
+                };
+                match command {
+                    Some(command) => command.subplans.cached(call, args, run).await,
+                    None => run(call, args).await,
                 }
             }
             _ => {

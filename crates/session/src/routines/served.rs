@@ -79,17 +79,13 @@ impl SessionFunctions for Calls {
         let (requests, subplans, args) =
             (self.requests.clone(), self.subplans.clone(), args.to_vec());
         let answer = async move {
-            let cache = subplans.cache(&call, &args);
-            let ask = || {
+            let ask = |call, args| {
                 let (reply, answer) = oneshot::channel();
                 // If the call fails, the session drops the request and reports the cause itself.
                 let _ = requests.send((call, args, reply));
                 answer
             };
-            match cache {
-                Some(cache) => cache.get_or_try_init(ask).await.cloned(),
-                None => ask().await,
-            }
+            subplans.cached(call, args, ask).await
         };
         wait_for(answer, None, stop)
             .and_then(Result::ok)

@@ -53,6 +53,8 @@ pub struct Subplan {
 pub enum SubplanResult {
     /// The value of the only row, or NULL.
     Scalar,
+    /// Like `Scalar`, for the fields that DO UPDATE reads. It runs once for each conflicting row.
+    Fields,
     /// This value if a row has it. Otherwise NULL if a row has NULL, and else the opposite value.
     DecidedBy(bool),
     /// An array of all values.
@@ -264,13 +266,15 @@ impl Binder<'_> {
         &mut self,
         rows: &Relational,
         outer: &[OuterColumn],
+        clause: Clause,
     ) -> Result<Option<Vec<TypedExpr>>, PlanError> {
-        let arguments = self.outer_arguments(&rows.plan, outer);
-        let Some(arguments) = arguments.filter(|it| it.is_empty() || !has_effects(&rows.plan))
-        else {
-            return Ok(None);
+        let Some(arguments) = self.outer_arguments(&rows.plan, outer) else { return Ok(None) };
+        let result = match clause {
+            Clause::OnConflict => SubplanResult::Fields,
+            _ if arguments.is_empty() || !has_effects(&rows.plan) => SubplanResult::Scalar,
+            _ => return Ok(None),
         };
-        let record = self.add_record_subplan(rows, SubplanResult::Scalar, arguments)?;
+        let record = self.add_record_subplan(rows, result, arguments)?;
         self.fields_of_record(&record, &rows.columns).map(Some)
     }
 

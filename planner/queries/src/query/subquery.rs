@@ -131,7 +131,7 @@ impl Binder<'_> {
         let position = self.position(query.span());
         let Nested { relational, outer } = self.bind_nested(query, scope, clause)?;
         if self.needs_subplan(&relational.plan, clause)
-            && let Some(fields) = self.fields_on_demand(&relational, &outer)?
+            && let Some(fields) = self.fields_on_demand(&relational, &outer, clause)?
         {
             return Ok(fields);
         }

@@ -116,6 +116,7 @@ impl Generator {
                 0..3 => format!("n = {n}"),
                 3 | 4 => format!("m = {m}"),
                 5 => format!("«n = {n}, ¦»m = DEFAULT"),
+                6 => format!("(n, m) = (SELECT {n}, t.id + {m})"),
                 _ => format!("«n = {n}, ¦»m = {m}"),
             }
     }
