@@ -322,7 +322,18 @@ impl Binder<'_> {
             })
             .collect::<Result<Vec<_>, _>>()?;
         let start = left.position;
-        let kind = Kind::InList { expr: Box::new(left), list, equality: Arc::new(call) };
+        let (left, call) = (Box::new(left), Arc::new(call));
+        let has_effects =
+            list.iter().any(|it| it.has(cortex_functions::effects::Calls::WithEffects));
+        let kind =
+            match to_item.ty.array().filter(|_| has_effects && to_item.ty.element().is_none()) {
+                // As in PostgreSQL, all items are computed, even after a match.
+                Some(ty) => {
+                    let array = Box::new(TypedExpr::new(Kind::Array(list), ty));
+                    Kind::Quantified { left, array, call, all: false }
+                }
+                None => Kind::InList { expr: left, list, equality: call },
+            };
         Ok(TypedExpr::boolean(kind).at(start))
     }
 
