@@ -509,10 +509,7 @@ pub(super) fn extra_check(
     check: &str,
     error: PgError,
 ) -> Result<(), PgError> {
-    let is_in = |setting| {
-        let list = settings.get(setting).unwrap_or_default().to_lowercase();
-        list.split(',').any(|it| ["all", check].contains(&it.trim()))
-    };
+    let is_in = |setting| lists_check(settings, setting, check);
     if is_in("plpgsql.extra_errors") {
         return Err(error);
     }
@@ -527,4 +524,15 @@ pub(super) fn extra_check(
         });
     }
     Ok(())
+}
+
+fn lists_check(settings: &Settings, setting: &str, check: &str) -> bool {
+    let list = settings.get(setting).unwrap_or_default().to_lowercase();
+    list.split(',').any(|it| ["all", check].contains(&it.trim()))
+}
+
+/// Returns true if SELECT INTO must report a second row, even without STRICT.
+pub(super) fn reports_second_row(settings: &Settings) -> bool {
+    let names = ["plpgsql.extra_errors", "plpgsql.extra_warnings"];
+    names.into_iter().any(|it| lists_check(settings, it, "too_many_rows"))
 }

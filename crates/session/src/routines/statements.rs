@@ -20,7 +20,7 @@ use sqlparser::ast;
 
 use super::{
     Lent, evaluate,
-    frame::{Caller, Frame},
+    frame::{Caller, Frame, reports_second_row},
     nested::{Rows, run_nested},
     reports::add_context,
     values::{convert, shown},
@@ -41,6 +41,8 @@ pub(super) struct Statement {
     /// The types that the variables without a fixed type had when it was bound.
     assumed: Vec<(Slot, VariableType)>,
     form: Form,
+    /// The result of `reports_second_row`, for a query whose LIMIT can depend on it.
+    reports_second_row: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -122,6 +124,7 @@ impl Frame {
         let known = self.instance.statements[sql.id].as_ref();
         if let Some(known) =
             known.filter(|it| it.assumed.iter().all(|(slot, ty)| self.types[*slot] == *ty))
+            && known.reports_second_row.is_none_or(|it| it == reports_second_row(&session.settings))
         {
             return Ok(known.clone());
         }
@@ -139,10 +142,17 @@ impl Frame {
             .filter(|it| self.is_dynamic(*it))
             .map(|it| (it, self.types[it].clone()))
             .collect();
-        Ok(self.instance.statements[sql.id].insert(Arc::new(Statement { assumed, form })).clone())
+        let is_query =
+            matches!(&form, Form::Query(it) if PreparedPlan::of(it)?.plan.query().is_some());
+        let statement = Statement {
+            assumed,
+            form,
+            reports_second_row: is_query.then(|| reports_second_row(&session.settings)),
+        };
+        Ok(self.instance.statements[sql.id].insert(Arc::new(statement)).clone())
     }
 
-    /// Adds a LIMIT to a query that locks rows or calls functions, if only its first row is used.
+    /// Adds a LIMIT if only the first row is used. Later rows could fail or have effects.
     fn prepare_statement(
         &self,
         session: &Session,
@@ -153,7 +163,7 @@ impl Frame {
         let prepared = prepare_in(session, &parsed, Vec::new(), Some(variables.clone()))?;
         let n_used = match &self.program.code[self.next.saturating_sub(1)].op {
             Op::Run { source: Source::Static(own), into: Some(into) } if own.id == sql.id => {
-                1 + u8::from(into.is_strict)
+                1 + u8::from(into.is_strict || reports_second_row(&session.settings))
             }
             Op::Result(own)
                 if own.id == sql.id
@@ -165,11 +175,14 @@ impl Frame {
             _ => return Ok(prepared),
         };
         let plan = PreparedPlan::of(&prepared)?;
-        if matches!(&*plan.plan, Plan::Query(query) if query.locks_rows() || query.has_effects() || plan.access.code.calls)
-            && let Ast::Sql(statement) = Arc::make_mut(&mut parsed.ast)
+        let Plan::Query(bound) = &*plan.plan else { return Ok(prepared) };
+        let has_effects = bound.locks_rows() || bound.has_effects() || plan.access.code.calls;
+        if let Ast::Sql(statement) = Arc::make_mut(&mut parsed.ast)
             && let ast::Statement::Query(query) = &mut **statement
             && query.limit_clause.is_none()
             && query.fetch.is_none()
+            // A sort computes all rows anyway, and a LIMIT would make a vector search approximate.
+            && (has_effects || query.order_by.is_none())
         {
             let limit = Some(ast::Expr::value(ast::Value::Number(n_used.to_string(), false)));
             query.limit_clause =
@@ -186,6 +199,7 @@ impl Frame {
             Statement {
                 assumed,
                 form: Form::Computed(expr, VariableType { ty, fields: None, .. }),
+                ..
             } if assumed.is_empty() => Some(
                 expr.evaluate(&mut self.values, &self.eval)
                     .map(|value| (value, *ty))
