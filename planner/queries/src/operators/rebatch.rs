@@ -9,8 +9,8 @@ use datafusion::{
     execution::{SendableRecordBatchStream, TaskContext},
     physical_expr::{PhysicalExpr, ScalarFunctionExpr},
     physical_plan::{
-        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
-        ReplaceChildrenOptions, projection::ProjectionExec, stream::RecordBatchStreamAdapter,
+        DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+        projection::ProjectionExec, stream::RecordBatchStreamAdapter,
     },
 };
 use futures::{
@@ -49,8 +49,7 @@ fn vectorized(plan: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
         None => plan.is::<OnceExec>(),
     };
     let input = is_transparent.then(|| vectorized(input))??;
-    let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-    plan.clone().replace_children(vec![input], options).ok()
+    crate::rules::with_children(plan.clone(), vec![input]).ok()
 }
 
 #[derive(Debug)]

@@ -142,7 +142,7 @@ pub fn local_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
 }
 
 /// Returns the operator over other inputs, with recomputed properties.
-fn with_children(
+pub(crate) fn with_children(
     node: Arc<dyn ExecutionPlan>,
     children: Vec<Arc<dyn ExecutionPlan>>,
 ) -> Result<Arc<dyn ExecutionPlan>> {

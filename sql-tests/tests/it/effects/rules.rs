@@ -74,7 +74,7 @@ impl Generator {
             "id <> 2",
             "n % 7 <> 0",
             "stable_peek_side(id) IS DISTINCT FROM 6",
-            // An upsert under a correlated subquery fails with 0A000 (docs/privileges.md).
+            "EXISTS (SELECT FROM (SELECT id AS s FROM side) x WHERE s = id)",
             "id NOT IN (SELECT s.id FROM side s WHERE s.n = 6)",
             "(SELECT id FROM vacant LIMIT 1) IS NULL",
         ]);

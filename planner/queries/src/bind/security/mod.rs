@@ -7,6 +7,8 @@ mod policies;
 mod requirements;
 mod writes;
 
+pub(super) use writes::ConflictPolicies;
+
 use std::collections::HashMap;
 
 use cortex_shard_api::Oid;

@@ -29,11 +29,14 @@ fn violation(table: &Table, term: &PolicyTerm, clause: &str) -> String {
     )
 }
 
-fn unsupported_upsert() -> PlanError {
-    PlanError::unsupported(
-        "ON CONFLICT DO UPDATE is not supported under a policy that needs a correlated subquery, the catalog or a volatile value",
-        "Run UPDATE, and INSERT ... ON CONFLICT DO NOTHING if no row was updated.",
-    )
+/// The place where the policies of ON CONFLICT DO UPDATE are checked.
+pub(in crate::bind) enum ConflictPolicies {
+    None,
+    /// The checks of the old and the new row.
+    InGateway(Box<[Returning; 2]>),
+    /// The policies are part of the predicate. It reads the values of these subqueries as columns
+    /// after the existing and the proposed row.
+    InShard(Option<Box<Returning>>),
 }
 
 /// Returns the expression `CASE WHEN condition THEN value ELSE false END`.
@@ -204,21 +207,39 @@ impl Binder<'_> {
         self.row_check(target, command, Side::Check)
     }
 
-    /// Returns the checks of the old and the new row of DO UPDATE for the gateway, which must run
-    /// them if triggers can change the row or if a policy calls a function.
-    pub(in crate::bind) fn conflict_checks(
+    /// Applies the policies to DO UPDATE. The gateway checks them if triggers can change the row,
+    /// or if a shard cannot evaluate them.
+    pub(in crate::bind) fn secure_conflict(
         &mut self,
         target: &WriteTarget,
-        conflict: &BoundConflict,
-    ) -> Result<Option<Box<[Returning; 2]>>, PlanError> {
-        if !matches!(conflict, BoundConflict::DoUpdate { .. }) {
-            return Ok(None);
+        conflict: &mut BoundConflict,
+    ) -> Result<ConflictPolicies, PlanError> {
+        let BoundConflict::DoUpdate { assignments, predicate, .. } = conflict else {
+            return Ok(ConflictPolicies::None);
+        };
+        if !self.is_under_policies(&target.table, self.target_role())? {
+            return Ok(ConflictPolicies::None);
         }
+        if !self.runs_code()
+            && let Some(policies) = self.secure_in_shard(target, assignments, predicate)?
+        {
+            return Ok(policies);
+        }
+        self.routines.is_row_wise = true;
         let old = self.row_check(target, PolicyCommand::Update, Side::Using)?;
-        let checks = old.zip(self.row_check(target, PolicyCommand::Update, Side::Check)?);
-        let runs_code =
-            self.routines.fires_triggers || self.routines.has_calls || self.routines.is_row_wise;
-        Ok(checks.filter(|_| runs_code).map(|(old, new)| Box::new([*old, *new])))
+        let (old, new) = old
+            .zip(self.row_check(target, PolicyCommand::Update, Side::Check)?)
+            .ok_or_else(|| {
+                PlanError::new(
+                    crate::PlanErrorKind::Internal,
+                    "the policies of an upsert have no checks",
+                )
+            })?;
+        Ok(ConflictPolicies::InGateway(Box::new([*old, *new])))
+    }
+
+    fn runs_code(&self) -> bool {
+        self.routines.fires_triggers || self.routines.has_calls || self.routines.is_row_wise
     }
 
     fn row_check(
@@ -245,21 +266,14 @@ impl Binder<'_> {
     /// Adds the policies for UPDATE to the predicate of ON CONFLICT DO UPDATE. Only the shard sees
     /// the conflicting row, so the predicate itself raises the errors.
     ///
-    /// Returns the subqueries of the policies. The predicate reads their values as columns after the
-    /// existing and the proposed row.
-    pub(in crate::bind) fn secure_conflict(
+    /// Returns `None` if a shard cannot evaluate the policies.
+    fn secure_in_shard(
         &mut self,
         target: &WriteTarget,
-        conflict: &mut BoundConflict,
-    ) -> Result<Option<Box<Returning>>, PlanError> {
-        let (BoundConflict::DoUpdate { assignments, predicate, .. }, table) =
-            (conflict, &target.table)
-        else {
-            return Ok(None);
-        };
-        if !self.is_under_policies(table, self.target_role())? {
-            return Ok(None);
-        }
+        assignments: &[(usize, ScalarExpr)],
+        predicate: &mut Option<ScalarExpr>,
+    ) -> Result<Option<ConflictPolicies>, PlanError> {
+        let table = &target.table;
         let descriptor = &table.descriptor;
         let (width, mut subqueries) = (descriptor.columns.len(), Vec::new());
         let assigned = |position: usize| match assignments.iter().find(|it| it.0 == position) {
@@ -275,19 +289,19 @@ impl Binder<'_> {
             registry::resolve_function("cortex_require", &[SqlType::Bool, SqlType::Text])?
                 .signature;
         let relation = table_relation(table, None, 0, 0, None);
-        let mut required = |side: Side| -> Result<ScalarExpr, PlanError> {
+        let mut required = |side: Side| -> Result<Option<ScalarExpr>, PlanError> {
             let mut calls = Vec::new();
             for mut term in self
                 .preferring_arrays(|it| it.target_terms(&relation, PolicyCommand::Update, side))?
             {
                 take_subqueries(&mut term.expr, 2 * width, &mut subqueries);
-                let condition = term.expr.to_row_scalar().ok_or_else(unsupported_upsert)?;
+                let Some(condition) = term.expr.to_row_scalar() else { return Ok(None) };
                 let (condition, clause) = match side {
                     Side::Using => (condition, " (USING expression)"),
                     Side::Check => (with_columns(&condition, width, &updated), ""),
                 };
                 if scalar::is_volatile(&condition) || !scalar::runs_in_shard(&condition) {
-                    return Err(unsupported_upsert());
+                    return Ok(None);
                 }
                 let message = ScalarExpr::literal(
                     Datum::Text(violation(table, &term, clause).into()),
@@ -299,17 +313,20 @@ impl Binder<'_> {
                     ty: SqlType::Bool.into(),
                 });
             }
-            Ok(ScalarExpr::And(calls))
+            Ok(Some(ScalarExpr::And(calls)))
         };
-        let (may_find, may_write) = (required(Side::Using)?, required(Side::Check)?);
+        let checks = required(Side::Using)?.zip(required(Side::Check)?);
+        let Some((may_find, may_write)) = checks.filter(|_| !self.runs_code()) else {
+            return Ok(None);
+        };
         let wanted = match predicate.take() {
             Some(own) => only_if(own, may_write),
             None => may_write,
         };
         *predicate = Some(only_if(may_find, wanted));
-        Ok(self
-            .bind_joined_returning(None, &subqueries, &Scope::empty(), Some(0), usize::MAX)?
-            .map(|it| Box::new(it.0)))
+        let values =
+            self.bind_joined_returning(None, &subqueries, &Scope::empty(), Some(0), usize::MAX)?;
+        Ok(Some(ConflictPolicies::InShard(values.map(|it| Box::new(it.0)))))
     }
 }
 

@@ -23,6 +23,7 @@ use crate::{
         Binder, Clause, Scope, TypedExpr,
         names::fold_ident,
         object_names::last_ident,
+        security::ConflictPolicies,
         typed::Kind,
         types::{Target, has_interval_fields},
     },
@@ -105,19 +106,12 @@ impl Binder<'_> {
         }
         let mut on_conflict = self.bind_on_conflict(&target, insert)?;
         self.routines.is_row_wise |= !on_conflict.exprs().into_iter().all(is_pushable);
-        let mut conflict_checks = self.conflict_checks(&target, &on_conflict)?;
-        let mut conflict_values = None;
-        if conflict_checks.is_none() {
-            match self.secure_conflict(&target, &mut on_conflict) {
-                // The gateway checks the policies that a shard cannot evaluate.
-                Err(error) if matches!(error.kind, PlanErrorKind::Unsupported) => {
-                    self.routines.is_row_wise = true;
-                    conflict_checks =
-                        Some(self.conflict_checks(&target, &on_conflict)?.ok_or(error)?);
-                }
-                values => conflict_values = values?,
-            }
-        }
+        let (conflict_checks, conflict_values) =
+            match self.secure_conflict(&target, &mut on_conflict)? {
+                ConflictPolicies::None => (None, None),
+                ConflictPolicies::InGateway(checks) => (Some(checks), None),
+                ConflictPolicies::InShard(values) => (None, values),
+            };
         let policy_check = self.policy_check(&target, PolicyCommand::Insert)?;
         let returning = self.bind_returning(insert.returning.as_deref(), &target)?;
         Ok(BoundInsert {
