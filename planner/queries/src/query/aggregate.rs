@@ -267,7 +267,10 @@ impl Binder<'_> {
                 }
                 self.default_to_text(expr)?
             }
-            None => self.bind_typed(expr, scope, Clause::GroupBy)?,
+            None => {
+                let bound = self.bind_typed(expr, scope, Clause::GroupBy)?;
+                items.iter().find(|it| it.is_written_as(expr)).map_or(bound, |it| it.expr.clone())
+            }
         };
         check_groupable(&bound)?;
         bound.check_collation()?;

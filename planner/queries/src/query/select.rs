@@ -62,6 +62,25 @@ pub(crate) struct Stage {
 pub(crate) struct Item {
     pub name: String,
     pub expr: TypedExpr,
+    /// Identifies an item with a subquery, which has another plan each time it is bound.
+    syntax: Option<Box<AstExpr>>,
+}
+
+impl Item {
+    pub fn new(name: String, expr: TypedExpr) -> Item {
+        Item { name, expr, syntax: None }
+    }
+
+    fn from_syntax(name: String, expr: TypedExpr, syntax: &AstExpr) -> Item {
+        let may_have_subplan = expr.has(cortex_functions::effects::Calls::WithEffects);
+        let syntax = (may_have_subplan || expr.has_subquery()).then(|| Box::new(syntax.clone()));
+        Item { name, expr, syntax }
+    }
+
+    /// Returns true if a key of GROUP BY or ORDER BY repeats this item's subquery.
+    pub(super) fn is_written_as(&self, key: &AstExpr) -> bool {
+        self.syntax.as_deref() == Some(key)
+    }
 }
 
 #[derive(Debug)]
@@ -309,11 +328,11 @@ impl Binder<'_> {
             match item {
                 SelectItem::UnnamedExpr(expr) => {
                     let name = column_name(expr);
-                    items.push(Item { name, expr: self.bind_expr(expr, scope, clause)? });
+                    items.push(Item::from_syntax(name, self.bind_expr(expr, scope, clause)?, expr));
                 }
                 SelectItem::ExprWithAlias { expr, alias } => {
                     let name = fold_ident(alias);
-                    items.push(Item { name, expr: self.bind_expr(expr, scope, clause)? });
+                    items.push(Item::from_syntax(name, self.bind_expr(expr, scope, clause)?, expr));
                 }
                 SelectItem::Wildcard(options) => {
                     check_wildcard(options)?;
@@ -342,7 +361,7 @@ impl Binder<'_> {
                 SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::Expr(row), _) => {
                     let row = self.bind_expr(row, scope, clause)?;
                     let fields = self.all_fields(&row)?.into_iter();
-                    items.extend(fields.map(|(name, expr)| Item { name, expr }));
+                    items.extend(fields.map(|(name, expr)| Item::new(name, expr)));
                 }
                 other => {
                     return Err(PlanError::unsupported(
@@ -402,7 +421,10 @@ impl Binder<'_> {
         crate::bind::check_orderable(&bound)?;
         bound.check_collation()?;
         let collation = bound.order()?;
-        let target = match items.iter().position(|item| item.expr.same(&bound)) {
+        let target = match items
+            .iter()
+            .position(|item| item.expr.same(&bound) || item.is_written_as(expr))
+        {
             Some(index) => SortTarget::Output(index),
             None => SortTarget::Expr(bound),
         };
@@ -530,7 +552,7 @@ pub(super) fn target_expr(target: &mut SortTarget) -> Option<&mut TypedExpr> {
 }
 
 fn star_items(columns: Vec<crate::bind::names::ScopeColumn>) -> impl Iterator<Item = Item> {
-    columns.into_iter().map(|column| Item { name: column.name, expr: column.expr })
+    columns.into_iter().map(|column| Item::new(column.name, column.expr))
 }
 
 pub(super) fn source_of(expr: &TypedExpr) -> (u32, i16) {

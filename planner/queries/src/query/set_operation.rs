@@ -130,7 +130,7 @@ impl Binder<'_> {
             .scope
             .visible
             .into_iter()
-            .map(|column| Item { name: column.name, expr: column.expr })
+            .map(|column| Item::new(column.name, column.expr))
             .collect();
         Ok(plain_stage(from.plan, items, None))
     }
@@ -352,10 +352,12 @@ pub(super) fn stage_of(relational: Relational, unlockable: Option<&'static str>)
     let items = relational
         .columns
         .into_iter()
-        .map(|column| Item {
-            name: column.name,
-            expr: TypedExpr::new(Kind::Plan(Expr::Column(column.column)), column.ty)
-                .with_collation(column.collated),
+        .map(|column| {
+            Item::new(
+                column.name,
+                TypedExpr::new(Kind::Plan(Expr::Column(column.column)), column.ty)
+                    .with_collation(column.collated),
+            )
         })
         .collect();
     plain_stage(relational.plan, items, unlockable)

@@ -156,7 +156,7 @@ fn row_stage(row: Vec<TypedExpr>) -> Result<Stage, PlanError> {
     let items = row
         .into_iter()
         .enumerate()
-        .map(|(index, expr)| Item { name: format!("column{}", index + 1), expr })
+        .map(|(index, expr)| Item::new(format!("column{}", index + 1), expr))
         .collect();
     let plan = LogicalPlanBuilder::empty(true).build().map_err(engine_error)?;
     Ok(plain_stage(plan, items, Some("VALUES")))

@@ -65,9 +65,9 @@ impl Binder<'_> {
                 _ => (0, 0),
             };
             columns.push(OutputColumn { name: name.clone(), ty: expr.ty, source });
-            items_bound.push(Item { name, expr });
+            items_bound.push(Item::new(name, expr));
         }
-        let check = |it: &ScopeColumn| Item { name: it.name.clone(), expr: it.expr.clone() };
+        let check = |it: &ScopeColumn| Item::new(it.name.clone(), it.expr.clone());
         items_bound.extend(checks.iter().map(check));
         if items_bound.iter().any(|item| item.expr.has(Calls::WithEffects)) {
             // The list is computed after each row, so it cannot be one query over all rows.
