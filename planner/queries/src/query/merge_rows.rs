@@ -1,5 +1,7 @@
 //! Plans the read half of MERGE: joins the source with the target, and picks each row's action.
 
+use cortex_functions::effects::Calls;
+use cortex_shard_api::SqlType;
 use datafusion::{
     common::{Column, ScalarValue},
     logical_expr::{Expr, LogicalPlan, lit, when},
@@ -20,7 +22,6 @@ use crate::{
     },
     operators::table::{IDENTITY_KEY, IDENTITY_VERSION},
 };
-use cortex_shard_api::SqlType;
 
 /// Each source row with its target rows, or with NULLs if it has none.
 pub(crate) struct MergeJoin {
@@ -87,6 +88,10 @@ impl Binder<'_> {
         if !keeps_unmatched {
             // The optimizer turns this into an inner join.
             plan = filtered(plan, vec![key.clone().is_not_null()])?;
+        }
+        if outputs.iter().chain([&action]).any(|it| it.has(Calls::WithEffects)) {
+            // A join with a subquery would change the order of the rows, and so of the calls.
+            outputs.iter_mut().chain([&mut action]).try_for_each(|it| self.subplans_in(it))?;
         }
         let plan = self.mark_subqueries(plan, &mut [&mut action])?;
         let columns = plan.schema().columns().into_iter().map(Expr::Column);
