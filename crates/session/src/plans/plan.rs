@@ -89,11 +89,14 @@ pub(crate) struct QueryPlan {
 
 impl QueryPlan {
     pub fn new(mut bound: BoundQuery) -> QueryPlan {
-        let shape = bound.shape.take();
+        let locked: Box<[_]> = LockedSubquery::all_in(&bound.plan).into();
+        // The row executor would lock all rows of the subquery.
+        let is_limited = matches!(&*locked, [only] if only.limited_by(&bound.plan).is_some());
+        let shape = bound.shape.take().filter(|_| !is_limited);
         let rows = shape.as_deref().and_then(Compiled::new);
         QueryPlan {
             costed: shape.filter(|_| rows.is_some()).map(CostedPlans::new),
-            locked: LockedSubquery::all_in(&bound.plan).into(),
+            locked,
             locked_per_row: locked_per_row::locks_in(&bound.plan),
             identified: Vec::new(),
             rows,

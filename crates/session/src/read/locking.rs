@@ -60,6 +60,7 @@ const GROWTH: usize = 8;
 struct Statement<'a> {
     types: &'a [SqlType],
     parameters: &'a [Datum],
+    has_one_subquery: bool,
     /// Subqueries that have run, with their rows.
     answered: Vec<(LockedSubquery, Vec<RecordBatch>)>,
 }
@@ -95,7 +96,8 @@ pub(crate) async fn locked_rows(
 ) -> Result<Batches, PgError> {
     session.refuse_in_read_only("SELECT FOR UPDATE")?;
     session.ensure_transaction();
-    let mut statement = Statement { types, parameters, answered: Vec::new() };
+    let has_one_subquery = query.locked.len() == 1;
+    let mut statement = Statement { types, parameters, has_one_subquery, answered: Vec::new() };
     let answered = answer_subqueries(session, query, &mut statement).await?;
     let query = answered.as_ref().unwrap_or(query);
     if query.bound.locking.is_empty() {
@@ -118,7 +120,14 @@ fn answer_subqueries<'a>(
         }
         for subquery in &query.locked {
             if !statement.answered.iter().any(|(known, _)| known.is_same(subquery)) {
-                let inner = QueryPlan::new((*subquery.query).clone());
+                let mut inner = (*subquery.query).clone();
+                // Another locking subquery may read all rows of this one.
+                if statement.has_one_subquery
+                    && let Some(plan) = subquery.limited_by(&query.bound.plan)
+                {
+                    inner.plan = plan;
+                }
+                let inner = QueryPlan::new(inner);
                 let answered = answer_subqueries(session, &inner, statement).await?;
                 let rows = read_and_lock(session, &answered.unwrap_or(inner), statement).await?;
                 statement.answered.push((subquery.clone(), rows));

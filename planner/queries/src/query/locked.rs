@@ -26,15 +26,18 @@ use datafusion::{
     datasource::{provider_as_source, source_as_provider},
     error::Result,
     logical_expr::{
-        BinaryExpr, Expr, Filter, LogicalPlan, LogicalPlanBuilder, Operator, TableScan, TableType,
-        lit,
+        BinaryExpr, Expr, FetchType, Filter, Limit, LogicalPlan, LogicalPlanBuilder, Operator,
+        SkipType, TableScan, TableType, lit,
         utils::{conjunction, split_conjunction},
     },
     physical_plan::ExecutionPlan,
 };
 
-use super::{BoundQuery, Locking, PlanColumn, Relational, engine_error, volatile::is_open};
-use crate::{PlanError, bind::Binder};
+use super::{
+    BoundQuery, Locking, PlanColumn, Relational, engine_error,
+    volatile::{any_node, is_open},
+};
+use crate::{PlanError, bind::Binder, operators::once::Once};
 
 /// Maximum number of locked rows whose values are used as lookup keys.
 const LISTED_MAX: usize = 1000;
@@ -99,6 +102,42 @@ impl LockedSubquery {
 
     fn is_read_by(&self, plan: &LogicalPlan) -> bool {
         LockedSubquery::of(plan).is_some_and(|read| read.is_same(self))
+    }
+
+    /// Returns the subquery's plan with the LIMIT of its only reader in `outer`, if there is one.
+    /// PostgreSQL locks only the rows that are read.
+    pub fn limited_by(&self, outer: &LogicalPlan) -> Option<LogicalPlan> {
+        let (mut n_reads, mut n_rows) = (0, None);
+        let mut visit = |node: &LogicalPlan| {
+            n_reads += usize::from(self.is_read_by(node));
+            if let LogicalPlan::Limit(limit) = node
+                && self.is_passed_on_by(&limit.input)
+            {
+                n_rows = match (&limit.skip, limit.get_skip_type()?, limit.get_fetch_type()?) {
+                    (None, ..) => limit.fetch.clone(),
+                    (_, SkipType::Literal(skip), FetchType::Literal(Some(fetch))) => {
+                        i64::try_from(skip + fetch).ok().map(|it| Box::new(lit(it)))
+                    }
+                    _ => None,
+                };
+            }
+            Ok(false)
+        };
+        any_node(outer, &mut visit).ok()?;
+        let rows = &self.query.plan;
+        (n_reads == 1 && n_rows.is_some() && !matches!(rows, LogicalPlan::Limit(_))).then(|| {
+            LogicalPlan::Limit(Limit { skip: None, fetch: n_rows, input: Arc::new(rows.clone()) })
+        })
+    }
+
+    /// Returns true if the plan has one row for each row of this subquery, in the same order.
+    fn is_passed_on_by(&self, plan: &LogicalPlan) -> bool {
+        match plan {
+            LogicalPlan::Projection(it) => self.is_passed_on_by(&it.input),
+            LogicalPlan::SubqueryAlias(it) => self.is_passed_on_by(&it.input),
+            _ if let Some(once) = Once::of(plan) => self.is_passed_on_by(&once.input),
+            _ => self.is_read_by(plan),
+        }
     }
 
     /// Returns the plan with this subquery replaced by `rows`.

@@ -220,9 +220,15 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
         let nested = self.bind_nested(query, scope, clause)?;
+        let mut plan = limit_series(bare_rows(nested.relational.plan)?, &lit(1_i64), None)?;
+        if plan.inputs().into_iter().any(|it| super::locked::LockedSubquery::of(it).is_some()) {
+            // Only the first row is locked.
+            let first = LogicalPlanBuilder::from(plan).limit(0, Some(1));
+            plan = first.and_then(LogicalPlanBuilder::build).map_err(engine_error)?;
+        }
         let subquery = SubqueryExpr {
             kind: SubqueryKind::Exists,
-            plan: Arc::new(limit_series(bare_rows(nested.relational.plan)?, &lit(1_i64), None)?),
+            plan: Arc::new(plan),
             outer: nested.outer,
             shape: nested.relational.shape,
         };
