@@ -122,3 +122,22 @@ fn rows_come_behind_a_long_pipeline() -> Result<()> {
     ensure!(first_column(&reply) == numbers(7..=7), "{reply:?}");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_portal_with_a_row_limit_makes_only_the_calls_of_those_rows() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let address = format!("host=127.0.0.1 port={} user=postgres", server.target.port);
+    let (mut client, connection) = tokio_postgres::connect(&address, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    client.batch_execute("CREATE SEQUENCE q").await?;
+    let transaction = client.transaction().await?;
+    let portal = transaction.bind("SELECT nextval('q') FROM generate_series(1, 5)", &[]).await?;
+    let mut values = Vec::new();
+    for n_rows in [2, 1, 0] {
+        let rows = transaction.query_portal(&portal, n_rows).await?;
+        values.extend(rows.iter().map(|row| row.get::<_, i64>(0)));
+        transaction.batch_execute("SELECT nextval('q')").await?;
+    }
+    assert_eq!(values, [1, 2, 4, 6, 7]);
+    Ok(())
+}

@@ -92,3 +92,24 @@ fn a_cascade_that_misses_a_newer_child_is_a_serialization_failure() -> Result<()
            a: DELETE FROM t WHERE id = 1 => 40001"],
     )
 }
+
+#[test]
+fn skip_locked_takes_only_the_rows_that_are_read() -> Result<()> {
+    check(
+        SETUP,
+        &[
+            "a: BEGIN; DECLARE c CURSOR FOR SELECT v FROM t ORDER BY id FOR UPDATE SKIP LOCKED
+             a: FETCH c => 10
+             b: SELECT id FROM t FOR UPDATE SKIP LOCKED => 2
+             b: UPDATE t SET v = 21 WHERE id = 2
+             a: FETCH c => 21
+             a: DELETE FROM t WHERE CURRENT OF c
+             a: COMMIT
+             b: SELECT id FROM t => 1",
+            "a: BEGIN
+             a: SELECT * FROM (SELECT id FROM t ORDER BY id FOR UPDATE SKIP LOCKED) j LIMIT 1 => 1
+             b: SELECT id FROM t FOR UPDATE SKIP LOCKED => 2
+             a: COMMIT",
+        ],
+    )
+}
