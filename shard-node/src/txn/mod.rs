@@ -163,13 +163,17 @@ impl TxnState {
 }
 
 impl Txn {
-    /// Returns the mark of the row's last write, if it is `first` or later.
+    /// Returns the mark of the write that replaced the row as it was before the mark `first`.
     pub(crate) fn written_since(
         &self,
         key: &[u8],
         first: u32,
     ) -> Result<Option<u32>, StorageError> {
-        Ok(self.writes.read().last_mark(Keyspace::Rows, key)?.filter(|mark| *mark >= first))
+        self.writes.read().first_mark_since(Keyspace::Rows, key, first)
+    }
+
+    pub(crate) fn has_written_row(&self, key: &[u8]) -> Result<bool, StorageError> {
+        Ok(self.writes.read().get(Keyspace::Rows, key, write_set::NEWEST)?.is_some())
     }
 
     pub(crate) fn new(id: TxnId, tenure: u64, spill_directory: &Path, budget: usize) -> Txn {

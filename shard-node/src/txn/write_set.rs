@@ -307,24 +307,22 @@ impl WriteSet {
             && self.runs.iter().all(|run| run.is_outside(keyspace, first, Some(last)))
     }
 
-    /// The mark of the newest write under a key.
-    pub(crate) fn last_mark(
+    /// Returns the mark of the first write under a key with the mark `first` or a later one.
+    pub(crate) fn first_mark_since(
         &self,
         keyspace: Keyspace,
         key: &[u8],
+        first: u32,
     ) -> Result<Option<u32>, StorageError> {
-        let written = self.maps.get(slot(keyspace)).and_then(|map| map.get(key));
-        if let Some(version) = written.and_then(|written| written.visible(NEWEST)) {
-            return Ok(Some(version.mark));
-        }
-        for run in self.runs.iter().rev() {
-            if let Some(written) = run.get(keyspace, key)?
-                && let Some(version) = written.visible(NEWEST)
-            {
-                return Ok(Some(version.mark));
+        let find = |written: &Written| {
+            written.versions.iter().rev().map(|it| it.mark).take_while(|it| *it >= first).last()
+        };
+        for run in self.runs.iter().filter(|run| run.last_mark() >= first) {
+            if let Some(mark) = run.get(keyspace, key)?.as_ref().and_then(find) {
+                return Ok(Some(mark));
             }
         }
-        Ok(None)
+        Ok(self.maps.get(slot(keyspace)).and_then(|map| map.get(key)).and_then(find))
     }
 
     /// Undoes everything with this mark or a later one.

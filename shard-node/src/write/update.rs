@@ -113,8 +113,7 @@ impl Statement<'_> {
     ) -> Result<PlannedUpdate, ShardError> {
         generate(table, &mut new_row, &self.eval)?;
         let has_pending = table.foreign_keys.iter().any(|key| self.is_pending(key.oid));
-        let is_unchecked =
-            has_pending && self.storage(self.txn.written_since(&old.key, 0))?.is_some();
+        let is_unchecked = has_pending && self.storage(self.txn.has_written_row(&old.key))?;
         Ok(PlannedUpdate { old, old_row, new_row, is_unchecked })
     }
 
