@@ -1,6 +1,6 @@
 //! Runs the subqueries that the planner has turned into calls (`cortex_planner::query::Subplan`).
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashSet, sync::Arc};
 
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::registry::RoutineCall;
@@ -25,22 +25,30 @@ impl From<Subplan> for SubplanQuery {
     }
 }
 
-/// The values of subplans, by their numbers.
-type Values = Arc<Mutex<HashMap<usize, Arc<OnceCell<Datum>>>>>;
+/// The last value of a subplan.
+#[derive(Debug, Default)]
+struct Cached {
+    value: Arc<OnceCell<Datum>>,
+    /// See `SubplanResult::Fields`.
+    fields_read: HashSet<i64>,
+    args: Vec<Datum>,
+}
 
 /// The subplans of one command.
 #[derive(Clone, Debug)]
 pub(crate) struct Subplans {
     plan: Arc<CommandPlan>,
     parameters: Arc<[Datum]>,
-    /// Uncorrelated subplans run once.
-    of_command: Values,
-    of_row: Values,
+    values: Arc<[Mutex<Cached>]>,
 }
 
 impl Subplans {
     pub fn new(plan: Arc<CommandPlan>, parameters: Arc<[Datum]>) -> Subplans {
-        Subplans { of_command: Values::default(), of_row: Values::default(), plan, parameters }
+        Subplans {
+            values: plan.subplans.iter().map(|_| Mutex::default()).collect(),
+            plan,
+            parameters,
+        }
     }
 
     /// Returns the value of a call, which `run` computes unless a subplan has it already.
@@ -50,20 +58,29 @@ impl Subplans {
         args: Vec<Datum>,
         run: impl FnOnce(RoutineCall, Vec<Datum>) -> F,
     ) -> Result<Datum, E> {
-        let cell = number(&args).filter(|_| call.routine == RoutineCall::SUBPLAN).and_then(|at| {
-            let is_fields = self.plan.subplans.get(at)?.result == SubplanResult::Fields;
-            let cells = if args.len() == 1 { &self.of_command } else { &self.of_row };
-            (args.len() == 1 || is_fields).then(|| cells.lock().entry(at).or_default().clone())
-        });
-        match cell {
+        match self.cell(&call, &args) {
             Some(cell) => cell.get_or_try_init(|| run(call, args)).await.cloned(),
             None => run(call, args).await,
         }
     }
 
-    /// Forgets the values of `SubplanResult::Fields`.
-    pub fn begin_row(&self) {
-        self.of_row.lock().clear();
+    fn cell(&self, call: &RoutineCall, args: &[Datum]) -> Option<Arc<OnceCell<Datum>>> {
+        let at = number(args).filter(|_| call.routine == RoutineCall::SUBPLAN)?;
+        let mut cached = self.values.get(at)?.lock();
+        match (self.plan.subplans[at].result, args) {
+            (SubplanResult::Fields, [args @ .., Datum::Int8(field)]) => {
+                let is_same = cached.args.len() == args.len()
+                    && cached.args.iter().zip(args).all(|(old, new)| old.is_identical(new));
+                if !is_same || cached.fields_read.contains(field) {
+                    *cached = Cached { args: args.to_vec(), ..Cached::default() };
+                }
+                cached.fields_read.insert(*field);
+            }
+            // An uncorrelated subplan runs once.
+            (_, [_]) => {}
+            _ => return None,
+        }
+        Some(cached.value.clone())
     }
 }
 

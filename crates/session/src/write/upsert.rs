@@ -142,7 +142,6 @@ impl Upsert<'_> {
         if let Some([using, _]) = self.checks {
             Box::pin(check_rows(session, using, run, vec![old.clone()])).await?;
         }
-        writer.command.subplans.begin_row();
         let both = [&old[..], &excluded].concat();
         if let Some(predicate) = self.predicate {
             let holds = evaluate(session, predicate, &both, &run.parameters, &run.eval).await?;

@@ -53,7 +53,8 @@ pub struct Subplan {
 pub enum SubplanResult {
     /// The value of the only row, or NULL.
     Scalar,
-    /// Like `Scalar`, for the fields that DO UPDATE reads. It runs once for each conflicting row.
+    /// Like `Scalar`, for a record whose fields are read by one call each. The last argument is the
+    /// field. The subplan runs again when a field is read a second time.
     Fields,
     /// This value if a row has it. Otherwise NULL if a row has NULL, and else the opposite value.
     DecidedBy(bool),
@@ -270,12 +271,12 @@ impl Binder<'_> {
     ) -> Result<Option<Vec<TypedExpr>>, PlanError> {
         let Some(arguments) = self.outer_arguments(&rows.plan, outer) else { return Ok(None) };
         let result = match clause {
-            Clause::OnConflict => SubplanResult::Fields,
             _ if arguments.is_empty() || !has_effects(&rows.plan) => SubplanResult::Scalar,
+            Clause::OnConflict | Clause::Update => SubplanResult::Fields,
             _ => return Ok(None),
         };
         let record = self.add_record_subplan(rows, result, arguments)?;
-        self.fields_of_record(&record, &rows.columns).map(Some)
+        self.fields_of_record(&record, &rows.columns, result).map(Some)
     }
 
     /// Returns a correlated subquery in FROM as the set that a subplan returns, if it has effects.
@@ -297,7 +298,8 @@ impl Binder<'_> {
         change_call(&mut call, |call| call.returns_set = true);
         let one_row = LogicalPlanBuilder::empty(true).build().map_err(engine_error)?;
         let (plan, records) = expand(self, one_row, &[call], false, false, "record", true)?;
-        let fields = self.fields_of_record(&value_of(&records[0]), &rows.columns)?;
+        let fields =
+            self.fields_of_record(&value_of(&records[0]), &rows.columns, SubplanResult::All)?;
         let named = fields.iter().zip(&rows.columns).map(|(field, it)| {
             Ok(lower(field)?.alias_qualified(it.column.relation.clone(), &it.column.name))
         });
@@ -321,9 +323,15 @@ impl Binder<'_> {
         &mut self,
         record: &TypedExpr,
         columns: &[PlanColumn],
+        result: SubplanResult,
     ) -> Result<Vec<TypedExpr>, PlanError> {
         let field = |(at, column): (usize, &PlanColumn)| {
-            Ok(self.field_at(record.clone(), at, column.ty)?.with_collation(column.collated))
+            let mut record = record.clone();
+            if let (SubplanResult::Fields, Kind::Call { args, .. }) = (result, &mut record.kind) {
+                args.push(TypedExpr::literal(Datum::Int8(at as i64), SqlType::Int8));
+                change_call(&mut record, |call| call.args.push(SqlType::Int8.into()));
+            }
+            Ok(self.field_at(record, at, column.ty)?.with_collation(column.collated))
         };
         columns.iter().enumerate().map(field).collect()
     }
