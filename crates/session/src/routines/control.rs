@@ -121,6 +121,7 @@ impl Frame {
                 "cannot perform transaction commands inside a cursor loop that is not read-only",
             ));
         }
+        self.hold_loop_cursors(session).await?;
         let modes = session.settings.chosen_modes();
         match commits {
             true => {

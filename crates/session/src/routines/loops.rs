@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::{
     names::Names,
-    parse::{Ast, CursorOptions, FetchDirection, Parsed, ParsedText},
+    parse::{ALL_ROWS, Ast, CursorOptions, FetchDirection, Parsed, ParsedText},
 };
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::ArrayValue};
 use cortex_sql_parser::plpgsql::{Direction, Iteration, Slot, Source, Sql, Target};
@@ -166,6 +166,23 @@ impl Frame {
             self.assign_row(session, targets, &columns, row).await?;
         }
         Ok(has_row)
+    }
+
+    /// Reads the remaining rows of the loops over cursors, which close with their transaction.
+    pub async fn hold_loop_cursors(&mut self, session: &mut Session) -> Result<(), PgError> {
+        for at in 0..self.controls.len() {
+            if let Control::Loop(Loop { items: Items::Cursor(slot, before), has_run }) =
+                &self.controls[at]
+            {
+                let (slot, before, has_run) = (*slot, before.clone(), *has_run);
+                let rest =
+                    self.fetched(session, slot, FetchDirection::Forward(ALL_ROWS), false).await?;
+                self.values[slot] = before;
+                self.controls[at] =
+                    Control::Loop(Loop { items: Items::Rows(Box::new(rest)), has_run });
+            }
+        }
+        Ok(())
     }
 
     pub fn end_loop(&mut self, names: &Names, state: Loop) {
