@@ -6,6 +6,7 @@
 //!   - `crates/telemetry/src/`
 //!   - `crates/shard-api/src/trace.rs`
 
+mod moved_targets;
 #[cfg(feature = "otlp")]
 mod otlp;
 pub mod parent;
@@ -55,7 +56,9 @@ pub fn init(default_filter: &str) -> Result<()> {
         Some(other) => bail!("CORTEX_LOG_FORMAT must be text or json, not \"{other}\""),
     };
     let filter =
-        EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_filter));
+        std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_else(|_| default_filter.to_owned());
+    let filter = EnvFilter::try_new(moved_targets::with_moved_targets(&filter))
+        .unwrap_or_else(|_| EnvFilter::new(default_filter));
     let filter = filter.add_directive(format!("{PROGRESS}=info").parse()?);
     let log = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
