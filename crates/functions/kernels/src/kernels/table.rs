@@ -40,7 +40,7 @@ enum Notation {
 
 /// A kernel with its names and properties.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Entry {
+pub struct Entry {
     pub names: &'static [&'static str],
     notation: Notation,
     accepts: fn(&[Option<SqlType>]) -> bool,
