@@ -106,3 +106,5 @@ pub use self::{
     read::{copies, fast},
     session::gateway,
 };
+
+mod deprecated;

@@ -70,6 +70,8 @@ pub mod cortexql;
 /// Plans as EXPLAIN shows them.
 pub mod explain;
 
+mod deprecated;
+
 pub use cortex_errors::plan as error;
 pub use cortex_sql_parser::dialect::{self, CortexDialect};
 pub use error::{PlanError, PlanErrorKind};

@@ -18,3 +18,5 @@ pub mod scalar;
 pub mod session;
 
 pub mod terms;
+
+mod deprecated;

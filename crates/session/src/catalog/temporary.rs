@@ -188,11 +188,6 @@ impl TemporaryObjects {
         self.set(savepoint.0);
     }
 
-    /// Returns `owns` with the signature of earlier releases. It never fails.
-    pub fn concerns(&self, command: &DdlCommand) -> Result<bool, PgError> {
-        Ok(self.owns(command))
-    }
-
     /// Whether a command names only temporary objects. Such a command needs no catalog transaction.
     pub fn owns(&self, command: &DdlCommand) -> bool {
         let names = names_of(command);

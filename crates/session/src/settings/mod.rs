@@ -47,9 +47,10 @@ use self::{
 };
 pub use self::{
     definitions::{DEFINITIONS, Definition, Kind},
-    modes::{Mode, Modes, check_isolation},
+    modes::{Mode, Modes},
 };
 pub use self::{values::parse_bytes, vector::without_effect};
+pub use crate::deprecated::check_isolation;
 
 /// Maximum number of custom settings (`my.variable`) in a session.
 const CUSTOM_MAX: usize = 1_000;

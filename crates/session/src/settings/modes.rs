@@ -74,11 +74,6 @@ impl Settings {
         self.running.unwrap_or(self.cached.modes)
     }
 
-    /// Always succeeds, because every isolation level supports writes. Kept for users of this crate.
-    pub fn check_writes(&self) -> Result<(), PgError> {
-        Ok(())
-    }
-
     /// Changes the open transaction's modes; outside of one there is nothing to change.
     pub fn change_modes(&mut self, named: TransactionModes) {
         if let Some(modes) = &mut self.running {
@@ -120,9 +115,4 @@ pub(super) fn isolation(definition: &Definition, value: &str) -> Result<String, 
         )
     })?;
     Ok(level.name().to_owned())
-}
-
-/// Always succeeds, because every isolation level is supported. Kept for users of this crate.
-pub fn check_isolation(_level: Option<IsolationLevel>) -> Result<(), PgError> {
-    Ok(())
 }

@@ -97,7 +97,7 @@ impl Binder<'_> {
     }
 
     /// The table of a FROM clause that has nothing else.
-    pub(super) fn only_table(&mut self, select: &Select) -> Option<(Arc<Table>, Scope)> {
+    pub(crate) fn only_table(&mut self, select: &Select) -> Option<(Arc<Table>, Scope)> {
         let [from] = &select.from[..] else { return None };
         let TableFactor::Table { name, alias, args: None, sample: None, .. } = &from.relation
         else {
@@ -217,7 +217,7 @@ impl Binder<'_> {
     }
 }
 
-pub(super) fn output(expr: &super::TypedExpr, name: String) -> OutputColumn {
+pub(crate) fn output(expr: &super::TypedExpr, name: String) -> OutputColumn {
     let source = match &expr.kind {
         Kind::Column { column, level: 0 } => column.source(),
         _ => (0, 0),
@@ -248,7 +248,7 @@ fn admits_a_row(limit: &LimitClause) -> bool {
 }
 
 /// The SELECT of a query that has nothing but a select list, FROM and WHERE, and perhaps ORDER BY and LIMIT.
-pub(super) fn plain_select(query: &Query) -> Option<&Select> {
+pub(crate) fn plain_select(query: &Query) -> Option<&Select> {
     let bare = query.with.is_none() && query.fetch.is_none() && query.locks.is_empty();
     let SetExpr::Select(select) = &*query.body else { return None };
     let no_groups = matches!(&select.group_by, GroupByExpr::Expressions(exprs, modifiers) if exprs.is_empty() && modifiers.is_empty());

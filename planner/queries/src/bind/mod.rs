@@ -5,7 +5,7 @@
 //!
 //! The entry points are `Binder::for_principal`, `Scope::of_table`, `Binder::bind_expr`,
 //! `Binder::bind_predicate`, `Binder::bind_assignment`, `TypedExpr::to_scalar`,
-//! `Binder::bind_query` and `Binder::bind_target_query`.
+//! `Binder::bind_query` and `Binder::bind_write`.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -108,8 +108,7 @@ pub mod write;
 /// SELECT by primary key.
 pub mod fast;
 
-/// SELECT in the order of row keys.
-pub mod fast_scan;
+pub use crate::deprecated::fast_scan;
 
 /// Recognition of vector index searches.
 pub mod search;
@@ -200,17 +199,6 @@ pub struct Binder<'a> {
 }
 
 impl<'a> Binder<'a> {
-    /// Returns a binder with the privileges of PUBLIC.
-    #[deprecated(note = "name the principal with `Binder::for_principal`")]
-    pub fn new(
-        namespace: &'a Namespace,
-        settings: &'a ValueSettings,
-        sql: Arc<str>,
-        parameters: Vec<Option<SqlType>>,
-    ) -> Binder<'a> {
-        Binder::for_principal(security::Principal::default(), namespace, settings, sql, parameters)
-    }
-
     /// Returns a binder for one statement. It applies the policies of the principal, and collects
     /// the privileges that the principal needs. `parameters` are the types that the client gave.
     pub fn for_principal(

@@ -172,15 +172,6 @@ impl Scope {
         Scope { visible: relation.columns.clone(), relations: vec![relation], ..Scope::default() }
     }
 
-    /// Returns the scope of ON CONFLICT DO UPDATE: the existing row, followed by the `excluded`
-    /// row.
-    pub fn with_excluded(table: &Arc<Table>, alias: Option<&str>) -> Scope {
-        let mut scope = Scope::of_table(table, alias);
-        let offset = table.descriptor.columns.len();
-        scope.relations.push(table_relation(table, Some("excluded"), 1, offset, None));
-        scope
-    }
-
     /// Both sides of a join or a FROM list.
     pub(crate) fn join(mut self, right: Scope) -> Scope {
         self.relations.extend(right.relations);

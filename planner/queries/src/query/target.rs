@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use datafusion::{common::Column, logical_expr::Expr};
+use datafusion::logical_expr::Expr;
 use sqlparser::ast::{Expr as AstExpr, TableWithJoins, With};
 
 use super::{BoundQuery, Identity, expr::lower, from::FromItem, project, select::source_of};
+pub use crate::deprecated::identity_columns;
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
@@ -44,19 +45,9 @@ pub(crate) struct TableRow {
 }
 
 impl Binder<'_> {
-    /// Binds the query for the target rows. It returns `cortex_key`, `cortex_version` and then the
-    /// expressions of `outputs`. The scope has the target first, then the relations of FROM. A row
-    /// with several matches in FROM is returned once per match.
-    pub fn bind_target_query(
-        &mut self,
-        target: TargetQuery<'_>,
-        outputs: impl FnOnce(&mut Self, &Scope) -> Result<Outputs, PlanError>,
-    ) -> Result<BoundQuery, PlanError> {
-        self.bind_target_rows(target, &[], |binder, scope, _| outputs(binder, scope))
-    }
-
-    /// Binds the rows of a target that the statement names through `views`. `outputs` also
-    /// receives the columns of the table, which the views can hide.
+    /// Binds the query for the rows of a target that the statement names through `views`. It returns
+    /// `cortex_key`, `cortex_version` and the expressions of `outputs`, once per match in FROM.
+    /// `outputs` also receives the columns of the table, which the views can hide.
     pub(crate) fn bind_target_rows(
         &mut self,
         target: TargetQuery<'_>,
@@ -178,8 +169,3 @@ impl Binder<'_> {
 
 /// Columns of a target query's plan before its outputs.
 pub const IDENTITY_COLUMNS: usize = 2;
-
-/// The identity columns of a target query's plan.
-pub fn identity_columns() -> [Column; IDENTITY_COLUMNS] {
-    [Column::from_name(IDENTITY_KEY), Column::from_name(IDENTITY_VERSION)]
-}

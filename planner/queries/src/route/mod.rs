@@ -73,13 +73,11 @@ pub struct ShardScan {
     pub access: Access,
 }
 
-/// Routes a read by the filters of a scan, all of which must hold. Columns are found by name.
-pub fn for_filters(table: &TableDescriptor, filters: &[Expr]) -> Route {
-    with_searched(table, filters).0
-}
+pub use crate::deprecated::for_filters;
 
-/// Like `for_filters`. Also returns the terms that need no check once the route's search in a GIN
-/// index is marked as exact.
+/// Routes a read by the filters of a scan, all of which must hold. Columns are found by name.
+/// Also returns the terms that need no check once the route's search in a GIN index is
+/// marked as exact.
 pub(crate) fn with_searched(table: &TableDescriptor, filters: &[Expr]) -> (Route, Vec<Expr>) {
     let filters = Filters::new(table, filters);
     let constraint = filters.constraint();

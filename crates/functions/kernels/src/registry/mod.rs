@@ -42,7 +42,9 @@ pub use catalog_types::{catalog_type_name, type_name_by_oid, type_oid_by_name};
 pub use records::{RECORD_CONSTRUCTOR, record_constructor, record_fields};
 pub use total::is_total;
 
-pub use resolve::{choose_overload, choose_overload_in_path, instantiate};
+pub use resolve::{choose_overload_in_path, instantiate};
+
+pub use crate::deprecated::choose_overload;
 pub use routines::{RoutineCall, is_routine};
 pub use types::{ArgType, category, is_preferred, type_by_name};
 

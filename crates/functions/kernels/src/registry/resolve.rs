@@ -477,17 +477,9 @@ fn concrete(
 
 /// Chooses among the forms of user routines, given as their argument types, and the built-in
 /// functions of this name. Returns the position of the form, or `None` for a built-in function.
-pub fn choose_overload(
-    name: &str,
-    forms: &[Vec<ArgType>],
-    has_built_ins: bool,
-    given: &[SqlType],
-) -> Result<Option<usize>, ResolveError> {
-    choose_overload_in_path(name, forms, has_built_ins.then_some(0), given)
-}
-
-/// Chooses as `choose_overload` does. `n_leading` is the number of forms that precede `pg_catalog`
-/// in the search path, or `None` if the call cannot mean a built-in function.
+///
+/// `n_leading` is the number of forms that precede `pg_catalog` in the search path, or `None` if
+/// the call cannot mean a built-in function.
 pub fn choose_overload_in_path(
     name: &str,
     forms: &[Vec<ArgType>],

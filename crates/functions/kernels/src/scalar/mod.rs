@@ -29,11 +29,13 @@ pub use cast::cast_value;
 pub use compiled::Compiled;
 
 pub use index::{each_term_entry, index_entry, term_entries};
+pub(crate) use placement::has_column;
 pub use placement::{
     calls, calls_routine, children, children_mut, columns_of, computes_of_parameters,
-    has_parameter, is_immutable, is_volatile, replace_columns, runs_in_shard, settle, settle_all,
-    waits,
+    has_parameter, is_immutable, is_volatile, replace_columns, runs_in_shard, settle, waits,
 };
+
+pub use crate::deprecated::settle_all;
 
 /// Maximum nesting depth of scalar expressions.
 pub const DEPTH_MAX: usize = 1000;

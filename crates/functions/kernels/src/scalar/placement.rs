@@ -99,23 +99,6 @@ pub fn settle(expr: &ScalarExpr, parameters: &[Datum], context: &EvalContext) ->
     settled
 }
 
-/// Like `settle`, for expressions that the optimizer may reorder. Returns `None` if a
-/// row-independent part fails.
-pub fn settle_all(
-    expr: &ScalarExpr,
-    parameters: &[Datum],
-    context: &EvalContext,
-) -> Option<ScalarExpr> {
-    let settled = settle(expr, parameters, context);
-    (!has_failed(&settled)).then_some(settled)
-}
-
-/// Whether `settle` has left something that needs no row.
-fn has_failed(settled: &ScalarExpr) -> bool {
-    let is_settled = matches!(settled, ScalarExpr::Literal { .. });
-    !is_settled && (!has_column(settled) || children(settled).into_iter().any(has_failed))
-}
-
 /// Returns the expression with each column replaced by the result of `with`.
 pub fn replace_columns(expr: &ScalarExpr, with: &dyn Fn(usize) -> ScalarExpr) -> ScalarExpr {
     if let ScalarExpr::Column { position, .. } = expr {
@@ -140,7 +123,7 @@ pub fn computes_of_parameters(expr: &ScalarExpr) -> bool {
     is_call && !has_column(expr) || children(expr).into_iter().any(computes_of_parameters)
 }
 
-fn has_column(expr: &ScalarExpr) -> bool {
+pub(crate) fn has_column(expr: &ScalarExpr) -> bool {
     matches!(expr, ScalarExpr::Column { .. }) || children(expr).into_iter().any(has_column)
 }
 

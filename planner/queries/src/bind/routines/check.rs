@@ -15,6 +15,7 @@ use super::{
     Variables,
     signature::{parameter_types, resolve_type_for},
 };
+pub use crate::deprecated::default_uses;
 use crate::{
     PlanError, PlanErrorKind,
     bind::{Binder, resolution::Resolution, security::Principal, write::is_write},
@@ -95,23 +96,6 @@ pub(crate) fn resolve(
         });
         bind(binder)
     })
-}
-
-/// Returns the objects that the defaults of a routine's parameters use.
-pub fn default_uses(
-    namespace: &Namespace,
-    settings: &ValueSettings,
-    routine: &Routine,
-) -> Result<Vec<Object>, PlanError> {
-    let mut uses = Vec::new();
-    for default in routine.parameters.iter().filter_map(|it| it.default.as_ref()) {
-        let sql = format!("SELECT {default}");
-        let query = cortex_sql_parser::parse_stored_query(&sql)?;
-        uses.extend(
-            Resolution::of_query(namespace, settings, &sql, &query, None)?.named_objects(namespace),
-        );
-    }
-    Ok(uses)
 }
 
 /// Returns the types of a statement's result, or `None` for a statement that is not bound.

@@ -11,10 +11,10 @@ mod variables;
 pub use self::{
     call::BoundProcedure,
     check::{check_body, default_uses},
-    stored::qualified_body,
     variables::{TransitionTable, VariableType, Variables, stable_type},
 };
 use super::TypedExpr;
+pub use crate::deprecated::qualified_body;
 
 /// What a binder knows about routines.
 #[derive(Debug, Default)]

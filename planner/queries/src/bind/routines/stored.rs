@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cortex_shard_api::Oid;
-use cortex_shard_api::value::{ValueSettings, row_type::RowTypeId};
+use cortex_shard_api::value::row_type::RowTypeId;
 use cortex_sql_parser::{Ast, plpgsql::Sql, print_statement};
 use sqlparser::ast::{SelectItem, SetExpr, Statement};
 
@@ -14,10 +14,7 @@ use crate::{
         Clause, Scope,
         spelled_out::{Change, SpelledOut},
     },
-    catalog::{
-        Namespace,
-        routines::{BodyForm, DeclaredType, Routine},
-    },
+    catalog::routines::{BodyForm, DeclaredType, Routine},
     cortexql::{Context, in_from::expand},
 };
 
@@ -102,11 +99,4 @@ fn text_of(statement: &mut Statement, is_return: bool) -> String {
         select.projection = vec![SelectItem::UnnamedExpr(expr.clone())];
     }
     print_statement(statement).replacen("SELECT", "RETURN", 1)
-}
-
-/// Returns the body of a routine with the schemas of its relations, functions and types.
-pub fn qualified_body(namespace: &Namespace, routine: &Routine) -> Result<String, PlanError> {
-    let settings =
-        ValueSettings { enums: namespace.catalog.enums.clone(), ..ValueSettings::default() };
-    Ok(Change::creating(namespace, &settings).routine(routine)?.0.body)
 }

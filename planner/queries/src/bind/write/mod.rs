@@ -34,6 +34,7 @@ pub use self::{
 pub(crate) use self::{target::WriteTarget, through_view::TargetRow};
 use super::{Binder, OutputColumn};
 pub(crate) use super::{object_names::split_name, typed::is_stable};
+pub use crate::deprecated::Direct;
 use crate::{
     PlanError, PlanErrorKind,
     catalog::Table,
@@ -147,18 +148,6 @@ impl BoundWrite {
             BoundWrite::UpdateByKey(_) | BoundWrite::DeleteByKey(_) => None,
         }
     }
-
-    /// The form without the query, if there is one.
-    pub fn direct(&self) -> Option<&Direct> {
-        match self {
-            BoundWrite::Update(it) => it.direct.as_ref(),
-            BoundWrite::Delete(it) => it.direct.as_ref(),
-            BoundWrite::Merge(_)
-            | BoundWrite::Insert(_)
-            | BoundWrite::UpdateByKey(_)
-            | BoundWrite::DeleteByKey(_) => None,
-        }
-    }
 }
 
 /// A RETURNING list. Its expressions read the table's row, followed by values that the write's
@@ -216,17 +205,6 @@ pub enum BoundConflict {
     },
 }
 
-/// An UPDATE or DELETE of one table whose rows are chosen and computed by scalar expressions alone.
-///
-/// Kept for users of this crate. The gateway runs such statements with [`crate::rows`].
-#[derive(Clone, Debug)]
-pub struct Direct {
-    /// Over the row; `None` is every row.
-    pub predicate: Option<ScalarExpr>,
-    /// Over the row; empty for DELETE.
-    pub assignments: Vec<(usize, ScalarExpr)>,
-}
-
 #[derive(Clone, Debug)]
 pub struct BoundUpdate {
     pub table: Arc<Table>,
@@ -236,6 +214,7 @@ pub struct BoundUpdate {
     pub policy_check: Option<Box<Returning>>,
     /// Yields row key, version, then the new value of each live column in order.
     pub query: Box<BoundQuery>,
+    /// Always `None`.
     pub direct: Option<Direct>,
     pub returning: Option<Returning>,
     /// The values that are computed as each row is written, over the row that the query returns.
@@ -247,6 +226,7 @@ pub struct BoundDelete {
     pub table: Arc<Table>,
     /// Yields row key and version.
     pub query: Box<BoundQuery>,
+    /// Always `None`.
     pub direct: Option<Direct>,
     pub returning: Option<Returning>,
 }

@@ -9,8 +9,8 @@ use sqlparser::ast::{
 };
 
 use super::{
-    BoundDelete, BoundDeleteByKey, BoundUpdate, BoundUpdateByKey, BoundWrite, Direct, Returning,
-    TargetRow, WriteTarget,
+    BoundDelete, BoundDeleteByKey, BoundUpdate, BoundUpdateByKey, BoundWrite, Returning, TargetRow,
+    WriteTarget,
     effects::is_pushable,
     insert::is_default,
     key_of,
@@ -78,10 +78,6 @@ impl Binder<'_> {
             self.routines.fires_triggers = fired;
             return Ok(write);
         }
-        let direct = match by_key && from.is_empty() {
-            true => self.direct(&target, &row, update.selection.as_ref(), &update.assignments)?,
-            false => None,
-        };
         let rows = TargetQuery {
             table: &table,
             alias: target.alias.as_deref(),
@@ -118,7 +114,7 @@ impl Binder<'_> {
             assigned,
             policy_check,
             query,
-            direct,
+            direct: None,
             returning,
             deferred,
         }))
@@ -164,34 +160,6 @@ impl Binder<'_> {
         })))
     }
 
-    /// The form without a query, if WHERE and SET are scalar expressions over the row.
-    fn direct(
-        &mut self,
-        target: &WriteTarget,
-        row: &TargetRow,
-        selection: Option<&Expr>,
-        assignments: &[Assignment],
-    ) -> Result<Option<Direct>, PlanError> {
-        let scope = &row.scope;
-        let predicate = match self.target_predicate(selection, scope, &row.conditions)? {
-            Some(predicate) => match predicate.to_scalar() {
-                Some(predicate) => Some(predicate),
-                None => return Ok(None),
-            },
-            None => None,
-        };
-        let mut values = Vec::new();
-        for (position, value) in
-            self.bind_assignments(target, assignments, scope, Clause::Update)?
-        {
-            match value.to_scalar() {
-                Some(value) => values.push((position, value)),
-                None => return Ok(None),
-            }
-        }
-        Ok(Some(Direct { predicate, assignments: values }))
-    }
-
     pub fn bind_delete(&mut self, delete: &Delete, by_key: bool) -> Result<BoundWrite, PlanError> {
         let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
         let [target] = &from[..] else {
@@ -224,10 +192,6 @@ impl Binder<'_> {
                 returning,
             }));
         }
-        let direct = match by_key && using.is_empty() {
-            true => self.direct(&target, &row, delete.selection.as_ref(), &[])?,
-            false => None,
-        };
         let rows = TargetQuery {
             table: &table,
             alias: target.alias.as_deref(),
@@ -243,7 +207,7 @@ impl Binder<'_> {
             Ok(outputs)
         })?;
         let query = Box::new(query);
-        Ok(BoundWrite::Delete(BoundDelete { table, query, direct, returning }))
+        Ok(BoundWrite::Delete(BoundDelete { table, query, direct: None, returning }))
     }
 
     /// Binds RETURNING for a write with a query. Adds the needed columns of joined tables to its

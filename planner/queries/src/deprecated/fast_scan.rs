@@ -13,13 +13,15 @@ use cortex_functions::scalar::always_fails;
 use cortex_shard_api::{ScalarExpr, key};
 use sqlparser::ast::Query;
 
-use super::{
-    Binder, Clause, OutputColumn, TypedExpr,
-    fast::{output, plain_select},
-    typed::Kind,
-    write::is_stable,
+use crate::{
+    bind::{
+        Binder, Clause, OutputColumn, TypedExpr,
+        fast::{output, plain_select},
+        typed::{Kind, is_stable},
+    },
+    catalog::Table,
+    query::select::SortTarget,
 };
-use crate::{catalog::Table, query::select::SortTarget};
 
 /// SELECT ... FROM table WHERE ... ORDER BY key.
 #[derive(Clone, Debug)]
