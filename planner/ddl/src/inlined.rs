@@ -23,7 +23,7 @@ use cortex_sql_parser::parse_stored_expr;
 use sqlparser::ast::Expr;
 
 use super::{Ddl, DdlEnvironment, Work, domain::is_of_domain};
-use crate::statement_binder::StatementBinder;
+use crate::statement_binder::PrincipalBinder;
 
 /// Selects the stored expressions to bind again.
 enum Refresh<'a> {
@@ -269,7 +269,7 @@ impl Ddl<'_> {
         let rest = self.env.search_path.iter().filter(|it| *it != "pg_catalog");
         let search_path = Vec::from_iter(first.chain(rest).cloned());
         let binder =
-            StatementBinder { settings: &self.env.eval.settings, principal: Principal::SERVER };
+            PrincipalBinder { settings: &self.env.eval.settings, principal: Principal::SERVER };
         let env = DdlEnvironment { search_path: &search_path, binder: &binder, ..*self.env };
         bind(&Ddl::new(&env, self.catalog.clone()))
     }

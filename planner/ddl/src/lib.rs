@@ -135,6 +135,8 @@ mod composite;
 
 pub mod temporary;
 
+mod deprecated;
+
 pub use constraint::columns_of;
 pub use cortex_catalog::new_table::view_as_table;
 pub use cortex_query_planner::catalog::vector_classes::{

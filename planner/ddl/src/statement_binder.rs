@@ -18,17 +18,18 @@ use cortex_query_planner::{
 use cortex_shard_api::{ScalarExpr, TypeMod, value::ValueSettings};
 use sqlparser::ast::{Expr, Query};
 
+pub use crate::deprecated::StatementBinder;
 use crate::{BoundQuery, DdlBinder};
 
 /// Binds the expressions and queries inside schema changes.
 #[derive(Debug)]
-pub struct StatementBinder<'a> {
+pub struct PrincipalBinder<'a> {
     pub settings: &'a ValueSettings,
     /// The role that runs the schema change.
     pub principal: Principal,
 }
 
-impl DdlBinder for StatementBinder<'_> {
+impl DdlBinder for PrincipalBinder<'_> {
     fn default(
         &self,
         namespace: &Namespace,
@@ -145,7 +146,7 @@ impl DdlBinder for StatementBinder<'_> {
     }
 }
 
-impl StatementBinder<'_> {
+impl PrincipalBinder<'_> {
     /// Binds with the table's columns in scope.
     fn over_row(
         &self,

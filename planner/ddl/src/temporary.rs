@@ -10,7 +10,7 @@ use cortex_query_planner::{
 };
 
 use super::{Ddl, DdlEnvironment, Work};
-use crate::statement_binder::StatementBinder;
+use crate::statement_binder::PrincipalBinder;
 
 /// Returns the catalog in which the temporary objects of `before` have followed a newer version.
 ///
@@ -26,7 +26,7 @@ pub fn follow(
         search_path: &before.search_path,
         keyspace: &before.keyspace,
         system: &before.system,
-        binder: &StatementBinder { settings: &eval.settings, principal: Principal::SERVER },
+        binder: &PrincipalBinder { settings: &eval.settings, principal: Principal::SERVER },
         eval,
         current_role: SUPERUSER,
         session_role: SUPERUSER,

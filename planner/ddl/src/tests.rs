@@ -18,7 +18,7 @@ use cortex_shard_api::{
 use sqlparser::ast::{Expr, Query};
 
 use super::*;
-use crate::statement_binder::StatementBinder;
+use crate::statement_binder::PrincipalBinder;
 
 #[derive(Debug)]
 struct NoSystem;
@@ -158,7 +158,7 @@ impl Fixture {
         let command = cortex_sql_parser::ddl_from_tokens(sql, cortex_sql_parser::tokenize(sql)?)?;
         let system: Arc<dyn SystemRelations> = Arc::new(NoSystem);
         let settings = &ValueSettings::default();
-        let binder = StatementBinder {
+        let binder = PrincipalBinder {
             settings,
             principal: cortex_query_planner::bind::security::Principal::SERVER,
         };

@@ -33,7 +33,7 @@ use cortex_planner::{
                 table_for_query,
             },
         },
-        ddl_binder::StatementBinder,
+        ddl_binder::PrincipalBinder,
         security::Principal,
         write::{BoundConflict, BoundInsert, BoundWrite, InsertSource},
     },
@@ -208,7 +208,7 @@ fn as_temporary(
     {
         let settings = session.eval_context().settings;
         let binder =
-            StatementBinder { settings: &settings, principal: session.settings.principal() };
+            PrincipalBinder { settings: &settings, principal: session.settings.principal() };
         let bound = binder.query(&session.namespace(), &view.query)?;
         is_temporary = bound.relations.iter().any(|oid| session.temporary.contains(*oid));
         if is_temporary {
@@ -341,7 +341,7 @@ pub(crate) async fn change_schema(
         request: request.clone(),
     };
     let binder =
-        StatementBinder { settings: &eval.settings, principal: session.settings.principal() };
+        PrincipalBinder { settings: &eval.settings, principal: session.settings.principal() };
     let setting = |name: &str| session.settings.get(name).unwrap_or_default();
     let whole_catalog = session.gateway.catalog();
     let environment = DdlEnvironment {
