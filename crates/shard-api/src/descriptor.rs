@@ -69,6 +69,15 @@ pub struct GeneratedColumn {
     pub expr: ScalarExpr,
 }
 
+impl GeneratedColumn {
+    /// True if an UPDATE of these columns computes the value again. Any other UPDATE keeps the
+    /// stored value, which may come from an earlier body of a function.
+    pub fn is_recomputed_by(&self, assigned: &[usize]) -> bool {
+        assigned.contains(&self.column)
+            || crate::expr::columns_of(&self.expr).iter().any(|it| assigned.contains(it))
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ColumnDescriptor {
     pub name: String,

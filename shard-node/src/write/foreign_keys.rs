@@ -636,7 +636,13 @@ impl Statement<'_> {
                     *column = value.clone();
                 }
             }
-            let update = self.planned(child, old, old_row, new_row)?;
+            let update = self.planned(
+                child,
+                old,
+                old_row,
+                new_row,
+                foreign_key.set_columns(new_parent.is_none()).iter().copied(),
+            )?;
             effects.push(Effect {
                 table: child.clone(),
                 old: Some(update.old_row.clone()),

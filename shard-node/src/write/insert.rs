@@ -330,7 +330,9 @@ impl Statement<'_> {
             return Ok(Placed::Skipped);
         }
         let new_row = update::assign(&old_row, &both, assignments, parameters, &self.eval)?;
-        let planned = self.planned(table, existing, old_row.clone(), new_row)?;
+        // As in PostgreSQL 15, ON CONFLICT computes every generated column.
+        let planned =
+            self.planned(table, existing, old_row.clone(), new_row, 0..table.columns.len())?;
         let (new_row, is_unchecked) = (planned.new_row.clone(), planned.is_unchecked);
         self.update_planned(table, vec![planned]).await?;
         Ok(Placed::Updated { old: old_row, new: new_row, is_unchecked })

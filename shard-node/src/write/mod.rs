@@ -127,8 +127,8 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
         WriteOp::Insert { rows, on_conflict } => {
             statement.insert(&table, rows, &on_conflict, returning, &mut effects).await?
         }
-        WriteOp::Update { rows, .. } => {
-            statement.update(&table, rows, returning, &mut effects).await?
+        WriteOp::Update { rows, assigned } => {
+            statement.update(&table, rows, &assigned, returning, &mut effects).await?
         }
         WriteOp::Delete { rows } => statement.delete(&table, rows, returning, &mut effects).await?,
         WriteOp::FillIndexes { keys } => statement.fill_indexes(keys).await?,

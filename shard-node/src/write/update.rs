@@ -14,9 +14,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    constraints::{
-        IndexEntry, check_changed_row, entries, generate, index_violation, primary_key_violation,
-    },
+    constraints::{IndexEntry, check_changed_row, entries, index_violation, primary_key_violation},
     isolation::concurrent_change,
     statement::{Effect, Statement},
 };
@@ -87,6 +85,7 @@ impl Statement<'_> {
         &self,
         table: &Arc<TableDescriptor>,
         rows: Vec<RowUpdate>,
+        assigned: &[usize],
         returning: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
@@ -98,20 +97,36 @@ impl Statement<'_> {
         let mut planned = Vec::with_capacity(rows.len());
         for (old, update) in stored.into_iter().zip(rows) {
             let old_row = self.decode(table, &old)?;
-            planned.push(self.planned(table, old, old_row, update.row)?);
+            planned.push(self.planned(
+                table,
+                old,
+                old_row,
+                update.row,
+                assigned.iter().copied(),
+            )?);
         }
         self.update_and_answer(table, planned, returning, effects).await
     }
 
-    /// An update whose generated columns follow the others.
+    /// Returns the update with the generated columns that depend on the assigned columns computed.
     pub(super) fn planned(
         &self,
         table: &TableDescriptor,
         old: StoredRow,
         old_row: Row,
         mut new_row: Row,
+        assigned: impl Iterator<Item = usize>,
     ) -> Result<PlannedUpdate, ShardError> {
-        generate(table, &mut new_row, &self.eval)?;
+        let assigned = if table.generated.is_empty() { Vec::new() } else { assigned.collect() };
+        for generated in &table.generated {
+            let value = match old_row.get(generated.column) {
+                Some(stored) if !generated.is_recomputed_by(&assigned) => stored.clone(),
+                _ => scalar::evaluate(&generated.expr, &new_row, &[], &self.eval)?,
+            };
+            if let Some(column) = new_row.get_mut(generated.column) {
+                *column = value;
+            }
+        }
         let has_pending = table.foreign_keys.iter().any(|key| self.is_pending(key.oid));
         let is_unchecked = has_pending && self.storage(self.txn.has_written_row(&old.key))?;
         Ok(PlannedUpdate { old, old_row, new_row, is_unchecked })
@@ -344,7 +359,8 @@ impl Statement<'_> {
         };
         let (assignments, parameters) = (change.assignments, change.parameters);
         let new_row = assign(&old_row, &old_row, assignments, parameters, &self.eval)?;
-        let planned = vec![self.planned(table, old, old_row, new_row)?];
+        let planned =
+            vec![self.planned(table, old, old_row, new_row, assignments.iter().map(|it| it.0))?];
         self.update_and_answer(table, planned, returning, effects).await
     }
 

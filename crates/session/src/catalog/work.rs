@@ -54,6 +54,12 @@ fn with_valid_checks(
         columns.get(at).is_some_and(|column| !is_copy(column))
     };
     let mut table = to.clone();
+    // A stored value may come from an earlier body of a function.
+    let computed = Vec::from_iter((0..columns.len()).filter(|at| is_computed(*at)));
+    table.generated.retain(|it| {
+        it.is_recomputed_by(&computed)
+            || from.generation(it.column).is_none_or(|old| !old.is_same(&it.expr))
+    });
     table.checks.retain(|check| {
         if not_valid.is_some_and(|not_valid| not_valid.contains(&check.oid)) {
             return false;

@@ -96,6 +96,22 @@ impl Event {
         (self.table.descriptor.oid, self.kind)
     }
 
+    /// Returns the generated columns that get a new value.
+    pub fn computed_columns(&self) -> Vec<usize> {
+        // A BEFORE trigger can change any input of a generated column.
+        let changes_row = |it: &Trigger| {
+            it.timing == TriggerTiming::Before
+                && it.is_for_each_row
+                && it.events.contains(&self.kind)
+        };
+        let computed = self.table.descriptor.generated.iter().filter(|it| {
+            self.kind != TriggerEvent::Update
+                || it.is_recomputed_by(&self.assigned)
+                || self.table.triggers.iter().any(changes_row)
+        });
+        computed.map(|it| it.column).collect()
+    }
+
     /// Returns the enabled triggers of the event, in the order in which they fire.
     pub fn triggers<'t>(
         &self,
@@ -105,19 +121,8 @@ impl Event {
         timing: TriggerTiming,
         is_for_each_row: bool,
     ) -> Vec<&'t Trigger> {
-        // A BEFORE trigger can change any input of a generated column.
-        let changes_row = |it: &Trigger| {
-            it.timing == TriggerTiming::Before
-                && it.is_for_each_row
-                && it.events.contains(&self.kind)
-        };
-        let is_assigned = |it: &usize| {
-            self.assigned.contains(it)
-                || table.descriptor.generation(*it).is_some_and(|expr| {
-                    columns_of(expr).iter().any(|it| self.assigned.contains(it))
-                        || table.triggers.iter().any(changes_row)
-                })
-        };
+        let is_assigned =
+            |it: &usize| self.assigned.contains(it) || self.computed_columns().contains(it);
         let fits = |it: &&Trigger| {
             (it.timing, it.is_for_each_row) == (timing, is_for_each_row)
                 && it.events.contains(&self.kind)

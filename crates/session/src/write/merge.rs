@@ -90,7 +90,10 @@ async fn apply(
                 columns.map(|column| std::mem::take(&mut row[column])).collect()
             };
             let rows = Source::Rows(Some(rows.into_iter().map(updated).collect()));
-            update_found(session, rows, assigned, check, run).await
+            // As in PostgreSQL 15, MERGE computes every generated column.
+            let generated = run.table.generated.iter().map(|it| it.column);
+            let assigned = Vec::from_iter(assigned.iter().copied().chain(generated));
+            update_found(session, rows, &assigned, check, run).await
         }
         MergeChange::Insert(exprs) => {
             let each = std::iter::repeat_n(exprs.as_slice(), rows.len());

@@ -23,9 +23,20 @@ pub(super) async fn check_rows(
     run: &WriteRun,
     rows: Vec<Row>,
 ) -> Result<(), PgError> {
+    check_assigned(session, check, run, rows, &Vec::from_iter(0..run.table.columns.len())).await
+}
+
+/// Like `check_rows`, for rows that keep the stored values of their other columns.
+pub(super) async fn check_assigned(
+    session: &mut Session,
+    check: &Returning,
+    run: &WriteRun,
+    rows: Vec<Row>,
+    assigned: &[usize],
+) -> Result<(), PgError> {
     let mut lists = Vec::with_capacity(rows.len());
     for mut row in rows {
-        for generated in &run.table.generated {
+        for generated in run.table.generated.iter().filter(|it| it.is_recomputed_by(assigned)) {
             row[generated.column] = scalar::evaluate(&generated.expr, &row, &[], &run.eval)?;
         }
         lists.push(
@@ -50,6 +61,7 @@ pub(super) async fn check_updated(
     check: &Returning,
     run: &WriteRun,
     found: &[Row],
+    assigned: &[usize],
 ) -> Result<(), PgError> {
     let rows = found.iter().map(|values| {
         let mut row = vec![Datum::Null; run.table.columns.len()];
@@ -58,7 +70,7 @@ pub(super) async fn check_updated(
         }
         row
     });
-    check_rows(session, check, run, rows.collect()).await
+    check_assigned(session, check, run, rows.collect(), assigned).await
 }
 
 /// Computes a list from its inputs, if it has subqueries. Otherwise the inputs are the list.

@@ -107,13 +107,11 @@ fn assigned_by(merge: &BoundMerge) -> Vec<usize> {
         _ => None,
     });
     let mut assigned: BTreeSet<usize> = lists.flatten().copied().collect();
-    if merge.actions.iter().any(|it| matches!(it.change, MergeChange::Insert(_))) {
-        assigned.extend(assigned_by_upsert(&merge.table, &[]));
-    }
+    assigned.extend(assigned_by_upsert(&merge.table, &[]));
     assigned.into_iter().collect()
 }
 
-/// As in PostgreSQL 15, a statement that can also insert assigns every generated column.
+/// As in PostgreSQL 15, MERGE and ON CONFLICT assign every generated column.
 pub(super) fn assigned_by_upsert(table: &Table, assignments: &[(usize, ScalarExpr)]) -> Vec<usize> {
     let generated = table.descriptor.generated.iter().map(|it| it.column);
     assignments.iter().map(|it| it.0).chain(generated).collect()

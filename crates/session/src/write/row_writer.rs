@@ -30,7 +30,7 @@ use cortex_sql_parser::plpgsql::Op;
 use super::{
     cascade::{Cascade, without_actions},
     parts::Parts,
-    policy::check_rows,
+    policy::check_assigned,
     request::{Part, WriteRun, Written},
 };
 use crate::{
@@ -198,8 +198,9 @@ impl RowWriter {
             if self.is_view { TriggerTiming::InsteadOf } else { TriggerTiming::Before },
             true,
         );
+        let computed = event.computed_columns();
         if let Some(new) = &mut event.new {
-            self.run.table.generated.iter().for_each(|it| new[it.column] = Datum::Null);
+            computed.iter().for_each(|it| new[*it] = Datum::Null);
         }
         if !event.fire_for_row(session, &triggers).await? {
             return Ok(false);
@@ -208,7 +209,8 @@ impl RowWriter {
             key::check_same_shard_key(&self.run.table, old, new)?;
         }
         if let (Some(check), Some(new)) = (policy_check, &event.new) {
-            Box::pin(check_rows(session, check, &self.run, vec![new.clone()])).await?;
+            Box::pin(check_assigned(session, check, &self.run, vec![new.clone()], &computed))
+                .await?;
         }
         Ok(true)
     }
@@ -332,6 +334,7 @@ impl RowWriter {
                 assigned: changes
                     .iter()
                     .flat_map(|it| changed_columns(&it.event))
+                    .chain(changes[0].event.computed_columns())
                     .collect::<BTreeSet<_>>()
                     .into_iter()
                     .collect(),

@@ -86,7 +86,7 @@ pub(super) async fn update_found(
         }
         RowUpdate { key, seen, row }
     };
-    write_found(session, found, policy_check, run, to_update, to_op).await
+    write_found(session, found, policy_check.zip(Some(assigned)), run, to_update, to_op).await
 }
 
 /// Deletes rows that begin with a key and a version.
@@ -104,7 +104,7 @@ pub(super) async fn delete_found(
 async fn write_found<T: Item>(
     session: &mut Session,
     mut source: Source,
-    policy_check: Option<&Returning>,
+    policy_check: Option<(&Returning, &[usize])>,
     run: &WriteRun,
     to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
     to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
@@ -113,8 +113,8 @@ async fn write_found<T: Item>(
     let mut seen_keys = std::collections::HashSet::new();
     let mut written = Written::default();
     while let Some(rows) = source.next_rows(session).await? {
-        if let Some(check) = policy_check {
-            Box::pin(super::policy::check_updated(session, check, run, &rows)).await?;
+        if let Some((check, assigned)) = policy_check {
+            Box::pin(super::policy::check_updated(session, check, run, &rows, assigned)).await?;
         }
         for mut values in rows {
             let (key, version) = identity(&values)?;
