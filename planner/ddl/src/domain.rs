@@ -309,7 +309,7 @@ pub fn is_of_domain(check: &CheckDescriptor) -> bool {
 }
 
 /// Returns expressions that are true, or fail because the value violates a constraint of the level.
-fn conditions(level: DomainLevel<'_>, whole: &ScalarExpr) -> Vec<ScalarExpr> {
+pub(crate) fn conditions(level: DomainLevel<'_>, whole: &ScalarExpr) -> Vec<ScalarExpr> {
     let DomainLevel { domain, reported_as, of_elements, .. } = level;
     let value = if of_elements { again(EACH_ELEMENT, domain.base) } else { whole.clone() };
     let text = |text: &str| ScalarExpr::literal(Datum::Text(text.into()), SqlType::Text);

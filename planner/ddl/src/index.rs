@@ -232,7 +232,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Stores the key expressions of an index as they were written, if binding has replaced calls.
+    /// Stores the key expressions of an index as written, if they have inlined calls or domains.
     pub(crate) fn keep_written_keys(
         &self,
         table: &mut Table,
@@ -244,7 +244,9 @@ impl Ddl<'_> {
         for (at, (key, ty)) in keys.iter().zip(types).enumerate() {
             let written =
                 self.env.binder.generation(&self.namespace(), table, &index.name, ty, key)?;
-            if !unmarked(&written).is_same(&written) {
+            if !unmarked(&written).is_same(&written)
+                || crate::domain_copies::has_domain_cast(&written)
+            {
                 table.written_keys.entry(index.oid).or_default().insert(at, written);
             } else if !written.letter_functions().is_empty()
                 && !written.is_same(table.written_keys(index)[at])

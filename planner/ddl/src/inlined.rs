@@ -18,7 +18,7 @@ use cortex_query_planner::{
         written_calls::{inlined_routines, unmarked},
     },
 };
-use cortex_shard_api::{Oid, ScalarExpr};
+use cortex_shard_api::{Oid, ScalarExpr, descriptor::IndexDescriptor};
 use cortex_sql_parser::parse_stored_expr;
 use sqlparser::ast::Expr;
 
@@ -71,14 +71,13 @@ impl Ddl<'_> {
     pub(crate) fn refresh_temporary(&mut self, table: &Arc<Table>, before: &Objects<Routine>) {
         let changed = self.changed_bodies(before);
         self.work.clear();
-        let is_refreshed = self.refresh_table(&Refresh::Bodies(&changed), table, true).is_ok();
+        let is_refreshed = self.refresh_table(&Refresh::Bodies(&changed), table).is_ok();
         if !is_refreshed || self.work.iter().any(|it| matches!(it, Work::BuildIndex { .. })) {
             self.catalog.put_table(Table::clone(table));
         }
     }
 
     fn refresh_all(&mut self, refresh: &Refresh<'_>) -> Result<(), PlanError> {
-        let mut with_domains = BTreeSet::new();
         for old in
             Vec::from_iter(self.catalog.types.values().filter(|it| it.domain().is_some()).cloned())
         {
@@ -100,22 +99,14 @@ impl Ddl<'_> {
             }
             if is_changed {
                 self.catalog.put_type(ty);
-                with_domains.extend(self.tables_using_domain(old.oid));
             }
         }
         let tables = Vec::from_iter(self.catalog.tables.values().cloned());
-        tables.iter().try_for_each(|it| {
-            self.refresh_table(refresh, it, with_domains.contains(&it.descriptor.oid))
-        })
+        tables.iter().try_for_each(|it| self.refresh_table(refresh, it))
     }
 
-    fn refresh_table(
-        &mut self,
-        refresh: &Refresh<'_>,
-        old: &Arc<Table>,
-        has_changed_domain: bool,
-    ) -> Result<(), PlanError> {
-        let (oid, mut table, mut rebuilt) = (old.descriptor.oid, old.clone(), Vec::new());
+    fn refresh_table(&mut self, refresh: &Refresh<'_>, old: &Arc<Table>) -> Result<(), PlanError> {
+        let (oid, mut table) = (old.descriptor.oid, old.clone());
         let checks = old.descriptor.checks.iter().zip(&old.check_sql).enumerate();
         for (at, (check, sql)) in checks.filter(|it| !is_of_domain(it.1.0)) {
             if let Some(expr) =
@@ -140,35 +131,48 @@ impl Ddl<'_> {
             let inlined = Vec::from_iter(old.written_expressions(index).flat_map(inlined_routines));
             let rebound =
                 self.with_new_bodies(refresh, Object::Relation(index.oid), &inlined, |ddl| {
-                    let (mut table, mut index) = (Table::clone(&table), index.clone());
-                    ddl.rebind_index(&mut table, &mut index).map(|()| (table, index))
+                    ddl.with_rebound_index(&table, at, index)
                 })?;
-            let Some((mut changed, mut new)) = rebound else { continue };
+            let Some(changed) = rebound else { continue };
             changed
-                .written_expressions(&new)
+                .written_expressions(&changed.descriptor.indexes[at])
                 .try_for_each(|it| self.authorize_calls(it, &inlined))?;
-            new.storage = index.storage;
-            if !index_expressions(index).zip(index_expressions(&new)).all(|(a, b)| a.is_same(b)) {
-                new.storage = self.catalog.ids.storage()?;
-                rebuilt.extend(new.vector().is_none().then_some(at));
-            }
-            Arc::make_mut(&mut changed.descriptor).indexes[at] = new;
             table = Arc::new(changed);
         }
-        if Arc::ptr_eq(&table, old) && !has_changed_domain {
-            return Ok(());
+        if !Arc::ptr_eq(&table, old) {
+            self.put_refreshed(old, Arc::unwrap_or_clone(table));
         }
-        let mut table = Arc::unwrap_or_clone(table);
-        Arc::make_mut(&mut table.descriptor).version += 1;
-        self.add_domain_checks(&mut table);
-        self.work.push(Work::Lock(old.descriptor.clone()));
-        self.work.extend(
-            rebuilt
-                .into_iter()
-                .map(|index| Work::BuildIndex { table: table.descriptor.clone(), index }),
-        );
-        self.catalog.put_table(table);
         Ok(())
+    }
+
+    /// Binds an index again. The index gets new storage if its entries differ from those of `old`.
+    pub(crate) fn with_rebound_index(
+        &self,
+        table: &Table,
+        at: usize,
+        old: &IndexDescriptor,
+    ) -> Result<Table, PlanError> {
+        let (mut table, mut new) = (table.clone(), old.clone());
+        self.rebind_index(&mut table, &mut new)?;
+        let is_same =
+            index_expressions(old).zip(index_expressions(&new)).all(|(a, b)| a.is_same(b));
+        new.storage = if is_same { old.storage } else { self.catalog.ids.storage()? };
+        Arc::make_mut(&mut table.descriptor).indexes[at] = new;
+        Ok(table)
+    }
+
+    /// Stores the next version of a table, and builds the indexes that have new storage.
+    pub(crate) fn put_refreshed(&mut self, old: &Table, mut table: Table) {
+        Arc::make_mut(&mut table.descriptor).version += 1;
+        self.work.push(Work::Lock(old.descriptor.clone()));
+        for (index, (old, new)) in
+            old.descriptor.indexes.iter().zip(&table.descriptor.indexes).enumerate()
+        {
+            if old.storage != new.storage && new.vector().is_none() {
+                self.work.push(Work::BuildIndex { table: table.descriptor.clone(), index });
+            }
+        }
+        self.catalog.put_table(table);
     }
 
     /// Returns the new expression of a check or a generated column, or `None` if it stays.
@@ -260,7 +264,7 @@ impl Ddl<'_> {
     }
 
     /// Binds without the privileges of the session, with these schemas first in the search path.
-    fn as_system<T>(
+    pub(crate) fn as_system<T>(
         &self,
         schemas: impl IntoIterator<Item = Oid>,
         bind: impl FnOnce(&Ddl<'_>) -> T,

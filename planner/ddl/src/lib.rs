@@ -117,6 +117,8 @@ mod user_types;
 /// CREATE and ALTER DOMAIN.
 mod domain;
 
+mod domain_copies;
+
 /// Generated columns.
 mod generated;
 
@@ -358,6 +360,7 @@ pub fn plan(
     ddl.follow_row_types(catalog)?;
     ddl.follow_field_numbers(catalog)?;
     ddl.follow_changes(catalog)?;
+    ddl.follow_domains(catalog)?;
     ddl.follow_privileges(catalog);
     ddl.authorize_result(command, catalog)?;
     Ok(DdlPlan {

@@ -47,6 +47,7 @@ pub fn follow(
     let tables = ddl.catalog.tables.values().filter(|it| ddl.is_temporary(it.schema));
     let tables = Vec::from_iter(tables.cloned());
     tables.iter().for_each(|it| ddl.refresh_temporary(it, &remaining.routines));
+    ddl.follow_domains(&remaining)?;
     Ok(ddl.catalog)
 }
 
