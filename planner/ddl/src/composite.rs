@@ -46,7 +46,13 @@ pub(crate) fn contains(
 }
 
 /// Returns the argument of `cortex_reshape` for values of a type, or NULL if they stay as they are.
-fn mapping(before: &Catalog, after: &Catalog, ty: TypeMod) -> Result<Datum, PlanError> {
+/// `is_one_command` is false if a new field may have got its default from a later command.
+pub(crate) fn mapping(
+    before: &Catalog,
+    after: &Catalog,
+    ty: TypeMod,
+    is_one_command: bool,
+) -> Result<Datum, PlanError> {
     let Some(id) = RowTypeId::of(ty) else { return Ok(Datum::Null) };
     let (old, new) = (numbered_fields(before, id), numbered_fields(after, id));
     let (mut rules, mut differs) = (Vec::new(), old != new);
@@ -62,7 +68,8 @@ fn mapping(before: &Catalog, after: &Catalog, ty: TypeMod) -> Result<Datum, Plan
             ));
         }
         let column = after.tables.get(&id.owner()).and_then(|it| it.columns.get(*number));
-        if source.is_none()
+        if is_one_command
+            && source.is_none()
             && column.and_then(|it| it.default.as_ref()).is_some_and(|it| {
                 !matches!(it.expr, ScalarExpr::Literal { value: Datum::Null, .. })
             })
@@ -75,7 +82,11 @@ fn mapping(before: &Catalog, after: &Catalog, ty: TypeMod) -> Result<Datum, Plan
                 "Add the column without a default, then set the default.",
             ));
         }
-        let inner = if source.is_some() { mapping(before, after, field.ty)? } else { Datum::Null };
+        let inner = if source.is_some() {
+            mapping(before, after, field.ty, is_one_command)?
+        } else {
+            Datum::Null
+        };
         differs |= !inner.is_null();
         let source = source.map_or(Datum::Null, |at| Datum::Int4(at as i32));
         rules.push(record::build([
@@ -222,12 +233,12 @@ impl Ddl<'_> {
         tables.into_iter().try_for_each(|oid| self.reshape_table(before, oid))
     }
 
-    fn reshape_table(&mut self, before: &Catalog, oid: Oid) -> Result<(), PlanError> {
+    pub(crate) fn reshape_table(&mut self, before: &Catalog, oid: Oid) -> Result<(), PlanError> {
         let (from, mut table) =
             (self.table_by_oid(oid)?.descriptor.clone(), self.next_version(oid)?);
         let (mut columns, mut is_changed) = (same_columns(&from).to_vec(), false);
         for (position, column) in from.live_columns() {
-            let mapping = mapping(before, &self.catalog, column.ty)?;
+            let mapping = mapping(before, &self.catalog, column.ty, !self.follows_only_temporary)?;
             if mapping.is_null() {
                 continue;
             }

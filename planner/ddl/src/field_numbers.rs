@@ -7,7 +7,7 @@ use cortex_query_planner::{
     bind::records::numbered_fields,
     catalog::{Catalog, TypeDefinition, UserType, dependencies::Object},
 };
-use cortex_shard_api::{Datum, ScalarExpr, expr::children_mut, value::row_type::RowTypeId};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, expr::children_mut, value::row_type::RowTypeId};
 
 use super::{Ddl, Work};
 
@@ -35,12 +35,20 @@ impl Ddl<'_> {
                 self.catalog.put_type(ty);
             }
         }
-        for old in Vec::from_iter(self.catalog.tables.values().map(|it| it.descriptor.clone())) {
-            let mut table = self.next_version(old.oid)?;
-            if self.renumber(before, Object::Relation(old.oid), table.expressions_mut())? {
-                self.work.push(Work::Lock(old));
-                self.catalog.put_table(table);
-            }
+        let tables = Vec::from_iter(self.catalog.tables.keys().copied());
+        tables.into_iter().try_for_each(|it| self.follow_field_numbers_in(it, before))
+    }
+
+    pub(crate) fn follow_field_numbers_in(
+        &mut self,
+        oid: Oid,
+        before: &Catalog,
+    ) -> Result<(), PlanError> {
+        let (old, mut table) =
+            (self.table_by_oid(oid)?.descriptor.clone(), self.next_version(oid)?);
+        if self.renumber(before, Object::Relation(oid), table.expressions_mut())? {
+            self.work.push(Work::Lock(old));
+            self.catalog.put_table(table);
         }
         Ok(())
     }

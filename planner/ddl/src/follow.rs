@@ -217,7 +217,7 @@ fn changed_objects(before: &Catalog, after: &Catalog) -> BTreeSet<Oid> {
         let Some(new) = after.types.get(oid) else { continue };
         let has_other_members = match (&old.definition, &new.definition) {
             (TypeDefinition::Enum(old), TypeDefinition::Enum(new)) => {
-                old.len() == new.len() && old != new
+                old != new && old.iter().any(|it| new.binary_search(it).is_err())
             }
             (TypeDefinition::Composite(old), TypeDefinition::Composite(new)) => {
                 old.attributes != new.attributes

@@ -66,15 +66,14 @@ impl Ddl<'_> {
         changed.map(|it| *it.0).collect()
     }
 
-    /// Gives a temporary table the function bodies and domains that other sessions have changed.
-    /// The table keeps its definition if a body cannot be inlined, or an index needs a rebuild.
-    pub(crate) fn refresh_temporary(&mut self, table: &Arc<Table>, before: &Objects<Routine>) {
-        let changed = self.changed_bodies(before);
-        self.work.clear();
-        let is_refreshed = self.refresh_table(&Refresh::Bodies(&changed), table).is_ok();
-        if !is_refreshed || self.work.iter().any(|it| matches!(it, Work::BuildIndex { .. })) {
-            self.catalog.put_table(Table::clone(table));
-        }
+    /// Gives one table the function bodies that have changed since an earlier version.
+    pub(crate) fn follow_bodies_in(
+        &mut self,
+        oid: Oid,
+        before: &Objects<Routine>,
+    ) -> Result<(), PlanError> {
+        let (changed, table) = (self.changed_bodies(before), self.table_by_oid(oid)?);
+        self.refresh_table(&Refresh::Bodies(&changed), &table)
     }
 
     fn refresh_all(&mut self, refresh: &Refresh<'_>) -> Result<(), PlanError> {

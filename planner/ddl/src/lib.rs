@@ -363,14 +363,7 @@ pub fn plan(
     ddl.follow_domains(catalog)?;
     ddl.follow_privileges(catalog);
     ddl.authorize_result(command, catalog)?;
-    Ok(DdlPlan {
-        catalog: Arc::new(ddl.catalog),
-        work: ddl.work,
-        notices: ddl.notices,
-        tag: command.tag(),
-        created: ddl.created,
-        restricted: ddl.restricted,
-    })
+    Ok(ddl.into_plan(command.tag()))
 }
 
 impl<'a> Ddl<'a> {
@@ -384,6 +377,11 @@ impl<'a> Ddl<'a> {
             restricted: Vec::new(),
             follows_only_temporary: false,
         }
+    }
+
+    fn into_plan(self, tag: &'static str) -> DdlPlan {
+        let Ddl { catalog, work, notices, created, restricted, .. } = self;
+        DdlPlan { catalog: Arc::new(catalog), work, notices, tag, created, restricted }
     }
 
     fn command(&mut self, command: &DdlCommand) -> Result<(), PlanError> {

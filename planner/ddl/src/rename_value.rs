@@ -9,11 +9,11 @@ use cortex_functions::registry;
 use cortex_query_planner::{
     PlanError,
     catalog::{
-        TypeDefinition, UserType,
+        Catalog, TypeDefinition, UserType,
         expressions::{index_expressions, visit_constants},
     },
 };
-use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod, value::enumerated::place};
 
 use super::{Ddl, Work, placement::same_columns};
 
@@ -86,6 +86,26 @@ impl Ddl<'_> {
         }
         let tables: Vec<Oid> = self.catalog.tables.keys().copied().collect();
         tables.into_iter().try_for_each(|table| self.replace_value_in(table, value))
+    }
+
+    /// Gives one table the labels that have changed since an earlier version.
+    pub(crate) fn follow_labels_in(&mut self, oid: Oid, before: &Catalog) -> Result<(), PlanError> {
+        let types = self.catalog.types.clone();
+        for (_, old, new) in before.types.changes(&types) {
+            let Some((old, new)) = old.zip(new) else { continue };
+            let (TypeDefinition::Enum(earlier), TypeDefinition::Enum(values)) =
+                (&old.definition, &new.definition)
+            else {
+                continue;
+            };
+            let ty = new.sql_type().ty;
+            for old in earlier.iter().filter(|it| values.binary_search(it).is_err()) {
+                if let Some(new) = values.iter().find(|it| place(it) == place(old)) {
+                    self.replace_value_in(oid, &RenamedValue { ty, old, new })?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn replace_value_in(&mut self, oid: Oid, value: &RenamedValue<'_>) -> Result<(), PlanError> {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use cortex_functions::session::EvalContext;
 use cortex_query_planner::{
-    PlanError,
+    PlanError, PlanErrorKind,
     bind::security::Principal,
     catalog::{Catalog, Namespace, dependencies::Object, edit::SUPERUSER},
 };
+use cortex_shard_api::{Oid, value::row_type::RowTypeId};
 
-use super::{Ddl, DdlEnvironment, Work};
+use super::{Ddl, DdlEnvironment, DdlPlan, Work, composite::mapping};
 use crate::statement_binder::PrincipalBinder;
 
 /// Returns the catalog in which the temporary objects of `before` have followed a newer version.
@@ -22,33 +23,68 @@ pub fn follow(
     broken: &[Object],
     carry: impl FnOnce(&Catalog) -> Catalog,
 ) -> Result<Catalog, PlanError> {
+    as_server(before, eval, |mut ddl| {
+        broken.iter().try_for_each(|it| ddl.drop_broken(*it))?;
+        let remaining = Arc::new(std::mem::take(&mut ddl.catalog));
+        ddl.catalog = carry(&remaining);
+        ddl.follows_only_temporary = true;
+        ddl.follow_changes(&remaining)?;
+        Ok(ddl.catalog)
+    })
+}
+
+/// Plans the update of a table whose rows and bound expressions have the types and functions of
+/// `before`. The other objects of `current` have already followed.
+pub fn update_table(
+    oid: Oid,
+    before: &Catalog,
+    current: &Namespace,
+    eval: &EvalContext,
+) -> Result<DdlPlan, PlanError> {
+    as_server(current, eval, |mut ddl| {
+        ddl.follows_only_temporary = true;
+        ddl.reshape_table(before, oid)?;
+        ddl.follow_field_numbers_in(oid, before)?;
+        ddl.follow_labels_in(oid, before)?;
+        // The session that replaced the function could not see this table, and was not refused.
+        match ddl.follow_bodies_in(oid, &before.routines) {
+            Err(error) if error.kind == PlanErrorKind::Unsupported => {
+                ddl.notice(
+                    "01000",
+                    format!("{}; the temporary table keeps the old body", error.message),
+                );
+            }
+            done => done?,
+        }
+        ddl.follow_domains_in(oid, &ddl.changed_domains(before))?;
+        ddl.work.retain(|it| !matches!(it, Work::Lock(_)));
+        Ok(ddl.into_plan("ALTER TABLE"))
+    })
+}
+
+/// True if stored values of a row type can follow a command. PostgreSQL refuses the other commands too.
+pub fn can_follow(before: &Catalog, after: &Catalog, id: RowTypeId) -> bool {
+    mapping(before, after, id.value_type(), true).is_ok()
+}
+
+fn as_server<T>(namespace: &Namespace, eval: &EvalContext, edit: impl FnOnce(Ddl<'_>) -> T) -> T {
     let env = DdlEnvironment {
-        search_path: &before.search_path,
-        keyspace: &before.keyspace,
-        system: &before.system,
+        search_path: &namespace.search_path,
+        keyspace: &namespace.keyspace,
+        system: &namespace.system,
         binder: &PrincipalBinder { settings: &eval.settings, principal: Principal::SERVER },
         eval,
         current_role: SUPERUSER,
         session_role: SUPERUSER,
         creates_superusers: false,
-        whole_catalog: &before.catalog,
+        whole_catalog: &namespace.catalog,
         shards: &[],
         version: cortex_shard_api::version::VERSION,
         default_shard_by: Default::default(),
         schema_placement: Default::default(),
         password_verifier: &|_| String::new(),
     };
-    let mut ddl = Ddl::new(&env, Catalog::clone(&before.catalog));
-    broken.iter().try_for_each(|it| ddl.drop_broken(*it))?;
-    let remaining = Arc::new(std::mem::take(&mut ddl.catalog));
-    ddl.catalog = carry(&remaining);
-    ddl.follows_only_temporary = true;
-    ddl.follow_changes(&remaining)?;
-    let tables = ddl.catalog.tables.values().filter(|it| ddl.is_temporary(it.schema));
-    let tables = Vec::from_iter(tables.cloned());
-    tables.iter().for_each(|it| ddl.refresh_temporary(it, &remaining.routines));
-    ddl.follow_domains(&remaining)?;
-    Ok(ddl.catalog)
+    edit(Ddl::new(&env, Catalog::clone(&namespace.catalog)))
 }
 
 impl Ddl<'_> {

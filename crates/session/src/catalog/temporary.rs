@@ -7,6 +7,8 @@
 //! Other sessions learn of their dependencies through locks (`TemporaryUse`). The objects follow
 //! the renames and cascading drops of other sessions when they are overlaid on a newer version.
 
+mod following;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
@@ -18,7 +20,6 @@ use cortex_cluster::{
     clock::ANSWER_WAIT,
 };
 use cortex_errors::{PgError, SqlState};
-use cortex_functions::session::EvalContext;
 use cortex_planner::{
     bind::ddl::{
         CommentTarget, DdlCommand, ObjectKind, OnCommit, QualifiedName,
@@ -26,12 +27,12 @@ use cortex_planner::{
         routine::RoutineCommand,
     },
     catalog::{
-        Catalog, CommentKey, Namespace, Schema, Sequence, Table, View,
-        dependencies::{Dependency, Graph, Object},
+        Catalog, CommentKey, Schema, Sequence, Table, View,
+        dependencies::{Dependency, Graph},
         edit::{SUPERUSER, TEMPORARY_SCHEMA},
     },
 };
-use cortex_shard_api::{Oid, ShardId, StorageId, advisory::AdvisoryLock, value::ValueSettings};
+use cortex_shard_api::{Oid, ShardId, StorageId, advisory::AdvisoryLock};
 use parking_lot::Mutex;
 
 use super::{DdlContext, DdlOutcome, temporary_uses::used_object, transaction::notices_of, work};
@@ -53,6 +54,8 @@ struct Objects {
     uses: Vec<Dependency>,
     /// The catalog version in which the definitions are valid. `None` if `uses` is empty.
     base: Option<Arc<Catalog>>,
+    /// The tables that need a rewrite, each with the version whose types and functions it has.
+    outdated: BTreeMap<Oid, Arc<Catalog>>,
 }
 
 /// The temporary objects on top of one catalog version.
@@ -128,35 +131,6 @@ impl TemporaryObjects {
         self.seen.lock().insert(overlay).clone()
     }
 
-    /// Returns the objects after the changes of other sessions, or `None` if there were no changes.
-    fn followed(&self, below: &Arc<Catalog>) -> Option<Objects> {
-        let objects = &self.current;
-        let base = objects.base.as_ref().filter(|it| it.version != below.version)?;
-        let catalog = Arc::new(objects.over(base));
-        let settings = ValueSettings {
-            enums: catalog.enums.clone(),
-            row_types: Some(catalog.clone()),
-            ..Default::default()
-        };
-        let eval = EvalContext { settings, ..Default::default() };
-        let system = self.session.upgrade()?.system_relations(&catalog);
-        let before =
-            Namespace { catalog, search_path: Vec::new(), keyspace: String::new(), system };
-        let is_broken = |it: &&Dependency| used_object(below, TemporaryUse::of(it)).is_none();
-        let broken: Vec<Object> =
-            objects.uses.iter().filter(is_broken).map(|it| it.dependent).collect();
-        let carry = |catalog: &Catalog| objects.taken_from(catalog).over(below);
-        let followed = match plan::temporary::follow(&before, &eval, &broken, carry) {
-            Ok(catalog) => objects.taken_from(&catalog),
-            Err(error) => {
-                // Their text could now name other objects.
-                tracing::warn!(%error, "could not adapt temporary views to a schema change; dropping them");
-                Objects { views: BTreeMap::new(), ..Objects::clone(objects) }
-            }
-        };
-        Some(followed.based_on(below))
-    }
-
     /// Tells other sessions which permanent objects the temporary objects need. Temporary objects
     /// also work without the meta process; a DROP then acts as with CASCADE.
     pub(crate) async fn announce_uses(&self) {
@@ -170,6 +144,11 @@ impl TemporaryObjects {
         if let Err(error) = futures::future::try_join_all(locks).await {
             tracing::warn!(?error, "could not announce the dependencies of temporary objects");
         }
+    }
+
+    /// Returns the objects of the last overlay.
+    fn last_seen(&self) -> Arc<Objects> {
+        self.seen.lock().as_ref().map_or(&self.current, |it| &it.objects).clone()
     }
 
     fn set(&mut self, objects: Arc<Objects>) {
@@ -197,7 +176,7 @@ impl TemporaryObjects {
                 | DdlCommand::CreateView(_)
                 | DdlCommand::CreateSequence { .. }
         ) || matches!(command, DdlCommand::Routine(it) if matches!(**it, RoutineCommand::Create(_)));
-        let objects = self.seen.lock().as_ref().map_or(&self.current, |it| &it.objects).clone();
+        let objects = self.last_seen();
         let is_temporary = |name: &&QualifiedName| match name.schema.as_deref() {
             Some(schema) => schema == TEMPORARY_SCHEMA,
             None => !makes && objects.has(&name.name),
@@ -263,7 +242,7 @@ impl TemporaryObjects {
         let Some(schema) = self.current.schema.as_ref().map(|schema| schema.oid) else {
             return Ok((plan.catalog.clone(), self.savepoint()));
         };
-        let objects = self.current.changed_by(plan, command);
+        let objects = self.last_seen().changed_by(plan, command);
         let mut shared = Catalog::clone(&plan.catalog);
         let is_intact =
             shared.schemas.remove(&schema).is_some_and(|it| it.name == TEMPORARY_SCHEMA);
@@ -465,12 +444,14 @@ impl Objects {
             on_commit: self.on_commit.clone(),
             uses: Vec::new(),
             base: None,
+            outdated: self.outdated.clone(),
         };
         let own = objects.commentable();
         let comments = catalog.comments.iter().filter(|(key, _)| own.contains(&key.object));
         objects.comments = comments.map(|(key, text)| (*key, text.clone())).collect();
 
         objects.on_commit.retain(|table, _| objects.tables.contains_key(table));
+        objects.outdated.retain(|table, _| objects.tables.contains_key(table));
         objects
     }
 
@@ -573,6 +554,7 @@ impl Objects {
         }
         let tables = &next.tables;
         next.on_commit.retain(|oid, _| tables.contains_key(oid));
+        next.outdated.retain(|oid, _| tables.contains_key(oid));
         let is_gone = |owner: Option<(Oid, usize)>| {
             owner.is_some_and(|(table, _)| !tables.contains_key(&table))
         };

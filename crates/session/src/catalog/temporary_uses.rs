@@ -11,8 +11,8 @@ use cortex_cluster::{
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
-    bind::ddl::plan::DdlPlan,
-    catalog::{Catalog, TypeDefinition, dependencies::Object, describe::Describer},
+    bind::ddl::plan::{DdlPlan, temporary::can_follow},
+    catalog::{Catalog, dependencies::Object, describe::Describer},
 };
 use cortex_shard_api::{
     Oid,
@@ -44,27 +44,20 @@ pub(super) fn used_object(catalog: &Catalog, used: TemporaryUse) -> Option<Objec
     .find_map(|(exists, object)| exists.then_some(object))
 }
 
-/// Returns the columns that get another type, and the types whose stored values must be rewritten.
+/// Returns the columns that get another type, and the types whose stored values cannot follow.
 fn retyped(before: &Catalog, after: &Catalog) -> BTreeSet<(Oid, UsedPart)> {
     let mut found = BTreeSet::new();
-    let has_other_fields = |id| before.row_fields(id) != after.row_fields(id);
+    let breaks_values =
+        |id| before.row_fields(id) != after.row_fields(id) && !can_follow(before, after, id);
     for (oid, old, new) in before.tables.changes(&after.tables) {
         let Some((old, new)) = old.zip(new) else { continue };
         let columns = old.descriptor.columns.iter().zip(&new.descriptor.columns).enumerate();
         let changed = columns.filter(|(_, (old, new))| !new.dropped && old.ty != new.ty);
         found.extend(changed.map(|(position, _)| (*oid, UsedPart::Column(position))));
-        found.extend(
-            has_other_fields(RowTypeId::Relation(*oid)).then_some((*oid, UsedPart::Values)),
-        );
+        found.extend(breaks_values(RowTypeId::Relation(*oid)).then_some((*oid, UsedPart::Values)));
     }
     for (oid, old, new) in before.types.changes(&after.types) {
-        let Some((old, new)) = old.zip(new) else { continue };
-        let is_changed = match (&old.definition, &new.definition) {
-            (TypeDefinition::Enum(old), TypeDefinition::Enum(new)) => {
-                old.len() == new.len() && old != new
-            }
-            _ => has_other_fields(RowTypeId::Composite(*oid)),
-        };
+        let is_changed = old.and(new).is_some() && breaks_values(RowTypeId::Composite(*oid));
         found.extend(is_changed.then_some((*oid, UsedPart::Values)));
     }
     found

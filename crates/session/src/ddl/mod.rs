@@ -14,6 +14,8 @@ pub(crate) mod keyspaces;
 
 pub(crate) mod online_index;
 
+pub(crate) mod outdated_tables;
+
 // ALTER TABLE with values that only the gateway can compute.
 mod computed_columns;
 
@@ -304,16 +306,27 @@ pub(crate) async fn change_schema(
     session: &mut Session,
     command: &DdlCommand,
 ) -> Result<DdlOutcome, PgError> {
+    apply(session, Change::Command(command)).await
+}
+
+#[derive(Clone, Copy)]
+enum Change<'a> {
+    Command(&'a DdlCommand),
+    /// The rewrite of a temporary table after the schema change of another session.
+    Outdated(Oid),
+}
+
+async fn apply(session: &mut Session, change: Change<'_>) -> Result<DdlOutcome, PgError> {
     let mut waiting = check_deferred(session, Some(&[])).await?;
     waiting.extend(pending_tables(&session.ensure_transaction().triggers));
-    let is_temporary = session.temporary.owns(command);
+    let is_temporary = matches!(change, Change::Command(it) if session.temporary.owns(it));
     if is_temporary {
         session.routines.refuse_if_restricted("create or change temporary objects")?;
     }
     let transaction = session.ensure_transaction();
     transaction.next_mark();
     let (txn, mark) = (transaction.id, transaction.mark);
-    if !is_temporary {
+    if !is_temporary && matches!(change, Change::Command(_)) {
         begin_schema_change(session).await?;
     }
     let request = RequestContext { txn: Some(txn), mark, ..session.request_base() };
@@ -322,7 +335,7 @@ pub(crate) async fn change_schema(
     let namespace = session.namespace_of(&catalog);
     let shards = session.gateway.store.cluster().placeable(&catalog);
     let mut settings = session.settings.clone();
-    if matches!(command, DdlCommand::CreateIndex(it) if matches!(it.definition, IndexDefinition::Vector(_)))
+    if matches!(change, Change::Command(DdlCommand::CreateIndex(it)) if matches!(it.definition, IndexDefinition::Vector(_)))
     {
         settings.set("cortex.batch_rows", Some(VECTOR_BATCH_ROWS), false)?;
     }
@@ -369,10 +382,15 @@ pub(crate) async fn change_schema(
     let process_id = session.functions.process_id();
     let context = DdlContext { request, process_id, environment, host: &host, waiting: &waiting };
     let below = session.shared_catalog();
-    let outcome = match &mut session.ddl {
-        _ if is_temporary => session.temporary.execute(command, below, context).await,
-        Some(ddl) => ddl.execute_with_temporary(command, &mut session.temporary, context).await,
-        None => Err(PgError::internal("a schema change without its transaction")),
+    let outcome = match (change, &mut session.ddl) {
+        (Change::Outdated(table), _) => session.temporary.rewrite(table, below, context).await,
+        (Change::Command(command), _) if is_temporary => {
+            session.temporary.execute(command, below, context).await
+        }
+        (Change::Command(command), Some(ddl)) => {
+            ddl.execute_with_temporary(command, &mut session.temporary, context).await
+        }
+        (_, None) => Err(PgError::internal("a schema change without its transaction")),
     };
     session.note_changed_shards();
     session.temporary.announce_uses().await;

@@ -540,6 +540,14 @@ impl Session {
         self.enter_implicit_transaction(unrefreshed, autocommit).await?;
         take_snapshots(self, &unrefreshed.parsed.ast).await?;
         self.look_at_catalog();
+        if self.temporary.has_dependencies() {
+            let bound = refreshed(self, prepared)?;
+            Box::pin(crate::ddl::outdated_tables::rewrite_outdated(
+                self,
+                PreparedPlan::of(&bound)?,
+            ))
+            .await?;
+        }
         let prepared = refreshed(self, prepared)?;
         let plan = PreparedPlan::of(&prepared)?;
         let open = self.transaction.as_ref();
@@ -653,6 +661,7 @@ impl Session {
         autocommit: bool,
     ) -> Result<Execution, PgError> {
         plan.access.check(self)?;
+        crate::ddl::outdated_tables::refuse_outdated(self, plan)?;
         self.routines.code = plan.access.code;
         let running = match (&*plan.plan, &*plan.parsed.ast) {
             (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,

@@ -48,6 +48,11 @@ fn open_snapshot_follows_grants_and_revocations() -> Result<()> {
 }
 
 #[test]
+fn temporary_tables_follow_types_and_functions() -> Result<()> {
+    compare(include_str!("temporary_rewrites.txt"))
+}
+
+#[test]
 fn temporary_objects_block_drops_and_follow_renames() -> Result<()> {
     compare(include_str!("temporary_objects.txt"))
 }
