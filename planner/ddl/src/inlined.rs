@@ -10,16 +10,12 @@ use cortex_query_planner::{
     PlanError, PlanErrorKind,
     bind::security::Principal,
     catalog::{
-        Objects, Table, TypeDefinition, UserType,
-        dependencies::{Object, named_in},
-        expressions::index_expressions,
-        routines::Routine,
-        security::Privileges,
-        written_calls::{inlined_routines, unmarked},
+        Objects, Table, TypeDefinition, UserType, dependencies::Object,
+        expressions::index_expressions, routines::Routine, security::Privileges,
+        written_calls::inlined_routines,
     },
 };
 use cortex_shard_api::{Oid, ScalarExpr, descriptor::IndexDescriptor};
-use cortex_sql_parser::parse_stored_expr;
 use sqlparser::ast::Expr;
 
 use super::{Ddl, DdlEnvironment, Work, domain::is_of_domain};
@@ -27,8 +23,7 @@ use crate::statement_binder::PrincipalBinder;
 
 /// Selects the stored expressions to bind again.
 enum Refresh<'a> {
-    /// Release 0.3 stored bodies without their calls. The source text restores a call of one of
-    /// these names, if it still gives the stored expression.
+    /// Expressions of release 0.3 that have the body of a routine with one of these names.
     Unmarked(&'a [&'a str]),
     /// Expressions with the body of one of these routines.
     Bodies(&'a BTreeSet<Oid>),
@@ -127,6 +122,13 @@ impl Ddl<'_> {
             }
         }
         for (at, index) in old.descriptor.indexes.iter().enumerate() {
+            if let Refresh::Unmarked(names) = refresh {
+                for (place, key) in self.restored_keys(names, old, index) {
+                    let table = Arc::make_mut(&mut table);
+                    table.written_keys.entry(index.oid).or_default().insert(place, key);
+                    self.describe_indexes(table);
+                }
+            }
             let inlined = Vec::from_iter(old.written_expressions(index).flat_map(inlined_routines));
             let rebound =
                 self.with_new_bodies(refresh, Object::Relation(index.oid), &inlined, |ddl| {
@@ -191,19 +193,7 @@ impl Ddl<'_> {
             new.iter().try_for_each(|it| self.authorize_calls(it, &inlined))?;
             return Ok(new);
         };
-        let is_mentioned = |name: &&str| source.to_lowercase().contains(&name.to_lowercase());
-        if !inlined.is_empty() || !names.iter().any(is_mentioned) {
-            return Ok(None);
-        }
-        let bound = self.as_system([table.schema], |ddl| {
-            ddl.bind_as(object, table, &parse_stored_expr(source)?)
-        });
-        let has_call =
-            |it: &ScalarExpr| named_in(it).iter().any(|it| matches!(it, Object::Routine(_)));
-        // Otherwise a new function with an equal body could take the place of a built-in one.
-        let is_trusted =
-            |it: &ScalarExpr| inlined_routines(it).iter().all(|it| self.may_adopt(object, *it));
-        Ok(bound.ok().filter(|it| has_call(it) && is_trusted(it) && unmarked(it).is_same(stored)))
+        Ok(self.with_restored_calls(names, object, table, stored, source))
     }
 
     /// Checks the privileges for the calls that a new body adds. Shards check none.
@@ -215,15 +205,12 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// True if 0.3 created the routine, and its owner may change the object anyway.
-    fn may_adopt(&self, object: Object, routine: Oid) -> bool {
-        self.catalog.routines.get(&routine).is_some_and(|it| {
-            !it.uses.contains(&Object::Routine(routine))
-                && self.catalog.authority(it.owner).require_owner(object.owner()).is_ok()
-        })
-    }
-
-    fn bind_as(&self, object: Object, table: &Table, expr: &Expr) -> Result<ScalarExpr, PlanError> {
+    pub(crate) fn bind_as(
+        &self,
+        object: Object,
+        table: &Table,
+        expr: &Expr,
+    ) -> Result<ScalarExpr, PlanError> {
         let Object::Column(_, position) = object else {
             return self.env.binder.check(&self.namespace(), table, expr);
         };

@@ -119,6 +119,8 @@ mod domain;
 
 mod domain_copies;
 
+mod restored_calls;
+
 /// Generated columns.
 mod generated;
 

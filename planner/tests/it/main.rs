@@ -17,3 +17,5 @@ mod golden;
 
 /// CortexQL's statements as the SQL that they mean.
 mod cortexql;
+
+mod restored_calls;

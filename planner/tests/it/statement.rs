@@ -27,7 +27,7 @@ use crate::cluster::{Cluster, Tables};
 
 /// No pg_catalog here.
 #[derive(Debug)]
-struct NoSystem;
+pub struct NoSystem;
 
 impl SystemRelations for NoSystem {
     fn relation(&self, _schema: &str, _name: &str) -> Option<Arc<SystemRelation>> {
