@@ -1,6 +1,6 @@
 //! Typed expressions and definitions as SQL text, the way PostgreSQL prints them.
 
-use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
+use std::{collections::HashMap, sync::LazyLock};
 
 use cortex_functions::registry;
 use cortex_shard_api::{
@@ -25,17 +25,23 @@ use super::{Catalog, ColumnDefault, Deferral, Table, UserType};
 /// Bound expressions.
 mod expr;
 
-/// Parentheses, line breaks and indentation.
+/// Line breaks and indentation.
 mod layout;
+
+mod node;
+
+mod printer;
 
 /// The clauses of a view's query.
 mod query;
 
-/// Its function calls and windows.
+/// Its function calls.
 mod query_call;
 
 /// Its other expressions.
 mod query_expr;
+
+mod query_parts;
 
 /// Its SEARCH and CYCLE clauses.
 mod search_cycle;
@@ -136,19 +142,9 @@ fn operator_of(function: &str) -> Option<OperatorName> {
     OPERATORS.get(&*written).or_else(any).copied()
 }
 
-fn spelled(operator: OperatorName) -> Cow<'static, str> {
-    match operator.is_of_extension && !names::extension_prefix().is_empty() {
-        true => format!("OPERATOR(public.{})", operator.name).into(),
-        false => operator.name.into(),
-    }
-}
-
-/// A function's name as it is called.
-fn quote_function(name: &str) -> String {
-    // These keywords are names of functions too.
-    match name {
-        "left" | "right" | "greatest" | "least" | "char" => name.to_owned(),
-        _ => quote(name),
+impl From<OperatorName> for node::Operator {
+    fn from(OperatorName { name, is_of_extension }: OperatorName) -> node::Operator {
+        node::Operator { name: name.to_owned(), is_of_extension }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Prints the bound expressions of checks, defaults, generated columns and indexes.
+//! Lowers the bound expressions of checks, defaults, generated columns and indexes for the printer.
 //!
 //! The binder expands IN, NULLIF, GREATEST and LEAST into comparisons. They are recognized here by
 //! their structure, because tools compare the printed text with the SQL that they generated.
@@ -7,26 +7,31 @@ use cortex_functions::{registry, scalar::repeated::spelled_out};
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
     revision::as_written,
-    value::{ValueSettings, text},
+    value::{
+        ValueSettings,
+        row_type::{RowTypeId, RowTypes},
+        text,
+        text_search::object_name,
+    },
 };
 
 use super::{
     Deparser, OperatorName, clock_word, is_subscript, key_of_string,
-    layout::{Shape, Style, Text, deeper},
-    names, operator_of,
-    query_call::keyword_call,
-    query_expr::string,
-    quote, quote_function, relation_name, spelled, user_type_name, with_schemas,
+    layout::deeper,
+    node::{Callee, Node, Syntax},
+    operator_of,
+    printer::Printer,
+    quote, relation_name, with_schemas,
 };
 use crate::{
     bind::syntax_marks::marked_collation,
     catalog::{domain_casts::DomainCast, routines::ParameterMode, written_calls::WrittenCall},
 };
 
-impl Deparser<'_> {
+impl<'a> Deparser<'a> {
     /// Prints a whole expression. An implicit cast at the top is not shown.
     pub fn top(&self, expr: &ScalarExpr) -> String {
-        self.expr(uncast(&spelled_out(expr))).render(0)
+        self.printer().print(self.node(uncast(&spelled_out(expr)))).render(0)
     }
 
     /// Prints an expression for the binder. The text has the same meaning in every search path.
@@ -34,62 +39,75 @@ impl Deparser<'_> {
         with_schemas(true, || self.top(expr))
     }
 
-    fn style(&self) -> Style {
-        Style { pretty: self.pretty }
+    pub(super) fn index_key(&self, key: &ScalarExpr) -> String {
+        self.printer().index_key(self.node(uncast(&spelled_out(key)))).render(0)
     }
 
-    fn all(&self, exprs: &[ScalarExpr]) -> Vec<Text> {
-        exprs.iter().map(|expr| self.expr(expr)).collect()
+    fn printer(&self) -> Printer<'a> {
+        Printer { catalog: self.catalog, pretty: self.pretty }
     }
 
-    fn expr(&self, expr: &ScalarExpr) -> Text {
+    fn all<'e>(&self, exprs: impl IntoIterator<Item = &'e ScalarExpr>) -> Vec<Node<'a>> {
+        exprs.into_iter().map(|expr| self.node(expr)).collect()
+    }
+
+    fn pair(&self, left: &ScalarExpr, right: &ScalarExpr) -> Box<[Node<'a>; 2]> {
+        Box::new([self.node(left), self.node(right)])
+    }
+
+    fn node(&self, expr: &ScalarExpr) -> Node<'a> {
         deeper(|| self.form(expr))
     }
 
-    fn form(&self, expr: &ScalarExpr) -> Text {
-        let style = self.style();
+    fn form(&self, expr: &ScalarExpr) -> Node<'a> {
         match expr {
-            ScalarExpr::Literal { value, ty } => self.literal(value, *ty).into(),
-            ScalarExpr::Column { position, .. } => match self.columns.get(*position) {
-                Some(name) if name.is_empty() => "VALUE".into(),
-                Some(name) if let Some(text) = name.strip_prefix(super::VERBATIM) => {
-                    text.to_owned().into()
-                }
-                name => name.map(|name| quote(name)).unwrap_or_default().into(),
-            },
-            ScalarExpr::Parameter { index, .. } => format!("${}", index + 1).into(),
-            ScalarExpr::Call { function, args, ty }
-                if let Some(text) = self.routine_or_row(function, args, *ty) =>
+            ScalarExpr::Literal { value, ty } => self.literal(value, *ty),
+            ScalarExpr::Column { position, .. } => {
+                Node::Column(match self.columns.get(*position) {
+                    Some(name) if name.is_empty() => "VALUE".to_owned(),
+                    Some(name) if let Some(text) = name.strip_prefix(super::VERBATIM) => {
+                        text.to_owned()
+                    }
+                    name => name.map(|name| quote(name)).unwrap_or_default(),
+                })
+            }
+            ScalarExpr::Parameter { index, .. } => Node::atom(format!("${}", index + 1)),
+            ScalarExpr::Call { function, args, .. }
+                if let Some(node) = self.routine_or_field(function, args) =>
             {
-                text
+                node
             }
             // EXPLAIN must not show the weights of the words.
             ScalarExpr::Call { function, args, .. }
                 if &**function == cortex_functions::terms::bm25::DISTANCE_SIGNATURE =>
             {
-                Text::call("bm25", self.all(&args[..1]))
+                self.built_in("bm25", &args[..1])
             }
-            ScalarExpr::Call { function, args, .. } => match key_of_string(function, args) {
-                Some((value, None)) => self.expr(value),
-                Some((value, Some(collation))) => style.collate(self.expr(value), collation),
-                None => self.call(&as_written(function), args),
+            ScalarExpr::Call { function, args, ty } => match key_of_string(function, args) {
+                Some((value, None)) => self.node(value),
+                Some((value, Some(name))) => {
+                    Node::Collate(self.node(value).into(), name.to_owned())
+                }
+                None => self.call(&as_written(function), args, *ty),
             },
             ScalarExpr::Cast { arg, to, explicit: true }
                 if let Some(word) = clock_word(arg, *to) =>
             {
-                word.into()
+                Node::atom(word)
             }
-            ScalarExpr::Cast { arg, to, .. } => self.cast(arg, *to),
-            ScalarExpr::And(terms) => style.junction(self.all(terms), Shape::And),
-            ScalarExpr::Or(terms) => self
-                .in_list(terms, false)
-                .unwrap_or_else(|| style.junction(self.all(terms), Shape::Or)),
+            ScalarExpr::Cast { arg, to, .. } => self.node(arg).cast(arg.ty().ty, *to),
+            ScalarExpr::And(terms) => Node::And(self.all(terms)),
+            ScalarExpr::Or(terms) => {
+                self.in_list(terms, false).unwrap_or_else(|| Node::Or(self.all(terms)))
+            }
             ScalarExpr::Not(arg) => match &**arg {
-                ScalarExpr::IsNull(arg) => style.test(self.expr(arg), "IS NOT NULL"),
-                ScalarExpr::Or(terms) if let Some(text) = self.in_list(terms, true) => text,
-                arg => self.truth_test(arg, "IS NOT").unwrap_or_else(|| style.not(self.expr(arg))),
+                ScalarExpr::IsNull(arg) => Node::Test(self.node(arg).into(), "IS NOT NULL"),
+                ScalarExpr::Or(terms) if let Some(node) = self.in_list(terms, true) => node,
+                arg => self
+                    .truth_test(arg, ["IS NOT FALSE", "IS NOT TRUE"])
+                    .unwrap_or_else(|| Node::Not(self.node(arg).into())),
             },
-            ScalarExpr::IsNull(arg) => style.test(self.expr(arg), "IS NULL"),
+            ScalarExpr::IsNull(arg) => Node::Test(self.node(arg).into(), "IS NULL"),
             ScalarExpr::Case { .. }
                 if let Some(WrittenCall { routine, args, body }) = WrittenCall::of(expr) =>
             {
@@ -99,40 +117,38 @@ impl Deparser<'_> {
                     }
                     None => self.in_keyword_syntax(body),
                 };
-                call.unwrap_or_else(|| self.expr(body))
+                call.unwrap_or_else(|| self.node(body))
             }
             ScalarExpr::Case { .. } if let Some((value, collation)) = marked_collation(expr) => {
-                style.collate(self.expr(value), collation)
+                Node::Collate(self.node(value).into(), collation.to_owned())
             }
             ScalarExpr::Case { branches, otherwise, ty } => self
                 .domain_cast(expr)
                 .unwrap_or_else(|| self.case(branches, otherwise.as_deref(), *ty)),
             ScalarExpr::Coalesce { args, .. } => self
-                .truth_test(expr, "IS")
-                .unwrap_or_else(|| Text::call("COALESCE", self.all(args))),
+                .truth_test(expr, ["IS FALSE", "IS TRUE"])
+                .unwrap_or_else(|| Node::keyword("COALESCE", self.all(args))),
             ScalarExpr::IsDistinct { left, right, negated, .. } => {
-                style.distinct(self.expr(left), self.expr(right), *negated)
+                Node::Distinct(self.pair(left, right)).negated_if(*negated)
             }
-            ScalarExpr::Array { elements, ty } if elements.is_empty() => {
-                format!("ARRAY[]::{}", self.type_name(*ty)).into()
-            }
-            ScalarExpr::Array { elements, .. } => Text::array(self.all(elements)),
+            ScalarExpr::Array { elements, ty } if elements.is_empty() => Node::EmptyArray(*ty),
+            ScalarExpr::Array { elements, .. } => Node::Array(self.all(elements)),
         }
     }
 
-    /// Prints IS TRUE and IS FALSE of a check, which the binder stores as a marked COALESCE.
-    fn truth_test(&self, expr: &ScalarExpr, words: &str) -> Option<Text> {
+    /// Recognizes IS FALSE and IS TRUE of a check, which the binder stores as a marked COALESCE.
+    fn truth_test(&self, expr: &ScalarExpr, words: [&'static str; 2]) -> Option<Node<'a>> {
         let ScalarExpr::Coalesce { args, .. } = expr else { return None };
-        let (arg, value) = match args.as_slice() {
-            [ScalarExpr::Not(arg), ScalarExpr::And(mark)] if mark.len() == 1 => (&**arg, "FALSE"),
-            [arg, ScalarExpr::And(mark)] if mark.len() == 1 => (arg, "TRUE"),
+        let (arg, words) = match args.as_slice() {
+            [ScalarExpr::Not(arg), ScalarExpr::And(mark)] if mark.len() == 1 => (&**arg, words[0]),
+            [arg, ScalarExpr::And(mark)] if mark.len() == 1 => (arg, words[1]),
             _ => return None,
         };
-        Some(self.style().test(self.expr(arg), &format!("{words} {value}")))
+        Some(Node::Test(self.node(arg).into(), words))
     }
 
-    /// Prints equalities of one value with several constants as `= ANY`, or negated as `<> ALL`.
-    fn in_list(&self, terms: &[ScalarExpr], is_negated: bool) -> Option<Text> {
+    /// Lowers equalities of one value with several constants to `= ANY`, or negated to `<> ALL`.
+    fn in_list(&self, terms: &[ScalarExpr], is_negated: bool) -> Option<Node<'a>> {
         let (operator, left, _) = comparison(terms.first()?).filter(|it| it.0.name == "=")?;
         let items = terms.iter().map(|term| {
             let (other, value, item) = comparison(term)?;
@@ -149,17 +165,23 @@ impl Deparser<'_> {
             ScalarExpr::Literal { value, .. }
                 if ty == SqlType::Text && uncast(left).ty().ty == SqlType::Varchar =>
             {
-                Some(Text::from(self.literal(value, TypeMod::plain(SqlType::Varchar))))
+                Some(self.literal(value, TypeMod::plain(SqlType::Varchar)))
             }
             _ => None,
         });
-        let array = match as_varchar.collect::<Option<Vec<Text>>>() {
-            Some(items) => self.style().cast(Text::array(items), "text[]", true),
-            None => Text::array(items.iter().map(|item| self.expr(item))),
+        let array = match as_varchar.collect::<Option<Vec<_>>>() {
+            Some(items) => {
+                Node::Array(items).cast(SqlType::Varchar.array()?, TypeMod::plain(ty.array()?))
+            }
+            None => Node::Array(self.all(items.iter().copied())),
         };
         let name = if is_negated { "<>" } else { "=" };
-        let operator = spelled(OperatorName { name, ..operator });
-        Some(self.style().quantified(self.expr(left), &operator, is_negated, array))
+        let operator = OperatorName { name, ..operator }.into();
+        Some(Node::Quantified {
+            operator,
+            is_all: is_negated,
+            args: Box::new([self.node(left), array]),
+        })
     }
 
     fn case(
@@ -167,32 +189,29 @@ impl Deparser<'_> {
         branches: &[(ScalarExpr, ScalarExpr)],
         otherwise: Option<&ScalarExpr>,
         ty: TypeMod,
-    ) -> Text {
+    ) -> Node<'a> {
         if let ([(test, ScalarExpr::Literal { value: Datum::Null, .. })], Some(value)) =
             (branches, otherwise)
             && let Some((OperatorName { name: "=", .. }, left, right)) = comparison(test)
             && uncast(left).is_same(value)
         {
-            return Text::call("NULLIF", [self.expr(value), self.expr(right)]);
+            return Node::keyword("NULLIF", self.all([value, right]));
         }
         if let Some(name) = extreme(branches).filter(|_| otherwise.is_none()) {
-            return Text::call(name, branches.iter().map(|(_, value)| self.expr(value)));
+            return Node::keyword(name, self.all(branches.iter().map(|it| &it.1)));
         }
-        let branches = branches.iter().map(|(test, value)| (self.expr(test), self.expr(value)));
-        let otherwise = match otherwise {
-            Some(otherwise) => self.expr(otherwise),
-            None => self.literal(&Datum::Null, TypeMod::plain(ty.ty)).into(),
-        };
-        Text::case(None, branches.collect(), otherwise)
+        let branches = branches.iter().map(|(test, value)| [self.node(test), self.node(value)]);
+        let otherwise =
+            otherwise.map_or(Node::Constant(None, TypeMod::plain(ty.ty)), |it| self.node(it));
+        Node::Case { operand: None, branches: branches.collect(), otherwise: otherwise.into() }
     }
 
-    fn call(&self, function: &str, args: &[ScalarExpr]) -> Text {
-        let style = self.style();
+    fn call(&self, function: &str, args: &[ScalarExpr], ty: TypeMod) -> Node<'a> {
         if let Some((word @ ("any" | "all"), inner)) = function.split_once(':')
             && let (Some(operator), [left, array]) = (operator_of(inner), args)
         {
-            let (left, array) = (self.expr(left), self.expr(array));
-            return style.quantified(left, &spelled(operator), word == "all", array);
+            let (operator, args) = (operator.into(), self.pair(left, array));
+            return Node::Quantified { operator, is_all: word == "all", args };
         }
         if let (true, [array, subscripts @ ..]) = (is_subscript(function), args) {
             return self.subscripted(array, subscripts, function.starts_with("array_slice("));
@@ -200,55 +219,87 @@ impl Deparser<'_> {
         let name = function.split_once('(').map_or(function, |(name, _)| name);
         match (operator_of(function), args) {
             (Some(operator), [left, right]) => {
-                style.binary(self.expr(left), &spelled(operator), self.expr(right))
+                Node::Binary(operator.into(), self.pair(left, right))
             }
-            (Some(operator), [arg]) => style.prefix(&spelled(operator), self.expr(arg)),
+            (Some(operator), [arg]) => Node::Prefix(operator.into(), self.node(arg).into()),
             (_, [_, _, fields @ ..]) if name == "cortex_record" => {
-                Text::call("ROW", self.all(fields))
+                Node::Row(self.all(fields), self.catalog.row_type_name(ty).map(|_| ty))
             }
-            (_, []) if name == "current_user" => "CURRENT_USER".into(),
+            (_, []) if name == "current_user" => Node::atom("CURRENT_USER"),
             (_, [ScalarExpr::Literal { value: Datum::Text(field), .. }, arg])
                 if name == "extract" && field.bytes().all(|it| it.is_ascii_lowercase()) =>
             {
-                Text::from(format!("EXTRACT({field} FROM ")).then(self.expr(arg)).then(")")
+                Node::Call(Callee::Syntax(Syntax::Extract(field.to_string())), self.all([arg]))
             }
-            _ => {
-                let prefix = names::function_prefix(self.catalog, name, &types_of(args));
-                Text::call(&format!("{prefix}{}", quote_function(name)), self.all(args))
+            _ if matches!(name, "greatest" | "least") => Node::keyword(name, self.all(args)),
+            _ => self.built_in(name, args),
+        }
+    }
+
+    fn built_in(&self, name: &str, args: &[ScalarExpr]) -> Node<'a> {
+        Node::Call(Callee::BuiltIn(name.to_owned(), types_of(args)), self.all(args))
+    }
+
+    /// Lowers a call that was written with keywords. Its arguments show no implicit casts.
+    fn in_keyword_syntax(&self, call: &ScalarExpr) -> Option<Node<'a>> {
+        let ScalarExpr::Call { function, args, .. } = call else { return None };
+        let syntax = match function.split(['(', '@']).next()? {
+            "btrim" => Syntax::Trim("BOTH"),
+            "ltrim" => Syntax::Trim("LEADING"),
+            "rtrim" => Syntax::Trim("TRAILING"),
+            "timezone" => Syntax::AtTimeZone,
+            "position" => Syntax::Position,
+            "overlay" => Syntax::Overlay,
+            "substring" if args.get(1)?.ty().ty == SqlType::Int4 => Syntax::Substring,
+            "substring" if args.len() == 3 => Syntax::Similar,
+            _ => return None,
+        };
+        Some(Node::Call(Callee::Syntax(syntax), self.all(args.iter().map(uncast))))
+    }
+
+    fn routine_call(&self, routine: Oid, args: &[ScalarExpr]) -> Option<Node<'a>> {
+        let routine = self.catalog.routines.get(&routine)?;
+        let nodes = routine.inputs().zip(args).map(|(parameter, arg)| match parameter.mode {
+            ParameterMode::Variadic => Node::VariadicArgument(self.node(arg).into()),
+            _ => self.node(arg),
+        });
+        Some(Node::Call(Callee::Routine(routine, types_of(args)), nodes.collect()))
+    }
+
+    /// Recognizes the call of a user's function, and a field of a named row.
+    fn routine_or_field(&self, function: &str, args: &[ScalarExpr]) -> Option<Node<'a>> {
+        match args {
+            [row, ScalarExpr::Literal { value: Datum::Int4(at), .. }, _]
+                if function.starts_with("cortex_field(") =>
+            {
+                let fields = self.catalog.row_fields(RowTypeId::of(row.ty())?)?;
+                let name = quote(&fields.get(usize::try_from(*at).ok()?)?.name);
+                Some(Node::Field(self.node(row).into(), name))
             }
+            _ => self.routine_call(registry::RoutineCall::of(function)?.routine, args),
         }
     }
 
-    /// `a[1][2]`, `a[1:2]`, `(a || b)[1]`
-    fn subscripted(&self, array: &ScalarExpr, subscripts: &[ScalarExpr], is_slice: bool) -> Text {
-        let mut text = match array {
-            ScalarExpr::Column { .. } => self.expr(array),
-            _ => self.expr(array).in_parentheses(),
+    fn subscripted(
+        &self,
+        array: &ScalarExpr,
+        subscripts: &[ScalarExpr],
+        is_slice: bool,
+    ) -> Node<'a> {
+        let limit = |limit: &ScalarExpr| match limit {
+            ScalarExpr::Literal { value: Datum::Null, .. } if is_slice => None,
+            limit => Some(self.node(limit)),
         };
-        let bound = |bound: &ScalarExpr| match bound {
-            ScalarExpr::Literal { value: Datum::Null, .. } if is_slice => Text::default(),
-            bound => self.expr(bound),
-        };
-        for subscript in subscripts.chunks(if is_slice { 2 } else { 1 }) {
-            text = text.then("[").then(Text::join(subscript.iter().map(bound), ":")).then("]");
-        }
-        text
+        let dimensions = subscripts
+            .chunks(if is_slice { 2 } else { 1 })
+            .map(|it| it.iter().map(limit).collect());
+        Node::Subscripts(self.node(array).into(), dimensions.collect())
     }
 
-    fn cast(&self, arg: &ScalarExpr, to: TypeMod) -> Text {
-        let name = self.type_name(to);
-        if matches!(arg, ScalarExpr::Literal { value: Datum::Text(_), .. }) {
-            return self.expr(arg).then("::").then(name);
-        }
-        let is_function = to.typmod >= 0 || !(arg.ty().ty.is_string() || to.ty.is_string());
-        self.style().cast(self.expr(arg), &name, is_function)
-    }
-
-    fn domain_cast(&self, expr: &ScalarExpr) -> Option<Text> {
+    fn domain_cast(&self, expr: &ScalarExpr) -> Option<Node<'a>> {
         let DomainCast { domain, value } = DomainCast::of(expr)?;
         // A domain without constraints can be dropped while the predicate of an index names it.
-        let Some(ty) = self.catalog.type_by_oid(domain) else { return Some(self.expr(value)) };
-        let name = user_type_name(self.catalog, ty) + if ty.oid == domain { "" } else { "[]" };
+        let Some(ty) = self.catalog.type_by_oid(domain) else { return Some(self.node(value)) };
         // The cast to the domain implies the cast to its base type.
         let operand = match value {
             ScalarExpr::Cast { arg, to, .. }
@@ -258,40 +309,31 @@ impl Deparser<'_> {
             }
             value => value,
         };
-        Some(self.style().cast(self.expr(operand), &name, true))
+        Some(Node::DomainCast {
+            arg: self.node(operand).into(),
+            domain: ty,
+            is_array: ty.oid != domain,
+        })
     }
 
-    fn type_name(&self, ty: TypeMod) -> String {
-        names::value_type(self.catalog, ty)
-    }
-
-    fn literal(&self, value: &Datum, ty: TypeMod) -> String {
-        let name = self.type_name(ty);
-        let mut printed = String::new();
+    fn literal(&self, value: &Datum, ty: TypeMod) -> Node<'a> {
+        let mut output = String::new();
         match value {
-            Datum::Null => return format!("NULL::{name}"),
-            Datum::Bool(value) => return value.to_string(),
-            Datum::Oid(oid)
-                if let Some(name) =
-                    cortex_shard_api::value::text_search::object_name(ty.ty, *oid) =>
-            {
-                printed += name
-            }
+            Datum::Null => return Node::Constant(None, ty),
+            Datum::Oid(oid) if let Some(name) = object_name(ty.ty, *oid) => output += name,
             Datum::Oid(oid) if ty.ty == SqlType::Regclass => {
-                printed = relation_name(self.catalog, Oid(*oid));
+                output = relation_name(self.catalog, Oid(*oid))
             }
-            _ => text::format(value, ty.ty, &ValueSettings::default(), &mut printed),
+            _ => text::format(value, ty.ty, &ValueSettings::default(), &mut output),
         }
-        let is_number = printed.chars().all(|c| c.is_ascii_digit() || c == '.');
-        match ty.ty {
-            SqlType::Int4 if is_number => printed,
-            SqlType::Numeric if is_number && ty.typmod < 0 && printed.contains('.') => printed,
-            SqlType::Unknown => string(&printed),
-            // The binder has folded the cast of a number of another type.
-            SqlType::Numeric | SqlType::Float4 | SqlType::Float8 if is_number => {
-                self.style().cast(printed.into(), &name, true).render(0)
-            }
-            _ => format!("{}::{name}", string(&printed)),
+        // The binder has folded the cast of a number of another type.
+        let is_folded = match ty.ty {
+            SqlType::Numeric => ty.typmod >= 0 || !output.contains('.'),
+            other => matches!(other, SqlType::Float4 | SqlType::Float8),
+        };
+        match is_folded && output.chars().all(|c| c.is_ascii_digit() || c == '.') {
+            true => Node::atom(output).cast(SqlType::Numeric, ty),
+            false => Node::Constant(Some(output), ty),
         }
     }
 }
@@ -347,70 +389,5 @@ fn extreme(branches: &[(ScalarExpr, ScalarExpr)]) -> Option<&'static str> {
         ">=" => Some("GREATEST"),
         "<=" => Some("LEAST"),
         _ => None,
-    }
-}
-
-impl Deparser<'_> {
-    /// Prints a call that was written with keywords. Its arguments show no implicit casts.
-    fn in_keyword_syntax(&self, call: &ScalarExpr) -> Option<Text> {
-        let ScalarExpr::Call { function, args, .. } = call else { return None };
-        let printed = args.iter().map(|arg| self.expr(uncast(arg)));
-        let trim = |side: &str| {
-            let start = format!("TRIM({side} {}", if args.len() == 1 { "FROM " } else { "" });
-            keyword_call(&start, printed.clone().rev(), &[" FROM "])
-        };
-        Some(match function.split(['(', '@']).next()? {
-            "btrim" => trim("BOTH"),
-            "ltrim" => trim("LEADING"),
-            "rtrim" => trim("TRAILING"),
-            "timezone" => keyword_call(
-                "(",
-                printed.rev().map(|it| self.style().operand(it)),
-                &[" AT TIME ZONE "],
-            ),
-            "position" => {
-                keyword_call("POSITION(", printed.rev().map(Text::in_parentheses), &[" IN "])
-            }
-            "overlay" => keyword_call("OVERLAY(", printed, &[" PLACING ", " FROM ", " FOR "]),
-            "substring" if args.get(1)?.ty().ty == SqlType::Int4 => {
-                keyword_call("SUBSTRING(", printed, &[" FROM ", " FOR "])
-            }
-            _ => return None,
-        })
-    }
-
-    fn routine_call(&self, routine: Oid, args: &[ScalarExpr]) -> Option<Text> {
-        let routine = self.catalog.routines.get(&routine)?;
-        let printed = routine.inputs().zip(args).map(|(parameter, arg)| match parameter.mode {
-            ParameterMode::Variadic => Text::from("VARIADIC ").then(self.expr(arg)),
-            _ => self.expr(arg),
-        });
-        Some(Text::call(&names::routine(self.catalog, routine, &types_of(args)), printed))
-    }
-
-    /// Prints the call of a user's function, the constructor of a named row, or a field of one.
-    fn routine_or_row(&self, function: &str, args: &[ScalarExpr], ty: TypeMod) -> Option<Text> {
-        use cortex_shard_api::value::row_type::{RowTypeId, RowTypes};
-        if let Some(call) = registry::RoutineCall::of(function) {
-            return self.routine_call(call.routine, args);
-        }
-        match args {
-            [row, ScalarExpr::Literal { value: Datum::Int4(at), .. }, _]
-                if function.starts_with("cortex_field(") =>
-            {
-                let fields = self.catalog.row_fields(RowTypeId::of(row.ty())?)?;
-                Some(
-                    self.expr(row)
-                        .in_parentheses()
-                        .then(".")
-                        .then(quote(&fields.get(usize::try_from(*at).ok()?)?.name)),
-                )
-            }
-            _ => self
-                .catalog
-                .row_type_name(ty)
-                .filter(|_| function.starts_with("cortex_record("))
-                .map(|_| self.call(function, args).then("::").then(self.type_name(ty))),
-        }
     }
 }

@@ -8,13 +8,10 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Catalog, Deparser, Table, column_names, is_subscript, names::extension_prefix, operator_of,
-    quote, quote_literal,
+    Catalog, Deparser, Table, column_names, names::extension_prefix, operator_of, quote,
+    quote_literal,
 };
-use crate::catalog::{
-    vector_classes::{VectorMethod, class_of},
-    written_calls::WrittenCall,
-};
+use crate::catalog::vector_classes::{VectorMethod, class_of};
 
 /// Selects the part of an index to print.
 #[derive(Clone, Copy, Debug, Default)]
@@ -128,15 +125,7 @@ pub fn include_clause(table: &Table, columns: &[usize]) -> String {
 /// Prints an index key, in parentheses unless it is a column or a call.
 pub fn index_key(catalog: &Catalog, table: &Table, key: &ScalarExpr, part: IndexPart) -> String {
     let columns = column_names(table);
-    let text = Deparser { catalog, columns: &columns, pretty: part.pretty }.top(key);
-    let is_plain = match key {
-        ScalarExpr::Column { .. } | ScalarExpr::Coalesce { .. } => true,
-        ScalarExpr::Call { function, .. } => {
-            operator_of(function).is_none() && !is_subscript(function)
-        }
-        other => WrittenCall::of(other).is_some(),
-    };
-    if is_plain { text } else { format!("({text})") }
+    Deparser { catalog, columns: &columns, pretty: part.pretty }.index_key(key)
 }
 
 fn on_table(catalog: &Catalog, table: &Table) -> String {

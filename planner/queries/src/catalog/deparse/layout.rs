@@ -1,4 +1,4 @@
-//! Parentheses, line breaks and indentation of printed SQL, by the rules of PostgreSQL 15.
+//! Line breaks and indentation of printed SQL, by the rules of PostgreSQL 15.
 //!
 //! Tools compare these texts. Printers build a `Text` bottom-up and render it at the end, because
 //! the indentation of a part depends on the parts around it.
@@ -53,7 +53,7 @@ enum Piece {
 #[derive(Clone, Debug, Default)]
 pub struct Text {
     pieces: Vec<Piece>,
-    shape: Shape,
+    pub shape: Shape,
 }
 
 impl From<String> for Text {
@@ -158,97 +158,6 @@ impl Text {
         };
         renderer.pieces(&self.pieces);
         renderer.out
-    }
-}
-
-/// Builds the expressions whose parentheses depend on the `pretty` argument of `pg_get_*`.
-#[derive(Clone, Copy, Debug)]
-pub struct Style {
-    /// Only necessary parentheses; otherwise each operator has its own.
-    pub pretty: bool,
-}
-
-impl Style {
-    pub fn enclose(self, text: Text, shape: Shape) -> Text {
-        let text = if self.pretty { text } else { text.in_parentheses() };
-        text.shaped(shape)
-    }
-
-    fn operand_if(self, text: Text, is_simple: bool) -> Text {
-        if self.pretty && !is_simple { text.in_parentheses() } else { text }
-    }
-
-    /// Returns an operand that needs parentheses unless it is an atom.
-    pub fn operand(self, text: Text) -> Text {
-        let is_simple = text.shape == Shape::Atom;
-        self.operand_if(text, is_simple)
-    }
-
-    pub fn binary(self, left: Text, operator: &str, right: Text) -> Text {
-        let shape = match operator {
-            "+" | "-" => Shape::Sum,
-            "*" | "/" | "%" => Shape::Product,
-            _ => Shape::Operator,
-        };
-        let binds = |inner: Shape, is_left: bool| match (inner, shape) {
-            (Shape::Atom, _) | (Shape::Product, Shape::Sum) => true,
-            (Shape::Sum, Shape::Sum) | (Shape::Product, Shape::Product) => is_left,
-            _ => false,
-        };
-        let simple = (binds(left.shape, true), binds(right.shape, false));
-        let text = self.operand_if(left, simple.0).then(format!(" {operator} "));
-        self.enclose(text.then(self.operand_if(right, simple.1)), shape)
-    }
-
-    pub fn prefix(self, operator: &str, arg: Text) -> Text {
-        self.enclose(Text::from(format!("{operator} ")).then(self.operand(arg)), Shape::Operator)
-    }
-
-    /// Returns `arg IS NULL` or a similar test.
-    pub fn test(self, arg: Text, words: &str) -> Text {
-        self.enclose(self.operand(arg).then(" ").then(words), Shape::Operator)
-    }
-
-    pub fn distinct(self, left: Text, right: Text, is_negated: bool) -> Text {
-        let distinct = self.binary(left, "IS DISTINCT FROM", right);
-        if is_negated { self.not(distinct) } else { distinct }
-    }
-
-    /// Returns `left operator ANY (array)`, or the same with ALL.
-    pub fn quantified(self, left: Text, operator: &str, is_all: bool, array: Text) -> Text {
-        let words = format!(" {operator} {} ", if is_all { "ALL" } else { "ANY" });
-        let text = self.operand(left).then(words).then(self.operand(array).in_parentheses());
-        self.enclose(text, Shape::Other)
-    }
-
-    pub fn not(self, arg: Text) -> Text {
-        let is_simple = !matches!(arg.shape, Shape::Not | Shape::And | Shape::Or | Shape::Other);
-        self.enclose(Text::from("NOT ").then(self.operand_if(arg, is_simple)), Shape::Not)
-    }
-
-    /// Joins terms with AND or OR. A single term is returned as it is.
-    pub fn junction(self, mut terms: Vec<Text>, shape: Shape) -> Text {
-        if terms.len() == 1 {
-            return terms.remove(0);
-        }
-        let terms = terms.into_iter().map(|term| {
-            let is_simple =
-                term.shape != Shape::Other && (term.shape != Shape::Or || shape == Shape::Or);
-            self.operand_if(term, is_simple)
-        });
-        self.enclose(Text::join(terms, if shape == Shape::And { " AND " } else { " OR " }), shape)
-    }
-
-    pub fn collate(self, arg: Text, collation: &str) -> Text {
-        self.enclose(self.operand(arg).then(" COLLATE ").then(collation), Shape::Other)
-    }
-
-    /// `is_function`: PostgreSQL implements the cast by a function, not by relabeling or by text.
-    pub fn cast(self, arg: Text, type_name: &str, is_function: bool) -> Text {
-        let shape =
-            if is_function || arg.shape == Shape::Atom { Shape::Atom } else { Shape::Other };
-        let arg = if self.pretty { self.operand(arg) } else { arg.in_parentheses() };
-        arg.then("::").then(type_name).shaped(shape)
     }
 }
 

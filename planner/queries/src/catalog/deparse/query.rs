@@ -19,7 +19,8 @@ use sqlparser::ast::{
 
 use super::{
     identifier,
-    layout::{LIST_INDENT, QUERY_INDENT, Style, Text, deeper},
+    layout::{LIST_INDENT, QUERY_INDENT, Text, deeper},
+    node::Node,
     search_cycle::Branch,
     view::{first_select, output_names},
 };
@@ -38,7 +39,7 @@ pub(super) struct QueryPrinter<'a> {
     pub namespace: &'a Namespace,
     pub settings: &'a ValueSettings,
     pub resolution: &'a Resolution,
-    pub style: Style,
+    pub pretty: bool,
     /// The names of all WITH queries, which would hide unqualified relations.
     pub with_names: HashSet<String>,
     /// The routine that contains the query, and whether its name qualifies its parameters.
@@ -214,10 +215,10 @@ impl QueryPrinter<'_> {
         if labels.are_visible && names.any(|((name, _), n)| *name != format!("column{n}")) {
             return None;
         }
-        let rows = values.rows.iter().map(|row| {
-            let row = row.content.iter().map(|value| self.list_item(value));
-            Some(Text::join(row.collect::<Option<Vec<_>>>()?, ",").in_parentheses())
-        });
+        let rows = values
+            .rows
+            .iter()
+            .map(|row| Some(Text::join(self.list_items(&row.content)?, ",").in_parentheses()));
         let rows = Text::join(rows.collect::<Option<Vec<_>>>()?, ", ");
         Some(Text::from(" VALUES ").indent(QUERY_INDENT).then(rows))
     }
@@ -345,7 +346,7 @@ impl QueryPrinter<'_> {
         let mut text = deeper(|| self.factor(&item.relation, false))?;
         for (join, count) in item.joins.iter().zip(1..) {
             text = self.join(text, join)?;
-            if !self.style.pretty || (is_enclosed && count == item.joins.len()) {
+            if !self.pretty || (is_enclosed && count == item.joins.len()) {
                 text = text.in_parentheses();
             }
         }
@@ -367,7 +368,7 @@ impl QueryPrinter<'_> {
         Some(match constraint_of(&join.join_operator) {
             None | Some(JoinConstraint::None) => text,
             Some(JoinConstraint::On(on)) if *on == no_condition() => text.then(" ON TRUE"),
-            Some(JoinConstraint::On(condition)) => match self.style.pretty {
+            Some(JoinConstraint::On(condition)) => match self.pretty {
                 true => text.then(" ON ").then(self.expr(condition)?),
                 false => text.then(" ON ").then(self.expr(condition)?.in_parentheses()),
             },
@@ -419,8 +420,8 @@ impl QueryPrinter<'_> {
         Some(if alias.columns.is_empty() { text } else { text.then(Text::call("", names)) })
     }
 
-    /// Prints the calls of one FROM item. `unnest(a, b)` is one call for each array.
-    fn table_calls(&self, calls: &[TableCall<'_>]) -> Option<Text> {
+    /// Returns the calls of one FROM item. `unnest(a, b)` is one call for each array.
+    fn table_calls(&self, calls: &[TableCall<'_>]) -> Option<Node<'_>> {
         let mut single: Vec<(&str, &[&Expr])> = Vec::new();
         for (name, args) in calls {
             match name.as_str() {
@@ -433,10 +434,10 @@ impl QueryPrinter<'_> {
         }
         if single.iter().all(|(name, _)| *name == "unnest") {
             let arrays = single.iter().flat_map(|(_, args)| args.iter().copied());
-            return Some(Text::call("UNNEST", self.all_as(arrays, None)?));
+            return Some(Node::keyword("UNNEST", self.nodes_as(arrays, None)?));
         }
         let calls = single.iter().map(|(name, args)| self.plain_call(name, args));
-        Some(Text::call("ROWS FROM", calls.collect::<Option<Vec<_>>>()?))
+        Some(Node::keyword("ROWS FROM", calls.collect::<Option<Vec<_>>>()?))
     }
 
     /// Prints functions in FROM. The item always has an alias with all its columns.
@@ -463,7 +464,7 @@ impl QueryPrinter<'_> {
             TableFactor::Function { name, args, .. }
                 if is_rows_from(name) && positional(args)?.iter().any(calls_routine) =>
             {
-                Text::call("ROWS FROM", self.all_as(positional(args)?, None)?)
+                Node::keyword("ROWS FROM", self.nodes_as(positional(args)?, None)?)
             }
             _ => self.table_calls(&calls)?,
         };
@@ -473,7 +474,7 @@ impl QueryPrinter<'_> {
             let ty = is_defined.then(|| self.type_name(column.ty).into());
             Text::from(quoted(&column.name)).then_some(" ", ty)
         });
-        let text = Text::from(if is_lateral { "LATERAL " } else { "" }).then(call);
+        let text = Text::from(if is_lateral { "LATERAL " } else { "" }).then(self.print(call));
         let text = text.then(if has_ordinality { " WITH ORDINALITY " } else { " " });
         Some(text.then(Text::call(&quoted(&relation.name), columns)))
     }

@@ -1,21 +1,20 @@
-//! Prints the function calls, aggregates and windows of a view as PostgreSQL 15 does.
+//! Lowers the function calls and aggregates of a query for the printer.
 
 use cortex_functions::registry;
-use cortex_shard_api::{SqlType, TypeMod};
-use cortex_sql_parser::marks::{Exclusion, exclusion_of, variadic_array};
+use cortex_shard_api::SqlType;
+use cortex_sql_parser::marks::variadic_array;
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
-    FunctionArguments, ObjectName, Spanned, TrimWhereField, WindowFrame, WindowFrameBound,
-    WindowSpec, WindowType,
+    FunctionArguments, ObjectName, Spanned, TrimWhereField,
 };
 
 use super::{
     layout::Text,
     names,
+    node::{Callee, Node, Syntax},
     query::{QueryPrinter, name_of, positional, without_parentheses},
-    quote,
 };
-use crate::bind::resolution::{name_parts, untyped_string};
+use crate::bind::resolution::name_parts;
 
 /// Functions that are written as a keyword, with an optional precision.
 const VALUE_KEYWORDS: [&str; 11] = [
@@ -32,41 +31,32 @@ const VALUE_KEYWORDS: [&str; 11] = [
     "user",
 ];
 
-impl QueryPrinter<'_> {
-    /// Prints a call. In SQL's keyword syntax, arguments are printed without implicit casts.
-    pub fn call(&self, expr: &Expr) -> Option<Text> {
+impl<'a> QueryPrinter<'a> {
+    /// Lowers a call. In SQL's keyword syntax, arguments have no implicit casts.
+    pub fn call(&self, expr: &Expr) -> Option<Node<'a>> {
         match expr {
             Expr::Function(function) => self.function(function, expr),
             Expr::Identifier(name) if name.quote_style.is_none() => {
                 let is_keyword = VALUE_KEYWORDS.contains(&name.value.to_lowercase().as_str());
-                is_keyword.then(|| name.value.to_uppercase().into())
+                is_keyword.then(|| Node::atom(name.value.to_uppercase()))
             }
             Expr::AtTimeZone { timestamp, time_zone } => {
-                let mut args = self.all_as([&**time_zone, &**timestamp], None)?;
-                let [value, zone] = [args.pop()?, args.pop()?].map(|it| self.style.operand(it));
-                Some(value.then(" AT TIME ZONE ").then(zone).in_parentheses())
+                self.in_syntax(Syntax::AtTimeZone, &[time_zone, timestamp])
             }
             Expr::Extract { field, expr: arg, .. } => {
                 let field = field.to_string().to_lowercase();
                 let field = field.trim_matches(['"', '\'']);
-                let text = Text::from(format!("EXTRACT({field} FROM ")).then(self.expr(arg)?);
-                field
-                    .bytes()
-                    .all(|it| it.is_ascii_lowercase() || it == b'_')
-                    .then(|| text.then(")"))
+                let is_word = field.bytes().all(|it| it.is_ascii_lowercase() || it == b'_');
+                self.in_syntax(Syntax::Extract(field.to_owned()), &[arg]).filter(|_| is_word)
             }
             Expr::IsNormalized { expr: arg, form, negated } => {
-                let form = form.as_ref().map_or(String::new(), |form| format!("{form} "));
-                let arg = self.style.operand(self.expr(arg)?);
-                let text = arg.then(format!(" IS {form}NORMALIZED")).in_parentheses();
-                Some(if *negated { self.style.not(text) } else { text })
+                let syntax = Syntax::IsNormalized(form.as_ref().map(ToString::to_string));
+                Some(self.in_syntax(syntax, &[arg])?.negated_if(*negated))
             }
             Expr::Ceil { expr: arg, .. } => self.plain_call("ceil", &[arg]),
             Expr::Floor { expr: arg, .. } => self.plain_call("floor", &[arg]),
             Expr::Position { expr: needle, r#in } => {
-                let args = self.all_as([&**r#in, &**needle], None)?;
-                let args = args.into_iter().rev().map(Text::in_parentheses);
-                Some(keyword_call("POSITION(", args, &[" IN "]))
+                self.in_syntax(Syntax::Position, &[r#in, needle])
             }
             Expr::Substring { expr: arg, substring_from, substring_for, special, shorthand } => {
                 let mut args: Vec<&Expr> = vec![&**arg, substring_from.as_deref()?];
@@ -77,34 +67,23 @@ impl QueryPrinter<'_> {
                     return self.plain_call(if *shorthand { "substr" } else { "substring" }, &args);
                 }
                 let is_similar = matches!(types[..], [_, SqlType::Text, _]);
-                let keywords =
-                    if is_similar { [" SIMILAR ", " ESCAPE "] } else { [" FROM ", " FOR "] };
-                Some(keyword_call("SUBSTRING(", self.all_as(args, None)?, &keywords))
+                self.in_syntax(if is_similar { Syntax::Similar } else { Syntax::Substring }, &args)
             }
             Expr::Overlay { expr: arg, overlay_what, overlay_from, overlay_for } => {
                 let mut args: Vec<&Expr> = vec![&**arg, overlay_what, overlay_from];
                 args.extend(overlay_for.as_deref());
-                let args = self.all_as(args, None)?;
-                Some(keyword_call("OVERLAY(", args, &[" PLACING ", " FROM ", " FOR "]))
+                self.in_syntax(Syntax::Overlay, &args)
             }
             Expr::Trim { trim_where, trim_what, expr: arg, trim_characters } => {
-                let start = match trim_where {
-                    None | Some(TrimWhereField::Both) => "TRIM(BOTH",
-                    Some(TrimWhereField::Leading) => "TRIM(LEADING",
-                    Some(TrimWhereField::Trailing) => "TRIM(TRAILING",
+                let side = match trim_where {
+                    None | Some(TrimWhereField::Both) => "BOTH",
+                    Some(TrimWhereField::Leading) => "LEADING",
+                    Some(TrimWhereField::Trailing) => "TRAILING",
                 };
                 let mut args: Vec<&Expr> = vec![&**arg];
                 args.extend(trim_what.as_deref());
                 args.extend(trim_characters.iter().flatten());
-                let mut args = self.all_as(args, None)?.into_iter();
-                let (value, characters) = (args.next()?, args.next());
-                Some(
-                    Text::from(start)
-                        .then_some(" ", characters)
-                        .then(" FROM ")
-                        .then(value)
-                        .then(")"),
-                )
+                self.in_syntax(Syntax::Trim(side), &args)
             }
             _ => None,
         }
@@ -122,13 +101,13 @@ impl QueryPrinter<'_> {
         wanted.unwrap_or_default()
     }
 
-    /// Prints arguments with the casts to their parameter types.
-    fn arguments(&self, args: &[&Expr], wanted: &[SqlType]) -> Option<Vec<Text>> {
+    /// Lowers arguments with the casts to their parameter types.
+    fn arguments(&self, args: &[&Expr], wanted: &[SqlType]) -> Option<Vec<Node<'a>>> {
         let args = args.iter().enumerate().map(|(index, arg)| match without_parentheses(arg) {
             arg if let Some(array) = variadic_array(arg) => {
-                Some(Text::from("VARIADIC ").then(self.expr(array)?))
+                Some(Node::VariadicArgument(self.node(array)?.into()))
             }
-            arg => self.expr_as(arg, wanted.get(index).copied()),
+            arg => self.node_as(arg, wanted.get(index).copied()),
         });
         args.collect()
     }
@@ -142,45 +121,48 @@ impl QueryPrinter<'_> {
         names::function_prefix(&self.namespace.catalog, name, &self.parameter_types(name, args))
     }
 
-    /// Prints the call of a user's routine. Returns `None` for a built-in function.
-    pub fn routine_call(&self, name: &ObjectName, args: &[FunctionArg]) -> Option<Text> {
+    /// Lowers the call of a user's routine. Returns `None` for a built-in function.
+    pub fn routine_call(&self, name: &ObjectName, args: &[FunctionArg]) -> Option<Node<'a>> {
         let (called, catalog) =
             (self.resolution.routines.get(&name.span())?, &self.namespace.catalog);
-        let printed = args.iter().zip(&called.wanted).map(|(arg, wanted)| {
+        let nodes = args.iter().zip(&called.wanted).map(|(arg, wanted)| {
             let (label, value) = match arg {
-                FunctionArg::Unnamed(value) => (String::new(), value),
+                FunctionArg::Unnamed(value) => (None, value),
                 FunctionArg::Named { name, arg, .. }
                 | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
-                    (name_of(name) + " => ", arg)
+                    (Some(name_of(name)), arg)
                 }
                 FunctionArg::ExprNamed { .. } => return None,
             };
-            Some(Text::from(label).then(match value {
+            let value = match value {
                 FunctionArgExpr::Expr(value) => self.arguments(&[value], &[*wanted])?.pop()?,
-                row => Text::from(row.to_string()),
-            }))
+                row => Node::atom(row.to_string()),
+            };
+            Some(match label {
+                Some(name) => Node::NamedArgument(name, value.into()),
+                None => value,
+            })
         });
-        let name = names::routine(catalog, catalog.routines.get(&called.oid)?, &called.wanted);
-        Some(Text::call(&name, printed.collect::<Option<Vec<_>>>()?))
+        let callee = Callee::Routine(catalog.routines.get(&called.oid)?, called.wanted.to_vec());
+        Some(Node::Call(callee, nodes.collect::<Option<_>>()?))
     }
 
-    fn function_name(&self, name: &str, args: &[&Expr]) -> Option<String> {
+    fn built_in(&self, name: &str, args: &[&Expr]) -> Option<Callee<'a>> {
         // The parser's marks for other syntax have names that no function has.
-        if !name.chars().all(|c| c.is_alphanumeric() || c == '_') {
-            return None;
-        }
-        Some(match name {
-            "_pg_expandarray" => format!("information_schema.{name}"),
-            _ => format!("{}{}", self.function_prefix(name, args), quote(name)),
-        })
+        let is_function = name.chars().all(|c| c.is_alphanumeric() || c == '_');
+        is_function.then(|| Callee::BuiltIn(name.to_owned(), self.parameter_types(name, args)))
     }
 
-    pub fn plain_call(&self, name: &str, args: &[&Expr]) -> Option<Text> {
-        let printed = self.arguments(args, &self.parameter_types(name, args))?;
-        Some(Text::call(&self.function_name(name, args)?, printed))
+    pub fn plain_call(&self, name: &str, args: &[&Expr]) -> Option<Node<'a>> {
+        let nodes = self.arguments(args, &self.parameter_types(name, args))?;
+        Some(Node::Call(self.built_in(name, args)?, nodes))
     }
 
-    fn function(&self, function: &Function, whole: &Expr) -> Option<Text> {
+    fn in_syntax(&self, syntax: Syntax, args: &[&Expr]) -> Option<Node<'a>> {
+        Some(Node::Call(Callee::Syntax(syntax), self.nodes_as(args.iter().copied(), None)?))
+    }
+
+    fn function(&self, function: &Function, whole: &Expr) -> Option<Node<'a>> {
         if self.resolution.routines.contains_key(&function.name.span()) {
             let FunctionArguments::List(list) = &function.args else { return None };
             return self.routine_call(&function.name, &list.args);
@@ -188,9 +170,9 @@ impl QueryPrinter<'_> {
         let name = name_parts(&function.name).pop()?;
         let list = match &function.args {
             _ if !matches!(function.parameters, FunctionArguments::None) => return None,
-            FunctionArguments::None => return Some(name.to_uppercase().into()),
+            FunctionArguments::None => return Some(Node::atom(name.to_uppercase())),
             FunctionArguments::Subquery(query) if name == "array" => {
-                return Some(Text::from("ARRAY").then(self.subquery(query)?));
+                return Some(Node::Atom(Text::from("ARRAY").then(self.subquery(query)?)));
             }
             FunctionArguments::Subquery(_) => return None,
             FunctionArguments::List(list) => list,
@@ -199,23 +181,19 @@ impl QueryPrinter<'_> {
         let mut inputs = positional(&list.args).unwrap_or_default();
         inputs.extend(function.within_group.iter().map(|key| &key.expr));
         let args = match list.args.as_slice() {
-            [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] => vec!["*".into()],
+            [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] => vec![Node::atom("*")],
             args => {
                 let args = positional(args)?;
                 match (name.as_str(), args.as_slice()) {
                     ("normalize", [arg]) => {
-                        return Some(Text::call("NORMALIZE", [self.expr(arg)?]));
+                        return Some(Node::keyword("NORMALIZE", vec![self.node(arg)?]));
                     }
                     ("normalize", [arg, Expr::Identifier(form)]) => {
-                        let form = Text::from(form.value.to_uppercase());
-                        return Some(Text::call("NORMALIZE", [self.expr(arg)?, form]));
+                        let form = Node::atom(form.value.to_uppercase());
+                        return Some(Node::keyword("NORMALIZE", vec![self.node(arg)?, form]));
                     }
-                    ("overlaps", [a, b, c, d]) => {
-                        let first = Text::call("", self.all_as([*a, *b], None)?);
-                        let second = Text::call("", self.all_as([*c, *d], None)?);
-                        return Some(first.then(" OVERLAPS ").then(second).in_parentheses());
-                    }
-                    ("row", _) => return Some(Text::call("ROW", self.list_items(args)?)),
+                    ("overlaps", [_, _, _, _]) => return self.in_syntax(Syntax::Overlaps, &args),
+                    ("row", _) => return Some(Node::Row(self.row_fields(args)?, None)),
                     _ => {}
                 }
                 let wanted = match name.as_str() {
@@ -227,99 +205,19 @@ impl QueryPrinter<'_> {
                     _ => None,
                 };
                 if let Some(wanted) = wanted {
-                    return Some(Text::call(&name.to_uppercase(), self.all_as(args, wanted)?));
+                    return Some(Node::keyword(&name, self.nodes_as(args, wanted)?));
                 }
                 self.arguments(&args, &self.parameter_types(&name, &inputs))?
             }
         };
-        let mut text = Text::from(self.function_name(&name, &inputs)?).then("(");
-        if list.duplicate_treatment == Some(DuplicateTreatment::Distinct) {
-            text = text.then("DISTINCT ");
-        }
-        text = text.then(Text::join(args, ", "));
+        let is_distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
+        let mut inside = Text::default();
         for clause in &list.clauses {
             let FunctionArgumentClause::OrderBy(keys) = clause else { return None };
-            text = text.then(" ORDER BY ").then(self.sort_keys(keys, &|it| self.sort_expr(it))?);
+            inside =
+                inside.then(" ORDER BY ").then(self.sort_keys(keys, &|it| self.sort_expr(it))?);
         }
-        self.aggregate_clauses(text.then(")"), function)
+        let (callee, after) = (self.built_in(&name, &inputs)?, self.aggregate_clauses(function)?);
+        Some(Node::Aggregate { callee, is_distinct, args, inside, after })
     }
-
-    fn aggregate_clauses(&self, mut text: Text, function: &Function) -> Option<Text> {
-        if !function.within_group.is_empty() {
-            let keys = self.sort_keys(&function.within_group, &|key| self.sort_expr(key))?;
-            text = text.then(" WITHIN GROUP (ORDER BY ").then(keys).then(")");
-        }
-        if let Some(filter) = &function.filter {
-            text = text.then(" FILTER (WHERE ").then(self.expr(filter)?).then(")");
-        }
-        let window = match &function.over {
-            None => None,
-            Some(WindowType::NamedWindow(name)) => Some(name_of(name).into()),
-            Some(WindowType::WindowSpec(spec)) => Some(self.window(spec)?),
-        };
-        Some(text.then_some(" OVER ", window))
-    }
-
-    pub fn window(&self, spec: &WindowSpec) -> Option<Text> {
-        let exclusion = exclusion_of(spec);
-        let partition_by = &spec.partition_by[usize::from(exclusion.is_some())..];
-        let mut parts: Vec<Text> = spec.window_name.iter().map(|it| name_of(it).into()).collect();
-        if !partition_by.is_empty() {
-            let keys = partition_by.iter().map(|key| self.sort_expr(key));
-            let keys = Text::join(keys.collect::<Option<Vec<_>>>()?, ", ");
-            parts.push(Text::from("PARTITION BY ").then(keys));
-        }
-        if !spec.order_by.is_empty() {
-            let keys = self.sort_keys(&spec.order_by, &|key| self.sort_expr(key))?;
-            parts.push(Text::from("ORDER BY ").then(keys));
-        }
-        if let Some(frame) = &spec.window_frame {
-            parts.push(self.frame(frame)?);
-        }
-        let exclusion = exclusion.map(|exclusion| match exclusion {
-            Exclusion::CurrentRow => "EXCLUDE CURRENT ROW",
-            Exclusion::Group => "EXCLUDE GROUP",
-            Exclusion::Ties => "EXCLUDE TIES",
-        });
-        parts.extend(exclusion.map(Text::from));
-        Some(Text::join(parts, " ").in_parentheses())
-    }
-
-    fn frame(&self, frame: &WindowFrame) -> Option<Text> {
-        let bound = |bound: &WindowFrameBound| {
-            let (offset, word) = match bound {
-                WindowFrameBound::CurrentRow => return Some(Text::from("CURRENT ROW")),
-                WindowFrameBound::Preceding(offset) => (offset, " PRECEDING"),
-                WindowFrameBound::Following(offset) => (offset, " FOLLOWING"),
-            };
-            Some(match offset.as_deref() {
-                // The parser reads a string without a type as this node.
-                Some(Expr::Interval(interval))
-                    if let (Expr::Value(value), None) =
-                        (&*interval.value, &interval.leading_field)
-                        && let Some(text) = untyped_string(&value.value) =>
-                {
-                    self.constant(text, TypeMod::plain(SqlType::Interval)).then(word)
-                }
-                Some(offset) => self.expr(offset)?.then(word),
-                None => Text::from("UNBOUNDED").then(word),
-            })
-        };
-        let (units, start) = (Text::from(format!("{} ", frame.units)), bound(&frame.start_bound)?);
-        Some(match &frame.end_bound {
-            Some(end) => units.then("BETWEEN ").then(start).then(" AND ").then(bound(end)?),
-            None => units.then(start),
-        })
-    }
-}
-
-/// Returns a call whose arguments are separated by keywords.
-pub(super) fn keyword_call(
-    start: &str,
-    args: impl IntoIterator<Item = Text>,
-    keywords: &[&str],
-) -> Text {
-    let prefixes = std::iter::once(&start).chain(keywords);
-    let parts = prefixes.zip(args).map(|(prefix, arg)| Text::from(*prefix).then(arg));
-    Text::join(parts, "").then(")")
 }

@@ -1,4 +1,4 @@
-//! Prints the expressions of a view as PostgreSQL 15 does: with typed constants and implicit casts,
+//! Lowers the expressions of a query for the printer: with typed constants and implicit casts,
 //! and with operators in the place of LIKE, BETWEEN and IN.
 
 use std::ops::ControlFlow;
@@ -15,10 +15,11 @@ use sqlparser::ast::{
 };
 
 use super::{
-    layout::{Shape, Text, deeper},
-    names, operator_of,
-    query::{Labels, QueryPrinter, name_of, quoted, without_parentheses},
-    relation_parts,
+    layout::{Text, deeper},
+    names,
+    node::{Node, Operator},
+    operator_of,
+    query::{QueryPrinter, name_of, quoted, without_parentheses},
 };
 use crate::{
     bind::{
@@ -27,11 +28,11 @@ use crate::{
         spelled_out::reads_clock,
         types::{data_type, has_interval_fields, number_literal},
     },
-    catalog::naming::split_qualified,
+    catalog::{UserType, naming::split_qualified},
 };
 
-impl QueryPrinter<'_> {
-    pub fn expr(&self, expr: &Expr) -> Option<Text> {
+impl<'a> QueryPrinter<'a> {
+    pub fn node(&self, expr: &Expr) -> Option<Node<'a>> {
         deeper(|| self.form(without_parentheses(expr)))
     }
 
@@ -39,37 +40,37 @@ impl QueryPrinter<'_> {
         self.resolution.type_of(without_parentheses(expr)).map(|ty| ty.ty)
     }
 
-    /// Prints an expression with the implicit cast to the type that its context needs.
-    pub fn expr_as(&self, expr: &Expr, wanted: Option<SqlType>) -> Option<Text> {
+    /// Lowers an expression with the implicit cast to the type that its context needs.
+    pub fn node_as(&self, expr: &Expr, wanted: Option<SqlType>) -> Option<Node<'a>> {
         let wanted = wanted.filter(|ty| !matches!(ty, SqlType::Unknown | SqlType::Record));
         if let (Expr::Value(value), Some(ty)) = (without_parentheses(expr), wanted)
             && value.value == Value::Null
         {
-            return Some(self.null(TypeMod::plain(ty)));
+            return Some(Node::Constant(None, TypeMod::plain(ty)));
         }
-        let text = self.expr(expr)?;
+        let node = self.node(expr)?;
         Some(match (self.sql_type(expr), wanted) {
             (Some(from), Some(to))
                 if from != to
                     && from != SqlType::Unknown
                     && registry::can_cast(from, to, CastContext::Implicit) =>
             {
-                self.cast_to(text, from, TypeMod::plain(to))
+                node.cast(from, TypeMod::plain(to))
             }
-            _ => text,
+            _ => node,
         })
     }
 
-    pub fn all_as<'e>(
+    pub fn nodes_as<'e>(
         &self,
         exprs: impl IntoIterator<Item = &'e Expr>,
         wanted: Option<SqlType>,
-    ) -> Option<Vec<Text>> {
-        exprs.into_iter().map(|expr| self.expr_as(expr, wanted)).collect()
+    ) -> Option<Vec<Node<'a>>> {
+        exprs.into_iter().map(|expr| self.node_as(expr, wanted)).collect()
     }
 
     /// Returns the name and the FROM item of a whole row, which may be cast to `record`.
-    fn whole_row<'e>(&self, expr: &'e Expr) -> Option<(&'e Ident, &FromRelation)> {
+    pub fn whole_row<'e>(&self, expr: &'e Expr) -> Option<(&'e Ident, &FromRelation)> {
         match without_parentheses(expr) {
             cast @ Expr::Cast { expr: row, .. } if self.sql_type(cast) == Some(SqlType::Record) => {
                 self.whole_row(row)
@@ -78,60 +79,31 @@ impl QueryPrinter<'_> {
         }
     }
 
-    /// Prints a whole row with the cast that keeps a list from expanding it into columns.
-    pub fn typed_row(&self, expr: &Expr) -> Option<Text> {
-        let (name, relation) = self.whole_row(expr)?;
-        let catalog = &self.namespace.catalog;
-        let row_type = relation.source.and_then(|source| {
-            let (schema, name) = relation_parts(catalog, source)?;
-            let schema = &catalog.schemas.get(&schema)?.name;
-            Some(match registry::type_by_name(&name) {
-                Some(_) => format!("{}.{}", quoted(schema), quoted(&name)),
-                None => self.visible_relation(schema, &name),
-            })
-        });
-        Some(format!("{}.*::{}", name_of(name), row_type.as_deref().unwrap_or("record")).into())
+    /// Lowers an item of a row constructor or of VALUES.
+    fn row_field(&self, expr: &Expr) -> Option<Node<'a>> {
+        self.typed_row(expr).map(Node::Atom).or_else(|| self.node(expr))
     }
 
-    /// Prints an item of a row constructor or of VALUES.
-    pub fn list_item(&self, expr: &Expr) -> Option<Text> {
-        self.typed_row(expr).or_else(|| self.expr(expr))
+    pub fn row_fields<'e>(
+        &self,
+        exprs: impl IntoIterator<Item = &'e Expr>,
+    ) -> Option<Vec<Node<'a>>> {
+        exprs.into_iter().map(|expr| self.row_field(expr)).collect()
     }
 
-    pub fn list_items<'e>(&self, exprs: impl IntoIterator<Item = &'e Expr>) -> Option<Vec<Text>> {
-        exprs.into_iter().map(|expr| self.list_item(expr)).collect()
-    }
-
-    /// Prints a key of ORDER BY, GROUP BY or PARTITION BY.
-    pub fn sort_expr(&self, expr: &Expr) -> Option<Text> {
-        let text = self.expr(expr)?;
-        Some(match without_parentheses(expr) {
-            Expr::Identifier(_) | Expr::CompoundIdentifier(_) => text,
-            row if self.whole_row(row).is_some() => text,
-            // A bare number would be an ordinal.
-            Expr::Value(value) if matches!(value.value, Value::Number(..) | Value::Boolean(_)) => {
-                text.then("::").then(self.type_name(TypeMod::plain(self.sql_type(expr)?)))
-            }
-            Expr::Value(_) => self.expr_as(expr, Some(SqlType::Text))?,
-            Expr::Function(_) | Expr::Extract { .. } => text.in_parentheses(),
-            _ if self.style.pretty => text.in_parentheses(),
-            _ => text,
-        })
-    }
-
-    fn form(&self, expr: &Expr) -> Option<Text> {
-        let style = self.style;
-        let test = |arg: &Expr, words: &str| Some(style.test(self.expr(arg)?, words));
+    fn form(&self, expr: &Expr) -> Option<Node<'a>> {
+        let test =
+            |arg: &Expr, words: &'static str| Some(Node::Test(self.node(arg)?.into(), words));
         if let Some((name, _)) = self.whole_row(expr) {
-            return Some(format!("{}.*", name_of(name)).into());
+            return Some(Node::atom(format!("{}.*", name_of(name))));
         }
         match expr {
-            _ if let Some(parameter) = self.parameter(expr) => Some(parameter),
+            _ if let Some(parameter) = self.parameter(expr) => Some(Node::Atom(parameter)),
             Expr::Identifier(name) if self.resolution.references.contains_key(&name.span) => {
-                Some(name_of(name).into())
+                Some(Node::Column(name_of(name)))
             }
             Expr::CompoundIdentifier(parts) => {
-                Some(Text::join(parts.iter().map(|part| name_of(part).into()), "."))
+                Some(Node::Column(Vec::from_iter(parts.iter().map(name_of)).join(".")))
             }
             Expr::Value(value) => self.value(value),
             Expr::TypedString(literal) => {
@@ -159,13 +131,15 @@ impl QueryPrinter<'_> {
             Expr::IsDistinctFrom(left, right) | Expr::IsNotDistinctFrom(left, right) => {
                 let (_, [a, b]) = self.operator("=", self.sql_type(left), self.sql_type(right));
                 let is_negated = matches!(expr, Expr::IsNotDistinctFrom(..));
-                Some(style.distinct(self.expr_as(left, a)?, self.expr_as(right, b)?, is_negated))
+                Some(
+                    Node::Distinct(Box::new([self.node_as(left, a)?, self.node_as(right, b)?]))
+                        .negated_if(is_negated),
+                )
             }
             Expr::Between { expr: arg, negated, low, high } => {
-                let (above, below, shape) =
-                    if *negated { ("<", ">", Shape::Or) } else { (">=", "<=", Shape::And) };
+                let (above, below) = if *negated { ("<", ">") } else { (">=", "<=") };
                 let terms = vec![self.binary(arg, above, low)?, self.binary(arg, below, high)?];
-                Some(style.junction(terms, shape))
+                Some(if *negated { Node::Or(terms) } else { Node::And(terms) })
             }
             Expr::Like { negated, expr: arg, pattern, escape_char: None, any: false } => {
                 self.binary(arg, if *negated { "!~~" } else { "~~" }, pattern)
@@ -181,15 +155,12 @@ impl QueryPrinter<'_> {
                 self.quantified(left, &operator_name(compare_op), right, true)
             }
             Expr::InSubquery { expr: left, subquery, negated } => {
-                let text = self.sublink(left, "=", subquery, false)?;
-                Some(if *negated { style.not(text) } else { text })
+                Some(self.sublink(left, "=", subquery, false)?.negated_if(*negated))
             }
             Expr::Exists { subquery, negated } => {
-                let text = Text::from("EXISTS ").then(self.subquery(subquery)?);
-                let text = text.in_parentheses().shaped(Shape::Operator);
-                Some(if *negated { style.not(text) } else { text })
+                Some(Node::Exists(self.subquery(subquery)?).negated_if(*negated))
             }
-            Expr::Subquery(query) => Some(self.subquery(query)?.shaped(Shape::Operator)),
+            Expr::Subquery(query) => Some(Node::Subquery(self.subquery(query)?)),
             Expr::Case { operand, conditions, else_result, .. } => {
                 self.case(expr, operand.as_deref(), conditions, else_result.as_deref())
             }
@@ -200,65 +171,50 @@ impl QueryPrinter<'_> {
                     true => self.sql_type(expr),
                     false => self.sql_type(expr).and_then(SqlType::element),
                 };
-                Some(Text::array(self.all_as(&array.elem, element)?))
+                Some(Node::Array(self.nodes_as(&array.elem, element)?))
             }
-            Expr::Tuple(items) => Some(Text::call("ROW", self.list_items(items)?)),
+            Expr::Tuple(items) => Some(Node::Row(self.row_fields(items)?, None)),
             Expr::Collate { expr: arg, collation } => {
-                Some(style.collate(self.expr(arg)?, &quoted(&name_parts(collation).pop()?)))
+                Some(Node::Collate(self.node(arg)?.into(), quoted(&name_parts(collation).pop()?)))
             }
             Expr::CompoundFieldAccess { root, access_chain } => self.access(root, access_chain),
             other => self.call(other).or_else(|| Some(self.as_written(other))),
         }
     }
 
-    /// Prints syntax that has no rule here.
-    fn as_written(&self, expr: &Expr) -> Text {
+    /// Keeps syntax that has no rule here.
+    fn as_written(&self, expr: &Expr) -> Node<'a> {
         let text = Text::from(print_expr(expr));
         match expr {
-            Expr::Function(_) | Expr::Identifier(_) | Expr::QualifiedWildcard(..) => text,
-            _ => text.in_parentheses(),
+            Expr::Function(_) | Expr::Identifier(_) | Expr::QualifiedWildcard(..) => {
+                Node::Atom(text)
+            }
+            _ => Node::Atom(text.in_parentheses()),
         }
     }
 
-    fn value(&self, value: &ValueWithSpan) -> Option<Text> {
+    fn value(&self, value: &ValueWithSpan) -> Option<Node<'a>> {
         if let Some(text) = untyped_string(&value.value) {
             return Some(match self.resolution.constant_type(value) {
                 Some(ty) => self.constant(text, ty),
-                None => string(text).into(),
+                None => untyped(text),
             });
         }
         match &value.value {
             Value::Number(digits, _) => self.number(digits),
-            Value::Boolean(value) => Some(value.to_string().into()),
-            _ => Some(print_expr(&Expr::Value(value.clone())).into()),
-        }
-    }
-
-    fn number(&self, digits: &str) -> Option<Text> {
-        let ty = number_literal(digits).ok()?.ty;
-        let printed = self.constant_text(digits, ty);
-        let is_bare = ty.ty == SqlType::Int4 || printed.contains('.');
-        Some(match is_bare && !printed.starts_with('-') {
-            true => printed.into(),
-            false => self.constant(digits, ty),
-        })
-    }
-
-    fn null(&self, ty: TypeMod) -> Text {
-        format!("NULL::{}", self.type_name(ty)).into()
-    }
-
-    pub fn constant(&self, text: &str, ty: TypeMod) -> Text {
-        let printed = self.constant_text(text, ty);
-        let is_unsigned = printed.starts_with(|c: char| c.is_ascii_digit());
-        match ty.ty {
-            SqlType::Bool => (printed == "t").to_string().into(),
-            SqlType::Int4 if is_unsigned => printed.into(),
-            SqlType::Numeric if is_unsigned && printed.contains('.') && ty.typmod < 0 => {
-                printed.into()
+            Value::Boolean(value) => {
+                Some(self.constant(&value.to_string(), TypeMod::plain(SqlType::Bool)))
             }
-            _ => format!("{}::{}", string(&printed), self.type_name(ty)).into(),
+            _ => Some(Node::atom(print_expr(&Expr::Value(value.clone())))),
         }
+    }
+
+    fn number(&self, digits: &str) -> Option<Node<'a>> {
+        Some(self.constant(digits, TypeMod::plain(number_literal(digits).ok()?.ty.ty)))
+    }
+
+    pub fn constant(&self, text: &str, ty: TypeMod) -> Node<'a> {
+        Node::Constant(Some(self.constant_text(text, ty)), ty)
     }
 
     /// Returns the output form of a constant.
@@ -289,124 +245,125 @@ impl QueryPrinter<'_> {
         names::value_type(&self.namespace.catalog, ty)
     }
 
-    /// Returns the printed name if `ty` names a domain or an array of a domain.
-    fn domain_name(&self, ty: &DataType) -> Option<String> {
+    /// Returns the domain that `ty` names, and whether `ty` is an array of it.
+    fn domain_of(&self, ty: &DataType) -> Option<(&'a UserType, bool)> {
         match ty {
             DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => {
-                Some(self.domain_name(element)? + "[]")
+                Some((self.domain_of(element)?.0, true))
             }
             DataType::Custom(name, _) if data_type(ty).is_err() => {
                 let mut parts = name_parts(name);
                 let name = parts.pop()?;
                 let found = self.namespace.user_type(parts.pop().as_deref(), &name)?;
-                found.domain().map(|_| super::user_type_name(&self.namespace.catalog, &found))
+                found.domain()?;
+                Some((&**self.namespace.catalog.types.get(&found.oid)?, false))
             }
             _ => None,
         }
     }
 
-    fn cast_to(&self, arg: Text, from: SqlType, to: TypeMod) -> Text {
-        let is_function = to.typmod >= 0 || !(from.is_string() || to.ty.is_string());
-        self.style.cast(arg, &self.type_name(to), is_function)
-    }
-
-    fn typed_constant(&self, value: &ValueWithSpan, ty: &DataType, whole: &Expr) -> Option<Text> {
+    fn typed_constant(
+        &self,
+        value: &ValueWithSpan,
+        ty: &DataType,
+        whole: &Expr,
+    ) -> Option<Node<'a>> {
         let to = self.resolution.type_of(whole).or_else(|| data_type(ty).ok())?;
-        let text = match untyped_string(&value.value) {
-            Some(text) if self.domain_name(ty).is_some() && has_interval_fields(to) => {
-                return Some(format!("{}::{}", string(text), self.domain_name(ty)?).into());
-            }
+        let domain = self.domain_of(ty);
+        let constant = match untyped_string(&value.value) {
+            Some(text) if domain.is_some() && has_interval_fields(to) => untyped(text),
             Some(text) => self.constant(text, to),
-            None => self.null(to),
+            None => Node::Constant(None, to),
         };
-        Some(match self.domain_name(ty) {
-            Some(domain) => self.style.cast(text, &domain, true),
-            None => text,
+        Some(match domain {
+            Some((domain, is_array)) => Node::DomainCast { arg: constant.into(), domain, is_array },
+            None => constant,
         })
     }
 
-    fn explicit_cast(&self, arg: &Expr, ty: &DataType, whole: &Expr) -> Option<Text> {
+    fn explicit_cast(&self, arg: &Expr, ty: &DataType, whole: &Expr) -> Option<Node<'a>> {
         let arg = without_parentheses(arg);
         if let Expr::Value(value) = arg
             && (value.value == Value::Null || untyped_string(&value.value).is_some())
         {
             return self.typed_constant(value, ty, whole);
         }
-        if let Some(domain) = self.domain_name(ty) {
-            return Some(self.style.cast(self.expr(arg)?, &domain, true));
+        if let Some((domain, is_array)) = self.domain_of(ty) {
+            return Some(Node::DomainCast { arg: self.node(arg)?.into(), domain, is_array });
         }
         self.converted(arg, self.resolution.type_of(whole).or_else(|| data_type(ty).ok())?)
     }
 
-    /// Prints an explicit cast. The cast of an array constructor applies to its elements.
-    fn converted(&self, arg: &Expr, to: TypeMod) -> Option<Text> {
+    /// Lowers an explicit cast. The cast of an array constructor applies to its elements.
+    fn converted(&self, arg: &Expr, to: TypeMod) -> Option<Node<'a>> {
         match (without_parentheses(arg), to.ty.element()) {
-            (Expr::Array(array), Some(_)) if array.elem.is_empty() => {
-                Some(Text::from("ARRAY[]::").then(self.type_name(to)))
-            }
+            (Expr::Array(array), Some(_)) if array.elem.is_empty() => Some(Node::EmptyArray(to)),
             (Expr::Array(array), Some(element)) => {
                 let elements = array.elem.iter().map(|item| {
                     let is_array = matches!(item, Expr::Array(_))
                         || self.sql_type(item).is_some_and(|ty| ty.element().is_some());
                     self.converted(item, if is_array { to } else { TypeMod { ty: element, ..to } })
                 });
-                Some(Text::array(elements.collect::<Option<Vec<_>>>()?))
+                Some(Node::Array(elements.collect::<Option<Vec<_>>>()?))
             }
             (Expr::Value(value), _) if let Some(text) = untyped_string(&value.value) => {
                 Some(self.constant(text, to))
             }
-            (Expr::Value(value), _) if value.value == Value::Null => Some(self.null(to)),
+            (Expr::Value(value), _) if value.value == Value::Null => Some(Node::Constant(None, to)),
             (arg, _) => match self.resolution.type_of(arg) {
-                Some(from) if from == to => self.expr(arg),
-                from => Some(self.cast_to(self.expr(arg)?, from.unwrap_or(to).ty, to)),
+                Some(from) if from == to => self.node(arg),
+                from => Some(self.node(arg)?.cast(from.unwrap_or(to).ty, to)),
             },
         }
     }
 
-    fn chain(&self, mut expr: &Expr, operator: &BinaryOperator) -> Option<Text> {
+    fn chain(&self, mut expr: &Expr, operator: &BinaryOperator) -> Option<Node<'a>> {
         let mut terms = Vec::new();
         while let Expr::BinaryOp { left, op, right } = without_parentheses(expr)
             && op == operator
         {
-            terms.push(self.expr_as(right, Some(SqlType::Bool))?);
+            terms.push(self.node_as(right, Some(SqlType::Bool))?);
             expr = left;
         }
-        terms.push(self.expr_as(expr, Some(SqlType::Bool))?);
+        terms.push(self.node_as(expr, Some(SqlType::Bool))?);
         terms.reverse();
-        let shape = if *operator == BinaryOperator::And { Shape::And } else { Shape::Or };
-        Some(self.style.junction(terms, shape))
+        Some(if *operator == BinaryOperator::And { Node::And(terms) } else { Node::Or(terms) })
     }
 
-    /// Returns the printed name of an operator and the types of its operands.
+    /// Returns an operator and the types of its operands.
     pub fn operator(
         &self,
         name: &str,
         left: Option<SqlType>,
         right: Option<SqlType>,
-    ) -> (String, [Option<SqlType>; 2]) {
+    ) -> (Operator, [Option<SqlType>; 2]) {
         let types = left.zip(right);
         let call = types.and_then(|(a, b)| registry::resolve_operator(name, Some(a), b).ok());
-        let Some(call) = call else { return (name.to_owned(), [None, None]) };
-        let is_hidden = operator_of(&call.signature).is_some_and(|it| it.is_of_extension)
-            && !self.sees_extensions();
-        let name = if is_hidden { format!("OPERATOR(public.{name})") } else { name.to_owned() };
-        (name, [0, 1].map(|index| call.arg_types.get(index).copied()))
+        let is_of_extension = call
+            .as_ref()
+            .and_then(|it| operator_of(&it.signature))
+            .is_some_and(|it| it.is_of_extension);
+        let types = [0, 1].map(|index: usize| call.as_ref()?.arg_types.get(index).copied());
+        (Operator { name: name.to_owned(), is_of_extension }, types)
     }
 
-    fn binary(&self, left: &Expr, name: &str, right: &Expr) -> Option<Text> {
-        let (name, [a, b]) = self.operator(name, self.sql_type(left), self.sql_type(right));
-        Some(self.style.binary(self.expr_as(left, a)?, &name, self.expr_as(right, b)?))
+    fn binary(&self, left: &Expr, name: &str, right: &Expr) -> Option<Node<'a>> {
+        let (operator, [a, b]) = self.operator(name, self.sql_type(left), self.sql_type(right));
+        Some(Node::Binary(operator, Box::new([self.node_as(left, a)?, self.node_as(right, b)?])))
     }
 
-    fn unary(&self, operator: &UnaryOperator, arg: &Expr) -> Option<Text> {
+    fn unary(&self, operator: &UnaryOperator, arg: &Expr) -> Option<Node<'a>> {
         match (operator, arg) {
-            (UnaryOperator::Not, _) => Some(self.style.not(self.expr(arg)?)),
+            (UnaryOperator::Not, _) => Some(Node::Not(self.node(arg)?.into())),
             (UnaryOperator::Minus, Expr::Value(value))
                 if let Value::Number(digits, _) = &value.value =>
             {
                 self.number(&format!("-{digits}"))
             }
-            _ => Some(self.style.prefix(&operator.to_string(), self.expr(arg)?)),
+            _ => {
+                let operator = Operator { name: operator.to_string(), is_of_extension: false };
+                Some(Node::Prefix(operator, self.node(arg)?.into()))
+            }
         }
     }
 
@@ -426,9 +383,9 @@ impl QueryPrinter<'_> {
         found.is_break()
     }
 
-    /// Prints the constants of an IN list as one array, and compares other items one by one.
-    fn in_list(&self, left: &Expr, list: &[Expr], is_negated: bool) -> Option<Text> {
-        let (name, shape) = if is_negated { ("<>", Shape::And) } else { ("=", Shape::Or) };
+    /// Lowers the constants of an IN list to one array, and compares other items one by one.
+    fn in_list(&self, left: &Expr, list: &[Expr], is_negated: bool) -> Option<Node<'a>> {
+        let name = if is_negated { "<>" } else { "=" };
         let (mut single, constants): (Vec<&Expr>, Vec<&Expr>) =
             list.iter().partition(|item| self.reads_own_column(item));
         let types = std::iter::once(left).chain(constants.iter().copied());
@@ -437,44 +394,40 @@ impl QueryPrinter<'_> {
         let mut terms = Vec::new();
         match common.filter(|ty| constants.len() > 1 && ty.element().is_none()) {
             Some(common) if common != SqlType::Record => {
-                let (name, [a, b]) = self.operator(name, self.sql_type(left), Some(common));
-                let mut array = Text::array(self.all_as(constants, Some(common))?);
+                let (operator, [a, b]) = self.operator(name, self.sql_type(left), Some(common));
+                let mut array = Node::Array(self.nodes_as(constants, Some(common))?);
                 if let Some(to) = b.filter(|ty| *ty != common).and_then(SqlType::array) {
-                    array = self.cast_to(array, common, TypeMod::plain(to));
+                    array = array.cast(common, TypeMod::plain(to));
                 }
-                terms.push(self.style.quantified(self.expr_as(left, a)?, &name, is_negated, array));
+                let args = Box::new([self.node_as(left, a)?, array]);
+                terms.push(Node::Quantified { operator, is_all: is_negated, args });
             }
             _ => single = list.iter().collect(),
         }
         for item in single {
             terms.push(self.binary(left, name, item)?);
         }
-        Some(self.style.junction(terms, shape))
+        Some(if is_negated { Node::And(terms) } else { Node::Or(terms) })
     }
 
-    fn quantified(&self, left: &Expr, name: &str, right: &Expr, is_all: bool) -> Option<Text> {
+    fn quantified(&self, left: &Expr, name: &str, right: &Expr, is_all: bool) -> Option<Node<'a>> {
         if let Expr::Subquery(query) = without_parentheses(right) {
             return self.sublink(left, name, query, is_all);
         }
         let element = self.sql_type(right).map(|ty| ty.element().unwrap_or(ty));
-        let (name, [a, b]) = self.operator(name, self.sql_type(left), element);
+        let (operator, [a, b]) = self.operator(name, self.sql_type(left), element);
         let array = match without_parentheses(right) {
             // Without its cast, the subquery would provide the elements.
             Expr::Cast { expr, .. } if matches!(without_parentheses(expr), Expr::Subquery(_)) => {
                 let to = self.resolution.type_of(without_parentheses(right))?;
-                let subquery = self.expr(expr)?;
-                self.style.cast(subquery, &self.type_name(to), true)
+                self.node(expr)?.cast(to.ty, to)
             }
-            _ => self.expr_as(right, b.and_then(SqlType::array))?,
+            _ => self.node_as(right, b.and_then(SqlType::array))?,
         };
-        Some(self.style.quantified(self.expr_as(left, a)?, &name, is_all, array))
+        Some(Node::Quantified { operator, is_all, args: Box::new([self.node_as(left, a)?, array]) })
     }
 
-    pub fn subquery(&self, query: &Query) -> Option<Text> {
-        Some(Text::from("(").query(self.query(query, Labels::HIDDEN)?).then(")"))
-    }
-
-    fn sublink(&self, left: &Expr, name: &str, query: &Query, is_all: bool) -> Option<Text> {
+    fn sublink(&self, left: &Expr, name: &str, query: &Query, is_all: bool) -> Option<Node<'a>> {
         let first = super::view::first_select(&query.body).and_then(|it| it.projection.first());
         let right = first.and_then(|item| match item {
             SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
@@ -482,19 +435,11 @@ impl QueryPrinter<'_> {
             }
             _ => None,
         });
-        let (name, [wanted, _]) = self.operator(name, self.sql_type(left), right);
+        let (operator, [wanted, _]) = self.operator(name, self.sql_type(left), right);
         // The first operand of a set operation does not determine the type.
         let wanted = wanted.filter(|_| matches!(*query.body, SetExpr::Select(_)));
-        let left = match without_parentheses(left) {
-            Expr::Tuple(items) => Text::call("", self.list_items(items)?),
-            left => self.style.operand(self.expr_as(left, wanted)?),
-        };
-        let words = match (name.as_str(), is_all) {
-            ("=", false) => " IN ".to_owned(),
-            (_, false) => format!(" {name} ANY "),
-            (_, true) => format!(" {name} ALL "),
-        };
-        Some(left.then(words).then(self.subquery(query)?).in_parentheses().shaped(Shape::Operator))
+        let value = Box::new(self.node_as(left, wanted)?);
+        Some(Node::Sublink { operator, is_all, value, query: self.subquery(query)? })
     }
 
     fn case(
@@ -503,56 +448,77 @@ impl QueryPrinter<'_> {
         operand: Option<&Expr>,
         conditions: &[CaseWhen],
         otherwise: Option<&Expr>,
-    ) -> Option<Text> {
+    ) -> Option<Node<'a>> {
         let ty = self.sql_type(whole);
         let operand = match operand {
-            Some(operand) => Some(self.expr(operand)?),
+            Some(operand) => Some(Box::new(self.node(operand)?)),
             None => None,
         };
         let branches = conditions
             .iter()
-            .map(|when| Some((self.expr(&when.condition)?, self.expr_as(&when.result, ty)?)));
+            .map(|when| Some([self.node(&when.condition)?, self.node_as(&when.result, ty)?]));
         let otherwise = match otherwise {
-            Some(otherwise) => self.expr_as(otherwise, ty)?,
-            None => ty.map_or_else(|| "NULL".into(), |ty| self.null(TypeMod::plain(ty))),
+            Some(otherwise) => self.node_as(otherwise, ty)?,
+            None => {
+                ty.map_or_else(|| Node::atom("NULL"), |ty| Node::Constant(None, TypeMod::plain(ty)))
+            }
         };
-        Some(Text::case(operand, branches.collect::<Option<_>>()?, otherwise))
+        Some(Node::Case {
+            operand,
+            branches: branches.collect::<Option<_>>()?,
+            otherwise: otherwise.into(),
+        })
     }
 
-    /// Prints subscripts and field selections.
-    fn access(&self, root: &Expr, chain: &[AccessExpr]) -> Option<Text> {
-        let mut text = match root {
+    /// Lowers subscripts and field selections.
+    fn access(&self, root: &Expr, mut chain: &[AccessExpr]) -> Option<Node<'a>> {
+        let mut node = match root {
             _ if let (Some(parameter), [AccessExpr::Subscript(_), ..]) =
                 (self.parameter(root), chain) =>
             {
-                parameter.in_parentheses()
+                Node::Atom(parameter)
             }
-            Expr::Identifier(name) => name_of(name).into(),
-            Expr::CompoundIdentifier(_) => self.expr(root)?,
-            _ => self.expr(root)?.in_parentheses(),
+            Expr::Identifier(name) => Node::Column(name_of(name)),
+            _ => self.node(root)?,
         };
-        let bound = |bound: &Option<Expr>| match bound {
-            Some(bound) => self.expr(bound),
-            None => Some(Text::default()),
+        // The parser reads `t.a[1]` as a field of `t`.
+        while let (Node::Column(name), [AccessExpr::Dot(Expr::Identifier(part)), rest @ ..]) =
+            (&mut node, chain)
+            && !matches!(root, Expr::Nested(_))
+        {
+            *name = format!("{name}.{}", name_of(part));
+            chain = rest;
+        }
+        let limit = |limit: &Option<Expr>| match limit {
+            Some(limit) => self.node(limit).map(Some),
+            None => Some(None),
         };
-        for access in chain {
-            text = match access {
-                AccessExpr::Dot(Expr::Identifier(field)) => text.then(".").then(name_of(field)),
-                AccessExpr::Dot(_) => return None,
-                AccessExpr::Subscript(Subscript::Index { index }) => {
-                    text.then("[").then(self.expr(index)?).then("]")
+        let dimension = |access: &AccessExpr| match access {
+            AccessExpr::Dot(_) => None,
+            AccessExpr::Subscript(Subscript::Index { index }) => {
+                Some(vec![Some(self.node(index)?)])
+            }
+            AccessExpr::Subscript(Subscript::Slice { lower_bound, upper_bound, .. }) => {
+                Some(vec![limit(lower_bound)?, limit(upper_bound)?])
+            }
+        };
+        for step in chain
+            .chunk_by(|a, b| matches!((a, b), (AccessExpr::Subscript(_), AccessExpr::Subscript(_))))
+        {
+            node = match step {
+                [AccessExpr::Dot(Expr::Identifier(field))] => {
+                    Node::Field(node.into(), name_of(field))
                 }
-                AccessExpr::Subscript(Subscript::Slice { lower_bound, upper_bound, .. }) => {
-                    let bounds = bound(lower_bound)?.then(":").then(bound(upper_bound)?);
-                    text.then("[").then(bounds).then("]")
-                }
+                _ => Node::Subscripts(
+                    node.into(),
+                    step.iter().map(dimension).collect::<Option<_>>()?,
+                ),
             };
         }
-        Some(text)
+        Some(node)
     }
 }
 
-/// Quotes a string for `standard_conforming_strings = on`.
-pub(super) fn string(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
+fn untyped(text: &str) -> Node<'static> {
+    Node::Constant(Some(text.to_owned()), TypeMod::plain(SqlType::Unknown))
 }

@@ -9,7 +9,7 @@ use sqlparser::ast::{Expr, Insert, SelectItem, SetExpr, Statement, TableObject, 
 
 use super::{
     Deparser,
-    layout::{Style, Text},
+    layout::Text,
     query::{Labels, QueryPrinter, quoted},
     view::{first_select, with_names},
     with_search_path,
@@ -121,7 +121,7 @@ fn statement(
         namespace,
         settings,
         resolution: &resolution.ok()?,
-        style: Style { pretty: false },
+        pretty: false,
         with_names: with_names(query),
         routine: Some((routine, has_tables)),
     };

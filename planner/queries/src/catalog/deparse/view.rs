@@ -15,7 +15,6 @@ use sqlparser::{
 
 use super::{
     Deparser, column_names,
-    layout::Style,
     query::{Labels, QueryPrinter, positional},
     quote, with_search_path,
 };
@@ -114,12 +113,12 @@ fn view_text(
     else {
         return view_definition(view);
     };
-    let (resolution, style) = (&resolution, Style { pretty: format.pretty });
+    let (resolution, pretty) = (&resolution, format.pretty);
     let printer = QueryPrinter {
         namespace,
         settings,
         resolution,
-        style,
+        pretty,
         with_names: with_names(&query),
         routine: None,
     };
@@ -182,8 +181,10 @@ fn qualify_extensions(query: &mut Query, printer: &QueryPrinter<'_>) {
         match expr {
             Expr::BinaryOp { left, op, right } => {
                 let name = operator_name(op);
-                if printer.operator(&name, printer.sql_type(left), printer.sql_type(right)).0
-                    != name
+                if printer
+                    .operator(&name, printer.sql_type(left), printer.sql_type(right))
+                    .0
+                    .is_of_extension
                 {
                     *op = BinaryOperator::PGCustomBinaryOperator(vec!["public".to_owned(), name]);
                 }
