@@ -22,7 +22,7 @@ use super::{
     placement::{check_keys, check_options, is_same_kind, same_columns},
     remove::remove_index,
     table::column_position,
-    vector_index::{check_metric, columns_of_index},
+    vector_index::{check_metric, names_column},
 };
 
 impl Ddl<'_> {
@@ -378,7 +378,7 @@ impl Ddl<'_> {
             let table = self.table_by_oid(oid)?;
             let mut indexes = table.descriptor.indexes.iter();
             let index = indexes.position(|index| {
-                columns_of_index(index).contains(&position)
+                names_column(&table, index, position)
                     || table.included_in(index.oid).contains(&position)
             });
             let Some(index) = index else { break };

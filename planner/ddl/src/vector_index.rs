@@ -124,7 +124,7 @@ impl Ddl<'_> {
     ) -> Result<(), PlanError> {
         let mut indexes = table.descriptor.indexes.clone();
         for index in &mut indexes {
-            if columns_of_index(index).contains(&position) {
+            if names_column(table, index, position) {
                 self.rebind_index(table, index)?;
             }
         }
@@ -155,6 +155,13 @@ impl Ddl<'_> {
         }
         self.keep_written_keys(table, index, &keys)
     }
+}
+
+/// True if the definition of an index has a column, even as an argument that its function ignores.
+pub(crate) fn names_column(table: &Table, index: &IndexDescriptor, position: usize) -> bool {
+    let mut used = columns_of_index(index);
+    table.written_expressions(index).for_each(|it| columns_of(it, &mut used));
+    used.contains(&position)
 }
 
 /// Returns the columns that an index reads, including those only in its expression or predicate.
