@@ -91,7 +91,11 @@ fn keep_parents(run: &WriteRun, shard: ShardId, op: &WriteOp) -> Result<(), PgEr
             .flat_map(|child| child.foreign_keys.iter().map(move |key| (child, key)))
             .filter(|(_, key)| key.parent == touched.table.oid);
         for (child, key) in keys {
-            let is_key = |position: &usize| key.parent_columns.contains(position);
+            let generated =
+                key.parent_columns.iter().filter_map(|it| touched.table.generation(*it));
+            let inputs: Vec<usize> =
+                generated.flat_map(cortex_shard_api::expr::columns_of).collect();
+            let is_key = |it: &usize| key.parent_columns.contains(it) || inputs.contains(it);
             if touched.assigned.as_ref().is_some_and(|assigned| !assigned.iter().any(is_key)) {
                 continue;
             }
