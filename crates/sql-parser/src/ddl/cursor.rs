@@ -313,11 +313,18 @@ impl<'p, 'd> Cursor<'p, 'd> {
         self.finish_expr(start, expr)
     }
 
-    /// Reads an expression as in DEFAULT, which NOT NULL may follow.
+    /// Reads an expression as in DEFAULT, which NOT NULL or COLLATE may follow.
     pub fn default_expr(&mut self) -> Parsed<SourceExpr> {
         let start = self.parser.peek_token_ref().span.start;
         let lowest = CortexDialect.prec_value(Precedence::Is);
-        let expr = self.parser.parse_subexpr(lowest).map_err(|error| self.parser_error(error))?;
+        let mut expr =
+            self.parser.parse_subexpr(lowest).map_err(|error| self.parser_error(error))?;
+        if remove_final_collate(&mut expr) {
+            self.parser.prev_token();
+            while !self.at("collate") {
+                self.parser.prev_token();
+            }
+        }
         self.finish_expr(start, expr)
     }
 
@@ -389,5 +396,19 @@ impl<'p, 'd> Cursor<'p, 'd> {
             self.parser.next_token();
         }
         Ok(())
+    }
+}
+
+/// Removes a COLLATE clause that ends the text of an expression. Returns true if there was one.
+fn remove_final_collate(expr: &mut Expr) -> bool {
+    match expr {
+        Expr::Collate { expr: operand, .. } => {
+            *expr = std::mem::replace(operand, Expr::Tuple(Vec::new()));
+            true
+        }
+        Expr::BinaryOp { right: last, .. } | Expr::UnaryOp { expr: last, .. } => {
+            remove_final_collate(last)
+        }
+        _ => false,
     }
 }

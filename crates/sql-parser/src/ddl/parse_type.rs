@@ -179,7 +179,7 @@ impl Cursor<'_, '_> {
             self.cascade();
             DomainChange::DropCheck { name: constraint, if_exists }
         } else if self.eat("set default") {
-            DomainChange::SetDefault(Some(self.default_expr()?))
+            DomainChange::SetDefault(Some(self.expr()?))
         } else if self.eat("drop default") {
             DomainChange::SetDefault(None)
         } else if self.eat("set not null") {
