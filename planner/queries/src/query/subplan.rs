@@ -271,8 +271,9 @@ impl Binder<'_> {
     ) -> Result<Option<Vec<TypedExpr>>, PlanError> {
         let Some(arguments) = self.outer_arguments(&rows.plan, outer) else { return Ok(None) };
         let result = match clause {
+            Clause::OnConflict if !arguments.is_empty() => SubplanResult::Fields,
             _ if arguments.is_empty() || !has_effects(&rows.plan) => SubplanResult::Scalar,
-            Clause::OnConflict | Clause::Update => SubplanResult::Fields,
+            Clause::Update => SubplanResult::Fields,
             _ => return Ok(None),
         };
         let record = self.add_record_subplan(rows, result, arguments)?;
