@@ -12,7 +12,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    policy::check_rows,
+    policy::check_assigned,
     request::Written,
     row_wise::assigned_by_upsert,
     row_writer::{RowWriter, already_modified, changed_columns},
@@ -140,7 +140,7 @@ impl Upsert<'_> {
                 scalar::evaluate(&generated.expr, proposed, &[], &run.eval)?;
         }
         if let Some([using, _]) = self.checks {
-            Box::pin(check_rows(session, using, run, vec![old.clone()])).await?;
+            Box::pin(check_assigned(session, using, run, vec![old.clone()], &[])).await?;
         }
         let both = [&old[..], &excluded].concat();
         if let Some(predicate) = self.predicate {

@@ -113,3 +113,16 @@ fn skip_locked_takes_only_the_rows_that_are_read() -> Result<()> {
         ],
     )
 }
+
+#[test]
+fn an_upsert_checks_its_policy_on_the_stored_generated_value() -> Result<()> {
+    check_sharded(
+        "a: CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * 2'
+         a: CREATE TABLE t (id int PRIMARY KEY, v int, g int GENERATED ALWAYS AS (f(v)) STORED)
+         a: INSERT INTO t VALUES (1, 1); CREATE ROLE u; GRANT ALL ON t TO u
+         a: ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (g = 3)
+         a: CREATE OR REPLACE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * 3'
+         a: SET ROLE u
+         a: INSERT INTO t VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET v = (SELECT 1) => 42501",
+    )
+}
