@@ -65,8 +65,13 @@ impl Binder<'_> {
         let mut keys = children
             .flat_map(|it| &it.descriptor.foreign_keys)
             .filter(|key| key.parent == table.descriptor.oid);
+        let is_changed = |column: &usize| {
+            let mut generated = table.descriptor.generated.iter();
+            assigned.contains(column)
+                || generated.any(|it| it.column == *column && it.is_recomputed_by(assigned))
+        };
         let changes_key = event == TriggerEvent::Delete
-            || keys.any(|key| key.parent_columns.iter().any(|it| assigned.contains(it)));
+            || keys.any(|key| key.parent_columns.iter().any(is_changed));
         let fires = !catalog.routines.is_empty()
             && (self.enabled(table, event).next().is_some()
                 || changes_key && !self.is_replica() && cascades_to_triggers(catalog, table));
