@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cortex_functions::{leaf, walk::WalkPlan};
+use cortex_functions::{effects::Calls, leaf, walk::WalkPlan};
 use datafusion::{
     arrow::{
         datatypes::{Schema, SchemaRef},
@@ -114,7 +114,11 @@ impl LockedSubquery {
                 && self.is_passed_on_by(&limit.input)
             {
                 n_rows = match (&limit.skip, limit.get_skip_type()?, limit.get_fetch_type()?) {
-                    (None, ..) => limit.fetch.clone(),
+                    // The copy is computed separately.
+                    (None, ..) => limit
+                        .fetch
+                        .clone()
+                        .filter(|it| !it.is_volatile() && !Calls::Ordered.in_logical(it)),
                     (_, SkipType::Literal(skip), FetchType::Literal(Some(fetch))) => {
                         i64::try_from(skip + fetch).ok().map(|it| Box::new(lit(it)))
                     }
