@@ -61,6 +61,8 @@ pub struct Portal {
     pub created_micros: i64,
     /// Ordinal of the portal within its session.
     number: u64,
+    /// The value of `Names::fetches` after its last FETCH.
+    fetched: u64,
 }
 
 /// The point at which a portal closes automatically.
@@ -90,6 +92,7 @@ impl Portal {
             is_binary: false,
             created_micros: now_micros(),
             number: 0,
+            fetched: 0,
         }
     }
 
@@ -193,6 +196,7 @@ struct Inner {
     portals: Named<Portal>,
     /// Portals opened so far.
     opened: u64,
+    fetches: u64,
 }
 
 /// The prepared statements and portals of one session.
@@ -298,6 +302,22 @@ impl Names {
         let left = if is_given { Some(portal) } else { inner.portals.insert(name, portal) };
         drop(inner);
         drop(left);
+    }
+
+    /// Records a FETCH or MOVE.
+    pub fn count_fetch(&self, portal: &mut Portal) {
+        let mut inner = self.0.lock();
+        inner.fetches += 1;
+        portal.fetched = inner.fetches;
+    }
+
+    pub fn fetches(&self) -> u64 {
+        self.0.lock().fetches
+    }
+
+    /// Returns true if an open cursor has moved since `fetches` returned this number.
+    pub fn has_moved_since(&self, fetches: u64) -> bool {
+        self.0.lock().portals.named.values().any(|portal| portal.fetched > fetches)
     }
 
     /// Removes a portal so that the caller can close it.

@@ -125,13 +125,19 @@ pub(crate) struct Checkpoint {
     mark: u32,
     saved: SavepointState,
     n_notices: usize,
+    fetches: u64,
 }
 
 impl Checkpoint {
     pub fn new(session: &mut Session) -> Result<Checkpoint, PgError> {
         let mark = session.ensure_transaction().mark + 1;
         session.take_setting_changes()?;
-        Ok(Checkpoint { mark, saved: saved_state(session), n_notices: session.n_notices() })
+        Ok(Checkpoint {
+            mark,
+            saved: saved_state(session),
+            n_notices: session.n_notices(),
+            fetches: session.names().fetches(),
+        })
     }
 
     /// Undoes what a savepoint would, but keeps the command's row locks and all advisory locks.
@@ -142,6 +148,10 @@ impl Checkpoint {
         session.truncate_notices(self.n_notices);
         restore_state(session, self.saved)?;
         session.look_at_catalog();
+        // Another attempt would miss the rows that this one has taken from an older cursor.
+        if session.names().has_moved_since(self.fetches) {
+            return Err(concurrent_update());
+        }
         Ok(())
     }
 }

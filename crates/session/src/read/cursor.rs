@@ -128,6 +128,7 @@ pub(crate) async fn fetch(
     let mut rows = KeptRows::default();
     let passed = cursor.fetch(session, direction, (!discard).then_some(&mut rows)).await?;
     let (columns, is_binary) = (cursor.columns.clone(), portal.is_binary);
+    session.names().count_fetch(&mut portal);
     session.names().return_portal(name, portal);
     if discard {
         return Ok(Execution::command(format!("MOVE {passed}")));

@@ -126,3 +126,16 @@ fn an_upsert_checks_its_policy_on_the_stored_generated_value() -> Result<()> {
          a: INSERT INTO t VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET v = (SELECT 1) => 42501",
     )
 }
+
+#[test]
+fn a_statement_that_has_moved_a_cursor_is_not_repeated() -> Result<()> {
+    check_sharded(&format!(
+        "{SETUP}
+         a: CREATE FUNCTION take(c refcursor, OUT k int) LANGUAGE plpgsql AS 'BEGIN FETCH c INTO k; END'
+         a: BEGIN; DECLARE c CURSOR FOR SELECT generate_series(1, 9)
+         b: BEGIN; UPDATE t SET v = 0 WHERE id = 1
+         a: UPDATE t SET v = 1 WHERE id = 1 AND take('c') > 0 => waits
+         b: COMMIT
+         a: => 40001"
+    ))
+}
