@@ -92,10 +92,14 @@ impl Command {
         self.can_retry.store(false, Ordering::Relaxed);
     }
 
+    pub fn can_retry(&self) -> bool {
+        self.can_retry.load(Ordering::Relaxed)
+    }
+
     /// Ends the attempt if a row to lock has changed. A query cannot repeat itself, because it
     /// would repeat its calls and may read the same snapshot.
     pub fn check_locked(&self, rows: &mut [LockedRow], wait: LockWait) -> Result<(), PgError> {
-        if !self.can_retry.load(Ordering::Relaxed) {
+        if !self.can_retry() {
             return Ok(());
         }
         for row in rows.iter_mut().filter(|row| matches!(row, LockedRow::Changed)) {

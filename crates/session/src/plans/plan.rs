@@ -295,6 +295,9 @@ impl Plan {
             Plan::FastSelect(fast) => [fast.table.descriptor.oid].into(),
             Plan::FastSearch(search) => [search.fast.table.descriptor.oid].into(),
             Plan::Explain(inner) => inner.plan.tables_read(),
+            Plan::Declare(query) => {
+                PreparedPlan::of(query).map(|it| it.plan.tables_read()).unwrap_or_default()
+            }
             Plan::Parts(plan) => plan
                 .parts
                 .iter()

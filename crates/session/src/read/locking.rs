@@ -380,7 +380,8 @@ pub(crate) async fn request_locks(
     let mut context = session.scope().write_context(shard)?;
     if let Some(command) = &session.command.running {
         // Locks with the first mark outlast the undo before a retry.
-        (context.mark, context.command) = (command.number, Some(command.number));
+        context.mark = if command.can_retry() { command.number } else { context.mark };
+        context.command = Some(command.number);
     }
     let request = LockRowsRequest {
         context: context.clone(),

@@ -18,6 +18,8 @@ pub(crate) mod cursor;
 
 pub(crate) mod suspended;
 
+mod cursor_locks;
+
 pub(crate) mod readers;
 
 pub mod copies;

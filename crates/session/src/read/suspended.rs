@@ -3,7 +3,7 @@
 //! Such a query makes calls with effects, or locks rows that other sessions would skip. It stays a
 //! command between the fetches, so it does not see the later writes of its transaction.
 
-use std::{collections::HashMap, mem, sync::Arc};
+use std::{mem, sync::Arc};
 
 use arrow::record_batch::RecordBatch;
 use cortex_errors::PgError;
@@ -13,22 +13,17 @@ use cortex_session_api::{
     cursor::{Cursor, KeptRows, Suspended},
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
-use cortex_shard_api::{Datum, client::Key};
+use cortex_shard_api::Datum;
 use datafusion::logical_expr::LogicalPlan;
 use futures::future::BoxFuture;
 
-use super::{
-    cursor::keep_locked_keys,
-    locking::{RECHECKS_MAX, lock_first, row_keys},
-    readers::choose_readers,
-};
+use super::{cursor::keep_locked_keys, cursor_locks::CursorLocks, readers::choose_readers};
 use crate::{
     command::{Checkpoint, CommandPlan, CommandState, begin_command, end_command, running},
     plans::plan::{Plan, PreparedPlan, QueryPlan},
     routines::served::ServedQuery,
     session::Session,
     transaction::snapshots::schema_changed,
-    write::{RETRIES_MAX, concurrent_update},
 };
 
 /// Passes a row limit to the next statement, and its suspended query back.
@@ -54,14 +49,11 @@ struct SuspendedQuery {
     parameters: Arc<[Datum]>,
     plan: Arc<CommandPlan>,
     command: CommandState,
-    /// `None` before the start, and after a row to lock has changed.
+    /// `None` before the start.
     rows: Option<ServedQuery>,
     /// Rows that are read, but neither locked nor returned.
     ahead: Option<RecordBatch>,
-    /// The rows that are locked or skipped, counted by their keys. A join can repeat a key.
-    passed: HashMap<Vec<Option<Key>>, usize>,
-    /// The part of `passed` that the query has not met since its restart.
-    to_pass: HashMap<Vec<Option<Key>>, usize>,
+    locks: CursorLocks,
     is_over: bool,
 }
 
@@ -75,11 +67,15 @@ pub(crate) fn is_suspendable(plan: &PreparedPlan) -> bool {
     if !query.locks_rows() {
         return query.has_effects();
     }
-    // A restart would repeat the effects, and would count a LIMIT again.
-    query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked)
+    let locking = &query.bound.locking;
+    let is_observed = match query.has_effects() {
+        // See `CursorLocks::read_again`.
+        true => locking.len() == 1,
+        false => locking.iter().any(|it| it.wait == LockWait::SkipLocked),
+    };
+    is_observed
         && query.locked.is_empty()
         && query.locked_per_row.is_empty()
-        && !query.has_effects()
         && !matches!(query.bound.plan, LogicalPlan::Limit(_))
 }
 
@@ -103,13 +99,12 @@ pub(crate) fn run_suspended<'a>(
         end_command(session, outer);
         let mut suspended = Box::new(SuspendedQuery {
             prepared: prepared.clone(),
+            locks: CursorLocks::new(prepared.clone(), parameters.clone()),
             parameters,
             plan,
             command,
             rows: None,
             ahead: None,
-            passed: HashMap::new(),
-            to_pass: HashMap::new(),
             is_over: false,
         });
         let rows = match suspended.fetch(session, n_rows).await {
@@ -133,6 +128,8 @@ pub(crate) fn resume<'a>(
         let prepared = suspended.prepared.clone();
         let (plan, query) = plans_of(&prepared)?;
         session.check_not_failed(&plan.parsed.ast)?;
+        // The locks of this fetch end with the savepoints before it.
+        session.ensure_transaction().next_mark();
         let outer = (session.readers.take(), session.observed.take());
         choose_readers(session, &plan.plan, &plan.parsed.ast).await;
         let rows = suspended.fetch(session, n_rows).await;
@@ -146,7 +143,7 @@ pub(crate) fn resume<'a>(
     })
 }
 
-fn plans_of(prepared: &Prepared) -> Result<(&PreparedPlan, &QueryPlan), PgError> {
+pub(super) fn plans_of(prepared: &Prepared) -> Result<(&PreparedPlan, &QueryPlan), PgError> {
     let plan = PreparedPlan::of(prepared)?;
     let query = plan.plan.query().ok_or_else(|| PgError::internal("a cursor has no query"))?;
     Ok((plan, query))
@@ -178,17 +175,18 @@ impl SuspendedQuery {
         let prepared = self.prepared.clone();
         let (plan, query) = plans_of(&prepared)?;
         let shown = Vec::from_iter(0..query.bound.columns.len());
-        let (mut kept, mut n_restarts) = (KeptRows::default(), 0);
-        while n_restarts < RETRIES_MAX {
-            cortex_limits::check()?;
-            let Some(rows) = &mut self.rows else {
+        let rows = match &mut self.rows {
+            Some(rows) => rows,
+            unopened => {
                 let rows = ServedQuery::new(session, query, &plan.parameters, &self.parameters);
-                self.rows.insert(rows.await?).open(session).await?;
-                continue;
-            };
-            if n_wanted == 0 || self.is_over {
-                return Ok(kept.into_source());
+                let rows = unopened.insert(rows.await?);
+                rows.open(session).await?;
+                rows
             }
+        };
+        let mut kept = KeptRows::default();
+        while n_wanted > 0 && !self.is_over {
+            cortex_limits::check()?;
             let Some(batch) = self.ahead.take().filter(|it| it.num_rows() > 0) else {
                 self.ahead = rows.next(session).await?;
                 self.is_over = self.ahead.is_none();
@@ -196,47 +194,11 @@ impl SuspendedQuery {
             };
             let n_taken = n_wanted.min(batch.num_rows());
             self.ahead = Some(batch.slice(n_taken, batch.num_rows() - n_taken));
-            let (taken, rechecks) = (batch.slice(0, n_taken), n_restarts < RECHECKS_MAX);
-            let Some(locked) = self.lock(session, query, taken, rechecks).await? else {
-                (self.rows, self.ahead, self.to_pass) = (None, None, self.passed.clone());
-                session.command.renew_snapshot();
-                n_restarts += 1;
-                continue;
-            };
-            for batch in locked {
-                n_wanted -= batch.num_rows();
+            for batch in self.locks.lock(session, batch.slice(0, n_taken)).await? {
+                n_wanted = n_wanted.saturating_sub(batch.num_rows());
                 kept.push(batch.project(&shown).map_err(|error| query_error(error.into()))?)?;
             }
         }
-        Err(concurrent_update())
-    }
-
-    /// Returns the rows that are new and now locked, or `None` if one of them has changed.
-    async fn lock(
-        &mut self,
-        session: &mut Session,
-        query: &QueryPlan,
-        rows: RecordBatch,
-        rechecks: bool,
-    ) -> Result<Option<Vec<RecordBatch>>, PgError> {
-        if !query.locks_rows() {
-            return Ok(Some(vec![rows]));
-        }
-        let (mut is_new, mut new_keys) = (Vec::new(), Vec::new());
-        for keys in row_keys(&query.bound.locking, &rows)? {
-            let n_passed = self.to_pass.get_mut(&keys).filter(|it| **it > 0);
-            is_new.push(n_passed.is_none());
-            match n_passed {
-                Some(n_passed) => *n_passed -= 1,
-                None => new_keys.push(keys),
-            }
-        }
-        let rows = arrow::compute::filter_record_batch(&rows, &is_new.into());
-        let rows = [rows.map_err(|error| query_error(error.into()))?];
-        let locked = lock_first(session, query, &rows, usize::MAX, rechecks).await?;
-        for keys in new_keys.into_iter().filter(|_| locked.is_some()) {
-            *self.passed.entry(keys).or_default() += 1;
-        }
-        Ok(locked)
+        Ok(kept.into_source())
     }
 }

@@ -37,7 +37,11 @@ use super::{
     BoundQuery, Locking, PlanColumn, Relational, engine_error,
     volatile::{any_node, is_open},
 };
-use crate::{PlanError, bind::Binder, operators::once::Once};
+use crate::{
+    PlanError,
+    bind::Binder,
+    operators::{IDENTITY_KEY, once::Once},
+};
 
 /// Maximum number of locked rows whose values are used as lookup keys.
 const LISTED_MAX: usize = 1000;
@@ -220,6 +224,22 @@ impl LockedSubquery {
             _ => None,
         }
     }
+}
+
+/// Restricts a query to one row of the table that it locks. Returns `None` unless exactly one scan
+/// reads row keys.
+pub fn with_locked_key(plan: LogicalPlan, key: &[u8]) -> Result<Option<LogicalPlan>> {
+    let mut n_scans = 0;
+    let restricted = plan.rewrite_up_with_subqueries(|node| {
+        let column = node.schema().columns().into_iter().find(|it| it.name == IDENTITY_KEY);
+        let (LogicalPlan::TableScan(_), Some(column)) = (&node, column) else {
+            return Ok(Transformed::no(node));
+        };
+        n_scans += 1;
+        let filter = Filter::try_new(Expr::Column(column).eq(lit(key)), Arc::new(node))?;
+        Ok(Transformed::yes(LogicalPlan::Filter(filter)))
+    })?;
+    Ok((n_scans == 1).then_some(restricted.data))
 }
 
 /// Returns the plan with its locking subqueries as ordinary subqueries, for EXPLAIN.

@@ -106,6 +106,22 @@ fn skip_locked_takes_only_the_rows_that_are_read() -> Result<()> {
              a: DELETE FROM t WHERE CURRENT OF c
              a: COMMIT
              b: SELECT id FROM t => 1",
+            "a: BEGIN; DECLARE c CURSOR FOR SELECT v FROM t ORDER BY id FOR UPDATE SKIP LOCKED
+             a: SAVEPOINT s
+             a: FETCH c => 10
+             a: ROLLBACK TO s
+             b: SELECT id FROM t ORDER BY id FOR UPDATE SKIP LOCKED => 1, 2
+             b: INSERT INTO t VALUES (0, 0); UPDATE t SET v = 21 WHERE id = 2
+             b: GRANT SELECT ON t TO PUBLIC
+             b: REVOKE SELECT ON t FROM PUBLIC
+             a: FETCH ALL c => 21
+             a: COMMIT",
+            "a: BEGIN; DECLARE c CURSOR FOR SELECT put(v) FROM t ORDER BY id FOR UPDATE SKIP LOCKED
+             a: FETCH c => 10
+             b: UPDATE t SET v = 21 WHERE id = 2
+             a: FETCH c => 21
+             a: COMMIT
+             b: SELECT n FROM log ORDER BY n => 10, 20, 21",
             "a: BEGIN
              a: SELECT * FROM (SELECT id FROM t ORDER BY id FOR UPDATE SKIP LOCKED) j LIMIT 1 => 1
              b: SELECT id FROM t FOR UPDATE SKIP LOCKED => 2

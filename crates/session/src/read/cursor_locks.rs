@@ -1,0 +1,164 @@
+//! Locks the rows of a suspended query as they are fetched.
+//!
+//! The query cannot run again if a row has changed, because the client has its earlier rows. As in
+//! PostgreSQL, the row is replaced by its new version, or omitted if that no longer matches.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use arrow::record_batch::RecordBatch;
+use cortex_errors::PgError;
+use cortex_functions::failure::query_error;
+use cortex_planner::query::locked::with_locked_key;
+use cortex_session_api::statement::Prepared;
+use cortex_shard_api::{Datum, client::Key};
+
+use super::{
+    locking::{lock_first, row_keys},
+    suspended::plans_of,
+};
+use crate::{
+    plans::{plan::QueryPlan, prepare::refreshed},
+    retry::schema_change::{Attempts, next_attempt},
+    routines::served::ServedQuery,
+    session::Session,
+    transaction::snapshots::schema_changed,
+    write::{RETRIES_MAX, concurrent_update},
+};
+
+/// The keys of a row in the locked tables. A join can give several rows the same keys.
+type Keys = Vec<Option<Key>>;
+
+pub(super) struct CursorLocks {
+    /// The query, bound to the newest versions of its tables that a lock has met.
+    prepared: Arc<Prepared>,
+    parameters: Arc<[Datum]>,
+    /// The keys whose new rows are returned already.
+    replaced: HashSet<Keys>,
+    /// The query's rows on a later snapshot. They spare a scan for each changed row.
+    newer: Option<HashMap<Keys, Vec<RecordBatch>>>,
+}
+
+impl CursorLocks {
+    pub fn new(prepared: Arc<Prepared>, parameters: Arc<[Datum]>) -> CursorLocks {
+        CursorLocks { prepared, parameters, replaced: HashSet::new(), newer: None }
+    }
+
+    /// Returns the current versions of those rows that it has locked.
+    pub async fn lock(
+        &mut self,
+        session: &mut Session,
+        rows: RecordBatch,
+    ) -> Result<Vec<RecordBatch>, PgError> {
+        if let Some(locked) = self.try_lock(session, std::slice::from_ref(&rows)).await? {
+            return Ok(locked);
+        }
+        let all_keys = row_keys(&plans_of(&self.prepared)?.1.bound.locking, &rows)?;
+        let mut locked = Vec::new();
+        for (at, keys) in all_keys.into_iter().enumerate() {
+            match self.try_lock(session, &[rows.slice(at, 1)]).await? {
+                Some(row) => locked.extend(row),
+                None if self.replaced.insert(keys.clone()) => {
+                    locked.extend(self.lock_newest(session, &keys).await?)
+                }
+                None => {}
+            }
+        }
+        Ok(locked)
+    }
+
+    /// Returns `None` if a row has changed.
+    async fn try_lock(
+        &mut self,
+        session: &mut Session,
+        rows: &[RecordBatch],
+    ) -> Result<Option<Vec<RecordBatch>>, PgError> {
+        for _ in 0..RETRIES_MAX {
+            match lock_first(session, plans_of(&self.prepared)?.1, rows, usize::MAX, true).await {
+                Err(error) if error.is_stale => self.rebind(session).await?,
+                locked => return locked,
+            }
+        }
+        Err(schema_changed())
+    }
+
+    async fn lock_newest(
+        &mut self,
+        session: &mut Session,
+        keys: &Keys,
+    ) -> Result<Vec<RecordBatch>, PgError> {
+        for _ in 0..RETRIES_MAX {
+            if let Some(newer) = &mut self.newer {
+                let rows = newer.remove(keys).unwrap_or_default();
+                self.newer.take_if(|it| it.is_empty());
+                if let Some(locked) = self.try_lock(session, &rows).await? {
+                    return Ok(locked);
+                }
+            }
+            let own = session.command.clone();
+            session.command.renew_snapshot();
+            let read = self.read_again(session, keys).await;
+            session.command = own;
+            match read {
+                Err(error) if error.is_stale => self.rebind(session).await?,
+                read => read?,
+            }
+        }
+        Err(concurrent_update())
+    }
+
+    /// Fills `newer`. A query with effects reads only the changed row, or it would repeat the calls
+    /// of all rows.
+    async fn read_again(&mut self, session: &mut Session, keys: &Keys) -> Result<(), PgError> {
+        self.newer = None;
+        let (plan, query) = plans_of(&self.prepared)?;
+        let mut logical = query.bound.plan.clone();
+        if let (true, [Some(key)]) = (query.has_effects(), &keys[..]) {
+            logical = with_locked_key(logical, key)
+                .map_err(query_error)?
+                .ok_or_else(concurrent_update)?;
+        }
+        let query = query.with_plan(logical);
+        let mut rows =
+            ServedQuery::new(session, &query, &plan.parameters, &self.parameters).await?;
+        let mut newer: HashMap<_, Vec<_>> = HashMap::new();
+        while let Some(batch) = rows.next(session).await? {
+            cortex_limits::check()?;
+            for (at, keys) in row_keys(&query.bound.locking, &batch)?.into_iter().enumerate() {
+                newer.entry(keys).or_default().push(batch.slice(at, 1));
+            }
+        }
+        self.newer = Some(newer);
+        Ok(())
+    }
+
+    /// Follows a change that leaves the rows under their keys, such as a REVOKE or a shard move.
+    async fn rebind(&mut self, session: &mut Session) -> Result<(), PgError> {
+        let (plan, query) = plans_of(&self.prepared)?;
+        // The running command has the subplans of the first plan.
+        if session.snapshot().is_some() || plan.access.has_subplans() {
+            return Err(schema_changed());
+        }
+        next_attempt(
+            session,
+            &mut Attempts::new(plan.catalog_version, query.tables_read().clone()),
+        )
+        .await?;
+        session.look_at_catalog();
+        let fresh = refreshed(session, &self.prepared)?;
+        let (fresh_plan, fresh_query) = plans_of(&fresh)?;
+        fresh_plan.access.check(session)?;
+        let layout = |query: &QueryPlan| {
+            Vec::from_iter(
+                query.bound.locking.iter().map(|it| (it.table.descriptor.storage, it.key_column)),
+            )
+        };
+        if layout(query) != layout(fresh_query) {
+            return Err(schema_changed());
+        }
+        self.prepared = fresh;
+        Ok(())
+    }
+}
