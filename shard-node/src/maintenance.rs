@@ -189,7 +189,10 @@ impl Maintenance {
         if tried.n_ineffective >= ROOM_TRIES {
             return;
         }
-        if let Err(error) = self.compact().await {
+        core.space.is_reclaiming.store(true, Ordering::Relaxed);
+        let compacted = self.compact().await;
+        core.space.is_reclaiming.store(false, Ordering::Relaxed);
+        if let Err(error) = compacted {
             tracing::warn!(
                 shard = %core.id,
                 %error,

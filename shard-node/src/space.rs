@@ -10,7 +10,7 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicI64, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
@@ -57,6 +57,8 @@ pub(crate) struct Space {
     /// reserve.
     for_all: AtomicI64,
     for_rows: AtomicI64,
+    /// True from the start of a compaction that reclaims space until its old files are removed.
+    pub is_reclaiming: AtomicBool,
 }
 
 impl Space {
@@ -79,6 +81,7 @@ impl Space {
             look_at: AtomicU64::new(0),
             for_all: AtomicI64::new(i64::MAX),
             for_rows: AtomicI64::new(i64::MAX),
+            is_reclaiming: AtomicBool::new(false),
         }
     }
 
@@ -104,7 +107,9 @@ impl Space {
         if self.look_at.load(Ordering::Relaxed) <= now {
             self.look_at.store(now + LOOK.as_millis() as u64, Ordering::Relaxed);
             let (mut for_all, mut for_rows) = (i64::MAX, i64::MAX);
-            for (all, rows) in self.volumes.iter().filter_map(|volume| volume.room(storage)) {
+            let is_reclaiming = self.is_reclaiming.load(Ordering::Relaxed);
+            for (all, rows) in self.volumes.iter().filter_map(|it| it.room(storage, is_reclaiming))
+            {
                 (for_all, for_rows) = (for_all.min(all), for_rows.min(rows));
             }
             self.for_all.store(for_all, Ordering::Relaxed);
@@ -120,14 +125,18 @@ impl Space {
 impl Volume {
     /// Returns the bytes that may be written in total and by new rows, or `None` if the system does
     /// not report free space.
-    fn room(&self, storage: &dyn Storage) -> Option<(i64, i64)> {
+    fn room(&self, storage: &dyn Storage, is_reclaiming: bool) -> Option<(i64, i64)> {
         let found = rustix::fs::statvfs(&self.path).ok().filter(|found| found.f_blocks > 0)?;
         let (free, size) = (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize);
         let log = if self.has_log { FOR_LOG.min(size / PART_MAX) } else { 0 };
         let ahead = if self.has_state { storage.ahead() } else { PendingWrites::default() };
         let left = free as i64 - (log + ahead.flush) as i64;
         // Deletes are still accepted while a compaction uses its reserve.
-        let for_all = if ahead.is_compacting { left } else { left - ahead.compaction as i64 };
+        let for_all = if ahead.is_compacting || is_reclaiming {
+            left
+        } else {
+            left - ahead.compaction as i64
+        };
         let deletes = FOR_DELETES.min(size / PART_MAX);
         Some((for_all, left - (ahead.compaction + deletes) as i64))
     }
