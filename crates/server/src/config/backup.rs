@@ -16,7 +16,7 @@ pub struct BackupFlags {
     /// Backup directory; it must be new or empty
     #[arg(value_name = "FOLDER")]
     pub folder: PathBuf,
-    /// Address of `cortexdb start` or of a gateway [default: PGHOST:PGPORT, or 127.0.0.1:5432]
+    /// Server or gateway [default: PGHOST:PGPORT, or 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub connect: Option<String>,
     /// Role; password from PGPASSWORD [default: PGUSER or postgres]
