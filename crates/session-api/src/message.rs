@@ -179,7 +179,7 @@ impl Formats {
     }
 
     /// Returns the number of codes: 0, 1, or one per column or parameter.
-    pub fn len(&self) -> usize {
+    pub fn n_codes(&self) -> usize {
         self.0.len()
     }
 

@@ -114,6 +114,7 @@ impl Portal {
 }
 
 /// Execution state of a portal.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each query an allocation")]
 pub enum PortalState {
     /// Not executed yet.
     Bound(Vec<Datum>),

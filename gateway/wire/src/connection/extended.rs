@@ -276,7 +276,7 @@ fn check_counts(
     columns: Option<usize>,
     encoding: Encoding,
 ) -> Result<(), PgError> {
-    let (n_formats, n_parameters) = (bind.parameter_formats.len(), bind.parameters.len());
+    let (n_formats, n_parameters) = (bind.parameter_formats.n_codes(), bind.parameters.len());
     let violation = |message: String| Err(PgError::new(SqlState::PROTOCOL_VIOLATION, message));
     if n_formats > 1 && n_formats != n_parameters {
         return violation(format!(
@@ -290,7 +290,7 @@ fn check_counts(
              requires {n_types}"
         ));
     }
-    let n_results = bind.result_formats.len();
+    let n_results = bind.result_formats.n_codes();
     match columns {
         Some(n_columns) if n_results > 1 && n_results != n_columns => violation(format!(
             "bind message has {n_results} result formats but query has {n_columns} columns"
