@@ -225,7 +225,14 @@ impl RowWriter {
         policy_check: Option<&Returning>,
     ) -> Result<(), PgError> {
         cortex_limits::check()?;
-        self.check_unchanged(session, &event, stored.as_ref()).await?;
+        let is_before = |it: &Trigger| {
+            it.timing == TriggerTiming::Before
+                && it.is_for_each_row
+                && it.events.contains(&event.kind)
+        };
+        if self.table.triggers.iter().any(is_before) {
+            self.check_unchanged(session, &event, stored.as_ref()).await?;
+        }
         if !self.admit(session, &mut event, policy_check).await? {
             return Ok(());
         }
