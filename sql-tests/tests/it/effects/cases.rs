@@ -75,6 +75,10 @@ impl Generator {
         if self.one_in(4) { self.pick(&TARGETS) } else { self.focus }
     }
 
+    pub fn has_policy(&self) -> bool {
+        self.rules.iter().any(|it| it.label == "policy")
+    }
+
     pub fn case(&mut self) -> Case {
         if self.n_cases.is_multiple_of(CASES_PER_RULES) {
             self.focus = self.pick(&["solo", "solo", "head", "head", "tail"]);
@@ -87,7 +91,7 @@ impl Generator {
             let settings = ["row_executor = off", "row_executor = always", "plan_cache = always"];
             steps.push(Step::fixed(format!("SET cortex.{}", self.pick(&settings))));
         }
-        if self.rules.iter().any(|it| it.label == "policy") {
+        if self.has_policy() {
             steps.push(Step::fixed(format!("SET ROLE {ROLE}")));
         }
         for _ in 0..2 + self.below(3) {

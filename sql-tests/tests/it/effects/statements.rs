@@ -176,7 +176,8 @@ impl Generator {
             _ => format!(
                 " ON CONFLICT (id) DO UPDATE SET {}{}",
                 self.assignments(CONFLICT).replace("«id = t.id", "«id = excluded.id"),
-                self.maybe("WHERE", CONFLICT)
+                // Unlike in PostgreSQL, this clause never sees a hidden row (docs/privileges.md).
+                if self.has_policy() { String::new() } else { self.maybe("WHERE", CONFLICT) }
             ),
         })
     }
