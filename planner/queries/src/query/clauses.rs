@@ -177,12 +177,7 @@ impl Binder<'_> {
         if counts.limit.is_some() && !counts.with_ties && !counts.has_subquery() {
             self.stop_calls_at_limit(&mut stage)?;
         }
-        if counts.limit.is_some()
-            || targets.is_some()
-            || stage.items.iter().any(|item| item.expr.has(Calls::Ordered))
-        {
-            self.stream_after_calls(&mut stage)?;
-        }
+        self.stream_after_calls(&mut stage)?;
         // As in PostgreSQL, the select list is also computed for the rows that OFFSET skips.
         let skips_calls = counts.offset.is_some()
             && !counts.with_ties
