@@ -7,8 +7,12 @@
 
 use std::{
     collections::HashMap,
+    ops::Deref,
     pin::{Pin, pin},
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
     task::{Context, Poll, Waker},
 };
 
@@ -74,6 +78,33 @@ pub(super) struct Connection {
     /// Something was sent while callers waited for room.
     drained: Notify,
     pending: Mutex<HashMap<u64, Waiter>>,
+    n_uses: AtomicUsize,
+}
+
+/// A connection on which a caller is about to send, or is reading batches. A change of address
+/// gives that caller time to finish.
+pub(super) struct InUse(Arc<Connection>);
+
+impl InUse {
+    /// Call this while the link's state is borrowed, so that the link cannot miss the use.
+    pub fn new(connection: &Arc<Connection>) -> InUse {
+        connection.n_uses.fetch_add(1, Ordering::AcqRel);
+        InUse(connection.clone())
+    }
+}
+
+impl Deref for InUse {
+    type Target = Arc<Connection>;
+
+    fn deref(&self) -> &Arc<Connection> {
+        &self.0
+    }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        self.0.n_uses.fetch_sub(1, Ordering::AcqRel);
+    }
 }
 
 impl std::fmt::Debug for Connection {
@@ -173,6 +204,7 @@ impl Connection {
             out: Mutex::new(out),
             drained: Notify::new(),
             pending: Mutex::default(),
+            n_uses: AtomicUsize::new(0),
         }
     }
 
@@ -336,9 +368,9 @@ impl Connection {
         }
     }
 
-    /// True if a request is in flight.
+    /// True if a request is about to be sent or in flight.
     pub fn is_awaited(&self) -> bool {
-        !self.pending.lock().is_empty()
+        self.n_uses.load(Ordering::Acquire) > 0 || !self.pending.lock().is_empty()
     }
 
     /// Returns the time of the newest request.

@@ -29,7 +29,7 @@ use tonic::{Streaming, transport::Channel};
 
 use super::{
     Shared,
-    connection::{Connection, reason_of},
+    connection::{InUse, reason_of},
 };
 use crate::protocol::{BEFORE_VERSIONS, MESSAGE_BYTES_MAX, Ticket, Trailer, call::Call, frame};
 
@@ -138,7 +138,7 @@ enum Source {
 
 /// Cancels the fragment when dropped, because `DoGet` may not have reached the shard yet.
 struct Guard {
-    connection: Arc<Connection>,
+    connection: InUse,
     id: u64,
     is_wanted: bool,
     _channel: Arc<Channel>,

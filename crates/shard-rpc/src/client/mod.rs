@@ -34,8 +34,8 @@ mod link;
 mod refused;
 mod stateful;
 
-use connection::Connection;
 pub(crate) use connection::reason_of;
+use connection::{Connection, InUse};
 pub(crate) use link::{chain, connector, endpoint};
 pub use refused::refused;
 
@@ -223,18 +223,20 @@ impl Shared {
 
     /// Returns the connection. Waits for an attempt in progress, or briefly for a new one if the
     /// shard is unreachable.
-    async fn connection(&self) -> Result<Arc<Connection>, ShardError> {
-        let state = self.state.borrow().clone();
-        match state {
-            State::Up(connection) => return Ok(connection),
-            State::Down(reason) => return self.probe(&reason).await,
-            State::Connecting => {}
+    async fn connection(&self) -> Result<InUse, ShardError> {
+        let down = match &*self.state.borrow() {
+            State::Up(connection) => return Ok(InUse::new(connection)),
+            State::Down(reason) => Some(reason.clone()),
+            State::Connecting => None,
+        };
+        if let Some(reason) = down {
+            return self.probe(&reason).await;
         }
         let mut state = self.state.subscribe();
         let decided = state.wait_for(|state| !matches!(state, State::Connecting));
         match tokio::time::timeout(self.config.connect_timeout, decided).await {
             Ok(Ok(state)) => match &*state {
-                State::Up(connection) => Ok(connection.clone()),
+                State::Up(connection) => Ok(InUse::new(connection)),
                 State::Down(reason) => Err(self.unavailable(&**reason)),
                 State::Connecting => Err(self.unavailable("the connection is not established yet")),
             },
@@ -244,12 +246,12 @@ impl Shared {
     }
 
     /// Has the link try again at once.
-    async fn probe(&self, reason: &str) -> Result<Arc<Connection>, ShardError> {
+    async fn probe(&self, reason: &str) -> Result<InUse, ShardError> {
         let mut state = self.state.subscribe();
         self.asked.notify_one();
         let tried = tokio::time::timeout(PROBE_WAIT, state.changed()).await;
         match &*self.state.borrow() {
-            State::Up(connection) => Ok(connection.clone()),
+            State::Up(connection) => Ok(InUse::new(connection)),
             State::Down(reason) if tried.is_ok() => Err(self.unavailable(&**reason)),
             State::Down(_) | State::Connecting => Err(self.unavailable(reason)),
         }
@@ -335,4 +337,25 @@ enum Entered {
     GoesOn,
     /// Nothing needs to be sent to the shard.
     IsOver,
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        protocol::{call::Call, plain::Plain},
+        tests::Served,
+    };
+
+    #[tokio::test]
+    async fn request_that_chose_the_old_address_is_still_sent() {
+        let (old, new) = (Served::start().await, Served::start().await);
+        let shard = old.client().await;
+        let connection = shard.shared.connection().await.expect("a connection");
+        // The paused clock advances only after the link has handled the change.
+        tokio::time::pause();
+        shard.set_address(&new.endpoint().address);
+        tokio::time::sleep(super::Duration::from_millis(20)).await;
+        let sent = connection.send(&shard.shared, |_| Ok(Call::Plain(Plain::Status())));
+        assert!(sent.expect("an open connection").is_some());
+    }
 }

@@ -21,7 +21,7 @@ use crate::{ClientConfig, Endpoint, RemoteShard, Server, ServerConfig, TlsConfig
 const CLUSTER: &str = "test";
 
 /// A server with one shard.
-struct Served {
+pub(crate) struct Served {
     shard: Arc<Double>,
     address: SocketAddr,
     stop: oneshot::Sender<()>,
@@ -29,7 +29,7 @@ struct Served {
 }
 
 impl Served {
-    async fn start() -> Served {
+    pub async fn start() -> Served {
         Served::start_with("127.0.0.1:0", Arc::new(Double::new(ShardId(7))), None).await
     }
 
@@ -54,7 +54,7 @@ impl Served {
         Served { shard, address, stop, task }
     }
 
-    fn endpoint(&self) -> Endpoint {
+    pub fn endpoint(&self) -> Endpoint {
         Endpoint {
             shard: ShardId(7),
             address: self.address.to_string(),
@@ -63,7 +63,7 @@ impl Served {
         }
     }
 
-    async fn client(&self) -> Arc<RemoteShard> {
+    pub async fn client(&self) -> Arc<RemoteShard> {
         let client = RemoteShard::connect_lazy(self.endpoint(), quick());
         assert!(client.ready(Duration::from_secs(5)).await, "{:?}", client.state());
         client
