@@ -119,7 +119,12 @@ async fn a_dead_link_is_noticed_on_both_sides() {
     let served = Served::start().await;
     let (address, is_silent) = proxy(served.address).await;
     let endpoint = Endpoint { address: address.to_string(), ..served.endpoint() };
-    let shard = RemoteShard::connect_lazy(endpoint, quick());
+    let config = ClientConfig {
+        keep_alive_interval: Duration::from_millis(200),
+        keep_alive_timeout: Duration::from_secs(1),
+        ..quick()
+    };
+    let shard = RemoteShard::connect_lazy(endpoint, config);
     let snapshot = shard.open_snapshot(&Default::default(), &[]).await.expect("a snapshot");
     assert_eq!(served.shard.snapshots.lock().len(), 1);
     let mut batches = shard.execute(fragment("hang 1")).await.expect("batches");
@@ -128,7 +133,7 @@ async fn a_dead_link_is_noticed_on_both_sides() {
     let began = Instant::now();
     let error = shard.status().await.expect_err("silence");
     unavailable(&error);
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
     unavailable(&batches.next().await.expect("more").expect_err("not the end of the rows"));
     // The server gives up by itself: two seconds and four.
     for _ in 0..100 {

@@ -76,11 +76,9 @@ impl Served {
     }
 }
 
-/// As by default, but with little patience.
+/// The default configuration with shorter pauses between attempts.
 fn quick() -> ClientConfig {
     ClientConfig {
-        keep_alive_interval: Duration::from_millis(200),
-        keep_alive_timeout: Duration::from_millis(300),
         backoff_min: Duration::from_millis(10),
         backoff_max: Duration::from_millis(50),
         ..ClientConfig::default()
