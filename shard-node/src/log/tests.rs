@@ -216,8 +216,9 @@ fn threads_share_fsyncs_while_one_purges_and_the_filler_prepares_segments() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             // The applier purges while the sequencer appends.
-            while log.durable_index() < LogIndex(400) {
-                let durable = log.durable_index().0;
+            let mut durable = 0;
+            while durable < 400 {
+                durable = log.durable_index().0;
                 log.purge_to(LogIndex(durable / 2)).expect("purge");
             }
         });
