@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_async_impl::async_impl;
 use cortex_errors::{PgError, SqlState, client::LOST_QUORUM_HINT};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId,
@@ -255,7 +255,7 @@ impl RetryingMeta {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for RetryingMeta {
     fn id(&self) -> ShardId {
         ShardId::META

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId, TableDescriptor,
     client::{
@@ -43,7 +43,7 @@ impl ObservedShard {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for ObservedShard {
     fn id(&self) -> ShardId {
         self.shard.id()

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
@@ -67,7 +67,7 @@ impl ConfirmedLeader {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for ConfirmedLeader {
     fn id(&self) -> ShardId {
         self.leader.id()

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId,
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
@@ -416,7 +416,7 @@ impl Shared {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl MetaClient for RemoteMeta {
     async fn join(&self, join: Join) -> Result<Joined, ClusterError> {
         let session = self.shared.find_leader(&join, Search::OneRound, None).await?;

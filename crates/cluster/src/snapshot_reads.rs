@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
@@ -109,7 +109,7 @@ impl SnapshotShard {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for SnapshotShard {
     fn id(&self) -> ShardId {
         self.shard.id()

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
@@ -65,7 +65,7 @@ impl PinnedShard {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for PinnedShard {
     fn id(&self) -> ShardId {
         self.shard.id()

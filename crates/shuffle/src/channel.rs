@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_functions::{
     leaf,
     shuffle::{Producer, ShuffleStepExec, StageId, Step},
@@ -71,14 +71,14 @@ impl Channel {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ChannelResolver for Channel {
     async fn get_worker_client_for_url(&self, _url: &Url) -> Result<Box<dyn WorkerChannel>> {
         Ok(Box::new(self.clone()))
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl WorkerChannel for Channel {
     async fn execute_task(
         &mut self,

@@ -12,8 +12,8 @@ use arrow::{
     array::{ArrayRef, Int32Array, StringArray},
     record_batch::RecordBatch,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_async_impl::async_impl;
 use cortex_gateway::{
     error::{PgError, SqlState},
     statement::{
@@ -44,7 +44,7 @@ pub struct Script {
     pub counters: Arc<Counters>,
 }
 
-#[async_trait]
+#[async_impl]
 impl SqlService for Script {
     fn login(&self, user: &str) -> Option<LoginRole> {
         match user {
@@ -131,7 +131,7 @@ impl ScriptSession {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl SqlSession for ScriptSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<ParsedStatement>, PgError> {
         let mut statements = Vec::new();
@@ -337,7 +337,7 @@ struct Sink {
 /// Lets a test see that a slow sink stops the reading of the socket.
 pub static SLOW_SINK: AtomicBool = AtomicBool::new(false);
 
-#[async_trait]
+#[async_impl]
 impl CopySink for Sink {
     async fn data(&mut self, bytes: Bytes) -> Result<(), PgError> {
         if SLOW_SINK.load(Ordering::SeqCst) {

@@ -9,8 +9,8 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_async_impl::async_impl;
 use cortex_functions::{
     codec,
     failure::shard_error,
@@ -239,7 +239,7 @@ impl FakeShard {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for FakeShard {
     fn id(&self) -> ShardId {
         self.id

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{
@@ -320,7 +320,7 @@ macro_rules! gated_shard {
         }
     };
     ($($name:ident($($arg:ident: $ty:ty),*) -> $answer:ty;)*) => {
-        #[async_trait]
+        #[async_impl]
         impl ShardClient for Shard {
             fn id(&self) -> ShardId {
                 self.core.id

@@ -2,7 +2,7 @@
 
 use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_row_executor::{Halt, Host, Options, Run, Statement, plan::Lock, program};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SnapshotId, TableDescriptor,
@@ -55,7 +55,7 @@ pub(super) async fn run(
 
 struct InShard(Arc<Pinned>);
 
-#[async_trait]
+#[async_impl]
 impl Host for InShard {
     fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
         if shard == self.0.core.id { Ok(self.0.clone()) } else { Err(Halt::Host) }
@@ -77,7 +77,7 @@ struct Pinned {
     view: ReadView,
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for Pinned {
     fn id(&self) -> ShardId {
         self.core.id

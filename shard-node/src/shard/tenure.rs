@@ -49,20 +49,21 @@ impl Core {
         self.check_tenure(tenure)
     }
 
+    async fn end_of_tenure(&self, tenure: u64) {
+        // The sender lives as long as `self`.
+        let _ = self.replica_state.tenures().wait_for(|now| *now > tenure).await;
+    }
+
     /// Runs `work`. If `tenure` ends first, stops polling it and fails with `NotLeader`.
     pub(crate) async fn during_tenure<T>(
         &self,
         tenure: u64,
         work: impl Future<Output = Result<T, ShardError>>,
     ) -> Result<T, ShardError> {
-        let ended = async {
-            // The sender lives as long as `self`.
-            let _ = self.replica_state.tenures().wait_for(|now| *now > tenure).await;
-        };
         tokio::select! {
             biased;
             result = work => result,
-            () = ended => Err(ShardError::NotLeader { shard: self.id }),
+            () = self.end_of_tenure(tenure) => Err(ShardError::NotLeader { shard: self.id }),
         }
     }
 }

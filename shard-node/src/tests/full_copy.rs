@@ -2,7 +2,7 @@
 
 use std::{future::pending, time::Duration};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId,
     client::ShardClient,
@@ -23,7 +23,7 @@ struct Leader {
     is_frozen: bool,
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for Leader {
     fn id(&self) -> ShardId {
         SHARD

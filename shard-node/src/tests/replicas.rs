@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, TableDescriptor,
     client::{RequestContext, ShardClient, WriteOp},
@@ -82,7 +82,7 @@ struct Link {
     late: Arc<Late>,
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for Link {
     fn id(&self) -> ShardId {
         SHARD

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardId,
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
@@ -455,7 +455,7 @@ impl Drop for Ticket<'_> {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl MetaClient for MetaSession {
     async fn join(&self, join: Join) -> Result<Joined, ClusterError> {
         if join.address.len() > ADDRESS_MAX {

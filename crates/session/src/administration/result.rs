@@ -6,7 +6,7 @@ use arrow::{
     datatypes::{Schema, SchemaRef},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_errors::PgError;
 use cortex_planner::PlanError;
 use cortex_shard_api::{
@@ -62,7 +62,7 @@ impl ResultTable {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for ResultTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cortex_async_impl::async_impl;
 use cortex_errors::PgError;
 use cortex_functions::scalar;
 use cortex_planner::catalog::{Table, triggers::TriggerEvent};
@@ -19,7 +20,6 @@ use cortex_shard_api::{
     Datum, ScalarExpr, ShardId,
     client::{OnConflict, Row},
 };
-use futures::future::BoxFuture;
 
 use super::{
     options,
@@ -183,50 +183,30 @@ impl Sink {
     }
 }
 
+#[async_impl]
 impl CopySink for Sink {
-    fn data<'a: 'f, 'f>(&'a mut self, bytes: Bytes) -> BoxFuture<'f, Result<(), PgError>>
-    where
-        Self: 'f,
-    {
-        self.data_boxed(bytes)
+    async fn data(&mut self, bytes: Bytes) -> Result<(), PgError> {
+        while let Some(rows) = self.reader.push(&bytes).await? {
+            self.write(rows).await?;
+        }
+        Ok(())
     }
 
-    fn finish<'f>(self: Box<Self>) -> BoxFuture<'f, Result<u64, PgError>>
-    where
-        Self: 'f,
-    {
-        self.finish_boxed()
-    }
-}
-
-// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
-impl Sink {
-    fn data_boxed(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<(), PgError>> {
-        Box::pin(async move {
-            while let Some(rows) = self.reader.push(&bytes).await? {
-                self.write(rows).await?;
-            }
-            Ok(())
-        })
-    }
-
-    fn finish_boxed(mut self: Box<Self>) -> BoxFuture<'static, Result<u64, PgError>> {
-        Box::pin(async move {
-            self.reader.end();
-            while let Some(rows) = self.reader.next().await? {
-                self.write(rows).await?;
-            }
-            let Some(sender) = self.sender.take() else {
-                return Err(PgError::internal("COPY ended twice"));
-            };
-            match sender
-                .finish(&mut self.lent.scope(), &self.run)
-                .await
-                .map_err(|it| self.functions.hide_values(it))?
-            {
-                Attempt::Done(_) => Ok(self.rows),
-                Attempt::Retry => Err(PgError::internal("unexpected retry request during COPY")),
-            }
-        })
+    async fn finish(mut self: Box<Self>) -> Result<u64, PgError> {
+        self.reader.end();
+        while let Some(rows) = self.reader.next().await? {
+            self.write(rows).await?;
+        }
+        let Some(sender) = self.sender.take() else {
+            return Err(PgError::internal("COPY ended twice"));
+        };
+        match sender
+            .finish(&mut self.lent.scope(), &self.run)
+            .await
+            .map_err(|it| self.functions.hide_values(it))?
+        {
+            Attempt::Done(_) => Ok(self.rows),
+            Attempt::Retry => Err(PgError::internal("unexpected retry request during COPY")),
+        }
     }
 }

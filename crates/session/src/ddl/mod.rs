@@ -21,6 +21,7 @@ mod computed_columns;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use cortex_async_impl::async_impl;
 use cortex_cluster::catalog::objects;
 use cortex_errors::PgError;
 use cortex_functions::session::EvalContext;
@@ -53,7 +54,7 @@ use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, advisory::AdvisoryLock, client::RequestContext, value::text,
 };
 use cortex_system_catalog::session_info::SessionInfo;
-use futures::{StreamExt, future::BoxFuture};
+use futures::StreamExt;
 use sqlparser::ast::{Query, Statement};
 
 use self::databases::change_databases;
@@ -537,85 +538,53 @@ struct Host {
     request: RequestContext,
 }
 
+#[async_impl]
 impl DdlHost for Host {
     fn active_tables(&self) -> BTreeSet<Oid> {
         self.active_tables.clone()
     }
 
-    fn lock_object<'a: 'f, 'f>(
-        &'a self,
-        lock: AdvisoryLock,
-        waits: bool,
-    ) -> BoxFuture<'f, Result<(), PgError>>
-    where
-        Self: 'f,
-    {
-        self.lock_object_boxed(lock, waits)
+    async fn lock_object(&self, lock: AdvisoryLock, waits: bool) -> Result<(), PgError> {
+        let locks = self.functions.advisory();
+        match waits {
+            true => locks.lock_object(lock, self.settings.lock_timeout()).await,
+            false => locks.try_object(lock).await,
+        }
     }
 
-    fn first_row<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
-        &'a self,
-        catalog: &'b Arc<Catalog>,
-        sql: &'c str,
-    ) -> BoxFuture<'f, Result<Option<Vec<Option<String>>>, PgError>>
-    where
-        Self: 'f,
-    {
-        self.first_row_boxed(catalog, sql)
-    }
-}
-
-// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
-impl Host {
-    fn lock_object_boxed(
+    async fn first_row(
         &self,
-        lock: AdvisoryLock,
-        waits: bool,
-    ) -> BoxFuture<'_, Result<(), PgError>> {
-        Box::pin(async move {
-            let locks = self.functions.advisory();
-            match waits {
-                true => locks.lock_object(lock, self.settings.lock_timeout()).await,
-                false => locks.try_object(lock).await,
+        catalog: &Arc<Catalog>,
+        sql: &str,
+    ) -> Result<Option<Vec<Option<String>>>, PgError> {
+        // Its functions, too, look names up in the version that is not published yet.
+        self.functions.set_catalog(catalog.clone());
+        let query = self.bind(catalog, sql)?;
+        let run = QueryRun::new(
+            &self.gateway,
+            &self.settings,
+            self.eval.clone(),
+            self.request.clone(),
+            CopyUse::PrimaryOnly,
+            (self.gateway.shards.clone(), BTreeSet::new()),
+        )?;
+        let physical = physical_plan(&run, &query, &[], &[]).await?;
+        let mut batches = run.stream(physical);
+        let types: Vec<_> = query.bound.columns.iter().map(|column| column.ty.ty).collect();
+        while let Some(batch) = batches.next().await {
+            let batch = batch?;
+            if batch.num_rows() == 0 {
+                continue;
             }
-        })
-    }
-
-    fn first_row_boxed<'a>(
-        &'a self,
-        catalog: &'a Arc<Catalog>,
-        sql: &'a str,
-    ) -> BoxFuture<'a, Result<Option<Vec<Option<String>>>, PgError>> {
-        Box::pin(async move {
-            // Its functions, too, look names up in the version that is not published yet.
-            self.functions.set_catalog(catalog.clone());
-            let query = self.bind(catalog, sql)?;
-            let run = QueryRun::new(
-                &self.gateway,
-                &self.settings,
-                self.eval.clone(),
-                self.request.clone(),
-                CopyUse::PrimaryOnly,
-                (self.gateway.shards.clone(), BTreeSet::new()),
-            )?;
-            let physical = physical_plan(&run, &query, &[], &[]).await?;
-            let mut batches = run.stream(physical);
-            let types: Vec<_> = query.bound.columns.iter().map(|column| column.ty.ty).collect();
-            while let Some(batch) = batches.next().await {
-                let batch = batch?;
-                if batch.num_rows() == 0 {
-                    continue;
-                }
-                let row = BatchRows::new(&batch, &types).row(0)?;
-                let printed = row.iter().zip(&types).map(|(value, ty)| {
-                    let mut shown = String::new();
-                    text::format(value, *ty, &self.eval.settings, &mut shown);
-                    (!matches!(value, Datum::Null)).then_some(shown)
-                });
-                return Ok(Some(printed.collect()));
-            }
-            Ok(None)
-        })
+            let row = BatchRows::new(&batch, &types).row(0)?;
+            let printed = row.iter().zip(&types).map(|(value, ty)| {
+                let mut shown = String::new();
+                text::format(value, *ty, &self.eval.settings, &mut shown);
+                (!matches!(value, Datum::Null)).then_some(shown)
+            });
+            return Ok(Some(printed.collect()));
+        }
+        Ok(None)
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_cluster::catalog::CatalogStore;
 use cortex_planner::operators;
 use cortex_shard_api::{LogIndex, ShardError, ShardId, client::ShardClient};
@@ -144,7 +144,7 @@ impl StatementCopies {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl operators::Copies for StatementCopies {
     fn known(&self, source: ShardId, copy: ShardId) -> Option<LogIndex> {
         self.copies.known(source, copy)
@@ -159,7 +159,7 @@ impl operators::Copies for StatementCopies {
         if source == copy {
             return Ok(());
         }
-        let required = self.required(source).await?;
+        let required = operators::Copies::required(self, source).await?;
         self.copies.wait(source, copy, required, self.limit).await
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cortex_async_impl::async_impl;
 use cortex_errors::PgError;
 use cortex_functions::scalar;
 use cortex_planner::rows::{Lock, RowPlan};
@@ -10,7 +11,6 @@ use cortex_shard_api::{
     Datum, LogIndex, ShardId,
     client::{Key, LockedRow, ShardClient},
 };
-use futures::future::BoxFuture;
 
 use crate::{read::locking::lock_rows, session::Session};
 
@@ -57,37 +57,20 @@ impl InGateway<'_> {
     }
 }
 
+#[async_impl]
 impl Host for InGateway<'_> {
     fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
         self.session.readers().get(shard).map_err(|error| self.refuse(error))
     }
 
-    fn lock_rows<'a: 'f, 'b: 'f, 'f>(
-        &'a mut self,
+    async fn lock_rows(
+        &mut self,
         shard: ShardId,
-        lock: &'b Lock,
+        lock: &Lock,
         rows: Vec<(Key, LogIndex)>,
-    ) -> BoxFuture<'f, Result<Vec<LockedRow>, Halt>>
-    where
-        Self: 'f,
-    {
-        self.lock_rows_boxed(shard, lock, rows)
-    }
-}
-
-// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
-impl InGateway<'_> {
-    fn lock_rows_boxed<'a>(
-        &'a mut self,
-        shard: ShardId,
-        lock: &'a Lock,
-        rows: Vec<(Key, LogIndex)>,
-    ) -> BoxFuture<'a, Result<Vec<LockedRow>, Halt>> {
-        Box::pin(async move {
-            let locked =
-                lock_rows(self.session, shard, &lock.table, rows, (lock.strength, lock.wait));
-            locked.await.map_err(|error| self.refuse(error))
-        })
+    ) -> Result<Vec<LockedRow>, Halt> {
+        let locked = lock_rows(self.session, shard, &lock.table, rows, (lock.strength, lock.wait));
+        locked.await.map_err(|error| self.refuse(error))
     }
 }
 

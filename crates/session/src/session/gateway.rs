@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use cortex_async_impl::async_impl;
 use cortex_cluster::clock::now_micros;
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::{Catalog, Role, security::Privileges};
@@ -10,7 +11,6 @@ use cortex_session_api::{
     statement::{Connections, LoginRole, SqlService, SqlSession},
 };
 use cortex_shard_api::backend::{BackendSignal, SignalKind};
-use futures::future::BoxFuture;
 
 use super::Session;
 pub use super::shared::Gateway;
@@ -23,6 +23,7 @@ pub const DATABASE: &str = "postgres";
 #[derive(Clone, Debug)]
 pub struct Service(pub Arc<Gateway>);
 
+#[async_impl]
 impl SqlService for Service {
     fn attach(&self, connections: Arc<dyn Connections>) {
         self.0.attach(connections);
@@ -32,11 +33,11 @@ impl SqlService for Service {
         self.0.process_prefix()
     }
 
-    fn forward_cancel<'a: 'f, 'f>(&'a self, process_id: i32, secret: i32) -> BoxFuture<'f, ()>
-    where
-        Self: 'f,
-    {
-        self.forward_cancel_boxed(process_id, secret)
+    async fn forward_cancel(&self, process_id: i32, secret: i32) {
+        let kind = SignalKind::CancelWithKey(secret);
+        if let Err(error) = self.0.signal(BackendSignal { process_id, kind }).await {
+            tracing::warn!(%error, process_id, "could not forward a cancel request");
+        }
     }
 
     fn may_use_reserve(&self, user: &str) -> bool {
@@ -59,85 +60,57 @@ impl SqlService for Service {
         Some(LoginRole { password })
     }
 
-    fn open<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
-        &'a self,
-        user: &'b str,
-        database: &'c str,
+    async fn open(
+        &self,
+        user: &str,
+        database: &str,
         process_id: i32,
-        options: &'d [(String, String)],
-    ) -> BoxFuture<'f, Result<Box<dyn SqlSession>, PgError>>
-    where
-        Self: 'f,
-    {
-        self.open_boxed(user, database, process_id, options)
-    }
-}
-
-// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
-impl Service {
-    fn forward_cancel_boxed(&self, process_id: i32, secret: i32) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let kind = SignalKind::CancelWithKey(secret);
-            if let Err(error) = self.0.signal(BackendSignal { process_id, kind }).await {
-                tracing::warn!(%error, process_id, "could not forward a cancel request");
-            }
-        })
-    }
-
-    fn open_boxed<'a>(
-        &'a self,
-        user: &'a str,
-        database: &'a str,
-        process_id: i32,
-        options: &'a [(String, String)],
-    ) -> BoxFuture<'a, Result<Box<dyn SqlSession>, PgError>> {
-        Box::pin(async move {
-            let whole = self.0.catalog();
-            let Some(database) = whole.database_by_name(database) else {
-                return Err(PgError::fatal(
-                    SqlState::INVALID_CATALOG_NAME,
-                    format!("database \"{database}\" does not exist"),
-                )
-                .with_hint(format!("Connect to \"{DATABASE}\" and run CREATE DATABASE.")));
-            };
-            let catalog = self.0.catalog_of(database);
-            let role = admitted_role(&catalog, user)?;
-            let mut settings = Settings::for_login(&catalog, role, options)?;
-            let (collate, ctype) = whole.database_locale(database);
-            settings.tell("lc_collate", collate.to_owned());
-            settings.tell("lc_ctype", ctype.to_owned());
-            if let Some(connections) = self.0.connections() {
-                settings.tell("max_connections", connections.max().to_string());
-                settings.tell("superuser_reserved_connections", connections.reserved().to_string());
-                settings
-                    .tell("ssl", if connections.offers_tls() { "on" } else { "off" }.to_owned());
-            }
-            if self.0.store.cluster().is_standby() {
-                settings.stand_by();
-            }
-            // The session registers itself first, so that concurrent logins count each other.
-            let session = Session::new(self.0.clone(), user, database, process_id, settings);
-            if let Ok(limit) = usize::try_from(role.attributes().connection_limit)
-                && !role.superuser
-                && self.0.activities.list().iter().filter(|it| it.user == user).count() > limit
-            {
-                return Err(PgError::fatal(
-                    SqlState::TOO_MANY_CONNECTIONS,
-                    format!("too many connections for role \"{user}\""),
-                ));
-            }
-            if let (Some(limit), false) = (catalog.connection_options(database).0, role.superuser)
-                && self.0.activities.list().iter().filter(|it| it.database == database).count()
-                    > limit as usize
-            {
-                let name = catalog.database_name(database).unwrap_or_default();
-                return Err(PgError::fatal(
-                    SqlState::TOO_MANY_CONNECTIONS,
-                    format!("too many connections for database \"{name}\""),
-                ));
-            }
-            Ok(Box::new(session) as Box<dyn SqlSession>)
-        })
+        options: &[(String, String)],
+    ) -> Result<Box<dyn SqlSession>, PgError> {
+        let whole = self.0.catalog();
+        let Some(database) = whole.database_by_name(database) else {
+            return Err(PgError::fatal(
+                SqlState::INVALID_CATALOG_NAME,
+                format!("database \"{database}\" does not exist"),
+            )
+            .with_hint(format!("Connect to \"{DATABASE}\" and run CREATE DATABASE.")));
+        };
+        let catalog = self.0.catalog_of(database);
+        let role = admitted_role(&catalog, user)?;
+        let mut settings = Settings::for_login(&catalog, role, options)?;
+        let (collate, ctype) = whole.database_locale(database);
+        settings.tell("lc_collate", collate.to_owned());
+        settings.tell("lc_ctype", ctype.to_owned());
+        if let Some(connections) = self.0.connections() {
+            settings.tell("max_connections", connections.max().to_string());
+            settings.tell("superuser_reserved_connections", connections.reserved().to_string());
+            settings.tell("ssl", if connections.offers_tls() { "on" } else { "off" }.to_owned());
+        }
+        if self.0.store.cluster().is_standby() {
+            settings.stand_by();
+        }
+        // The session registers itself first, so that concurrent logins count each other.
+        let session = Session::new(self.0.clone(), user, database, process_id, settings);
+        if let Ok(limit) = usize::try_from(role.attributes().connection_limit)
+            && !role.superuser
+            && self.0.activities.list().iter().filter(|it| it.user == user).count() > limit
+        {
+            return Err(PgError::fatal(
+                SqlState::TOO_MANY_CONNECTIONS,
+                format!("too many connections for role \"{user}\""),
+            ));
+        }
+        if let (Some(limit), false) = (catalog.connection_options(database).0, role.superuser)
+            && self.0.activities.list().iter().filter(|it| it.database == database).count()
+                > limit as usize
+        {
+            let name = catalog.database_name(database).unwrap_or_default();
+            return Err(PgError::fatal(
+                SqlState::TOO_MANY_CONNECTIONS,
+                format!("too many connections for database \"{name}\""),
+            ));
+        }
+        Ok(Box::new(session) as Box<dyn SqlSession>)
     }
 }
 

@@ -26,6 +26,7 @@ use std::{
     time::Duration,
 };
 
+use cortex_async_impl::async_impl;
 use cortex_cluster::{catalog::hold::run_holding, clock::now_micros};
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::{Catalog, is_restore_path};
@@ -90,6 +91,7 @@ use crate::{
     },
 };
 
+#[async_impl]
 impl SqlSession for Session {
     fn parse(&mut self, sql: &str) -> Result<Vec<ParsedStatement>, PgError> {
         let plan_cache_key = self.plan_cache_key();
@@ -115,27 +117,71 @@ impl SqlSession for Session {
         Ok(statements)
     }
 
-    fn prepare<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
-        &'a mut self,
-        statement: &'b ParsedStatement,
-        parameter_oids: &'c [u32],
-    ) -> BoxFuture<'f, Result<Arc<Prepared>, PgError>>
-    where
-        Self: 'f,
-    {
-        self.prepare_boxed(statement, parameter_oids)
+    async fn prepare(
+        &mut self,
+        statement: &ParsedStatement,
+        parameter_oids: &[u32],
+    ) -> Result<Arc<Prepared>, PgError> {
+        let Some(parsed) = statement.ast.downcast_ref::<Parsed>() else {
+            return Err(PgError::internal("unexpected type of parse result"));
+        };
+        self.check_not_failed(&parsed.ast)?;
+        self.see_published()?;
+        if let Some(prepared) = self.recent.bound(statement, parameter_oids)
+            && is_current(self, PreparedPlan::of(prepared)?)
+        {
+            self.gateway.counters.count_reused_plan();
+            return Ok(prepared.clone());
+        }
+        let types = parameter_types(parameter_oids, &self.shared_catalog())?;
+        let version = self.gateway.store.version();
+        let catalog = self.catalog();
+        let rows = parameter_oids
+            .iter()
+            .enumerate()
+            .filter_map(|(at, oid)| Some((at, catalog.row_type_by_oid(*oid)?)))
+            .collect();
+        let prepare_now = |session: &Session, parsed, types| {
+            crate::plans::prepare::with_row_parameters(&session.routines, &rows, || {
+                prepare_now(session, parsed, types)
+            })
+        };
+        let mut prepared = prepare_now(self, parsed, types.clone());
+        if prepared.as_ref().is_err_and(names_unknown_object)
+            && self.gateway.store.reload_after(version).await
+        {
+            self.see_published()?;
+            prepared = prepare_now(self, parsed, types.clone());
+        }
+        // Only a statement that misses a table, or resolves it later, can need the default keyspace
+        // to be created.
+        let may_want = match &prepared {
+            Ok(_) => matches!(
+                *parsed.ast,
+                Ast::Prepare { .. } | Ast::DeclareCursor { .. } | Ast::Copy(_) | Ast::Ddl(_)
+            ),
+            Err(error) => error.code == SqlState::UNDEFINED_TABLE,
+        };
+        if may_want && Box::pin(ensure_default_keyspace(self, parsed)).await? {
+            prepared = prepare_now(self, parsed, types);
+        }
+        let prepared = Arc::new(prepared?);
+        self.recent.keep_bound(statement, parameter_oids, &prepared);
+        Ok(prepared)
     }
 
-    fn execute<'a: 'f, 'b: 'f, 'f>(
-        &'a mut self,
-        prepared: &'b Arc<Prepared>,
+    async fn execute(
+        &mut self,
+        prepared: &Arc<Prepared>,
         parameters: Vec<Datum>,
         autocommit: bool,
-    ) -> BoxFuture<'f, Result<Execution, PgError>>
-    where
-        Self: 'f,
-    {
-        self.execute_boxed(prepared, parameters, autocommit)
+    ) -> Result<Execution, PgError> {
+        self.reclaim();
+        self.recorder.begin(PreparedPlan::of(prepared)?, &self.settings);
+        let execution =
+            self.run(prepared, parameters, autocommit).await.map_err(|it| self.hide_values(it))?;
+        await_followers(self).await?;
+        Ok(execution)
     }
 
     fn limit_rows(&mut self, n_rows: u64) {
@@ -146,15 +192,8 @@ impl SqlSession for Session {
         self.routines.suspension.take()
     }
 
-    fn resume<'a: 'f, 'b: 'f, 'f>(
-        &'a mut self,
-        cursor: &'b mut Cursor,
-        n_rows: u64,
-    ) -> BoxFuture<'f, Result<(), PgError>>
-    where
-        Self: 'f,
-    {
-        resume(self, cursor, n_rows)
+    async fn resume(&mut self, cursor: &mut Cursor, n_rows: u64) -> Result<(), PgError> {
+        resume(self, cursor, n_rows).await
     }
 
     fn completed(&mut self, prepared: &Prepared, rows: u64) {
@@ -181,36 +220,72 @@ impl SqlSession for Session {
         self.settings.log()
     }
 
-    fn finish_copy<'a: 'f, 'f>(&'a mut self, n_rows: u64) -> BoxFuture<'f, Result<u64, PgError>>
-    where
-        Self: 'f,
-    {
-        self.finish_copy_boxed(n_rows)
+    async fn finish_copy(&mut self, n_rows: u64) -> Result<u64, PgError> {
+        self.reclaim();
+        match self.routines.copy.take() {
+            Some(copy) => Box::pin(copy.finish(self)).await.map_err(|it| self.hide_values(it)),
+            None => Ok(n_rows),
+        }
     }
 
     fn begin_implicit_block(&mut self) {
         self.is_implicit_block = true;
     }
 
-    fn sync<'a: 'f, 'f>(&'a mut self) -> BoxFuture<'f, Result<(), PgError>>
-    where
-        Self: 'f,
-    {
-        self.sync_boxed()
+    async fn sync(&mut self) -> Result<(), PgError> {
+        self.reclaim();
+        self.finish_copy(0).await?;
+        self.is_implicit_block = false;
+        self.take_setting_changes()?;
+        // A query has called `pg_notify`.
+        if !self.functions.outbox.is_empty() {
+            self.ensure_transaction();
+        }
+        let implicit = self.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
+        let mut result =
+            if implicit { self.commit().await.map_err(|it| self.hide_values(it)) } else { Ok(()) };
+        if result.is_ok() {
+            result = await_followers(self).await;
+        }
+        if self.transaction.is_none() {
+            // A read-only statement has no transaction, but may have taken transaction-level locks.
+            self.advisory().end_transaction().await;
+        }
+        if result.is_ok() {
+            self.recorder.end_request();
+        }
+        let state = match self.transaction_status() {
+            TransactionStatus::Idle => "idle",
+            TransactionStatus::InTransaction => "idle in transaction",
+            TransactionStatus::Failed => "idle in transaction (aborted)",
+        };
+        let now = now_micros();
+        self.show(|activity| (activity.state, activity.state_changed_micros) = (state, now));
+        result
     }
 
-    fn failed<'a: 'f, 'f>(&'a mut self) -> BoxFuture<'f, ()>
-    where
-        Self: 'f,
-    {
-        self.failed_boxed()
+    async fn failed(&mut self) {
+        self.reclaim();
+        routines::abandon(self);
+        self.note_changed_shards();
+        // The error also undoes the statement's calls of `set_config`.
+        if !self.functions.take_changes().is_empty() {
+            self.sync_settings();
+        }
+        if self.in_block() {
+            self.fail_block().await;
+        } else {
+            self.rollback().await;
+            Box::pin(remove_unfinished_index(self)).await;
+        }
     }
 
-    fn close<'a: 'f, 'f>(&'a mut self) -> BoxFuture<'f, ()>
-    where
-        Self: 'f,
-    {
-        self.close_boxed()
+    async fn close(&mut self) {
+        self.reclaim();
+        self.rollback().await;
+        self.subscription = None;
+        Box::pin(remove_unfinished_index(self)).await;
+        self.advisory().close().await;
     }
 
     fn transaction_status(&self) -> TransactionStatus {
@@ -280,157 +355,6 @@ impl SqlSession for Session {
 
     fn take_parameter_changes(&mut self) -> Vec<(String, String)> {
         self.settings.take_changes()
-    }
-}
-
-// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
-impl Session {
-    fn prepare_boxed<'a>(
-        &'a mut self,
-        statement: &'a ParsedStatement,
-        parameter_oids: &'a [u32],
-    ) -> BoxFuture<'a, Result<Arc<Prepared>, PgError>> {
-        Box::pin(async move {
-            let Some(parsed) = statement.ast.downcast_ref::<Parsed>() else {
-                return Err(PgError::internal("unexpected type of parse result"));
-            };
-            self.check_not_failed(&parsed.ast)?;
-            self.see_published()?;
-            if let Some(prepared) = self.recent.bound(statement, parameter_oids)
-                && is_current(self, PreparedPlan::of(prepared)?)
-            {
-                self.gateway.counters.count_reused_plan();
-                return Ok(prepared.clone());
-            }
-            let types = parameter_types(parameter_oids, &self.shared_catalog())?;
-            let version = self.gateway.store.version();
-            let catalog = self.catalog();
-            let rows = parameter_oids
-                .iter()
-                .enumerate()
-                .filter_map(|(at, oid)| Some((at, catalog.row_type_by_oid(*oid)?)))
-                .collect();
-            let prepare_now = |session: &Session, parsed, types| {
-                crate::plans::prepare::with_row_parameters(&session.routines, &rows, || {
-                    prepare_now(session, parsed, types)
-                })
-            };
-            let mut prepared = prepare_now(self, parsed, types.clone());
-            if prepared.as_ref().is_err_and(names_unknown_object)
-                && self.gateway.store.reload_after(version).await
-            {
-                self.see_published()?;
-                prepared = prepare_now(self, parsed, types.clone());
-            }
-            // Only a statement that misses a table, or resolves it later, can need the default keyspace
-            // to be created.
-            let may_want = match &prepared {
-                Ok(_) => matches!(
-                    *parsed.ast,
-                    Ast::Prepare { .. } | Ast::DeclareCursor { .. } | Ast::Copy(_) | Ast::Ddl(_)
-                ),
-                Err(error) => error.code == SqlState::UNDEFINED_TABLE,
-            };
-            if may_want && Box::pin(ensure_default_keyspace(self, parsed)).await? {
-                prepared = prepare_now(self, parsed, types);
-            }
-            let prepared = Arc::new(prepared?);
-            self.recent.keep_bound(statement, parameter_oids, &prepared);
-            Ok(prepared)
-        })
-    }
-
-    fn execute_boxed<'a>(
-        &'a mut self,
-        prepared: &'a Arc<Prepared>,
-        parameters: Vec<Datum>,
-        autocommit: bool,
-    ) -> BoxFuture<'a, Result<Execution, PgError>> {
-        Box::pin(async move {
-            self.reclaim();
-            self.recorder.begin(PreparedPlan::of(prepared)?, &self.settings);
-            let execution = self
-                .run(prepared, parameters, autocommit)
-                .await
-                .map_err(|it| self.hide_values(it))?;
-            await_followers(self).await?;
-            Ok(execution)
-        })
-    }
-
-    fn finish_copy_boxed(&mut self, n_rows: u64) -> BoxFuture<'_, Result<u64, PgError>> {
-        Box::pin(async move {
-            self.reclaim();
-            match self.routines.copy.take() {
-                Some(copy) => Box::pin(copy.finish(self)).await.map_err(|it| self.hide_values(it)),
-                None => Ok(n_rows),
-            }
-        })
-    }
-
-    fn sync_boxed(&mut self) -> BoxFuture<'_, Result<(), PgError>> {
-        Box::pin(async move {
-            self.reclaim();
-            self.finish_copy(0).await?;
-            self.is_implicit_block = false;
-            self.take_setting_changes()?;
-            // A query has called `pg_notify`.
-            if !self.functions.outbox.is_empty() {
-                self.ensure_transaction();
-            }
-            let implicit = self.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
-            let mut result = if implicit {
-                self.commit().await.map_err(|it| self.hide_values(it))
-            } else {
-                Ok(())
-            };
-            if result.is_ok() {
-                result = await_followers(self).await;
-            }
-            if self.transaction.is_none() {
-                // A read-only statement has no transaction, but may have taken transaction-level locks.
-                self.advisory().end_transaction().await;
-            }
-            if result.is_ok() {
-                self.recorder.end_request();
-            }
-            let state = match self.transaction_status() {
-                TransactionStatus::Idle => "idle",
-                TransactionStatus::InTransaction => "idle in transaction",
-                TransactionStatus::Failed => "idle in transaction (aborted)",
-            };
-            let now = now_micros();
-            self.show(|activity| (activity.state, activity.state_changed_micros) = (state, now));
-            result
-        })
-    }
-
-    fn failed_boxed(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.reclaim();
-            routines::abandon(self);
-            self.note_changed_shards();
-            // The error also undoes the statement's calls of `set_config`.
-            if !self.functions.take_changes().is_empty() {
-                self.sync_settings();
-            }
-            if self.in_block() {
-                self.fail_block().await;
-            } else {
-                self.rollback().await;
-                Box::pin(remove_unfinished_index(self)).await;
-            }
-        })
-    }
-
-    fn close_boxed(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.reclaim();
-            self.rollback().await;
-            self.subscription = None;
-            Box::pin(remove_unfinished_index(self)).await;
-            self.advisory().close().await;
-        })
     }
 }
 

@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{
@@ -59,7 +59,7 @@ macro_rules! remote_shard {
             )*
         }
     ) => {
-        #[async_trait]
+        #[async_impl]
         impl ShardClient for RemoteShard {
             fn id(&self) -> ShardId {
                 self.shared.endpoint.shard

@@ -11,8 +11,8 @@ use std::{
 };
 
 use arrow::{array::Int64Array, record_batch::RecordBatch};
-use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, SqlType, StorageId, TableDescriptor,
     TxnId, TypeMod,
@@ -186,7 +186,7 @@ fn batches(n: u64, polled: Arc<AtomicU64>) -> BatchStream {
     Box::pin(futures::stream::iter(0..n).map(batch))
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for Double {
     fn id(&self) -> ShardId {
         self.id

@@ -14,6 +14,7 @@ use arrow::{
     datatypes::{Schema, SchemaRef},
     record_batch::RecordBatch,
 };
+use cortex_async_impl::async_impl;
 use cortex_planner::catalog::{
     Catalog, SystemRelation, SystemRelations, deparse::with_search_path,
 };
@@ -24,7 +25,6 @@ use datafusion::{
     logical_expr::{Expr, TableProviderFilterPushDown, TableType},
     physical_plan::ExecutionPlan,
 };
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use self::{facts::RelationFacts, rows::Rows, source::Fill};
@@ -267,6 +267,7 @@ impl SystemTable {
     }
 }
 
+#[async_impl]
 impl TableProvider for SystemTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
@@ -291,48 +292,32 @@ impl TableProvider for SystemTable {
         Ok(filters.iter().map(support).collect())
     }
 
-    fn scan<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
-        &'a self,
-        _state: &'b dyn Session,
-        projection: Option<&'c Vec<usize>>,
-        filters: &'d [Expr],
+    async fn scan(
+        &self,
+        _state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
         _limit: Option<usize>,
-    ) -> BoxFuture<'f, Result<Arc<dyn ExecutionPlan>>>
-    where
-        Self: 'f,
-    {
-        self.scan_boxed(projection, filters)
-    }
-}
-
-// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
-impl SystemTable {
-    fn scan_boxed<'a>(
-        &'a self,
-        projection: Option<&'a Vec<usize>>,
-        filters: &'a [Expr],
-    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
-        Box::pin(async move {
-            let mut batch = self
-                .batch(filters)
-                .await
-                .map_err(|error| DataFusionError::External(Box::new(error)))?;
-            batch = visibility::visible_rows(
-                batch,
-                self.facts,
-                &self.catalog.authority(self.session.current_role()),
-            )?;
-            let is_size =
-                |at: &usize| class_sizes::COLUMNS.contains(&self.schema.field(*at).name().as_str());
-            if self.facts.name == "pg_class" && projection.is_none_or(|it| it.iter().any(is_size)) {
-                batch = class_sizes::with_sizes(batch, &self.catalog, self.session.store()).await?;
-            }
-            let exec = MemorySourceConfig::try_new_exec(
-                &[vec![batch]],
-                self.schema.clone(),
-                projection.cloned(),
-            )?;
-            Ok(exec as Arc<dyn ExecutionPlan>)
-        })
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut batch = self
+            .batch(filters)
+            .await
+            .map_err(|error| DataFusionError::External(Box::new(error)))?;
+        batch = visibility::visible_rows(
+            batch,
+            self.facts,
+            &self.catalog.authority(self.session.current_role()),
+        )?;
+        let is_size =
+            |at: &usize| class_sizes::COLUMNS.contains(&self.schema.field(*at).name().as_str());
+        if self.facts.name == "pg_class" && projection.is_none_or(|it| it.iter().any(is_size)) {
+            batch = class_sizes::with_sizes(batch, &self.catalog, self.session.store()).await?;
+        }
+        let exec = MemorySourceConfig::try_new_exec(
+            &[vec![batch]],
+            self.schema.clone(),
+            projection.cloned(),
+        )?;
+        Ok(exec as Arc<dyn ExecutionPlan>)
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_http::demo::Demo;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -202,7 +202,7 @@ impl Load {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Demo for Load {
     fn status(&self) -> Value {
         let State { acknowledged, verified, lost, retried, killed, .. } = &*self.state.lock();

@@ -6,7 +6,7 @@
 
 use std::{cmp::Ordering, collections::HashSet, fmt, sync::Arc};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_functions::{leaf, lower::comparison_key, operator};
 use cortex_shard_api::SqlType;
 use datafusion::{
@@ -109,7 +109,7 @@ impl UserDefinedLogicalNodeCore for DistinctRecursion {
 
 pub(super) struct DistinctRecursionPlanner;
 
-#[async_trait]
+#[async_impl]
 impl ExtensionPlanner for DistinctRecursionPlanner {
     async fn plan_extension(
         &self,

@@ -14,7 +14,7 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_functions::{leaf, operator, walk::WalkPlan};
 use datafusion::{
     arrow::record_batch::RecordBatch,
@@ -175,7 +175,7 @@ impl OncePlanner {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ExtensionPlanner for OncePlanner {
     async fn plan_extension(
         &self,

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_functions::leaf;
 use datafusion::{
     arrow::{datatypes::SchemaRef, record_batch::RecordBatch},
@@ -48,7 +48,7 @@ pub(crate) struct PartTable {
     pub schema: SchemaRef,
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for PartTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_functions::{
     table_scan::{ScanPartition, TableScanExec},
     walk::WalkPlan,
@@ -148,7 +148,7 @@ impl fmt::Debug for ShardedTable {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for ShardedTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_functions::{effects::Calls, leaf, walk::WalkPlan};
 use datafusion::{
     arrow::{
@@ -256,7 +256,7 @@ pub fn without_locks(plan: LogicalPlan) -> Result<LogicalPlan> {
     .and_then(|plan| Ok(super::locked_per_row::recording(plan)?.0))
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for LockedSubquery {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId,
     client::ShardClient,
@@ -275,7 +275,7 @@ impl Wire {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for Wire {
     fn id(&self) -> ShardId {
         SHARD

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId,
     client::ShardClient,
@@ -25,7 +25,7 @@ struct Voter {
     leader: Arc<Shard>,
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for Voter {
     fn id(&self) -> ShardId {
         SHARD

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     LogIndex, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{
@@ -284,7 +284,7 @@ impl Faulty {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for Faulty {
     fn id(&self) -> ShardId {
         self.shard.id()

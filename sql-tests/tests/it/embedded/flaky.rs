@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
@@ -222,7 +222,7 @@ impl Flaky {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ShardClient for Flaky {
     fn id(&self) -> ShardId {
         self.shard.id()

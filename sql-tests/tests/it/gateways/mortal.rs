@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_async_impl::async_impl;
 use cortex_gateway::cluster::service::MetaSession;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
@@ -130,7 +130,7 @@ impl MortalShard {
 
 macro_rules! mortal {
     ($(fn $name:ident($($arg:ident: $ty:ty),*) -> $answer:ty, txn $txn:expr;)*) => {
-        #[async_trait]
+        #[async_impl]
         impl ShardClient for MortalShard {
             fn id(&self) -> ShardId {
                 self.shard.id()
@@ -212,7 +212,7 @@ impl MortalMeta {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl MetaClient for MortalMeta {
     async fn join(&self, join: Join) -> Result<Joined, ClusterError> {
         self.alive()?.join(join).await

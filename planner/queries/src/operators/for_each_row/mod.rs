@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_functions::{
     lower::{OuterRow, of_outer_row, outer_value},
     walk::{Walk, WalkPlan},
@@ -256,7 +256,7 @@ impl Hash for ForEachRow {
 /// Plans the nodes.
 pub(super) struct ForEachRowPlanner;
 
-#[async_trait]
+#[async_impl]
 impl ExtensionPlanner for ForEachRowPlanner {
     async fn plan_extension(
         &self,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use cortex_async_impl::async_impl;
 use cortex_functions::{series::StreamSeries, session};
 use cortex_shard_api::vector::VectorEngine;
 use datafusion::{
@@ -46,7 +46,7 @@ pub fn query_planner() -> Arc<dyn QueryPlanner + Send + Sync> {
 #[derive(Debug)]
 struct Planner;
 
-#[async_trait]
+#[async_impl]
 impl QueryPlanner for Planner {
     async fn create_physical_plan(
         &self,
@@ -70,7 +70,7 @@ impl QueryPlanner for Planner {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ExtensionPlanner for Planner {
     async fn plan_extension(
         &self,
