@@ -3,5 +3,5 @@
 //! `cortex_kernels` implements them for single values, and `cortex_exec` for DataFusion.
 
 pub use cortex_exec::*;
-pub use cortex_kernels::{distance, document, registry, scalar, terms, version};
+pub use cortex_kernels::{distance, document, registry, row_checks, scalar, terms, version};
 pub use cortex_shard_api::{collation, encoding, quoting};

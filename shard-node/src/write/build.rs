@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cortex_functions::{
+    row_checks::{check_row, describe_index_key, describe_key},
     scalar::{self, columns_of},
     session::EvalContext,
 };
@@ -20,7 +21,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    constraints::{check_row, describe_index_key, describe_key, entries, unique_violation},
+    constraints::{entries, unique_violation},
     entry_batch::EntryBatch,
     statement::{Statement, Undo, check_key, internal},
 };

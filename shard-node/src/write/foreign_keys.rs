@@ -14,7 +14,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_functions::scalar;
+use cortex_functions::{
+    row_checks::{self, describe_key},
+    scalar,
+};
 use cortex_shard_api::{
     Datum, Oid, ShardError, TableDescriptor, TypeMod, ValueError,
     client::{Row, StoredRow},
@@ -26,7 +29,6 @@ use cortex_shard_api::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    constraints::describe_key,
     deferred::Side,
     statement::{Effect, Statement, internal},
 };
@@ -686,18 +688,7 @@ fn lookup<'t>(
 }
 
 fn still_referenced(gone: &NeedsNoChildren, foreign_key: &ForeignKeyDescriptor) -> ShardError {
-    let (parent, child) = (&gone.parent, &gone.child);
-    let key = describe_key(parent, &foreign_key.parent_columns, &gone.old);
-    ShardError::ForeignKeyViolation {
-        schema: child.schema.clone(),
-        table: child.name.clone(),
-        constraint: foreign_key.name.clone(),
-        message: format!(
-            "update or delete on table \"{}\" violates foreign key constraint \"{}\" on table \"{}\"",
-            parent.name, foreign_key.name, child.name
-        ),
-        detail: format!("{key} is still referenced from table \"{}\".", child.name),
-    }
+    row_checks::still_referenced(&gone.parent, &gone.child, foreign_key, &gone.old)
 }
 
 fn unsupported(message: &str, hint: &str) -> ShardError {

@@ -6,7 +6,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cortex_functions::{scalar, session::EvalContext};
+use cortex_functions::{
+    row_checks::{check_row, generate},
+    scalar,
+    session::EvalContext,
+};
 use cortex_shard_api::{
     Datum, ShardError, TableDescriptor,
     client::{Arbiter, OnConflict, Row, StoredRow, WriteOutcome},
@@ -15,9 +19,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    constraints::{
-        IndexEntry, check_row, entries, generate, index_violation, primary_key_violation,
-    },
+    constraints::{IndexEntry, entries, index_violation, primary_key_violation},
     statement::{Effect, Statement, encode_row},
     update,
 };

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cortex_functions::{scalar, session::EvalContext};
+use cortex_functions::{row_checks::check_changed_row, scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, LogIndex, ScalarExpr, ShardError, TableDescriptor,
     client::{Row, RowUpdate, StoredRow, WriteOutcome},
@@ -14,7 +14,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    constraints::{IndexEntry, check_changed_row, entries, index_violation, primary_key_violation},
+    constraints::{IndexEntry, entries, index_violation, primary_key_violation},
     isolation::concurrent_change,
     statement::{Effect, Statement},
 };

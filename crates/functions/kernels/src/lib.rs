@@ -15,6 +15,8 @@ pub mod document;
 
 pub mod scalar;
 
+pub mod row_checks;
+
 pub mod session;
 
 pub mod terms;

@@ -96,18 +96,22 @@ impl Event {
         (self.table.descriptor.oid, self.kind)
     }
 
-    /// Returns the generated columns that get a new value.
-    pub fn computed_columns(&self) -> Vec<usize> {
-        // A BEFORE trigger can change any input of a generated column.
-        let changes_row = |it: &Trigger| {
+    /// Also counts triggers that are disabled or name other columns, as PostgreSQL does.
+    pub fn has_before_row_trigger(&self) -> bool {
+        self.table.triggers.iter().any(|it| {
             it.timing == TriggerTiming::Before
                 && it.is_for_each_row
                 && it.events.contains(&self.kind)
-        };
+        })
+    }
+
+    /// Returns the generated columns that get a new value.
+    pub fn computed_columns(&self) -> Vec<usize> {
+        // A BEFORE trigger can change any input of a generated column.
         let computed = self.table.descriptor.generated.iter().filter(|it| {
             self.kind != TriggerEvent::Update
                 || it.is_recomputed_by(&self.assigned)
-                || self.table.triggers.iter().any(changes_row)
+                || self.has_before_row_trigger()
         });
         computed.map(|it| it.column).collect()
     }

@@ -14,10 +14,7 @@ use cortex_planner::{
         BoundConflict, BoundInsert, BoundWrite, InsertSource, Returning,
         merge::{BoundMerge, MergeChange},
     },
-    catalog::{
-        Table,
-        triggers::{TriggerEvent, TriggerTiming},
-    },
+    catalog::{Table, triggers::TriggerEvent},
     query::{LockStrength, LockWait, target::IDENTITY_COLUMNS},
 };
 use cortex_row_executor::identity;
@@ -32,7 +29,7 @@ use super::{
     merge::checked_action,
     policy::check_rows,
     request::{Attempt, WriteRun},
-    row_writer::{RowWriter, already_modified},
+    row_writer::RowWriter,
     source::{Source, source},
     upsert::Upsert,
 };
@@ -59,6 +56,8 @@ struct Change<'p> {
     target: Option<(Key, LogIndex)>,
     /// The target row, once it is locked.
     stored: Option<StoredRow>,
+    /// True if a nested statement has changed the target row.
+    is_modified: bool,
     /// The values of an INSERT action, and the row that they read.
     inserted: Option<(&'p [ScalarExpr], Row)>,
     joined: Row,
@@ -167,9 +166,9 @@ async fn apply(
     write: &BoundWrite,
     change: Change<'_>,
 ) -> Result<(), PgError> {
-    let Change { mut event, target, stored, inserted, joined, policy_check } = change;
+    let Change { mut event, target, stored, is_modified, inserted, joined, policy_check } = change;
     let WriteRun { table, parameters, eval, .. } = &writer.run;
-    // Another part of the statement has written the row.
+    // Another part of the statement, or a nested one, has written the row.
     let is_taken = stored.is_none() && target.is_some() && !writer.is_view;
     event.old = match (&stored, target) {
         (Some(stored), _) => Some(row::decode(table, &stored.value)?),
@@ -190,13 +189,12 @@ async fn apply(
         return writer.write(session, event, stored, joined, policy_check).await;
     }
     // PostgreSQL skips the row when it locks it: for a BEFORE trigger, or else after the policies.
-    let is_checked = event
-        .triggers(&writer.table, &session.settings, &session.routines, TriggerTiming::Before, true)
-        .is_empty();
-    match policy_check.zip(event.new).filter(|_| is_checked) {
-        Some((check, new)) => Box::pin(check_rows(session, check, &writer.run, vec![new])).await,
-        None => Ok(()),
+    if let (Some(check), Some(new)) = (policy_check, &event.new)
+        && !event.has_before_row_trigger()
+    {
+        Box::pin(check_rows(session, check, &writer.run, vec![new.clone()])).await?;
     }
+    if is_modified { Err(writer.modified(&event)) } else { writer.check_unwritten(&event) }
 }
 
 /// The changes that the query of an UPDATE, DELETE or MERGE finds.
@@ -249,6 +247,7 @@ impl<'p> Changes<'p> {
             event: Event { new, ..statement.clone() },
             target: Some(target),
             stored: None,
+            is_modified: false,
             inserted: None,
             joined,
             policy_check: update.and_then(|it| it.policy_check.as_deref()),
@@ -278,7 +277,15 @@ fn merge_change<'p>(
         MergeChange::Delete => (event(TriggerEvent::Delete, &[]), Some(identity(&row)?), None),
     };
     let policy_check = action.policy_check.as_deref();
-    Ok(Change { event, target, stored: None, inserted, joined: Vec::new(), policy_check })
+    Ok(Change {
+        event,
+        target,
+        stored: None,
+        is_modified: false,
+        inserted,
+        joined: Vec::new(),
+        policy_check,
+    })
 }
 
 /// Locks the rows and sets `Change::stored`. Returns false if a row has changed concurrently.
@@ -310,7 +317,7 @@ async fn lock_targets(
                 match row {
                     LockedRow::Same(row) => changes[*place].stored = Some(row),
                     LockedRow::Written(mark) if writer.command.owns(mark) => {}
-                    LockedRow::Written(_) => return Err(already_modified(kind)),
+                    LockedRow::Written(_) => changes[*place].is_modified = true,
                     LockedRow::Changed | LockedRow::Skipped => is_current = false,
                 }
             }

@@ -9,7 +9,10 @@ use std::{
 };
 
 use cortex_errors::{PgError, SqlState};
-use cortex_functions::effects::Calls;
+use cortex_functions::{
+    effects::Calls,
+    row_checks::{check_changed_row, generate},
+};
 use cortex_planner::{
     bind::write::{Returning, cascades_to_triggers},
     catalog::{
@@ -225,12 +228,7 @@ impl RowWriter {
         policy_check: Option<&Returning>,
     ) -> Result<(), PgError> {
         cortex_limits::check()?;
-        let is_before = |it: &Trigger| {
-            it.timing == TriggerTiming::Before
-                && it.is_for_each_row
-                && it.events.contains(&event.kind)
-        };
-        if self.table.triggers.iter().any(is_before) {
+        if event.has_before_row_trigger() {
             self.check_unchanged(session, &event, stored.as_ref()).await?;
         }
         if !self.admit(session, &mut event, policy_check).await? {
@@ -275,8 +273,24 @@ impl RowWriter {
         match request_locks(session, shard, table, rows, mode).await?.pop() {
             // A shard of version 0.3 does not report a second write of the transaction.
             Some(LockedRow::Same(now)) if now.value == stored.value => Ok(()),
-            _ => Err(already_modified(event.kind)),
+            _ => Err(self.modified(event)),
         }
+    }
+
+    /// Checks the constraints of a new row that is not written, because the statement has already
+    /// changed the old one. PostgreSQL notices that change only afterwards, unless it locks the row
+    /// for a BEFORE trigger.
+    pub fn check_unwritten(&self, event: &Event) -> Result<(), PgError> {
+        if let Some(mut new) = event.new.clone().filter(|_| !event.has_before_row_trigger()) {
+            generate(&self.run.table, &mut new, &self.run.eval)?;
+            check_changed_row(&self.run.table, event.old.as_deref(), &new, &self.run.eval)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a row that a nested statement has changed.
+    pub fn modified(&self, event: &Event) -> PgError {
+        self.check_unwritten(event).err().unwrap_or_else(|| already_modified(event.kind))
     }
 
     /// Sends one request under a new mark, which follows those of the nested statements.
@@ -405,7 +419,7 @@ pub(super) fn changed_columns(event: &Event) -> impl Iterator<Item = usize> + '_
         .map(|it| it.0)
 }
 
-pub(super) fn already_modified(event: TriggerEvent) -> PgError {
+fn already_modified(event: TriggerEvent) -> PgError {
     let verb = if event == TriggerEvent::Delete { "deleted" } else { "updated" };
     let message = format!(
         "tuple to be {verb} was already modified by an operation triggered by the current command"

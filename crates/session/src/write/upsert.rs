@@ -15,7 +15,7 @@ use super::{
     policy::check_assigned,
     request::Written,
     row_wise::assigned_by_upsert,
-    row_writer::{RowWriter, already_modified, changed_columns},
+    row_writer::{RowWriter, changed_columns},
 };
 use crate::{
     routines::{evaluate, triggers::Event},
@@ -67,12 +67,12 @@ impl Upsert<'_> {
                 };
                 event.kind = TriggerEvent::Update;
                 event.assigned = assigned_by_upsert(&writer.table, self.assignments).into();
-                (event.old, event.new) = (Some(old.clone()), Some(new));
+                (event.old, event.new) = (Some(old), Some(new));
                 if !writer.admit(session, &mut event, self.checks.map(|[_, new]| new)).await? {
                     return Ok(());
                 }
                 if session.routines.n_writes != n_writes {
-                    self.check_unchanged(session, writer, &old, &proposed).await?;
+                    self.check_unchanged(session, writer, &event, &proposed).await?;
                 }
                 let literal = |at: usize| {
                     let (value, ty) =
@@ -160,9 +160,10 @@ impl Upsert<'_> {
         &self,
         session: &mut Session,
         writer: &RowWriter,
-        old: &Row,
+        event: &Event,
         proposed: &Row,
     ) -> Result<(), PgError> {
+        let old = event.old.as_deref().unwrap_or_default();
         match self.place(session, writer, proposed).await {
             Ok(Placed::Conflict(now))
                 if now.iter().zip(old).all(|(now, old)| now.is_identical(old)) =>
@@ -171,7 +172,7 @@ impl Upsert<'_> {
             }
             Err(error) if error.code != SqlState::CARDINALITY_VIOLATION => Err(error),
             // The error also removes a row that was inserted in its place.
-            _ => Err(already_modified(TriggerEvent::Update)),
+            _ => Err(writer.modified(event)),
         }
     }
 }
