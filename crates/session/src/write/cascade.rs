@@ -3,27 +3,33 @@
 use std::sync::Arc;
 
 use cortex_errors::PgError;
+use cortex_functions::row_checks::still_referenced;
 use cortex_planner::catalog::{Catalog, Table};
 use cortex_session_api::parse;
 use cortex_shard_api::{
-    Datum, Oid, SqlType, TableDescriptor,
+    Datum, Oid, ShardError, SqlType, TableDescriptor,
     descriptor::{ForeignKeyDescriptor, ReferentialAction},
 };
 use cortex_sql_parser::in_quotes;
 
 use crate::{
     plans::prepare::prepare_now,
-    routines::{nested::run_nested, triggers::Event},
+    routines::{
+        nested::{Rows, run_nested},
+        triggers::Event,
+    },
     session::Session,
 };
 
-/// The statement that changes the children of one parent row.
+/// The statement that changes or finds the children of one parent row.
 #[derive(Debug)]
 pub(crate) struct Cascade {
     owner: Oid,
     sql: String,
     types: Vec<SqlType>,
     values: Vec<Datum>,
+    /// For RESTRICT, the error if the statement finds a child.
+    violation: Option<Box<ShardError>>,
 }
 
 /// Returns a table whose keys to `parent` have no actions, so that the shard only checks them.
@@ -33,10 +39,8 @@ pub(super) fn without_actions(table: &Arc<TableDescriptor>, parent: Oid) -> Arc<
         for key in
             Arc::make_mut(&mut table).foreign_keys.iter_mut().filter(|key| key.parent == parent)
         {
-            [&mut key.on_delete, &mut key.on_update]
-                .into_iter()
-                .filter(|it| **it != ReferentialAction::Restrict)
-                .for_each(|it| *it = ReferentialAction::NoAction);
+            key.on_delete = ReferentialAction::NoAction;
+            key.on_update = ReferentialAction::NoAction;
         }
     }
     table
@@ -83,30 +87,35 @@ impl Cascade {
         let update = |value: &dyn Fn(usize) -> String| {
             format!("UPDATE {name} SET {}", each(key.set_columns(event.new.is_none()), value, ", "))
         };
-        let (head, new) =
-            match (&event.new, if event.new.is_some() { key.on_update } else { key.on_delete }) {
-                (_, ReferentialAction::NoAction | ReferentialAction::Restrict) => return None,
-                (None, ReferentialAction::Cascade) => (format!("DELETE FROM {name}"), None),
-                (Some(new), ReferentialAction::Cascade) => {
-                    (update(&|index| format!("${}", n_columns + index + 1)), Some(new))
-                }
-                (_, ReferentialAction::SetNull) => (update(&|_| "NULL".to_owned()), None),
-                (_, ReferentialAction::SetDefault) => (update(&|_| "DEFAULT".to_owned()), None),
-            };
+        let action = if event.new.is_some() { key.on_update } else { key.on_delete };
+        let (head, new) = match (&event.new, action) {
+            (_, ReferentialAction::NoAction) => return None,
+            (_, ReferentialAction::Restrict) => (format!("SELECT 1 FROM {name}"), None),
+            (None, ReferentialAction::Cascade) => (format!("DELETE FROM {name}"), None),
+            (Some(new), ReferentialAction::Cascade) => {
+                (update(&|index| format!("${}", n_columns + index + 1)), Some(new))
+            }
+            (_, ReferentialAction::SetNull) => (update(&|_| "NULL".to_owned()), None),
+            (_, ReferentialAction::SetDefault) => (update(&|_| "DEFAULT".to_owned()), None),
+        };
         let values = [old].into_iter().chain(new).flat_map(|row| {
             key.parent_columns
                 .iter()
                 .map(|it| (event.table.descriptor.columns[*it].ty.ty, row[*it].clone()))
         });
         let (types, values) = values.unzip();
+        let violation = (action == ReferentialAction::Restrict)
+            .then(|| Box::new(still_referenced(&event.table.descriptor, table, key, old)));
+        let tail = if violation.is_some() { " LIMIT 1 FOR KEY SHARE" } else { "" };
         Some(Cascade {
             owner: child.owner,
             sql: format!(
-                "{head} WHERE {}",
+                "{head} WHERE {}{tail}",
                 each(&key.columns, &|index| format!("${}", index + 1), " AND ")
             ),
             types,
             values,
+            violation,
         })
     }
 
@@ -115,16 +124,16 @@ impl Cascade {
         let statements = parse::parse_sql_text(&self.sql)?;
         let outer = session.settings.enter_routine(&session.catalog(), Some(self.owner), &[])?;
         session.sync_settings();
-        let done = match prepare_now(
-            session,
-            &statements[0],
-            self.types.into_iter().map(Some).collect(),
-        ) {
-            Ok(prepared) => {
-                run_nested(session, &Arc::new(prepared), self.values.into()).await.map(drop)
+        let done = async {
+            let types = self.types.into_iter().map(Some).collect();
+            let prepared = Arc::new(prepare_now(session, &statements[0], types)?);
+            let mut rows = Rows::of(run_nested(session, &prepared, self.values.into()).await?)?;
+            match (rows.next().await?, self.violation) {
+                (Some(_), Some(violation)) => Err(PgError::from(*violation)),
+                _ => Ok(()),
             }
-            Err(error) => Err(error),
-        };
+        }
+        .await;
         session.settings.leave_routine(outer);
         session.sync_settings();
         done.map_err(|mut error| {
