@@ -16,6 +16,7 @@ use datafusion::{
 use parking_lot::Mutex;
 
 use super::{StatementContext, once::SharedRows};
+use crate::query::correlated::is_for_each_outer_row;
 
 /// The rows that the queries of one statement pass to each other.
 #[derive(Debug, Default)]
@@ -81,6 +82,7 @@ pub fn streamed_part(plan: &LogicalPlan) -> Option<usize> {
         LogicalPlan::TableScan(scan) => {
             Some(source_as_provider(&scan.source).ok()?.downcast_ref::<PartTable>()?.part)
         }
+        LogicalPlan::Aggregate(it) if is_for_each_outer_row(it) => streamed_part(&it.input),
         LogicalPlan::Aggregate(_) | LogicalPlan::Sort(_) | LogicalPlan::Distinct(_) => None,
         _ => streamed_part(plan.inputs().first()?),
     }

@@ -394,3 +394,8 @@ pub(super) fn only_matched(expr: Expr, matched: Column) -> Option<Expr> {
     }));
     Some(Expr::AggregateFunction(call))
 }
+
+/// Returns true for the aggregate that computes a subquery's value for each numbered outer row.
+pub(crate) fn is_for_each_outer_row(aggregate: &Aggregate) -> bool {
+    matches!(aggregate.group_expr.first(), Some(Expr::Column(it)) if it.name.starts_with("outer#"))
+}

@@ -79,7 +79,7 @@ mod asked;
 mod by_key;
 
 /// Correlated subqueries that DataFusion cannot decorrelate.
-mod correlated;
+pub(crate) mod correlated;
 
 /// Correlated subqueries of any other shape.
 mod dependent;
