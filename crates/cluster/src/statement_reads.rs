@@ -36,7 +36,12 @@ impl StatementReads {
 
     /// Opens the snapshot of a shard, unless it is open.
     pub async fn pin(&self, shard: ShardId) -> Result<(), ShardError> {
-        self.shards.client(shard)?.open_snapshot(&RequestContext::default(), &[]).await.map(drop)
+        self.snapshot(shard).await.map(drop)
+    }
+
+    /// Like `pin`, and returns the snapshot.
+    pub async fn snapshot(&self, shard: ShardId) -> Result<SnapshotId, ShardError> {
+        self.shards.client(shard)?.open_snapshot(&RequestContext::default(), &[]).await
     }
 }
 

@@ -504,6 +504,14 @@ impl Admitted<'_> {
             self.core.fences.check_now(self.core.id, &request.table)?;
             locked.push(match (current()?, txn.base.get()) {
                 (Some(row), _) if row.version == *seen => LockedRow::Same(row),
+                (newest, None) if context.snapshot.is_some() => {
+                    let (view, locked) = (self.view(context)?, (&*request.table, request.lock));
+                    match lock_changed_row(&self.core, &view, locked, key, newest) {
+                        Ok(row) if row.version == *seen => LockedRow::Same(row),
+                        Ok(_) | Err(ShardError::Conflict { .. }) => LockedRow::Changed,
+                        Err(error) => return Err(error),
+                    }
+                }
                 (_, None) => LockedRow::Changed,
                 (newest, Some(base)) => {
                     let locked = (&*request.table, request.lock);

@@ -383,6 +383,13 @@ pub(crate) async fn request_locks(
         context.mark = if command.can_retry() { command.number } else { context.mark };
         context.command = Some(command.number);
     }
+    if strength == LockStrength::KeyShare
+        && context.base.is_none()
+        && let Some(snapshot) = session.command.pinned().filter(|_| session.readers.is_none())
+    {
+        // The shard compares a changed row's keys with those that the statement has read.
+        context.snapshot = Some(snapshot.reads(session).snapshot(shard).await?);
+    }
     let request = LockRowsRequest {
         context: context.clone(),
         table: Arc::clone(table),

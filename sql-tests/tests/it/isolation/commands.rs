@@ -155,3 +155,17 @@ fn a_statement_that_has_moved_a_cursor_is_not_repeated() -> Result<()> {
          a: => 40001"
     ))
 }
+
+#[test]
+fn key_share_repeats_no_call_after_a_change_that_keeps_the_key() -> Result<()> {
+    let script = |change: &str, rows: &str| {
+        format!(
+            "a: BEGIN; SELECT pg_advisory_xact_lock(1); {change}
+             b: SELECT v, nextval('q') FROM t WHERE pg_advisory_xact_lock(1) IS NOT NULL AND id < 3 ORDER BY id FOR KEY SHARE => waits
+             a: COMMIT
+             b: => {rows}"
+        )
+    };
+    let moves_key = script("UPDATE t SET id = 3 WHERE id = 1", "20").replace(", nextval('q')", "");
+    check(SETUP, &[&script("UPDATE t SET v = 11 WHERE id = 1", "10 1, 20 2"), &moves_key])
+}
