@@ -291,6 +291,7 @@ fn a_client_that_does_not_read_holds_its_own_query_up() {
     let server = TestServer::start();
     let mut client = server.session();
     client.query("batches 100000000");
+    wait_for(&server.counters.executed, 1);
     std::thread::sleep(Duration::from_millis(300));
     let early = server.counters.batches.load(Ordering::SeqCst);
     assert!(early < 2000, "{early} batches of 1000 rows were made for nobody");

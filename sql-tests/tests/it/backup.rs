@@ -15,6 +15,8 @@ use cortex_sql_tests::{
     Client, CortexServer, SetAtEnd, client::Target, cluster::free_port, server,
 };
 
+use crate::limits::eventually;
+
 pub(crate) const SHARDS: usize = 3;
 
 /// A command that should be refused and keeps running is killed after this time.
@@ -156,6 +158,9 @@ fn a_backup_under_load_fits_together() -> Result<()> {
         let writer = scope.spawn(|| write(&server.target, &stop, &n_written));
         let rebuilder = scope.spawn(|| rebuild(&server.target, &stop));
         thread::sleep(WRITING);
+        eventually("a row is written", || {
+            Ok(n_written.load(Ordering::Relaxed) > 0 || writer.is_finished())
+        })?;
         let before = n_written.load(Ordering::Relaxed);
         back_up(&server.target, &folder)?;
         let behind = n_written.load(Ordering::Relaxed) + 1;

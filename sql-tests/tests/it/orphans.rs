@@ -13,10 +13,12 @@ use std::{
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClientError, CortexServer, client::Target};
 
+use crate::limits::eventually;
+
 /// Sessions that delete, and as many that insert.
 const PAIRS: usize = 4;
 const PARENTS_OF_A_PAIR: usize = 10_000;
-/// Interval between two kills.
+/// Minimum interval between two kills.
 const RUN: Duration = Duration::from_millis(1200);
 
 /// Two sessions that come to the same parent at about the same time.
@@ -82,15 +84,22 @@ fn numbers(client: &mut Client, sql: &str) -> Result<Vec<usize>> {
 /// Lets the sessions of all pairs run from their next parent on, until the server is killed.
 fn until_killed(server: &mut CortexServer, next: &mut [usize]) -> Result<[Vec<usize>; 2]> {
     let target: Target = server.target.clone();
-    let mut running = Vec::new();
+    let (mut running, mut pairs) = (Vec::new(), Vec::new());
     for first in next.iter().copied() {
         let pair = Arc::new(Pair::default());
         for side in [0, 1] {
             let (pair, mut client) = (pair.clone(), Client::connect(&target)?);
             running.push((side, thread::spawn(move || pair.run(&mut client, first, side))));
         }
+        pairs.push(pair);
     }
     thread::sleep(RUN);
+    for pair in pairs {
+        eventually("both sessions have finished three rounds", || {
+            let has_run = pair.at.iter().all(|at| at.load(Ordering::SeqCst) >= 3);
+            Ok(has_run || pair.is_over.load(Ordering::SeqCst))
+        })?;
+    }
     server.kill()?;
     let mut committed = [Vec::new(), Vec::new()];
     for (n, (side, thread)) in running.into_iter().enumerate() {

@@ -50,7 +50,7 @@ fn a_silent_transaction_ends_and_its_locks_go() -> Result<()> {
     check_ended(&mut silent, "25P03")?;
 
     other.simple("SET idle_session_timeout = 200")?;
-    thread::sleep(Duration::from_millis(600));
+    ensure!(!other.is_silent_for(Duration::from_secs(30))?, "the idle session did not end");
     check_ended(&mut other, "57P05")
 }
 

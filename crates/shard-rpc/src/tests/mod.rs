@@ -54,6 +54,16 @@ impl Served {
         Served { shard, address, stop, task }
     }
 
+    /// Drops a request once the shard has received it. The shard must hold requests of `name`.
+    async fn abandon(&self, name: &str, request: impl Future) {
+        let count = || self.shard.asked().iter().filter(|it| it.starts_with(name)).count();
+        let n_before = count();
+        tokio::select! {
+            _ = request => panic!("{name} was not held"),
+            () = eventually(name, || count() > n_before) => {}
+        }
+    }
+
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
             shard: ShardId(7),

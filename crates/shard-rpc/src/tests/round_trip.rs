@@ -345,8 +345,7 @@ async fn snapshots_are_named_and_closed() {
     // A snapshot whose request was abandoned is closed, too.
     served.shard.held.lock().insert("open_snapshot");
     let plain = self::context();
-    let opening = tokio::time::timeout(Duration::from_millis(50), shard.open_snapshot(&plain, &[]));
-    opening.await.expect_err("it is held");
+    served.abandon("open_snapshot", shard.open_snapshot(&plain, &[])).await;
     served.shard.gate.add_permits(1);
     eventually("done", || served.shard.has_asked("open_snapshot done")).await;
     eventually("closed", || served.shard.snapshots.lock().is_empty()).await;
@@ -438,10 +437,10 @@ async fn batches_wait_for_their_reader() {
     let polled = served.shard.batches_polled.load(Ordering::SeqCst);
     assert!(polled < 20_000, "{polled} batches of 8 kB were made for nobody");
     drop(batches);
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    // The shard's stream holds the other reference to the counter.
+    eventually("dropped", || Arc::strong_count(&served.shard.batches_polled) == 1).await;
     let polled = served.shard.batches_polled.load(Ordering::SeqCst);
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(served.shard.batches_polled.load(Ordering::SeqCst), polled, "it was cancelled");
+    assert!(polled < 100_000, "the stream was cancelled only after {polled} batches");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

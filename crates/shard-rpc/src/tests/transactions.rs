@@ -77,7 +77,7 @@ async fn a_dropped_future_cancels_and_the_rollback_waits_for_it() {
     served.shard.held.lock().insert("lock_table");
     let context = in_txn(1);
     let locking = shard.lock_table(&context, Oid(1), TableLock::Exclusive);
-    tokio::time::timeout(Duration::from_millis(50), locking).await.expect_err("it is held");
+    served.abandon("lock_table", locking).await;
     shard.rollback(TxnId(1)).await.expect("rolled back");
     let asked = names(&served.shard);
     assert!(asked[0].starts_with("lock_table"), "{asked:?}");
@@ -92,7 +92,7 @@ async fn a_commit_that_has_begun_is_not_cancelled() {
     begin(&shard, 1).await;
     served.shard.held.lock().insert("commit");
     let committing = shard.commit(TxnId(1));
-    tokio::time::timeout(Duration::from_millis(50), committing).await.expect_err("it is held");
+    served.abandon("commit", committing).await;
     served.shard.gate.add_permits(1);
     eventually("committed", || served.shard.has_asked("commit done")).await;
     assert!(!served.shard.has_asked("commit dropped"));

@@ -121,16 +121,18 @@ fn a_commit_waits_for_followers_until_it_is_cancelled() -> Result<()> {
     let (mut client, mut other) = (cluster.connect(1)?, cluster.connect(1)?);
     client.simple("CREATE TABLE t (id int PRIMARY KEY)")?;
     client.simple("SET synchronous_standby_names = 'ANY 1 (*)'")?;
-    client.simple("SET statement_timeout = '700ms'")?;
-    thread::scope(|scope| {
-        let waiting = scope.spawn(|| client.simple("INSERT INTO t VALUES (1)"));
-        let seen = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-        await_value(&mut other, seen, "1")?;
-        let reply = waiting.join().map_err(|_| anyhow!("the client panicked"))??;
-        ensure!(reply.n_rows() == 1, "{reply:?}");
-        anyhow::Ok(())
-    })?;
-    ensure!(client.simple("SELECT id FROM t")?.text() == [[Some("1".to_owned())]]);
+    client.send_query("INSERT INTO t VALUES (1)")?;
+    let seen = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    await_value(&mut other, seen, "1")?;
+    client.cancel_key.cancel()?;
+    let reply = client.answer()?;
+    ensure!(reply.n_rows() == 1, "{reply:?}");
+    // A timeout also ends the wait.
+    other.simple("SET synchronous_standby_names = 'ANY 1 (*)'")?;
+    other.simple("SET statement_timeout = '700ms'")?;
+    let reply = other.simple("INSERT INTO t VALUES (2)")?;
+    ensure!(reply.n_rows() == 1, "{reply:?}");
+    ensure!(client.simple("SELECT count(*) FROM t")?.text() == [[Some("2".to_owned())]]);
     let error = client.simple("SET synchronous_standby_names = 'server1'");
     ensure!(error.is_err(), "{error:?}");
     Ok(())
@@ -177,7 +179,12 @@ fn a_hand_over_fails_no_statement() -> Result<()> {
                 })
             })
             .collect();
-        for _ in 0..10 {
+        // On a busy machine the writers need more than ten switchovers for their rows.
+        let has_enough = "SELECT count(*) > 100 FROM t";
+        for round in 0..200 {
+            if round >= 10 && client.simple(has_enough)?.text() == [[Some("t".to_owned())]] {
+                break;
+            }
             thread::sleep(Duration::from_millis(100));
             client.simple("SELECT cortex.promote(1)").with_context(|| cluster.logs())?;
         }

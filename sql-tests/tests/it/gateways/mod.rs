@@ -357,8 +357,13 @@ fn two_processes_with_one_identity_do_not_both_join() -> Result<()> {
             tokio::spawn(async move { (session.join(join).await.map(drop), session) })
         };
         let (one, other) = (join(1), join(2));
+        let since = Instant::now();
+        while !one.is_finished() && !other.is_finished() {
+            ensure!(since.elapsed() < Duration::from_secs(30), "neither process joined");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
         tokio::time::sleep(Duration::from_millis(500)).await;
-        ensure!(one.is_finished() != other.is_finished(), "both joined, or nobody");
+        ensure!(one.is_finished() != other.is_finished(), "both processes joined");
         let (first, second) = if one.is_finished() { (one, other) } else { (other, one) };
         let (joined, session) = first.await?;
         joined?;

@@ -1,7 +1,7 @@
 //! Tests concurrent schema changes. Only transactions that change the same objects block each
 //! other, on any gateway, and the waits are visible to other sessions.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use tokio::task::JoinHandle;
@@ -9,8 +9,21 @@ use tokio_postgres::Client;
 
 use super::{Backend, Running, run, runtime, value};
 
-/// A statement that waits for another transaction is still waiting after this.
+/// Time for a gateway to learn that another gateway has joined.
 const MOMENT: Duration = Duration::from_millis(300);
+
+/// Waits until a query returns the expected value.
+async fn await_value(client: &Client, sql: &str, expected: &str) -> Result<()> {
+    let since = Instant::now();
+    loop {
+        let found = value(client, sql).await?;
+        if found == expected {
+            return Ok(());
+        }
+        ensure!(since.elapsed() < Duration::from_secs(30), "{sql}: {found}, not {expected}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
 
 /// Two clients, of one gateway or of two.
 async fn pairs(backend: &Backend) -> Result<Vec<(Client, Client, Vec<Running>)>> {
@@ -88,10 +101,9 @@ fn changes_of_the_same_object_wait_and_say_so() -> Result<()> {
                 let b_pid = value(&b, "SELECT pg_backend_pid()").await?;
                 run(&a, &format!("BEGIN; {first}")).await?;
                 let waiting = in_background(b, second);
-                tokio::time::sleep(MOMENT).await;
-                ensure!(!waiting.is_finished(), "{second} does not wait for {first}");
                 let blocking = format!("SELECT pg_blocking_pids({b_pid})");
-                ensure!(value(&looks, &blocking).await? == format!("{{{a_pid}}}"), "{second}");
+                await_value(&looks, &blocking, &format!("{{{a_pid}}}")).await.context(second)?;
+                ensure!(!waiting.is_finished(), "{second} does not wait for {first}");
                 let waits = format!(
                     "SELECT count(*) > 0 FROM pg_locks WHERE pid = {b_pid} AND NOT granted"
                 );
@@ -131,12 +143,15 @@ async fn drops_under_a_reader(reads: &Running, changes: &Running) -> Result<()> 
     let b_pid = value(&b, "SELECT pg_backend_pid()").await?;
     run(&a, "BEGIN").await?;
     ensure!(value(&a, "SELECT count(*) FROM t WHERE id > 0").await? == "2");
+    // A reader announces its lock to other gateways in the background.
+    let oid = value(&c, "SELECT 't'::regclass::oid").await?;
+    let is_locked = format!("SELECT count(*) > 0 FROM pg_locks WHERE relation = {oid}");
+    await_value(&b, &is_locked, "t").await?;
     let dropping = in_background(b, "DROP TABLE t");
-    tokio::time::sleep(MOMENT).await;
-    ensure!(!dropping.is_finished(), "dropped under a reader");
     let blocking = format!("SELECT pg_blocking_pids({b_pid})");
     let looks = changes.client().await?;
-    ensure!(value(&looks, &blocking).await? == format!("{{{a_pid}}}"));
+    await_value(&looks, &blocking, &format!("{{{a_pid}}}")).await?;
+    ensure!(!dropping.is_finished(), "dropped under a reader");
     run(&c, "BEGIN").await?;
     for client in [&a, &c] {
         ensure!(value(client, "SELECT count(*) FROM t").await? == "2");

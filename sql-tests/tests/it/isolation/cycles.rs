@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use anyhow::{Result, ensure};
-use cortex_sql_tests::{CortexServer, cycles};
+use cortex_sql_tests::{CortexServer, cycles, patience::await_value};
 
 /// Returns the number of transactions that have no serial order.
 fn count_unordered(level: &str) -> Result<usize> {
@@ -15,7 +15,7 @@ fn count_unordered(level: &str) -> Result<usize> {
             thread::sleep(Duration::from_millis(1500));
             client.simple(&format!("SELECT cortex.move_slots('appended', {from}, {to})"))?;
         }
-        Ok(())
+        await_value(&mut client, "SELECT sum(cardinality(items)) > 50 FROM appended", "t")
     })?;
     let n_committed = history.iter().filter(|it| it.is_committed()).count();
     println!("{level}: {n_committed} of {} transactions committed", history.len());

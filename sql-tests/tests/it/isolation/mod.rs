@@ -21,10 +21,11 @@ use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{
     Client, CortexServer,
     client::{ClientError, Reply},
+    patience::await_value,
     postgres::Postgres,
 };
 
-/// A statement that is silent for this long is waiting.
+/// A statement that waits must be silent for this long.
 const QUIET: Duration = Duration::from_millis(200);
 
 fn shown(result: Result<Reply, ClientError>) -> String {
@@ -61,7 +62,15 @@ fn play(script: &str, connect: &dyn Fn() -> Result<Client>, is_ours: bool) -> Re
         }
         match expected {
             None => drop(client.answer().with_context(|| line.to_owned())?),
-            Some("waits") => ensure!(client.is_silent_for(QUIET)?, "{line}: it did not wait"),
+            Some("waits") => {
+                ensure!(client.is_silent_for(QUIET)?, "{line}: it did not wait");
+                // A slow statement is silent too. A concurrent build need not queue for a lock.
+                if !sql.contains("CONCURRENTLY") {
+                    let is_queued = "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted";
+                    await_value(&mut connect()?, is_queued, "t")
+                        .with_context(|| line.to_owned())?;
+                }
+            }
             Some(expected) => {
                 let result = client.answer();
                 let full = format!("{result:?}");
