@@ -186,6 +186,7 @@ fn the_log_has_what_failed_and_what_took_long_and_no_password() -> Result<()> {
     client
         .simple("SET log_min_duration_statement = '50ms'; SET log_min_error_statement = panic")?;
     client.simple("SELECT pg_sleep(0.1)")?;
+    client.simple("RESET log_min_duration_statement")?;
     ensure!(client.simple("SELECT 2 / 0").is_err());
     client.simple("ALTER SYSTEM SET log_connections = on")?;
     drop(server.connect()?);

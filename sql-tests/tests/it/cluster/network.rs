@@ -286,6 +286,7 @@ fn a_slow_link_ends_statements_by_their_timeout() -> Result<()> {
         );
     }
     network.limit(Node::Shard(2), None)?;
+    client.simple("RESET statement_timeout")?;
     let rows = client.simple("SELECT sum(length(v)) FROM t")?.text();
     ensure!(rows == [[Some("8000000".to_owned())]], "{rows:?}");
     Ok(())

@@ -69,6 +69,7 @@ fn endless_schema_changes_are_reported_to_the_client() -> Result<()> {
     let Err(ClientError::Db(error)) = answer else { anyhow::bail!("an answer") };
     ensure!(["40001", "57014"].contains(&error.code.as_str()), "{error:?}");
     database.faults.make_stale(0, 0);
+    client.simple("RESET statement_timeout")?;
     ensure!(numbers(&mut client, "SELECT count(*), sum(v) FROM t")? == [400, 1800]);
     Ok(())
 }

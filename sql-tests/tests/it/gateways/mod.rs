@@ -332,6 +332,8 @@ fn changes_of_a_table_are_held_off_once_the_one_under_way_has_ended() -> Result<
         run(&b, "ALTER TABLE u ADD COLUMN y int").await?;
         ensure!(run(&a, "ALTER TABLE t ADD COLUMN y int").await.is_err(), "the other one is over");
         drop(other);
+        // A background task releases the hold.
+        run(&a, "RESET lock_timeout").await?;
         run(&a, "ALTER TABLE t ADD COLUMN y int").await
     })
 }
