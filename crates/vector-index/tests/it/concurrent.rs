@@ -50,6 +50,7 @@ fn readers_see_their_snapshot_while_others_write() {
         });
         for reader in 0..2 {
             let (index, data, applied, is_over) = (&index, &data, &applied, &is_over);
+            let oldest = &oldest;
             scope.spawn(move || {
                 let mut n = reader;
                 while !is_over.load(Acquire) {
@@ -70,8 +71,10 @@ fn readers_see_their_snapshot_while_others_write() {
                         Request { at, exact_below, ..Request::nearest(15) }.filtered(filter);
                     let hits = index.search(Vector::Dense(query), &request).expect("searches").hits;
                     let keys: HashSet<u64> = hits.iter().map(|hit| hit.key).collect();
-                    assert_eq!((hits.len(), keys.len()), (15, 15), "at {at}");
-                    // A collection may have overtaken a very slow reader; then it saw what was there.
+                    assert_eq!(hits.len(), keys.len(), "at {at}");
+                    // A collection that overtakes a slow reader removes entries of its snapshot.
+                    let is_overtaken = oldest.load(Acquire) > at + 200;
+                    assert!(hits.len() == 15 || is_overtaken, "{} hits at {at}", hits.len());
                     let range = at.saturating_sub(1_000)..at;
                     assert!(keys.iter().all(|key| range.contains(key)), "{keys:?} at {at}");
                 }
