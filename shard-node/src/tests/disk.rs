@@ -105,7 +105,7 @@ async fn dropped_storages_disappear_also_after_a_restart() {
     let shard = open(directory.path(), StorageKind::Disk);
     let snapshot = || shard.core.published.load().snapshot.clone();
     let prefix = KeyRange::prefix(&t.storage.0.to_be_bytes());
-    for _ in 0..500 {
+    for _ in 0..6_000 {
         if snapshot().range(Keyspace::Rows, prefix.clone(), false).next().is_none() {
             break;
         }

@@ -715,7 +715,8 @@ impl World {
                 break;
             }
             if matches!(self.phase, Phase::Cleaning(_)) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                // Later pauses are longer, because the cleaning thread may be delayed for seconds.
+                tokio::time::sleep(Duration::from_millis(if n < 1000 { 1 } else { 30 })).await;
             }
             let done = self.advance().await;
             assert!(n < 1999, "seed {seed}: no end in {:?}: {done:?}", self.phase);

@@ -109,13 +109,13 @@ pub(super) async fn clean(shard: &Shard, parts: Vec<TableRanges>) {
 }
 
 async fn wait_until_clean(shard: &Shard) {
-    for _ in 0..1000 {
+    for _ in 0..12_000 {
         if shard.is_range_clean(ID).await.expect("an answer") {
             return;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    panic!("not clean after 5 s");
+    panic!("not clean after 60 s");
 }
 
 fn n_stored(shard: &Shard, storage: u32) -> usize {

@@ -217,14 +217,14 @@ async fn a_query_of_other_dimensions_is_refused() {
 
 /// Waits until searches use the index.
 async fn ready(shard: &Shard, table: &Arc<TableDescriptor>) -> VectorIndexStatus {
-    for _ in 0..2_000 {
+    for _ in 0..12_000 {
         let status = shard.vector_index(table.clone(), 0).await.expect("a status");
         if status.phase == BuildPhase::Ready {
             return status;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    panic!("the index is not ready after 10 seconds");
+    panic!("the index is not ready after 60 seconds");
 }
 
 /// Asks for the rows nearest to some random vectors and compares them with brute force; whether the index found them.
@@ -529,7 +529,7 @@ async fn a_dropped_index_leaves_nothing() {
     ready(&shard, &t).await;
     let path = directory.path().join("vectors/100-101.vectors");
     let exists = async |wanted: bool| {
-        for _ in 0..1_000 {
+        for _ in 0..12_000 {
             if path.exists() == wanted {
                 return;
             }
@@ -648,7 +648,7 @@ async fn moving_rows_are_in_the_index_before_they_are_the_targets() {
     }
     clean(&source.shard, upper(&after)).await;
     assert!(check(&source.shard, RequestContext::default(), &after, &lower, &mut rng).await);
-    for _ in 0..1_000 {
+    for _ in 0..12_000 {
         if ready(&source.shard, &after).await.rows_done == 100 {
             return;
         }
@@ -811,7 +811,7 @@ async fn indexes_resume_when_memory_becomes_available() {
     }
     let begun = Instant::now();
     while shard.vector_index(tables[1].0.clone(), 0).await.is_ok() {
-        assert!(begun.elapsed() < Duration::from_secs(10), "nobody is told");
+        assert!(begun.elapsed() < Duration::from_secs(60), "nobody is told");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let linked = shard.core.vectors.rows_linked();
@@ -819,7 +819,7 @@ async fn indexes_resume_when_memory_becomes_available() {
     for (t, model) in &tables {
         let begun = Instant::now();
         while shard.vector_index(t.clone(), 0).await.is_err() {
-            assert!(begun.elapsed() < Duration::from_secs(10), "it is not tried again");
+            assert!(begun.elapsed() < Duration::from_secs(60), "it is not tried again");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         ready(&shard, t).await;

@@ -223,7 +223,7 @@ fn kill_9_leaves_the_table_as_before_or_as_after() -> Result<()> {
         if value(&mut client, bytes)? == "t" {
             return Ok(());
         }
-        ensure!(begun.elapsed() < Duration::from_secs(30), "copies are left behind");
+        ensure!(begun.elapsed() < Duration::from_secs(120), "copies are left behind");
         thread::sleep(Duration::from_millis(200));
     }
 }

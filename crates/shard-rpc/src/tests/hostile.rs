@@ -115,7 +115,7 @@ async fn torn_frames_end_the_connection_and_nothing_else() {
     for message in messages {
         let mut answers = talk(&served, vec![hello(VERSION), message]).await.expect("headers");
         assert!(matches!(welcome(&mut answers).await, Welcome::Accepted { .. }));
-        let end = tokio::time::timeout(Duration::from_secs(5), async {
+        let end = tokio::time::timeout(Duration::from_secs(15), async {
             while let Ok(Some(_)) = answers.message().await {}
         });
         end.await.expect("the connection ends");

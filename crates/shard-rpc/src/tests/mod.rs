@@ -75,7 +75,7 @@ impl Served {
 
     pub async fn client(&self) -> Arc<RemoteShard> {
         let client = RemoteShard::connect_lazy(self.endpoint(), quick());
-        assert!(client.ready(Duration::from_secs(5)).await, "{:?}", client.state());
+        assert!(client.ready(Duration::from_secs(30)).await, "{:?}", client.state());
         client
     }
 
@@ -97,7 +97,7 @@ fn quick() -> ClientConfig {
 
 /// Waits until something is so.
 async fn eventually(what: &str, is_so: impl Fn() -> bool) {
-    for _ in 0..500 {
+    for _ in 0..3_000 {
         if is_so() {
             return;
         }

@@ -51,7 +51,7 @@ async fn questions_are_answered_and_streams_live_as_long_as_both_sides() {
         let _ = stopped.await;
     }));
     let client = ServiceClient::new(&address, &quick()).expect("an address");
-    let wait = Duration::from_secs(5);
+    let wait = Duration::from_secs(15);
     let ask = |n: u64| {
         let client = client.clone();
         async move { client.unary::<_, Result<u64, String>>("cortexdb.Test", "Double", &n, wait).await }

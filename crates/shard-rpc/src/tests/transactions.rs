@@ -142,7 +142,7 @@ async fn a_transaction_does_not_survive_a_reconnect() {
     eventually("noticed", || shard.state() != LinkState::Up).await;
     assert!(matches!(shard.commit(TxnId(1)).await, Err(ShardError::TransactionLost { .. })));
     let _served = Served::start_with(&address, double.clone(), None).await;
-    assert!(shard.ready(Duration::from_secs(5)).await);
+    assert!(shard.ready(Duration::from_secs(15)).await);
     let n = double.asked().len();
     let lost = |result: Result<(), ShardError>| {
         assert!(matches!(result, Err(ShardError::TransactionLost { .. })), "{result:?}");

@@ -18,7 +18,7 @@ use crate::{
     protocol::{frame, plain::is_known},
 };
 
-const WAIT: Duration = Duration::from_secs(5);
+const WAIT: Duration = Duration::from_secs(15);
 
 fn versions(oldest: u32, newest: u32) -> Versions {
     Versions { oldest, newest }

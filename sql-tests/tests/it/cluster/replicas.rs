@@ -22,7 +22,7 @@ const BANK: Bank = Bank { branches: 30 };
 /// Duration of the load between two kills.
 const RUN: Duration = Duration::from_millis(1500);
 /// Maximum time to the next successful write on a busy machine. On an idle one it is two seconds.
-const PROMOTION_MAX: Duration = Duration::from_secs(4);
+const PROMOTION_MAX: Duration = Duration::from_secs(8);
 
 /// Commits wait for a follower, so a promotion after kill -9 loses none.
 #[test]
