@@ -2,7 +2,7 @@
 #
 #   docker build -f docker/Dockerfile -t cortexdb .
 #
-# PROFILE=dev builds in a third of the time and runs several times slower.
+# PROFILE=dev builds faster and runs several times slower.
 ARG BUILD_IMAGE=rust:1.95-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 
