@@ -16,7 +16,10 @@ jobs:
   check:
     runs-on: ubuntu-24.04
     # Debian 12 packages PostgreSQL 15, which the tests compare with.
-    container: rust:1-bookworm
+    container:
+      image: rust:1-bookworm
+      # `.ci/test` cannot use the default /dev/shm, which has 64 MiB and forbids programs.
+      options: --init --tmpfs /dev/shm:rw,exec,size=6g
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
