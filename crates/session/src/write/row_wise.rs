@@ -29,7 +29,7 @@ use super::{
     merge::checked_action,
     policy::check_rows,
     request::{Attempt, WriteRun},
-    row_writer::RowWriter,
+    row_writer::{RowWriter, already_modified},
     source::{Source, source},
     upsert::Upsert,
 };
@@ -188,13 +188,14 @@ async fn apply(
     if !is_taken {
         return writer.write(session, event, stored, joined, policy_check).await;
     }
-    // PostgreSQL skips the row when it locks it: for a BEFORE trigger, or else after the policies.
-    if let (Some(check), Some(new)) = (policy_check, &event.new)
-        && !event.has_before_row_trigger()
-    {
-        Box::pin(check_rows(session, check, &writer.run, vec![new.clone()])).await?;
+    // PostgreSQL notices that when it locks the row: for a BEFORE trigger, or else after the checks.
+    if !event.has_before_row_trigger() {
+        if let Some((check, new)) = policy_check.zip(event.new.clone()) {
+            Box::pin(check_rows(session, check, &writer.run, vec![new])).await?;
+        }
+        writer.check_unwritten(&event)?;
     }
-    if is_modified { Err(writer.modified(&event)) } else { writer.check_unwritten(&event) }
+    if is_modified { Err(already_modified(event.kind)) } else { Ok(()) }
 }
 
 /// The changes that the query of an UPDATE, DELETE or MERGE finds.

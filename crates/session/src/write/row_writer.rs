@@ -228,8 +228,8 @@ impl RowWriter {
         policy_check: Option<&Returning>,
     ) -> Result<(), PgError> {
         cortex_limits::check()?;
-        if event.has_before_row_trigger() {
-            self.check_unchanged(session, &event, stored.as_ref()).await?;
+        if event.has_before_row_trigger() && self.is_modified(session, stored.as_ref()).await? {
+            return Err(already_modified(event.kind));
         }
         if !self.admit(session, &mut event, policy_check).await? {
             return Ok(());
@@ -237,7 +237,9 @@ impl RowWriter {
         if self.is_view {
             return self.done(session, event, joined).await;
         }
-        self.check_unchanged(session, &event, stored.as_ref()).await?;
+        if self.is_modified(session, stored.as_ref()).await? {
+            return self.check_unwritten(&event).and(Err(already_modified(event.kind)));
+        }
         if self.pending.last().is_some_and(|it| it.event.kind != event.kind) {
             self.flush(session).await?;
         }
@@ -257,40 +259,33 @@ impl RowWriter {
         Ok(())
     }
 
-    /// Fails if nested statements have changed a locked row, because the write would undo that.
-    async fn check_unchanged(
+    /// Returns true if nested statements have changed a locked row. A write would undo that.
+    async fn is_modified(
         &self,
         session: &mut Session,
-        event: &Event,
         stored: Option<&StoredRow>,
-    ) -> Result<(), PgError> {
+    ) -> Result<bool, PgError> {
         let Some(stored) = stored.filter(|_| session.routines.n_writes != self.n_writes) else {
-            return Ok(());
+            return Ok(false);
         };
         let (table, rows) = (&self.run.table, vec![(stored.key.clone(), stored.version)]);
         let (shard, mode) =
             (key::shard_of_key(table, &stored.key), (LockStrength::NoKeyUpdate, LockWait::Wait));
         match request_locks(session, shard, table, rows, mode).await?.pop() {
             // A shard of version 0.3 does not report a second write of the transaction.
-            Some(LockedRow::Same(now)) if now.value == stored.value => Ok(()),
-            _ => Err(self.modified(event)),
+            Some(LockedRow::Same(now)) => Ok(now.value != stored.value),
+            _ => Ok(true),
         }
     }
 
     /// Checks the constraints of a new row that is not written, because the statement has already
-    /// changed the old one. PostgreSQL notices that change only afterwards, unless it locks the row
-    /// for a BEFORE trigger.
+    /// changed the old one. PostgreSQL notices that change only afterwards.
     pub fn check_unwritten(&self, event: &Event) -> Result<(), PgError> {
-        if let Some(mut new) = event.new.clone().filter(|_| !event.has_before_row_trigger()) {
+        if let Some(mut new) = event.new.clone() {
             generate(&self.run.table, &mut new, &self.run.eval)?;
             check_changed_row(&self.run.table, event.old.as_deref(), &new, &self.run.eval)?;
         }
         Ok(())
-    }
-
-    /// Returns the error for a row that a nested statement has changed.
-    pub fn modified(&self, event: &Event) -> PgError {
-        self.check_unwritten(event).err().unwrap_or_else(|| already_modified(event.kind))
     }
 
     /// Sends one request under a new mark, which follows those of the nested statements.
@@ -419,7 +414,7 @@ pub(super) fn changed_columns(event: &Event) -> impl Iterator<Item = usize> + '_
         .map(|it| it.0)
 }
 
-fn already_modified(event: TriggerEvent) -> PgError {
+pub(super) fn already_modified(event: TriggerEvent) -> PgError {
     let verb = if event == TriggerEvent::Delete { "deleted" } else { "updated" };
     let message = format!(
         "tuple to be {verb} was already modified by an operation triggered by the current command"

@@ -15,7 +15,7 @@ use super::{
     policy::check_assigned,
     request::Written,
     row_wise::assigned_by_upsert,
-    row_writer::{RowWriter, changed_columns},
+    row_writer::{RowWriter, already_modified, changed_columns},
 };
 use crate::{
     routines::{evaluate, triggers::Event},
@@ -68,11 +68,19 @@ impl Upsert<'_> {
                 event.kind = TriggerEvent::Update;
                 event.assigned = assigned_by_upsert(&writer.table, self.assignments).into();
                 (event.old, event.new) = (Some(old), Some(new));
+                if event.has_before_row_trigger()
+                    && session.routines.n_writes != n_writes
+                    && self.is_modified(session, writer, &event, &proposed).await?
+                {
+                    return Err(already_modified(event.kind));
+                }
                 if !writer.admit(session, &mut event, self.checks.map(|[_, new]| new)).await? {
                     return Ok(());
                 }
-                if session.routines.n_writes != n_writes {
-                    self.check_unchanged(session, writer, &event, &proposed).await?;
+                if session.routines.n_writes != n_writes
+                    && self.is_modified(session, writer, &event, &proposed).await?
+                {
+                    return writer.check_unwritten(&event).and(Err(already_modified(event.kind)));
                 }
                 let literal = |at: usize| {
                     let (value, ty) =
@@ -155,24 +163,22 @@ impl Upsert<'_> {
         Ok(Some(new))
     }
 
-    /// Fails with 27000 if a nested statement has changed or deleted the locked row.
-    async fn check_unchanged(
+    /// Returns true if a nested statement has changed or deleted the locked row. The statement must
+    /// then fail, because the proposed row may have been inserted in its place.
+    async fn is_modified(
         &self,
         session: &mut Session,
         writer: &RowWriter,
         event: &Event,
         proposed: &Row,
-    ) -> Result<(), PgError> {
+    ) -> Result<bool, PgError> {
         let old = event.old.as_deref().unwrap_or_default();
         match self.place(session, writer, proposed).await {
-            Ok(Placed::Conflict(now))
-                if now.iter().zip(old).all(|(now, old)| now.is_identical(old)) =>
-            {
-                Ok(())
+            Ok(Placed::Conflict(now)) => {
+                Ok(!now.iter().zip(old).all(|(now, old)| now.is_identical(old)))
             }
             Err(error) if error.code != SqlState::CARDINALITY_VIOLATION => Err(error),
-            // The error also removes a row that was inserted in its place.
-            _ => Err(writer.modified(event)),
+            _ => Ok(true),
         }
     }
 }
