@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    LogIndex, Oid, ShardError, TableDescriptor,
+    Datum, LogIndex, Oid, ShardError, TableDescriptor,
     client::{CheckDeferredRequest, StoredRow},
     descriptor::ReferentialAction,
     key, row,
@@ -30,7 +30,7 @@ use super::{
     isolation::concurrent_update,
     statement::{Effect, Statement, internal},
 };
-use crate::{shard::Shard, storage::KeyRange};
+use crate::{shard::Shard, storage::KeyRange, txn::snapshot::ReadView};
 
 /// Parents that are locked and looked for together: some megabytes.
 const KEYS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 16 };
@@ -206,6 +206,26 @@ impl Statement<'_> {
         Ok(self.context.command.is_some() && !self.is_written_by_this_statement(key)?)
     }
 
+    /// Returns true if a command has updated other columns of a committed row. A statement around it
+    /// may have deleted the parent, and run the action later.
+    fn keeps_committed_key(
+        &self,
+        view: &ReadView,
+        key: &Bytes,
+        row: &[Datum],
+        columns: &[usize],
+    ) -> Result<bool, ShardError> {
+        // While a row appeared expired, its parent may have been deleted.
+        let Some(command) = self.context.command.filter(|_| self.table.ttl.is_none()) else {
+            return Ok(false);
+        };
+        let before = |mark| self.storage(view.clone().before(Some(mark)).stored_row(key));
+        let Some(committed) = before(0)? else { return Ok(false) };
+        let encoded = |row: &[Datum]| encode(self.table, columns, &values_of(row, columns));
+        Ok(before(command)?.is_some_and(|it| it.version == committed.version)
+            && encoded(&self.decode(self.table, &committed)?) == encoded(row))
+    }
+
     /// Reports children that an action has missed as 40001, if they can be newer than the
     /// transaction's snapshot. An action that the gateway runs reads that snapshot.
     fn explain_children(&self, position: usize, error: ShardError) -> ShardError {
@@ -245,7 +265,8 @@ impl Statement<'_> {
             }
             let row = self.decode(child, &stored)?;
             let values = values_of(&row, &foreign_key.columns);
-            if !references_row(child, foreign_key, &row)?
+            if self.keeps_committed_key(&view, &stored.key, &row, &foreign_key.columns)?
+                || !references_row(child, foreign_key, &row)?
                 || !seen.insert(encode(child, &foreign_key.columns, &values))
             {
                 continue;
