@@ -54,9 +54,18 @@ pub(crate) struct Event {
     pub new: Option<Row>,
 }
 
+/// The changes that share their transition tables and statement triggers. Once a trigger has read
+/// such a table, later actions of foreign keys begin a new round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Subject {
+    table: Oid,
+    kind: TriggerEvent,
+    round: u32,
+}
+
 #[derive(Debug)]
 pub(crate) enum Queued {
-    Trigger(Arc<Event>, Oid),
+    Trigger(Arc<Event>, Oid, Subject),
     Cascade(Cascade),
     /// The AFTER STATEMENT triggers of an event, with the position in `Level::ended`.
     Statement(Event, usize),
@@ -77,23 +86,20 @@ pub(crate) struct DeferredTrigger {
 pub(crate) struct Level {
     pub queue: VecDeque<Queued>,
     /// The changed rows of the tables whose triggers have transition tables.
-    pub transitions: Vec<Arc<Event>>,
+    transitions: Vec<(Subject, Arc<Event>)>,
     /// The constraints whose checks wait for the end of the statement.
     pub unchecked: BTreeSet<Oid>,
     /// The events whose BEFORE STATEMENT triggers have fired.
-    begun: Vec<(Oid, TriggerEvent)>,
+    begun: Vec<Subject>,
     /// The events of the writes that have ended. The last write of each event fires its triggers.
-    ended: Vec<(Oid, TriggerEvent)>,
-    tables: BTreeMap<(Oid, TriggerEvent, bool), TransitionTable>,
+    ended: Vec<Subject>,
+    tables: BTreeMap<(Subject, bool), TransitionTable>,
+    rounds: BTreeMap<(Oid, TriggerEvent), u32>,
 }
 
 impl Event {
     pub fn of_statement(table: &Arc<Table>, kind: TriggerEvent, assigned: &[usize]) -> Event {
         Event { table: table.clone(), kind, assigned: assigned.into(), old: None, new: None }
-    }
-
-    fn subject(&self) -> (Oid, TriggerEvent) {
-        (self.table.descriptor.oid, self.kind)
     }
 
     /// Also counts triggers that are disabled or name other columns, as PostgreSQL does.
@@ -258,10 +264,11 @@ impl Event {
     /// Queues the AFTER triggers of a changed row.
     pub async fn queue(self, session: &mut Session) -> Result<(), PgError> {
         let event = Arc::new(self);
+        let subject = session.routines.level()?.subject(&event);
         if event.table.triggers.iter().any(|it| {
             it.events.contains(&event.kind) && (it.old_table.is_some() || it.new_table.is_some())
         }) {
-            session.routines.level()?.transitions.push(event.clone());
+            session.routines.level()?.transitions.push((subject, event.clone()));
         }
         for trigger in event.triggers(
             &event.table,
@@ -271,11 +278,11 @@ impl Event {
             true,
         ) {
             if event.satisfies(session, trigger).await? {
-                session
-                    .routines
-                    .level()?
-                    .queue
-                    .push_back(Queued::Trigger(event.clone(), trigger.oid));
+                session.routines.level()?.queue.push_back(Queued::Trigger(
+                    event.clone(),
+                    trigger.oid,
+                    subject,
+                ));
             }
         }
         Ok(cortex_limits::check()?)
@@ -302,6 +309,11 @@ impl Routines {
 }
 
 impl Level {
+    fn subject(&self, event: &Event) -> Subject {
+        let (table, kind) = (event.table.descriptor.oid, event.kind);
+        Subject { table, kind, round: self.rounds.get(&(table, kind)).copied().unwrap_or(0) }
+    }
+
     fn lengths(&self) -> [usize; 4] {
         [self.queue.len(), self.transitions.len(), self.begun.len(), self.ended.len()]
     }
@@ -317,20 +329,22 @@ impl Level {
     /// Queues the AFTER STATEMENT triggers of a write that has ended.
     pub fn end_write(&mut self, events: Vec<Event>) {
         for event in events.into_iter().rev() {
-            self.ended.push(event.subject());
+            self.ended.push(self.subject(&event));
             self.queue.push_back(Queued::Statement(event, self.ended.len() - 1));
         }
     }
 
-    /// Returns the old or new rows of all changes like this event.
+    /// Returns the old or new rows of a subject, and ends its round.
     fn transition_table(
         &mut self,
         event: &Event,
+        subject: Subject,
         is_new: bool,
         name: &str,
     ) -> Result<TransitionTable, PgError> {
-        let (table, key) =
-            (&event.table.descriptor, (event.table.descriptor.oid, event.kind, is_new));
+        let (table, key) = (&event.table.descriptor, (subject, is_new));
+        let round = self.rounds.entry((subject.table, subject.kind)).or_default();
+        *round = (subject.round + 1).max(*round);
         if let Some(known) = self.tables.get(&key) {
             return Ok(TransitionTable { name: name.to_owned(), ..known.clone() });
         }
@@ -338,10 +352,7 @@ impl Level {
             .live_columns()
             .map(|(_, it)| OutputColumn { name: it.name.clone(), ty: it.ty, source: (0, 0) })
             .collect();
-        let changes = self
-            .transitions
-            .iter()
-            .filter(|it| (it.table.descriptor.oid, it.kind) == (key.0, key.1));
+        let changes = self.transitions.iter().filter(|it| it.0 == subject).map(|it| &it.1);
         let rows = changes.filter_map(|it| if is_new { it.new.as_ref() } else { it.old.as_ref() });
         let batch = batch_of(
             &columns,
@@ -425,11 +436,12 @@ fn run_with_triggers<'a>(
 /// Fires the BEFORE STATEMENT triggers of a write, unless an earlier write of the statement has.
 pub(crate) async fn begin_write(session: &mut Session, events: &[Event]) -> Result<(), PgError> {
     for event in events {
-        let begun = &mut session.routines.level()?.begun;
-        if begun.contains(&event.subject()) {
+        let level = session.routines.level()?;
+        let subject = level.subject(event);
+        if level.begun.contains(&subject) {
             continue;
         }
-        begun.push(event.subject());
+        level.begun.push(subject);
         for trigger in event.triggers(
             &event.table,
             &session.settings,
@@ -449,15 +461,9 @@ pub(crate) async fn begin_write(session: &mut Session, events: &[Event]) -> Resu
 async fn end_statement(session: &mut Session) -> Result<(), PgError> {
     let is_action = |it: &Queued| matches!(it, Queued::Cascade(_));
     let mut n_actions = session.routines.level()?.queue.iter().filter(|it| is_action(it)).count();
-    // A transition table must have the rows of all actions, so its triggers wait for them.
-    let mut waiting = VecDeque::new();
     while n_actions > 0
         && let Some(queued) = session.routines.level()?.queue.pop_front()
     {
-        if !is_action(&queued) && !session.routines.level()?.transitions.is_empty() {
-            waiting.push_back(queued);
-            continue;
-        }
         n_actions -= usize::from(is_action(&queued));
         let n_queued = session.routines.level()?.queue.len();
         run_queued(session, queued).await?;
@@ -468,7 +474,7 @@ async fn end_statement(session: &mut Session) -> Result<(), PgError> {
     if !unchecked.is_empty() {
         Box::pin(check_deferred(session, Some(&unchecked))).await?;
     }
-    for queued in waiting.into_iter().chain(std::mem::take(&mut session.routines.level()?.queue)) {
+    for queued in std::mem::take(&mut session.routines.level()?.queue) {
         run_queued(session, queued).await?;
     }
     Ok(())
@@ -476,7 +482,9 @@ async fn end_statement(session: &mut Session) -> Result<(), PgError> {
 
 async fn run_queued(session: &mut Session, queued: Queued) -> Result<(), PgError> {
     match queued {
-        Queued::Trigger(event, trigger) => fire_queued(session, event, trigger, true).await,
+        Queued::Trigger(event, trigger, subject) => {
+            fire_queued(session, event, trigger, Some(subject)).await
+        }
         Queued::Cascade(cascade) => {
             // In PostgreSQL, an action is a trigger.
             session.functions.trigger_depth.fetch_add(1, Ordering::Relaxed);
@@ -487,7 +495,9 @@ async fn run_queued(session: &mut Session, queued: Queued) -> Result<(), PgError
             done
         }
         Queued::Statement(event, position) => {
-            if session.routines.level()?.ended[position + 1..].contains(&event.subject()) {
+            let ended = &session.routines.level()?.ended;
+            let subject = ended[position];
+            if ended[position + 1..].contains(&subject) {
                 return Ok(());
             }
             let event = Arc::new(event);
@@ -499,7 +509,7 @@ async fn run_queued(session: &mut Session, queued: Queued) -> Result<(), PgError
                 false,
             ) {
                 if event.satisfies(session, trigger).await? {
-                    fire_queued(session, event.clone(), trigger.oid, true).await?;
+                    fire_queued(session, event.clone(), trigger.oid, Some(subject)).await?;
                 }
             }
             Ok(())
@@ -507,11 +517,12 @@ async fn run_queued(session: &mut Session, queued: Queued) -> Result<(), PgError
     }
 }
 
+/// `subject` is `None` for a trigger that was deferred.
 async fn fire_queued(
     session: &mut Session,
     event: Arc<Event>,
     oid: Oid,
-    may_wait: bool,
+    subject: Option<Subject>,
 ) -> Result<(), PgError> {
     let catalog = session.catalog();
     let Some(trigger) =
@@ -520,7 +531,7 @@ async fn fire_queued(
         return Ok(());
     };
     let transaction = session.ensure_transaction();
-    if may_wait
+    if subject.is_some()
         && trigger.constraint.zip(trigger.deferral).is_some_and(|(constraint, deferral)| {
             transaction.constraints.is_deferred(constraint, deferral)
         })
@@ -537,8 +548,8 @@ async fn fire_queued(
     }
     let mut tables = Vec::new();
     for (name, is_new) in [(&trigger.old_table, false), (&trigger.new_table, true)] {
-        if let Some(name) = name {
-            tables.push(session.routines.level()?.transition_table(&event, is_new, name)?);
+        if let (Some(name), Some(subject)) = (name, subject) {
+            tables.push(session.routines.level()?.transition_table(&event, subject, is_new, name)?);
         }
     }
     event.call(session, trigger, tables).await.map(drop)
@@ -561,7 +572,7 @@ pub(crate) fn fire_deferred(
             if waiting.fired_at.is_none() && (is_commit || !waits) {
                 let (event, trigger) = (waiting.event.clone(), waiting.trigger);
                 transaction.triggers[next].fired_at = Some(transaction.next_mark());
-                fire_queued(session, event, trigger, false).await?;
+                fire_queued(session, event, trigger, None).await?;
             }
             next += 1;
         }
