@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use cortex_errors::PgError;
+use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
     bind::{
         OutputColumn,
@@ -39,8 +39,11 @@ use super::{
     values::{self, text},
 };
 use crate::{
-    routines::Routines, session::Session, settings::Settings,
-    transaction::constraints::check_deferred, write::cascade::Cascade,
+    routines::Routines,
+    session::Session,
+    settings::Settings,
+    transaction::constraints::check_deferred,
+    write::cascade::{Cascade, violates_key},
 };
 
 /// A change of a row, or a whole statement if it has no rows. Rows have the table's layout.
@@ -67,6 +70,8 @@ pub(crate) struct Subject {
 pub(crate) enum Queued {
     Trigger(Arc<Event>, Oid, Subject),
     Cascade(Cascade),
+    /// The place of a row's foreign key checks among the triggers. See `check_foreign_keys`.
+    Keys(Arc<Event>),
     /// The AFTER STATEMENT triggers of an event, with the position in `Level::ended`.
     Statement(Event, usize),
 }
@@ -89,6 +94,8 @@ pub(crate) struct Level {
     transitions: Vec<(Subject, Arc<Event>)>,
     /// The constraints whose checks wait for the end of the statement.
     pub unchecked: BTreeSet<Oid>,
+    /// True once the statement has written a table with AFTER ROW triggers.
+    has_row_triggers: bool,
     /// The events whose BEFORE STATEMENT triggers have fired.
     begun: Vec<Subject>,
     /// The events of the writes that have ended. The last write of each event fires its triggers.
@@ -265,6 +272,12 @@ impl Event {
     pub async fn queue(self, session: &mut Session) -> Result<(), PgError> {
         let event = Arc::new(self);
         let subject = session.routines.level()?.subject(&event);
+        let level = session.routines.level()?;
+        let is_after_row = |it: &Trigger| it.timing == TriggerTiming::After && it.is_for_each_row;
+        level.has_row_triggers |= event.table.triggers.iter().any(is_after_row);
+        if !level.unchecked.is_empty() && level.has_row_triggers {
+            level.queue.push_back(Queued::Keys(event.clone()));
+        }
         if event.table.triggers.iter().any(|it| {
             it.events.contains(&event.kind) && (it.old_table.is_some() || it.new_table.is_some())
         }) {
@@ -472,7 +485,7 @@ async fn end_statement(session: &mut Session) -> Result<(), PgError> {
     }
     let unchecked = Vec::from_iter(std::mem::take(&mut session.routines.level()?.unchecked));
     if !unchecked.is_empty() {
-        Box::pin(check_deferred(session, Some(&unchecked))).await?;
+        Box::pin(check_foreign_keys(session, &unchecked)).await?;
     }
     for queued in std::mem::take(&mut session.routines.level()?.queue) {
         run_queued(session, queued).await?;
@@ -480,17 +493,44 @@ async fn end_statement(session: &mut Session) -> Result<(), PgError> {
     Ok(())
 }
 
+/// Checks the keys of all rows at once. PostgreSQL checks each row before its AFTER triggers, so the
+/// triggers of the rows before a violation still fire. They can fail first, or repair it.
+async fn check_foreign_keys(session: &mut Session, keys: &[Oid]) -> Result<(), PgError> {
+    loop {
+        let error = match check_deferred(session, Some(keys)).await {
+            Err(error) if error.code == SqlState::FOREIGN_KEY_VIOLATION => error,
+            checked => return checked.map(drop),
+        };
+        let mut queue = std::mem::take(&mut session.routines.level()?.queue);
+        let mut n_earlier = 0;
+        for (position, queued) in queue.iter().enumerate() {
+            if let Queued::Keys(event) = queued
+                && violates_key(session, event, keys).await?
+            {
+                n_earlier = position;
+                break;
+            }
+        }
+        if n_earlier == 0 {
+            return Err(error);
+        }
+        session.routines.level()?.queue = queue.split_off(n_earlier);
+        for queued in queue {
+            run_queued(session, queued).await?;
+        }
+    }
+}
+
 async fn run_queued(session: &mut Session, queued: Queued) -> Result<(), PgError> {
     match queued {
         Queued::Trigger(event, trigger, subject) => {
             fire_queued(session, event, trigger, Some(subject)).await
         }
+        Queued::Keys(_) => Ok(()),
         Queued::Cascade(cascade) => {
             // In PostgreSQL, an action is a trigger.
             session.functions.trigger_depth.fetch_add(1, Ordering::Relaxed);
-            session.routines.is_cascade = true;
             let done = cascade.run(session).await;
-            session.routines.is_cascade = false;
             session.functions.trigger_depth.fetch_sub(1, Ordering::Relaxed);
             done
         }

@@ -8,6 +8,7 @@ use cortex_planner::catalog::{Catalog, Table};
 use cortex_session_api::parse;
 use cortex_shard_api::{
     Datum, Oid, ShardError, SqlType, TableDescriptor,
+    client::Row,
     descriptor::{ForeignKeyDescriptor, ReferentialAction},
 };
 use cortex_sql_parser::in_quotes;
@@ -21,15 +22,20 @@ use crate::{
     session::Session,
 };
 
-/// The statement that changes or finds the children of one parent row.
+/// The action of a foreign key for one parent row.
 #[derive(Debug)]
 pub(crate) struct Cascade {
-    owner: Oid,
-    sql: String,
-    types: Vec<SqlType>,
-    values: Vec<Datum>,
+    statement: KeyStatement,
     /// For RESTRICT, the error if the statement finds a child.
     violation: Option<Box<ShardError>>,
+}
+
+/// A statement on the rows of a table that have one key. The key is its first parameters.
+#[derive(Debug)]
+struct KeyStatement {
+    owner: Oid,
+    sql: String,
+    parameters: Vec<(SqlType, Datum)>,
 }
 
 /// Returns a table whose keys to `parent` have no actions, so that the shard only checks them.
@@ -49,96 +55,144 @@ pub(super) fn without_actions(table: &Arc<TableDescriptor>, parent: Oid) -> Arc<
 impl Cascade {
     /// Returns the actions that a changed or deleted row causes.
     pub(super) fn all_of(catalog: &Catalog, event: &Event) -> Vec<Cascade> {
-        let parent = &event.table.descriptor;
-        let children = parent.referenced_by.iter().filter_map(|it| catalog.tables.get(it));
-        children
-            .flat_map(|child| {
-                child
-                    .descriptor
-                    .foreign_keys
-                    .iter()
-                    .filter(|key| key.parent == parent.oid)
-                    .filter_map(|key| Cascade::of(child, key, event))
-            })
-            .collect()
+        let keys = keys_to(catalog, &event.table);
+        keys.into_iter().filter_map(|(child, key)| Cascade::of(child, key, event)).collect()
     }
 
     fn of(child: &Table, key: &ForeignKeyDescriptor, event: &Event) -> Option<Cascade> {
-        let (old, table) = (event.old.as_ref()?, &child.descriptor);
-        let is_same =
-            |new: &Vec<Datum>| key.parent_columns.iter().all(|it| old[*it].is_identical(&new[*it]));
-        if event.new.as_ref().is_some_and(is_same)
-            || key.parent_columns.iter().any(|it| old[*it].is_null())
-        {
-            return None;
-        }
-        let (name, n_columns) =
-            (format!("{}.{}", in_quotes(&table.schema), in_quotes(&table.name)), key.columns.len());
-        let each = |columns: &[usize], value: &dyn Fn(usize) -> String, separator: &str| {
-            columns
-                .iter()
-                .enumerate()
-                .map(|(index, it)| {
-                    format!("{} = {}", in_quotes(&table.columns[*it].name), value(index))
-                })
-                .collect::<Vec<_>>()
-                .join(separator)
-        };
+        let (old, parent) = (event.old.as_ref()?, &event.table);
+        let mut parameters = changed_key(parent, &key.parent_columns, &event.old, &event.new)?;
         let update = |value: &dyn Fn(usize) -> String| {
-            format!("UPDATE {name} SET {}", each(key.set_columns(event.new.is_none()), value, ", "))
+            let assignments = equations(child, key.set_columns(event.new.is_none()), value);
+            format!("UPDATE {} SET {}", name_of(child), assignments.join(", "))
         };
-        let action = if event.new.is_some() { key.on_update } else { key.on_delete };
-        let (head, new) = match (&event.new, action) {
-            (_, ReferentialAction::NoAction) => return None,
-            (_, ReferentialAction::Restrict) => (format!("SELECT 1 FROM {name}"), None),
-            (None, ReferentialAction::Cascade) => (format!("DELETE FROM {name}"), None),
-            (Some(new), ReferentialAction::Cascade) => {
-                (update(&|index| format!("${}", n_columns + index + 1)), Some(new))
-            }
-            (_, ReferentialAction::SetNull) => (update(&|_| "NULL".to_owned()), None),
-            (_, ReferentialAction::SetDefault) => (update(&|_| "DEFAULT".to_owned()), None),
-        };
-        let values = [old].into_iter().chain(new).flat_map(|row| {
-            key.parent_columns
-                .iter()
-                .map(|it| (event.table.descriptor.columns[*it].ty.ty, row[*it].clone()))
-        });
-        let (types, values) = values.unzip();
-        let violation = (action == ReferentialAction::Restrict)
-            .then(|| Box::new(still_referenced(&event.table.descriptor, table, key, old)));
-        let tail = if violation.is_some() { " LIMIT 1 FOR KEY SHARE" } else { "" };
-        Some(Cascade {
-            owner: child.owner,
-            sql: format!(
-                "{head} WHERE {}{tail}",
-                each(&key.columns, &|index| format!("${}", index + 1), " AND ")
-            ),
-            types,
-            values,
-            violation,
-        })
+        let head =
+            match (&event.new, if event.new.is_some() { key.on_update } else { key.on_delete }) {
+                (_, ReferentialAction::NoAction) => return None,
+                (_, ReferentialAction::Restrict) => {
+                    let mut statement = KeyStatement::select(child, &key.columns, parameters);
+                    statement.sql += " FOR KEY SHARE";
+                    let violation =
+                        still_referenced(&parent.descriptor, &child.descriptor, key, old);
+                    return Some(Cascade { statement, violation: Some(Box::new(violation)) });
+                }
+                (None, ReferentialAction::Cascade) => format!("DELETE FROM {}", name_of(child)),
+                (Some(new), ReferentialAction::Cascade) => {
+                    parameters.extend(typed_values(parent, &key.parent_columns, new));
+                    update(&|index| format!("${}", key.columns.len() + index + 1))
+                }
+                (_, ReferentialAction::SetNull) => update(&|_| "NULL".to_owned()),
+                (_, ReferentialAction::SetDefault) => update(&|_| "DEFAULT".to_owned()),
+            };
+        let statement = KeyStatement::new(&head, child, &key.columns, parameters);
+        Some(Cascade { statement, violation: None })
     }
 
-    /// Runs the statement as the owner of the child table.
     pub async fn run(self, session: &mut Session) -> Result<(), PgError> {
+        match (self.statement.run(session).await?, self.violation) {
+            (true, Some(violation)) => Err((*violation).into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns true if a key that a change has added or removed has children and no parent.
+pub(crate) async fn violates_key(
+    session: &mut Session,
+    event: &Event,
+    checked: &[Oid],
+) -> Result<bool, PgError> {
+    let (catalog, table, mut changed) = (session.catalog(), &*event.table, Vec::new());
+    for key in &table.descriptor.foreign_keys {
+        changed.push((table, key, changed_key(table, &key.columns, &event.new, &event.old)));
+    }
+    for (child, key) in keys_to(&catalog, table) {
+        changed.push((child, key, changed_key(table, &key.parent_columns, &event.old, &event.new)));
+    }
+    for (child, key, values) in changed {
+        if let Some((parent, values)) = catalog.tables.get(&key.parent).zip(values)
+            && checked.contains(&key.oid)
+            && !KeyStatement::select(parent, &key.parent_columns, values.clone())
+                .run(session)
+                .await?
+            && KeyStatement::select(child, &key.columns, values).run(session).await?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+impl KeyStatement {
+    fn new(
+        head: &str,
+        table: &Table,
+        columns: &[usize],
+        parameters: Vec<(SqlType, Datum)>,
+    ) -> Self {
+        let condition = equations(table, columns, &|index| format!("${}", index + 1)).join(" AND ");
+        KeyStatement { owner: table.owner, sql: format!("{head} WHERE {condition}"), parameters }
+    }
+
+    fn select(table: &Table, columns: &[usize], key: Vec<(SqlType, Datum)>) -> Self {
+        let all =
+            KeyStatement::new(&format!("SELECT 1 FROM {}", name_of(table)), table, columns, key);
+        KeyStatement { sql: all.sql + " LIMIT 1", ..all }
+    }
+
+    /// Runs the statement as the owner of its table. Returns true if it returns a row.
+    async fn run(self, session: &mut Session) -> Result<bool, PgError> {
         let statements = parse::parse_sql_text(&self.sql)?;
+        let (types, values): (Vec<_>, Vec<_>) =
+            self.parameters.into_iter().map(|(ty, value)| (Some(ty), value)).unzip();
         let outer = session.settings.enter_routine(&session.catalog(), Some(self.owner), &[])?;
         session.sync_settings();
-        let done = async {
-            let types = self.types.into_iter().map(Some).collect();
+        session.routines.is_cascade = true;
+        let row = async {
             let prepared = Arc::new(prepare_now(session, &statements[0], types)?);
-            let mut rows = Rows::of(run_nested(session, &prepared, self.values.into()).await?)?;
-            match (rows.next().await?, self.violation) {
-                (Some(_), Some(violation)) => Err(PgError::from(*violation)),
-                _ => Ok(()),
-            }
+            Rows::of(run_nested(session, &prepared, values.into()).await?)?.next().await
         }
         .await;
+        session.routines.is_cascade = false;
         session.settings.leave_routine(outer);
         session.sync_settings();
-        done.map_err(|mut error| {
+        row.map(|row| row.is_some()).map_err(|mut error| {
             (error.is_stale, error.position) = (false, None);
             error
         })
     }
+}
+
+/// Returns the foreign keys that reference a table, with their own tables.
+fn keys_to<'c>(catalog: &'c Catalog, parent: &Table) -> Vec<(&'c Table, &'c ForeignKeyDescriptor)> {
+    let children = parent.descriptor.referenced_by.iter().filter_map(|it| catalog.tables.get(it));
+    let keys = children
+        .flat_map(|child| child.descriptor.foreign_keys.iter().map(move |key| (&**child, key)));
+    keys.filter(|(_, key)| key.parent == parent.descriptor.oid).collect()
+}
+
+/// Returns the key of `row`, unless it has a NULL or `other` has the same key.
+fn changed_key(
+    table: &Table,
+    columns: &[usize],
+    row: &Option<Row>,
+    other: &Option<Row>,
+) -> Option<Vec<(SqlType, Datum)>> {
+    let row = row.as_ref().filter(|row| !columns.iter().any(|it| row[*it].is_null()))?;
+    let is_same = |other: &Row| columns.iter().all(|it| row[*it].is_identical(&other[*it]));
+    (!other.as_ref().is_some_and(is_same)).then(|| typed_values(table, columns, row))
+}
+
+fn typed_values(table: &Table, columns: &[usize], row: &Row) -> Vec<(SqlType, Datum)> {
+    columns.iter().map(|it| (table.descriptor.columns[*it].ty.ty, row[*it].clone())).collect()
+}
+
+fn name_of(table: &Table) -> String {
+    format!("{}.{}", in_quotes(&table.descriptor.schema), in_quotes(&table.descriptor.name))
+}
+
+/// Returns `column = value` for each of the columns.
+fn equations(table: &Table, columns: &[usize], value: &dyn Fn(usize) -> String) -> Vec<String> {
+    let names = columns.iter().map(|it| in_quotes(&table.descriptor.columns[*it].name));
+    names.enumerate().map(|(index, name)| format!("{name} = {}", value(index))).collect()
 }
