@@ -38,7 +38,8 @@ impl Generator {
     pub fn condition(&mut self, scope: Scope) -> String {
         let (id, value) = (scope.id, self.value(scope));
         match self.below(6) {
-            0 => format!("({id} + {value}) IS {}NULL", self.pick(&["", "NOT ", "NOT "])),
+            // With fewer operators, PostgreSQL would test this before an IN list.
+            0 => format!("({id} + {value}) % 4 + 1 IS {}NULL", self.pick(&["", "NOT ", "NOT "])),
             1 => format!("(({id} + {value}) % 2 = 0 OR {} > 2)", self.note(id, id)),
             _ => format!("({id} + {value}) % 4 <> 0"),
         }
