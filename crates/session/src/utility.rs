@@ -48,7 +48,7 @@ pub(crate) async fn run_utility(
             .map(|()| Execution::command("CHECKPOINT")),
         Ast::LockTable(lock) => run_lock_table(session, lock).await,
         Ast::Prepare { name, types, statement } => {
-            run_prepare(session, name, types, statement, parsed)
+            run_prepare(&session.environment(), name, types, statement, parsed)
         }
         Ast::Deallocate { name } => run_deallocate(session.names(), name.as_deref()),
         Ast::CloseCursor { name } => run_close(session.names(), name.as_deref()),
@@ -165,7 +165,7 @@ async fn run_maintenance(
         return Err(PgError::new(SqlState::INVALID_SCHEMA_NAME, message));
     }
     if word == "REINDEX" && renew_indexes(session, tables, schema).await? == 0 {
-        session.notice(
+        session.notices.notice(
             "REINDEX has nothing to do".to_owned(),
             "Shards maintain their indexes automatically.",
             Some("To rebuild an index, use DROP INDEX and CREATE INDEX."),

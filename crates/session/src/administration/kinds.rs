@@ -83,6 +83,6 @@ async fn change_kind(
         actions: vec![action],
     });
     let outcome = change_schema(session, &command).await?;
-    session.tell(outcome.notices);
+    session.notices.extend(outcome.notices);
     Ok(())
 }

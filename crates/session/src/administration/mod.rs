@@ -117,12 +117,14 @@ async fn call_administration(
             undistribute_table(session, arguments).await.map(|()| void())
         }
         Administration::MoveSlots => move_slots(&session.gateway, arguments).await,
-        Administration::MoveRange => move_range(session, arguments).await,
-        Administration::MoveSchema => move_schema(session, arguments).await,
-        Administration::RebalancePlan => rebalance_plan(session, arguments).await,
+        Administration::MoveRange => move_range(&session.environment(), arguments).await,
+        Administration::MoveSchema => {
+            move_schema(&session.gateway, &mut session.notices, arguments).await
+        }
+        Administration::RebalancePlan => rebalance_plan(&session.environment(), arguments).await,
         Administration::RebalanceStart => rebalance_start(&session.gateway, arguments).await,
         Administration::RebalanceStop => rebalance_stop(&session.gateway).await,
-        Administration::RebalanceStatus => rebalance_status(session).await,
+        Administration::RebalanceStatus => rebalance_status(&session.environment()).await,
         Administration::Retry => retry_move(&session.gateway, arguments).await.map(|()| void()),
         Administration::Abort => abort_move(&session.gateway, arguments).await.map(|()| void()),
         Administration::Verify => verify_move(&session.gateway, arguments).await,
@@ -149,7 +151,7 @@ async fn call_administration(
         Administration::EndStandby => end_standby(&session.gateway, arguments).await,
         Administration::Position => position(&session.gateway).await,
         Administration::WaitForPosition => wait_for_position(session, arguments).await,
-        Administration::MeasureRecall => measure_recall(session, arguments).await,
+        Administration::MeasureRecall => measure_recall(&session.environment(), arguments).await,
         Administration::BackupBegin => backup_begin(&session.gateway).await,
         Administration::BackupRead => backup_read(&session.gateway, arguments).await,
     }

@@ -25,7 +25,7 @@ use cortex_shard_api::{
 };
 
 use super::{Arguments, no_move, ranges::range_bound};
-use crate::session::{Session, shared::Gateway};
+use crate::session::{environment::Environment, notices::Notices, shared::Gateway};
 
 /// Polling interval while a statement waits for a move.
 const POLL: Duration = Duration::from_millis(20);
@@ -66,13 +66,13 @@ pub(super) async fn move_slots(
 }
 
 pub(super) async fn move_range(
-    session: &mut Session,
+    env: &Environment<'_>,
     arguments: &Arguments,
 ) -> Result<Vec<Row>, PgError> {
     let (table, at, to) = (arguments.oid(0)?, arguments.text(1)?, arguments.shard(2)?);
-    let catalog = session.gateway.store.refresh().await?;
+    let catalog = env.gateway.store.refresh().await?;
     range_column(&catalog, table)?;
-    let at = range_bound(session, table, at)?;
+    let at = range_bound(env, table, at)?;
     let Some(Placement::Range { map, .. }) =
         catalog.tables.get(&table).map(|table| &table.descriptor.placement)
     else {
@@ -83,15 +83,16 @@ pub(super) async fn move_range(
     let end = map.splits.get(range).cloned();
     let from = map.owner.get(range).copied().unwrap_or_default();
     let subject = Subject::Range { table, start, end };
-    start_move(&session.gateway, subject, from, to, arguments.boolean(3)?).await
+    start_move(env.gateway, subject, from, to, arguments.boolean(3)?).await
 }
 
 pub(super) async fn move_schema(
-    session: &mut Session,
+    gateway: &Arc<Gateway>,
+    notices: &mut Notices,
     arguments: &Arguments,
 ) -> Result<Vec<Row>, PgError> {
     let (name, to) = (arguments.text(0)?, arguments.shard(1)?);
-    let catalog = session.gateway.store.refresh().await?;
+    let catalog = gateway.store.refresh().await?;
     let Some(schema) = catalog.schema_by_name(name).cloned() else {
         return Err(PgError::new(
             SqlState::INVALID_SCHEMA_NAME,
@@ -105,20 +106,13 @@ pub(super) async fn move_schema(
         .filter_map(|oid| catalog.schemas.get(oid).map(|schema| schema.name.as_str()))
         .collect();
     if !others.is_empty() {
-        session.notice(
+        notices.notice(
             format!("schema {} is also moved", others.join(", ")),
             "Foreign keys between home tables link the schemas.",
             None,
         );
     }
-    start_move(
-        &session.gateway,
-        Subject::Schemas { schemas },
-        schema.home,
-        to,
-        arguments.boolean(2)?,
-    )
-    .await
+    start_move(gateway, Subject::Schemas { schemas }, schema.home, to, arguments.boolean(2)?).await
 }
 
 /// Checks that a shard exists and is not being drained.
@@ -299,10 +293,10 @@ pub(super) async fn verify_move(
     Ok(rows.collect())
 }
 
-pub(super) async fn rebalance_status(session: &mut Session) -> Result<Vec<Row>, PgError> {
-    let records = session.gateway.moves.records.all().await?;
+pub(super) async fn rebalance_status(env: &Environment<'_>) -> Result<Vec<Row>, PgError> {
+    let records = env.gateway.moves.records.all().await?;
     let now = now_micros();
-    Ok(records.iter().map(|record| status_row(&session.catalog(), record, now)).collect())
+    Ok(records.iter().map(|record| status_row(&env.catalog(), record, now)).collect())
 }
 
 fn status_row(catalog: &Catalog, record: &Record, now: i64) -> Row {

@@ -48,7 +48,12 @@ pub(super) async fn promote_replica(
     check_shard(&members, shard)?;
     let promoted = promote_here(&cluster, &members, shard, wanted, is_forced).await?;
     if let Some(given_up) = &promoted.given_up {
-        session.tell([lost_commits_warning(&session.settings, shard, promoted.node, given_up)]);
+        session.notices.extend([lost_commits_warning(
+            &session.settings,
+            shard,
+            promoted.node,
+            given_up,
+        )]);
     }
     Ok(vec![vec![Datum::Int4(promoted.node.0 as i32)]])
 }

@@ -7,14 +7,17 @@ use cortex_planner::catalog::{Catalog, placement};
 use cortex_shard_api::{Oid, key::KeyOrder, value::text};
 
 use super::Arguments;
-use crate::{ddl::begin_schema_change, session::Session};
+use crate::{
+    ddl::begin_schema_change,
+    session::{Session, environment::Environment},
+};
 
 pub(super) async fn split_range(
     session: &mut Session,
     arguments: &Arguments,
 ) -> Result<(), PgError> {
     let (table, at) = (arguments.oid(0)?, arguments.text(1)?);
-    let at = range_bound(session, table, at)?;
+    let at = range_bound(&session.environment(), table, at)?;
     edit_catalog(session, table, |catalog| placement::split_range(catalog, table, at)).await
 }
 
@@ -23,15 +26,15 @@ pub(super) async fn merge_ranges(
     arguments: &Arguments,
 ) -> Result<(), PgError> {
     let (table, at) = (arguments.oid(0)?, arguments.text(1)?);
-    let at = range_bound(session, table, at)?;
+    let at = range_bound(&session.environment(), table, at)?;
     edit_catalog(session, table, |catalog| placement::merge_ranges(catalog, table, &at)).await
 }
 
 /// Encodes a shard key value of a range table as a bound in its shard map.
-pub(super) fn range_bound(session: &Session, table: Oid, at: &str) -> Result<Vec<u8>, PgError> {
-    let catalog = session.catalog();
+pub(super) fn range_bound(env: &Environment<'_>, table: Oid, at: &str) -> Result<Vec<u8>, PgError> {
+    let catalog = env.catalog();
     let column = placement::range_column(&catalog, table)?;
-    let value = text::parse(column.ty, at, &session.eval_context().settings)?;
+    let value = text::parse(column.ty, at, &env.eval_context().settings)?;
     let mut bytes = Vec::new();
     cortex_shard_api::key::encode_datum(&mut bytes, &value, column.ty, KeyOrder::default());
     Ok(bytes)

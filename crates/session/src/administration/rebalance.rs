@@ -17,17 +17,17 @@ use super::{
     Arguments,
     moves::{add_moves, subject_text},
 };
-use crate::session::{Session, shared::Gateway};
+use crate::session::{environment::Environment, shared::Gateway};
 
 pub(super) async fn rebalance_plan(
-    session: &mut Session,
+    env: &Environment<'_>,
     arguments: &Arguments,
 ) -> Result<Vec<Row>, PgError> {
-    let moves = planned_moves(&session.gateway, strategy(arguments.text(0)?)?).await?;
+    let moves = planned_moves(env.gateway, strategy(arguments.text(0)?)?).await?;
     let shard = |shard: ShardId| Datum::Int4(shard.0 as i32);
     let rows = moves.iter().map(|planned| {
         vec![
-            Datum::Text(subject_text(&session.catalog(), &planned.subject).into()),
+            Datum::Text(subject_text(&env.catalog(), &planned.subject).into()),
             shard(planned.from),
             shard(planned.to),
             Datum::Int8(i64::try_from(planned.bytes).unwrap_or(i64::MAX)),

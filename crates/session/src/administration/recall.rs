@@ -29,7 +29,7 @@ use crate::{
         query::{physical_plan, query_run},
         rows::BatchRows,
     },
-    session::Session,
+    session::{environment::Environment, reads::Reads},
 };
 
 /// Maximum `k`. Indexes are not tuned for larger results.
@@ -40,13 +40,13 @@ const SAMPLE_MAX: usize = 10_000;
 
 /// Returns one row for each vector index on the column.
 pub(super) async fn measure_recall(
-    session: &mut Session,
+    env: &Environment<'_>,
     arguments: &Arguments,
 ) -> Result<Vec<Row>, PgError> {
     let (table, column) = (arguments.oid(0)?, arguments.text(1)?);
     let k = arguments.count(2, K_MAX)?;
     let sample = arguments.count(3, SAMPLE_MAX)?;
-    let catalog = session.catalog();
+    let catalog = env.catalog();
     let Some(table) = catalog.tables.get(&table) else {
         return Err(PgError::new(SqlState::WRONG_OBJECT_TYPE, "measure_recall() requires a table"));
     };
@@ -57,7 +57,7 @@ pub(super) async fn measure_recall(
             format!("column \"{column}\" of relation \"{name}\" does not exist"),
         ));
     };
-    if !catalog.authority(session.settings.current_role()).sees_all(table, Some(position)) {
+    if !catalog.authority(env.settings.current_role()).sees_all(table, Some(position)) {
         let message = format!("permission denied for table {}", table.descriptor.name);
         return Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, message)
             .with_hint("measure_recall() needs SELECT on the column in all rows."));
@@ -69,8 +69,8 @@ pub(super) async fn measure_recall(
             columns_of(&spec.vector, &mut used);
         }
         if used.contains(&position) {
-            let vectors = sample_vectors(session, table, index, sample).await?;
-            let measured = measure(session, &table.descriptor, index, k, &vectors).await?;
+            let vectors = sample_vectors(env, table, index, sample).await?;
+            let measured = measure(&env.reads, &table.descriptor, index, k, &vectors).await?;
             rows.push(measured.row(&descriptor.name));
         }
     }
@@ -86,7 +86,7 @@ pub(super) async fn measure_recall(
 
 /// Returns the vectors of a random sample of indexed rows.
 async fn sample_vectors(
-    session: &Session,
+    env: &Environment<'_>,
     table: &Table,
     index: usize,
     n: usize,
@@ -95,7 +95,7 @@ async fn sample_vectors(
     let Some(spec) = descriptor.indexes.get(index).and_then(|index| index.vector()) else {
         return Ok(Vec::new());
     };
-    let namespace = session.namespace();
+    let namespace = env.namespace();
     let columns = column_names(table);
     let deparser = Deparser { catalog: &namespace.catalog, columns: &columns, pretty: false };
     let vector = deparser.top(&spec.vector);
@@ -106,7 +106,7 @@ async fn sample_vectors(
         quote(&descriptor.name),
     );
     let query = parsed_query(&sql)?;
-    let eval = session.eval_context();
+    let eval = env.eval_context();
     let mut binder = Binder::for_principal(
         cortex_planner::bind::security::Principal::SERVER,
         &namespace,
@@ -115,7 +115,7 @@ async fn sample_vectors(
         Vec::new(),
     );
     let plan = QueryPlan::new(binder.bind_query(&query)?);
-    let run = query_run(session, session.read_base())?;
+    let run = query_run(env, env.reads.read_base())?;
     let mut batches = run.stream(physical_plan(&run, &plan, &[], &[]).await?);
     let types = [spec.vector.ty().ty];
     let mut vectors = Vec::new();
@@ -130,7 +130,7 @@ async fn sample_vectors(
 }
 
 async fn measure(
-    session: &Session,
+    reads: &Reads<'_>,
     table: &Arc<TableDescriptor>,
     index: usize,
     k: usize,
@@ -138,7 +138,7 @@ async fn measure(
 ) -> Result<RecallTotals, PgError> {
     let shards = table.written_shards();
     let engine = VectorEngine::of(table, index);
-    let effort = session.settings.search_effort(engine, shards.len());
+    let effort = reads.settings.search_effort(engine, shards.len());
     let effort = SearchEffort { exact: false, ..effort };
     let all = SearchEffort { exact: true, tuples_max: None, ..effort };
     let mut measured = RecallTotals::default();
@@ -151,9 +151,9 @@ async fn measure(
             shards: shards.clone(),
         };
         let began = Instant::now();
-        let found = distances(session, table, index, &wanted, effort).await?;
+        let found = distances(reads, table, index, &wanted, effort).await?;
         let searched = Instant::now();
-        let exact = distances(session, table, index, &wanted, all).await?;
+        let exact = distances(reads, table, index, &wanted, all).await?;
         measured.seconds += (searched - began).as_secs_f64();
         measured.seconds_exact += searched.elapsed().as_secs_f64();
         measured.add(&found, &exact);
@@ -163,7 +163,7 @@ async fn measure(
 
 /// Distances of the nearest rows, ascending.
 async fn distances(
-    session: &Session,
+    reads: &Reads<'_>,
     table: &Arc<TableDescriptor>,
     index: usize,
     wanted: &Wanted,
@@ -177,7 +177,7 @@ async fn distances(
         key_header: row_key_header(table),
     };
     let effort = move |_: usize| effort;
-    let found = find_nearest(session, table, nearest, wanted, &effort, &mut Vec::new()).await?;
+    let found = find_nearest(reads, table, nearest, wanted, &effort, &mut Vec::new()).await?;
     let rows = found.into_iter().flat_map(|found| match found {
         Found::Rows(rows) | Found::CutShort { rows, .. } => rows,
         // Only where ties matter, or rows without a vector.

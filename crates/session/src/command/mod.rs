@@ -139,7 +139,7 @@ impl Checkpoint {
         Ok(Checkpoint {
             mark,
             saved: saved_state(session),
-            n_notices: session.n_notices(),
+            n_notices: session.notices.count(),
             fetches: session.names().fetches(),
         })
     }
@@ -149,7 +149,7 @@ impl Checkpoint {
     pub async fn restore(self, session: &mut Session) -> Result<(), PgError> {
         undo_from(&session.gateway, session.transaction.as_mut(), self.mark).await?;
         session.functions.take_changes();
-        session.truncate_notices(self.n_notices);
+        session.notices.truncate(self.n_notices);
         restore_state(session, self.saved)?;
         session.look_at_catalog();
         // Another attempt would miss the rows that this one has taken from an older cursor.
@@ -161,8 +161,8 @@ impl Checkpoint {
 }
 
 /// Returns the running command.
-pub(crate) fn running(session: &Session) -> Result<Arc<Command>, PgError> {
-    let command = session.command.running.clone();
+pub(crate) fn running(state: &CommandState) -> Result<Arc<Command>, PgError> {
+    let command = state.running.clone();
     command.ok_or_else(|| PgError::internal("user code runs outside of a command"))
 }
 

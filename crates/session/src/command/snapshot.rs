@@ -16,7 +16,7 @@ use cortex_shard_api::client::RequestContext;
 use futures::future::join_all;
 
 use super::CommandState;
-use crate::session::Session;
+use crate::session::{Session, reads::Reads};
 
 /// Maximum wait for snapshots that are opened in advance. The statement may not need a slow shard.
 const OPEN_WAIT_MAX: Duration = Duration::from_millis(250);
@@ -45,12 +45,11 @@ impl StatementSnapshot {
             .unwrap_or_else(|| StatementSnapshot::before(session.ensure_transaction().mark + 1))
     }
 
-    pub fn reads(&self, session: &Session) -> &Arc<StatementReads> {
+    pub fn reads(&self, reads: &Reads<'_>) -> &Arc<StatementReads> {
         self.reads.get_or_init(|| {
-            let txn = session.transaction.as_ref().map(|it| it.id);
-            let context =
-                RequestContext { txn, command: Some(self.command), ..session.read_base() };
-            Arc::new(StatementReads::new(session.unpinned_readers(), &context))
+            let txn = reads.transaction.map(|it| it.id);
+            let context = RequestContext { txn, command: Some(self.command), ..reads.read_base() };
+            Arc::new(StatementReads::new(reads.unpinned_readers(), &context))
         })
     }
 }
@@ -76,16 +75,16 @@ impl CommandState {
 
 /// Opens the snapshot on all shards before a call with effects. The call may wait for another
 /// session, whose commit the rest of the statement must not see.
-pub(crate) async fn open_everywhere(session: &Session) {
-    let is_needed = session.snapshot().is_none() && !session.settings.reads_one_shard();
-    let Some(snapshot) = session.command.pinned().filter(|_| is_needed) else { return };
+pub(crate) async fn open_everywhere(reads: &Reads<'_>) {
+    let is_needed = reads.snapshot().is_none() && !reads.settings.reads_one_shard();
+    let Some(snapshot) = reads.command.pinned().filter(|_| is_needed) else { return };
     if snapshot.is_open_everywhere.swap(true, Ordering::Relaxed) {
         return;
     }
-    let (reads, shards) = (snapshot.reads(session).clone(), session.gateway.shards.data());
+    let (pinned, shards) = (snapshot.reads(reads).clone(), reads.gateway.shards.data());
     // A shard that fails here reports its error when it is read.
     let opening = tokio::spawn(async move {
-        join_all(shards.into_iter().map(|shard| reads.pin(shard))).await;
+        join_all(shards.into_iter().map(|shard| pinned.pin(shard))).await;
     });
     let _ = tokio::time::timeout(OPEN_WAIT_MAX, opening).await;
 }

@@ -96,7 +96,7 @@ pub(crate) fn run_subplan<'a>(
     args: Vec<Datum>,
 ) -> BoxFuture<'a, Result<Datum, PgError>> {
     Box::pin(async move {
-        let command = running(session)?;
+        let command = running(&session.command)?;
         let Subplans { plan, parameters, .. } = &command.subplans;
         let SubplanQuery { query, result } = number(&args)
             .and_then(|it| plan.subplans.get(it))

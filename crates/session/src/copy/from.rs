@@ -75,7 +75,7 @@ pub(super) async fn copy_from(
     session.functions.begin_write(table.descriptor.oid);
     let related = related(&catalog, table);
     let new_run = |session: &Session| WriteRun {
-        table: written_as(session, table),
+        table: written_as(&session.environment(), table),
         deferred: deferred(session.transaction.as_ref(), &catalog, table, &related),
         related: related.clone(),
         parameters: Arc::from(Vec::<Datum>::new()),
@@ -94,7 +94,7 @@ pub(super) async fn copy_from(
         it.events.contains(&TriggerEvent::Insert)
             && it.is_enabled(session.settings.is_replica_role())
     });
-    let exprs = super::pending::column_values(session, table, &positions)?;
+    let exprs = super::pending::column_values(&session.environment(), table, &positions)?;
     let is_checked = |it: &usize| !matches!(exprs[*it], ScalarExpr::Column { .. });
     let is_pending = fires
         || exprs.iter().chain(&filter).any(scalar::calls_routine)

@@ -8,6 +8,7 @@ mod pending;
 mod reader;
 mod to;
 
+use crate::session::environment::Environment;
 use std::sync::Arc;
 
 use cortex_errors::{PgError, SqlState};
@@ -45,11 +46,13 @@ pub(crate) async fn run_copy(
     match (&copy.source, copy.direction) {
         (CopySource::Table { name, columns }, CopyDirection::FromStdin) => {
             for _ in 0..RERUNS_MAX {
-                let table = copy_table(session, name)?;
+                let table = copy_table(&session.environment(), name)?;
                 let positions = column_positions(&table, columns)?;
                 require_copy(&session.catalog(), &session.settings, &table, &positions)?;
-                let filter =
-                    copy.filter.as_ref().map(|it| bind_filter(session, &table, it, parsed));
+                let filter = copy
+                    .filter
+                    .as_ref()
+                    .map(|it| bind_filter(&session.environment(), &table, it, parsed));
                 let filter = filter.transpose().map_err(|error| error.shifted(parsed.offset))?;
                 match copy_from(session, &table, positions, &copy.options, filter).await {
                     // The table changed during the wait for its lock. No data has been
@@ -81,14 +84,14 @@ pub(crate) async fn run_copy(
 
 /// Binds the WHERE condition of COPY FROM over a row of the table.
 fn bind_filter(
-    session: &Session,
+    env: &Environment<'_>,
     table: &Arc<Table>,
     filter: &Expr,
     parsed: &Parsed,
 ) -> Result<ScalarExpr, PgError> {
-    let (namespace, settings) = (session.namespace(), session.eval_context().settings);
+    let (namespace, settings) = (env.namespace(), env.eval_context().settings);
     let mut binder = Binder::for_principal(
-        session.settings.principal(),
+        env.settings.principal(),
         &namespace,
         &settings,
         parsed.sql.clone(),
@@ -121,11 +124,11 @@ fn bind_filter(
 }
 
 /// The table that data is copied into.
-fn copy_table(session: &Session, name: &[String]) -> Result<Arc<Table>, PgError> {
+fn copy_table(env: &Environment<'_>, name: &[String]) -> Result<Arc<Table>, PgError> {
     let (schema, relation) = split(name)?;
-    match session.namespace().relation(schema, relation) {
+    match env.namespace().relation(schema, relation) {
         Some(Relation::Table(table))
-            if session.catalog().materialized(table.descriptor.oid).is_some() =>
+            if env.catalog().materialized(table.descriptor.oid).is_some() =>
         {
             Err(PgError::new(
                 SqlState::WRONG_OBJECT_TYPE,

@@ -23,7 +23,7 @@ use crate::{
         nested::Rows,
         triggers::{Event, with_triggers},
     },
-    session::Session,
+    session::{Session, environment::Environment},
     write::{WriteRun, row_wise::insert_copied},
 };
 
@@ -114,13 +114,13 @@ impl PendingCopy {
 
 /// Returns the value of each column over a row of the input: the checked field, or the default.
 pub(super) fn column_values(
-    session: &Session,
+    env: &Environment<'_>,
     table: &Table,
     positions: &[usize],
 ) -> Result<Vec<ScalarExpr>, PgError> {
-    let (namespace, settings) = (session.namespace(), session.eval_context().settings);
+    let (namespace, settings) = (env.namespace(), env.eval_context().settings);
     let mut binder = cortex_planner::bind::Binder::for_principal(
-        session.settings.principal(),
+        env.settings.principal(),
         &namespace,
         &settings,
         "".into(),

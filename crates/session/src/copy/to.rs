@@ -124,8 +124,8 @@ async fn run_copied(
     let mut attempts = Attempts::new(session.catalog().version, BTreeSet::new());
     let (mut reruns, mut held) = (0, None);
     loop {
-        let (plan, access) = &bind_copied(session, sql, query)?;
-        attempts.tables = tables_of(session, plan);
+        let (plan, access) = &bind_copied(&session.environment(), sql, query)?;
+        attempts.tables = tables_of(&session.environment(), plan);
         let run = run_command(
             session,
             (plan, access),
@@ -153,7 +153,7 @@ async fn run_copied_once(
         Plan::FastRow(fast) if session.routines.code.calls => {
             run_calling_row(session, fast, &[]).await
         }
-        Plan::FastRow(fast) => run_fast_row(session, fast, &[]),
+        Plan::FastRow(fast) => run_fast_row(&session.environment(), fast, &[]),
         Plan::FastSelect(fast) => run_fast_select(session, fast, &[]).await,
         Plan::FastSearch(search) => run_fast_search(session, search, &[], &[]).await,
         Plan::Query(query) => run_select(session, query, &[], &[]).await,

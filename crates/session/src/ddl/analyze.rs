@@ -10,7 +10,7 @@ use cortex_session_api::{
 };
 use cortex_shard_api::TableDescriptor;
 
-use crate::session::{Session, privileges::may_maintain};
+use crate::session::{Session, notices::Notices, privileges::may_maintain};
 
 pub(crate) async fn run_analyze(
     session: &mut Session,
@@ -21,7 +21,7 @@ pub(crate) async fn run_analyze(
     }
     let (namespace, mut tables) = (session.namespace(), Vec::new());
     for target in &statement.tables {
-        tables.extend(analyzed_table(session, &namespace, target)?);
+        tables.extend(analyzed_table(&mut session.notices, &namespace, target)?);
     }
     if statement.tables.is_empty() {
         tables.extend(namespace.catalog.tables.values().map(|it| it.descriptor.clone()));
@@ -34,14 +34,14 @@ pub(crate) async fn run_analyze(
             (&table.name, session.gateway.statistics.refresh(&table, true).await);
         match refreshed {
             Ok(statistics) if statement.is_verbose => {
-                session.info(format!("analyzing \"{}\"", table.qualified_name()));
-                session.info(format!(
+                session.notices.info(format!("analyzing \"{}\"", table.qualified_name()));
+                session.notices.info(format!(
                     "\"{name}\": {} rows in sample, {} estimated total rows",
                     statistics.n_sampled, statistics.n_rows
                 ));
             }
             Ok(_) => {}
-            Err(error) => skip(session, name, &error.message),
+            Err(error) => skip(&mut session.notices, name, &error.message),
         }
     }
     Ok(Execution::command(if statement.is_vacuum { "VACUUM" } else { "ANALYZE" }))
@@ -49,7 +49,7 @@ pub(crate) async fn run_analyze(
 
 /// Checks the names of a target. Returns `None` for a relation that stores no rows.
 fn analyzed_table(
-    session: &mut Session,
+    notices: &mut Notices,
     namespace: &Namespace,
     AnalyzedTable { name: parts, columns }: &AnalyzedTable,
 ) -> Result<Option<Arc<TableDescriptor>>, PgError> {
@@ -71,14 +71,14 @@ fn analyzed_table(
         }
         None if namespace.index(schema, name).is_none() => Err(missing()),
         _ => {
-            skip(session, name, "cannot analyze non-tables or special system tables");
+            skip(notices, name, "cannot analyze non-tables or special system tables");
             Ok(None)
         }
     }
 }
 
-fn skip(session: &mut Session, table: &str, reason: &str) {
-    session.warning(SqlState::WARNING.0, format!("skipping \"{table}\" --- {reason}"));
+fn skip(notices: &mut Notices, table: &str, reason: &str) {
+    notices.warning(SqlState::WARNING.0, format!("skipping \"{table}\" --- {reason}"));
 }
 
 fn check_columns(

@@ -45,7 +45,7 @@ async fn fill(
         print_expr(&value.expr)
     ))?;
     let outer = session.routines.rewritten.replace((table.descriptor.oid, session.routines.depth));
-    let done = match prepare_now(session, &statements[0], Vec::new()) {
+    let done = match prepare_now(&session.environment(), &statements[0], Vec::new()) {
         Ok(prepared) => run_nested(session, &Arc::new(prepared), Arc::default()).await.map(drop),
         Err(error) => Err(error),
     };

@@ -24,7 +24,7 @@ use cortex_shard_api::{
 };
 
 use super::change_schema;
-use crate::session::{Session, shared::Gateway};
+use crate::session::{Session, environment::Environment, shared::Gateway};
 
 /// Rows of one transaction. Their writers wait for a few milliseconds.
 const BATCH_ROWS: usize = 1_024;
@@ -38,10 +38,10 @@ const CATALOG_WAIT: Duration = Duration::from_secs(1);
 /// Commits several transactions, so the session must not be in one.
 pub(crate) async fn convert_indexes(session: &mut Session, oid: Oid) -> Result<(), PgError> {
     for _ in 0..ROUNDS_MAX {
-        let Some(table) = unconverted(session, oid) else { return Ok(()) };
+        let Some(table) = unconverted(&session.environment(), oid) else { return Ok(()) };
         conversion_step(session, &table, ConversionStep::Begin).await?;
         let version = session.gateway.store.version();
-        let Some(table) = unconverted(session, oid) else { return Ok(()) };
+        let Some(table) = unconverted(&session.environment(), oid) else { return Ok(()) };
         match fill_indexes(&session.gateway, session.request_base(), &table).await {
             Ok(()) => {
                 let pending = table.indexes.iter().filter(|it| it.state != IndexState::Public);
@@ -55,15 +55,15 @@ pub(crate) async fn convert_indexes(session: &mut Session, oid: Oid) -> Result<(
             Err(error) => return Err(error),
         }
     }
-    if unconverted(session, oid).is_none() {
+    if unconverted(&session.environment(), oid).is_none() {
         return Ok(());
     }
     Err(PgError::schema_changed("The table kept changing while its indexes were converted."))
 }
 
-fn unconverted(session: &mut Session, oid: Oid) -> Option<Arc<TableDescriptor>> {
-    session.look_at_catalog();
-    let table = session.catalog().tables.get(&oid)?.descriptor.clone();
+fn unconverted(env: &Environment<'_>, oid: Oid) -> Option<Arc<TableDescriptor>> {
+    env.look_at_catalog();
+    let table = env.catalog().tables.get(&oid)?.descriptor.clone();
     needs_conversion(&table).then_some(table)
 }
 

@@ -14,7 +14,7 @@ use cortex_planner::{
 use cortex_shard_api::Oid;
 
 use crate::{
-    session::{Session, shared::Gateway},
+    session::{Session, environment::Environment, notices::Notices, shared::Gateway},
     settings::Settings,
 };
 
@@ -46,11 +46,11 @@ pub(super) fn with_named_owner(
 
 /// Returns true for a command that the open transaction can hold. Its catalog has only the schemas
 /// of the session's database.
-pub(super) fn is_transactional(session: &Session, command: &DatabaseCommand) -> bool {
-    let is_own = |name| session.catalog().database_by_name(name) == Some(session.database);
+pub(super) fn is_transactional(env: &Environment<'_>, command: &DatabaseCommand) -> bool {
+    let is_own = |name| env.catalog().database_by_name(name) == Some(env.database);
     matches!(command, DatabaseCommand::Options { .. })
-        || session.transaction.is_some()
-            && session.database != DATABASE
+        || env.reads.transaction.is_some()
+            && env.database != DATABASE
             && matches!(command, DatabaseCommand::Owner { name, .. } if is_own(name))
 }
 
@@ -86,14 +86,14 @@ pub(crate) async fn change_databases(
 
 /// Sends a NOTICE for each option of the command that has no effect.
 pub(super) fn report_options(
-    session: &mut Session,
+    notices: &mut Notices,
     command: &DatabaseCommand,
 ) -> Result<(), PgError> {
     if let DatabaseCommand::Create { options, .. } | DatabaseCommand::Options { options, .. } =
         command
     {
         for (message, detail) in DatabaseOptions::read(options)?.notices {
-            session.notice(message, detail, None);
+            notices.notice(message, detail, None);
         }
     }
     Ok(())

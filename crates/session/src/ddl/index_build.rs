@@ -35,7 +35,7 @@ pub(crate) async fn await_index(session: &mut Session, index: Oid) {
     };
     let catalog = session.gateway.store.current();
     if let Some((table, _)) = catalog.index(index) {
-        session.tell([still_building(&index_name(table, index), reason)]);
+        session.notices.extend([still_building(&index_name(table, index), reason)]);
     }
 }
 

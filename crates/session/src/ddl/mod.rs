@@ -78,7 +78,10 @@ use super::{
     transaction::constraints::check_deferred,
     write::run_write,
 };
-use crate::catalog::{CatalogTransaction, DdlContext, DdlHost, DdlOutcome};
+use crate::{
+    catalog::{CatalogTransaction, DdlContext, DdlHost, DdlOutcome},
+    session::environment::Environment,
+};
 
 /// The shard protocol version that introduced user-defined types, extension types other than
 /// vectors, generated columns, materialized views, INCLUDE and databases.
@@ -123,7 +126,7 @@ async fn run_ddl(
     refuse_before_upgrade(&session.gateway, command)?;
     if let DdlCommand::Database(change) = command {
         let change = &databases::with_named_owner(&session.catalog(), &session.settings, change);
-        if databases::is_transactional(session, change) {
+        if databases::is_transactional(&session.environment(), change) {
             cortex_cluster::catalog::databases::authorize(
                 &session.catalog(),
                 change,
@@ -133,7 +136,7 @@ async fn run_ddl(
         } else {
             change_databases(session, change, command.tag()).await?;
         }
-        databases::report_options(session, change)?;
+        databases::report_options(&mut session.notices, change)?;
         return Ok(Execution::command(command.tag()));
     }
     if let DdlCommand::CreateIndex(index) = command
@@ -142,9 +145,9 @@ async fn run_ddl(
     {
         return Ok(done);
     }
-    let completed = match with_query_columns(session, command, sql, lent.as_ref())? {
+    let completed = match with_query_columns(&session.environment(), command, sql, lent.as_ref())? {
         Some(completed) => Some(completed),
-        None => with_good_default(session, command)?,
+        None => with_good_default(&session.environment(), command)?,
     };
     let completed = as_temporary(session, completed.as_ref().unwrap_or(command))?.or(completed);
     if let Some(completed) = &completed {
@@ -154,17 +157,17 @@ async fn run_ddl(
     if let DdlCommand::AlterTable(alter) = changing
         && let Some(outcome) = Box::pin(computed_columns::alter_with_calls(session, alter)).await?
     {
-        session.tell(outcome.notices);
+        session.notices.extend(outcome.notices);
         return Ok(Execution::command(command.tag()));
     }
-    let outcome = match truncate_events(session, command) {
+    let outcome = match truncate_events(&session.environment(), command) {
         events if events.is_empty() => change_schema(session, changing).await?,
         events => {
             with_triggers(session, events, |session, _| Box::pin(change_schema(session, changing)))
                 .await?
         }
     };
-    session.tell(outcome.notices);
+    session.notices.extend(outcome.notices);
     if let (DdlCommand::CreateTable(table), Some(created)) = (command, outcome.created)
         && let Some(query) = &table.as_query
         && query.with_data
@@ -217,7 +220,13 @@ fn as_temporary(
         if is_temporary {
             let message = format!("view \"{}\" will be a temporary view", view.name.name);
             let (severity, code) = ("NOTICE", "00000");
-            session.tell(vec![Notice { severity, code, message, detail: None, hint: None }]);
+            session.notices.extend(vec![Notice {
+                severity,
+                code,
+                message,
+                detail: None,
+                hint: None,
+            }]);
         }
     }
     if !is_temporary {
@@ -245,17 +254,17 @@ fn refuse_before_upgrade(gateway: &Arc<Gateway>, command: &DdlCommand) -> Result
 
 /// Returns CREATE TABLE AS with the columns of its query, or `None` for other commands.
 fn with_query_columns(
-    session: &Session,
+    env: &Environment<'_>,
     command: &DdlCommand,
     sql: &Arc<str>,
     lent: Option<&Lent>,
 ) -> Result<Option<DdlCommand>, PgError> {
     let DdlCommand::CreateTable(table) = command else { return Ok(None) };
     let Some(query) = &table.as_query else { return Ok(None) };
-    let namespace = session.namespace();
-    let settings = session.eval_context().settings;
+    let namespace = env.namespace();
+    let settings = env.eval_context().settings;
     let mut binder = Binder::for_principal(
-        session.settings.principal(),
+        env.settings.principal(),
         &namespace,
         &settings,
         sql.clone(),
@@ -333,7 +342,7 @@ async fn apply(session: &mut Session, change: Change<'_>) -> Result<DdlOutcome, 
     let request = RequestContext { txn: Some(txn), mark, ..session.request_base() };
     let eval = session.eval_context();
     let catalog = session.catalog();
-    let namespace = session.namespace_of(&catalog);
+    let namespace = session.environment().namespace_of(&catalog);
     let shards = session.gateway.store.cluster().placeable(&catalog);
     let mut settings = session.settings.clone();
     if matches!(change, Change::Command(DdlCommand::CreateIndex(it)) if matches!(it.definition, IndexDefinition::Vector(_)))
@@ -423,7 +432,7 @@ async fn fill_table(
     Arc::make_mut(&mut Arc::make_mut(&mut table).descriptor).checks.clear();
     // The new table must not hide a source of the same name later in the search path.
     catalog.forget_table_names(created);
-    let namespace = session.namespace_of(&Arc::new(catalog));
+    let namespace = session.environment().namespace_of(&Arc::new(catalog));
     let settings = session.eval_context().settings;
     let mut binder = Binder::for_principal(
         session.settings.principal(),
@@ -462,7 +471,7 @@ async fn fill_table(
     };
     let (plan, types, access) =
         &bound_by(binder, Plan::Write(WritePlan::new(BoundWrite::Insert(insert))), None)?;
-    access.check(session)?;
+    access.check(&session.environment())?;
     let Plan::Write(write) = plan else {
         return Err(PgError::internal("a table is filled without a write"));
     };
@@ -617,10 +626,10 @@ pub(crate) fn parsed_query(sql: &str) -> Result<Query, PgError> {
 }
 
 /// Returns the events of the tables that a TRUNCATE empties and that have triggers.
-fn truncate_events(session: &Session, command: &DdlCommand) -> Vec<Event> {
+fn truncate_events(env: &Environment<'_>, command: &DdlCommand) -> Vec<Event> {
     use cortex_planner::catalog::triggers::TriggerEvent;
     let DdlCommand::Truncate { tables, cascade, .. } = command else { return Vec::new() };
-    let namespace = session.namespace();
+    let namespace = env.namespace();
     let mut oids: Vec<Oid> = tables
         .iter()
         .filter_map(|it| namespace.relation_oid(it.schema.as_deref(), &it.name))

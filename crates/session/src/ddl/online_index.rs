@@ -67,7 +67,7 @@ pub(super) async fn create_online(
             ConversionStep::FinishIndex { index: index(), filled: oid, epoch: table.epoch() };
         let finished = run_step(session, name, step, None).await?;
         session.unfinished_index = None;
-        session.tell(finished.notices);
+        session.notices.extend(finished.notices);
         return Ok(Some(Execution::command("CREATE INDEX")));
     }
     Err(PgError::schema_changed("The table kept changing while the index was built."))
@@ -83,7 +83,7 @@ pub(crate) async fn remove_unfinished_index(session: &mut Session) {
             "could not remove the unfinished index of table \"{0}\" ({1}); run REINDEX TABLE {0}",
             name.name, error.message
         );
-        session.warning(SqlState::WARNING.0, message);
+        session.notices.warning(SqlState::WARNING.0, message);
     }
 }
 

@@ -12,7 +12,7 @@ use super::{Change, apply};
 use crate::{
     plans::plan::{Plan, PreparedPlan},
     retry::schema_change::tables_of,
-    session::Session,
+    session::{Session, environment::Environment},
 };
 
 /// Rewrites the outdated tables that a statement of the client may use.
@@ -29,13 +29,13 @@ pub(crate) async fn rewrite_outdated(
     let tables = if may_use_any_table(plan) {
         session.temporary.outdated(below)
     } else {
-        outdated_in(session, plan)
+        outdated_in(&session.environment(), plan)
     };
     for table in tables {
         let outcome = apply(session, Change::Outdated(table)).await.map_err(|error| {
             error.with_hint("Another session has changed a type or function of a temporary table. Undo that change, or drop the table.")
         })?;
-        session.tell(outcome.notices);
+        session.notices.extend(outcome.notices);
         if !is_in_transaction {
             session.commit().await?;
         }
@@ -45,8 +45,8 @@ pub(crate) async fn rewrite_outdated(
 
 /// Fails with 40001 if a table has become outdated while the client's statement runs. A rewrite
 /// would lose the writes of the enclosing statements.
-pub(crate) fn refuse_outdated(session: &Session, plan: &PreparedPlan) -> Result<(), PgError> {
-    if !session.temporary.has_dependencies() || outdated_in(session, plan).is_empty() {
+pub(crate) fn refuse_outdated(env: &Environment<'_>, plan: &PreparedPlan) -> Result<(), PgError> {
+    if !env.temporary.has_dependencies() || outdated_in(env, plan).is_empty() {
         return Ok(());
     }
     Err(PgError::schema_changed(
@@ -75,10 +75,10 @@ fn may_use_any_table(plan: &PreparedPlan) -> bool {
     }
 }
 
-fn outdated_in(session: &Session, plan: &PreparedPlan) -> BTreeSet<Oid> {
-    let mut outdated = session.temporary.outdated(session.shared_catalog());
+fn outdated_in(env: &Environment<'_>, plan: &PreparedPlan) -> BTreeSet<Oid> {
+    let mut outdated = env.temporary.outdated(env.shared_catalog());
     if !outdated.is_empty() {
-        let mut used = tables_of(session, &plan.plan);
+        let mut used = tables_of(env, &plan.plan);
         used.extend(plan.plan.tables_used());
         let subplans = plan.access.command.iter().flat_map(|it| &it.subplans);
         used.extend(subplans.flat_map(|it| it.query.tables_read()));

@@ -26,7 +26,7 @@ pub(crate) async fn renew_indexes(
     only_schema: Option<&str>,
 ) -> Result<usize, PgError> {
     let catalog = session.catalog();
-    let namespace = session.namespace_of(&catalog);
+    let namespace = session.environment().namespace_of(&catalog);
     let object = |parts: &Vec<String>| -> Option<Oid> {
         let (name, schemas) = parts.split_last()?;
         let schema = schemas.last().map(String::as_str);
@@ -51,7 +51,7 @@ pub(crate) async fn renew_indexes(
         convert_indexes(session, *table).await?;
     }
     let catalog = session.catalog();
-    let namespace = session.namespace_of(&catalog);
+    let namespace = session.environment().namespace_of(&catalog);
     let is_meant = |(table, position): &(&Table, usize)| {
         let oids = [table.descriptor.oid, table.descriptor.indexes[*position].oid];
         // The catalog also has the tables of other databases.

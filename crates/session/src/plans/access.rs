@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cortex_errors::PgError;
 use cortex_planner::{bind::security::Requirements, catalog::Catalog};
 
-use crate::session::Session;
+use crate::session::environment::Environment;
 
 /// The privileges that a plan needs, and the result of their check.
 #[derive(Clone, Debug, Default)]
@@ -38,8 +38,8 @@ impl Access {
     }
 
     /// Fails with 42501 if the statement may not run now.
-    pub fn check(&self, session: &Session) -> Result<(), PgError> {
-        let outdated = session.snapshot().map(|it| (it, session.catalog()));
+    pub fn check(&self, env: &Environment<'_>) -> Result<(), PgError> {
+        let outdated = env.reads.snapshot().map(|it| (it, env.catalog()));
         let Some((snapshot, catalog)) = outdated.filter(|it| it.1.newest.is_some()) else {
             return self.denial.clone().map_or(Ok(()), Err);
         };

@@ -48,7 +48,7 @@ use crate::{
     },
     routines::served::ServedQuery,
     row_executor::explain::explain_row_plan,
-    session::{Session, shared::Gateway},
+    session::{Session, environment::Environment, shared::Gateway},
     write::{
         parts::{PartPlan, PartsPlan, run_parts},
         run_write,
@@ -75,7 +75,7 @@ pub(crate) fn run_explain<'a>(
         };
         if let Ast::Execute { name, arguments } = &**statement {
             let (prepared, values) = executed(session, name, arguments).await?;
-            let prepared = refreshed(session, &prepared)?;
+            let prepared = refreshed(&session.environment(), &prepared)?;
             return explain_prepared(session, options, &prepared, values.into()).await;
         }
         if let Plan::Declare(query) = &*inner.plan {
@@ -105,7 +105,13 @@ pub(crate) fn run_explain<'a>(
             Plan::FastSelect(fast) => {
                 let key = (&fast.key[..], fast.predicate.is_some());
                 ExplainedPlan {
-                    plan: explain_key(session, "select", &fast.table.descriptor, key, &parameters)?,
+                    plan: explain_key(
+                        &session.environment(),
+                        "select",
+                        &fast.table.descriptor,
+                        key,
+                        &parameters,
+                    )?,
                     planning: begun.elapsed(),
                     execution: None,
                 }
@@ -160,7 +166,7 @@ pub(crate) fn run_explain<'a>(
         }
         if let Some(option) = &options.foreign {
             let message = format!("EXPLAIN option \"{option}\" has no effect");
-            session.notice(message, "It counts pages and log records of PostgreSQL.", None);
+            session.notices.notice(message, "It counts pages and log records of PostgreSQL.", None);
         }
         if shows_costs {
             shown.plan.add_costs(&tables, result_width(&inner.plan));
@@ -255,7 +261,7 @@ async fn explain_search(
         && (!analyze
             || search_rows(session, &search.fast, parameters, &mut asked).await?.is_some());
     let Some(prepared) = prepared.filter(|_| is_answered) else {
-        let sorted = spare_query(session, &search.sorted, &inner.parameters)?;
+        let sorted = spare_query(&session.environment(), &search.sorted, &inner.parameters)?;
         return explain_query(session, sorted, inner, parameters, analyze, tables).await;
     };
     let execution = analyze.then(|| running.elapsed());
@@ -277,7 +283,7 @@ async fn planned(
     parameters: &[Datum],
     run: bool,
 ) -> Result<(Arc<dyn ExecutionPlan>, Option<Duration>), PgError> {
-    let query_run = query_run(session, session.read_base())?;
+    let query_run = query_run(&session.environment(), session.read_base())?;
     let query = query.with_plan(without_locks(query.bound.plan.clone()).map_err(query_error)?);
     if run && session.routines.code.calls {
         let served = ServedQuery::new(session, &query, types, parameters).await?;
@@ -300,14 +306,14 @@ async fn planned(
 
 /// Explains a statement that finds its row by primary key.
 fn explain_key(
-    session: &Session,
+    env: &Environment<'_>,
     operation: &str,
     table: &TableDescriptor,
     (key, filtered): (&[ScalarExpr], bool),
     parameters: &[Datum],
 ) -> Result<Explain, PgError> {
     let predicate = key_predicate(table, key)?;
-    let route = for_scalar(table, Some(&predicate), parameters, &session.eval_context());
+    let route = for_scalar(table, Some(&predicate), parameters, &env.eval_context());
     let filter = filtered.then_some("on the row");
     Ok(explain::explain_fast(operation, table, &route, filter))
 }
@@ -345,11 +351,23 @@ async fn explain_write(
     let stage = match &write.bound {
         BoundWrite::UpdateByKey(it) => {
             let key = (&it.key[..], it.predicate.is_some());
-            return explain_key(session, "update", &it.table.descriptor, key, parameters);
+            return explain_key(
+                &session.environment(),
+                "update",
+                &it.table.descriptor,
+                key,
+                parameters,
+            );
         }
         BoundWrite::DeleteByKey(it) => {
             let key = (&it.key[..], it.predicate.is_some());
-            return explain_key(session, "delete", &it.table.descriptor, key, parameters);
+            return explain_key(
+                &session.environment(),
+                "delete",
+                &it.table.descriptor,
+                key,
+                parameters,
+            );
         }
         BoundWrite::Insert(it) => match &it.source {
             InsertSource::Values(rows) => {

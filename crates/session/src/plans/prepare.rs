@@ -38,7 +38,7 @@ use crate::{
     command::{CommandPlan, subplans::SubplanQuery},
     read::cursor::{check_declared, missing},
     routines::{Routines, UserCode},
-    session::Session,
+    session::environment::Environment,
     settings::{RowExecutor, Settings},
     write::parts::PartsPlan,
 };
@@ -48,33 +48,33 @@ type Bound = (Plan, Vec<SqlType>, Access);
 
 /// Binds a statement against the current catalog.
 pub(crate) fn prepare_now(
-    session: &Session,
+    env: &Environment<'_>,
     parsed: &Parsed,
     parameters: Vec<Option<SqlType>>,
 ) -> Result<Prepared, PgError> {
-    session.look_at_catalog();
-    guard(|| bind(session, parsed, parameters))?.map_err(|error| error.shifted(parsed.offset))
+    env.look_at_catalog();
+    guard(|| bind(env, parsed, parameters))?.map_err(|error| error.shifted(parsed.offset))
 }
 
 /// Rebinds a statement if its plan is for an older catalog or another search path.
 pub(crate) fn refreshed(
-    session: &Session,
+    env: &Environment<'_>,
     prepared: &Arc<Prepared>,
 ) -> Result<Arc<Prepared>, PgError> {
     let plan = PreparedPlan::of(prepared)?;
-    if is_current(session, plan) {
+    if is_current(env, plan) {
         return Ok(prepared.clone());
     }
     let successor = plan.successor.0.lock().clone();
     if let Some(successor) = successor
-        && is_current(session, PreparedPlan::of(&successor)?)
+        && is_current(env, PreparedPlan::of(&successor)?)
     {
-        session.gateway.counters.count_reused_plan();
+        env.gateway.counters.count_reused_plan();
         return Ok(successor);
     }
     let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
-    let bind = || prepare_in(session, &plan.parsed, types, plan.access.variables.clone());
-    let fresh = with_row_parameters(&session.routines, &prepared.rows, bind)?;
+    let bind = || prepare_in(env, &plan.parsed, types, plan.access.variables.clone());
+    let fresh = with_row_parameters(env.routines, &prepared.rows, bind)?;
     if PreparedPlan::of(&fresh)?.access.read != plan.access.read {
         return Err(PgError::schema_changed("A name in a routine has another meaning now."));
     }
@@ -95,29 +95,29 @@ pub(crate) fn refreshed(
 }
 
 /// Whether catalog and search path are still those that a plan was bound against.
-pub(crate) fn is_current(session: &Session, plan: &PreparedPlan) -> bool {
+pub(crate) fn is_current(env: &Environment<'_>, plan: &PreparedPlan) -> bool {
     if matches!(*plan.plan, Plan::Utility) || matches!(*plan.parsed.ast, Ast::Ddl(_)) {
         return true;
     }
-    let catalog = session.shared_catalog();
+    let catalog = env.shared_catalog();
     // A transaction's own catalog changes without a new version number.
     !plan.in_ddl
-        && session.ddl.is_none()
+        && env.reads.ddl.is_none()
         && plan.catalog_version == catalog.version
         && plan.authority_version == catalog.authoritative().version
-        && plan.temporary == session.temporary.generation()
-        && plan.search_path == *session.settings.search_path()
-        && plan.keyspace == session.settings.keyspace()
-        && plan.principal == session.settings.principal()
+        && plan.temporary == env.temporary.generation()
+        && plan.search_path == *env.settings.search_path()
+        && plan.keyspace == env.settings.keyspace()
+        && plan.principal == env.settings.principal()
 }
 
 fn bind(
-    session: &Session,
+    env: &Environment<'_>,
     parsed: &Parsed,
     parameters: Vec<Option<SqlType>>,
 ) -> Result<Prepared, PgError> {
-    let bound = bind_plan(session, parsed, &parsed.ast, parameters)?;
-    let columns = columns(session.names(), &bound)?;
+    let bound = bind_plan(env, parsed, &parsed.ast, parameters)?;
+    let columns = columns(&env.functions.names, &bound)?;
     check_row_width(columns.as_ref().map_or(0, |columns| columns.len()))?;
     Ok(Prepared {
         parameters: bound.parameters.clone(),
@@ -128,28 +128,28 @@ fn bind(
 }
 
 fn bind_plan(
-    session: &Session,
+    env: &Environment<'_>,
     parsed: &Parsed,
     ast: &Ast,
     parameters: Vec<Option<SqlType>>,
 ) -> Result<PreparedPlan, PgError> {
-    let catalog = session.statement_catalog();
+    let catalog = env.statement_catalog();
     let (plan, parameters, access) = match ast {
         Ast::Sql(statement) => {
-            let namespace = session.namespace_of(&catalog);
-            bind_sql(session, &namespace, &parsed.sql, statement, parameters)?
+            let namespace = env.namespace_of(&catalog);
+            bind_sql(env, &namespace, &parsed.sql, statement, parameters)?
         }
-        Ast::CortexQl(statement) => bind_cortexql(session, &parsed.sql, statement, parameters)?,
+        Ast::CortexQl(statement) => bind_cortexql(env, &parsed.sql, statement, parameters)?,
         Ast::Ddl(command) => (Plan::Ddl(vec![(**command).clone()]), Vec::new(), Access::default()),
         Ast::Call(call) => {
             let (namespace, settings, variables) = (
-                session.namespace_of(&catalog),
-                session.eval_context().settings,
-                session.routines.binding.lock().clone(),
+                env.namespace_of(&catalog),
+                env.eval_context().settings,
+                env.routines.binding.lock().clone(),
             );
             let mut binder = new_binder(
-                &session.settings,
-                &session.routines,
+                env.settings,
+                env.routines,
                 (&namespace, &settings),
                 &parsed.sql,
                 parameters,
@@ -159,12 +159,12 @@ fn bind_plan(
             bound_by(binder, plan, variables)?
         }
         Ast::Explain { statement, .. } => {
-            let inner = bind_plan(session, parsed, statement, parameters)?;
+            let inner = bind_plan(env, parsed, statement, parameters)?;
             let (parameters, access) = (inner.parameters.clone(), inner.access.clone());
             (Plan::Explain(Box::new(inner)), parameters, access)
         }
         Ast::DeclareCursor { .. } => {
-            let query = bind_declared(session, ast, parameters)?;
+            let query = bind_declared(env, ast, parameters)?;
             let (parameters, mut access) = (query.parameters.clone(), Access::default());
             access.read = PreparedPlan::of(&query)?.access.read.clone();
             // The query is checked when it runs.
@@ -178,29 +178,29 @@ fn bind_plan(
         parameters,
         catalog_version: catalog.version,
         authority_version: catalog.authoritative().version,
-        temporary: session.temporary.generation(),
-        in_ddl: session.ddl.is_some(),
+        temporary: env.temporary.generation(),
+        in_ddl: env.reads.ddl.is_some(),
         statistics: Arc::default(),
         successor: Default::default(),
-        search_path: session.settings.search_path().clone(),
-        keyspace: session.settings.keyspace().to_owned(),
-        principal: session.settings.principal(),
+        search_path: env.settings.search_path().clone(),
+        keyspace: env.settings.keyspace().to_owned(),
+        principal: env.settings.principal(),
         access,
     })
 }
 
 /// Binds a query or a write, trying the fast paths first.
 fn bind_sql(
-    session: &Session,
+    env: &Environment<'_>,
     namespace: &Namespace,
     sql: &Arc<str>,
     statement: &Statement,
     parameters: Vec<Option<SqlType>>,
 ) -> Result<Bound, PgError> {
-    let variables = session.routines.binding.lock().clone();
+    let variables = env.routines.binding.lock().clone();
     let bind = |fast_path| {
         bind_statement(
-            session,
+            env,
             namespace,
             (sql, statement),
             parameters.clone(),
@@ -208,7 +208,7 @@ fn bind_sql(
             fast_path,
         )
     };
-    let bound = bind(session.settings.fast_path())?;
+    let bound = bind(env.settings.fast_path())?;
     // The fast paths cannot stop for a call, except to compute a single row.
     if bound.2.code.calls && !matches!(bound.0, Plan::FastRow(_) | Plan::Query(_) | Plan::Parts(_))
     {
@@ -286,7 +286,7 @@ pub(crate) fn bound_by(
 }
 
 fn bind_statement(
-    session: &Session,
+    env: &Environment<'_>,
     namespace: &Namespace,
     (sql, statement): (&Arc<str>, &Statement),
     parameters: Vec<Option<SqlType>>,
@@ -298,10 +298,10 @@ fn bind_statement(
         namespace.catalog.check_database_names(&remove_databases(local))?;
     }
     let statement = local.as_ref().unwrap_or(statement);
-    let settings = session.eval_context().settings;
+    let settings = env.eval_context().settings;
     let mut binder = new_binder(
-        &session.settings,
-        &session.routines,
+        env.settings,
+        env.routines,
         (namespace, &settings),
         sql,
         parameters,
@@ -327,7 +327,7 @@ fn bind_statement(
         }
         Statement::Query(query) => {
             let fast = if fast_path {
-                bind_fast(&mut binder, sql, query, session.settings.principal())
+                bind_fast(&mut binder, sql, query, env.settings.principal())
             } else {
                 None
             };
@@ -365,18 +365,18 @@ fn write_plan(write: BoundWrite, binder: &mut Binder<'_>) -> Plan {
 
 /// Lowers a CortexQL statement to SQL and binds the result.
 fn bind_cortexql(
-    session: &Session,
+    env: &Environment<'_>,
     source: &Arc<str>,
     parsed: &::cortexql::Parsed,
     parameters: Vec<Option<SqlType>>,
 ) -> Result<Bound, PgError> {
-    let namespace = session.namespace_of(&session.statement_catalog());
-    let keyspace = session.settings.keyspace();
+    let namespace = env.namespace_of(&env.statement_catalog());
+    let keyspace = env.settings.keyspace();
     let context = Context { namespace: &namespace, keyspace, parameters: &parameters, source };
     Ok(match cortexql::lower(parsed, &context)? {
         Lowered::Sql(statement) => {
             let (mut plan, types, access) =
-                bind_sql(session, &namespace, source, &statement, parameters)?;
+                bind_sql(env, &namespace, source, &statement, parameters)?;
             if let Plan::Write(write) = &mut plan {
                 write.verb = cortexql::verb(&parsed.statement.node);
             }
@@ -389,7 +389,7 @@ fn bind_cortexql(
 
 /// Binds the query of DECLARE, with the statement's parameters.
 fn bind_declared(
-    session: &Session,
+    env: &Environment<'_>,
     declare: &Ast,
     parameters: Vec<Option<SqlType>>,
 ) -> Result<Arc<Prepared>, PgError> {
@@ -397,7 +397,7 @@ fn bind_declared(
         return Err(PgError::internal("DECLARE of another statement"));
     };
     let parsed = Parsed { sql: query.sql.clone(), offset: 0, ast: Arc::new(query.ast.clone()) };
-    let prepared = bind(session, &parsed, parameters)?;
+    let prepared = bind(env, &parsed, parameters)?;
     check_declared(*options, PreparedPlan::of(&prepared)?)?;
     with_row_identities(Arc::new(prepared))
 }
@@ -414,7 +414,7 @@ pub(crate) fn with_row_identities(prepared: Arc<Prepared>) -> Result<Arc<Prepare
 /// Makes a scan of one table return the keys of its rows without locking them. Returns `None` for
 /// any other query, and if the role could not update all of its rows.
 pub(crate) fn with_unlocked_identities(
-    session: &Session,
+    env: &Environment<'_>,
     prepared: &Prepared,
 ) -> Option<Arc<Prepared>> {
     let plan = PreparedPlan::of(prepared).ok()?;
@@ -425,12 +425,12 @@ pub(crate) fn with_unlocked_identities(
     // Only a locking query is bound with the keys.
     query.locks.push(LockClause { lock_type: LockType::Share, of: None, nonblock: None });
     let parsed = Parsed { ast: Arc::new(ast), ..plan.parsed.clone() };
-    let locking = prepare_in(session, &parsed, Vec::new(), plan.access.variables.clone()).ok()?;
+    let locking = prepare_in(env, &parsed, Vec::new(), plan.access.variables.clone()).ok()?;
     let PreparedPlan { plan: bound, access, .. } = PreparedPlan::of(&locking).ok()?;
     let is_same = access.read == plan.access.read
         && !access.has_subplans()
-        && access.check(session).is_ok()
-        && !access.hides_rows(&session.catalog());
+        && access.check(env).is_ok()
+        && !access.hides_rows(&env.catalog());
     let mut query =
         bound.query().filter(|it| is_same && it.bound.locking.len() == 1)?.with_identities();
     query.bound.locking.clear();
@@ -447,17 +447,17 @@ fn with_query(prepared: &Prepared, query: QueryPlan) -> Result<Arc<Prepared>, Pg
 
 /// Binds the query of COPY (query) TO.
 pub(crate) fn bind_copied(
-    session: &Session,
+    env: &Environment<'_>,
     sql: &Arc<str>,
     query: &Ast,
 ) -> Result<(Plan, Access), PgError> {
-    session.look_at_catalog();
+    env.look_at_catalog();
     let (plan, parameters, access) = match query {
         Ast::Sql(statement) => {
-            let namespace = session.namespace_of(&session.statement_catalog());
-            guard(|| bind_sql(session, &namespace, sql, statement, Vec::new()))??
+            let namespace = env.namespace_of(&env.statement_catalog());
+            guard(|| bind_sql(env, &namespace, sql, statement, Vec::new()))??
         }
-        Ast::CortexQl(statement) => bind_cortexql(session, sql, statement, Vec::new())?,
+        Ast::CortexQl(statement) => bind_cortexql(env, sql, statement, Vec::new())?,
         _ => return Err(PgError::internal("the COPY source is not a query")),
     };
     if !parameters.is_empty() {
@@ -465,20 +465,20 @@ pub(crate) fn bind_copied(
             PlanError::new(PlanErrorKind::UndefinedParameter, "there is no parameter $1").into()
         );
     }
-    access.check(session)?;
+    access.check(env)?;
     Ok((plan, access))
 }
 
 /// Returns the bound fallback query of a fast-path statement. `types` are the parameter types.
 pub(crate) fn spare_query<'p>(
-    session: &Session,
+    env: &Environment<'_>,
     spare: &'p SpareQuery,
     types: &[SqlType],
 ) -> Result<&'p QueryPlan, PgError> {
     if let Some(plan) = spare.get() {
         return Ok(plan);
     }
-    let (namespace, context) = (session.namespace_of(&spare.catalog), session.eval_context());
+    let (namespace, context) = (env.namespace_of(&spare.catalog), env.eval_context());
     guard(|| spare.bind(&namespace, &context.settings, types))?
 }
 
@@ -556,14 +556,14 @@ fn bind_fast(
 
 /// Binds a statement that may read the variables of a routine.
 pub(crate) fn prepare_in(
-    session: &Session,
+    env: &Environment<'_>,
     parsed: &Parsed,
     parameters: Vec<Option<SqlType>>,
     variables: Option<Arc<Variables>>,
 ) -> Result<Prepared, PgError> {
-    *session.routines.binding.lock() = variables;
-    let prepared = prepare_now(session, parsed, parameters);
-    *session.routines.binding.lock() = None;
+    *env.routines.binding.lock() = variables;
+    let prepared = prepare_now(env, parsed, parameters);
+    *env.routines.binding.lock() = None;
     prepared
 }
 

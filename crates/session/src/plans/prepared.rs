@@ -20,25 +20,28 @@ use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal, walk};
 use sqlparser::ast::{self, Expr, Value};
 
 use super::{plan::PreparedPlan, prepare::prepare_now};
-use crate::{routines::evaluate_all, session::Session};
+use crate::{
+    routines::evaluate_all,
+    session::{Session, environment::Environment},
+};
 
 pub(crate) fn run_prepare(
-    session: &mut Session,
+    env: &Environment<'_>,
     name: &str,
     types: &[String],
     statement: &ParsedText,
     prepare: &Parsed,
 ) -> Result<Execution, PgError> {
-    session.names().check_new_statement(name)?;
+    env.functions.names.check_new_statement(name)?;
     let types = types
         .iter()
         .map(|text| Ok(Some(data_type(&parse_type(text)?)?.ty)))
         .collect::<Result<Vec<Option<SqlType>>, PgError>>()?;
     let parsed =
         Parsed { sql: statement.sql.clone(), offset: 0, ast: Arc::new(statement.ast.clone()) };
-    let prepared = prepare_now(session, &parsed, types)?;
+    let prepared = prepare_now(env, &parsed, types)?;
     let statement = Statement::new(Some(Arc::new(prepared)), prepare.sql.clone(), true);
-    session.names().keep_statement(name, statement)?;
+    env.functions.names.keep_statement(name, statement)?;
     Ok(Execution::command("PREPARE"))
 }
 
@@ -74,7 +77,7 @@ pub(crate) async fn executed(
         )));
     }
     let (arguments, eval) =
-        (bind_arguments(session, &prepared, arguments)?, session.eval_context());
+        (bind_arguments(&session.environment(), &prepared, arguments)?, session.eval_context());
     let values = evaluate_all(session, &arguments, &[], &[], &eval).await?;
     Ok((prepared, values))
 }
@@ -127,15 +130,15 @@ pub(crate) async fn with_prepared_query(
 
 /// Binds the arguments of EXECUTE, cast to the parameters' types.
 fn bind_arguments(
-    session: &Session,
+    env: &Environment<'_>,
     prepared: &Prepared,
     arguments: &[Expr],
 ) -> Result<Vec<ScalarExpr>, PgError> {
-    let namespace = session.namespace();
-    let eval = session.eval_context();
+    let namespace = env.namespace();
+    let eval = env.eval_context();
     let sql = PreparedPlan::of(prepared)?.parsed.sql.clone();
     let mut binder = Binder::for_principal(
-        session.settings.principal(),
+        env.settings.principal(),
         &namespace,
         &eval.settings,
         sql,

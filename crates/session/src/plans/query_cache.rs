@@ -31,7 +31,7 @@ use super::{
     repeated_queries::{CacheEntry, CachedPlan, Partial, TIMES, Types, changed, written},
 };
 use crate::{
-    session::Session,
+    session::{Session, environment::Environment},
     settings::{PlanCache, Settings},
 };
 
@@ -65,13 +65,13 @@ pub(crate) fn repeated_query(
         CacheEntry::Unfit => return None,
         CacheEntry::Once(_) if !came_before && mode == PlanCache::Auto => return None,
         CacheEntry::Plan(plan)
-            if is_kept(session, &plan.prepared) && plan.is_for(&template, text) =>
+            if is_kept(&session.environment(), &plan.prepared) && plan.is_for(&template, text) =>
         {
             session.gateway.counters.count_reused_plan();
             plan
         }
         known => {
-            let known = plan_again(session, text, &template, &known)?;
+            let known = plan_again(&session.environment(), text, &template, &known)?;
             *session.repeated.look_up(&template, &types, text, plan_cache_key)?.0 = known.clone();
             let CacheEntry::Plan(plan) = known else { return None };
             let is_large = PreparedPlan::of(&plan.prepared).ok()?.plan.query().is_some();
@@ -84,19 +84,19 @@ pub(crate) fn repeated_query(
     Some((with_text(&plan.prepared, text)?, values))
 }
 
-fn is_kept(session: &Session, prepared: &Prepared) -> bool {
-    PreparedPlan::of(prepared).is_ok_and(|plan| is_current(session, plan))
+fn is_kept(env: &Environment<'_>, prepared: &Prepared) -> bool {
+    PreparedPlan::of(prepared).is_ok_and(|plan| is_current(env, plan))
 }
 
 /// Plans a query that was seen before. Returns `None` if the statement is invalid with these
 /// constants, because later constants may be valid.
 fn plan_again(
-    session: &Session,
+    env: &Environment<'_>,
     text: &str,
     template: &Template,
     known: &CacheEntry,
 ) -> Option<CacheEntry> {
-    let exact = prepare_text(session, text, Vec::new())?;
+    let exact = prepare_text(env, text, Vec::new())?;
     let plan = &*PreparedPlan::of(&exact).ok()?.plan;
     // `Conversion::prove` compares neither subplans nor the calls that a write defers.
     let access = &PreparedPlan::of(&exact).ok()?.access;
@@ -105,14 +105,14 @@ fn plan_again(
     }
     let prove = |prepared: Prepared, partial: Option<Partial>| {
         let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
-        let eval = session.eval_context();
+        let eval = env.eval_context();
         let conversion = Conversion::prove(&prepared, &exact, &constants, text, &eval)?;
         Some(CacheEntry::Plan(Arc::new(CachedPlan { prepared, conversion, partial })))
     };
-    let for_all = || prove(plan_for_all(session, template)?, None);
+    let for_all = || prove(plan_for_all(env, template)?, None);
     let for_some = || {
-        let open = open_constants(&session.settings, text, template, known)?;
-        let prepared = plan_for_some(session, text, template, &open)?;
+        let open = open_constants(env.settings, text, template, known)?;
+        let prepared = plan_for_some(env, text, template, &open)?;
         prove(prepared, Some(Partial { written: written(template, text), open }))
     };
     let names_catalogs = text.contains("pg_") || text.contains("information_schema");
@@ -145,7 +145,7 @@ fn open_constants(
 
 /// Returns a plan with parameters for the constants at the positions `open`.
 fn plan_for_some(
-    session: &Session,
+    env: &Environment<'_>,
     text: &str,
     template: &Template,
     open: &BTreeSet<usize>,
@@ -159,24 +159,28 @@ fn plan_for_some(
     }
     let open: Vec<usize> = open.iter().copied().collect();
     let types = open.iter().map(|position| template.constants.get(*position)?.ty).collect();
-    let prepared = prepare_text(session, &template.with_parameters(text, &open)?, types)?;
+    let prepared = prepare_text(env, &template.with_parameters(text, &open)?, types)?;
     let plan = &*PreparedPlan::of(&prepared).ok()?.plan;
     (reads_only_catalogs(plan) || plan.is_fast() && plan.query().is_some()).then_some(prepared)
 }
 
-fn prepare_text(session: &Session, text: &str, types: Vec<Option<SqlType>>) -> Option<Prepared> {
-    let statements = parse::parse(text, session.settings.language()).ok()?;
+fn prepare_text(
+    env: &Environment<'_>,
+    text: &str,
+    types: Vec<Option<SqlType>>,
+) -> Option<Prepared> {
+    let statements = parse::parse(text, env.settings.language()).ok()?;
     let [parsed] = &statements[..] else { return None };
     if !matches!(*parsed.ast, Ast::Sql(_)) {
         return None;
     }
-    prepare_now(session, parsed, types).ok()
+    prepare_now(env, parsed, types).ok()
 }
 
 /// Returns the fast plan of a query with parameters for all its constants.
-fn plan_for_all(session: &Session, template: &Template) -> Option<Prepared> {
+fn plan_for_all(env: &Environment<'_>, template: &Template) -> Option<Prepared> {
     let types = template.constants.iter().map(|constant| constant.ty).collect();
-    let prepared = prepare_text(session, &template.text, types)?;
+    let prepared = prepare_text(env, &template.text, types)?;
     let plan = PreparedPlan::of(&prepared).ok()?;
     let is_fit = plan.plan.is_fast()
         && !computed_for_rows(&plan.plan).into_iter().any(computes_of_parameters);

@@ -147,9 +147,9 @@ impl CursorLocks {
         )
         .await?;
         session.look_at_catalog();
-        let fresh = refreshed(session, &self.prepared)?;
+        let fresh = refreshed(&session.environment(), &self.prepared)?;
         let (fresh_plan, fresh_query) = plans_of(&fresh)?;
-        fresh_plan.access.check(session)?;
+        fresh_plan.access.check(&session.environment())?;
         let layout = |query: &QueryPlan| {
             Vec::from_iter(
                 query.bound.locking.iter().map(|it| (it.table.descriptor.storage, it.key_column)),

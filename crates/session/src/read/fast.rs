@@ -15,15 +15,15 @@ use cortex_shard_api::{
 };
 
 use super::partial::get_from_copies;
-use crate::session::Session;
+use crate::session::{Session, environment::Environment};
 
 pub(crate) fn run_fast_row(
-    session: &Session,
+    env: &Environment<'_>,
     fast: &FastRow,
     parameters: &[Datum],
 ) -> Result<Execution, PgError> {
-    session.gateway.counters.count_fast_statement();
-    let eval = session.eval_context();
+    env.gateway.counters.count_fast_statement();
+    let eval = env.eval_context();
     let values = fast.projection.iter().map(|it| scalar::evaluate(it, &[], parameters, &eval));
     let row = values.collect::<Result<Row, _>>()?;
     Ok(Execution::Rows {

@@ -29,7 +29,7 @@ use cortex_shard_api::{
 use super::query::{cut_short, run_query};
 use crate::{
     plans::{plan::SearchPlan, prepare::spare_query},
-    session::Session,
+    session::{Session, reads::Reads},
 };
 
 /// A search request with its parameter values applied.
@@ -54,7 +54,7 @@ pub(crate) async fn run_fast_search(
             })
         }
         None => {
-            let sorted = spare_query(session, &search.sorted, types)?;
+            let sorted = spare_query(&session.environment(), &search.sorted, types)?;
             run_query(session, sorted, types, parameters).await
         }
     }
@@ -70,7 +70,7 @@ pub(crate) async fn search_rows(
 ) -> Result<Option<Vec<Row>>, PgError> {
     let eval = session.eval_context();
     let Some(search) = prepare(fast, parameters, &eval)? else { return Ok(None) };
-    let mut found = match find(session, fast, &search.wanted, asked).await {
+    let mut found = match find(&session.reads(), fast, &search.wanted, asked).await {
         Ok(found) => found,
         // The fallback query skips the shards that are down and sends a notice.
         Err(error) if error.down.is_some() && session.settings.allows_partial_reads() => {
@@ -81,7 +81,7 @@ pub(crate) async fn search_rows(
     let rows = match found.pop() {
         Some(Found::Rows(rows)) => rows,
         Some(Found::CutShort { rows, wanted }) => {
-            session.tell([cut_short(rows.len(), wanted)]);
+            session.notices.extend([cut_short(rows.len(), wanted)]);
             rows
         }
         Some(Found::Unknown) | None => return Ok(None),
@@ -91,7 +91,7 @@ pub(crate) async fn search_rows(
 }
 
 async fn find(
-    session: &Session,
+    reads: &Reads<'_>,
     fast: &FastSearch,
     wanted: &Wanted,
     asked: &mut Vec<Asked>,
@@ -104,20 +104,20 @@ async fn find(
         key_header: row_key_header(&fast.table.descriptor),
     };
     let engine = VectorEngine::of(&fast.table.descriptor, fast.index);
-    let effort = |shards: usize| session.settings.search_effort(engine, shards);
-    find_nearest(session, &fast.table.descriptor, nearest, wanted, &effort, asked).await
+    let effort = |shards: usize| reads.settings.search_effort(engine, shards);
+    find_nearest(reads, &fast.table.descriptor, nearest, wanted, &effort, asked).await
 }
 
 /// Sends the search to the replicas that the running statement reads from.
 pub(crate) async fn find_nearest(
-    session: &Session,
+    reads: &Reads<'_>,
     table: &Arc<TableDescriptor>,
     nearest: Nearest<'_>,
     wanted: &Wanted,
     effort: &(dyn Fn(usize) -> SearchEffort + Send + Sync),
     asked: &mut Vec<Asked>,
 ) -> Result<Vec<Found>, PgError> {
-    let (context, shards) = (session.read_base(), session.readers());
+    let (context, shards) = (reads.read_base(), reads.readers());
     let ask = |shard: ShardId, search: NearestSearch| {
         let (context, table) = (context.clone(), table.clone());
         async move {

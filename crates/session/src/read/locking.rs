@@ -203,7 +203,7 @@ async fn read_once(
         return crate::routines::served_rows(session, query, statement.types, statement.parameters)
             .await;
     }
-    let run = query_run(session, session.read_base())?;
+    let run = query_run(&session.environment(), session.read_base())?;
     let physical = physical_plan(&run, query, statement.types, statement.parameters).await?;
     run.first_answers(physical).await
 }
@@ -274,7 +274,7 @@ fn counted(
     let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
     let values = ParamValues::from(param_values(statement.parameters, statement.types)?);
     let plan = query.bound.plan.clone().replace_params_with_values(&values);
-    let state = query_run(session, session.read_base())?.state;
+    let state = query_run(&session.environment(), session.read_base())?.state;
     let plan = compute_row_counts(plan.map_err(query_error)?, RowCounts::All, &state)?;
     if let LogicalPlan::Limit(counts) = plan
         && let Ok(SkipType::Literal(offset)) = counts.get_skip_type()
@@ -388,7 +388,7 @@ pub(crate) async fn request_locks(
         && let Some(snapshot) = session.command.pinned().filter(|_| session.readers.is_none())
     {
         // The shard compares a changed row's keys with those that the statement has read.
-        context.snapshot = Some(snapshot.reads(session).snapshot(shard).await?);
+        context.snapshot = Some(snapshot.reads(&session.reads()).snapshot(shard).await?);
     }
     let request = LockRowsRequest {
         context: context.clone(),

@@ -41,7 +41,7 @@ pub(crate) async fn run_partially(
     let mut missing = Missing::new();
     loop {
         let left_out: BTreeSet<ShardId> = missing.keys().copied().collect();
-        let run = query_run_without(session, session.read_base(), left_out.clone())?;
+        let run = query_run_without(&session.environment(), session.read_base(), left_out.clone())?;
         let physical = physical_plan(&run, query, types, parameters).await?;
         if let Err(needed) = can_leave_out(&physical, &left_out)
             && let Some((_, error)) = missing.pop_first()
@@ -55,9 +55,9 @@ pub(crate) async fn run_partially(
                 Ok(mut batches) => match batches.next().await {
                     Some(Err(error)) => vec![error],
                     first => {
-                        session.tell(notice(&missing, &read));
-                        session.tell(behind_notice(&run.context.unasked()));
-                        session.tell(run.cut_short());
+                        session.notices.extend(notice(&missing, &read));
+                        session.notices.extend(behind_notice(&run.context.unasked()));
+                        session.notices.extend(run.cut_short());
                         return Ok(Box::pin(stream::iter(first).chain(batches)));
                     }
                 },
@@ -91,7 +91,7 @@ pub(crate) async fn get_from_copies(
         return Ok(None);
     };
     if !session.settings.allows_partial_reads()
-        || reads_primary_only(session)
+        || reads_primary_only(&session.reads())
         || wrote_on(session.transaction.as_ref(), source)
     {
         return Ok(None);
@@ -109,7 +109,7 @@ pub(crate) async fn get_from_copies(
         }
         match session.gateway.shards.get(copy)?.get(request.clone()).await {
             Ok(found) => {
-                session.tell(behind_notice(&unasked));
+                session.notices.extend(behind_notice(&unasked));
                 return Ok(Some(found));
             }
             Err(ShardError::Unavailable { .. }) => {}

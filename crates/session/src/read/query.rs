@@ -50,7 +50,7 @@ use crate::{
     command::{CommandState, snapshot::open_everywhere},
     plans::{counters::Counters, plan::QueryPlan},
     row_executor::try_rows,
-    session::{Session, shared::Gateway},
+    session::{Session, environment::Environment, reads::Reads, shared::Gateway},
     settings::Settings,
 };
 
@@ -210,37 +210,36 @@ async fn send_batches(
     Ok(())
 }
 
-pub(crate) fn query_run(session: &Session, base: RequestContext) -> Result<QueryRun, PgError> {
-    query_run_without(session, base, BTreeSet::new())
+pub(crate) fn query_run(env: &Environment<'_>, base: RequestContext) -> Result<QueryRun, PgError> {
+    query_run_without(env, base, BTreeSet::new())
 }
 
 /// Creates the context of a query that skips some shards.
 pub(crate) fn query_run_without(
-    session: &Session,
+    env: &Environment<'_>,
     base: RequestContext,
     left_out: BTreeSet<ShardId>,
 ) -> Result<QueryRun, PgError> {
-    let eval = Arc::new(session.eval_context());
-    let shards = (session.readers().clone(), left_out);
-    let run =
-        QueryRun::new(&session.gateway, &session.settings, eval, base, copy_use(session), shards)?;
-    Ok(run.with_parts_of(&session.command))
+    let eval = Arc::new(env.eval_context());
+    let shards = (env.reads.readers().clone(), left_out);
+    let run = QueryRun::new(env.gateway, env.settings, eval, base, copy_use(&env.reads), shards)?;
+    Ok(run.with_parts_of(env.reads.command))
 }
 
-pub(crate) fn reads_primary_only(session: &Session) -> bool {
-    let wrote = session.transaction.as_ref().is_some_and(|it| !it.references().is_empty());
+pub(crate) fn reads_primary_only(reads: &Reads<'_>) -> bool {
+    let wrote = reads.transaction.is_some_and(|it| !it.references().is_empty());
     // In a snapshot, copies on other shards may lag the primary copy.
-    wrote || session.ddl.is_some() || session.snapshot().is_some() || session.command.is_pinned
+    wrote || reads.ddl.is_some() || reads.snapshot().is_some() || reads.command.is_pinned
 }
 
 /// Chooses the copies to read. A transaction sees its own changes of reference tables only on
 /// the primary copies.
-pub(crate) fn copy_use(session: &Session) -> CopyUse {
-    if reads_primary_only(session) {
+pub(crate) fn copy_use(reads: &Reads<'_>) -> CopyUse {
+    if reads_primary_only(reads) {
         return CopyUse::PrimaryOnly;
     }
-    let copies = session.gateway.copies.clone();
-    CopyUse::After(Arc::new(StatementCopies::new(copies, session.settings.lock_timeout())))
+    let copies = reads.gateway.copies.clone();
+    CopyUse::After(Arc::new(StatementCopies::new(copies, reads.settings.lock_timeout())))
 }
 
 /// Runs a query on the row executor if that can finish it, and otherwise on DataFusion.
@@ -251,7 +250,7 @@ pub(crate) async fn run_select(
     parameters: &[Datum],
 ) -> Result<Execution, PgError> {
     if session.command.is_pinned && query.has_effects() {
-        Box::pin(open_everywhere(session)).await;
+        Box::pin(open_everywhere(&session.reads())).await;
     }
     match try_rows(session, query, parameters).await? {
         Some(rows) => Ok(Execution::Rows {
@@ -278,10 +277,10 @@ pub(crate) async fn run_query(
     } else if session.settings.allows_partial_reads() {
         run_partially(session, query, types, parameters).await?
     } else {
-        let run = query_run(session, session.read_base())?;
+        let run = query_run(&session.environment(), session.read_base())?;
         let physical = physical_plan(&run, query, types, parameters).await?;
         let batches = run.first_answers(physical).await?;
-        session.tell(run.cut_short());
+        session.notices.extend(run.cut_short());
         batches
     };
     Ok(Execution::Rows {

@@ -51,7 +51,7 @@ pub(crate) async fn choose_readers(session: &mut Session, plan: &Plan, ast: &Ast
 }
 
 fn observe(session: &mut Session, observer: Arc<dyn ReadObserver>) {
-    session.observed = Some(observed(session.unpinned_readers(), &observer));
+    session.observed = Some(observed(session.reads().unpinned_readers(), &observer));
 }
 
 async fn choose_replicas(session: &mut Session, plan: &Plan, ast: &Ast) {

@@ -94,7 +94,7 @@ pub(crate) fn run_suspended<'a>(
         let checkpoint = Checkpoint::new(session)?;
         let plan = plan.access.command.clone().unwrap_or_default();
         let outer = begin_command(session, &plan, parameters.clone(), 0);
-        running(session)?.forbid_retries();
+        running(&session.command)?.forbid_retries();
         let command = session.command.clone();
         end_command(session, outer);
         let mut suspended = Box::new(SuspendedQuery {

@@ -21,7 +21,7 @@ use cortex_shard_api::Oid;
 use crate::{
     catalog::CatalogTransaction,
     plans::plan::Plan,
-    session::{Session, shared::Gateway},
+    session::{Session, environment::Environment, shared::Gateway},
     transaction::Transaction,
     write::related,
 };
@@ -145,9 +145,9 @@ async fn next_version(
     Ok(())
 }
 
-pub(crate) fn tables_of(session: &Session, plan: &Plan) -> BTreeSet<Oid> {
+pub(crate) fn tables_of(env: &Environment<'_>, plan: &Plan) -> BTreeSet<Oid> {
     let mut tables = plan.tables_read();
-    tables.extend(tables_to_await(&session.catalog(), plan));
+    tables.extend(tables_to_await(&env.catalog(), plan));
     tables
 }
 

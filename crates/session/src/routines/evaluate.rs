@@ -10,7 +10,10 @@ use cortex_shard_api::{Datum, ScalarExpr, client::Row};
 use futures::future::BoxFuture;
 
 use super::{call::call_function, served::StopOnDrop};
-use crate::{command::snapshot::open_everywhere, session::Session};
+use crate::{
+    command::snapshot::open_everywhere,
+    session::{Session, reads::Reads},
+};
 
 /// Returns true if `scalar::evaluate` cannot compute the expression, or would block the session.
 pub(crate) fn needs_session(expr: &ScalarExpr) -> bool {
@@ -19,15 +22,14 @@ pub(crate) fn needs_session(expr: &ScalarExpr) -> bool {
 
 /// Makes a call that blocks its thread, so that the session can still be canceled.
 async fn wait_in_task(
-    session: &Session,
+    reads: &Reads<'_>,
     call: ScalarExpr,
     eval: &EvalContext,
 ) -> Result<Datum, PgError> {
-    open_everywhere(session).await;
+    open_everywhere(reads).await;
     let eval = EvalContext { stop: Stop::default(), ..eval.clone() };
     let _stop = StopOnDrop(eval.stop.clone(), None);
-    let task =
-        session.gateway.queries.spawn(async move { scalar::evaluate(&call, &[], &[], &eval) });
+    let task = reads.gateway.queries.spawn(async move { scalar::evaluate(&call, &[], &[], &eval) });
     Ok(task.await.map_err(|_| PgError::internal("a waiting function panicked"))??)
 }
 
@@ -73,7 +75,7 @@ pub(crate) fn evaluate<'a>(
             {
                 let args = evaluate_all(session, args, row, parameters, eval).await?;
                 if call.is_volatile {
-                    open_everywhere(session).await;
+                    open_everywhere(&session.reads()).await;
                 }
                 let command = session.command.running.clone();
                 let run = |call: RoutineCall, args| async move {
@@ -96,7 +98,7 @@ pub(crate) fn evaluate<'a>(
                     }
                 }
                 if scalar::waits(&known) {
-                    return wait_in_task(session, known, eval).await;
+                    return wait_in_task(&session.reads(), known, eval).await;
                 }
                 Ok(scalar::evaluate(&known, row, parameters, eval)?)
             }

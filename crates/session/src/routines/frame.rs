@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     routines::Routines,
-    session::{Session, functions::SessionHandle},
+    session::{Session, environment::Environment, functions::SessionHandle},
     settings::Settings,
 };
 
@@ -54,11 +54,11 @@ pub(super) struct BindContext {
 }
 
 impl BindContext {
-    fn of(session: &Session) -> BindContext {
+    fn of(env: &Environment<'_>) -> BindContext {
         BindContext {
-            catalog: session.catalog(),
-            search_path: session.settings.search_path().clone(),
-            principal: session.settings.principal(),
+            catalog: env.catalog(),
+            search_path: env.settings.search_path().clone(),
+            principal: env.settings.principal(),
         }
     }
 
@@ -131,17 +131,17 @@ pub(super) struct Frame {
 }
 
 fn declared_types(
-    session: &Session,
+    env: &Environment<'_>,
     routine: &Routine,
     program: &Program,
     args: &[TypeMod],
     result: TypeMod,
 ) -> Result<Arc<[VariableType]>, PgError> {
     let (namespace, parameters) = (
-        session.namespace(),
+        env.namespace(),
         cortex_planner::bind::routines::signature::parameter_types(routine, args)?,
     );
-    let role = session.settings.current_role();
+    let role = env.settings.current_role();
     let mut types: Vec<VariableType> = Vec::new();
     for (slot, variable) in program.variables.iter().enumerate() {
         types.push(match &variable.ty {
@@ -177,7 +177,8 @@ impl Frame {
         key: InstanceKey,
         result: VariableType,
     ) -> Result<Frame, PgError> {
-        let (program, bound_in) = (routine.program()?.clone(), BindContext::of(session));
+        let (program, bound_in) =
+            (routine.program()?.clone(), BindContext::of(&session.environment()));
         let eval = session.eval_context();
         let instance = match session
             .routines
@@ -188,7 +189,13 @@ impl Frame {
         {
             Some(known) => known.clone(),
             None => Instance {
-                declared: declared_types(session, &routine, &program, &key.1, result.ty)?,
+                declared: declared_types(
+                    &session.environment(),
+                    &routine,
+                    &program,
+                    &key.1,
+                    result.ty,
+                )?,
                 bound_in,
                 constants: routine.is_parsed_per_call().then(|| {
                     Arc::new(Constants {
@@ -245,7 +252,7 @@ impl Frame {
         if let Some(writing) = session.transaction.as_ref().filter(|it| !it.touched().is_empty()) {
             session.functions.running().transaction(|| writing.id);
         }
-        let bound_in = BindContext::of(session);
+        let bound_in = BindContext::of(&session.environment());
         let is_same = self.instance.bound_in.is_same(&bound_in);
         if !is_same {
             self.instance.statements.fill(None);

@@ -161,7 +161,7 @@ impl Frame {
             }
             Op::Diagnostics { items, .. } => {
                 for (target, item) in items {
-                    let (ty, value) = self.diagnostic(session, *item)?;
+                    let (ty, value) = self.diagnostic(&session.environment(), *item)?;
                     self.assign(session, target, value, &ty.into()).await?;
                 }
             }

@@ -233,7 +233,7 @@ impl Frame {
                     .program
                     .sql_statements()
                     .any(names_cursor)
-                    .then(|| with_unlocked_identities(session, &prepared));
+                    .then(|| with_unlocked_identities(&session.environment(), &prepared));
                 let prepared =
                     unlocked.flatten().map_or_else(|| with_row_identities(prepared), Ok)?;
                 (

@@ -14,7 +14,7 @@ use super::{
     frame::{Caller, Frame},
     values::text,
 };
-use crate::session::Session;
+use crate::session::{Session, environment::Environment};
 
 /// A process keeps this many different SQLSTATEs that routines have raised.
 const CODES_MAX: usize = 100_000;
@@ -146,7 +146,7 @@ impl Frame {
         };
         let code = code.map_or(if severity == "WARNING" { "01000" } else { "00000" }, |it| it.0);
         if session.settings.wants_message(severity) {
-            session.tell([Notice {
+            session.notices.extend([Notice {
                 severity,
                 code,
                 message,
@@ -160,7 +160,7 @@ impl Frame {
     /// Returns an item of GET DIAGNOSTICS.
     pub fn diagnostic(
         &self,
-        session: &Session,
+        env: &Environment<'_>,
         item: Diagnostic,
     ) -> Result<(TypeMod, Datum), PgError> {
         let error = self.handled("GET STACKED DIAGNOSTICS");
@@ -169,8 +169,8 @@ impl Frame {
                 return Ok((SqlType::Int8.into(), Datum::Int8(self.row_count.cast_signed())));
             }
             Diagnostic::CallStack => {
-                let (catalog, own) = (session.catalog(), self.caller(None));
-                let callers = std::iter::once(&own).chain(session.routines.stack.iter().rev());
+                let (catalog, own) = (env.catalog(), self.caller(None));
+                let callers = std::iter::once(&own).chain(env.routines.stack.iter().rev());
                 let lines = callers.flat_map(|it| {
                     [it.statement.as_deref().unwrap_or_default().to_owned(), it.describe(&catalog)]
                 });

@@ -109,7 +109,7 @@ async fn serve<T: Send + 'static>(
     run: &QueryRun,
     step: BoxFuture<'static, Result<T, PgError>>,
 ) -> Result<T, PgError> {
-    let (command, monitor) = (running(session)?, run.monitor.clone());
+    let (command, monitor) = (running(&session.command)?, run.monitor.clone());
     let queue = command.calls.get_or_init(CallQueue::new);
     let task = session.gateway.queries.spawn(async move { monitor.until_stopped(step).await });
     let mut task = AbortOnDropHandle::new(task);
@@ -147,9 +147,9 @@ impl ServedQuery {
     ) -> BoxFuture<'a, Result<ServedQuery, PgError>> {
         Box::pin(async move {
             if session.command.is_pinned && query.has_effects() {
-                open_everywhere(session).await;
+                open_everywhere(&session.reads()).await;
             }
-            let command = running(session)?;
+            let command = running(&session.command)?;
             let calls = Calls {
                 session: session.statement_functions(),
                 requests: command.calls.get_or_init(CallQueue::new).sender.clone(),
@@ -157,7 +157,7 @@ impl ServedQuery {
             };
             let eval = EvalContext { session: Some(Arc::new(calls)), ..session.eval_context() };
             let (stop, shards) = (eval.stop.clone(), (session.readers().clone(), BTreeSet::new()));
-            let (base, copies) = (session.read_base(), copy_use(session));
+            let (base, copies) = (session.read_base(), copy_use(&session.reads()));
             let run = QueryRun::new(
                 &session.gateway,
                 &session.settings,

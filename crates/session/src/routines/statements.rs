@@ -31,7 +31,7 @@ use crate::{
         plan::{Plan, PreparedPlan},
         prepare::prepare_in,
     },
-    session::Session,
+    session::{Session, environment::Environment},
     settings::Settings,
 };
 
@@ -83,21 +83,21 @@ impl Frame {
     /// Binds an expression that needs no query. Also returns the variables that it reads.
     fn bind_simple(
         &self,
-        session: &Session,
+        env: &Environment<'_>,
         sql: &Sql,
         wanted: Option<TypeMod>,
     ) -> Option<(Form, Vec<Slot>)> {
         let Ast::Sql(statement) = &**sql.ast.as_ref().ok()? else { return None };
         let ast::Statement::Query(query) = &**statement else { return None };
-        let namespace = session.namespace();
+        let namespace = env.namespace();
         let mut binder = Binder::for_principal(
-            session.settings.principal(),
+            env.settings.principal(),
             &namespace,
             &self.eval.settings,
             sql.text.clone(),
             Vec::new(),
         );
-        binder.routines.variables = Some(self.variables(&session.settings, Some(sql)));
+        binder.routines.variables = Some(self.variables(env.settings, Some(sql)));
         let (mut expr, ty) = cortex_limits::guard(|| binder.bind_simple_expression(query, wanted))
             .ok()?
             .filter(|it| !scalar::waits(&it.0))?;
@@ -117,22 +117,22 @@ impl Frame {
     /// Returns the bound statement. `wanted` is `Some` for an expression.
     fn bound(
         &mut self,
-        session: &Session,
+        env: &Environment<'_>,
         sql: &Sql,
         wanted: Option<Option<TypeMod>>,
     ) -> Result<Arc<Statement>, PgError> {
         let known = self.instance.statements[sql.id].as_ref();
         if let Some(known) =
             known.filter(|it| it.assumed.iter().all(|(slot, ty)| self.types[*slot] == *ty))
-            && known.reports_second_row.is_none_or(|it| it == reports_second_row(&session.settings))
+            && known.reports_second_row.is_none_or(|it| it == reports_second_row(env.settings))
         {
             return Ok(known.clone());
         }
-        let (form, read) = match wanted.and_then(|wanted| self.bind_simple(session, sql, wanted)) {
+        let (form, read) = match wanted.and_then(|wanted| self.bind_simple(env, sql, wanted)) {
             Some(simple) => simple,
             None => {
                 let parsed = Parsed { sql: sql.text.clone(), offset: 0, ast: sql.ast.clone()? };
-                let prepared = self.prepare_statement(session, parsed, sql)?;
+                let prepared = self.prepare_statement(env, parsed, sql)?;
                 let read = PreparedPlan::of(&prepared)?.access.read.to_vec();
                 (Form::Query(Arc::new(prepared)), read)
             }
@@ -147,7 +147,7 @@ impl Frame {
         let statement = Statement {
             assumed,
             form,
-            reports_second_row: is_query.then(|| reports_second_row(&session.settings)),
+            reports_second_row: is_query.then(|| reports_second_row(env.settings)),
         };
         Ok(self.instance.statements[sql.id].insert(Arc::new(statement)).clone())
     }
@@ -155,15 +155,15 @@ impl Frame {
     /// Adds a LIMIT if only the first row is used. Later rows could fail or have effects.
     fn prepare_statement(
         &self,
-        session: &Session,
+        env: &Environment<'_>,
         mut parsed: Parsed,
         sql: &Sql,
     ) -> Result<Prepared, PgError> {
-        let variables = Arc::new(self.variables(&session.settings, Some(sql)));
-        let prepared = prepare_in(session, &parsed, Vec::new(), Some(variables.clone()))?;
+        let variables = Arc::new(self.variables(env.settings, Some(sql)));
+        let prepared = prepare_in(env, &parsed, Vec::new(), Some(variables.clone()))?;
         let n_used = match &self.program.code[self.next.saturating_sub(1)].op {
             Op::Run { source: Source::Static(own), into: Some(into) } if own.id == sql.id => {
-                1 + u8::from(into.is_strict || reports_second_row(&session.settings))
+                1 + u8::from(into.is_strict || reports_second_row(env.settings))
             }
             Op::Result(own)
                 if own.id == sql.id
@@ -187,7 +187,7 @@ impl Frame {
             let limit = Some(ast::Expr::value(ast::Value::Number(n_used.to_string(), false)));
             query.limit_clause =
                 Some(ast::LimitClause::LimitOffset { limit, offset: None, limit_by: Vec::new() });
-            return prepare_in(session, &parsed, Vec::new(), Some(variables));
+            return prepare_in(env, &parsed, Vec::new(), Some(variables));
         }
         Ok(prepared)
     }
@@ -218,14 +218,14 @@ impl Frame {
     ) -> BoxFuture<'a, Result<(Datum, VariableType), PgError>> {
         Box::pin(async move {
             let statement = self
-                .bound(session, sql, Some(wanted))
+                .bound(&session.environment(), sql, Some(wanted))
                 .map_err(|error| add_context(error, &sql.context))?;
             match &statement.form {
                 Form::Computed(expr, ty) => {
                     Ok((expr.evaluate(&mut self.values, &self.eval)?, ty.clone()))
                 }
                 Form::Calling(expr, ty, access) => {
-                    access.check(session)?;
+                    access.check(&session.environment())?;
                     session.routines.stack.push(self.caller(None));
                     // The STABLE functions of one expression read one snapshot.
                     let snapshot = crate::command::snapshot::StatementSnapshot::current(session);
@@ -347,8 +347,9 @@ impl Frame {
         session: &mut Session,
         sql: &Sql,
     ) -> Result<(Arc<Prepared>, Row), PgError> {
-        let statement =
-            self.bound(session, sql, None).map_err(|error| add_context(error, &sql.context))?;
+        let statement = self
+            .bound(&session.environment(), sql, None)
+            .map_err(|error| add_context(error, &sql.context))?;
         let Form::Query(prepared) = &statement.form else {
             return Err(PgError::internal("a statement was bound as an expression"));
         };
@@ -418,8 +419,13 @@ impl Frame {
             let variables =
                 Variables { types: types.clone(), ..self.variables(&session.settings, None) };
             let prepared = Arc::new(
-                prepare_in(session, &parsed, Vec::new(), Some(Arc::new(variables.clone())))
-                    .map_err(|error| add_context(error, &context))?,
+                prepare_in(
+                    &session.environment(),
+                    &parsed,
+                    Vec::new(),
+                    Some(Arc::new(variables.clone())),
+                )
+                .map_err(|error| add_context(error, &context))?,
             );
             if let Plan::Ddl(_) = *PreparedPlan::of(&prepared)?.plan {
                 session.routines.lent = Some(Lent { variables, values: values.clone() });

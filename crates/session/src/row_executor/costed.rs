@@ -14,34 +14,34 @@ use cortex_planner::{
 use cortex_shard_api::Datum;
 
 use super::compiled::{Cached, Costed, CostedPlans};
-use crate::session::{Session, shared::Gateway};
+use crate::session::{environment::Environment, shared::Gateway};
 
 /// Classes of parameter values for which a statement keeps a plan.
 const CLASSES_MAX: usize = 16;
 
 /// Returns the plan for these parameter values, or `None` if the fixed plan must be used.
 pub(super) fn costed_plan(
-    session: &Session,
+    env: &Environment<'_>,
     plans: &CostedPlans,
     fixed: &RowPlan,
     parameters: &[Datum],
 ) -> Option<Arc<Costed>> {
     // Shards cannot sample tables whose definitions are not committed.
-    if !fixed.wants_statistics || session.ddl.is_some() {
+    if !fixed.wants_statistics || env.reads.ddl.is_some() {
         return None;
     }
     let cached = &mut *plans.cached.lock();
-    follow_statistics(&session.gateway, session.statement_micros, cached, fixed);
+    follow_statistics(env.gateway, env.reads.statement_micros, cached, fixed);
     let statistics = cached.statistics.as_ref()?;
     let class_by = |sensitivity: &Sensitivity| match sensitivity.is_empty() {
         true => Vec::new(),
-        false => sensitivity.class(parameters, &session.eval_context()),
+        false => sensitivity.class(parameters, &env.eval_context()),
     };
     let class = cached.sensitivity.as_ref().map(class_by);
     if let Some((_, plan)) = cached.plans.iter().find(|(it, _)| Some(it) == class.as_ref()) {
         return Some(plan.clone());
     }
-    let estimator = Estimator::new(statistics.clone(), parameters, session.eval_context());
+    let estimator = Estimator::new(statistics.clone(), parameters, env.eval_context());
     let (plan, sensitivity) = fixed.recompile(&plans.shape, estimator)?;
     let class = class.unwrap_or_else(|| class_by(cached.sensitivity.insert(sensitivity)));
     let costed = Arc::new(Costed { fallbacks: fallbacks(&plan, fixed), compiled: plan.into() });

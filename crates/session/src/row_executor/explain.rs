@@ -10,7 +10,11 @@ use cortex_row_executor::SMALL_TABLE_ROWS;
 use cortex_shard_api::Datum;
 
 use super::{in_shards::first_shards, row_attempts, run_variants};
-use crate::{plans::plan::QueryPlan, session::Session, settings::RowExecutor};
+use crate::{
+    plans::plan::QueryPlan,
+    session::{Session, reads::Reads},
+    settings::RowExecutor,
+};
 
 /// Explains a query, or returns `None` if DataFusion would run it. `tables` are the statistics
 /// for the estimates of a fixed plan. If `hides_rows`, no plan is chosen by other statistics.
@@ -22,7 +26,9 @@ pub(crate) async fn explain_row_plan(
     tables: &Statistics,
     hides_rows: bool,
 ) -> Result<Option<Explain>, PgError> {
-    let Some(mut attempts) = row_attempts(session, query, parameters) else { return Ok(None) };
+    let Some(mut attempts) = row_attempts(&session.environment(), query, parameters) else {
+        return Ok(None);
+    };
     attempts.costed.take_if(|_| hides_rows);
     let (mut attempt, mut actual) = (0, None);
     if analyze {
@@ -38,7 +44,7 @@ pub(crate) async fn explain_row_plan(
     });
     let plan = estimated.as_ref().unwrap_or(&compiled.plan);
     let block = &plan.variants[variant];
-    if !analyze && scans_large_table(session, block).await? {
+    if !analyze && scans_large_table(&session.reads(), block).await? {
         return Ok(None);
     }
     let shards = first_shards(session, plan, block, parameters).await;
@@ -46,13 +52,13 @@ pub(crate) async fn explain_row_plan(
 }
 
 /// True if a step reads a whole table that is too large for the row executor.
-async fn scans_large_table(session: &Session, block: &Block) -> Result<bool, PgError> {
-    let is_limited = session.settings.row_executor() != RowExecutor::Always;
+async fn scans_large_table(reads: &Reads<'_>, block: &Block) -> Result<bool, PgError> {
+    let is_limited = reads.settings.row_executor() != RowExecutor::Always;
     for step in block.steps.iter().filter(|_| is_limited) {
         let Source::Table(access) = &step.source else { continue };
         let mut n_rows = 0;
         for shard in access.shards.iter().filter(|_| access.extent == Extent::Whole) {
-            let client = session.readers().get(*shard)?;
+            let client = reads.readers().get(*shard)?;
             n_rows += client.storage_stats(access.table.storage).await?.rows;
         }
         if n_rows > SMALL_TABLE_ROWS as u64 {

@@ -12,7 +12,10 @@ use cortex_shard_api::{
     client::{Key, LockedRow, ShardClient},
 };
 
-use crate::{read::locking::lock_rows, session::Session};
+use crate::{
+    read::locking::lock_rows,
+    session::{Session, environment::Environment},
+};
 
 /// Reason why a variant of a plan gives no rows.
 #[derive(Debug)]
@@ -76,14 +79,14 @@ impl Host for InGateway<'_> {
 
 /// Returns the inputs of an attempt, with the plan's constants in their registers.
 pub(super) fn row_statement<'a>(
-    session: &Session,
+    env: &Environment<'_>,
     plan: &RowPlan,
     parameters: &'a [Datum],
 ) -> Result<Statement<'a>, Stop> {
-    let (mut registers, eval) = (vec![Datum::Null; plan.n_registers], session.eval_context());
+    let (mut registers, eval) = (vec![Datum::Null; plan.n_registers], env.eval_context());
     for (register, constant) in &plan.constants {
         let value = scalar::evaluate(constant, &registers, parameters, &eval);
         registers[*register] = value.map_err(|_| Stop::Declined)?;
     }
-    Ok(Statement { registers, parameters, eval, base: session.read_base() })
+    Ok(Statement { registers, parameters, eval, base: env.reads.read_base() })
 }

@@ -19,13 +19,16 @@ use super::{
     compiled::Program,
     host::{InGateway, Stop, row_statement},
 };
-use crate::{read::query::reads_primary_only, session::Session};
+use crate::{
+    read::query::reads_primary_only,
+    session::{Session, reads::Reads},
+};
 
 /// If a copy of a reference table lags longer, the gateway reads the primary copy.
 const COPY_WAIT: Duration = Duration::from_millis(10);
 
-pub(super) fn sends_programs(session: &Session, plan: &RowPlan) -> bool {
-    let is_remote = |shard: &ShardId| session.readers().get(*shard).is_ok_and(|it| it.is_remote());
+pub(super) fn sends_programs(reads: &Reads<'_>, plan: &RowPlan) -> bool {
+    let is_remote = |shard: &ShardId| reads.readers().get(*shard).is_ok_and(|it| it.is_remote());
     plan.runs_in_shard
         && plan.first_owner.as_ref().is_some_and(is_remote)
         && is_spoken_by_all(ProgramRequest::SINCE)
@@ -51,7 +54,7 @@ pub(super) async fn run_in_shards(
             None => return Ok(None),
         },
     };
-    let statement = row_statement(session, plan, parameters)?;
+    let statement = row_statement(&session.environment(), plan, parameters)?;
     let mut answers = Vec::with_capacity(shards.len());
     for shard in &shards {
         let call = ProgramCall {
@@ -59,7 +62,7 @@ pub(super) async fn run_in_shards(
             registers: statement.registers.clone(),
             parameters: parameters.to_vec(),
             is_part: shards.len() > 1,
-            reads_copies: has_new_copies(session, plan, *shard).await,
+            reads_copies: has_new_copies(&session.reads(), plan, *shard).await,
             is_forced: options.is_forced,
         };
         let (context, tables) = (statement.base.clone(), plan.tables.clone());
@@ -94,19 +97,19 @@ pub(super) async fn first_shards(
     block: &Block,
     parameters: &[Datum],
 ) -> Option<Vec<ShardId>> {
-    let statement = row_statement(session, plan, parameters).ok()?;
+    let statement = row_statement(&session.environment(), plan, parameters).ok()?;
     Run::new(&mut InGateway::new(session), statement, Options::default()).first_shards(block).await
 }
 
 /// True if the statement may read the plan's reference tables from the copies on a shard.
-async fn has_new_copies(session: &mut Session, plan: &RowPlan, shard: ShardId) -> bool {
-    if reads_primary_only(session) || session.read_base().any_replica {
+async fn has_new_copies(reads: &Reads<'_>, plan: &RowPlan, shard: ShardId) -> bool {
+    if reads_primary_only(reads) || reads.read_base().any_replica {
         return false;
     }
     let sources: BTreeSet<ShardId> =
         plan.tables.iter().filter_map(|it| it.primary_copy()).collect();
     for source in sources {
-        if session.gateway.copies.reach(source, shard, Some(COPY_WAIT)).await.is_err() {
+        if reads.gateway.copies.reach(source, shard, Some(COPY_WAIT)).await.is_err() {
             return false;
         }
     }

@@ -28,7 +28,7 @@ use super::{
     plans::plan::QueryPlan, read::locking::RECHECKS_MAX, session::Session, settings::RowExecutor,
     write::RETRIES_MAX,
 };
-use crate::settings::Settings;
+use crate::{session::environment::Environment, settings::Settings};
 
 /// The plans that one execution tries.
 struct Attempts<'q> {
@@ -57,13 +57,13 @@ struct Answer {
 
 /// Returns the plans that the row executor would try.
 fn row_attempts<'q>(
-    session: &Session,
+    env: &Environment<'_>,
     query: &'q QueryPlan,
     parameters: &[Datum],
 ) -> Option<Attempts<'q>> {
-    let mode = session.settings.row_executor();
+    let mode = env.settings.row_executor();
     let fixed = query.rows.as_ref().filter(|_| mode != RowExecutor::Off)?;
-    let costed = costed_plan(session, query.costed.as_ref()?, &fixed.plan, parameters);
+    let costed = costed_plan(env, query.costed.as_ref()?, &fixed.plan, parameters);
     let first = costed.as_ref().map_or(fixed, |it| &it.compiled);
     let is_tried = first.plan.is_promising || mode == RowExecutor::Always;
     is_tried.then_some(Attempts { fixed, costed })
@@ -76,7 +76,9 @@ pub(crate) async fn try_rows(
     query: &QueryPlan,
     parameters: &[Datum],
 ) -> Result<Option<Vec<Row>>, PgError> {
-    let Some(attempts) = row_attempts(session, query, parameters) else { return Ok(None) };
+    let Some(attempts) = row_attempts(&session.environment(), query, parameters) else {
+        return Ok(None);
+    };
     if query.locks_rows() {
         session.refuse_in_read_only("SELECT FOR UPDATE")?;
         session.ensure_transaction();
@@ -142,7 +144,7 @@ async fn run_variant(
         is_forced: session.settings.row_executor() == RowExecutor::Always,
         ..Options::default()
     };
-    if options.opens_snapshots && !explains && sends_programs(session, plan) {
+    if options.opens_snapshots && !explains && sends_programs(&session.reads(), plan) {
         let sent = run_in_shards(session, (plan, block, &programs[variant]), parameters, options);
         if let Some(rows) = Box::pin(sent).await? {
             return Ok((rows, StepCounts::new()));
@@ -151,7 +153,7 @@ async fn run_variant(
     let mut n_retries = 0;
     while n_retries < RETRIES_MAX {
         options.skips_changed = n_retries >= RECHECKS_MAX;
-        let statement = row_statement(session, plan, parameters)?;
+        let statement = row_statement(&session.environment(), plan, parameters)?;
         let mut host = InGateway::new(session);
         let mut run = Run::new(&mut host, statement, options);
         let rows = run.rows(block, plan.has_effects).await;

@@ -2,7 +2,15 @@
 //!
 //! `run` runs statements, `transaction::commit` begins and ends transactions, and
 //! `cortex_wire::connection` implements the protocol. Every other part of the crate is a set of
-//! functions that take the session, or only the gateway, so the imports show what depends on what.
+//! functions that take the part of the session that they need:
+//!
+//! - A field or a value, such as [`Gateway`], [`Settings`], [`Notices`] or a [`Namespace`].
+//! - [`Reads`], to read from shards.
+//! - [`Environment`], to look up the catalog, bind statements and evaluate expressions.
+//! - [`Scope`], to write or lock on shards, which may begin a transaction.
+//!
+//! A function takes the whole [`Session`] if it can run a nested statement, such as the body of a
+//! trigger. So does a function that spans several parts, as SET and transaction control do.
 
 mod run;
 
@@ -23,32 +31,34 @@ pub(crate) mod recorder;
 
 pub(crate) mod scope;
 
+pub(crate) mod environment;
+
+pub(crate) mod notices;
+
+pub(crate) mod reads;
+
 use std::sync::Arc;
 
 use cortex_cluster::{
     Shards, advisory_client::session::SessionLocks, clock::now_micros, followers::Position,
 };
 use cortex_errors::{PgError, SqlState};
-use cortex_functions::session::{EvalContext, Stop};
+use cortex_functions::session::EvalContext;
 use cortex_planner::catalog::{Catalog, Namespace};
 use cortex_session_api::{
     names::Names,
     statement::{CommitShield, Notice},
 };
-use cortex_shard_api::{
-    Oid,
-    client::RequestContext,
-    value::{ValueSettings, enumerated::EnumTypes},
-};
-use cortex_system_catalog::{
-    monitoring::activity::{Activity, ActivityHandle},
-    session_info::SessionInfo,
-};
+use cortex_shard_api::{Oid, client::RequestContext, value::enumerated::EnumTypes};
+use cortex_system_catalog::monitoring::activity::{Activity, ActivityHandle};
 
 use self::{
+    environment::Environment,
     functions::SessionHandle,
+    notices::Notices,
+    reads::Reads,
     recorder::Recorder,
-    scope::{LentScope, Returned, Scope, Unconfirmed, request_base},
+    scope::{LentScope, Returned, Scope, Unconfirmed},
     shared::Gateway,
 };
 use super::{
@@ -80,11 +90,11 @@ pub(crate) struct Session {
     pub(crate) recorder: Recorder,
     recent: RecentStatements,
     pub(crate) repeated: RepeatedQueries,
-    notices: Vec<Notice>,
+    pub(crate) notices: Notices,
     activity: Arc<ActivityHandle>,
     /// Start time of the current or last statement. Rows that had expired by then are invisible to
     /// it.
-    pub(crate) statement_micros: i64,
+    statement_micros: i64,
     /// Commits that followers must confirm before the next response.
     pub(crate) unconfirmed: Vec<Unconfirmed>,
     /// The replicas that the running statement reads from, if not the shards' leaders.
@@ -145,7 +155,7 @@ impl Session {
             shield,
             recent: RecentStatements::default(),
             repeated: RepeatedQueries::default(),
-            notices: Vec::new(),
+            notices: Notices::default(),
             statement_micros: now,
             unconfirmed: Vec::new(),
             readers: None,
@@ -166,6 +176,35 @@ impl Session {
         let txn = self.transaction.as_ref().map(|it| it.id);
         let has_written = self.transaction.as_ref().is_some_and(|it| !it.touched().is_empty());
         self.functions.running().begin(sql, txn, has_written);
+    }
+
+    /// Returns the view for reading from shards.
+    #[inline]
+    pub fn reads(&self) -> Reads<'_> {
+        Reads {
+            gateway: &self.gateway,
+            settings: &self.settings,
+            transaction: self.transaction.as_ref(),
+            ddl: self.ddl.as_ref(),
+            command: &self.command,
+            statement_micros: self.statement_micros,
+            readers: self.readers.as_ref(),
+            observed: self.observed.as_ref(),
+        }
+    }
+
+    /// Returns the view for binding statements and evaluating expressions.
+    #[inline]
+    pub fn environment(&self) -> Environment<'_> {
+        Environment {
+            gateway: &self.gateway,
+            settings: &self.settings,
+            database: self.database,
+            temporary: &self.temporary,
+            functions: &self.functions,
+            routines: &self.routines,
+            reads: self.reads(),
+        }
     }
 
     /// Returns the scope from which shard requests are built.
@@ -207,93 +246,47 @@ impl Session {
 
     /// The catalog as the next statement sees it.
     pub fn catalog(&self) -> Arc<Catalog> {
-        self.temporary.over(self.shared_catalog())
+        self.environment().catalog()
     }
 
     /// Returns the catalog without the session's temporary objects.
     pub fn shared_catalog(&self) -> Arc<Catalog> {
-        match (&self.ddl, self.snapshot()) {
-            (Some(ddl), _) => ddl.catalog().clone(),
-            (None, Some(snapshot)) => {
-                snapshot.catalog_under(self.gateway.catalog_of(self.database))
-            }
-            (None, None) => self.gateway.catalog_of(self.database),
-        }
+        self.environment().shared_catalog()
     }
 
     pub fn namespace(&self) -> Namespace {
-        self.namespace_of(&self.catalog())
-    }
-
-    /// Returns a namespace that resolves names in one catalog version.
-    pub fn namespace_of(&self, catalog: &Arc<Catalog>) -> Namespace {
-        Namespace {
-            catalog: catalog.clone(),
-            search_path: catalog
-                .authority(self.settings.current_role())
-                .usable_schemas(self.settings.search_path()),
-            keyspace: self.settings.keyspace().to_owned(),
-            system: self.functions.system_relations(catalog),
-        }
+        self.environment().namespace()
     }
 
     /// Pins the current catalog for the statement, so that binding and functions use the same
     /// version. Called again after a schema change inside a statement.
     pub fn look_at_catalog(&self) {
-        self.functions.set_catalog(self.catalog());
-    }
-
-    /// The catalog of the running statement.
-    pub fn statement_catalog(&self) -> Arc<Catalog> {
-        SessionInfo::catalog(&*self.functions)
+        self.environment().look_at_catalog()
     }
 
     /// `now()` of the statement: the transaction's start, or now outside of one.
     pub fn transaction_micros(&self) -> i64 {
-        self.transaction.as_ref().map_or_else(now_micros, |transaction| transaction.started_micros)
+        self.environment().transaction_micros()
     }
 
     /// Returns the context for evaluating expressions.
     pub fn eval_context(&self) -> EvalContext {
-        let now = self.transaction_micros();
-        EvalContext {
-            settings: ValueSettings {
-                now_micros: now,
-                enums: self.enum_types(),
-                row_types: Some(self.catalog()),
-                ..self.settings.value_settings().clone()
-            },
-            transaction_micros: now,
-            statement_micros: self.statement_micros,
-            session: Some(self.statement_functions()),
-            stop: Stop::default(),
-        }
+        self.environment().eval_context()
     }
 
     /// Returns the session functions for one execution of the running statement.
     pub fn statement_functions(&self) -> Arc<dyn cortex_functions::session::SessionFunctions> {
-        match self.routines.code.ranks_text {
-            true => Arc::new(crate::session::corpus::Corpus::new(
-                self.functions.clone(),
-                self.catalog(),
-                self.readers().clone(),
-                self.read_base(),
-            )),
-            false => self.functions.clone(),
-        }
+        self.environment().statement_functions()
     }
 
     /// Returns the context that all shard requests share.
     pub fn request_base(&self) -> RequestContext {
-        request_base(&self.settings, self.transaction.as_ref(), self.statement_micros)
+        self.reads().request_base()
     }
 
     /// Returns the context for reads. It includes the transaction, so that reads see its writes.
     pub fn read_base(&self) -> RequestContext {
-        let txn = self.transaction.as_ref().filter(|it| !it.touched().is_empty()).map(|it| it.id);
-        let any_replica = self.readers.is_some() || self.settings.is_standby();
-        let command = self.command.snapshot.as_ref().map(|it| it.command);
-        RequestContext { txn, any_replica, command, ..self.request_base() }
+        self.reads().read_base()
     }
 
     /// Prepared statements and portals.
@@ -319,13 +312,13 @@ impl Session {
         }
         self.settings.set_in(&self.shared_catalog(), name, value, local)?;
         if let (Some(_), Some(why)) = (value, without_effect(name)) {
-            self.notice(format!("parameter \"{name}\" has no effect"), why, None);
+            self.notices.notice(format!("parameter \"{name}\" has no effect"), why, None);
         }
         if name.eq_ignore_ascii_case("synchronous_commit")
             && self.settings.get(name).as_deref() == Some("off")
         {
             let message = "synchronous_commit = off is the same as local here".to_owned();
-            self.notice(
+            self.notices.notice(
                 message,
                 "No commit is acknowledged before its shard has it on disk.",
                 None,
@@ -376,20 +369,12 @@ impl Session {
 
     /// Returns the enum types as the running transaction may use them.
     pub fn enum_types(&self) -> EnumTypes {
-        match &self.ddl {
-            Some(ddl) => ddl.enum_types(),
-            None => self.shared_catalog().enums.clone(),
-        }
+        self.environment().enum_types()
     }
 
     /// Clients of the shards that the running statement reads from.
     pub fn readers(&self) -> &Shards {
-        self.command.pinned().map_or_else(|| self.unpinned_readers(), |it| &it.reads(self).shards)
-    }
-
-    /// Like `readers`, without the snapshot that the queries of a command share.
-    pub fn unpinned_readers(&self) -> &Shards {
-        self.observed.as_ref().or(self.readers.as_ref()).unwrap_or(&self.gateway.shards)
+        self.reads().readers()
     }
 
     /// Whether later statements share the transaction: after BEGIN, or in a simple query with
@@ -425,7 +410,7 @@ impl Session {
     }
 
     pub fn snapshot(&self) -> Option<&Snapshot> {
-        self.transaction.as_ref()?.snapshot.as_deref()
+        self.reads().snapshot()
     }
 
     /// Rejects modes that are invalid for the open or the next transaction.
@@ -448,49 +433,12 @@ impl Session {
         Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message))
     }
 
-    /// Queues notices for the client.
-    pub fn tell(&mut self, notices: impl IntoIterator<Item = Notice>) {
-        self.notices.extend(notices);
-    }
-
-    pub fn n_notices(&self) -> usize {
-        self.notices.len()
-    }
-
-    /// Discards the notices of work that was undone.
-    pub fn truncate_notices(&mut self, n_kept: usize) {
-        self.notices.truncate(n_kept);
-    }
-
-    /// Queues a NOTICE that explains why a statement had no effect or only a partial one.
-    pub fn notice(&mut self, message: String, detail: &str, hint: Option<&str>) {
-        self.notices.push(Notice {
-            severity: "NOTICE",
-            code: "00000",
-            message,
-            detail: Some(detail.to_owned()),
-            hint: hint.map(str::to_owned),
-        });
-    }
-
-    /// Sends an INFO message.
-    pub fn info(&mut self, message: String) {
-        let (severity, code) = ("INFO", "00000");
-        self.notices.push(Notice { severity, code, message, detail: None, hint: None });
-    }
-
-    /// Queues a WARNING.
-    pub fn warning(&mut self, code: &'static str, message: impl Into<String>) {
-        let (severity, message) = ("WARNING", message.into());
-        self.notices.push(Notice { severity, code, message, detail: None, hint: None });
-    }
-
     /// Returns the notices queued since the last call, filtered by `client_min_messages`.
     pub fn collect_notices(&mut self) -> Vec<Notice> {
         for message in self.advisory().take_warnings() {
-            self.warning(SqlState::WARNING.0, message);
+            self.notices.warning(SqlState::WARNING.0, message);
         }
-        let mut notices = std::mem::take(&mut self.notices);
+        let mut notices = self.notices.take();
         notices.extend(self.functions.take_notices());
         notices.retain(|notice| self.settings.wants_message(notice.severity));
         notices

@@ -29,7 +29,7 @@ pub(crate) fn may_maintain(session: &mut Session, table: Oid, verb: &str) -> boo
     else {
         return true;
     };
-    session.warning(
+    session.notices.warning(
         SqlState::WARNING.0,
         format!("skipping \"{}\" --- only table or database owner can {verb} it", object.name),
     );

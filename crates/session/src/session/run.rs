@@ -128,7 +128,7 @@ impl SqlSession for Session {
         self.check_not_failed(&parsed.ast)?;
         self.see_published()?;
         if let Some(prepared) = self.recent.bound(statement, parameter_oids)
-            && is_current(self, PreparedPlan::of(prepared)?)
+            && is_current(&self.environment(), PreparedPlan::of(prepared)?)
         {
             self.gateway.counters.count_reused_plan();
             return Ok(prepared.clone());
@@ -143,7 +143,7 @@ impl SqlSession for Session {
             .collect();
         let prepare_now = |session: &Session, parsed, types| {
             crate::plans::prepare::with_row_parameters(&session.routines, &rows, || {
-                prepare_now(session, parsed, types)
+                prepare_now(&session.environment(), parsed, types)
             })
         };
         let mut prepared = prepare_now(self, parsed, types.clone());
@@ -465,14 +465,14 @@ impl Session {
         take_snapshots(self, &unrefreshed.parsed.ast).await?;
         self.look_at_catalog();
         if self.temporary.has_dependencies() {
-            let bound = refreshed(self, prepared)?;
+            let bound = refreshed(&self.environment(), prepared)?;
             Box::pin(crate::ddl::outdated_tables::rewrite_outdated(
                 self,
                 PreparedPlan::of(&bound)?,
             ))
             .await?;
         }
-        let prepared = refreshed(self, prepared)?;
+        let prepared = refreshed(&self.environment(), prepared)?;
         let plan = PreparedPlan::of(&prepared)?;
         let open = self.transaction.as_ref();
         let has_written = open.is_some_and(|transaction| !transaction.touched().is_empty());
@@ -584,8 +584,8 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
-        plan.access.check(self)?;
-        crate::ddl::outdated_tables::refuse_outdated(self, plan)?;
+        plan.access.check(&self.environment())?;
+        crate::ddl::outdated_tables::refuse_outdated(&self.environment(), plan)?;
         self.routines.code = plan.access.code;
         let running = match (&*plan.plan, &*plan.parsed.ast) {
             (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,
@@ -629,7 +629,7 @@ impl Session {
             Plan::FastRow(fast) if plan.access.code.calls => {
                 Box::pin(crate::read::fast::run_calling_row(self, fast, &parameters)).await
             }
-            Plan::FastRow(fast) => run_fast_row(self, fast, &parameters),
+            Plan::FastRow(fast) => run_fast_row(&self.environment(), fast, &parameters),
             Plan::FastSelect(fast) => run_fast_select(self, fast, &parameters).await,
             Plan::FastSearch(search) => {
                 Box::pin(run_fast_search(self, search, types, &parameters)).await
@@ -676,16 +676,17 @@ impl Session {
     ) -> Result<Execution, PgError> {
         let plan = PreparedPlan::of(prepared)?;
         let mut tables: Vec<Oid> = tables_to_await(&self.catalog(), &plan.plan);
-        let mut attempts = Attempts::new(plan.catalog_version, tables_of(self, &plan.plan));
+        let mut attempts =
+            Attempts::new(plan.catalog_version, tables_of(&self.environment(), &plan.plan));
         for _ in 0..RERUNS_MAX {
             await_tables(&self.gateway, &self.settings, self.transaction.as_ref(), &tables).await?;
             let held = next_attempt(self, &mut attempts).await?;
             self.look_at_catalog();
             self.command.renew_snapshot();
-            let fresh = refreshed(self, prepared)?;
+            let fresh = refreshed(&self.environment(), prepared)?;
             let plan = PreparedPlan::of(&fresh)?;
             tables = tables_to_await(&self.catalog(), &plan.plan);
-            attempts.tables = tables_of(self, &plan.plan);
+            attempts.tables = tables_of(&self.environment(), &plan.plan);
             let run = self.dispatch_once(&fresh, plan, parameters.clone(), autocommit);
             match run_holding(held, attempts.hold_limit(), run).await {
                 Err(again) if again.is_stale => error = again,

@@ -19,7 +19,10 @@ use cortex_session_api::{
 use cortex_shard_api::Datum;
 
 use super::{DEFINITIONS, Definition, Settings, unrecognized};
-use crate::{plans::prepare::text_columns, session::Session};
+use crate::{
+    plans::prepare::text_columns,
+    session::{Session, environment::Environment},
+};
 
 pub(crate) fn run_set(
     session: &mut Session,
@@ -29,7 +32,7 @@ pub(crate) fn run_set(
 ) -> Result<Execution, PgError> {
     let local = scope == SetScope::Local;
     if local && !session.in_any_block() {
-        session.warning("25P01", "SET LOCAL can only be used in transaction blocks");
+        session.notices.warning("25P01", "SET LOCAL can only be used in transaction blocks");
     }
     if local && session.transaction.is_none() {
         return Ok(Execution::command("SET"));
@@ -46,32 +49,32 @@ pub(crate) fn run_set(
 /// Validates the name and value in a command that stores a default, such as `ALTER ROLE ...
 /// SET`. Returns the checked command, or `None` for other commands.
 pub(crate) fn with_good_default(
-    session: &Session,
+    env: &Environment<'_>,
     command: &DdlCommand,
 ) -> Result<Option<DdlCommand>, PgError> {
     if let DdlCommand::Routine(command) = command {
-        return with_good_clauses(&session.shared_catalog(), &session.settings, command).map(Some);
+        return with_good_clauses(&env.shared_catalog(), env.settings, command).map(Some);
     }
     let DdlCommand::AlterDefaults(alter) = command else { return Ok(None) };
     let shown = |name: &str| match Settings::definition(name) {
         Some(definition) => Ok(definition.name.to_owned()),
         // `check_default` rejects names that are not valid custom settings.
-        None => session.settings.check_default(name, "").map(|()| name.to_owned()),
+        None => env.settings.check_default(name, "").map(|()| name.to_owned()),
     };
-    let catalog = session.shared_catalog();
+    let catalog = env.shared_catalog();
     let changed: Vec<&String> = match &alter.change {
         DefaultsChange::Set { name, .. } | DefaultsChange::Reset(name) => vec![name],
-        DefaultsChange::ResetAll => stored_defaults(&catalog, &session.settings, alter).collect(),
+        DefaultsChange::ResetAll => stored_defaults(&catalog, env.settings, alter).collect(),
     };
-    changed.into_iter().try_for_each(|name| session.settings.check_privilege(&catalog, name))?;
+    changed.into_iter().try_for_each(|name| env.settings.check_privilege(&catalog, name))?;
     let change = match &alter.change {
         DefaultsChange::Set { name, values } => {
             let name = shown(name)?;
             let value = match values {
                 Some(values) => joined(&name, values),
-                None => session.settings.get(&name).ok_or_else(|| unrecognized(&name))?,
+                None => env.settings.get(&name).ok_or_else(|| unrecognized(&name))?,
             };
-            session.settings.check_default(&name, &value)?;
+            env.settings.check_default(&name, &value)?;
             DefaultsChange::Set { name, values: Some(vec![value]) }
         }
         DefaultsChange::Reset(name) => DefaultsChange::Reset(shown(name)?),

@@ -41,7 +41,9 @@ pub(crate) async fn run_transaction(
             session.check_modes(wanted)?;
             change_modes(session, *modes);
             if !session.in_any_block() {
-                session.warning("25P01", "SET TRANSACTION can only be used in transaction blocks");
+                session
+                    .notices
+                    .warning("25P01", "SET TRANSACTION can only be used in transaction blocks");
             }
             Ok(Execution::command("SET"))
         }
@@ -54,7 +56,7 @@ fn run_begin(session: &mut Session, modes: TransactionModes) -> Result<Execution
     session.check_modes(wanted)?;
     match &mut session.transaction {
         Some(transaction) if transaction.block == Block::Explicit => {
-            session.warning("25001", "there is already a transaction in progress");
+            session.notices.warning("25001", "there is already a transaction in progress");
         }
         // Statements before BEGIN in the same message belong to the block, as in Postgres.
         Some(transaction) => transaction.block = Block::Explicit,
@@ -92,7 +94,7 @@ fn check_end_of_block(session: &mut Session, statement: &str, chain: bool) -> Re
         return session.require_block(&format!("{statement} AND CHAIN"));
     }
     if !session.in_block() {
-        session.warning("25P01", "there is no transaction in progress");
+        session.notices.warning("25P01", "there is no transaction in progress");
     }
     Ok(())
 }

@@ -78,7 +78,7 @@ pub(crate) async fn run_set_constraints(
     deferred: bool,
 ) -> Result<Execution, PgError> {
     if !session.in_any_block() {
-        session.warning("25P01", "SET CONSTRAINTS can only be used in transaction blocks");
+        session.notices.warning("25P01", "SET CONSTRAINTS can only be used in transaction blocks");
     }
     let named = names
         .map(|names| deferrable_constraints(&session.catalog(), &session.settings, names, deferred))

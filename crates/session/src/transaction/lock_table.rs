@@ -7,12 +7,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use cortex_errors::{PgError, SqlState};
-use cortex_planner::catalog::{Relation, Table, security::Privileges};
+use cortex_planner::catalog::{Namespace, Relation, Table, security::Privileges};
 use cortex_session_api::{parse::LockTable, statement::Execution};
 use cortex_shard_api::{Oid, ShardError, ShardId, TableMode, client::TableLock};
 
 use super::snapshots::schema_changed;
-use crate::session::{Session, scope::lock_error};
+use crate::session::{Session, environment::Environment, scope::Scope};
 
 /// Maximum number of tables in one statement. pg_dump locks one table per statement, but later
 /// versions list all dumped tables.
@@ -33,8 +33,8 @@ pub(crate) async fn run_lock_table(
     }
     for name in &lock.tables {
         session.shared_catalog().check_database_of(name)?;
-        require_lock(session, name, lock.mode)?;
-        match view_named(session, name) {
+        require_lock(&session.environment(), name, lock.mode)?;
+        match view_named(&session.namespace(), name) {
             Some(view) => lock_view(session, view, lock).await?,
             None => lock_table(session, name, lock).await?,
         }
@@ -54,7 +54,7 @@ async fn lock_view(session: &mut Session, view: Oid, lock: &LockTable) -> Result
         }
         match (catalog.views.get(&oid), catalog.tables.get(&oid)) {
             (Some(view), None) => {
-                lock_in_gateway(session, oid, &view.name, lock).await?;
+                lock_in_gateway(&mut session.scope(), oid, &view.name, lock).await?;
                 let role = if view.is_invoker == Some(true) { current } else { view.owner };
                 pending.extend(
                     view.depends_on
@@ -75,20 +75,20 @@ async fn lock_view(session: &mut Session, view: Oid, lock: &LockTable) -> Result
 }
 
 async fn lock_in_gateway(
-    session: &mut Session,
+    scope: &mut Scope<'_>,
     oid: Oid,
     name: &str,
     lock: &LockTable,
 ) -> Result<(), PgError> {
-    let (txn, wanted) = (session.ensure_transaction().id, TableLock::Mode(lock.mode));
-    let locks = session.gateway.store.locks();
+    let (txn, wanted) = (scope.ensure_transaction().id, TableLock::Mode(lock.mode));
+    let locks = scope.gateway.store.locks();
     if locks.try_lock(txn, oid, wanted) {
         return Ok(());
     }
     if lock.nowait {
         return Err(not_at_once(name));
     }
-    locks.lock(txn, oid, wanted, session.settings.lock_timeout()).await
+    locks.lock(txn, oid, wanted, scope.settings.lock_timeout()).await
 }
 
 async fn lock_table(
@@ -96,18 +96,18 @@ async fn lock_table(
     name: &[String],
     lock: &LockTable,
 ) -> Result<(), PgError> {
-    if lock.mode == TableMode::AccessShare && is_system_relation(session, name) {
+    if lock.mode == TableMode::AccessShare && is_system_relation(&session.namespace(), name) {
         // A reader uses one immutable catalog version, so it needs no lock.
         return Ok(());
     }
     let mut locked: BTreeSet<ShardId> = BTreeSet::new();
     loop {
-        let table = lockable(session, name)?;
+        let table = lockable(&session.namespace(), name)?;
         let oid = table.descriptor.oid;
-        lock_in_gateway(session, oid, &table.descriptor.name, lock).await?;
+        lock_in_gateway(&mut session.scope(), oid, &table.descriptor.name, lock).await?;
         for shard in table.descriptor.written_shards() {
             if locked.insert(shard) {
-                lock_on_shard(session, shard, &table, lock).await?;
+                lock_on_shard(&mut session.scope(), shard, &table, lock).await?;
             }
         }
         // Before the lock was granted, another gateway may have changed the table or moved it
@@ -116,7 +116,7 @@ async fn lock_table(
             Some(ddl) => drop(ddl.catch_up().await?),
             None => drop(session.gateway.store.refresh().await?),
         }
-        let now = lockable(session, name)?.descriptor.clone();
+        let now = lockable(&session.namespace(), name)?.descriptor.clone();
         if now.oid == oid && now.written_shards().iter().all(|shard| locked.contains(shard)) {
             return Ok(());
         }
@@ -127,13 +127,13 @@ async fn lock_table(
 }
 
 async fn lock_on_shard(
-    session: &mut Session,
+    scope: &mut Scope<'_>,
     shard: ShardId,
     table: &Table,
     lock: &LockTable,
 ) -> Result<(), PgError> {
-    let client = session.gateway.shards.get(shard)?;
-    let mut context = session.scope().write_context(shard)?;
+    let client = scope.gateway.shards.get(shard)?;
+    let mut context = scope.write_context(shard)?;
     if lock.nowait {
         context.lock_timeout = Some(Duration::ZERO);
     }
@@ -143,31 +143,31 @@ async fn lock_on_shard(
         Err(ShardError::LockNotAvailable { .. }) if lock.nowait => {
             Err(not_at_once(&table.descriptor.name))
         }
-        Err(error) => Err(lock_error(&session.settings, shard, &context, error)),
+        Err(error) => Err(scope.lock_error(shard, &context, error)),
     }
 }
 
-fn relation_named(session: &Session, parts: &[String]) -> Option<Relation> {
+fn relation_named(namespace: &Namespace, parts: &[String]) -> Option<Relation> {
     match parts {
-        [name] => session.namespace().relation(None, name),
-        [schema, name] | [_, schema, name] => session.namespace().relation(Some(schema), name),
+        [name] => namespace.relation(None, name),
+        [schema, name] | [_, schema, name] => namespace.relation(Some(schema), name),
         _ => None,
     }
 }
 
-fn is_system_relation(session: &Session, parts: &[String]) -> bool {
-    matches!(relation_named(session, parts), Some(Relation::System(_)))
+fn is_system_relation(namespace: &Namespace, parts: &[String]) -> bool {
+    matches!(relation_named(namespace, parts), Some(Relation::System(_)))
 }
 
-fn view_named(session: &Session, parts: &[String]) -> Option<Oid> {
-    match relation_named(session, parts)? {
+fn view_named(namespace: &Namespace, parts: &[String]) -> Option<Oid> {
+    match relation_named(namespace, parts)? {
         Relation::View(view) => Some(view.oid),
         _ => None,
     }
 }
 
 /// Resolves the name to a table in the current catalog.
-fn lockable(session: &Session, parts: &[String]) -> Result<Arc<Table>, PgError> {
+fn lockable(namespace: &Namespace, parts: &[String]) -> Result<Arc<Table>, PgError> {
     let (schema, name) = match parts {
         [name] => (None, name),
         [schema, name] | [_, schema, name] => (Some(schema.as_str()), name),
@@ -178,7 +178,6 @@ fn lockable(session: &Session, parts: &[String]) -> Result<Arc<Table>, PgError> 
             ));
         }
     };
-    let namespace = session.namespace();
     match namespace.relation(schema, name) {
         Some(Relation::Table(table)) => Ok(table),
         // A table was replaced by a view while the statement waited.
@@ -218,9 +217,9 @@ fn privileges_for(mode: TableMode) -> Privileges {
     }
 }
 
-fn require_lock(session: &Session, parts: &[String], mode: TableMode) -> Result<(), PgError> {
-    let namespace = session.namespace();
-    let authority = namespace.catalog.authority(session.settings.current_role());
+fn require_lock(env: &Environment<'_>, parts: &[String], mode: TableMode) -> Result<(), PgError> {
+    let namespace = env.namespace();
+    let authority = namespace.catalog.authority(env.settings.current_role());
     let Some((name, qualifiers)) = parts.split_last() else { return Ok(()) };
     let schema = qualifiers.last().map(String::as_str);
     schema.map_or(Ok(()), |it| authority.require_usage(it))?;

@@ -56,7 +56,7 @@ pub(crate) async fn await_followers(session: &mut Session) -> Result<(), PgError
     match waited {
         Some(Ok(_)) => Ok(()),
         None => {
-            session.tell([Notice {
+            session.notices.extend([Notice {
                 severity: "WARNING",
                 code: SqlState::WARNING.0,
                 message: "canceling wait for synchronous replication due to user request".into(),

@@ -149,7 +149,7 @@ impl KeyStatement {
         session.sync_settings();
         session.routines.is_cascade = true;
         let row = async {
-            let prepared = Arc::new(prepare_now(session, &statements[0], types)?);
+            let prepared = Arc::new(prepare_now(&session.environment(), &statements[0], types)?);
             Rows::of(run_nested(session, &prepared, values.into()).await?)?.next().await
         }
         .await;

@@ -22,7 +22,7 @@ use sqlparser::ast::{SetExpr, Statement, TableFactor};
 use crate::{
     plans::plan::PreparedPlan,
     read::{cursor::missing, rows::BatchRows},
-    session::{Session, functions::SessionHandle},
+    session::{environment::Environment, functions::SessionHandle},
 };
 
 /// The row that the running statement names by its cursor.
@@ -50,17 +50,17 @@ impl SessionHandle {
 
 /// Makes the cursor's row available to the statement's predicate.
 pub(super) async fn find_current_row(
-    session: &mut Session,
+    env: &Environment<'_>,
     name: &str,
     table: &Arc<TableDescriptor>,
 ) -> Result<(), PgError> {
-    let mut portal = session.names().portal_to_run(name).ok_or_else(|| missing(name))?;
+    let mut portal = env.functions.names.portal_to_run(name).ok_or_else(|| missing(name))?;
     let key = current_key(&mut portal, name, table);
-    session.names().return_portal(name, portal);
+    env.functions.names.return_portal(name, portal);
     let mut current = None;
     if let Some(key) = key? {
-        let shard = session.readers().get(key::shard_of_key(table, &key))?;
-        let (context, keys) = (session.read_base(), vec![key.clone()]);
+        let shard = env.reads.readers().get(key::shard_of_key(table, &key))?;
+        let (context, keys) = (env.reads.read_base(), vec![key.clone()]);
         let found = shard.get(GetRequest { context, table: table.clone(), keys }).await?;
         if let Some(Some(stored)) = found.first() {
             // The function must not reveal other columns, which the role may not be allowed to read.
@@ -71,7 +71,7 @@ pub(super) async fn find_current_row(
             current = Some(CurrentRow { key, values });
         }
     }
-    *session.functions.current_row.lock() = current;
+    *env.functions.current_row.lock() = current;
     Ok(())
 }
 

@@ -44,6 +44,7 @@ mod upsert;
 
 pub(crate) mod defaults;
 
+use crate::session::environment::Environment;
 use std::sync::Arc;
 
 use cortex_errors::{PgError, SqlState};
@@ -103,16 +104,23 @@ pub(crate) async fn run_write(
     let guard = share_table(session, &table.descriptor, autocommit).await?;
     if let Some(cursor) = &plan.cursor {
         Box::pin(current_of::find_current_row(
-            session,
+            &session.environment(),
             current_of::name_of(cursor, &parameters)?,
             &table.descriptor,
         ))
         .await?;
     }
     let catalog = session.catalog();
-    let mut run = new_run(session, &catalog, plan, related(&catalog, table), types, parameters);
+    let mut run = new_run(
+        &session.environment(),
+        &catalog,
+        plan,
+        related(&catalog, table),
+        types,
+        parameters,
+    );
     run.autocommit = autocommit;
-    let subqueries = open_returning(session, write.returning()).await?;
+    let subqueries = open_returning(&session.environment(), write.returning()).await?;
     let start = session.transaction.as_ref().map_or(0, |it| it.mark + 1);
     let written = attempts(session, plan, &run).await?;
     drop(guard);
@@ -127,7 +135,7 @@ pub(crate) async fn run_write(
 
 /// Returns the state for the requests of a write that does not commit by itself.
 fn new_run(
-    session: &Session,
+    env: &Environment<'_>,
     catalog: &Catalog,
     plan: &WritePlan,
     related: Arc<[Arc<TableDescriptor>]>,
@@ -135,34 +143,34 @@ fn new_run(
     parameters: Arc<[Datum]>,
 ) -> WriteRun {
     let (write, table) = (&plan.bound, plan.bound.table());
-    session.functions.begin_write(table.descriptor.oid);
+    env.functions.begin_write(table.descriptor.oid);
     WriteRun {
-        table: written_as(session, table),
-        deferred: deferred(session.transaction.as_ref(), catalog, table, &related),
+        table: written_as(env, table),
+        deferred: deferred(env.reads.transaction, catalog, table, &related),
         related,
         parameters,
         types: types.to_vec(),
-        eval: session.eval_context(),
+        eval: env.eval_context(),
         returning: write.returning().is_some(),
         joined: write.returning().map_or(0, |returning| returning.joined),
         autocommit: false,
-        outbox: session.functions.outbox.clone(),
+        outbox: env.functions.outbox.clone(),
         parts: None,
         command: None,
-        reads: session.command.pinned().map(|it| it.reads(session).clone()),
+        reads: env.reads.command.pinned().map(|it| it.reads(&env.reads).clone()),
     }
 }
 
 /// Returns the table descriptor to send with this session's writes. It has no foreign keys
 /// under `session_replication_role = replica`, which clients set to load or empty tables in any
 /// order.
-pub(crate) fn written_as(session: &Session, table: &Table) -> Arc<TableDescriptor> {
-    let table = if session.settings.is_replica_role() {
+pub(crate) fn written_as(env: &Environment<'_>, table: &Table) -> Arc<TableDescriptor> {
+    let table = if env.settings.is_replica_role() {
         table.without_foreign_keys()
     } else {
         table.written_as()
     };
-    session_checks::with_session_values(table, || session.eval_context())
+    session_checks::with_session_values(table, || env.eval_context())
 }
 
 /// Retries the statement until no row changes concurrently.
@@ -239,8 +247,12 @@ async fn attempt(
             delete_found(session, found, run).await
         }
         BoundWrite::Merge(merge) => Box::pin(merge::attempt_merge(session, merge, plan, run)).await,
-        BoundWrite::UpdateByKey(update) => attempt_update_by_key(session, update, run).await,
-        BoundWrite::DeleteByKey(delete) => attempt_delete_by_key(session, delete, run).await,
+        BoundWrite::UpdateByKey(update) => {
+            attempt_update_by_key(&mut session.scope(), update, run).await
+        }
+        BoundWrite::DeleteByKey(delete) => {
+            attempt_delete_by_key(&mut session.scope(), delete, run).await
+        }
     }
 }
 

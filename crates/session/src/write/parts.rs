@@ -163,7 +163,7 @@ async fn run_attempt(
     types: &[SqlType],
     parameters: Arc<[Datum]>,
 ) -> Result<Execution, PgError> {
-    let (related, command) = (lock_tables(session, plan).await?, running(session)?);
+    let (related, command) = (lock_tables(session, plan).await?, running(&session.command)?);
     let parts = Arc::new(Parts {
         changed: (plan.parts.len() > 1).then(Mutex::default),
         held: (!related.is_empty()).then(Mutex::default),
@@ -182,9 +182,17 @@ async fn run_attempt(
                 let events = if fires { statement_events(&write.bound) } else { Vec::new() };
                 begin_write(session, &events).await?;
                 let (catalog, related) = (session.catalog(), related.clone());
-                let mut run = new_run(session, &catalog, write, related, types, parameters.clone());
+                let mut run = new_run(
+                    &session.environment(),
+                    &catalog,
+                    write,
+                    related,
+                    types,
+                    parameters.clone(),
+                );
                 run.parts = Some(parts.clone());
-                let subqueries = open_returning(session, write.bound.returning()).await?;
+                let subqueries =
+                    open_returning(&session.environment(), write.bound.returning()).await?;
                 let Attempt::Done(written) = Box::pin(attempt(session, write, &run)).await? else {
                     return Err(command.retry());
                 };

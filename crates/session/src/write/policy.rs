@@ -81,7 +81,7 @@ async fn with_subqueries(
     inputs: Vec<Row>,
 ) -> Result<Vec<Row>, PgError> {
     let Some((query, subqueries)) =
-        list.query.as_ref().zip(open_returning(session, Some(list)).await?)
+        list.query.as_ref().zip(open_returning(&session.environment(), Some(list)).await?)
     else {
         return Ok(inputs);
     };

@@ -21,7 +21,7 @@ use crate::{
     plans::plan::QueryPlan,
     read::query::{QueryRun, collect, physical_plan},
     routines::served_rows,
-    session::Session,
+    session::{Session, environment::Environment},
 };
 
 /// Returns true if computing the list can fail. The write must then commit after the list is
@@ -36,23 +36,23 @@ pub(super) fn can_fail(returning: &Returning) -> bool {
 
 /// Opens snapshots for the subqueries of RETURNING, which must not see the statement's writes.
 pub(super) async fn open_returning(
-    session: &mut Session,
+    env: &Environment<'_>,
     returning: Option<&Returning>,
 ) -> Result<Option<Box<QueryRun>>, PgError> {
     let Some(query) = returning.and_then(|it| it.query.as_ref()) else { return Ok(None) };
-    let catalog = session.catalog();
+    let catalog = env.catalog();
     let tables = tables_read(&query.query.plan);
     let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
     let shards: BTreeSet<ShardId> = tables.flat_map(|it| it.descriptor.shards()).collect();
     let run = QueryRun::new(
-        &session.gateway,
-        &session.settings,
-        Arc::new(session.eval_context()),
-        session.read_base(),
+        env.gateway,
+        env.settings,
+        Arc::new(env.eval_context()),
+        env.reads.read_base(),
         CopyUse::PrimaryOnly,
-        (session.readers().clone(), BTreeSet::new()),
+        (env.reads.readers().clone(), BTreeSet::new()),
     )?
-    .with_parts_of(&session.command);
+    .with_parts_of(env.reads.command);
     try_join_all(shards.into_iter().map(|shard| run.context.context(shard))).await?;
     Ok(Some(Box::new(run)))
 }

@@ -129,7 +129,7 @@ pub(super) async fn attempt_row_wise(
 ) -> Result<Attempt, PgError> {
     if session.routines.code.calls {
         // After a wait for a row, a STABLE function must not see the other commit on any shard.
-        open_everywhere(session).await;
+        open_everywhere(&session.reads()).await;
     }
     let mut writer = RowWriter::new(session, plan.bound.table(), run, plan.bound.returning())?;
     if let BoundWrite::Insert(insert) = &plan.bound {

@@ -129,7 +129,7 @@ impl RowWriter {
             .map(|it| &it.exprs)
             .filter(|it| it.iter().any(|it| Calls::Ordered.in_scalar(it)))
             .cloned();
-        let (command, is_batched) = (running(session)?, !is_observed && list.is_none());
+        let (command, is_batched) = (running(&session.command)?, !is_observed && list.is_none());
         let has_keys = !session.settings.is_replica_role() && !table.triggers_disabled;
         // A shard would run the actions after each request, where later rows could see them.
         let is_early = is_observed || table.descriptor.refers_to_itself() || outer.parts.is_some();

@@ -54,7 +54,7 @@ impl Source {
         } else if code.calls || has_effects {
             Producer::OnDemand(ServedQuery::new(session, query, types, parameters).await?)
         } else {
-            let run = query_run(session, session.read_base())?;
+            let run = query_run(&session.environment(), session.read_base())?;
             Producer::Ahead(
                 run.stream(Box::pin(physical_plan(&run, query, types, parameters)).await?),
             )

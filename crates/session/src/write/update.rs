@@ -20,10 +20,13 @@ use super::{
     request::{Attempt, Part, WriteRun, Written},
     source::Source,
 };
-use crate::{read::fast::primary_key, session::Session};
+use crate::{
+    read::fast::primary_key,
+    session::{Session, scope::Scope},
+};
 
 pub(super) async fn attempt_update_by_key(
-    session: &mut Session,
+    scope: &mut Scope<'_>,
     update: &BoundUpdateByKey,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
@@ -37,11 +40,11 @@ pub(super) async fn attempt_update_by_key(
         assignments: update.assignments.iter().map(|(at, it)| (*at, run.settle(it))).collect(),
         parameters: run.parameters.clone(),
     };
-    one_request(session, run, shard, op).await
+    one_request(scope, run, shard, op).await
 }
 
 pub(super) async fn attempt_delete_by_key(
-    session: &mut Session,
+    scope: &mut Scope<'_>,
     delete: &BoundDeleteByKey,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
@@ -54,16 +57,16 @@ pub(super) async fn attempt_delete_by_key(
         predicate: delete.predicate.as_ref().map(|it| run.settle(it)),
         parameters: run.parameters.clone(),
     };
-    one_request(session, run, shard, op).await
+    one_request(scope, run, shard, op).await
 }
 
 async fn one_request(
-    session: &mut Session,
+    scope: &mut Scope<'_>,
     run: &WriteRun,
     shard: ShardId,
     op: WriteOp,
 ) -> Result<Attempt, PgError> {
-    let outcome = session.scope().send_request(run, shard, op, Part::Only).await?;
+    let outcome = scope.send_request(run, shard, op, Part::Only).await?;
     let mut written = Written::default();
     Ok(if written.add(outcome) { Attempt::Done(written) } else { Attempt::Retry })
 }
@@ -131,19 +134,19 @@ async fn write_found<T: Item>(
                 found.joined.push(values.split_off(values.len().saturating_sub(run.joined)));
             }
             found.push(to_item(key, version, values), run.returning);
-            if !send_if_full(session, run, shard, found, &to_op, &mut written).await? {
+            if !send_if_full(&mut session.scope(), run, shard, found, &to_op, &mut written).await? {
                 return Ok(Attempt::Retry);
             }
         }
     }
     drop(source);
-    send_last(session, run, pending, to_op, written).await
+    send_last(&mut session.scope(), run, pending, to_op, written).await
 }
 
 /// Sends the buffered rows if they fill a request. Returns false if the statement must be
 /// retried.
 async fn send_if_full<T: Item>(
-    session: &mut Session,
+    scope: &mut Scope<'_>,
     run: &WriteRun,
     shard: ShardId,
     found: &mut Outgoing<T>,
@@ -154,23 +157,23 @@ async fn send_if_full<T: Item>(
         return Ok(true);
     }
     let found = std::mem::take(found);
-    send_found(session, run, shard, found, to_op, Part::More, written).await
+    send_found(scope, run, shard, found, to_op, Part::More, written).await
 }
 
 /// Sends the final request to each shard that needs one.
 async fn send_last<T: Item>(
-    session: &mut Session,
+    scope: &mut Scope<'_>,
     run: &WriteRun,
     mut pending: BTreeMap<ShardId, Outgoing<T>>,
     to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
     mut written: Written,
 ) -> Result<Attempt, PgError> {
     pending.retain(|_, found| !found.items.is_empty() || run.needs_last_request());
-    session.scope().refuse_several(pending.keys().copied())?;
-    let only = pending.len() == 1 && session.transaction.is_none();
+    scope.refuse_several(pending.keys().copied())?;
+    let only = pending.len() == 1 && scope.transaction.is_none();
     let part = if only { Part::Only } else { Part::Last };
     for (shard, found) in pending {
-        if !send_found(session, run, shard, found, &to_op, part, &mut written).await? {
+        if !send_found(scope, run, shard, found, &to_op, part, &mut written).await? {
             return Ok(Attempt::Retry);
         }
     }
@@ -179,7 +182,7 @@ async fn send_last<T: Item>(
 
 /// Sends one request. Returns false if the statement must be retried.
 async fn send_found<T: Item>(
-    session: &mut Session,
+    scope: &mut Scope<'_>,
     run: &WriteRun,
     shard: ShardId,
     mut found: Outgoing<T>,
@@ -192,7 +195,7 @@ async fn send_found<T: Item>(
         found.sort_by_key();
     }
     let op = to_op(found.items);
-    let mut outcome = session.scope().send_request(run, shard, op, part).await?;
+    let mut outcome = scope.send_request(run, shard, op, part).await?;
     if let (WriteOutcome::Done { rows, .. }, true) = (&mut outcome, run.joined > 0) {
         if rows.len() != found.joined.len() && run.parts.is_some() {
             return Err(PgError::unsupported(
