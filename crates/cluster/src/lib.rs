@@ -35,6 +35,8 @@
 //!   - `crates/cluster/src/moves/`
 //!   - `shard-node/src/moves/`
 
+mod deprecated;
+
 mod records;
 
 mod replica_set;

@@ -85,7 +85,7 @@ struct SessionRequest<T> {
 pub struct LeaderSlot(Arc<watch::Sender<Option<Arc<MetaService>>>>);
 
 #[doc(hidden)]
-pub use self::{LeaderSlot as Seat, serve_leader_slot as serve_seat};
+pub use crate::deprecated::{Seat, serve_seat};
 
 impl Default for LeaderSlot {
     fn default() -> LeaderSlot {

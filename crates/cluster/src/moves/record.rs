@@ -202,7 +202,7 @@ pub enum MoveRequest {
 }
 
 #[doc(hidden)]
-pub use MoveRequest as Wish;
+pub use crate::deprecated::Wish;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Head {

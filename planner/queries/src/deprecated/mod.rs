@@ -7,6 +7,7 @@ use std::sync::Arc;
 use cortex_shard_api::{ScalarExpr, SqlType, TableDescriptor, value::ValueSettings};
 use datafusion::{common::Column, logical_expr::Expr};
 
+pub use crate::rules::GuardConditions as AskClosely;
 use crate::{
     PlanError,
     bind::{

@@ -61,12 +61,12 @@ mod keep_call_order;
 /// A merge gets inputs whose order DataFusion can prove.
 mod sort_merge_inputs;
 
+#[doc(hidden)]
+pub use crate::deprecated::AskClosely;
 pub use broadcast_join::BroadcastJoin;
 pub use gather_probe_side::GatherProbeSide;
 pub use gather_windows::GatherWindows;
 pub use guard_conditions::GuardConditions;
-#[doc(hidden)]
-pub use guard_conditions::GuardConditions as AskClosely;
 pub use hold_projections::HoldProjections;
 pub use keep_call_order::KeepCallOrder;
 pub use keep_union_order::KeepUnionOrder;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
-use cortex_gateway::{
+use cortex_cluster::Cluster;
+use cortex_errors::PgError;
+use cortex_session::{
     catalog::CatalogStore,
-    cluster::Cluster,
-    error::PgError,
-    exec::gateway::{Gateway, Service},
-    statement::{Execution, RowSource, SqlService, SqlSession},
+    gateway::{Gateway, Service},
 };
+use cortex_session_api::statement::{Execution, RowSource, SqlService, SqlSession};
 use cortex_shard_api::{
     Datum, ShardId,
     client::{Row, ShardClient},

@@ -18,15 +18,16 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use cortex_gateway::{
-    catalog::CatalogStore,
-    cluster::{Cluster, ClusterGuard},
-    exec::gateway::{Gateway, Service},
-    listener::Server,
+use cortex_cluster::{
+    Cluster, ClusterGuard,
     moves::{
         driver::{Driver, Timing},
-        record::{Phase, Record, Records},
+        record::{MoveRequest, Phase, Record, Records},
     },
+};
+use cortex_session::{
+    catalog::CatalogStore,
+    gateway::{Gateway, Service},
 };
 use cortex_shard_api::{
     MoveId, ShardId, TableDescriptor,
@@ -40,6 +41,7 @@ use cortex_sql_tests::{
     SetAtEnd,
     client::{Client, Target},
 };
+use cortex_wire::listener::Server;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
@@ -181,7 +183,7 @@ impl Simulation {
                     self.injector.clear_up();
                 }
                 if abort_in == Some(lives) {
-                    let _ = self.records.wish(id, cortex_gateway::moves::record::Wish::Abort).await;
+                    let _ = self.records.wish(id, MoveRequest::Abort).await;
                 }
                 let (store, records) = (self.store.clone(), self.records.clone());
                 let driver = Driver::new(store, records, TIMING, self.guard.clone(), record);
