@@ -16,6 +16,7 @@ use cortex_planner::{
     },
     catalog::Namespace,
     cortexql::{self, Context, Lowered},
+    query::LockStrength,
     query::parts::{BoundPart, BoundParts, has_writes_in_with},
 };
 use cortex_session_api::{
@@ -277,7 +278,12 @@ pub(crate) fn bound_by(
             binder.take_subplans(types.len())?.into_iter().map(Into::into).collect();
         let in_subplans: Vec<_> =
             subplans.iter().flat_map(|it| it.query.tables_read()).copied().collect();
-        let is_pinned = has_parts || binder.routines.has_stable_calls || !in_subplans.is_empty();
+        // FOR KEY SHARE compares a changed row with its version in the snapshot.
+        let mut locks = plan.query().into_iter().flat_map(|it| &it.bound.locking);
+        let is_pinned = has_parts
+            || locks.any(|it| it.strength == LockStrength::KeyShare)
+            || binder.routines.has_stable_calls
+            || !in_subplans.is_empty();
         let tables = plan.tables_used().into_iter().chain(in_subplans).collect();
         access.command =
             Some(Arc::new(CommandPlan { subplans, types: types.clone(), tables, is_pinned }));
