@@ -43,7 +43,7 @@ use crate::{
     session::Session,
     settings::Settings,
     transaction::constraints::check_deferred,
-    write::cascade::{Cascade, violates_key},
+    write::cascade::{Cascade, lacks_parent, leaves_children},
 };
 
 /// A change of a row, or a whole statement if it has no rows. Rows have the table's layout.
@@ -94,8 +94,9 @@ pub(crate) struct Level {
     transitions: Vec<(Subject, Arc<Event>)>,
     /// The constraints whose checks wait for the end of the statement.
     pub unchecked: BTreeSet<Oid>,
-    /// True once the statement has written a table with AFTER ROW triggers.
-    has_row_triggers: bool,
+    /// True if the place of a row's key checks matters: among AFTER ROW triggers, or before the
+    /// actions of another part.
+    pub orders_checks: bool,
     /// The events whose BEFORE STATEMENT triggers have fired.
     begun: Vec<Subject>,
     /// The events of the writes that have ended. The last write of each event fires its triggers.
@@ -274,8 +275,8 @@ impl Event {
         let subject = session.routines.level()?.subject(&event);
         let level = session.routines.level()?;
         let is_after_row = |it: &Trigger| it.timing == TriggerTiming::After && it.is_for_each_row;
-        level.has_row_triggers |= event.table.triggers.iter().any(is_after_row);
-        if !level.unchecked.is_empty() && level.has_row_triggers {
+        level.orders_checks |= event.table.triggers.iter().any(is_after_row);
+        if !level.unchecked.is_empty() && level.orders_checks {
             level.queue.push_back(Queued::Keys(event.clone()));
         }
         if event.table.triggers.iter().any(|it| {
@@ -477,6 +478,13 @@ async fn end_statement(session: &mut Session) -> Result<(), PgError> {
     while n_actions > 0
         && let Some(queued) = session.routines.level()?.queue.pop_front()
     {
+        if let Queued::Keys(event) = &queued {
+            // A later action would hide that a new row references a removed key.
+            let keys = Vec::from_iter(session.routines.level()?.unchecked.iter().copied());
+            if Box::pin(lacks_parent(session, event, &keys)).await? {
+                Box::pin(check_deferred(session, Some(&keys))).await?;
+            }
+        }
         n_actions -= usize::from(is_action(&queued));
         let n_queued = session.routines.level()?.queue.len();
         run_queued(session, queued).await?;
@@ -505,7 +513,8 @@ async fn check_foreign_keys(session: &mut Session, keys: &[Oid]) -> Result<(), P
         let mut n_earlier = 0;
         for (position, queued) in queue.iter().enumerate() {
             if let Queued::Keys(event) = queued
-                && violates_key(session, event, keys).await?
+                && (lacks_parent(session, event, keys).await?
+                    || leaves_children(session, event, keys).await?)
             {
                 n_earlier = position;
                 break;

@@ -96,31 +96,51 @@ impl Cascade {
     }
 }
 
-/// Returns true if a key that a change has added or removed has children and no parent.
-pub(crate) async fn violates_key(
+/// Returns true if a new row violates one of the `checked` foreign keys.
+pub(crate) async fn lacks_parent(
     session: &mut Session,
     event: &Event,
     checked: &[Oid],
 ) -> Result<bool, PgError> {
-    let (catalog, table, mut changed) = (session.catalog(), &*event.table, Vec::new());
-    for key in &table.descriptor.foreign_keys {
-        changed.push((table, key, changed_key(table, &key.columns, &event.new, &event.old)));
-    }
-    for (child, key) in keys_to(&catalog, table) {
-        changed.push((child, key, changed_key(table, &key.parent_columns, &event.old, &event.new)));
-    }
-    for (child, key, values) in changed {
-        if let Some((parent, values)) = catalog.tables.get(&key.parent).zip(values)
-            && checked.contains(&key.oid)
-            && !KeyStatement::select(parent, &key.parent_columns, values.clone())
-                .run(session)
-                .await?
-            && KeyStatement::select(child, &key.columns, values).run(session).await?
+    for key in &event.table.descriptor.foreign_keys {
+        if checked.contains(&key.oid)
+            && let Some(values) = changed_key(&event.table, &key.columns, &event.new, &event.old)
+            && has_orphans(session, &event.table, key, values).await?
         {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Returns true if one of the `checked` foreign keys still references an old row.
+pub(crate) async fn leaves_children(
+    session: &mut Session,
+    event: &Event,
+    checked: &[Oid],
+) -> Result<bool, PgError> {
+    let (catalog, parent) = (session.catalog(), &event.table);
+    for (child, key) in keys_to(&catalog, parent) {
+        if checked.contains(&key.oid)
+            && let Some(values) = changed_key(parent, &key.parent_columns, &event.old, &event.new)
+            && has_orphans(session, child, key, values).await?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns true if a key has children and no parent.
+async fn has_orphans(
+    session: &mut Session,
+    child: &Table,
+    key: &ForeignKeyDescriptor,
+    values: Vec<(SqlType, Datum)>,
+) -> Result<bool, PgError> {
+    let Some(parent) = session.catalog().tables.get(&key.parent).cloned() else { return Ok(false) };
+    Ok(!KeyStatement::select(&parent, &key.parent_columns, values.clone()).run(session).await?
+        && KeyStatement::select(child, &key.columns, values).run(session).await?)
 }
 
 impl KeyStatement {

@@ -108,6 +108,10 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
+    pub fn are_several(&self) -> bool {
+        self.changed.is_some()
+    }
+
     /// Returns false if an earlier part has changed the row.
     pub fn claim(&self, key: &Key) -> bool {
         self.changed.as_ref().is_none_or(|changed| changed.lock().insert(key.clone()))

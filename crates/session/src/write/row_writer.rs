@@ -144,11 +144,10 @@ impl RowWriter {
             .map(|it| it.oid)
             .chain(outer.deferred.but_last.iter().copied())
             .collect();
-        session
-            .routines
-            .level()?
-            .unchecked
-            .extend(deferred.iter().filter(|it| !outer.deferred.whole.contains(it)));
+        let level = session.routines.level()?;
+        level.orders_checks |= !outer.table.foreign_keys.is_empty()
+            && outer.parts.as_ref().is_some_and(|it| it.are_several());
+        level.unchecked.extend(deferred.iter().filter(|it| !outer.deferred.whole.contains(it)));
         let deferred: Arc<[Oid]> = deferred.into_iter().collect();
         let run = WriteRun {
             table: adapted(&outer.table),
