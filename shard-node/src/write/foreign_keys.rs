@@ -148,7 +148,13 @@ impl Statement<'_> {
         let mut orphans = Vec::new();
         let mut abandoned = Vec::new();
         let mut put_off = BTreeMap::new();
+        // The keys whose children an action has changed. That includes the statement's own rows.
+        let (mut followed, mut own_effects) = (HashSet::new(), 0..pending.len());
+        let key_of = |table: &TableDescriptor, key: &ForeignKeyDescriptor, row: &[Datum]| {
+            (key.oid, encode(table, &key.columns, &values_of(row, &key.columns)))
+        };
         while let Some(effect) = pending.pop_front() {
+            let is_own = own_effects.next().is_some();
             if let Some(new) = &effect.new {
                 // While the row appeared expired, its parent may have been deleted.
                 let is_renewed =
@@ -165,7 +171,12 @@ impl Statement<'_> {
                         }
                         continue;
                     }
-                    if !needs_parent || !references_row(&effect.table, foreign_key, new)? {
+                    if !needs_parent
+                        || !references_row(&effect.table, foreign_key, new)?
+                        || is_own
+                            && !followed.is_empty()
+                            && followed.contains(&key_of(&effect.table, foreign_key, new))
+                    {
                         continue;
                     }
                     orphans.push(NeedsParent {
@@ -208,6 +219,10 @@ impl Statement<'_> {
                     | ReferentialAction::SetDefault => {
                         let new = effect.new.as_deref();
                         pending.extend(self.change_children(&gone, action, new).await?);
+                        if let Some(values) = self.values_of_children(&gone, foreign_key) {
+                            let key = encode(&child, &foreign_key.columns, &values);
+                            followed.insert((foreign_key.oid, key));
+                        }
                         // A default may be the very key that is gone: the children then are as they were.
                         if action == ReferentialAction::SetDefault {
                             abandoned.push(gone);
