@@ -146,6 +146,8 @@ mod filter_pushdown;
 mod ties;
 
 /// Aggregates and window functions that are the same are computed once.
+mod constant_keys;
+
 mod equal_calls;
 
 /// Queries: ORDER BY, LIMIT, locking around a body.

@@ -15,6 +15,7 @@ use datafusion::{
 };
 
 use super::{
+    constant_keys::ConstantKeys,
     engine_error,
     equal_calls::EqualCalls,
     filter_pushdown::FilterPushdown,
@@ -51,6 +52,7 @@ pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     rules.insert(common.unwrap_or(rules.len()), Arc::new(EqualCalls));
     let filters = rules.iter().position(|rule| rule.name() == "push_down_filter");
     rules.insert(filters.unwrap_or(0), Arc::new(LateProjections));
+    rules.push(Arc::new(ConstantKeys));
     rules.into_iter().map(|rule| Arc::new(Interruptible(rule)) as _).collect()
 }
 
@@ -87,7 +89,7 @@ fn apply_rules(
 }
 
 /// See `optimize`.
-const FOR_CATALOGS: [&str; 15] = [
+const FOR_CATALOGS: [&str; 16] = [
     "only_reader",
     "rewrite_set_comparison",
     "simplify_expressions",
@@ -103,6 +105,7 @@ const FOR_CATALOGS: [&str; 15] = [
     "push_down_filter",
     "equal_calls",
     "optimize_projections",
+    "constant_keys",
 ];
 /// DataFusion's default number of passes.
 const PASSES_MAX: usize = 3;
@@ -158,6 +161,7 @@ impl Parts {
                 | "scalar_subquery_to_join"
                 | "decorrelate_lateral_join" => false,
                 "eliminate_join"
+                | "constant_keys"
                 | "extract_equijoin_predicate"
                 | "eliminate_cross_join"
                 | "filter_null_join_keys"
