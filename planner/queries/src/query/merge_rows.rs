@@ -4,13 +4,13 @@ use cortex_functions::effects::Calls;
 use cortex_shard_api::SqlType;
 use datafusion::{
     common::{Column, ScalarValue},
-    logical_expr::{Expr, LogicalPlan, lit, when},
+    logical_expr::{Expr, LogicalPlan, Sort, lit, when},
 };
 use sqlparser::ast::Merge;
 
 use super::{
-    BoundQuery, Identity, engine_error, expr::lower, filtered, from::FromItem, project,
-    volatile::computed_once,
+    BoundQuery, Identity, engine_error, expr::lower, filtered, from::FromItem,
+    input_order::joins_subquery, project, volatile::computed_once,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -89,9 +89,16 @@ impl Binder<'_> {
             // The optimizer turns this into an inner join.
             plan = filtered(plan, vec![key.clone().is_not_null()])?;
         }
-        if outputs.iter().chain([&action]).any(|it| it.has(Calls::WithEffects)) {
+        let has_effects = outputs.iter().chain([&action]).any(|it| it.has(Calls::WithEffects));
+        if has_effects {
             // A join with a subquery would change the order of the rows, and so of the calls.
             outputs.iter_mut().chain([&mut action]).try_for_each(|it| self.subplans_in(it))?;
+        }
+        let mut order = None;
+        if keeps_unmatched && !has_effects && outputs.iter().chain([&action]).any(joins_subquery) {
+            // Sequences and triggers show the order of the new rows, which a join would change.
+            let (numbered, number) = self.number_rows(plan)?;
+            (plan, order) = (numbered, Some(Expr::Column(number).sort(true, false)));
         }
         let plan = self.mark_subqueries(plan, &mut [&mut action])?;
         let columns = plan.schema().columns().into_iter().map(Expr::Column);
@@ -102,6 +109,12 @@ impl Binder<'_> {
             filtered(computed_once(project(plan, columns)?), vec![chosen.clone().is_not_null()])?;
         outputs.insert(0, TypedExpr::new(Kind::Plan(chosen), SqlType::Int4));
         let plan = self.mark_subqueries(plan, &mut outputs.iter_mut().collect::<Vec<_>>())?;
+        let plan = match order {
+            Some(key) => {
+                LogicalPlan::Sort(Sort { expr: vec![key], input: plan.into(), fetch: None })
+            }
+            None => plan,
+        };
         let or = |value: Expr, otherwise: ScalarValue| {
             when(value.clone().is_null(), lit(otherwise)).otherwise(value).map_err(engine_error)
         };
