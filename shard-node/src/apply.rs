@@ -211,7 +211,7 @@ pub(crate) fn storage_range(storage: StorageId) -> KeyRange {
 }
 
 /// Returns deletes for the next keys of a range and advances its start, or `None` if no keys
-/// remain. Pass a new snapshot each time: a retained snapshot keeps later writes in memory.
+/// remain.
 pub(crate) fn next_deletes(
     snapshot: &dyn StorageSnapshot,
     keyspace: Keyspace,

@@ -15,6 +15,9 @@
 //!   - `planner/queries/src/bind/bm25.rs`
 //!   - `crates/session/src/session/corpus.rs`
 //!   - `shard-node/src/index/bm25/`
+//! - **LSM trees**: flushes, compactions and manifests, on threads that all shards share
+//!   (docs/adr/0032).
+//!   - `shard-node/src/storage/tree/`
 //! - **Page cache**: reads of the LSM tree's memtables and files, with decoded blocks in one cache
 //!   per process (docs/adr/0020).
 //!   - `shard-node/src/storage/sources/`

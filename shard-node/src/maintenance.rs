@@ -10,7 +10,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use cortex_shard_api::{MoveId, ShardError, StorageId, replica::ReplicaRole};
 use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
 use futures::executor::block_on;
@@ -22,7 +21,7 @@ use crate::{
     core::Core,
     log::LogFiles,
     space::Need,
-    storage::{Keyspace, Op},
+    storage::Keyspace,
     txn::request::{Request, await_reply},
 };
 
@@ -86,6 +85,7 @@ impl Maintenance {
             }
             block_on(self.checkpoint_if_due());
             block_on(self.make_room(&mut tried));
+            self.core.storage.tick();
             block_on(self.follow_layout());
             self.warn_of_snapshots(&mut warned);
             columns.round(&self.core, || {
@@ -167,7 +167,7 @@ impl Maintenance {
                 shard = %core.id,
                 megabytes,
                 %oldest,
-                "long-running reads keep later writes in memory; find them in cortex.snapshots \
+                "long-running reads keep flushed data in memory; find them in cortex.snapshots \
                  and pg_stat_activity"
             );
             *last = Some(Instant::now());
@@ -205,13 +205,18 @@ impl Maintenance {
     async fn compact(&self) -> Result<(), ShardError> {
         let core = &self.core;
         self.checkpoint().await?;
-        core.storage.compact().map_err(|error| core.storage_error(error))?;
-        // The published state pins the old SSTables until a newer state exists, and the next flush
-        // removes them.
-        let key = Bytes::from_static(b"nothing");
-        let ops = vec![Op { keyspace: Keyspace::Meta, key, value: None }];
-        self.ask(|reply| Request::Clean { ops, reply }).await?;
-        self.checkpoint().await
+        // A waiting task may be a DROP, which frees space at no cost.
+        while self.tasks.is_empty()
+            && !core.is_stopping.load(Ordering::Acquire)
+            && !core.space.has_room(&*core.storage, Need::Rows)
+            && core.storage.compact().map_err(|error| core.storage_error(error))?
+        {
+            // The published state holds the replaced files.
+            self.follow_layout().await;
+            self.checkpoint_if_due().await;
+            core.storage.tick();
+        }
+        Ok(())
     }
 
     pub(crate) async fn ask<T>(
@@ -268,10 +273,8 @@ impl Maintenance {
         let is_pending =
             dropping(&*core.published.load().snapshot).map_err(failed)?.contains(&storage);
         if is_pending && core.storage.drop_files(keyspace, &prefix).map_err(failed)? {
-            // Publishes the new state. fjall deletes a journal only when each keyspace has a file
-            // with a later write, and the dropped files may have been the newest ones.
-            let ops = vec![Op { keyspace, key: prefix, value: None }];
-            self.ask(|reply| Request::Clean { ops, reply }).await?;
+            // Publishes the new state.
+            self.ask(|reply| Request::Clean { ops: Vec::new(), reply }).await?;
         }
         Ok(())
     }

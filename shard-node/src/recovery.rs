@@ -9,7 +9,7 @@
 //!  dir/VERSIONS     the version of each part of the state at C
 //!  dir/COMMIT       under Raft: a lower bound of the commit index, where replay stops
 //!  dir/log/         the shard log: authoritative after C
-//!  dir/state/       fjall
+//!  dir/state/       the LSM trees
 //!  dir/spill/       write sets of open transactions; emptied here
 //! ```
 //!
@@ -64,7 +64,7 @@ const SMALL_CACHE_PART: u64 = 32;
 /// The storage backend for a shard's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageKind {
-    /// In fjall, under the shard's directory.
+    /// In LSM trees, under the shard's directory.
     Disk,
     /// In memory, rebuilt from the log at every open: for tests.
     Memory,
@@ -205,7 +205,7 @@ impl Parts {
                 return Ok(Box::new(MemoryStorage::default()));
             }
             // Without a checkpoint the state has no guarantees, and may be only partly created.
-            if complete.is_none() {
+            if complete.is_none_or(|index| index.0 == 0) {
                 empty_dir(&state)
                     .map_err(|error| StorageError::io("emptying the state", &error))?;
             }

@@ -1,10 +1,9 @@
 //! Disk space guard: rejects writes that would fill the disk while essential work still has space.
 //!
-//! A flush or compaction that hits a full disk stops the storage's workers, and a log that hits one
-//! rejects writes until a restart. So some space is reserved, and free space is checked several
-//! times a second. New rows are rejected first. Deletes are rejected once their own reserve is used
-//! up. Reads always continue, and writes resume as soon as space is free. `maintenance` reclaims
-//! space.
+//! A shard whose log or flushes hit a full disk rejects writes until a restart. So some space is
+//! reserved, and free space is checked several times a second. New rows are rejected first. Deletes
+//! are rejected once their own reserve is used up. Reads always continue, and writes resume as soon
+//! as space is free. `maintenance` reclaims space.
 
 use std::{
     fs,
@@ -30,6 +29,11 @@ const PART_MAX: u64 = 8;
 /// Maximum age of a free-space measurement. A disk writes at most about 100 MB in that time, which
 /// is less than the reserve.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// Returns the space that a volume of this size keeps free for the log.
+pub(crate) fn log_reserve(volume_bytes: u64) -> u64 {
+    FOR_LOG.min(volume_bytes / PART_MAX)
+}
 
 /// The space that a write needs.
 #[derive(Clone, Copy, Debug)]
@@ -128,7 +132,7 @@ impl Volume {
     fn room(&self, storage: &dyn Storage, is_reclaiming: bool) -> Option<(i64, i64)> {
         let found = rustix::fs::statvfs(&self.path).ok().filter(|found| found.f_blocks > 0)?;
         let (free, size) = (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize);
-        let log = if self.has_log { FOR_LOG.min(size / PART_MAX) } else { 0 };
+        let log = if self.has_log { log_reserve(size) } else { 0 };
         let ahead = if self.has_state { storage.ahead() } else { PendingWrites::default() };
         let left = free as i64 - (log + ahead.flush) as i64;
         // Deletes are still accepted while a compaction uses its reserve.

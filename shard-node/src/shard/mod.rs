@@ -540,7 +540,7 @@ impl Shard {
                 return Err(ShardError::Internal { shard: self.core.id, what: what.to_owned() });
             }
         }
-        // The data is written to the log, to the state's journal, and to SSTables.
+        // The data is written to the log and to table files, which a compaction may rewrite.
         let need = Need::Bytes(3 * txn.writes.read().log_bytes());
         let checked = txn.check_tenure(&self.core).and(self.core.locks.check_doomed(txn.id));
         // A commit without changes confirms its reads, so the replica must still be the leader.

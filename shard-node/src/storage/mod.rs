@@ -1,6 +1,6 @@
 //! The state of a shard: the result of applying its log.
 //!
-//! The `Storage` trait provides ordered keyspaces with snapshots. `disk` stores them in fjall,
+//! The `Storage` trait provides ordered keyspaces with snapshots. `disk` stores them in LSM trees,
 //! `memory` in a map, and `mirror` runs both and compares every result. Only the sequencer's thread
 //! writes; any thread reads snapshots.
 //!
@@ -23,12 +23,15 @@ mod sources;
 
 mod versions;
 
-mod manifests;
+mod tree;
+
+mod workers;
 
 #[cfg(test)]
 pub(crate) mod mirror;
 
 use std::{
+    fmt::Display,
     io::{self, ErrorKind},
     ops::ControlFlow,
     sync::Arc,
@@ -36,6 +39,7 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{ShardError, ShardId};
+use rustix::io::Errno;
 
 pub(crate) use self::versions::Versions;
 
@@ -105,6 +109,38 @@ impl StorageError {
             _ => StorageError::Io(what),
         }
     }
+
+    /// Returns the error for stored data that could not be read. A missing or short file is damage,
+    /// as is a bad sector.
+    fn reading(what: impl Display, error: lsm_tree::Error) -> StorageError {
+        use ErrorKind::{InvalidData, InvalidInput, NotADirectory, NotFound, UnexpectedEof};
+        let is_damage = match &error {
+            lsm_tree::Error::Io(it) if Errno::from_io_error(it) == Some(Errno::IO) => true,
+            lsm_tree::Error::Io(it) => matches!(
+                it.kind(),
+                NotFound | NotADirectory | UnexpectedEof | InvalidData | InvalidInput
+            ),
+            _ => true,
+        };
+        let what = format!("could not read {what}: {}", StorageError::from(error));
+        if is_damage { StorageError::Corrupt(what) } else { StorageError::Io(what) }
+    }
+}
+
+impl From<lsm_tree::Error> for StorageError {
+    /// Puts the cause in words. lsm-tree displays its errors in Rust's debug format.
+    fn from(error: lsm_tree::Error) -> StorageError {
+        use lsm_tree::Error;
+        let cause = match error {
+            Error::Io(error) => return StorageError::io("", &error),
+            Error::ChecksumMismatch { .. } => "the data does not match its checksum",
+            Error::Decompress(_) => "the data cannot be decompressed",
+            Error::InvalidVersion(_) => "the file has an unknown format version",
+            Error::Unrecoverable => "the file is incomplete",
+            _ => "the stored data is malformed",
+        };
+        StorageError::Corrupt(cause.to_owned())
+    }
 }
 
 /// Keys with values, in key order (or reverse).
@@ -154,7 +190,7 @@ pub(crate) struct PendingWrites {
 }
 
 /// Identifies a flush. Everything applied before it is on disk once `is_flushed` returns true.
-pub(crate) struct FlushToken(pub(crate) Vec<Option<u64>>);
+pub(crate) struct FlushToken(pub(crate) Vec<u64>);
 
 /// Ordered keyspaces with snapshots. One thread writes.
 pub(crate) trait Storage: Send + Sync {
@@ -208,14 +244,17 @@ pub(crate) trait Storage: Send + Sync {
         0
     }
 
-    /// Fails once background work has failed, because nothing is flushed any more.
+    /// Fails while flushes fail.
     fn check(&self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Reclaims the space of deleted data, as far as free space allows.
-    fn compact(&self) -> Result<(), StorageError> {
-        Ok(())
+    /// Starts the background work that has become due with time. Called about once a second.
+    fn tick(&self) {}
+
+    /// Reclaims some space of deleted data, also at a high cost. Returns false if it finds none.
+    fn compact(&self) -> Result<bool, StorageError> {
+        Ok(false)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The log index in the state gives the age of the state as a whole. It does not reveal that one
 //! directory was restored from an older backup. Every flush and compaction increases a keyspace's
-//! version, and lsm-tree stores the newest version in the first 8 bytes of the file `current`. The
+//! version, and the first 8 bytes of the file `current` hold the newest one. The
 //! versions at a checkpoint are stored beside the checkpoint.
 
 use std::{
@@ -14,7 +14,7 @@ use std::{
 
 /// Versions by directory name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Versions(BTreeMap<String, u64>);
+pub(crate) struct Versions(pub(super) BTreeMap<String, u64>);
 
 impl Versions {
     /// Reads the versions from disk. Directories without a version are skipped; opening the state

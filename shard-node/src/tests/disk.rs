@@ -1,4 +1,4 @@
-//! The shard on a real disk: checkpoints, fjall's journal, dropped storages, versions of the format.
+//! The shard on a real disk: checkpoints, damage, dropped storages, versions of the format.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -46,7 +46,7 @@ async fn a_checkpoint_shortens_the_replay_and_purges_the_log() {
 }
 
 #[tokio::test]
-async fn holes_in_fjalls_journal_are_repaired_from_the_log() {
+async fn journal_of_an_earlier_release_is_removed_unread() {
     let directory = tempfile::tempdir().expect("a directory");
     let t = Arc::new(table(100));
     let auto = RequestContext::default();
@@ -59,26 +59,10 @@ async fn holes_in_fjalls_journal_are_repaired_from_the_log() {
         write(&shard, auto.clone(), &t, insert(vec![int_row(id, id)])).await.expect("row");
     }
     drop(shard);
-    for damage in 0..3 {
-        let mut journals: Vec<_> = fs::read_dir(directory.path().join("state"))
-            .expect("the state")
-            .filter_map(|entry| Some(entry.ok()?.path()))
-            .filter(|path| path.extension().is_some_and(|extension| extension == "jnl"))
-            .collect();
-        journals.sort();
-        let newest = journals.last().expect("a journal");
-        let mut bytes = fs::read(newest).expect("its bytes");
-        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-        match damage {
-            0 => bytes.iter_mut().skip(used / 2).take(1).for_each(|byte| *byte ^= 0x10),
-            1 => bytes.iter_mut().skip(used / 3).take(512).for_each(|byte| *byte = 0),
-            _ => bytes.truncate(used / 2),
-        }
-        fs::write(newest, bytes).expect("the damage");
-        let shard = open(directory.path(), StorageKind::Disk);
-        assert_eq!(rows(&shard, auto.clone(), &t).await.len(), 200);
-        drop(shard);
-    }
+    let journal = directory.path().join("state/7.jnl");
+    fs::write(&journal, "damaged").expect("a journal");
+    assert_eq!(rows(&open(directory.path(), StorageKind::Disk), auto, &t).await.len(), 200);
+    assert!(!journal.exists());
 }
 
 #[tokio::test]
@@ -219,8 +203,8 @@ async fn flipped_bit_in_a_manifest_prevents_opening_and_deletes_no_rows() {
     }
     shard.shutdown().await.expect("shutdown");
     drop(shard);
-    for keyspace in fs::read_dir(directory.path().join("state/keyspaces")).expect("keyspaces") {
-        let pointer = keyspace.expect("a keyspace").path().join("current");
+    for keyspace in 1..=4 {
+        let pointer = directory.path().join(format!("state/keyspaces/{keyspace}/current"));
         let current = fs::read(&pointer).expect("a file");
         let version = u64::from_le_bytes(*current.first_chunk().expect("a version"));
         for file in [pointer.with_file_name(format!("v{version}")), pointer] {

@@ -21,7 +21,6 @@ fn preload(bytes: &[u8]) {
 }
 
 impl Sources {
-    /// No key may exceed `KEY_BYTES_MAX`.
     pub(in crate::storage) fn get_many(
         &self,
         keys: &[Bytes],

@@ -35,13 +35,13 @@ type Pages = Cache<PageId, Arc<Page>, ByMemory, DefaultHashBuilder>;
 static SHARED: Mutex<(Weak<Pages>, u64)> = Mutex::new((Weak::new(), 0));
 
 /// One shard's share of the cache, which is larger by so many bytes while the share exists.
-pub(in crate::storage) struct PageCache {
+pub(super) struct PageCache {
     pages: Arc<Pages>,
     bytes: u64,
 }
 
 impl PageCache {
-    pub(in crate::storage) fn new(bytes: u64) -> PageCache {
+    pub(super) fn new(bytes: u64) -> PageCache {
         let (shared, total) = &mut *SHARED.lock();
         let pages = shared.upgrade().unwrap_or_else(|| {
             let options = OptionsBuilder::new()

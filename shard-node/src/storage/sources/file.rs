@@ -1,13 +1,13 @@
 //! One file of a tree: its blocks as cached pages, and the lookup of a key.
 
 use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
 use lsm_tree::{
-    AbstractTree, AnyTree, CompressionType, DescriptorTable, GlobalTableId, Table, TreeId,
+    Checksum, CompressionType, Table, TableId,
     table::{
         Block, BlockHandle,
         block::BlockType,
@@ -15,42 +15,101 @@ use lsm_tree::{
     },
 };
 
-use super::{
-    cache::{PageCache, PageId},
-    page::Page,
-};
+use super::{cache::PageId, opener::FileOpener, page::Page};
 use crate::storage::StorageError;
 
 /// Numbers the files of all trees of this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
-/// What the files of one tree share.
-pub(super) struct FileOpener {
-    tree: TreeId,
-    /// fjall's, so that its limit of open files holds and it closes the files that it deletes.
-    descriptors: Option<Arc<DescriptorTable>>,
-    pages: Arc<PageCache>,
+/// The lowest index page of the previous lookup. A nearby key needs the same page.
+pub(super) type IndexPath = Option<(PageId, Arc<Page>)>;
+
+pub(in crate::storage) struct File {
+    pub table: Table,
+    /// The size on disk.
+    pub bytes: u64,
+    number: u64,
+    opener: Arc<FileOpener>,
+    /// The top pages of a partitioned index and filter. They are small, and every lookup needs them.
+    index_root: OnceLock<Arc<Page>>,
+    filter_root: OnceLock<Arc<Page>>,
+    is_listed: AtomicBool,
+    damage: OnceLock<String>,
 }
 
-impl FileOpener {
-    pub(super) fn new(tree: &AnyTree, pages: Arc<PageCache>) -> FileOpener {
-        let descriptors = tree.tree_config().descriptor_table.clone();
-        FileOpener { tree: tree.id(), descriptors, pages }
+impl Drop for File {
+    fn drop(&mut self) {
+        if !*self.is_listed.get_mut() {
+            self.opener.delete(self.id());
+        }
     }
 }
 
-/// The index pages of the previous lookup, by level. A nearby key needs the same pages.
-pub(super) type IndexPath = [Option<(PageId, Arc<Page>)>; 2];
-
-pub(super) struct File {
-    pub table: Table,
-    number: u64,
-    opener: Arc<FileOpener>,
-}
-
 impl File {
-    pub(super) fn new(table: Table, opener: Arc<FileOpener>) -> File {
-        File { number: NEXT_FILE.fetch_add(1, Ordering::Relaxed), table, opener }
+    pub(in crate::storage) fn open(
+        opener: &Arc<FileOpener>,
+        id: TableId,
+        checksum: Checksum,
+    ) -> Result<Arc<File>, StorageError> {
+        let failed = |error| StorageError::reading(opener.path_of(id).display(), error);
+        let table = opener.table(id, checksum).map_err(failed)?;
+        if table.id() != id {
+            return Err(failed(lsm_tree::Error::InvalidHeader("table ID")));
+        }
+        Ok(Arc::new(File {
+            // The metadata is the last section.
+            bytes: table.regions.metadata.offset().0,
+            table,
+            number: NEXT_FILE.fetch_add(1, Ordering::Relaxed),
+            opener: opener.clone(),
+            index_root: OnceLock::new(),
+            filter_root: OnceLock::new(),
+            is_listed: AtomicBool::new(true),
+            damage: OnceLock::new(),
+        }))
+    }
+
+    pub(in crate::storage) fn id(&self) -> TableId {
+        self.table.id()
+    }
+
+    /// Returns the first and the last key.
+    pub(in crate::storage) fn bounds(&self) -> (&[u8], &[u8]) {
+        let keys = &self.table.metadata.key_range;
+        (keys.min(), keys.max())
+    }
+
+    /// A file that the manifest does not list is deleted when it is dropped.
+    pub(in crate::storage) fn set_listed(&self, is_listed: bool) {
+        self.is_listed.store(is_listed, Ordering::Relaxed);
+    }
+
+    /// Returns the first damage that a read has found. Compactions leave such a file as it is.
+    pub(in crate::storage) fn damage(&self) -> Option<&str> {
+        self.damage.get().map(String::as_str)
+    }
+
+    /// Returns the error for a part that could not be read, and records damage.
+    pub(in crate::storage) fn failed(&self, part: &str, error: lsm_tree::Error) -> StorageError {
+        let error =
+            StorageError::reading(format!("{part} of {}", self.table.path.display()), error);
+        if let StorageError::Corrupt(what) = &error
+            && self.damage.set(what.clone()).is_ok()
+        {
+            tracing::error!(%error, "a storage file is damaged");
+        }
+        error
+    }
+
+    fn pinned<'p>(
+        &self,
+        place: &'p OnceLock<Arc<Page>>,
+        handle: BlockHandle,
+    ) -> Result<&'p Arc<Page>, StorageError> {
+        match place.get() {
+            Some(page) => Ok(page),
+            None => self.load(handle, BlockType::Index).map(|page| place.get_or_init(|| page)),
+        }
     }
 
     /// Returns the number of index pages on the way to a page of data.
@@ -59,11 +118,14 @@ impl File {
     }
 
     pub(super) fn root(&self) -> Result<Arc<Page>, StorageError> {
-        self.page(self.table.regions.tli, BlockType::Index)
+        match self.n_index_levels() {
+            1 => self.page(self.table.regions.tli, BlockType::Index),
+            _ => self.pinned(&self.index_root, self.table.regions.tli).cloned(),
+        }
     }
 
     fn cached(&self, handle: BlockHandle) -> Option<Arc<Page>> {
-        self.opener.pages.get((self.number, handle.offset().0))
+        self.opener.pages().get((self.number, handle.offset().0))
     }
 
     pub(super) fn page(
@@ -74,17 +136,6 @@ impl File {
         self.cached(handle).map_or_else(|| self.load(handle, kind), Ok)
     }
 
-    fn open(&self) -> lsm_tree::Result<Arc<std::fs::File>> {
-        let id = GlobalTableId::from((self.opener.tree, self.table.id()));
-        let descriptors = self.opener.descriptors.as_ref();
-        if let Some(file) = descriptors.and_then(|all| all.access_for_table(&id)) {
-            return Ok(file);
-        }
-        let file = Arc::new(std::fs::File::open(&*self.table.path)?);
-        descriptors.inspect(|all| all.insert_for_table(id, file.clone()));
-        Ok(file)
-    }
-
     /// Reads a block, verifies its checksum, and adds it to the cache.
     fn load(&self, handle: BlockHandle, kind: BlockType) -> Result<Arc<Page>, StorageError> {
         let metadata = &self.table.metadata;
@@ -93,38 +144,28 @@ impl File {
             BlockType::Filter => (CompressionType::None, Page::of_filter),
             BlockType::Data | BlockType::Meta => (metadata.data_block_compression, Page::of_data),
         };
-        let damaged = |cause: &str| {
-            let (offset, path) = (handle.offset().0, self.table.path.display());
-            StorageError::Corrupt(format!(
-                "could not read the block at offset {offset} of {path}: {cause}"
-            ))
+        let read = || {
+            let block =
+                Block::from_file(&*self.opener.descriptor(self.id())?, handle, compression)?;
+            let is_expected = block.header.block_type == kind;
+            is_expected.then_some(block).ok_or(lsm_tree::Error::InvalidHeader("block type"))
         };
-        let read = Block::from_file(&*self.open()?, handle, compression);
-        let block = read.map_err(|error| match StorageError::from(error) {
-            StorageError::Corrupt(cause) => damaged(&cause),
-            other => other,
-        })?;
-        if block.header.block_type != kind {
-            return Err(damaged("the block has the wrong type"));
-        }
+        let failed =
+            |error| self.failed(&format!("the block at offset {}", handle.offset().0), error);
+        let block = read().map_err(failed)?;
         let page = Arc::new(decode(block));
-        self.opener.pages.insert((self.number, handle.offset().0), page.clone());
+        self.opener.pages().insert((self.number, handle.offset().0), page.clone());
         Ok(page)
-    }
-
-    /// Returns the block that an index page names for a key.
-    fn child(&self, index: BlockHandle, key: &[u8]) -> Result<Option<BlockHandle>, StorageError> {
-        Ok(self.page(index, BlockType::Index)?.child(key))
     }
 
     /// Asks the file's Bloom filter.
     fn may_contain(&self, key: &[u8]) -> Result<bool, StorageError> {
         let (regions, hash) = (&self.table.regions, Builder::get_hash(key));
-        if let Some(filter) = &self.table.pinned_filter_block {
-            return Ok(filter.maybe_contains_hash(hash)?);
-        }
-        let handle = regions.filter_tli.map_or(Ok(regions.filter), |it| self.child(it, key))?;
-        let handle = handle.filter(|handle| self.opener.pages.has_room_for(handle.size()));
+        let handle = match regions.filter_tli {
+            Some(root) => self.pinned(&self.filter_root, root)?.child(key),
+            None => regions.filter,
+        };
+        let handle = handle.filter(|handle| self.opener.pages().has_room_for(handle.size()));
         let Some(handle) = handle else { return Ok(true) };
         let filter = self.page(handle, BlockType::Filter)?;
         Ok(StandardBloomFilterReader::new(filter.data())?.contains_hash(hash))
@@ -143,15 +184,18 @@ impl File {
         path: &mut IndexPath,
     ) -> Result<Option<Arc<Page>>, StorageError> {
         let mut handle = self.table.regions.tli;
-        for level in &mut path[..self.n_index_levels()] {
-            let id = (self.number, handle.offset().0);
-            let page = match level {
-                Some((known, page)) if *known == id => &*page,
-                _ => &level.insert((id, self.page(handle, BlockType::Index)?)).1,
+        if self.n_index_levels() > 1 {
+            let Some(part) = self.pinned(&self.index_root, handle)?.child(key) else {
+                return Ok(None);
             };
-            let Some(child) = page.child(key) else { return Ok(None) };
-            handle = child;
+            handle = part;
         }
+        let id = (self.number, handle.offset().0);
+        let index = match path {
+            Some((known, page)) if *known == id => &*page,
+            _ => &path.insert((id, self.page(handle, BlockType::Index)?)).1,
+        };
+        let Some(handle) = index.child(key) else { return Ok(None) };
         // Searching a cached page is as cheap as asking the filter.
         match self.cached(handle) {
             None if self.may_contain(key)? => self.load(handle, BlockType::Data).map(Some),

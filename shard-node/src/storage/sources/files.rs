@@ -7,16 +7,11 @@ use std::{hash::Hash, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use lsm_tree::{Table, TableId, table::block::BlockType};
+use lsm_tree::{TableId, table::block::BlockType};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
-use super::{
-    Prefix, Scan,
-    file::{File, FileOpener},
-    page::Page,
-    prefix_of,
-};
+use super::{Prefix, Scan, file::File, page::Page, prefix_of};
 use crate::storage::{StorageError, gaps::Span};
 
 /// Storages that a map remembers. A full map is cleared, and reads fill it again.
@@ -44,10 +39,9 @@ struct FileExtents {
 }
 
 impl FileExtents {
-    fn new(table: &Table, opener: &Arc<FileOpener>) -> FileExtents {
-        let keys = &table.metadata.key_range;
+    fn new(file: Arc<File>) -> FileExtents {
+        let keys = &file.table.metadata.key_range;
         let (first, last) = (keys.min().clone().into(), keys.max().clone().into());
-        let file = Arc::new(File::new(table.clone(), opener.clone()));
         FileExtents { whole: Extent { file, first, last }, extents: Mutex::default() }
     }
 
@@ -79,29 +73,23 @@ impl FileExtents {
 }
 
 #[derive(Default)]
-pub(super) struct Files {
-    pub version: Option<u64>,
+pub(in crate::storage) struct Files {
     /// The newest run first. The files of a run are sorted and disjoint.
     runs: Vec<Vec<Arc<FileExtents>>>,
     by_storage: RwLock<HashMap<Option<Prefix>, Arc<[Run]>>>,
 }
 
 impl Files {
-    /// Returns the files of another version.
-    pub(super) fn next<'a>(
-        &self,
-        version: u64,
-        runs: impl Iterator<Item = &'a [Table]>,
-        opener: &Arc<FileOpener>,
-    ) -> Files {
+    /// Returns the files of another version, given the oldest run first.
+    pub(in crate::storage) fn next(&self, runs: &[Vec<Arc<File>>]) -> Files {
         let known: HashMap<TableId, &Arc<FileExtents>> =
             self.runs.iter().flatten().map(|it| (it.whole.file.table.id(), it)).collect();
-        let file = |table: &Table| match known.get(&table.id()) {
+        let file = |file: &Arc<File>| match known.get(&file.id()) {
             Some(known) => Arc::clone(known),
-            None => Arc::new(FileExtents::new(table, opener)),
+            None => Arc::new(FileExtents::new(file.clone())),
         };
-        let runs = runs.map(|run| run.iter().map(file).collect()).collect();
-        Files { version: Some(version), runs, by_storage: RwLock::default() }
+        let runs = runs.iter().rev().map(|run| run.iter().map(file).collect()).collect();
+        Files { runs, by_storage: RwLock::default() }
     }
 
     /// Returns the runs that have keys of a storage, or all runs. The newest comes first.

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, ValueType};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Scan;
+use super::{Scan, prefix_of};
+use crate::storage::KEY_BYTES_MAX;
 
 /// Words of a filter: 256 kB. With the keys of a full memtable, about one lookup in ten passes.
 const FILTER_WORDS: usize = 1 << 15;
@@ -46,29 +47,44 @@ fn value_of(kind: ValueType, value: &Slice) -> Option<Bytes> {
     (!kind.is_tombstone()).then(|| value.clone().into())
 }
 
-pub(super) struct FilteredMemtable {
-    memtable: Arc<Memtable>,
+pub(in crate::storage) struct FilteredMemtable {
+    memtable: Memtable,
     /// A Bloom filter of keys and storage ids: a search of the skip list misses the CPU cache at
     /// each level.
     filter: OnceLock<Box<[AtomicU64]>>,
 }
 
 impl FilteredMemtable {
-    pub(super) fn new(memtable: Arc<Memtable>) -> FilteredMemtable {
-        FilteredMemtable { memtable, filter: OnceLock::new() }
+    pub(in crate::storage) fn new(id: u64) -> FilteredMemtable {
+        FilteredMemtable { memtable: Memtable::new(id), filter: OnceLock::new() }
     }
 
-    pub(super) fn id(&self) -> u64 {
+    pub(in crate::storage) fn id(&self) -> u64 {
         self.memtable.id()
     }
 
-    /// Adds hashes to the filter. One thread writes, and the next snapshot publishes the bits.
-    pub(super) fn note(&self, hashes: &[u64]) {
+    pub(in crate::storage) fn bytes(&self) -> u64 {
+        self.memtable.size()
+    }
+
+    /// Returns all versions in key order, the newest of a key first.
+    pub(in crate::storage) fn entries(&self) -> impl Iterator<Item = InternalValue> {
+        self.memtable.iter()
+    }
+
+    /// One thread writes, and the next snapshot publishes the bits of the filter.
+    pub(in crate::storage) fn insert(&self, entry: InternalValue) {
         let empty = || (0..FILTER_WORDS).map(|_| AtomicU64::new(0)).collect();
-        let filter = self.filter.get_or_init(empty);
-        for (word, bits) in hashes.iter().map(|hash| place(*hash)) {
-            filter[word].store(filter[word].load(Ordering::Relaxed) | bits, Ordering::Relaxed);
+        let (filter, key) = (self.filter.get_or_init(empty), &entry.key.user_key[..]);
+        let prefix = prefix_of(key).map(|prefix| hash(&prefix.to_be_bytes()));
+        for (word, bits) in prefix.into_iter().chain([hash(key)]).map(place) {
+            let old = filter[word].load(Ordering::Relaxed);
+            // A needless store would take the cache line from all readers of the storage.
+            if old & bits != bits {
+                filter[word].store(old | bits, Ordering::Relaxed);
+            }
         }
+        self.memtable.insert(entry);
     }
 
     pub(super) fn may_contain(&self, hash: u64) -> bool {
@@ -78,7 +94,8 @@ impl FilteredMemtable {
 
     /// Returns the newest version below `seqno`: `Some(None)` is a tombstone.
     pub(super) fn get(&self, key: &[u8], seqno: SeqNo) -> Option<Option<Bytes>> {
-        let found = self.may_contain(hash(key)).then(|| self.memtable.get(key, seqno))??;
+        let is_possible = key.len() <= KEY_BYTES_MAX && self.may_contain(hash(key));
+        let found = is_possible.then(|| self.memtable.get(key, seqno))??;
         Some(value_of(found.key.value_type, &found.value))
     }
 }
@@ -125,6 +142,13 @@ impl MemoryCursor {
         let (start, end) = &scan.span;
         let bounds = match (scan.reverse, self.passed.take()) {
             (false, None) if start.is_empty() => (Bound::Unbounded, Bound::Unbounded),
+            // No stored key is between a bound that is too long and its beginning.
+            (false, None) if start.len() > KEY_BYTES_MAX => {
+                (Bound::Excluded(version(start.slice(..KEY_BYTES_MAX).into(), 0)), Bound::Unbounded)
+            }
+            (true, None) if end.len() > KEY_BYTES_MAX => {
+                (Bound::Unbounded, Bound::Included(version(end.slice(..KEY_BYTES_MAX).into(), 0)))
+            }
             (false, None) => {
                 (Bound::Included(version(start.clone().into(), SeqNo::MAX)), Bound::Unbounded)
             }

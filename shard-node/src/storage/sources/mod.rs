@@ -1,7 +1,5 @@
-//! Reads directly from the memtables and files of an LSM tree.
-//!
-//! fjall writes and compacts the tree. Its own reads are too slow for index lookups, so this module
-//! replaces them (docs/adr/0020).
+//! Reads the memtables and files of an LSM tree. lsm-tree's own reads are too slow for index
+//! lookups (docs/adr/0020).
 
 mod batch;
 mod cache;
@@ -10,6 +8,7 @@ mod file;
 mod files;
 mod memtable;
 mod merge;
+mod opener;
 mod page;
 #[cfg(test)]
 mod tests;
@@ -17,128 +16,23 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lsm_tree::{AbstractTree, AnyTree, SeqNo};
+use lsm_tree::SeqNo;
 
-pub(super) use self::{cache::PageCache, merge::Merge};
-use self::{
-    file::FileOpener,
+pub(super) use self::{
+    file::File,
     files::Files,
-    memtable::{FilteredMemtable, MemoryCursor},
-    merge::Cursor,
+    memtable::FilteredMemtable,
+    merge::Merge,
+    opener::{Caches, FileOpener},
 };
+use self::{memtable::MemoryCursor, merge::Cursor};
 use super::{StorageError, gaps::Span};
 
 /// The first bytes of a key. For a row or an index entry, that is its storage id.
-type Prefix = u32;
+pub(super) type Prefix = u32;
 
-fn prefix_of(key: &[u8]) -> Option<Prefix> {
+pub(super) fn prefix_of(key: &[u8]) -> Option<Prefix> {
     key.first_chunk().copied().map(Prefix::from_be_bytes)
-}
-
-impl From<lsm_tree::Error> for StorageError {
-    fn from(error: lsm_tree::Error) -> StorageError {
-        fjall::Error::from(error).into()
-    }
-}
-
-/// Follows the memtables and files of one tree. The writer has it during each write.
-pub(super) struct Tracker {
-    tree: AnyTree,
-    opener: Arc<FileOpener>,
-    files: Arc<Files>,
-    /// The memtables that may not be flushed yet, the newest first.
-    memtables: Arc<[Arc<FilteredMemtable>]>,
-    /// The hashes of the write in progress, for `FilteredMemtable::note`.
-    hashes: Vec<u64>,
-    last_prefix: Option<Prefix>,
-}
-
-/// Identifies the files and the memtables that a tree has at one moment.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Layout {
-    version: u64,
-    active: u64,
-}
-
-impl Tracker {
-    /// The tree's memtable must be empty.
-    pub(super) fn new(tree: AnyTree, pages: Arc<PageCache>) -> Tracker {
-        Tracker {
-            opener: Arc::new(FileOpener::new(&tree, pages)),
-            files: Arc::default(),
-            memtables: Arc::new([Arc::new(FilteredMemtable::new(tree.active_memtable()))]),
-            hashes: Vec::new(),
-            last_prefix: None,
-            tree,
-        }
-    }
-
-    pub(super) fn layout(&self) -> Layout {
-        let (version, active) = (self.tree.current_version(), self.tree.active_memtable());
-        Layout { version: version.id(), active: active.id() }
-    }
-
-    /// Adds the active memtable to the list, and returns its id.
-    fn follow_active(&mut self) -> u64 {
-        let active = self.tree.active_memtable();
-        let id = active.id();
-        if self.memtables[0].id() != id {
-            // Counted after the active one was read, so all memtables before `oldest` are flushed.
-            let oldest = id.saturating_sub(self.tree.sealed_memtable_count() as u64);
-            let older = self.memtables.iter().filter(|it| it.id() >= oldest).cloned();
-            self.memtables =
-                [Arc::new(FilteredMemtable::new(active))].into_iter().chain(older).collect();
-        }
-        id
-    }
-
-    /// Announces a write of this key. `end_write` must follow before the next snapshot.
-    pub(super) fn begin_write(&mut self, key: &[u8]) {
-        if self.hashes.is_empty() {
-            self.follow_active();
-        }
-        let prefix = prefix_of(key);
-        if std::mem::replace(&mut self.last_prefix, prefix) != prefix {
-            self.hashes.extend(prefix.map(|prefix| memtable::hash(&prefix.to_be_bytes())));
-        }
-        self.hashes.push(memtable::hash(key));
-    }
-
-    pub(super) fn end_write(&mut self) {
-        if self.hashes.is_empty() {
-            return;
-        }
-        // Memtables rotate at any time, so each one that was active may have received the write.
-        let first = self.memtables[0].id();
-        self.follow_active();
-        for recent in self.memtables.iter().take_while(|it| it.id() >= first) {
-            recent.note(&self.hashes);
-        }
-        self.hashes.clear();
-        self.last_prefix = None;
-    }
-
-    /// Returns the sources of a snapshot that was taken after `before`, or `None` if the layout has
-    /// changed meanwhile.
-    pub(super) fn sources(&mut self, before: Layout, seqno: SeqNo) -> Option<Sources> {
-        let n_memtables = 1 + self.tree.sealed_memtable_count();
-        let (version, active) = (self.tree.current_version(), self.follow_active());
-        // A memtable that came and went between two calls of `follow_active` is not in the list.
-        let oldest = self.memtables.get(n_memtables - 1)?.id();
-        if before != (Layout { version: version.id(), active })
-            || active - oldest != n_memtables as u64 - 1
-        {
-            return None;
-        }
-        if self.memtables.len() > n_memtables {
-            self.memtables = self.memtables[..n_memtables].into();
-        }
-        if self.files.version != Some(version.id()) {
-            let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| &run[..]);
-            self.files = Arc::new(self.files.next(version.id(), runs, &self.opener));
-        }
-        Some(Sources { files: self.files.clone(), memtables: self.memtables.clone(), seqno })
-    }
 }
 
 /// The memtables and files of one snapshot. Of two versions of a key, the newer one is in the
@@ -151,13 +45,20 @@ pub(super) struct Sources {
 }
 
 impl Sources {
+    pub(super) fn new(
+        memtables: Arc<[Arc<FilteredMemtable>]>,
+        seqno: SeqNo,
+        files: Arc<Files>,
+    ) -> Sources {
+        Sources { memtables, seqno, files }
+    }
+
     /// Returns the memtables that may have keys with this prefix.
     fn memtables(&self, prefix: Option<Prefix>) -> impl Iterator<Item = &Arc<FilteredMemtable>> {
         let hash = prefix.map(|prefix| memtable::hash(&prefix.to_be_bytes()));
         self.memtables.iter().filter(move |it| hash.is_none_or(|hash| it.may_contain(hash)))
     }
 
-    /// The key must not exceed `KEY_BYTES_MAX`.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let prefix = prefix_of(key);
         if let Some(found) = self.memtables(prefix).find_map(|it| it.get(key, self.seqno)) {
@@ -173,7 +74,7 @@ impl Sources {
         Ok(None)
     }
 
-    /// The span must not be empty, and its bounds must not exceed `KEY_BYTES_MAX`.
+    /// The span must not be empty.
     pub(super) fn entries(&self, span: Span, reverse: bool) -> Merge {
         let prefix = prefix_of(&span.0).filter(|prefix| {
             prefix.checked_add(1).is_some_and(|next| span.1[..] <= next.to_be_bytes()[..])

@@ -68,7 +68,7 @@ fn perform(storage: &dyn Storage, step: &Step, number: u8) {
         }
         Step::Flush { waits: true } => flush(storage),
         Step::Flush { waits: false } => drop(storage.begin_flush().expect("a flush")),
-        Step::Compact => storage.compact().expect("a compaction"),
+        Step::Compact => while storage.compact().expect("a compaction") {},
     }
 }
 
@@ -132,7 +132,7 @@ fn partitioned_filter_admits_every_key() {
     let directory = tempfile::tempdir().expect("a directory");
     let storage = open(&directory);
     let key = |n: u32| Bytes::from([1, n].map(u32::to_be_bytes).concat());
-    // Each key has a block of its own, so each read asks the filter. A partition has about 3,300 keys.
+    // Each key has a block of its own, so each read asks the filter. A partition has about 6,500 keys.
     let (n_keys, value) = (7_000, Some(Bytes::from(vec![0; 4 << 10])));
     let op = |n: u32| Ok(Op { keyspace: Keyspace::Index, key: key(2 * n), value: value.clone() });
     storage.ingest(Keyspace::Index, &mut (0..n_keys).map(op)).expect("a file");
@@ -168,7 +168,6 @@ fn old_and_new_snapshots_find_their_version_of_a_counter() {
         perform(&model, &step, number);
         snapshots.push((disk.snapshot(), model.snapshot()));
     }
-    // The first snapshot keeps all versions in the file.
     flush(&disk);
     snapshots.push((disk.snapshot(), model.snapshot()));
     for (snapshot, expected) in &snapshots {
@@ -191,7 +190,6 @@ fn scan_of_a_counter_does_not_visit_its_old_versions() {
     }
 }
 
-/// A compaction into the last level gives a file two levels of index and of filters.
 #[test]
 fn large_files_are_read_in_both_directions() {
     let directory = tempfile::tempdir().expect("a directory");

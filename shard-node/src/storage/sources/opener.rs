@@ -1,0 +1,113 @@
+//! Opens and deletes the files of a tree.
+
+use std::{
+    fs, io,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use hashbrown::HashSet;
+use lsm_tree::{Checksum, DescriptorTable, GlobalTableId, Table, TableId, TreeId};
+use parking_lot::RwLock;
+
+use super::cache::PageCache;
+use crate::storage::workers::FLUSHES;
+
+/// What the trees of one shard share.
+pub(in crate::storage) struct Caches {
+    pages: PageCache,
+    descriptors: Arc<DescriptorTable>,
+    /// lsm-tree requires its block cache, which stays empty.
+    blocks: Arc<lsm_tree::Cache>,
+    n_trees: AtomicU64,
+}
+
+impl Caches {
+    pub(in crate::storage) fn new(page_bytes: u64, open_files_max: usize) -> Caches {
+        Caches {
+            pages: PageCache::new(page_bytes),
+            descriptors: Arc::new(DescriptorTable::new(open_files_max)),
+            blocks: Arc::new(lsm_tree::Cache::with_capacity_bytes(0)),
+            n_trees: AtomicU64::new(0),
+        }
+    }
+}
+
+/// What the files of one tree share.
+pub(in crate::storage) struct FileOpener {
+    directory: PathBuf,
+    tree: TreeId,
+    caches: Arc<Caches>,
+    /// A snapshot can outlive its tree. By then, the names of its files may belong to other files.
+    is_open: RwLock<bool>,
+}
+
+impl FileOpener {
+    pub(in crate::storage) fn new(directory: PathBuf, caches: Arc<Caches>) -> FileOpener {
+        let tree = caches.n_trees.fetch_add(1, Ordering::Relaxed);
+        FileOpener { directory, tree, caches, is_open: RwLock::new(true) }
+    }
+
+    pub(in crate::storage) fn path_of(&self, id: TableId) -> PathBuf {
+        self.directory.join(id.to_string())
+    }
+
+    pub(super) fn pages(&self) -> &PageCache {
+        &self.caches.pages
+    }
+
+    /// Reads a file's metadata.
+    pub(super) fn table(&self, id: TableId, checksum: Checksum) -> lsm_tree::Result<Table> {
+        let (blocks, descriptors) =
+            (self.caches.blocks.clone(), Some(self.caches.descriptors.clone()));
+        Table::recover(self.path_of(id), checksum, 0, self.tree, blocks, descriptors, false, false)
+    }
+
+    pub(super) fn descriptor(&self, id: TableId) -> io::Result<Arc<fs::File>> {
+        let key = GlobalTableId::from((self.tree, id));
+        if let Some(file) = self.caches.descriptors.access_for_table(&key) {
+            return Ok(file);
+        }
+        let is_open = self.is_open.read();
+        if !*is_open {
+            return Err(io::Error::other("the storage is closed"));
+        }
+        let file = Arc::new(fs::File::open(self.path_of(id))?);
+        self.caches.descriptors.insert_for_table(key, file.clone());
+        Ok(file)
+    }
+
+    /// Deletes a file in the background, because its last reader may be a commit.
+    pub(in crate::storage) fn delete(self: &Arc<FileOpener>, id: TableId) {
+        self.caches.descriptors.remove_for_table(&(self.tree, id).into());
+        let opener = self.clone();
+        FLUSHES.run(move || {
+            let (is_open, path) = (opener.is_open.read(), opener.path_of(id));
+            if *is_open
+                && let Err(error) = fs::remove_file(&path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::warn!(path = %path.display(), %error, "could not delete a replaced file");
+            }
+        });
+    }
+
+    pub(in crate::storage) fn delete_all_but(&self, listed: &HashSet<TableId>) -> io::Result<()> {
+        for entry in fs::read_dir(&self.directory)? {
+            let entry = entry?;
+            let id = entry.file_name().to_str().and_then(|name| name.parse::<TableId>().ok());
+            if id.is_some_and(|id| !listed.contains(&id)) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves all further deletions to the next open.
+    pub(in crate::storage) fn close(&self) {
+        *self.is_open.write() = false;
+    }
+}

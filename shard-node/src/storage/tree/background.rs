@@ -1,0 +1,164 @@
+//! Runs the flushes and compactions of a tree until none is due, and slows writers that outpace them.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use super::{Tree, policy::GARBAGE_SHARE};
+use crate::storage::{
+    StorageError,
+    workers::{COMPACTIONS, FLUSHES},
+};
+
+/// A writer waits while so many memtables wait for their flush.
+const SEALED_MAX: usize = 3;
+
+/// From this height on, writes are limited to `SLOWED_BYTES_PER_SECOND`. The rate halves with every
+/// two further runs.
+const SLOWED_HEIGHT: usize = 12;
+const SLOWED_BYTES_PER_SECOND: f64 = 64e6;
+const DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// From this height on, writes wait for compactions.
+const HEIGHT_MAX: usize = 24;
+
+const POLL: Duration = Duration::from_millis(2);
+
+/// The pause after a failure, or after a compaction found too little free space.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Work {
+    Flush,
+    Compaction,
+}
+
+/// The state of one kind of work.
+#[derive(Default)]
+struct Progress {
+    /// True from the request until the step has ended.
+    is_active: bool,
+    /// True if the tree has changed since the step began.
+    is_outdated: bool,
+    failure: Option<StorageError>,
+    retry_at: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(super) struct Background([Mutex<Progress>; 2]);
+
+impl Tree {
+    fn progress(&self, work: Work) -> parking_lot::MutexGuard<'_, Progress> {
+        self.background.0[work as usize].lock()
+    }
+
+    /// Starts the work that is due, without waiting for it.
+    pub(in crate::storage) fn wake(self: &Arc<Tree>) {
+        if self.n_sealed() > 0 {
+            self.request(Work::Flush);
+        } else if self.height() > 0 {
+            self.request(Work::Compaction);
+        }
+    }
+
+    fn request(self: &Arc<Tree>, work: Work) {
+        let mut progress = self.progress(work);
+        progress.is_outdated = true;
+        if std::mem::replace(&mut progress.is_active, true) {
+            return;
+        }
+        drop(progress);
+        let tree = Arc::downgrade(self);
+        let pool = match work {
+            Work::Flush => &FLUSHES,
+            Work::Compaction => &COMPACTIONS,
+        };
+        pool.run(move || tree.upgrade().into_iter().for_each(|tree| tree.step(work)));
+    }
+
+    fn step(self: &Arc<Tree>, work: Work) {
+        self.progress(work).is_outdated = false;
+        let run = || match work {
+            Work::Flush => self.flush_one(),
+            Work::Compaction => self.compact_once(GARBAGE_SHARE),
+        };
+        let result = catch_unwind(AssertUnwindSafe(run))
+            .unwrap_or_else(|_| Err(StorageError::Io("a storage thread panicked".to_owned())));
+        if self.check_open().is_err() {
+            return;
+        }
+        let has_changed = matches!(result, Ok(true));
+        if result.is_err() {
+            self.retry_later(work);
+        }
+        let mut progress = self.progress(work);
+        if let (Err(error), None) = (&result, &progress.failure) {
+            let directory = self.directory.display();
+            tracing::error!(%directory, ?work, %error, "background work failed, and is retried");
+        }
+        (progress.is_active, progress.failure) = (false, result.err());
+        let continues = has_changed || progress.is_outdated && progress.failure.is_none();
+        drop(progress);
+        if continues {
+            self.request(work);
+        }
+        if has_changed && matches!(work, Work::Flush) {
+            self.request(Work::Compaction);
+        }
+    }
+
+    pub(super) fn retry_later(&self, work: Work) {
+        self.progress(work).retry_at = Some(Instant::now() + RETRY_PAUSE);
+    }
+
+    /// Repeats work whose pause has ended.
+    pub(in crate::storage) fn retry(self: &Arc<Tree>) {
+        for work in [Work::Flush, Work::Compaction] {
+            let due = self.progress(work).retry_at.take_if(|at| *at <= Instant::now());
+            due.inspect(|_| self.request(work));
+        }
+    }
+
+    /// Fails if the last flush has failed.
+    pub(in crate::storage) fn check(&self) -> Result<(), StorageError> {
+        let Some(error) = self.progress(Work::Flush).failure.clone() else { return Ok(()) };
+        let what = format!("could not flush {} to disk: {error}", self.directory.display());
+        Err(match error {
+            StorageError::Full(_) => StorageError::Full(what),
+            StorageError::Io(_) | StorageError::Corrupt(_) => StorageError::Io(what),
+        })
+    }
+
+    pub(in crate::storage) fn is_compacting(&self) -> bool {
+        self.progress(Work::Compaction).is_active
+    }
+
+    /// Delays a write of this size as the backlog requires. It waits only for work in progress, so
+    /// it cannot hang. Returns the time that it has waited.
+    pub(in crate::storage) fn admit(&self, n_bytes: usize) -> Result<Duration, StorageError> {
+        let mut waited = Duration::ZERO;
+        let mut wait = |time| {
+            thread::sleep(time);
+            waited += time;
+        };
+        while self.n_sealed() >= SEALED_MAX {
+            self.check()?;
+            wait(POLL);
+        }
+        while self.height() >= HEIGHT_MAX && self.is_compacting() {
+            wait(POLL);
+        }
+        if let Some(excess) = self.height().checked_sub(SLOWED_HEIGHT)
+            && self.is_compacting()
+        {
+            let rate = SLOWED_BYTES_PER_SECOND / 2_f64.powf(excess.min(HEIGHT_MAX) as f64 / 2.0);
+            wait(Duration::from_secs_f64(n_bytes as f64 / rate).min(DELAY_MAX));
+        }
+        Ok(waited)
+    }
+}

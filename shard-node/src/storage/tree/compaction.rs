@@ -1,0 +1,101 @@
+//! Merges the inputs of a compaction. It reads each file once, without the page cache.
+
+use std::sync::Arc;
+
+use hashbrown::HashSet;
+use lsm_tree::{InternalValue, table::Scanner};
+
+use super::{
+    Tree,
+    output::Output,
+    policy::{Compaction, Input},
+    runs::Run,
+};
+use crate::storage::{StorageError, sources::File};
+
+/// Reads the entries of one input.
+struct Reader<'a> {
+    input: Input<'a>,
+    scanner: Option<Scanner>,
+    /// The next entry within the bounds.
+    head: Option<InternalValue>,
+    /// Receives the entries outside the bounds. `None` if there are none.
+    rest: Option<Output<'a>>,
+    is_past_start: bool,
+}
+
+impl<'a> Reader<'a> {
+    fn new(tree: &'a Tree, runs: &'a [Run], input: Input<'a>) -> Result<Reader<'a>, StorageError> {
+        let (first, last) = input.bounds;
+        let is_split = input.files.iter().any(|it| it.bounds().0 < first || it.bounds().1 > last);
+        let mut rest = is_split.then(|| Output::new(tree, runs, input.run));
+        rest.iter_mut().for_each(Output::keep_in_one_file);
+        let mut reader = Reader { input, scanner: None, head: None, rest, is_past_start: false };
+        reader.head = reader.next_within()?;
+        Ok(reader)
+    }
+
+    fn next_within(&mut self) -> Result<Option<InternalValue>, StorageError> {
+        while let Some(entry) = self.next_entry()? {
+            let Some(rest) = &mut self.rest else { return Ok(Some(entry)) };
+            let (key, (first, last)) = (&entry.key.user_key[..], self.input.bounds);
+            if !self.is_past_start && key >= first {
+                // No remaining file may span the merged range.
+                rest.end_file()?;
+                self.is_past_start = true;
+            }
+            if self.is_past_start && key <= last {
+                return Ok(Some(entry));
+            }
+            rest.push(entry)?;
+        }
+        Ok(None)
+    }
+
+    fn next_entry(&mut self) -> Result<Option<InternalValue>, StorageError> {
+        while let [file, later @ ..] = self.input.files {
+            let failed = |error| file.failed("a block", error);
+            let scanner = match &mut self.scanner {
+                Some(scanner) => scanner,
+                None => self.scanner.insert(file.table.scan().map_err(failed)?),
+            };
+            if let Some(entry) = scanner.next() {
+                return entry.map(Some).map_err(failed);
+            }
+            (self.scanner, self.input.files) = (None, later);
+        }
+        Ok(None)
+    }
+}
+
+/// Runs a compaction. Returns all files of the tree as they are afterwards, the oldest first.
+pub(super) fn run<'a>(
+    tree: &'a Tree,
+    runs: &'a [Run],
+    inputs: Compaction<'a>,
+) -> Result<Vec<Arc<File>>, StorageError> {
+    let target = inputs.last().map_or(0, |input| input.run);
+    let mut output = Output::new(tree, runs, target);
+    if inputs.len() == 1 {
+        // Small neighbors would otherwise be divided as before, and be chosen again.
+        output.keep_in_one_file();
+    }
+    let replaced: HashSet<_> = inputs.iter().flat_map(|it| it.files).map(|it| it.id()).collect();
+    let readers = inputs.into_iter().map(|input| Reader::new(tree, runs, input));
+    let mut readers = readers.collect::<Result<Vec<_>, _>>()?;
+    loop {
+        let heads = readers.iter().enumerate();
+        let keys = heads.filter_map(|(at, it)| Some((&it.head.as_ref()?.key.user_key[..], at)));
+        let Some((_, at)) = keys.min() else { break };
+        let next = readers[at].next_within()?;
+        if let Some(entry) = std::mem::replace(&mut readers[at].head, next) {
+            output.push(entry)?;
+        }
+    }
+    let mut result = runs.to_vec();
+    result[target].extend(output.finish()?);
+    for Reader { input, rest, .. } in readers {
+        result[input.run].extend(rest.map(Output::finish).transpose()?.unwrap_or_default());
+    }
+    Ok(result.into_iter().flatten().filter(|file| !replaced.contains(&file.id())).collect())
+}

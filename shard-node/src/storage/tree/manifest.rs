@@ -1,0 +1,167 @@
+//! The manifest, which lists the files of a tree, in lsm-tree's format (docs/format/entries.md).
+
+use std::{
+    fs,
+    io::{self, Cursor, Write},
+    path::{Path, PathBuf},
+};
+
+use bytes::{Buf, BufMut};
+use lsm_tree::{Checksum, TableId};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::runs::Run;
+use crate::storage::StorageError;
+
+/// The file that names the manifest, and its next version.
+const CURRENT: &str = "current";
+const NEXT: &str = "current.new";
+
+/// Names the checksum algorithm.
+const XXH3: u8 = 0;
+
+/// The levels of the format that hold one run each. Level 0 has all newer runs.
+const SORTED_LEVELS: usize = 6;
+
+/// The files that a manifest lists, the oldest first.
+type Listed = Vec<(TableId, Checksum)>;
+
+pub(super) struct Manifest {
+    directory: PathBuf,
+    /// The newest version that `current` may name.
+    version: u64,
+    /// The oldest version that it may name after a crash.
+    pub durable: u64,
+}
+
+impl Manifest {
+    pub(super) fn open(directory: &Path) -> Result<(Manifest, Listed), StorageError> {
+        let read = |path: &Path| {
+            fs::read(path).map_err(|error| StorageError::reading(path.display(), error.into()))
+        };
+        let malformed =
+            |path: &Path| StorageError::Corrupt(format!("{} is malformed", path.display()));
+        let pointer = directory.join(CURRENT);
+        let current = read(&pointer)?;
+        let Some((version, [checksum @ .., XXH3])) = current.split_first_chunk::<8>() else {
+            return Err(malformed(&pointer));
+        };
+        let version = u64::from_le_bytes(*version);
+        let manifest = Manifest { directory: directory.to_owned(), version, durable: version };
+        let path = manifest.path_of(manifest.version);
+        let bytes = read(&path)?;
+        if xxh3_128(&bytes).to_le_bytes() != *checksum {
+            let (path, pointer) = (path.display(), pointer.display());
+            return Err(StorageError::Corrupt(format!(
+                "manifest {path} does not match the checksum in {pointer}"
+            )));
+        }
+        Ok((manifest, decode(&bytes).ok_or_else(|| malformed(&path))?))
+    }
+
+    fn path_of(&self, version: u64) -> PathBuf {
+        self.directory.join(format!("v{version}"))
+    }
+
+    /// Removes the manifests that a crash or an earlier release has left.
+    pub(super) fn remove_others(&self) -> io::Result<()> {
+        // The last process may have ended before its change of `current` was durable.
+        self.sync_directory()?;
+        for entry in fs::read_dir(&self.directory)? {
+            let name = entry?.file_name();
+            let version = name.to_str().and_then(|it| it.strip_prefix('v')?.parse().ok());
+            if let Some(version) = version.filter(|it| *it != self.version) {
+                fs::remove_file(self.path_of(version))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the next version. It has no effect until `commit`.
+    pub(super) fn prepare(&self, runs: &[Run]) -> io::Result<()> {
+        let (version, bytes) = (self.version + 1, encode(runs)?);
+        let pointer =
+            [&version.to_le_bytes()[..], &xxh3_128(&bytes).to_le_bytes(), &[XXH3]].concat();
+        for (path, bytes) in [(self.path_of(version), bytes), (self.directory.join(NEXT), pointer)]
+        {
+            let mut file = fs::File::create(path)?;
+            file.write_all(&bytes)?;
+            file.sync_all()?;
+        }
+        self.sync_directory()
+    }
+
+    /// Switches to the prepared version. After an error, a restart may find either version.
+    pub(super) fn commit(&mut self) -> io::Result<()> {
+        self.version += 1;
+        fs::rename(self.directory.join(NEXT), self.directory.join(CURRENT))?;
+        self.sync_directory()?;
+        self.durable = self.version;
+        // The next open removes a file that remains.
+        let _ = fs::remove_file(self.path_of(self.version - 1));
+        Ok(())
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        fs::File::open(&self.directory)?.sync_all()
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<Listed> {
+    let archive = sfa::Reader::from_reader(&mut Cursor::new(bytes)).ok()?;
+    let mut section = bytes.get(archive.toc().section(b"tables")?.pos() as usize..)?;
+    let mut runs = Vec::new();
+    for _level in 0..section.try_get_u8().ok()? {
+        for _run in 0..section.try_get_u8().ok()? {
+            let mut files = Listed::new();
+            for _file in 0..section.try_get_u32_le().ok()? {
+                let id = section.try_get_u64_le().ok()?;
+                section.try_get_u8().ok().filter(|it| *it == XXH3)?;
+                files.push((id, Checksum::from_raw(section.try_get_u128_le().ok()?)));
+                let _first_seqno = section.try_get_u64_le().ok()?;
+            }
+            runs.push(files);
+        }
+    }
+    Some(runs.into_iter().rev().flatten().collect())
+}
+
+fn encode(runs: &[Run]) -> io::Result<Vec<u8>> {
+    // Release 0.3 orders versions by sequence number, and adds this offset to those in a file.
+    let (mut first_seqno, mut encoded) = (0, Vec::new());
+    for run in runs {
+        let mut bytes = (run.len() as u32).to_le_bytes().to_vec();
+        for file in run {
+            bytes.put_u64_le(file.id());
+            bytes.put_u8(XXH3);
+            bytes.put_u128_le(file.table.checksum().into_u128());
+            bytes.put_u64_le(first_seqno);
+        }
+        first_seqno += 1 + run.iter().map(|it| it.table.get_highest_seqno()).max().unwrap_or(0);
+        encoded.push(bytes);
+    }
+    let (sorted, newer) = encoded.split_at(encoded.len().min(SORTED_LEVELS));
+    let n_levels = SORTED_LEVELS as u8 + 1;
+    let n_newer = u8::try_from(newer.len()).map_err(|_| io::Error::other("too many runs"))?;
+    let mut tables = vec![n_levels, n_newer];
+    tables.extend(newer.iter().rev().flatten());
+    for run in (0..SORTED_LEVELS).rev().map(|at| sorted.get(at)) {
+        tables.put_u8(run.is_some().into());
+        tables.extend(run.into_iter().flatten());
+    }
+    let sections: [(&str, &[u8]); 7] = [
+        ("format_version", &[3]),
+        ("tree_type", &[0]),
+        ("level_count", &[n_levels]),
+        ("filter_hash_type", &[XXH3]),
+        ("tables", &tables),
+        ("blob_files", &[0; 4]),
+        ("blob_gc_stats", &[0; 4]),
+    ];
+    let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
+    for (name, bytes) in sections {
+        archive.start(name)?;
+        archive.write_all(bytes)?;
+    }
+    Ok(archive.into_inner().map_err(io::Error::other)?.into_inner())
+}

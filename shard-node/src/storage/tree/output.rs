@@ -1,0 +1,159 @@
+//! Writes sorted entries to new files, and decides where each file ends.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use lsm_tree::{CompressionType, InternalValue, TableId, table::Writer};
+
+use super::{
+    Tree,
+    runs::{Run, bytes_of, height},
+};
+use crate::storage::{
+    StorageError,
+    sources::{File, Prefix, prefix_of},
+};
+
+/// Indexes and filters are read in parts of this size, so a lookup needs little of the cache.
+const PARTITION_BYTES: u32 = 8 << 10;
+
+/// A file ends together with an older one once it has this part of that file's entries.
+const ALIGNED_PART: u64 = 8;
+
+/// Each file costs two syncs. After so many, a few rows of a large storage share their file.
+const SMALL_FILES_MAX: usize = 32;
+
+struct OpenFile {
+    writer: Writer,
+    n_bytes: u64,
+    n_entries: u64,
+}
+
+/// The new files of one run. They are deleted unless a manifest lists them.
+pub(super) struct Output<'a> {
+    tree: &'a Tree,
+    runs: &'a [Run],
+    /// The runs below the new files.
+    older: &'a [Run],
+    /// The remaining files of the older run that holds most of the current storage.
+    guide: &'a [Arc<File>],
+    is_one_file: bool,
+    open: Option<OpenFile>,
+    unfinished: Option<TableId>,
+    last_key: Vec<u8>,
+    files: Run,
+}
+
+impl<'a> Output<'a> {
+    /// `target` is the position of the new files in `runs`, or its length for a new run.
+    pub(super) fn new(tree: &'a Tree, runs: &'a [Run], target: usize) -> Output<'a> {
+        Output {
+            tree,
+            runs,
+            older: &runs[..target],
+            guide: &[],
+            is_one_file: false,
+            open: None,
+            unfinished: None,
+            last_key: Vec::new(),
+            files: Run::new(),
+        }
+    }
+
+    pub(super) fn keep_in_one_file(&mut self) {
+        self.is_one_file = true;
+    }
+
+    /// Adds an entry. Of several entries with one key, the first is the newest and is kept.
+    pub(super) fn push(&mut self, mut entry: InternalValue) -> Result<(), StorageError> {
+        let key = &entry.key.user_key[..];
+        let order = key.cmp(&self.last_key);
+        if order.is_eq() {
+            return Ok(());
+        } else if order.is_lt() {
+            return Err(StorageError::Corrupt("the keys of a new file are out of order".into()));
+        }
+        self.tree.check_open()?;
+        if !self.is_one_file && self.ends_before(key) {
+            self.end_file()?;
+        }
+        key.clone_into(&mut self.last_key);
+        if entry.is_tombstone() && height(self.older, (key, key)) == 0 {
+            return Ok(());
+        }
+        let open = match &mut self.open {
+            Some(open) => open,
+            None => {
+                let id = self.tree.next_file.fetch_add(1, Ordering::Relaxed);
+                self.unfinished = Some(id);
+                let writer = Writer::new(self.tree.opener.path_of(id), id, 0)?
+                    .use_data_block_compression(CompressionType::Lz4)
+                    .use_partitioned_index()
+                    .use_partitioned_filter()
+                    .use_meta_partition_size(PARTITION_BYTES);
+                self.open.insert(OpenFile { writer, n_bytes: 0, n_entries: 0 })
+            }
+        };
+        open.n_bytes += (key.len() + entry.value.len()) as u64;
+        open.n_entries += 1;
+        // The order of the runs decides which version is newer.
+        entry.key.seqno = 0;
+        Ok(open.writer.write(entry)?)
+    }
+
+    /// A large storage gets files of its own, which DROP can delete. Within a storage, files end
+    /// where older ones do, so that a later compaction needs few of those.
+    fn ends_before(&mut self, key: &[u8]) -> bool {
+        let (n_bytes, n_entries) =
+            self.open.as_ref().map_or((0, 0), |it| (it.n_bytes, it.n_entries));
+        let (previous, next) = (prefix_of(&self.last_key), prefix_of(key));
+        let sizes = self.tree.sizes;
+        if previous != next {
+            let files = self.older.iter().map(|run| starting_in(run, next, next));
+            self.guide = files.max_by_key(|files| bytes_of(files)).unwrap_or_default();
+            let around = self.runs.iter().map(|run| bytes_of(starting_in(run, previous, next)));
+            return n_bytes >= sizes.large_storage()
+                || self.files.len() < SMALL_FILES_MAX
+                    && around.sum::<u64>() >= sizes.large_storage();
+        }
+        let mut is_aligned = false;
+        while let [passed, rest @ ..] = self.guide
+            && passed.bounds().1 < key
+        {
+            is_aligned |= n_bytes >= sizes.file / 2
+                || passed.bytes >= sizes.small_file()
+                    && n_entries * ALIGNED_PART >= passed.table.metadata.item_count;
+            self.guide = rest;
+        }
+        is_aligned || n_bytes >= sizes.file
+    }
+
+    pub(super) fn end_file(&mut self) -> Result<(), StorageError> {
+        if let Some(open) = self.open.take()
+            && let Some((id, checksum)) = open.writer.finish()?
+        {
+            let file = File::open(&self.tree.opener, id, checksum)?;
+            file.set_listed(false);
+            self.files.push(file);
+            self.unfinished = None;
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> Result<Run, StorageError> {
+        self.end_file()?;
+        Ok(std::mem::take(&mut self.files))
+    }
+}
+
+impl Drop for Output<'_> {
+    fn drop(&mut self) {
+        self.unfinished.inspect(|id| self.tree.opener.delete(*id));
+    }
+}
+
+/// Returns the files that begin in the storages from `first` to `last`.
+fn starting_in(run: &Run, first: Option<Prefix>, last: Option<Prefix>) -> &[Arc<File>] {
+    let start = run.partition_point(|file| prefix_of(file.bounds().0) < first);
+    let n_files = run[start..].partition_point(|file| prefix_of(file.bounds().0) <= last);
+    &run[start..start + n_files]
+}

@@ -1,0 +1,272 @@
+//! Runs flushes and compactions by hand, on files that are a thousandth of their usual size.
+
+use std::{collections::BTreeMap, fs, thread, time::Duration};
+
+use bytes::Bytes;
+use rand::{Rng, SeedableRng, rngs::SmallRng};
+
+use super::{policy::GARBAGE_SHARE, *};
+use crate::storage::{
+    Keyspace,
+    disk::{Expect, directory},
+};
+
+const SIZES: Sizes = Sizes { file: 32 << 10 };
+const VALUE_BYTES: usize = 100;
+
+/// A table and a row.
+type Key = (u32, u32);
+
+struct Fixture {
+    tree: Arc<Tree>,
+    model: BTreeMap<Bytes, Bytes>,
+    random: SmallRng,
+    /// The size of every file that the tree has had.
+    written: BTreeMap<u64, u64>,
+    highest: usize,
+    _directory: tempfile::TempDir,
+}
+
+fn open(path: &Path) -> Arc<Tree> {
+    Tree::open(path, Arc::new(Caches::new(1 << 20, 100)), SIZES).expect("a tree")
+}
+
+fn bytes((table, row): Key) -> Bytes {
+    [table, row].map(u32::to_be_bytes).concat().into()
+}
+
+fn rows(
+    table: u32,
+    rows: impl IntoIterator<Item = u32>,
+    is_put: bool,
+) -> impl Iterator<Item = (Key, bool)> {
+    rows.into_iter().map(move |row| ((table, row), is_put))
+}
+
+fn contents(sources: &Sources) -> BTreeMap<Bytes, Bytes> {
+    let entries = sources.entries((Bytes::new(), bytes((u32::MAX, 0))), false);
+    entries.collect::<Result<_, _>>().expect("all entries")
+}
+
+impl Fixture {
+    fn new(seed: u64) -> Fixture {
+        let place = tempfile::tempdir().expect("a directory");
+        directory::prepare(place.path(), Expect::Anything).expect("a state");
+        let tree = open(&directory::tree_path(place.path(), Keyspace::Rows));
+        let (model, written, highest) = Default::default();
+        Fixture {
+            tree,
+            model,
+            random: SmallRng::seed_from_u64(seed),
+            written,
+            highest,
+            _directory: place,
+        }
+    }
+
+    fn add(&mut self, changes: impl Iterator<Item = (Key, bool)>) {
+        let mut entries = BTreeMap::from_iter(changes).into_iter().map(|(key, is_put)| {
+            if !is_put {
+                self.model.remove(&bytes(key));
+                return Ok(InternalValue::new_tombstone(bytes(key), 0));
+            }
+            let value = Bytes::copy_from_slice(&self.random.random::<[u8; VALUE_BYTES]>());
+            self.model.insert(bytes(key), value.clone());
+            Ok(InternalValue::from_components(bytes(key), value, 0, lsm_tree::ValueType::Value))
+        });
+        self.tree.ingest(&mut entries).expect("a run");
+    }
+
+    fn write(&mut self, changes: impl Iterator<Item = (Key, bool)>) {
+        self.add(changes);
+        loop {
+            self.written.extend(self.tree.runs().concat().iter().map(|it| (it.id(), it.bytes)));
+            if !self.tree.compact_once(GARBAGE_SHARE).expect("a compaction") {
+                break;
+            }
+        }
+        self.highest = self.highest.max(self.tree.height());
+    }
+
+    fn stored(&self) -> u64 {
+        bytes_of(&self.tree.runs().concat())
+    }
+
+    fn written(&self) -> u64 {
+        self.written.values().sum()
+    }
+
+    fn check(&self) {
+        assert!(contents(&self.tree.sources(1)) == self.model);
+    }
+
+    /// Waits until the directory has only this many table files.
+    fn await_files(&self, n_files: usize) {
+        while fs::read_dir(self.tree.directory.join("tables")).expect("files").count() != n_files {
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+#[test]
+fn snapshots_and_restarts_match_a_map_under_concurrent_compactions() {
+    for seed in 0..8 {
+        let (mut it, mut random) = (Fixture::new(seed), SmallRng::seed_from_u64(seed));
+        let mut snapshots = Vec::new();
+        for turn in 1..=120 {
+            let mut changes = Vec::new();
+            for _ in 0..random.random_range(1..4) {
+                let (start, step) =
+                    (random.random_range(0..3_000), 1 << random.random_range(0..10));
+                let keys = (start..3_000).step_by(step).take(1 << random.random_range(0..12));
+                changes.extend(rows(random.random_range(0..3), keys, random.random_bool(0.7)));
+            }
+            if seed % 2 == 0 {
+                it.write(changes.into_iter());
+            } else {
+                it.add(changes.into_iter());
+                it.tree.wake();
+            }
+            if turn % 5 == 0 {
+                snapshots.push((it.tree.sources(1), it.model.clone()));
+            }
+            if turn % 30 == 0 {
+                assert!(snapshots.drain(..).all(|(old, model)| contents(&old) == model), "{seed}");
+                it.tree.close();
+                it.tree = open(&it.tree.directory);
+                it.check();
+                it.await_files(it.tree.runs().concat().len());
+            }
+        }
+    }
+}
+
+#[test]
+fn rows_in_key_order_are_written_once() {
+    let mut it = Fixture::new(0);
+    for start in (0..10_000).step_by(200) {
+        it.write(rows(1, start..start + 200, true).chain(rows(2, start..start + 200, true)));
+    }
+    assert_eq!((it.written(), it.highest), (it.stored(), 1));
+}
+
+#[test]
+fn random_inserts_keep_rewrites_and_height_low() {
+    let (mut it, mut random) = (Fixture::new(0), SmallRng::seed_from_u64(0));
+    for _ in 0..500 {
+        it.write(rows(1, (0..75).map(|_| random.random()), true));
+    }
+    it.check();
+    let found = (it.written() / it.stored(), it.highest);
+    assert!(found.0 < 10 && found.1 <= 7, "{found:?}");
+}
+
+#[test]
+fn queue_and_counter_do_not_rewrite_a_table_between_them() {
+    let mut it = Fixture::new(0);
+    it.write(rows(2, 0..5_000, true));
+    let loaded = it.tree.runs().concat();
+    for turn in 0..100 {
+        let jobs = rows(3, turn..turn + 1, false).chain(rows(3, turn + 1..turn + 3, true));
+        it.write(rows(1, [0], true).chain(jobs));
+    }
+    let files = it.tree.runs().concat();
+    assert!(loaded.iter().all(|old| files.iter().any(|it| it.id() == old.id())));
+    assert!(files.len() < loaded.len() + 20, "{}", files.len());
+}
+
+#[test]
+fn space_returns_after_updates_and_deletes_although_sparse_runs_lie_between() {
+    let mut it = Fixture::new(0);
+    let sparse = || rows(1, (0..30_000).step_by(1_999), true);
+    it.write(sparse());
+    it.write(rows(1, 0..30_000, true));
+    let loaded = it.stored();
+    assert!(it.written() < loaded * 11 / 10, "the load is rewritten");
+    it.write(sparse());
+    it.write(rows(1, 0..30_000, true));
+    assert!(it.stored() < loaded * 11 / 10, "{} of {loaded}", it.stored());
+    assert!(it.written() < loaded * 4, "{} for {loaded}", it.written());
+    it.write(sparse());
+    it.write(rows(1, (0..30_000).step_by(2), false));
+    assert!(it.stored() < loaded * 6 / 10, "{} of {loaded}", it.stored());
+    for start in (0..27_000).step_by(100) {
+        it.write(rows(1, start..start + 100, false));
+    }
+    assert!(it.stored() < loaded / 10, "{} of {loaded}", it.stored());
+    it.check();
+}
+
+#[test]
+fn one_file_of_tombstones_frees_more_than_one_compaction_can_read() {
+    let mut it = Fixture::new(0);
+    it.write(rows(1, 0..10_000, true));
+    let runs = it.tree.runs();
+    let mut output = Output::new(&it.tree, &runs, 1);
+    output.keep_in_one_file();
+    for key in std::mem::take(&mut it.model).into_keys() {
+        output.push(InternalValue::new_tombstone(key, 0)).expect("a tombstone");
+    }
+    let added = output.finish().expect("a file");
+    it.tree.install(|files| files.extend(added), None).expect("a manifest");
+    it.write(std::iter::empty());
+    assert_eq!(it.stored(), 0);
+}
+
+#[test]
+fn small_appends_to_many_tables_are_joined() {
+    let mut it = Fixture::new(0);
+    for row in (0..1_000).step_by(5) {
+        it.write((0..5).flat_map(|table| rows(table, row..row + 5, true)));
+    }
+    it.check();
+    let found = (it.tree.runs().concat().len(), it.written() / it.stored());
+    assert!(found.0 < 300 && found.1 < 4, "{found:?} after 1,000 appends");
+}
+
+#[test]
+fn snapshot_keeps_only_its_own_files() {
+    let mut it = Fixture::new(0);
+    it.write(rows(1, 0..100, true));
+    let (old, expected) = (it.tree.sources(1), it.model.clone());
+    (0..20).for_each(|_| it.write(rows(1, 0..100, true)));
+    it.await_files(2);
+    assert_eq!(contents(&old), expected);
+    drop(old);
+    it.await_files(1);
+}
+
+#[test]
+fn compactions_continue_around_a_damaged_file() {
+    let mut it = Fixture::new(0);
+    it.write(rows(1, 0..200, true));
+    let path = it.tree.opener.path_of(0);
+    let mut file = fs::read(&path).expect("a file");
+    file[10_000] ^= 1;
+    fs::write(&path, file).expect("damage");
+    it.add(rows(1, 0..200, true).step_by(2));
+    let error = it.tree.compact_once(GARBAGE_SHARE).expect_err("damage");
+    assert!(matches!(&error, StorageError::Corrupt(it) if it.contains("tables/0")), "{error}");
+    it.await_files(2);
+    (0..30).for_each(|_| it.write(rows(1, 0..200, true).step_by(2)));
+    assert!(it.highest <= 5, "{}", it.highest);
+    let sources = it.tree.sources(1);
+    let found = it.model.iter().filter_map(|(key, value)| Some((sources.get(key).ok()?, value)));
+    let n_read = found.inspect(|(found, value)| assert_eq!(found.as_ref(), Some(*value))).count();
+    assert!((175..200).contains(&n_read), "{n_read}");
+}
+
+#[test]
+fn failed_manifest_changes_nothing() {
+    let mut it = Fixture::new(0);
+    (0..2).for_each(|_| it.add(rows(1, 0..100, true)));
+    let obstacle = it.tree.directory.join("current.new");
+    fs::create_dir(&obstacle).expect("an obstacle");
+    it.tree.compact_once(GARBAGE_SHARE).expect_err("no manifest");
+    it.await_files(2);
+    fs::remove_dir(obstacle).expect("a repair");
+    it.tree.close();
+    it.tree = open(&it.tree.directory);
+    assert!(it.tree.compact_once(GARBAGE_SHARE).expect("a compaction"));
+    it.check();
+}
