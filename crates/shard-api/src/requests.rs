@@ -258,6 +258,9 @@ macro_rules! shard_requests {
                 /// Returns the notifications after a position, and waits up to `wait` if there are
                 /// none. Without a position, returns the end of the queue at once.
                 ReadNotifications = quick fn read_notifications(after: Option<QueuePosition>, wait: Duration) -> QueuePage;
+
+                /// Returns the backlog and the failures of this replica's flushes and compactions.
+                StorageHealth = quick fn storage_health() -> $crate::usage::StorageHealth;
             }
         }
     };

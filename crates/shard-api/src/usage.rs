@@ -25,6 +25,23 @@ pub struct ShardUsage {
     pub has_room: bool,
 }
 
+/// The state of a replica's files. Since protocol version 14.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StorageHealth {
+    /// The sorted runs of the highest LSM tree.
+    pub n_runs: u64,
+    /// The time that writes have waited for flushes and compactions.
+    pub stalled_micros: u64,
+    /// True while new writes would wait.
+    pub is_stalled: bool,
+    /// The error of a flush or compaction that is being retried.
+    pub failure: Option<String>,
+    pub n_damaged_files: u64,
+    /// The error for one of those files.
+    pub damage: Option<String>,
+}
+
 /// The reads and writes of one table or index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageUsage {

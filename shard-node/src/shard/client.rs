@@ -32,7 +32,7 @@ use cortex_shard_api::{
     },
     statistics::{SampleRequest, TableSample},
     trace::request_span,
-    usage::{LockWait, ShardUsage, StorageUsage},
+    usage::{LockWait, ShardUsage, StorageHealth, StorageUsage},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 use futures::StreamExt;
@@ -272,6 +272,10 @@ impl Admitted<'_> {
             disk: space.fullest_volume(),
             has_room: space.has_room(&**storage, Need::Rows),
         })
+    }
+
+    pub(super) async fn storage_health(&self) -> Result<StorageHealth, ShardError> {
+        Ok(self.core.storage.health())
     }
 
     pub(super) async fn storage_usage(&self) -> Result<Vec<(StorageId, StorageUsage)>, ShardError> {

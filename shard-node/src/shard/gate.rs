@@ -159,6 +159,9 @@ macro_rules! access {
     (usage) => {
         Access::AnyReplica
     };
+    (storage_health) => {
+        Access::AnyReplica
+    };
     (storage_usage) => {
         Access::AnyReplica
     };

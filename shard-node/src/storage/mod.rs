@@ -38,7 +38,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_shard_api::{ShardError, ShardId};
+use cortex_shard_api::{ShardError, ShardId, usage::StorageHealth};
 use rustix::io::Errno;
 
 pub(crate) use self::versions::Versions;
@@ -247,6 +247,10 @@ pub(crate) trait Storage: Send + Sync {
     /// Fails while flushes fail.
     fn check(&self) -> Result<(), StorageError> {
         Ok(())
+    }
+
+    fn health(&self) -> StorageHealth {
+        StorageHealth::default()
     }
 
     /// Starts the background work that has become due with time. Called about once a second.

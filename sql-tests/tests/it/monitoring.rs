@@ -74,3 +74,26 @@ fn tables_indexes_and_databases_count_their_work() -> Result<()> {
     assert_eq!(table(&mut client, written)?, "1004");
     Ok(())
 }
+
+#[test]
+fn damaged_block_is_reported_and_other_rows_stay_usable() -> Result<()> {
+    let mut server = CortexServer::start(1)?;
+    server.connect()?.simple(
+        "CREATE TABLE t (id int PRIMARY KEY, v text); \
+         INSERT INTO t SELECT n, md5(n::text) FROM generate_series(1, 5000) n",
+    )?;
+    server.stop()?;
+    let path = server.data_dir().join("shard-1/state/keyspaces/1/tables/0");
+    let mut bytes = std::fs::read(&path)?;
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(path, bytes)?;
+    server.restart()?;
+    let mut client = server.connect()?;
+    let error = client.simple("SELECT max(v) FROM t").expect_err("damage").to_string();
+    assert!(error.contains("XX001") && error.contains("tables/0"), "{error}");
+    let problems = "SELECT kind FROM cortex.problems WHERE message LIKE '%tables/0%'";
+    assert_eq!(table(&mut client, problems)?, "damaged_file");
+    assert_eq!(table(&mut client, "UPDATE t SET v = 'new' WHERE id = 1 RETURNING v")?, "new");
+    Ok(())
+}

@@ -234,6 +234,17 @@ async fn of_shard(shard: &dyn ShardClient) -> Option<Samples> {
     ] {
         out.add_count(metric, labels, value);
     }
+    if let Ok(health) = shard.storage_health().await {
+        let runs = gauge("cortexdb_shard_sorted_runs", "The runs of the highest LSM tree.");
+        out.add_count(runs, labels, health.n_runs);
+        let damaged = gauge("cortexdb_shard_damaged_files", "Files in which a read found damage.");
+        out.add_count(damaged, labels, health.n_damaged_files);
+        let stalls = counter(
+            "cortexdb_shard_write_stall_seconds_total",
+            "The wait of writes for flushes and compactions.",
+        );
+        out.add(stalls, labels, health.stalled_micros as f64 / 1e6);
+    }
     if let Some((free, size)) = usage.disk {
         out.add_count(
             gauge("cortexdb_shard_disk_free_bytes", "Free space on the fullest volume."),

@@ -9,7 +9,7 @@ use cortex_shard_api::{
     ShardId,
     client::ShardStatus,
     cluster::{MemberState, Members},
-    usage::ShardUsage,
+    usage::{ShardUsage, StorageHealth},
 };
 
 use super::{
@@ -76,8 +76,8 @@ fn seconds_since(micros: i64) -> i64 {
 pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
     let store = &monitoring.store;
     let status = ask_shards(store, store.data_shards(), |shard| async move {
-        // A shard of an earlier release reports no usage.
-        Ok((shard.status().await?, shard.usage().await.ok()))
+        // A shard of an earlier release reports no usage or health.
+        Ok((shard.status().await?, shard.usage().await.ok(), shard.storage_health().await.ok()))
     });
     let moves = async { Records(store.shard(ShardId::META).ok()?).all().await.ok() };
     let (members, leaders, status, moves, activity) = tokio::join!(
@@ -89,9 +89,10 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
     );
     let mut found = Problems::default();
     found.of_replicas(&members, &leaders, store.data_shards());
-    status
-        .iter()
-        .for_each(|(shard, (status, usage))| found.of_shard(*shard, status, usage.as_ref()));
+    for (shard, (status, usage, health)) in &status {
+        found.of_shard(*shard, status, usage.as_ref());
+        health.iter().for_each(|health| found.of_storage(*shard, health));
+    }
     for record in moves.ok().flatten().unwrap_or_default().iter().filter(|it| it.is_open()) {
         if let Some(error) = &record.failed {
             let (id, hint) =
@@ -208,6 +209,25 @@ impl Problems {
             let hint =
                 "Close old cursors and REPEATABLE READ transactions. cortex.activity lists them.";
             self.add((Severity::Warning, "old_snapshot"), &subject, &predicate, hint, None);
+        }
+    }
+
+    fn of_storage(&mut self, shard: ShardId, health: &StorageHealth) {
+        let subject = format!("shard {shard}");
+        if let Some(damage) = &health.damage {
+            let predicate = format!("has a damaged file on its leader: {damage}");
+            let hint = "Move the leadership with cortex.transfer, then remove this replica and \
+                        add it again. Without a follower, restore a backup.";
+            self.add((Severity::Critical, "damaged_file"), &subject, &predicate, hint, None);
+        }
+        if let Some(failure) = &health.failure {
+            let predicate = format!("cannot flush or compact {failure}");
+            let hint = "Check the disk. The work is retried automatically.";
+            self.add((Severity::Critical, "storage_failure"), &subject, &predicate, hint, None);
+        } else if health.is_stalled {
+            let predicate = "delays writes until flushes and compactions have caught up";
+            let hint = "Write more slowly, use a faster disk, or move data to another shard.";
+            self.add((Severity::Warning, "write_stall"), &subject, predicate, hint, None);
         }
     }
 

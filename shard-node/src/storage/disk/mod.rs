@@ -14,6 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cortex_shard_api::usage::StorageHealth;
 use lsm_tree::{InternalValue, SeqNo, ValueType};
 use parking_lot::Mutex;
 
@@ -228,6 +229,12 @@ impl Storage for DiskStorage {
 
     fn check(&self) -> Result<(), StorageError> {
         self.trees.iter().try_for_each(|tree| tree.check())
+    }
+
+    fn health(&self) -> StorageHealth {
+        let mut health = StorageHealth::default();
+        self.trees.iter().for_each(|tree| tree.report(&mut health));
+        health
     }
 
     fn tick(&self) {

@@ -45,6 +45,8 @@ fn background_failure_is_reported_and_not_awaited() {
     let error = failed.recv_timeout(Duration::from_secs(60)).expect("an answer");
     assert!(matches!(&error, StorageError::Io(what) if what.contains("disk")), "{error:?}");
     assert!(storage.check().is_err());
+    let health = storage.health();
+    assert!(health.is_stalled && health.failure.is_some(), "{health:?}");
     fs::rename(directory.path().join("away"), tables).expect("a repair");
     while storage.check().is_err() {
         storage.tick();

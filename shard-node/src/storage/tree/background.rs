@@ -2,11 +2,15 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
 
+use cortex_shard_api::usage::StorageHealth;
 use parking_lot::Mutex;
 
 use super::{Tree, policy::GARBAGE_SHARE};
@@ -50,11 +54,14 @@ struct Progress {
 }
 
 #[derive(Default)]
-pub(super) struct Background([Mutex<Progress>; 2]);
+pub(super) struct Background {
+    progress: [Mutex<Progress>; 2],
+    stalled_micros: AtomicU64,
+}
 
 impl Tree {
     fn progress(&self, work: Work) -> parking_lot::MutexGuard<'_, Progress> {
-        self.background.0[work as usize].lock()
+        self.background.progress[work as usize].lock()
     }
 
     /// Starts the work that is due, without waiting for it.
@@ -139,12 +146,11 @@ impl Tree {
     }
 
     /// Delays a write of this size as the backlog requires. It waits only for work in progress, so
-    /// it cannot hang. Returns the time that it has waited.
-    pub(in crate::storage) fn admit(&self, n_bytes: usize) -> Result<Duration, StorageError> {
-        let mut waited = Duration::ZERO;
-        let mut wait = |time| {
+    /// it cannot hang.
+    pub(in crate::storage) fn admit(&self, n_bytes: usize) -> Result<(), StorageError> {
+        let wait = |time: Duration| {
             thread::sleep(time);
-            waited += time;
+            self.background.stalled_micros.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
         };
         while self.n_sealed() >= SEALED_MAX {
             self.check()?;
@@ -159,6 +165,23 @@ impl Tree {
             let rate = SLOWED_BYTES_PER_SECOND / 2_f64.powf(excess.min(HEIGHT_MAX) as f64 / 2.0);
             wait(Duration::from_secs_f64(n_bytes as f64 / rate).min(DELAY_MAX));
         }
-        Ok(waited)
+        Ok(())
+    }
+
+    /// Adds this tree to the health of its shard.
+    pub(in crate::storage) fn report(&self, health: &mut StorageHealth) {
+        let runs = self.runs();
+        health.n_runs = health.n_runs.max(runs.len() as u64);
+        health.stalled_micros += self.background.stalled_micros.load(Ordering::Relaxed);
+        health.is_stalled |= runs.len() >= SLOWED_HEIGHT || self.n_sealed() >= SEALED_MAX;
+        for work in [Work::Flush, Work::Compaction] {
+            if let Some(error) = &self.progress(work).failure {
+                health.failure = Some(format!("{}: {error}", self.directory.display()));
+            }
+        }
+        for damage in runs.iter().flatten().filter_map(|file| file.damage()) {
+            health.n_damaged_files += 1;
+            health.damage.get_or_insert_with(|| damage.to_owned());
+        }
     }
 }
