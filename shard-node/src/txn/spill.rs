@@ -5,7 +5,7 @@
 //! crash, at the next open. It keeps one index entry per block and twelve bits per key in memory.
 //!
 //! ```text
-//!  block:  [entry]...  [offset of each entry, u16]...  [number of entries, u16]
+//!  block:  [entry]...  [offset of each entry, u16]...  [number of entries, u16]  [CRC-32]
 //!  entry:  [keyspace u8][length u32][key][base][number of versions][version]...
 //! ```
 
@@ -110,6 +110,10 @@ struct Block {
 
 impl Block {
     fn new(mut bytes: Bytes) -> Option<Block> {
+        let (content, checksum) = bytes.split_last_chunk::<4>()?;
+        let length =
+            (crc32fast::hash(content) == u32::from_be_bytes(*checksum)).then_some(content.len())?;
+        bytes.truncate(length);
         let n_entries = usize::from(u16::from_be_bytes(*bytes.last_chunk::<2>()?));
         let starts = bytes.len().checked_sub(2 * n_entries + 2)?;
         let starts = bytes.split_off(starts);
@@ -278,6 +282,7 @@ impl RunWriter {
         let n_entries = self.starts.len() as u16;
         self.starts.drain(..).for_each(|start| self.block.put_u16(start));
         self.block.put_u16(n_entries);
+        self.block.put_u32(crc32fast::hash(&self.block));
         self.writer.write_all(&self.block).map_err(io_error)?;
         self.offset += self.block.len() as u64;
         self.block.clear();
@@ -472,5 +477,27 @@ impl RunReader {
         let length = content.offset(self.next_block + 1) - content.offset(self.next_block);
         self.next_block += 1;
         Block::new(self.read.split_to(length as usize)).ok_or_else(damaged).map(Some)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flipped_bit_in_a_run_is_an_error() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut writer = RunWriter::create(directory.path(), 1).expect("a file");
+        let versions = [(0, 1, Some(&b"value"[..]))].into_iter();
+        writer.push_versions((Keyspace::Rows, b"key"), None, versions).expect("an entry");
+        let run = writer.finish().expect("a run");
+        let RunFile { file, path } = &run.content.file;
+        for (byte, at) in fs::read(path).expect("its bytes").into_iter().zip(0..) {
+            file.write_all_at(&[byte ^ 1], at).expect("damage");
+            assert!(matches!(run.get(Keyspace::Rows, b"key"), Err(StorageError::Corrupt(_))));
+            assert!(run.read_from(Keyspace::Rows, b"").is_err());
+            file.write_all_at(&[byte], at).expect("a repair");
+        }
+        assert!(run.get(Keyspace::Rows, b"key").expect("a read").is_some());
     }
 }
