@@ -86,6 +86,7 @@ impl Maintenance {
             block_on(self.checkpoint_if_due());
             block_on(self.make_room(&mut tried));
             self.core.storage.tick();
+            self.core.followers.forget_abandoned_copies();
             block_on(self.follow_layout());
             self.warn_of_snapshots(&mut warned);
             columns.round(&self.core, || {

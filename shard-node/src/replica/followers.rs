@@ -128,8 +128,12 @@ impl FollowerTable {
         heard.map(|it| it.needs).chain(unheard).min_by_key(|place| place.index)
     }
 
-    fn forget(&mut self) {
+    fn forget_copies(&mut self) {
         self.copies.retain(|_, copy| copy.used.elapsed() < COPY_PAUSE_MAX);
+    }
+
+    fn forget(&mut self) {
+        self.forget_copies();
         self.followers.retain(|_, follower| follower.seen.elapsed() < GONE_AFTER);
     }
 }
@@ -236,6 +240,11 @@ impl Followers {
         let near: Vec<NodeId> = near.map(|(node, _)| *node).collect();
         let by = Confirmers::Of(near.clone());
         (!near.is_empty()).then_some(ConfirmRequest { count: 1, by, is_applied: false, wait })
+    }
+
+    /// Releases the snapshots of copies whose readers have gone, such as a killed backup.
+    pub(crate) fn forget_abandoned_copies(&self) {
+        self.known.lock().forget_copies();
     }
 
     /// Begins a copy and returns its ID.
