@@ -71,6 +71,8 @@ fn an_advisory_lock_has_one_holder_and_waits_end() -> Result<()> {
     b.simple("SET lock_timeout = 0; SET statement_timeout = '200ms'")?;
     ensure!(refused(&mut b, "SELECT pg_advisory_lock(7)")? == "57014");
     b.simple("SET statement_timeout = 0")?;
+    // The request that timed out leaves the queue shortly after its error.
+    await_waiters(&mut a, 7, 0)?;
     let key = b.cancel_key.clone();
     thread::scope(|scope| -> Result<()> {
         let waiting = scope.spawn(|| refused(&mut b, "SELECT pg_advisory_lock(7)"));
