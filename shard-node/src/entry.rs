@@ -101,7 +101,14 @@ pub(crate) enum EntryError {
     Malformed(&'static str),
 }
 
-/// Builds a batch or a chunk.
+impl From<EntryError> for StorageError {
+    fn from(error: EntryError) -> StorageError {
+        StorageError::Corrupt(error.to_string())
+    }
+}
+
+/// Builds a batch or a chunk. The default collects operations for `append`.
+#[derive(Default)]
 pub(crate) struct OpWriter {
     bytes: Vec<u8>,
     n_ops: usize,
@@ -152,6 +159,11 @@ impl OpWriter {
         if let Some(value) = value {
             put_bytes(&mut self.bytes, value);
         }
+    }
+
+    pub(crate) fn append(&mut self, ops: &OpWriter) {
+        self.n_ops += ops.n_ops;
+        self.bytes.extend_from_slice(&ops.bytes);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -340,19 +352,24 @@ pub(crate) fn put_bytes(bytes: &mut Vec<u8>, value: &[u8]) {
     bytes.extend_from_slice(value);
 }
 
-pub(crate) fn get_varint(bytes: &mut Bytes) -> Result<u64, EntryError> {
+#[inline]
+pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        if bytes.is_empty() {
-            return Err(EntryError::Malformed("truncated number"));
-        }
-        let byte = bytes.get_u8();
+    for shift in (0..10).map(|n| 7 * n) {
+        let byte = *bytes.split_off_first()?;
         value |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
-            return Ok(value);
+            return Some(value);
         }
     }
-    Err(EntryError::Malformed("number too long"))
+    None
+}
+
+pub(crate) fn get_varint(bytes: &mut Bytes) -> Result<u64, EntryError> {
+    let mut rest = &bytes[..];
+    let value = take_varint(&mut rest).ok_or(EntryError::Malformed("invalid number"))?;
+    bytes.advance(bytes.len() - rest.len());
+    Ok(value)
 }
 
 pub(crate) fn get_bytes(bytes: &mut Bytes) -> Result<Bytes, EntryError> {

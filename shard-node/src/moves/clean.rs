@@ -20,8 +20,8 @@ use crate::{
     maintenance::{Maintenance, Task},
     shard::Shard,
     stats::storage_of,
-    storage::{KeyRange, Keyspace, StorageError, StorageSnapshot},
-    txn::{request::Request, write_set::FinalWrite},
+    storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot},
+    txn::request::Request,
     write::entries,
 };
 
@@ -138,20 +138,20 @@ impl Maintenance {
                         n_bytes += entry.key.len();
                         let base = Some((entry.key.len() + entry.value.len()) as u64);
                         let (keyspace, key) = (Keyspace::Index, entry.key);
-                        deletes.push(FinalWrite { keyspace, key, value: None, base });
+                        deletes.push((Op { keyspace, key, value: None }, base));
                     }
                 }
             }
             n_bytes += key.len();
             let base = Some((key.len() + stored.len()) as u64);
-            deletes.push(FinalWrite { keyspace: Keyspace::Rows, key, value: None, base });
+            deletes.push((Op { keyspace: Keyspace::Rows, key, value: None }, base));
         }
         Ok(Piece { deletes, next: None })
     }
 }
 
 struct Piece {
-    deletes: Vec<FinalWrite>,
+    deletes: Vec<(Op, Option<u64>)>,
     /// The start of the next batch, or `None` if this is the range's last.
     next: Option<Bytes>,
 }

@@ -202,8 +202,8 @@ impl Build<'_> {
             self.index(table, &key, old, new)?;
         }
         let committed = old.as_ref().map(|old| (key.len() + old.len()) as u64);
-        let put = self.txn.writes.write().put(Keyspace::Rows, key, value, 0, committed);
-        put.map_err(|error| self.failed(error))
+        self.txn.writes.write().put(Keyspace::Rows, &key, value.as_ref(), 0, committed);
+        Ok(())
     }
 
     fn index(
@@ -243,8 +243,7 @@ impl Build<'_> {
             // Keep an entry that now belongs to another row.
             if stored.as_ref() == Some(&entry.value) {
                 let committed = Some(size(&entry.key, &entry.value));
-                let put = writes.put(Keyspace::Index, entry.key, None, 0, committed);
-                put.map_err(|error| self.failed(error))?;
+                writes.put(Keyspace::Index, &entry.key, None, 0, committed);
             }
         }
         for (key, value) in std::mem::take(&mut self.added) {
@@ -254,8 +253,7 @@ impl Build<'_> {
                 continue;
             }
             let committed = stored.as_ref().map(|stored| size(&key, stored));
-            let put = writes.put(Keyspace::Index, key, Some(value), 0, committed);
-            put.map_err(|error| self.failed(error))?;
+            writes.put(Keyspace::Index, &key, Some(&value), 0, committed);
         }
         writes.maybe_spill().map_err(|error| self.failed(error))
     }

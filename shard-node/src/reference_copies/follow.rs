@@ -208,9 +208,9 @@ impl<'a> Following<'a> {
         let core = &self.copy.core;
         let snapshot = core.published.load().snapshot.clone();
         let keyspace = keyspace(entry.keyspace);
-        let put = snapshot.get(keyspace, &entry.key).and_then(|committed| {
+        let put = snapshot.get(keyspace, &entry.key).map(|committed| {
             let committed = committed.map(|value| (entry.key.len() + value.len()) as u64);
-            txn.writes.write().put(keyspace, entry.key, entry.value, 0, committed)
+            txn.writes.write().put(keyspace, &entry.key, entry.value.as_ref(), 0, committed);
         });
         put.map_err(|error| core.storage_error(error))
     }

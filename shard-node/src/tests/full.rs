@@ -144,6 +144,8 @@ async fn a_spill_that_fails_leaves_nothing_behind() {
     let t = wide();
     let shard = open(directory.path());
     let files = || fs::read_dir(&spill).expect("the folder").count();
+    let size = |file: fs::DirEntry| file.metadata().expect("its size").len();
+    let bytes = || fs::read_dir(&spill).expect("the folder").flatten().map(size).sum::<u64>();
     let mut error = None;
     for n in 0..100 {
         match write(&shard, in_txn(1, n as u32 + 1), &t, batch(n)).await {
@@ -155,7 +157,7 @@ async fn a_spill_that_fails_leaves_nothing_behind() {
         }
     }
     assert!(matches!(error, Some(ShardError::DiskFull { .. })), "{error:?}");
-    assert_eq!(files(), 2, "two runs fit");
+    assert_eq!(bytes() >> 21, 8, "two runs fit");
     shard.rollback(TxnId(1)).await.expect("rolled back");
     assert_eq!(files(), 0);
     write(&shard, RequestContext::default(), &t, batch(0)).await.expect("a small write");

@@ -66,7 +66,7 @@ fn a_transaction_keeps_keys_and_not_what_they_were_read_from() {
     let locks = LockManager::default();
     let taken = locks.acquire_free(TxnId(1), 0, LockMode::Update, &[block.slice(5..9)]);
     assert!(taken.expect("locks").is_empty());
-    writes.put(Keyspace::Rows, block.slice(5..9), None, 1, None).expect("a deletion");
+    writes.put(Keyspace::Rows, &block.slice(5..9), None, 1, None);
     drop(block);
     assert_eq!(Arc::strong_count(&is_kept), 1);
     let again = locks.acquire_free(TxnId(2), 0, LockMode::Update, &[Bytes::from_static(b"rows")]);

@@ -1,19 +1,26 @@
 //! Builds a transaction's log entry: its rows and the accompanying metadata.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+    sync::Arc,
+};
 
-use bytes::Bytes;
 use cortex_shard_api::{StorageId, descriptor::Fence, notifications::Notification};
+use parking_lot::RwLock;
 use smallvec::SmallVec;
 
-use super::{Follows, Txn, write_set::FinalWrite};
+use super::{
+    Follows, Txn,
+    write_set::{FinalWrite, FinalWrites, WriteSet},
+};
 use crate::{
     entry::OpWriter,
     fences::{self, Excused, FenceKey, Used},
     moves::Step,
     reference_copies::{Linked, position_op},
     stats::{Delta, DeltaSum},
-    storage::{Op, stored_size},
+    storage::{Op, StorageError, stored_size},
 };
 
 /// The metadata that a transaction logs besides its rows.
@@ -62,17 +69,16 @@ impl CommitMetadata {
     pub fn excused_by(&self, key: FenceKey) -> Excused {
         let FenceKey::Shape(table) = key else { return None };
         let is_strict = self.strict.contains(&key) || self.versions.contains_key(&key);
-        (!is_strict).then(|| std::sync::Arc::new([table].into()))
+        (!is_strict).then(|| Arc::new([table].into()))
     }
 }
 
-/// Writes the entries of a commit, whether they are one or many.
+/// Writes the metadata of a commit.
 pub(super) struct CommitEntry<'l> {
     linked: &'l Linked,
     left: &'l CommitMetadata,
     /// The position of a move after this step, or the changes to the queue of notifications.
     others: Vec<Op>,
-    sums: DeltaSum,
 }
 
 impl CommitEntry<'_> {
@@ -81,22 +87,13 @@ impl CommitEntry<'_> {
         left: &'l CommitMetadata,
         others: Vec<Op>,
     ) -> CommitEntry<'l> {
-        CommitEntry { linked, left, others, sums: DeltaSum::default() }
+        CommitEntry { linked, left, others }
     }
 
     /// Writes the part before the first row: the link that followers of reference tables navigate
     /// by.
     pub fn begin(&self, writer: &mut OpWriter) {
         self.linked.write(&self.left.copied, writer);
-    }
-
-    /// Writes one row or index entry. A follower of another shard has them as stored there,
-    /// including their versions.
-    pub fn push(&self, writer: &mut OpWriter, write: &FinalWrite) {
-        match self.left.follows {
-            Some(_) => writer.push_stored(write.keyspace, &write.key, write.value.as_deref()),
-            None => writer.push(write.keyspace, &write.key, write.value.as_deref()),
-        }
     }
 
     /// Writes the part after the last row.
@@ -107,17 +104,40 @@ impl CommitEntry<'_> {
             writer.put(&position_op(follows.source, follows.to, follows.opening));
         }
     }
+}
 
-    /// Adds a write's effect on the row and byte counts.
-    pub fn count(&mut self, write: &FinalWrite) {
-        let size = |value: &Bytes| match self.left.follows {
-            Some(_) => (write.key.len() + value.len()) as u64,
-            None => stored_size(write.keyspace, &write.key, value),
-        };
-        self.sums.add(&write.key, write.base, write.value.as_ref().map(size));
+/// Writes the rows and index entries of a commit, and sums their effect on the counts.
+pub(super) struct CommitRows {
+    set: Arc<RwLock<WriteSet>>,
+    writes: FinalWrites,
+    /// A follower of another shard has the rows as stored there, including their versions.
+    are_stored: bool,
+    sums: DeltaSum,
+}
+
+impl CommitRows {
+    pub fn new(txn: &Txn) -> Result<CommitRows, StorageError> {
+        let are_stored = txn.state.lock().follows.is_some();
+        let writes = txn.writes.write().final_writes()?;
+        Ok(CommitRows { set: txn.writes.clone(), writes, are_stored, sums: DeltaSum::default() })
     }
 
-    pub fn sums(&mut self) -> Vec<Delta> {
-        std::mem::take(&mut self.sums).finish()
+    /// Fills the writer up to `n_bytes`. Returns false if the rows have ended before that.
+    pub fn fill(&mut self, writer: &mut OpWriter, n_bytes: usize) -> Result<bool, StorageError> {
+        self.writes.resume(&self.set.read(), |FinalWrite { keyspace, key, value, base }| {
+            let size = if self.are_stored {
+                writer.push_stored(keyspace, key, value);
+                value.map(|value| (key.len() + value.len()) as u64)
+            } else {
+                writer.push(keyspace, key, value);
+                value.map(|value| stored_size(keyspace, key, value))
+            };
+            self.sums.add(key, base, size);
+            if writer.len() < n_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })
+    }
+
+    pub fn deltas(self) -> Vec<Delta> {
+        self.sums.finish()
     }
 }

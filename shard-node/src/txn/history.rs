@@ -47,8 +47,6 @@ struct State {
     n_bytes: usize,
     /// The newest commit that changed a storage and whose keys are not kept.
     storages: HashMap<StorageId, LogIndex>,
-    /// The newest commit whose changes could not be read. It conflicts with all reads.
-    unknown: LogIndex,
     /// The newest commit that wrote or locked each table, whether or not a snapshot is open.
     tables: HashMap<Oid, LogIndex>,
     /// The size of `tables` after it was last pruned.
@@ -63,17 +61,13 @@ pub(super) struct Changes {
     n_bytes: usize,
     /// Storages with more changes than `keys` may hold.
     storages: HashSet<StorageId>,
-    is_unknown: bool,
 }
 
 impl Changes {
     pub(super) fn of(txn: &Txn, index: LogIndex) -> Changes {
         let mut changes = Changes { index, ..Changes::default() };
-        let writes = txn.writes.read();
-        let added = writes.final_writes().and_then(|mut writes| {
-            writes.try_for_each(|write| write.map(|write| changes.add(&write.key)))
-        });
-        changes.is_unknown = added.is_err();
+        let spilled = txn.writes.read().changed_keys(|key| changes.add(key));
+        changes.storages.extend(spilled);
         changes
     }
 
@@ -164,9 +158,6 @@ impl State {
         {
             let storages = oldest.keys.iter().map(|key| storage_of(key)).chain(oldest.storages);
             self.storages.extend(storages.map(|storage| (storage, oldest.index)));
-            if oldest.is_unknown {
-                self.unknown = oldest.index;
-            }
         }
     }
 
@@ -228,9 +219,6 @@ fn find_conflict(
 ) -> Option<Option<StorageId>> {
     let first = state.commits.partition_point(|it| it.index <= since);
     let commits = || state.commits.range(first..).chain(pending);
-    if state.unknown > since || commits().any(|it| it.is_unknown) {
-        return Some(None);
-    }
     if let Some(key) = commits().flat_map(|it| &it.keys).find(|key| reads.has_key(key)) {
         return Some(Some(storage_of(key)));
     }

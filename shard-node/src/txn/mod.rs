@@ -24,10 +24,6 @@ pub(crate) mod sequencer;
 
 pub(crate) mod snapshot;
 
-pub(crate) mod spill;
-
-mod write_map;
-
 pub(crate) mod write_set;
 
 use std::{

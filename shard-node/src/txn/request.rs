@@ -13,7 +13,7 @@ use tokio::sync::{
     oneshot::{self, error::TryRecvError},
 };
 
-use super::{Txn, write_set::FinalWrite};
+use super::Txn;
 use crate::{
     checkpoint::Checkpoint,
     fences::FenceKey,
@@ -72,7 +72,8 @@ pub(crate) enum Request {
     /// Deletes rows that have moved away, with their index entries.
     CleanRanges {
         id: MoveId,
-        deletes: Vec<FinalWrite>,
+        /// Each with the stored size of what it deletes.
+        deletes: Vec<(Op, Option<u64>)>,
         reply: Reply<LogIndex>,
     },
     /// The ranges of a move are deleted.

@@ -14,7 +14,7 @@ use cortex_functions::{
 };
 use cortex_shard_api::{
     Datum, ShardError, TableDescriptor,
-    client::RequestContext,
+    client::{RequestContext, StoredRow},
     descriptor::{IndexDescriptor, IndexState},
     key::{self, is_owned},
     row::{self, RowLayout},
@@ -22,8 +22,7 @@ use cortex_shard_api::{
 
 use super::{
     constraints::{entries, unique_violation},
-    entry_batch::EntryBatch,
-    statement::{Statement, Undo, check_key, internal},
+    statement::{Statement, Undo, internal},
 };
 use crate::{
     moves::hold::WrittenRows,
@@ -32,14 +31,8 @@ use crate::{
     txn::{Txn, snapshot::ReadView},
 };
 
-/// Rows between two chances to spill and to let others run.
-const STEP_ROWS: usize = 4096;
-
-/// Memory of the index entries that are sorted at a time.
-const SORT_BYTES: usize = 32 << 20;
-
-/// A smaller batch of entries stays in memory.
-const RUN_BYTES_MIN: usize = 1 << 20;
+/// The bytes of rows between two chances to spill and to let others run.
+const STEP_BYTES: usize = 256 << 10;
 
 /// Fills `table.indexes[position]` from the table's rows.
 pub(crate) async fn build_index(
@@ -66,10 +59,13 @@ pub(crate) async fn build_index(
     let view = ReadView::pin(published, txn.written(), context.statement_micros);
     let rows = view.stored_rows(KeyRange::prefix(&key::storage_prefix(table.storage)), false);
     let (columns, mut row) = (columns_read(index), vec![Datum::Null; table.columns.len()]);
-    let (mut batch, mut layout) = (EntryBatch::default(), RowLayout::new(table, table.version));
-    for (n, stored) in rows.enumerate() {
-        step(&statement, n).await?;
+    let (mut n_bytes, mut layout) = (0, RowLayout::new(table, table.version));
+    let live = statement.view();
+    for stored in rows {
         let stored = statement.storage(stored)?;
+        if ends_step(&mut n_bytes, &stored) {
+            rest(&statement).await?;
+        }
         if !is_owned(table, &stored.key, shard.core.id) {
             continue;
         }
@@ -79,24 +75,25 @@ pub(crate) async fn build_index(
         }
         row::decode_into(table, &layout, &stored.value, &columns, &mut row)?;
         if index.is_inverted() {
-            let mut checked = Ok(());
-            let mut add = |key: &[u8], value: Bytes| match check_key(key) {
-                Ok(()) => batch.push(key, &value),
-                failed => checked = failed,
+            let mut result = Ok(());
+            let mut add = |key: &[u8], value: Bytes| {
+                if result.is_ok() {
+                    result = statement.put(Keyspace::Index, key, Some(&value), None);
+                }
             };
             scalar::each_term_entry(table, index, (&row, &stored.key), &statement.eval, &mut add)?;
-            checked?;
+            result?;
         } else if let Some((key, value)) =
             scalar::index_entry(table, index, &row, &stored.key, &statement.eval)?
         {
-            check_key(&key)?;
-            batch.push(&key, &value);
-        }
-        if batch.memory() >= SORT_BYTES {
-            put_sorted(&statement, index, &mut batch).await?;
+            if key::is_unique_entry(index, &value)
+                && statement.storage(live.index_entry(&key))?.is_some()
+            {
+                return Err(duplicated(table, index, &row, &statement.eval));
+            }
+            statement.put(Keyspace::Index, &key, Some(&value), None)?;
         }
     }
-    put_sorted(&statement, index, &mut batch).await?;
     if index.is_deferrable() {
         statement.refuse_all_alike(table, position).await?;
     }
@@ -109,59 +106,6 @@ fn columns_read(index: &IndexDescriptor) -> Vec<usize> {
     let exprs = index.expressions.iter().map(|it| &it.expr).chain(&index.predicate);
     let plain = index.columns.iter().filter_map(|column| column.column);
     plain.chain(exprs.flat_map(columns_of)).chain(index.included.iter().copied()).collect()
-}
-
-/// Moves a batch into the write set in key order, which saves a tree search for each entry.
-async fn put_sorted(
-    statement: &Statement<'_>,
-    index: &IndexDescriptor,
-    batch: &mut EntryBatch,
-) -> Result<(), ShardError> {
-    batch.sort();
-    if index.is_inverted() {
-        batch.dedup();
-    }
-    if index.unique {
-        refuse_duplicates(statement, index, batch).await?;
-    }
-    if batch.memory() >= RUN_BYTES_MIN {
-        let mark = statement.context.mark;
-        statement.storage(statement.txn.writes.write().put_run(
-            Keyspace::Index,
-            batch.iter(),
-            mark,
-        ))?;
-    } else {
-        for (key, value) in batch.iter() {
-            statement.put_uncommitted(Keyspace::Index, key, Bytes::copy_from_slice(value))?;
-        }
-    }
-    batch.clear();
-    rest(statement).await
-}
-
-/// Fails if a key of a sorted batch repeats, or is in an earlier batch.
-async fn refuse_duplicates(
-    statement: &Statement<'_>,
-    index: &IndexDescriptor,
-    batch: &EntryBatch,
-) -> Result<(), ShardError> {
-    let (table, live, mut previous) = (statement.table, statement.view(), None);
-    for (n, (key, value)) in batch.iter().enumerate() {
-        step(statement, n).await?;
-        let is_repeated = previous.replace(key) == Some(key);
-        if key::is_unique_entry(index, value)
-            && (is_repeated || statement.storage(live.index_entry(key))?.is_some())
-        {
-            let row_key = key::row_key_of_entry(table, index, key, value)?;
-            let stored = statement.storage(live.stored_row(&row_key))?;
-            let stored =
-                stored.ok_or_else(|| internal(statement.shard, "an indexed row is missing"))?;
-            let row = statement.decode(table, &stored)?;
-            return Err(duplicated(table, index, &row, &statement.eval));
-        }
-    }
-    Ok(())
 }
 
 /// Writes every row of `from` as a row of `to`.
@@ -185,12 +129,15 @@ pub(crate) async fn rewrite_table(
     let published = shard.core.published.load_full();
     let view = ReadView::pin(published, txn.written(), context.statement_micros);
     let live = statement.view();
-    let mut n_rows = 0;
+    let (mut n_rows, mut n_bytes) = (0, 0);
     // The storage is new, so no key above its greatest key exists.
     let mut greatest = Bytes::new();
     let rows = view.rows(from, KeyRange::prefix(&key::storage_prefix(from.storage)), false);
-    for (n, stored) in rows.enumerate() {
+    for stored in rows {
         let stored = statement.storage(stored)?;
+        if ends_step(&mut n_bytes, &stored) {
+            rest(&statement).await?;
+        }
         if !is_owned(from, &stored.key, shard.core.id) {
             continue;
         }
@@ -225,11 +172,10 @@ pub(crate) async fn rewrite_table(
             if is_taken {
                 return Err(duplicated(to, index, &row, &statement.eval));
             }
-            statement.put(Keyspace::Index, entry.key, Some(entry.value), None)?;
+            statement.put(Keyspace::Index, &entry.key, Some(&entry.value), None)?;
         }
-        statement.put_row(to, key, &row, None)?;
+        statement.put_row(to, &key, &row, None)?;
         n_rows += 1;
-        step(&statement, n).await?;
     }
     for (position, _) in to.indexes.iter().enumerate().filter(|(_, it)| it.is_deferrable()) {
         statement.refuse_all_alike(to, position).await?;
@@ -259,8 +205,11 @@ async fn enter_whole(shard: &Shard, txn: &Txn, table: &TableDescriptor) -> Resul
     shard.core.fences.check_now(shard.core.id, table)
 }
 
-async fn step(statement: &Statement<'_>, n: usize) -> Result<(), ShardError> {
-    if n % STEP_ROWS == STEP_ROWS - 1 { rest(statement).await } else { Ok(()) }
+/// Counts a row, and returns true if it is time for `rest`.
+fn ends_step(n_bytes: &mut usize, row: &StoredRow) -> bool {
+    let sum = *n_bytes + row.key.len() + row.value.len();
+    *n_bytes = sum % STEP_BYTES;
+    sum >= STEP_BYTES
 }
 
 /// A chance to spill and to let others run.

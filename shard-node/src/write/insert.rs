@@ -20,7 +20,7 @@ use cortex_shard_api::{
 
 use super::{
     constraints::{IndexEntry, entries, index_violation, primary_key_violation},
-    statement::{Effect, Statement, encode_row},
+    statement::{Effect, Statement},
     update,
 };
 use crate::{
@@ -65,7 +65,7 @@ impl Statement<'_> {
         returning: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
-        let mut new_rows = self.prepare(table, rows).await?;
+        let new_rows = self.prepare(table, rows).await?;
         if table.primary_key.is_empty() {
             // No other transaction can have these keys, so they are not locked. But a move may be
             // waiting for them.
@@ -105,16 +105,14 @@ impl Statement<'_> {
             OnConflict::DoUpdate { .. } | OnConflict::Lock { .. } => AbsentKeys::default(),
         };
         let has_free_keys = free.of_committed && free.of_own;
-        let is_batch = has_free_keys && !table.indexes.iter().any(IndexDescriptor::is_distinct);
-        if is_batch {
-            self.put_batch(table, &mut new_rows)?;
-        }
+        let cannot_conflict =
+            has_free_keys && !table.indexes.iter().any(IndexDescriptor::is_distinct);
         let follows = !table.foreign_keys.is_empty();
         let (mut affected, mut n_updated) = (0, 0);
         let mut returned = Vec::new();
         for new in new_rows {
-            let placed = match is_batch {
-                true => Placed::Inserted,
+            let placed = match cannot_conflict {
+                true => self.put_new(table, &new).map(|()| Placed::Inserted)?,
                 false => self.place(table, &view, free, &new, on_conflict).await?,
             };
             let stored = match placed {
@@ -294,19 +292,10 @@ impl Statement<'_> {
         })
     }
 
-    /// Writes rows that cannot conflict with any other, and takes their index entries.
-    fn put_batch(&self, table: &TableDescriptor, rows: &mut [NewRow]) -> Result<(), ShardError> {
-        rows.iter().try_for_each(|new| self.require_free_in_snapshot(Some(&new.key), &[]))?;
-        let encoded = rows.iter().map(|new| Ok((new.key.clone(), encode_row(table, &new.row)?)));
-        self.put_sorted(Keyspace::Rows, encoded.collect::<Result<_, ShardError>>()?)?;
-        let entries = rows.iter_mut().flat_map(|new| std::mem::take(&mut new.entries));
-        self.put_sorted(Keyspace::Index, entries.map(|entry| (entry.key, entry.value)).collect())
-    }
-
     fn put_new(&self, table: &Arc<TableDescriptor>, new: &NewRow) -> Result<(), ShardError> {
         let key = (!table.primary_key.is_empty()).then_some(&new.key);
         self.require_free_in_snapshot(key, &new.entries)?;
-        self.put_row(table, new.key.clone(), &new.row, None)?;
+        self.put_row(table, &new.key, &new.row, None)?;
         new.entries.iter().try_for_each(|entry| self.put_entry(table, entry))
     }
 

@@ -18,8 +18,6 @@ mod deferred;
 
 mod distinct;
 
-mod entry_batch;
-
 mod expired;
 
 mod fill;

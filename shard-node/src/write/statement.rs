@@ -346,45 +346,24 @@ impl<'a> Statement<'a> {
     pub(super) fn put(
         &self,
         keyspace: Keyspace,
-        key: Bytes,
-        value: Option<Bytes>,
+        key: &[u8],
+        value: Option<&Bytes>,
         committed: Option<u64>,
     ) -> Result<(), ShardError> {
-        check_key(&key)?;
-        let mut writes = self.txn.writes.write();
-        self.storage(writes.put(keyspace, key, value, self.context.mark, committed))
+        check_key(key)?;
+        self.txn.writes.write().put(keyspace, key, value, self.context.mark, committed);
+        Ok(())
     }
 
     /// Writes a row; `replaced` is what is there under the same key.
     pub(super) fn put_row(
         &self,
         table: &TableDescriptor,
-        key: Bytes,
+        key: &[u8],
         new: &[Datum],
         replaced: Option<&StoredRow>,
     ) -> Result<(), ShardError> {
-        self.put(Keyspace::Rows, key, Some(encode_row(table, new)?), replaced.map(row_size))
-    }
-
-    /// Writes keys under which nothing is committed. In key order, each is found next to the last.
-    pub(super) fn put_sorted(
-        &self,
-        keyspace: Keyspace,
-        mut entries: Vec<(Bytes, Bytes)>,
-    ) -> Result<(), ShardError> {
-        entries.sort_unstable_by(|left, right| left.0.cmp(&right.0));
-        entries.into_iter().try_for_each(|(key, value)| self.put_uncommitted(keyspace, &key, value))
-    }
-
-    pub(super) fn put_uncommitted(
-        &self,
-        keyspace: Keyspace,
-        key: &[u8],
-        value: Bytes,
-    ) -> Result<(), ShardError> {
-        check_key(key)?;
-        let mut writes = self.txn.writes.write();
-        self.storage(writes.put_uncommitted(keyspace, key, value, self.context.mark))
+        self.put(Keyspace::Rows, key, Some(&encode_row(table, new)?), replaced.map(row_size))
     }
 
     pub(super) fn put_entry(
@@ -393,11 +372,11 @@ impl<'a> Statement<'a> {
         entry: &IndexEntry,
     ) -> Result<(), ShardError> {
         self.claim(table, entry);
-        self.put(Keyspace::Index, entry.key.clone(), Some(entry.value.clone()), None)
+        self.put(Keyspace::Index, &entry.key, Some(&entry.value), None)
     }
 
     pub(super) fn delete_row(&self, old: &StoredRow) -> Result<(), ShardError> {
-        self.put(Keyspace::Rows, old.key.clone(), None, Some(row_size(old)))
+        self.put(Keyspace::Rows, &old.key, None, Some(row_size(old)))
     }
 
     pub(super) fn delete_entry(
@@ -416,7 +395,7 @@ impl<'a> Statement<'a> {
             return Ok(());
         }
         let size = stored_size(Keyspace::Index, &entry.key, &entry.value);
-        self.put(Keyspace::Index, entry.key, None, Some(size))
+        self.put(Keyspace::Index, &entry.key, None, Some(size))
     }
 }
 
@@ -424,7 +403,7 @@ fn row_size(row: &StoredRow) -> u64 {
     stored_size(Keyspace::Rows, &row.key, &row.value)
 }
 
-pub(super) fn check_key(key: &[u8]) -> Result<(), ShardError> {
+fn check_key(key: &[u8]) -> Result<(), ShardError> {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(());
     }
@@ -434,7 +413,7 @@ pub(super) fn check_key(key: &[u8]) -> Result<(), ShardError> {
     })
 }
 
-pub(super) fn encode_row(table: &TableDescriptor, row: &[Datum]) -> Result<Bytes, ShardError> {
+fn encode_row(table: &TableDescriptor, row: &[Datum]) -> Result<Bytes, ShardError> {
     let value = row::encode(table, row);
     if value.len() <= ROW_BYTES_MAX {
         return Ok(value.into());

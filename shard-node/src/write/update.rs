@@ -277,7 +277,7 @@ impl Statement<'_> {
                 }
             }
             self.require_free_in_snapshot(is_moved.then_some(&change.new_key), &change.added)?;
-            self.put_row(table, change.new_key, new_row, (!is_moved).then_some(old))?;
+            self.put_row(table, &change.new_key, new_row, (!is_moved).then_some(old))?;
             change.added.iter().try_for_each(|entry| self.put_entry(table, entry))?;
         }
         Ok(())
@@ -323,10 +323,9 @@ impl Statement<'_> {
         }
         // A transaction that inserts one of these keys must wait for this one.
         self.lock_keys(table.oid, keys, LockMode::Update).await?;
-        let mut gone = Vec::new();
         for (old, row, entries) in removed {
             self.delete_row(&old)?;
-            gone.extend(entries);
+            entries.into_iter().try_for_each(|entry| self.delete_entry(table, entry))?;
             if returning {
                 returned.push(row.clone());
             }
@@ -339,8 +338,6 @@ impl Statement<'_> {
                 });
             }
         }
-        gone.sort_unstable_by(|left, right| left.key.cmp(&right.key));
-        gone.into_iter().try_for_each(|entry| self.delete_entry(table, entry))?;
         Ok(returned)
     }
 

@@ -28,11 +28,10 @@ mod replicas;
 
 use super::{
     Follows, Txn,
-    commit_entry::{CommitEntry, CommitMetadata},
+    commit_entry::{CommitEntry, CommitMetadata, CommitRows},
     history::{self, Changes},
     request::{CheckpointStart, Guard, Reply, Request},
     snapshot::Published,
-    write_set::{FinalWrite, WriteSet},
 };
 use crate::{
     checkpoint::Checkpoint,
@@ -262,7 +261,7 @@ impl Sequencer {
         }
         self.open(group);
         let linked = std::mem::take(&mut self.linked);
-        let logged = self.log_writes(group, CommitEntry::new(&linked, &left, others), txn);
+        let logged = self.log_writes(group, &CommitEntry::new(&linked, &left, others), txn);
         self.linked = linked;
         let index = logged?;
         // It will be in the log with this group.
@@ -313,33 +312,17 @@ impl Sequencer {
     fn log_writes(
         &mut self,
         group: &mut Group,
-        mut entry: CommitEntry<'_>,
+        entry: &CommitEntry<'_>,
         txn: &Txn,
     ) -> Result<LogIndex, ShardError> {
-        let writes = txn.writes.read();
-        match writes.total_bytes() <= CHUNK_BYTES as u64 {
-            true => self.log_batch(group, &mut entry, &writes),
-            false => self.log_chunks(group, &mut entry, &writes),
+        let mut rows = CommitRows::new(txn).map_err(|error| self.core.storage_error(error))?;
+        let mut ops = OpWriter::default();
+        entry.begin(&mut ops);
+        if rows.fill(&mut ops, CHUNK_BYTES).map_err(|error| self.core.storage_error(error))? {
+            return self.log_chunks(group, entry, &ops, rows);
         }
-    }
-
-    /// Logs a small write set as one entry. The count deltas precede the rows, so all rows are
-    /// examined first.
-    fn log_batch(
-        &mut self,
-        group: &mut Group,
-        entry: &mut CommitEntry<'_>,
-        writes: &WriteSet,
-    ) -> Result<LogIndex, ShardError> {
-        let mut all = Vec::new();
-        for write in writes.final_writes().map_err(|error| self.core.storage_error(error))? {
-            let write = write.map_err(|error| self.core.storage_error(error))?;
-            entry.count(&write);
-            all.push(write);
-        }
-        let mut writer = OpWriter::batch(&entry.sums());
-        entry.begin(&mut writer);
-        all.iter().for_each(|write| entry.push(&mut writer, write));
+        let mut writer = OpWriter::batch(&rows.deltas());
+        writer.append(&ops);
         entry.end(&mut writer);
         Ok(self.push(group, writer.finish()))
     }
@@ -349,8 +332,9 @@ impl Sequencer {
     fn log_chunks(
         &mut self,
         group: &mut Group,
-        entry: &mut CommitEntry<'_>,
-        writes: &WriteSet,
+        entry: &CommitEntry<'_>,
+        first_ops: &OpWriter,
+        mut rows: CommitRows,
     ) -> Result<LogIndex, ShardError> {
         // What was collected before must come first.
         self.write_out(group)?;
@@ -361,23 +345,20 @@ impl Sequencer {
         group.to_apply.push((first, OpWriter::chunk(id).finish()));
         let mut n_chunks = 0;
         let mut writer = OpWriter::chunk(id);
-        entry.begin(&mut writer);
-        for write in writes.final_writes().map_err(|error| self.core.storage_error(error))? {
-            let write = write.map_err(|error| self.core.storage_error(error))?;
-            entry.count(&write);
-            entry.push(&mut writer, &write);
-            if writer.len() >= CHUNK_BYTES {
-                let full = std::mem::replace(&mut writer, OpWriter::chunk(id));
-                self.append_chunk(full)?;
-                n_chunks += 1;
-            }
+        writer.append(first_ops);
+        let mut has_more = true;
+        while has_more {
+            self.append_chunk(std::mem::replace(&mut writer, OpWriter::chunk(id)))?;
+            n_chunks += 1;
+            let filled = rows.fill(&mut writer, CHUNK_BYTES);
+            has_more = filled.map_err(|error| self.core.storage_error(error))?;
         }
         entry.end(&mut writer);
         if !writer.is_empty() {
             self.append_chunk(writer)?;
             n_chunks += 1;
         }
-        Ok(self.push(group, entry::commit(id, n_chunks, &entry.sums())))
+        Ok(self.push(group, entry::commit(id, n_chunks, &rows.deltas())))
     }
 
     /// Checks that a move step starts at the move's current position, which fails if it was already
@@ -432,16 +413,14 @@ impl Sequencer {
     }
 
     /// The entry that deletes what has moved away.
-    fn deletion(&self, id: MoveId, deletes: &[FinalWrite]) -> Bytes {
+    fn deletion(&self, id: MoveId, deletes: &[(Op, Option<u64>)]) -> Bytes {
         let mut sum = DeltaSum::default();
-        for delete in deletes {
-            sum.add(&delete.key, delete.base, None);
+        for (delete, size) in deletes {
+            sum.add(&delete.key, *size, None);
         }
         let mut writer = OpWriter::batch(&sum.finish());
         writer.put(&moves::cleaning_op(id));
-        for delete in deletes {
-            writer.push_stored(delete.keyspace, &delete.key, None);
-        }
+        deletes.iter().for_each(|(delete, _)| writer.put(delete));
         writer.finish()
     }
 
