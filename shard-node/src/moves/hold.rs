@@ -253,7 +253,7 @@ pub(crate) async fn hold(
         });
     }
     let mut end = EndOnDrop { hold: &hold, is_armed: true };
-    let found = locks.holders_inside(&hold.tables, |key| hold.ranges.contains(key));
+    let found = locks.holders_inside(&hold.tables, &hold.ranges);
     hold.inside.lock().txns.extend(found);
     loop {
         if !hold.is_in_force() {

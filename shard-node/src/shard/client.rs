@@ -485,7 +485,7 @@ impl Admitted<'_> {
                 && version != Some(*seen)
             {
                 self.core.fences.check_now(self.core.id, &request.table)?;
-                let is_free = self.core.locks.is_row_free(id, key, request.lock.into());
+                let is_free = self.core.locks.is_row_free(id, key, request.lock.into())?;
                 let is_candidate = version.is_some() && is_free;
                 locked.push(if is_candidate { LockedRow::Changed } else { LockedRow::Skipped });
                 continue;

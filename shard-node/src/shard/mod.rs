@@ -185,7 +185,7 @@ impl Shard {
             storage: recovered.storage,
             log: recovered.log,
             published: Readers::new(published),
-            locks: LockManager::default(),
+            locks: LockManager::new(id, config.directory.join("spill")),
             history: Default::default(),
             notified: watch::Sender::new(()),
             counters: Mutex::new(recovered.counters),
@@ -468,7 +468,6 @@ impl Shard {
             let mut state = txn.state.lock();
             state.tables.insert(table);
             if mode == LockMode::Schema {
-                state.sole.insert(table);
                 state.exclusive.insert(table);
             }
         }

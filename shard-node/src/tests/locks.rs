@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use cortex_shard_api::{ShardError, TxnId, client::WaitPolicy};
+use cortex_shard_api::{ShardError, ShardId, TxnId, client::WaitPolicy};
+use futures::FutureExt;
 
 use crate::{
     storage::Keyspace,
@@ -12,6 +13,10 @@ use crate::{
         write_set::WriteSet,
     },
 };
+
+fn manager() -> LockManager {
+    LockManager::new(ShardId(1), std::env::temp_dir())
+}
 
 fn key(name: &'static str) -> LockKey {
     LockKey::Row(Bytes::from_static(name.as_bytes()))
@@ -63,7 +68,7 @@ fn a_transaction_keeps_keys_and_not_what_they_were_read_from() {
     let block = Bytes::from_owner(Block { _is_kept: is_kept.clone() });
     let directory = tempfile::tempdir().expect("a directory");
     let mut writes = WriteSet::new(directory.path().to_owned(), 1 << 20);
-    let locks = LockManager::default();
+    let locks = manager();
     let taken = locks.acquire_free(TxnId(1), 0, LockMode::Update, &[block.slice(5..9)]);
     assert!(taken.expect("locks").is_empty());
     writes.put(Keyspace::Rows, &block.slice(5..9), None, 1, None);
@@ -75,7 +80,7 @@ fn a_transaction_keeps_keys_and_not_what_they_were_read_from() {
 
 #[tokio::test]
 async fn waiters_are_served_in_order_and_readers_do_not_starve_a_writer() {
-    let locks = Arc::new(LockManager::default());
+    let locks = Arc::new(manager());
     let share = start(&locks, "a", wait(1, LockMode::Share)).await;
     let writer = start(&locks, "a", wait(2, LockMode::Update)).await;
     let late_reader = start(&locks, "a", wait(3, LockMode::Share)).await;
@@ -92,7 +97,7 @@ async fn waiters_are_served_in_order_and_readers_do_not_starve_a_writer() {
 
 #[tokio::test]
 async fn the_request_that_closes_a_cycle_is_the_victim() {
-    let locks = Arc::new(LockManager::default());
+    let locks = Arc::new(manager());
     for (txn, on) in [(1, "a"), (2, "b"), (3, "c")] {
         start(&locks, on, wait(txn, LockMode::Update)).await.await.expect("task").expect("free");
     }
@@ -111,7 +116,7 @@ async fn the_request_that_closes_a_cycle_is_the_victim() {
 
 #[tokio::test]
 async fn two_holders_that_both_upgrade_are_a_deadlock() {
-    let locks = Arc::new(LockManager::default());
+    let locks = Arc::new(manager());
     for txn in [1, 2] {
         start(&locks, "a", wait(txn, LockMode::KeyShare)).await.await.expect("task").expect("ok");
     }
@@ -126,7 +131,7 @@ async fn two_holders_that_both_upgrade_are_a_deadlock() {
 
 #[tokio::test]
 async fn a_dropped_or_timed_out_request_leaves_the_queue() {
-    let locks = Arc::new(LockManager::default());
+    let locks = Arc::new(manager());
     start(&locks, "a", wait(1, LockMode::Share)).await.await.expect("task").expect("free");
     let dropped = start(&locks, "a", wait(2, LockMode::Update)).await;
     let behind = start(&locks, "a", wait(3, LockMode::Share)).await;
@@ -141,5 +146,56 @@ async fn a_dropped_or_timed_out_request_leaves_the_queue() {
     assert!(locks.acquire(key("a"), request).await.expect("skipped").is_none());
     locks.release_all(TxnId(1), true);
     locks.release_all(TxnId(3), true);
+    assert!(locks.is_idle());
+}
+
+fn row(n: u64) -> Bytes {
+    [&[0; 4][..], &n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()].concat().into()
+}
+
+/// Locks rows in requests of 100, and returns how many were not free.
+fn lock_rows(
+    locks: &LockManager,
+    (txn, mark): (u64, u32),
+    mode: LockMode,
+    rows: std::ops::Range<u64>,
+) -> usize {
+    let keys: Vec<Bytes> = rows.map(row).collect();
+    let lock = |keys| locks.acquire_free(TxnId(txn), mark, mode, keys).expect("an answer").len();
+    keys.chunks(100).map(lock).sum()
+}
+
+#[test]
+fn large_transactions_lock_exactly_their_rows() {
+    let locks = manager();
+    assert_eq!(lock_rows(&locks, (1, 1), LockMode::NoKeyUpdate, 0..3_000), 0);
+    assert_eq!(lock_rows(&locks, (1, 3), LockMode::Update, 2_000..4_000), 0);
+    assert_eq!(lock_rows(&locks, (2, 1), LockMode::KeyShare, 0..5_000), 2_000);
+    assert_eq!(lock_rows(&locks, (3, 1), LockMode::Update, 0..6_000), 5_000);
+    locks.release_all(TxnId(2), false);
+    locks.release_after(TxnId(1), 2, |_, _| {});
+    assert_eq!(lock_rows(&locks, (4, 1), LockMode::KeyShare, 0..5_000), 0);
+    assert_eq!(lock_rows(&locks, (4, 1), LockMode::Share, 0..5_000), 3_000);
+    (1..=4).for_each(|txn| locks.release_all(TxnId(txn), true));
+    assert!(locks.is_idle());
+}
+
+#[test]
+fn waits_for_a_large_transaction_end_and_reveal_deadlocks() {
+    let (locks, mode) = (manager(), LockMode::Update);
+    lock_rows(&locks, (1, 1), mode, 0..1_000);
+    lock_rows(&locks, (1, 3), mode, 1_000..2_000);
+    lock_rows(&locks, (2, 1), mode, 2_000..3_000);
+    let ask = |txn, n| Box::pin(locks.acquire(LockKey::Row(row(n)), wait(txn, mode)));
+    let (mut early, mut late) = (ask(2, 500), ask(3, 1_500));
+    assert!((&mut early).now_or_never().is_none() && (&mut late).now_or_never().is_none());
+    assert!(matches!(ask(1, 2_500).now_or_never(), Some(Err(ShardError::Deadlock { .. }))));
+    locks.release_after(TxnId(1), 2, |_, _| {});
+    assert!(matches!(late.now_or_never(), Some(Ok(Some(_)))));
+    assert!(matches!(ask(1, 500).now_or_never(), Some(Ok(Some(_)))), "the holder does not queue");
+    assert!((&mut early).now_or_never().is_none());
+    locks.release_all(TxnId(1), true);
+    assert!(matches!(early.now_or_never(), Some(Ok(Some(_)))));
+    (2..=3).for_each(|txn| locks.release_all(TxnId(txn), true));
     assert!(locks.is_idle());
 }

@@ -6,37 +6,65 @@
 //! key's bytes. Row keys and keys of unique index entries have different storage IDs, so they share
 //! one lock space. Waiters are served in order, but a waiter that conflicts with no earlier waiter
 //! may pass. A request that closes a cycle in the wait-for graph is the deadlock victim.
+//!
+//! A large transaction keeps its uncontended row locks in `bulk_locks` instead of the table.
 
 use std::{
     collections::VecDeque,
+    hash::{Hash, Hasher},
+    path::PathBuf,
     sync::atomic::{AtomicBool, Ordering},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    Oid, ShardError, TableMode, TxnId,
+    Oid, ShardError, ShardId, TableMode, TxnId,
     client::{RowLock, WaitPolicy},
     usage::{LockTarget, LockWait},
 };
-use hashbrown::{HashMap, HashSet};
+use hashbrown::{Equivalent, HashMap, HashSet};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use crate::stats::storage_of;
+use super::bulk_locks::BulkLocks;
+use crate::{
+    moves::Ranges,
+    stats::storage_of,
+    storage::{KeyRange, storage_error},
+};
 
-/// Locks one transaction may hold in a shard: about 1 GiB of memory. Bulk writes escalate to a table lock long before.
+/// After so many locks, the row locks of a transaction go to its `BulkLocks`.
+const LISTED_LOCKS_MAX: usize = if cfg!(test) { 16 } else { 10_000 };
+
+/// The limit for tables, and for rows that others have locked too: about 1 GiB of memory.
 const LOCKS_PER_TRANSACTION_MAX: usize = 4_000_000;
 
 /// Each waiter on a hot row is blocked by all earlier ones, so a full report would be quadratic.
 const BLOCKERS_REPORTED_MAX: usize = 64;
 
 /// What is locked.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LockKey {
     Table(Oid),
     Row(Bytes),
+}
+
+/// A row hashes like its bytes, so that they find it.
+impl Hash for LockKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        match self {
+            LockKey::Table(table) => table.hash(state),
+            LockKey::Row(key) => key[..].hash(state),
+        }
+    }
+}
+
+impl Equivalent<LockKey> for [u8] {
+    fn equivalent(&self, key: &LockKey) -> bool {
+        matches!(key, LockKey::Row(row) if **row == *self)
+    }
 }
 
 impl LockKey {
@@ -77,8 +105,6 @@ impl From<RowLock> for LockMode {
 impl LockMode {
     /// Every writer of the table.
     pub(crate) const WRITER: LockMode = LockMode::Table(TableMode::RowExclusive);
-    /// One writer with too many row locks.
-    pub(crate) const SOLE_WRITER: LockMode = LockMode::Table(TableMode::Exclusive);
 
     /// PostgreSQL's tables of conflicts.
     pub(crate) fn conflicts_with(self, other: LockMode) -> bool {
@@ -134,6 +160,15 @@ struct Waiter {
     schema_changed: bool,
     grant: oneshot::Sender<Granted>,
     since: SystemTime,
+    bulk_blockers: Vec<TxnId>,
+}
+
+/// The effect of bulk locks on a request.
+#[derive(Default)]
+struct InBulk {
+    blockers: Vec<TxnId>,
+    /// True if the transaction has the key among its own.
+    is_held: bool,
 }
 
 /// One step by which a transaction took a lock or made it stronger.
@@ -172,7 +207,8 @@ impl LockState {
         let mut blocked: SmallVec<[LockMode; 4]> = SmallVec::new();
         let mut position = 0;
         while let Some(waiter) = self.queue.get(position) {
-            let passes = !blocked.iter().any(|mode| waiter.mode.conflicts_with(*mode));
+            let passes = waiter.bulk_blockers.is_empty()
+                && !blocked.iter().any(|mode| waiter.mode.conflicts_with(*mode));
             if !(passes && self.fits_holders(waiter.txn, waiter.mode)) {
                 blocked.push(waiter.mode);
                 position += 1;
@@ -196,6 +232,7 @@ struct Inner {
     locks: HashMap<LockKey, LockState>,
     /// The grants of each transaction, oldest first.
     held: HashMap<TxnId, Vec<Grant>>,
+    bulk: Vec<(TxnId, BulkLocks)>,
     /// What each waiting transaction waits for.
     waiting: HashMap<TxnId, LockKey>,
     next_waiter: u64,
@@ -204,8 +241,9 @@ struct Inner {
 }
 
 /// All locks of a shard.
-#[derive(Default)]
 pub(crate) struct LockManager {
+    shard: ShardId,
+    spill_directory: PathBuf,
     inner: Mutex<Inner>,
     /// True if any transaction is doomed. Otherwise the check skips the lock.
     has_doomed: AtomicBool,
@@ -222,14 +260,17 @@ enum Attempt {
 }
 
 impl LockManager {
+    pub(crate) fn new(shard: ShardId, spill_directory: PathBuf) -> LockManager {
+        LockManager { shard, spill_directory, inner: Mutex::default(), has_doomed: false.into() }
+    }
+
     /// Takes a lock. `None`: left out under `SkipLocked`.
     pub(crate) async fn acquire(
         &self,
         key: LockKey,
         request: LockRequest,
     ) -> Result<Option<Granted>, ShardError> {
-        let attempt = self.inner.lock().attempt(&key, request)?;
-        let (id, grant) = match attempt {
+        let (id, grant) = match self.attempt(&key, request)? {
             Attempt::Granted => return Ok(Some(Granted::default())),
             Attempt::Refused if request.wait == WaitPolicy::SkipLocked => return Ok(None),
             Attempt::Refused => {
@@ -271,31 +312,79 @@ impl LockManager {
         let request = LockRequest { txn, mark, mode, wait: WaitPolicy::NoWait, timeout: None };
         let mut taken = Vec::new();
         for (position, key) in keys.iter().enumerate() {
-            match inner.attempt(&LockKey::Row(key.clone()), request)? {
-                Attempt::Granted => {}
-                Attempt::Refused | Attempt::Queued { .. } => taken.push(position),
+            if !matches!(self.attempt_row(&mut inner, key, request)?, Attempt::Granted) {
+                taken.push(position);
             }
         }
+        self.maybe_spill(&mut inner, txn)?;
         Ok(taken)
     }
 
-    /// Whether no other transaction holds the row in a conflicting mode.
-    pub(crate) fn is_row_free(&self, txn: TxnId, key: &Bytes, mode: LockMode) -> bool {
-        let inner = self.inner.lock();
-        inner.locks.get(&LockKey::Row(key.clone())).is_none_or(|it| it.fits_holders(txn, mode))
+    fn attempt(&self, key: &LockKey, request: LockRequest) -> Result<Attempt, ShardError> {
+        let inner = &mut self.inner.lock();
+        let LockKey::Row(key) = key else { return inner.attempt(key, request, InBulk::default()) };
+        self.maybe_spill(inner, request.txn)?;
+        self.attempt_row(inner, key, request)
     }
 
-    /// Takes a table lock if that needs no wait.
-    pub(crate) fn try_table(
+    fn attempt_row(
+        &self,
+        inner: &mut Inner,
+        key: &Bytes,
+        request: LockRequest,
+    ) -> Result<Attempt, ShardError> {
+        let LockRequest { txn, mark, mode, .. } = request;
+        let blockers = self.bulk_blockers(inner, txn, key, mode)?;
+        let mut is_held = false;
+        if let Some((_, own)) = inner.bulk.iter_mut().find(|it| it.0 == txn) {
+            // Waiters would not notice a bulk lock that is added after their request.
+            if blockers.is_empty() && !inner.locks.contains_key(&key[..]) {
+                own.add(key, mode, mark);
+                return Ok(Attempt::Granted);
+            }
+            is_held =
+                own.blocks(key, LockMode::Update).map_err(|it| storage_error(self.shard, it))?;
+        }
+        inner.attempt(&LockKey::Row(key.clone()), request, InBulk { blockers, is_held })
+    }
+
+    fn maybe_spill(&self, inner: &mut Inner, txn: TxnId) -> Result<(), ShardError> {
+        if let Some((_, own)) = inner.bulk.iter_mut().find(|it| it.0 == txn) {
+            return own.maybe_spill().map_err(|error| storage_error(self.shard, error));
+        }
+        if inner.held.get(&txn).is_some_and(|grants| grants.len() >= LISTED_LOCKS_MAX) {
+            inner.bulk.push((txn, BulkLocks::new(&self.spill_directory)));
+        }
+        Ok(())
+    }
+
+    /// Returns the other transactions whose bulk locks conflict with a request.
+    fn bulk_blockers(
+        &self,
+        inner: &Inner,
+        txn: TxnId,
+        key: &[u8],
+        mode: LockMode,
+    ) -> Result<Vec<TxnId>, ShardError> {
+        let mut blockers = Vec::new();
+        for (other, locks) in inner.bulk.iter().filter(|it| it.0 != txn) {
+            if locks.blocks(key, mode).map_err(|error| storage_error(self.shard, error))? {
+                blockers.push(*other);
+            }
+        }
+        Ok(blockers)
+    }
+
+    /// Whether no other transaction holds the row in a conflicting mode.
+    pub(crate) fn is_row_free(
         &self,
         txn: TxnId,
-        mark: u32,
-        table: Oid,
+        key: &[u8],
         mode: LockMode,
     ) -> Result<bool, ShardError> {
-        let request = LockRequest { txn, mark, mode, wait: WaitPolicy::NoWait, timeout: None };
-        let attempt = self.inner.lock().attempt(&LockKey::Table(table), request)?;
-        Ok(matches!(attempt, Attempt::Granted))
+        let inner = self.inner.lock();
+        Ok(inner.locks.get(key).is_none_or(|it| it.fits_holders(txn, mode))
+            && self.bulk_blockers(&inner, txn, key, mode)?.is_empty())
     }
 
     /// Returns the transactions that hold a lock in these tables' ranges or on a whole table. For a
@@ -303,11 +392,11 @@ impl LockManager {
     pub(crate) fn holders_inside(
         &self,
         tables: &HashMap<Oid, bool>,
-        is_inside: impl Fn(&[u8]) -> bool,
+        ranges: &Ranges,
     ) -> Vec<TxnId> {
         let inner = self.inner.lock();
         let counts = |txn: TxnId, key: &LockKey| match key {
-            LockKey::Row(key) => is_inside(key),
+            LockKey::Row(key) => ranges.contains(key),
             LockKey::Table(table) => match tables.get(table) {
                 Some(true) => true,
                 Some(false) => {
@@ -320,7 +409,10 @@ impl LockManager {
         };
         let held = inner.held.iter();
         let inside = held.filter(|(txn, grants)| grants.iter().any(|it| counts(**txn, &it.key)));
-        inside.map(|(txn, _)| *txn).collect()
+        let spans = ranges.spans().iter();
+        let spans = spans.map(|it| KeyRange { start: it.start.clone(), end: Some(it.end.clone()) });
+        let bulk = inner.bulk.iter().filter(|it| spans.clone().any(|span| it.1.may_have(&span)));
+        inside.map(|(txn, _)| *txn).chain(bulk.map(|it| it.0)).collect()
     }
 
     /// Whether a transaction has not ended yet.
@@ -363,6 +455,12 @@ impl LockManager {
             }
             inner.serve(&key);
         }
+        if let Some(at) = inner.bulk.iter().position(|it| it.0 == txn) {
+            let _released = inner.bulk.remove(at);
+            inner.serve_waiters_of(txn);
+            // Their files are deleted without the lock.
+            drop(inner);
+        }
     }
 
     /// Returns locks to the modes that the transaction held at `mark`. Calls `weakened` with each
@@ -385,6 +483,10 @@ impl LockManager {
             if let LockKey::Table(table) = key {
                 weakened(table, before);
             }
+        }
+        if let Some((_, locks)) = inner.bulk.iter_mut().find(|it| it.0 == txn) {
+            locks.release_after(mark);
+            inner.serve_waiters_of(txn);
         }
     }
 
@@ -419,7 +521,10 @@ impl LockManager {
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
         let inner = self.inner.lock();
-        inner.locks.is_empty() && inner.held.is_empty() && inner.waiting.is_empty()
+        inner.locks.is_empty()
+            && inner.bulk.is_empty()
+            && inner.held.is_empty()
+            && inner.waiting.is_empty()
     }
 
     #[cfg(test)]
@@ -429,8 +534,19 @@ impl LockManager {
 }
 
 impl Inner {
-    fn attempt(&mut self, key: &LockKey, request: LockRequest) -> Result<Attempt, ShardError> {
+    fn attempt(
+        &mut self,
+        key: &LockKey,
+        request: LockRequest,
+        bulk: InBulk,
+    ) -> Result<Attempt, ShardError> {
         let LockRequest { txn, mark, mut mode, wait, .. } = request;
+        if !bulk.blockers.is_empty() {
+            if wait != WaitPolicy::Wait {
+                return Ok(Attempt::Refused);
+            }
+            self.locks.entry(key.alone()).or_default();
+        }
         let Some(state) = self.locks.get_mut(key) else {
             let key = key.alone();
             self.note_held(txn, Grant { key: key.clone(), mark, before: None })?;
@@ -448,9 +564,9 @@ impl Inner {
         }
         // A transaction that already holds the lock goes first, because the other waiters wait for
         // it anyway.
-        let passes =
-            held.is_some() || !state.queue.iter().any(|waiter| mode.conflicts_with(waiter.mode));
-        if passes && state.fits_holders(txn, mode) {
+        let is_held = held.is_some() || bulk.is_held;
+        let passes = is_held || !state.queue.iter().any(|waiter| mode.conflicts_with(waiter.mode));
+        if passes && bulk.blockers.is_empty() && state.fits_holders(txn, mode) {
             self.note_held(txn, Grant { key: key.alone(), mark, before: held })?;
             if let Some(state) = self.locks.get_mut(key) {
                 state.hold(txn, mode);
@@ -471,8 +587,9 @@ impl Inner {
             schema_changed: false,
             grant: sender,
             since: SystemTime::now(),
+            bulk_blockers: bulk.blockers,
         };
-        if held.is_some() {
+        if is_held {
             state.queue.push_front(waiter);
         } else {
             state.queue.push_back(waiter);
@@ -511,6 +628,21 @@ impl Inner {
         }
     }
 
+    /// Serves the requests that the bulk locks of a transaction no longer block.
+    fn serve_waiters_of(&mut self, txn: TxnId) {
+        let left = self.bulk.iter().find(|it| it.0 == txn);
+        let keys: HashSet<LockKey> = self.waiting.values().cloned().collect();
+        for key in &keys {
+            let (LockKey::Row(row), Some(state)) = (key, self.locks.get_mut(key)) else { continue };
+            for Waiter { bulk_blockers, mode, .. } in &mut state.queue {
+                // A lock that cannot be read lasts until its transaction ends.
+                let blocks = || left.is_some_and(|it| it.1.blocks(row, *mode).unwrap_or(true));
+                bulk_blockers.retain(|blocker| *blocker != txn || blocks());
+            }
+        }
+        keys.iter().for_each(|key| self.serve(key));
+    }
+
     /// Takes a waiter out of its queue. If it was granted in the meantime, the lock stays with the transaction.
     fn give_up(&mut self, key: &LockKey, txn: TxnId, id: u64) {
         if let Some(state) = self.locks.get_mut(key)
@@ -536,6 +668,7 @@ impl Inner {
         let holders = state.holders.iter().filter(|(_, held)| mode.conflicts_with(*held));
         let ahead = state.queue.iter().take(position).filter(|w| mode.conflicts_with(w.mode));
         let mut blockers: Vec<TxnId> = holders.map(|(holder, _)| *holder).collect();
+        blockers.extend(&state.queue[position].bulk_blockers);
         blockers.extend(ahead.map(|waiter| waiter.txn));
         blockers.retain(|blocker| *blocker != txn);
         blockers

@@ -9,6 +9,8 @@
 //!  commit    ─► sequencer: append ─► fdatasync (one for the group) ─► apply ─► publish ─► release locks ─► answer
 //! ```
 
+mod bulk_locks;
+
 /// Entries of a commit.
 mod commit_entry;
 
@@ -37,7 +39,7 @@ use cortex_shard_api::{
     LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId, descriptor::Fence,
     notifications::Notification,
 };
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashSet;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
@@ -71,10 +73,6 @@ pub(crate) struct TxnBase {
 pub(crate) struct TxnState {
     /// Tables on which the transaction holds a lock, so that later statements need not request it.
     pub tables: HashSet<Oid>,
-    /// Row locks taken by table, until they escalate.
-    pub row_locks: HashMap<Oid, usize>,
-    /// Tables that no other transaction can write.
-    pub sole: HashSet<Oid>,
     /// Tables that it holds exclusively: it may be changing their schema.
     pub exclusive: HashSet<Oid>,
     /// The oldest versions that the transaction wrote with. No fence may pass them before it
@@ -137,7 +135,6 @@ impl TxnState {
     /// Forgets what relied on a table lock that a rollback has reduced to `left`.
     pub(crate) fn weaken(&mut self, table: Oid, left: Option<LockMode>) {
         self.tables.remove(&table);
-        self.sole.remove(&table);
         self.exclusive.remove(&table);
         if left.is_none() {
             // No write of the table remains, so a schema change must not fail the commit.

@@ -32,9 +32,6 @@ use crate::{
 /// A row that is stored is written, logged and read as a whole.
 const ROW_BYTES_MAX: usize = 32 << 20;
 
-/// Row locks of one table after which a transaction tries to lock the table instead.
-const ROW_LOCKS_MAX: usize = 100_000;
-
 /// Changed rows of one statement whose foreign keys wait for its last request: their key columns
 /// are held in memory. A larger statement is checked in pieces of this size, so a row must not
 /// refer to one of a later piece.
@@ -258,22 +255,21 @@ impl<'a> Statement<'a> {
     pub(super) async fn lock_keys(
         &self,
         table: Oid,
-        mut keys: Vec<Bytes>,
+        keys: Vec<Bytes>,
         mode: LockMode,
     ) -> Result<(), ShardError> {
         if keys.is_empty() {
             return Ok(());
         }
         self.wait_outside(table, &keys).await?;
-        if self.txn.state.lock().sole.contains(&table) {
+        if self.txn.state.lock().exclusive.contains(&table) {
             return self.enter(table, &keys).await;
         }
-        if keys.len() > 1 {
-            keys.sort_unstable();
-        }
         let locks = &self.shard.core.locks;
-        for position in locks.acquire_free(self.txn.id, self.context.mark, mode, &keys)? {
-            let Some(key) = keys.get(position) else { continue };
+        let taken = locks.acquire_free(self.txn.id, self.context.mark, mode, &keys)?;
+        let mut taken: Vec<&Bytes> = taken.into_iter().map(|position| &keys[position]).collect();
+        taken.sort_unstable();
+        for key in taken {
             let request = LockRequest {
                 txn: self.txn.id,
                 mark: self.context.mark,
@@ -283,8 +279,7 @@ impl<'a> Statement<'a> {
             };
             locks.acquire(LockKey::Row(key.clone()), request).await?;
         }
-        self.enter(table, &keys).await?;
-        self.maybe_escalate(table, keys.len())
+        self.enter(table, &keys).await
     }
 
     /// Waits while a move keeps writers from these rows.
@@ -312,27 +307,6 @@ impl<'a> Statement<'a> {
         let tables = std::iter::once(self.table).chain(self.related);
         for table in tables.filter(|it| it.oid == table) {
             self.shard.core.fences.check_now(self.shard.core.id, table)?;
-        }
-        Ok(())
-    }
-
-    /// Escalates to a table lock after many row locks. If other transactions write the table too,
-    /// row locking continues.
-    fn maybe_escalate(&self, table: Oid, n_new: usize) -> Result<(), ShardError> {
-        let mut state = self.txn.state.lock();
-        let count = state.row_locks.entry(table).or_insert(0);
-        let before = *count;
-        *count += n_new;
-        if before / ROW_LOCKS_MAX == *count / ROW_LOCKS_MAX {
-            return Ok(());
-        }
-        if self.shard.core.locks.try_table(
-            self.txn.id,
-            self.context.mark,
-            table,
-            LockMode::SOLE_WRITER,
-        )? {
-            state.sole.insert(table);
         }
         Ok(())
     }

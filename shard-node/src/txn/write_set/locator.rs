@@ -128,7 +128,12 @@ impl Locator {
     }
 
     /// Adds the keys of a run. After an error, the earlier runs are still found.
-    pub(super) fn add(&mut self, number: usize, run: &Run) -> Result<(), StorageError> {
+    pub(super) fn add(
+        &mut self,
+        number: usize,
+        run: &Run,
+        tier_max: Option<u32>,
+    ) -> Result<(), StorageError> {
         let (mut reader, mut entries) = (RunReader::new(run, false), Vec::new());
         let mut has_more = reader.seek(Some(&[]))?;
         while has_more {
@@ -144,6 +149,7 @@ impl Locator {
         self.lists.push(List::write(&self.file, 0, || Ok(entries.next()))?);
         while let Some(lists) = self.lists.last_chunk::<FAN_IN>()
             && lists[0].tier == lists[FAN_IN - 1].tier
+            && tier_max.is_none_or(|most| lists[0].tier < most)
         {
             let merged = self.merge(lists)?;
             self.lists.splice(self.lists.len() - FAN_IN.., [merged]);

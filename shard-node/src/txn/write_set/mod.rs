@@ -157,6 +157,17 @@ impl WriteSet {
         self.spill(|part| part.buffer.memory() >= least)
     }
 
+    /// Like `maybe_spill`, for a set whose first lookups must be quick too.
+    pub(crate) fn spill_for_lookups(&mut self) -> Result<(), StorageError> {
+        let before = self.generation;
+        self.maybe_spill()?;
+        if self.generation == before {
+            return Ok(());
+        }
+        let mut spilled = self.parts.iter_mut().filter_map(|part| part.spilled.as_mut());
+        spilled.try_for_each(|spilled| spilled.limit_overlaps(&self.directory))
+    }
+
     fn spill(&mut self, is_chosen: impl Fn(&Part) -> bool) -> Result<(), StorageError> {
         let is_chosen = |part: &Part| is_chosen(part) && !part.buffer.is_empty();
         if !self.parts.iter().any(is_chosen) {

@@ -12,8 +12,12 @@ use super::{
 use crate::storage::StorageError;
 
 /// A run is added to the locator once lookups have read this part of its size in vain. So keys that
-/// ascend, or that nobody looks up, cost nothing.
+/// ascend, or that are never looked up, cost nothing.
 const WASTED_PART: usize = 4;
+
+/// `limit_overlaps` leaves a lookup about so many runs to read, and keeps each merge of hashes short.
+const OVERLAPS_MAX: usize = 8;
+const QUICK_TIER_MAX: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Spilled {
@@ -32,6 +36,7 @@ struct Lookups {
     /// The runs that are found only by their bounds.
     unlocated: Vec<usize>,
     n_wasted_blocks: usize,
+    tier_max: Option<u32>,
     /// The last run that was read. The next key is often in the same block.
     last: Option<(usize, RunReader)>,
 }
@@ -46,6 +51,19 @@ impl Spilled {
         self.lookups.get_mut().unlocated.push(self.runs.len());
         self.log_bytes += run.log_bytes();
         self.runs.push(run);
+    }
+
+    /// Adds the newest run to the locator if it overlaps many that are not in it.
+    pub(super) fn limit_overlaps(&mut self, directory: &Path) -> Result<(), StorageError> {
+        let lookups = self.lookups.get_mut();
+        lookups.tier_max = Some(QUICK_TIER_MAX);
+        let Some(&newest) = lookups.unlocated.last() else { return Ok(()) };
+        let (first, last) = self.runs[newest].bounds();
+        let others = lookups.unlocated.iter().map(|number| self.runs[*number].bounds());
+        if others.filter(|other| other.0 <= last && other.1 >= first).count() <= OVERLAPS_MAX {
+            return Ok(());
+        }
+        lookups.locate(newest, &self.runs[newest], directory)
     }
 
     /// Returns true if a run has changed.
@@ -95,6 +113,15 @@ impl Spilled {
 }
 
 impl Lookups {
+    fn locate(&mut self, number: usize, run: &Run, directory: &Path) -> Result<(), StorageError> {
+        if number < RUNS_MAX {
+            let locator = self.locator.take().map_or_else(|| Locator::new(directory), Ok)?;
+            self.locator.insert(locator).add(number, run, self.tier_max)?;
+            self.unlocated.retain(|other| *other != number);
+        }
+        Ok(())
+    }
+
     /// Returns the runs that may have the key, the newest first. Adds at most one to the locator, so
     /// that no lookup takes long.
     fn candidates(
@@ -105,12 +132,13 @@ impl Lookups {
     ) -> Result<Vec<usize>, StorageError> {
         let covers = |it: &usize| runs[*it].bounds().1 >= key && runs[*it].bounds().0 <= key;
         let mut found: Vec<usize> = self.unlocated.iter().copied().filter(covers).collect();
-        if let Some(&number) = found.last().filter(|number| **number < RUNS_MAX)
+        if let Some(&number) = found.last()
             && self.n_wasted_blocks * WASTED_PART >= runs[number].n_blocks()
         {
-            let locator = self.locator.take().map_or_else(|| Locator::new(directory), Ok)?;
-            self.locator.insert(locator).add(number, &runs[number])?;
-            self.unlocated.retain(|other| *other != number);
+            // A run that is not added, as on a full disk, is still found by its bounds.
+            if let Err(error) = self.locate(number, &runs[number], directory) {
+                tracing::debug!(%error, "could not index a spilled run");
+            }
             self.n_wasted_blocks = 0;
         }
         if let Some(locator) = &self.locator {
