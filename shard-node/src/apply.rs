@@ -3,18 +3,19 @@
 //! `Applier` also deletes a storage or a range in batches. The entries come from `txn::sequencer`
 //! and `recovery`. Their effects on the shard's in-memory metadata are in `effects`.
 
-use std::{cell::Cell, ops::Range};
+use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 use cortex_shard_api::{LogIndex, StorageId};
 
 use crate::{
-    entry::{Entry, OpenChunks, StoredOps},
+    entry::{Chunks, Entry, OpReader, OpenChunks, StoredOps},
     log::{LogError, ShardLog},
     reference_copies::storage_key,
     sequence_keys::sequence_key,
     stats::Change,
-    storage::{KeyRange, Keyspace, Op, Storage, StorageError, StorageSnapshot, after},
+    storage::{KeyRange, Keyspace, Op, Ops, Storage, StorageError, StorageSnapshot, after},
+    txn::staging::{builder::Built, stages::stage_op},
 };
 
 /// Transactions with at least this many chunks are ingested directly into SSTables, bypassing the
@@ -29,8 +30,17 @@ pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 /// `Keyspace::Meta`: storages whose keys are being deleted, `[prefix][storage u32 BE]`.
 pub(crate) const DROP_PREFIX: &[u8] = b"drop/";
 
+/// A change that is applied.
+#[derive(Clone, Copy)]
+pub(crate) enum Seen<'a> {
+    /// The value of a row may be missing.
+    Op(&'a Op),
+    /// Any keys of one table or index, from this one on.
+    KeysFrom(&'a [u8]),
+}
+
 /// Callback for every applied change, with the index of the entry that makes it visible.
-pub(crate) type OnChange<'a> = Option<&'a mut dyn FnMut(LogIndex, &Op)>;
+pub(crate) type OnChange<'a> = Option<&'a mut dyn FnMut(LogIndex, Seen<'_>)>;
 
 /// Applies entries to the storage, in log order.
 pub(crate) struct Applier<'a> {
@@ -40,6 +50,9 @@ pub(crate) struct Applier<'a> {
     changes: Vec<Change>,
     begun: Option<OpenChunks>,
     on_change: OnChange<'a>,
+    /// The files of the next entry, if that commits a stage and they were built.
+    pub built: Option<Built>,
+    ended_stages: Vec<LogIndex>,
 }
 
 impl<'a> Applier<'a> {
@@ -49,7 +62,8 @@ impl<'a> Applier<'a> {
         begun: Option<OpenChunks>,
         on_change: OnChange<'a>,
     ) -> Applier<'a> {
-        Applier { storage, log, ops: Vec::new(), changes: Vec::new(), begun, on_change }
+        let (ops, changes, ended_stages) = Default::default();
+        Applier { storage, log, ops, changes, begun, on_change, built: None, ended_stages }
     }
 
     /// Returns the chunked transaction whose commit record has not arrived yet.
@@ -70,12 +84,21 @@ impl<'a> Applier<'a> {
             Entry::Chunk { id, .. } => {
                 self.begun = Some(OpenChunks::with(begun, id, index));
             }
-            Entry::Commit { chunks, n_chunks, deltas } => {
+            Entry::Commit { chunks, n_chunks, deltas, ops } => {
                 let first = chunks.begin_at(begun)?;
                 self.flush()?;
-                self.apply_chunks(first..index, n_chunks, index)?;
+                let found = self.apply_chunks(chunks, first..index, n_chunks)?;
+                if found != n_chunks {
+                    let what = format!("commit record {index} has {found} chunks of {n_chunks}");
+                    return Err(StorageError::Corrupt(what));
+                }
+                self.push_ops(index, ops.at(index))?;
+                self.ended_stages.extend(matches!(chunks, Chunks::Staged(_)).then_some(first));
                 self.changes.push(Change::Add(deltas));
             }
+            Entry::Stage => self.push(index, stage_op(index, true)),
+            Entry::StagedChunk { .. } => {}
+            Entry::Discard { first } => self.ended_stages.push(first),
             Entry::Drop { storages } => {
                 for storage in storages {
                     let key = drop_key(storage);
@@ -97,6 +120,9 @@ impl<'a> Applier<'a> {
     /// Applies the remaining operations and records the applied index. Returns the changes to the
     /// counts.
     pub(crate) fn finish(mut self, applied: LogIndex) -> Result<Vec<Change>, StorageError> {
+        // These reach the disk only with the index. Otherwise a recovery could stop before a commit
+        // record, and not know that its chunks are needed.
+        self.ops.extend(self.ended_stages.iter().map(|first| stage_op(*first, false)));
         let value = Some(Bytes::copy_from_slice(&applied.0.to_be_bytes()));
         let key = Bytes::from_static(APPLIED_KEY);
         self.ops.push(Op { keyspace: Keyspace::Meta, key, value });
@@ -126,7 +152,7 @@ impl<'a> Applier<'a> {
 
     fn push(&mut self, index: LogIndex, op: Op) {
         if let Some(on_change) = &mut self.on_change {
-            on_change(index, &op);
+            on_change(index, Seen::Op(&op));
         }
         self.ops.push(op);
     }
@@ -138,71 +164,81 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
+    /// Applies the chunks of the commit record at the end of `range`, and returns their number.
     fn apply_chunks(
         &mut self,
+        chunks: Chunks,
         range: Range<LogIndex>,
         n_chunks: u64,
-        index: LogIndex,
-    ) -> Result<(), StorageError> {
-        let log_error = |error: LogError| match error {
-            LogError::Io { .. } => StorageError::Io(error.to_string()),
-            other => StorageError::Corrupt(other.to_string()),
-        };
-        let n_found = Cell::new(0);
-        let mut chunks = self.log.replay(range).filter_map(|entry| {
-            let decoded = entry.map_err(log_error).and_then(|it| Ok(Entry::decode(&it.payload)?));
-            match decoded {
-                Ok(Entry::Chunk { ops, .. }) => {
-                    n_found.set(n_found.get() + 1);
-                    Some(Ok(ops.at(index)))
-                }
-                // Entries that do not change the state may lie in between.
-                Ok(_) => None,
-                Err(error) => Some(Err(error)),
-            }
-        });
-        let check_number = || match n_found.get() {
-            found if found == n_chunks => Ok(()),
-            found => Err(StorageError::Corrupt(format!(
-                "commit record {index} has {found} chunks of {n_chunks}"
-            ))),
-        };
-        if n_chunks < INGEST_CHUNKS_MIN {
+    ) -> Result<u64, StorageError> {
+        let (index, mut n_found) = (range.end, 0);
+        let chunks = read_chunks(self.log, range, chunks).inspect(|_| n_found += 1);
+        let chunks = chunks.map(|chunk| chunk.map(|ops| ops.at(index)));
+        let mut see = |seen: Seen<'_>| self.on_change.iter_mut().for_each(|it| it(index, seen));
+        if let Some(mut built) = self.built.take().filter(|built| built.n_chunks == n_chunks) {
+            built.files.drain(..).try_for_each(|files| self.storage.link(files, index))?;
+            built.report(see);
+            return Ok(n_chunks);
+        } else if n_chunks >= INGEST_CHUNKS_MIN {
+            by_keyspace(chunks, |op| see(Seen::Op(op)), |of, ops| self.storage.ingest(of, ops))?;
+        } else {
             for ops in chunks {
                 self.push_ops(index, ops?)?;
                 self.flush()?;
             }
-            return check_number();
         }
-        // Nested iterator adapters would copy each of millions of operations several times.
-        let mut current: Option<StoredOps> = None;
-        let mut next_op = || loop {
-            if let Some(op) = current.as_mut().and_then(Iterator::next) {
-                let op = op?;
-                if let Some(on_change) = &mut self.on_change {
-                    on_change(index, &op);
-                }
-                return Ok(Some(op));
-            }
-            current = chunks.next().transpose()?;
-            if current.is_none() {
-                return Ok::<_, StorageError>(None);
-            }
-        };
-        let mut head = next_op()?;
-        while let Some(first) = head.take() {
-            let keyspace = first.keyspace;
-            let rest = std::iter::from_fn(|| match next_op() {
-                Ok(Some(op)) if op.keyspace != keyspace => {
-                    head = Some(op);
-                    None
-                }
-                op => op.transpose(),
-            });
-            self.storage.ingest(keyspace, &mut std::iter::once(Ok(first)).chain(rest.fuse()))?;
-        }
-        check_number()
+        Ok(n_found)
     }
+}
+
+/// Reads the chunks of one transaction from a part of the log.
+pub(crate) fn read_chunks(
+    log: &dyn ShardLog,
+    range: Range<LogIndex>,
+    chunks: Chunks,
+) -> impl Iterator<Item = Result<OpReader, StorageError>> {
+    let log_error = |error: LogError| match error {
+        LogError::Io { .. } => StorageError::Io(error.to_string()),
+        other => StorageError::Corrupt(other.to_string()),
+    };
+    log.replay(range).filter_map(move |entry| {
+        let decoded = entry.map_err(log_error).and_then(|it| Ok(Entry::decode(&it.payload)?));
+        decoded.map(|entry| chunks.ops_of(entry)).transpose()
+    })
+}
+
+/// Passes the operations of some chunks to `take`, in one call for each keyspace.
+pub(crate) fn by_keyspace(
+    mut chunks: impl Iterator<Item = Result<StoredOps, StorageError>>,
+    mut see: impl FnMut(&Op),
+    mut take: impl FnMut(Keyspace, Ops<'_>) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    // Nested iterator adapters would copy each of millions of operations several times.
+    let mut current: Option<StoredOps> = None;
+    let mut next_op = || loop {
+        if let Some(op) = current.as_mut().and_then(Iterator::next) {
+            let op = op?;
+            see(&op);
+            return Ok(Some(op));
+        }
+        current = chunks.next().transpose()?;
+        if current.is_none() {
+            return Ok::<_, StorageError>(None);
+        }
+    };
+    let mut head = next_op()?;
+    while let Some(first) = head.take() {
+        let keyspace = first.keyspace;
+        let rest = std::iter::from_fn(|| match next_op() {
+            Ok(Some(op)) if op.keyspace != keyspace => {
+                head = Some(op);
+                None
+            }
+            op => op.transpose(),
+        });
+        take(keyspace, &mut std::iter::once(Ok(first)).chain(rest.fuse()))?;
+    }
+    Ok(())
 }
 
 /// All keys of a storage.

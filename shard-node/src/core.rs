@@ -43,6 +43,8 @@ pub(crate) struct Core {
     pub published: Readers,
     pub locks: LockManager,
     pub history: History,
+    /// True if every replica reads the log entries of staged transactions.
+    pub may_stage: AtomicBool,
     pub counters: Mutex<Counters>,
     pub samples: Samples,
     pub usage: Arc<Usage>,

@@ -6,7 +6,10 @@
 //! Format: docs/format/entries.md.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use cortex_shard_api::{LogIndex, StorageId};
+use cortex_shard_api::{
+    LogIndex, StorageId,
+    copies::{CopyCursor, CopyPart},
+};
 
 use crate::{
     stats::Delta,
@@ -22,6 +25,10 @@ const KIND_CHUNK: u8 = 2;
 const KIND_COMMIT: u8 = 3;
 const KIND_DROP: u8 = 4;
 const KIND_DROPPED: u8 = 5;
+const KIND_STAGE: u8 = 6;
+const KIND_STAGED_CHUNK: u8 = 7;
+const KIND_STAGED_COMMIT: u8 = 8;
+const KIND_DISCARD: u8 = 9;
 
 /// Set in an operation's tag when it deletes.
 const TAG_DELETE: u8 = 0x80;
@@ -49,8 +56,14 @@ pub(crate) enum Entry {
     Batch { deltas: Vec<Delta>, ops: OpReader },
     /// A part of a transaction, invisible until its commit record. `id` is 0 in format 1.
     Chunk { id: ChunksId, ops: OpReader },
-    /// Makes the chunks before it visible.
-    Commit { chunks: Chunks, n_chunks: u64, deltas: Vec<Delta> },
+    /// Makes the chunks before it visible. Only that of a stage has operations: its metadata.
+    Commit { chunks: Chunks, n_chunks: u64, deltas: Vec<Delta>, ops: OpReader },
+    /// Starts a transaction whose chunks lie between other entries.
+    Stage,
+    /// A part of the stage that starts at `first`. The last one is empty.
+    StagedChunk { first: LogIndex, ops: OpReader },
+    /// Ends a stage without a commit.
+    Discard { first: LogIndex },
     /// These storages have no keys any more; their deletion begins.
     Drop { storages: Vec<StorageId> },
     /// The keys of this storage are deleted.
@@ -63,17 +76,40 @@ pub(crate) enum Chunks {
     Of(ChunksId),
     /// Format 1: those that begin here.
     From(LogIndex),
+    /// Those of the stage that starts here.
+    Staged(LogIndex),
 }
 
 impl Chunks {
-    /// Returns the index of the first chunk, if the chunks directly precede their commit record.
+    /// Returns the index at which the transaction starts.
     pub(crate) fn begin_at(self, before: Option<OpenChunks>) -> Result<LogIndex, StorageError> {
         let first = match self {
-            Chunks::From(first) => Some(first),
+            Chunks::From(first) | Chunks::Staged(first) => Some(first),
             Chunks::Of(id) => before.filter(|begun| begun.id == id).map(|begun| begun.first),
         };
         let missing = || StorageError::Corrupt("a commit record without its chunks".to_owned());
         first.ok_or_else(missing)
+    }
+
+    /// Returns the operations of an entry between the start and the commit, if it is such a chunk.
+    pub(crate) fn ops_of(self, entry: Entry) -> Option<OpReader> {
+        match (self, entry) {
+            (Chunks::Staged(start), Entry::StagedChunk { first, ops }) if start == first => {
+                Some(ops)
+            }
+            (Chunks::Of(_) | Chunks::From(_), Entry::Chunk { ops, .. }) => Some(ops),
+            _ => None,
+        }
+    }
+
+    /// Returns the cursor of a reader that continues with this part of the transaction.
+    pub(crate) fn cursor(self, part: CopyPart) -> CopyCursor {
+        if part.next == part.commit {
+            return CopyCursor::behind(part.commit);
+        }
+        // The reader has already taken the commits between the chunks of a stage.
+        let unread = if matches!(self, Chunks::Staged(_)) { part.commit } else { part.first };
+        CopyCursor { part: Some(part), ..CopyCursor::behind(LogIndex(unread.0 - 1)) }
     }
 }
 
@@ -122,8 +158,20 @@ impl OpWriter {
     }
 
     pub(crate) fn chunk(id: ChunksId) -> OpWriter {
+        OpWriter::chunk_of_kind(KIND_CHUNK, id)
+    }
+
+    pub(crate) fn staged_chunk(first: LogIndex) -> OpWriter {
+        OpWriter::chunk_of_kind(KIND_STAGED_CHUNK, first.0)
+    }
+
+    pub(crate) fn staged_commit(first: LogIndex, n_chunks: u64, deltas: &[Delta]) -> OpWriter {
+        OpWriter { bytes: commit_of_kind(KIND_STAGED_COMMIT, first.0, n_chunks, deltas), n_ops: 0 }
+    }
+
+    fn chunk_of_kind(kind: u8, id: u64) -> OpWriter {
         let mut bytes = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
-        bytes.extend_from_slice(&[VERSION, KIND_CHUNK]);
+        bytes.extend_from_slice(&[VERSION, kind]);
         bytes.put_u64(id);
         OpWriter { bytes, n_ops: 0 }
     }
@@ -181,11 +229,23 @@ impl OpWriter {
 
 /// A commit record.
 pub(crate) fn commit(id: ChunksId, n_chunks: u64, deltas: &[Delta]) -> Bytes {
-    let mut bytes = vec![VERSION, KIND_COMMIT];
+    commit_of_kind(KIND_COMMIT, id, n_chunks, deltas).into()
+}
+
+fn commit_of_kind(kind: u8, id: u64, n_chunks: u64, deltas: &[Delta]) -> Vec<u8> {
+    let mut bytes = vec![VERSION, kind];
     bytes.put_u64(id);
     bytes.put_u64(n_chunks);
     put_deltas(&mut bytes, deltas);
-    Bytes::from(bytes)
+    bytes
+}
+
+pub(crate) fn stage() -> Bytes {
+    Bytes::from_static(&[VERSION, KIND_STAGE])
+}
+
+pub(crate) fn discard(first: LogIndex) -> Bytes {
+    [&[VERSION, KIND_DISCARD][..], &first.0.to_be_bytes()].concat().into()
 }
 
 pub(crate) fn drop_storages(storages: &[StorageId]) -> Bytes {
@@ -229,9 +289,20 @@ impl Entry {
                 match n_chunks {
                     // A large transaction that deleted all of its own rows has nothing to apply.
                     0 => Entry::Batch { deltas, ops: OpReader(Bytes::new()) },
-                    _ => Entry::Commit { chunks, n_chunks, deltas },
+                    _ => Entry::Commit { chunks, n_chunks, deltas, ops: OpReader(Bytes::new()) },
                 }
             }
+            KIND_STAGE => Entry::Stage,
+            KIND_STAGED_CHUNK => {
+                Entry::StagedChunk { first: LogIndex(get_u64(&mut rest)?), ops: OpReader(rest) }
+            }
+            KIND_STAGED_COMMIT => Entry::Commit {
+                chunks: Chunks::Staged(LogIndex(get_u64(&mut rest)?)),
+                n_chunks: get_u64(&mut rest)?,
+                deltas: get_deltas(&mut rest)?,
+                ops: OpReader(rest),
+            },
+            KIND_DISCARD => Entry::Discard { first: LogIndex(get_u64(&mut rest)?) },
             KIND_DROP => {
                 let n_storages = get_varint(&mut rest)?;
                 let mut storages = Vec::new();
@@ -252,6 +323,10 @@ impl Entry {
 pub(crate) struct OpReader(Bytes);
 
 impl OpReader {
+    pub(crate) fn n_bytes(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns the operations in stored form, in order. `place` is the log index of the entry, or
     /// of the commit record for a chunk.
     pub(crate) fn at(self, place: LogIndex) -> StoredOps {

@@ -56,6 +56,11 @@ pub trait Host {
         Duration::ZERO
     }
 
+    /// Returns a smaller chunk size for the next commit, so that a few rows are staged.
+    fn staged_chunk_bytes(&self) -> Option<usize> {
+        None
+    }
+
     /// Returns the rule that this simulation runs without.
     #[doc(hidden)]
     fn disabled_protection(&self) -> Option<Protection> {

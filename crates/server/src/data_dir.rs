@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::SHARDS_DEFAULT;
 
-/// The latest version of a directory. Version 2 may hold indexes without slots, which earlier
-/// releases would misread.
-const FORMAT_VERSION: u32 = 2;
+/// The latest version of a directory. Version 2 may hold indexes without slots, and version 3
+/// rows whose versions are in a manifest. Earlier releases would misread them.
+const FORMAT_VERSION: u32 = 3;
 const FORMAT_VERSION_MIN: u32 = 1;
 const FORMAT_FILE: &str = "cortexdb.format";
 const LOCK_FILE: &str = "cortexdb.lock";
@@ -485,7 +485,7 @@ mod tests {
         assert_eq!((opened.is_new, opened.shards), (false, 3));
         let text = fs::read_to_string(path.join(FORMAT_FILE)).expect("read");
         let format = read_format(&text, &path).expect("a format");
-        assert_eq!((format.version, format.shards), (2, 3));
+        assert_eq!((format.version, format.shards), (3, 3));
         fs::remove_dir_all(&path).expect("clean up");
     }
 

@@ -133,6 +133,19 @@ impl<'a> Feed<'a> {
         }
     }
 
+    /// Records that any rows of a table have changed, from the key `first` on.
+    pub(crate) fn change_from(&mut self, at: LogIndex, first: &[u8]) {
+        self.hand_over();
+        let Some(copy) = self.copies.get(&storage_of(first)) else { return };
+        let changes = &mut *copy.changes.lock();
+        changes.append(std::iter::empty(), at);
+        changes.keys.retain(|(key, _)| *key < changes.end);
+        changes.forget_behind();
+        if *first < *changes.end {
+            changes.lose();
+        }
+    }
+
     /// Passes the pending keys to the cache. Must be called before the group is published.
     pub(crate) fn hand_over(&mut self) {
         let Some((_, Some(copy))) = &self.last else { return };

@@ -194,14 +194,18 @@ impl LogReader<'_> {
                     if self.rows.is_empty() {
                         return self.read_part(part);
                     }
-                    return Ok(CopyCursor::behind(LogIndex(first.0 - 1)));
+                    break;
                 }
                 // Its commit record tells whether it counts.
                 Entry::Chunk { id, .. } => {
                     begun = Some(OpenChunks::with(before, id, entry.index));
                     continue;
                 }
-                Entry::Drop { .. } | Entry::Dropped { .. } => {}
+                Entry::Stage
+                | Entry::StagedChunk { .. }
+                | Entry::Discard { .. }
+                | Entry::Drop { .. }
+                | Entry::Dropped { .. } => {}
             }
             self.n_looked_through += entry.payload.len();
             self.n_entries += 1;
@@ -220,10 +224,14 @@ impl LogReader<'_> {
             return Err(Stop::Purged);
         }
         let log = self.core.log.clone();
+        let record = log.replay(part.commit..LogIndex(part.commit.0 + 1)).next();
+        let record = record.ok_or(Stop::Purged)?.map_err(|error| self.stop(error))?;
+        let record = Entry::decode(&record.payload).map_err(|error| self.corrupt(error))?;
+        let Entry::Commit { chunks, .. } = record else { return Err(Stop::Purged) };
         for entry in log.replay(part.next..part.commit) {
             let entry = entry.map_err(|error| self.stop(error))?;
             let decoded = Entry::decode(&entry.payload).map_err(|error| self.corrupt(error))?;
-            if let Entry::Chunk { ops, .. } = decoded {
+            if let Some(ops) = chunks.ops_of(decoded) {
                 self.take(ops.at(part.commit))?;
             }
             self.n_looked_through += entry.payload.len();
@@ -233,10 +241,7 @@ impl LogReader<'_> {
                 break;
             }
         }
-        if part.next == part.commit {
-            return Ok(CopyCursor::behind(part.commit));
-        }
-        Ok(CopyCursor { part: Some(part), ..CopyCursor::behind(LogIndex(part.first.0 - 1)) })
+        Ok(chunks.cursor(part))
     }
 
     /// Collects the moving rows of a batch or chunk.

@@ -17,7 +17,7 @@ use super::{Link, keyspace, storages};
 use crate::{
     apply::dropping,
     core::Core,
-    entry::{Entry, OpenChunks, StoredOps},
+    entry::{Chunks, Entry, OpenChunks, StoredOps},
     incarnations::Incarnations,
     log::LogError,
     stats::storage_of,
@@ -115,7 +115,11 @@ fn read_log(core: &Core, after: LogIndex) -> Result<(Vec<CopyEntry>, CopyCursor)
                 begun = Some(OpenChunks::with(before, id, entry.index));
                 continue;
             }
-            Entry::Drop { .. } | Entry::Dropped { .. } => {}
+            Entry::Stage
+            | Entry::StagedChunk { .. }
+            | Entry::Discard { .. }
+            | Entry::Drop { .. }
+            | Entry::Dropped { .. } => {}
         }
         next.after = entry.index;
         if n_bytes >= ANSWER_BYTES || n_looked_through >= LOOKED_THROUGH_BYTES {
@@ -129,15 +133,16 @@ fn read_log(core: &Core, after: LogIndex) -> Result<(Vec<CopyEntry>, CopyCursor)
 fn read_part(core: &Core, mut part: CopyPart) -> Result<(Vec<CopyEntry>, CopyCursor), Stop> {
     let corrupt = |what: &str| Stop::of_storage(core.id, StorageError::Corrupt(what.to_owned()));
     let link = link_of_chunks(core, part)?;
-    let link = link.ok_or_else(|| corrupt("a part of a transaction without reference tables"))?;
+    let (link, chunks) =
+        link.ok_or_else(|| corrupt("a part of a transaction without reference tables"))?;
     let mut entries = Vec::new();
     let mut n_bytes = 0;
     for entry in core.log.replay(part.next..part.commit) {
         let entry = entry.map_err(|error| Stop::of_log(core.id, error))?;
         part.next = LogIndex(entry.index.0 + 1);
         let decoded = Entry::decode(&entry.payload);
-        let Entry::Chunk { ops, .. } = decoded.map_err(|error| Stop::of_storage(core.id, error))?
-        else {
+        let decoded = decoded.map_err(|error| Stop::of_storage(core.id, error))?;
+        let Some(ops) = chunks.ops_of(decoded) else {
             continue;
         };
         n_bytes += take(core, &link, ops.at(part.commit), &mut entries)?;
@@ -145,28 +150,25 @@ fn read_part(core: &Core, mut part: CopyPart) -> Result<(Vec<CopyEntry>, CopyCur
             break;
         }
     }
-    let next = if part.next == part.commit {
-        CopyCursor::behind(part.commit)
-    } else {
-        CopyCursor { part: Some(part), ..CopyCursor::behind(LogIndex(part.first.0 - 1)) }
-    };
-    Ok((entries, next))
+    Ok((entries, chunks.cursor(part)))
 }
 
 /// The link of a transaction that takes several entries.
-fn link_of_chunks(core: &Core, part: CopyPart) -> Result<Option<Link>, Stop> {
-    let read = core.log.read(part.first..LogIndex(part.first.0 + 1), 1);
-    let chunk = read.map_err(|error| Stop::of_log(core.id, error))?;
+fn link_of_chunks(core: &Core, part: CopyPart) -> Result<Option<(Link, Chunks)>, Stop> {
     let corrupt = |what: &str| Stop::of_storage(core.id, StorageError::Corrupt(what.to_owned()));
-    let chunk = chunk.first().ok_or_else(|| corrupt("a commit record without its chunks"))?;
-    let decoded = Entry::decode(&chunk.payload);
-    match decoded.map_err(|error| Stop::of_storage(core.id, error))? {
-        Entry::Chunk { ops, .. } => {
-            let linked = linked(ops.at(part.commit));
-            Ok(linked.map_err(|error| Stop::of_storage(core.id, error))?.map(|(link, _)| link))
-        }
-        _ => Err(corrupt("a commit record refers to an entry that is not a chunk")),
-    }
+    let missing = || corrupt("a transaction lacks its chunks or its commit record");
+    let read = |index: LogIndex| {
+        let entry = core.log.replay(index..LogIndex(index.0 + 1)).next().ok_or_else(missing)?;
+        let entry = entry.map_err(|error| Stop::of_log(core.id, error))?;
+        Entry::decode(&entry.payload).map_err(|error| Stop::of_storage(core.id, error))
+    };
+    let Entry::Commit { chunks, ops, .. } = read(part.commit)? else { return Err(missing()) };
+    let ops = match chunks {
+        Chunks::Staged(_) => ops,
+        Chunks::Of(_) | Chunks::From(_) => chunks.ops_of(read(part.first)?).ok_or_else(missing)?,
+    };
+    let linked = linked(ops.at(part.commit)).map_err(|error| Stop::of_storage(core.id, error))?;
+    Ok(linked.map(|(link, _)| (link, chunks)))
 }
 
 /// The link in front of operations, if they have one.

@@ -253,6 +253,7 @@ impl<'a> Following<'a> {
             opening: to.opening,
         };
         txn.state.lock().follows = Some(follows);
+        self.copy.stage(&txn).await?;
         let (reply, answer) = oneshot::channel();
         let request = Request::Commit { txn, reply };
         self.copy.requests.send(request).await.map_err(|_closed| self.copy.stopped())?;

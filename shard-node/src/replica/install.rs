@@ -28,11 +28,12 @@ use crate::{
     incarnations,
     log::{DirLock, DiskFiles, LogFiles, LogOptions, LogPoint, SegmentedLog, ShardLog, carry_vote},
     recovery::{Parts, ShardConfig, write_format},
-    replica::diverged::last_shared,
+    replica::{diverged::last_shared, log_part},
     shard::Shard,
     simulation,
     stats::Counters,
     storage::{Keyspace, Op, Storage, StorageError},
+    txn::staging::stages::{self, Stages},
 };
 
 /// How long readers may take to release a replica that is being replaced.
@@ -137,12 +138,15 @@ pub(crate) async fn transfer(
         build(shard, parts, &start, &mut next_page)
     };
     let reading = async move {
-        for keyspace in Keyspace::ALL {
-            let mut next = Some(Bytes::new());
+        let mut has_stages = false;
+        for part in 1..=log_part::PART {
+            let mut next = (part != log_part::PART || has_stages).then(Bytes::new);
             while let Some(start) = next {
-                let request = PageRequest { copy, part: keyspace as u8, start };
+                let request = PageRequest { copy, part, start };
                 let page = unless_silent(shard, leader, leader.read_page(request)).await?;
                 next = page.next;
+                has_stages |= part == Keyspace::Meta as u8
+                    && page.entries.iter().any(|(key, _)| key.starts_with(stages::PREFIX));
                 // A receiver that has stopped reports its own error.
                 if pieces.send(Piece::Page(page.entries)).await.is_err() {
                     return Ok(());
@@ -179,7 +183,9 @@ pub fn restore_shard(
         if part == Keyspace::Meta as u8
             && let Some(entries) = &mut page
         {
-            entries.retain(|(key, _)| !key.starts_with(incarnations::PREFIX));
+            entries.retain(|(key, _)| {
+                !key.starts_with(incarnations::PREFIX) && !key.starts_with(stages::PREFIX)
+            });
         }
         Ok(page)
     };
@@ -319,11 +325,15 @@ fn build(
         counters,
     };
     checkpoint.write(&*parts.files, &storage.versions()?)?;
+    let has_stages = Stages::load(&*storage.snapshot()).map_err(failed)?.any_open();
     drop(storage);
     let options = LogOptions { create: true, ..parts.log_options };
     let (log, _) = SegmentedLog::open(parts.log_files, options).map_err(|error| other(&error))?;
     let point = LogPoint { index: start.place.index, term: start.term };
-    log.reset_to(point).map_err(|error| other(&error))?;
+    match has_stages {
+        true => log_part::store(&log, point, next_page)?,
+        false => log.reset_to(point).map_err(|error| other(&error))?,
+    }
     drop(log);
     // Written last: its presence proves that everything else exists.
     write_format(shard, &*parts.files)

@@ -38,6 +38,8 @@ pub(crate) mod pacing;
 
 pub(crate) mod quorum;
 
+mod log_part;
+
 pub(crate) mod source;
 
 pub(crate) mod campaign;

@@ -18,7 +18,7 @@ use crate::{
     apply::dropping,
     core::Core,
     log::{LogError, LogId},
-    replica::quorum::HEARTBEAT,
+    replica::{log_part, quorum::HEARTBEAT},
     shard::Shard,
     stats::storage_of,
     storage::{KeyRange, Keyspace, after},
@@ -194,6 +194,9 @@ pub(crate) fn read_page(core: &Core, request: &PageRequest) -> Result<Page, Shar
         let reason = "a discarded copy, which must be restarted".to_owned();
         return Err(ShardError::Conflict { reason });
     };
+    if request.part == log_part::PART {
+        return log_part::read(core, &state, &request.start);
+    }
     let Some(keyspace) = Keyspace::from_byte(request.part) else {
         let what = format!("part {} of a copy", request.part);
         return Err(ShardError::Internal { shard: core.id, what });

@@ -599,6 +599,9 @@ impl Admitted<'_> {
         if !transaction.is_writing() {
             return Ok(());
         }
+        // The commits of all shards are then short, and unlikely to fail.
+        self.stage(&transaction).await?;
+        self.core.locks.check_doomed(txn)?;
         self.core.check_writable()?;
         if let Some(reads) = transaction.validated_reads() {
             check_current(&self.core, reads)?;

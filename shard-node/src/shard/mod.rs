@@ -68,6 +68,7 @@ use crate::{
         request::{QUEUE_REQUESTS_MAX, Request, await_reply},
         sequencer::Sequencer,
         snapshot::{Published, ReadView, Readers},
+        staging::stages::Stages,
     },
 };
 
@@ -153,6 +154,7 @@ impl Shard {
             what: error.to_string(),
         };
         let linked = Linked::load(&*snapshot).map_err(corrupt)?;
+        let stages = Stages::load(&*snapshot).map_err(corrupt)?;
         let incarnations = Incarnations::load(&*snapshot).map_err(corrupt)?;
         recovered.suffix.incarnations.iter().for_each(|opening| incarnations.begin(*opening));
         let fences = Fences::load(&*snapshot).map_err(corrupt)?;
@@ -187,6 +189,8 @@ impl Shard {
             published: Readers::new(published),
             locks: LockManager::new(id, config.directory.join("spill")),
             history: Default::default(),
+            // A shard that opens as the leader is no part of a cluster.
+            may_stage: AtomicBool::new(role == ReplicaRole::Leader || cfg!(test)),
             notified: watch::Sender::new(()),
             counters: Mutex::new(recovered.counters),
             samples: Default::default(),
@@ -212,7 +216,8 @@ impl Shard {
         });
         let (requests, queue) = mpsc::channel(QUEUE_REQUESTS_MAX);
         let (tasks, task_queue) = crossbeam_channel::bounded(DROPS_MAX);
-        let sequencer = Sequencer::new(core.clone(), queue, tasks.clone(), linked, recovered.end);
+        let sequencer =
+            Sequencer::new(core.clone(), queue, tasks.clone(), linked, stages, recovered.end);
         let maintenance = Maintenance {
             core: core.clone(),
             requests: requests.clone(),
@@ -539,12 +544,10 @@ impl Shard {
                 return Err(ShardError::Internal { shard: self.core.id, what: what.to_owned() });
             }
         }
-        // The data is written to the log and to table files, which a compaction may rewrite.
-        let need = Need::Bytes(3 * txn.writes.read().log_bytes());
         let checked = txn.check_tenure(&self.core).and(self.core.locks.check_doomed(txn.id));
         // A commit without changes confirms its reads, so the replica must still be the leader.
         let may_end = || match is_writing {
-            true => self.core.check_room(need),
+            true => Ok(()),
             false => self.core.check_readable(),
         };
         if let Err(error) = checked.and_then(|()| may_end()) {
@@ -562,8 +565,12 @@ impl Shard {
         }
         let (reply, answer) = oneshot::channel();
         // This is the last reference to the transaction. Release its locks if this future is
-        // dropped while the queue is full.
+        // dropped before the commit is queued.
         let mut abandon = AbandonOnDrop { shard: self, txn: Some(txn.clone()) };
+        if !context.until_canceled(self.stage(&txn)).await?? {
+            // The data is written to the log and to table files, which a compaction may rewrite.
+            self.core.check_room(Need::Bytes(3 * txn.writes.read().log_bytes()))?;
+        }
         let place = context.until_canceled(self.requests.reserve()).await?;
         let place = place.map_err(|_closed| self.stopped())?;
         if let Some(txn) = abandon.txn.take() {
@@ -583,7 +590,9 @@ impl Shard {
 
     /// Ends a transaction without a trace.
     pub(crate) fn abandon(&self, txn: &Txn) {
-        txn.state.lock().is_over = true;
+        let mut state = txn.state.lock();
+        (state.is_over, state.staged) = (true, None);
+        drop(state);
         self.core.locks.release_all(txn.id, false);
     }
 

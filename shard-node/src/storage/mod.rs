@@ -17,6 +17,8 @@ pub(crate) mod key_word;
 
 pub(crate) mod memory;
 
+mod prepared;
+
 pub(crate) mod saved_memory;
 
 mod sources;
@@ -38,10 +40,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_shard_api::{ShardError, ShardId, usage::StorageHealth};
+use cortex_shard_api::{LogIndex, ShardError, ShardId, usage::StorageHealth};
 use rustix::io::Errno;
 
-pub(crate) use self::versions::Versions;
+pub(crate) use self::{prepared::Prepared, versions::Versions};
 
 /// The fixed keyspaces. The numbers are part of the entry format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -146,6 +148,9 @@ impl From<lsm_tree::Error> for StorageError {
 /// Keys with values, in key order (or reverse).
 pub(crate) type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StorageError>> + Send>;
 
+/// Changes whose keys ascend within one keyspace, each once.
+pub(crate) type Ops<'a> = &'a mut dyn Iterator<Item = Result<Op, StorageError>>;
+
 /// A callback for keys with their values.
 pub(crate) type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
@@ -207,6 +212,19 @@ pub(crate) trait Storage: Send + Sync {
         keyspace: Keyspace,
         ops: &mut dyn Iterator<Item = Result<Op, StorageError>>,
     ) -> Result<(), StorageError>;
+
+    /// Does the long part of an ingestion without changing the state. Any thread may call this.
+    fn prepare(&self, keyspace: Keyspace, ops: Ops<'_>) -> Result<Prepared, StorageError> {
+        Ok(Prepared { keyspace, files: Vec::new(), ops: ops.collect::<Result<_, _>>()? })
+    }
+
+    /// Applies prepared changes. `commit` becomes the version of the rows that have none.
+    fn link(&self, mut prepared: Prepared, commit: LogIndex) -> Result<(), StorageError> {
+        for op in prepared.ops.iter_mut().filter(|op| op.keyspace == Keyspace::Rows) {
+            op.value = op.value.as_ref().map(|row| prepared::with_version(row, commit));
+        }
+        self.ingest(prepared.keyspace, &mut prepared.ops.into_iter().map(Ok))
+    }
 
     /// Deletes the files that contain only keys with this prefix, and returns whether there were
     /// any. Deleted keys with the prefix may reappear. Any thread may call this.

@@ -52,6 +52,8 @@ mod replicas;
 
 mod speed;
 
+mod staging;
+
 mod tenures;
 
 mod vectors;

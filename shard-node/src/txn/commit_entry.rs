@@ -6,12 +6,14 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use cortex_shard_api::{StorageId, descriptor::Fence, notifications::Notification};
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
 use super::{
     Follows, Txn,
+    staging::Staged,
     write_set::{FinalWrite, FinalWrites, WriteSet},
 };
 use crate::{
@@ -37,6 +39,7 @@ pub(super) struct CommitMetadata {
     pub follows: Option<Follows>,
     pub moving: Option<Step>,
     pub notifications: Vec<Notification>,
+    staged: Option<Staged>,
 }
 
 impl CommitMetadata {
@@ -62,6 +65,7 @@ impl CommitMetadata {
             follows: state.follows,
             moving: state.moving.take(),
             notifications: std::mem::take(&mut state.notifications),
+            staged: state.staged.take(),
         }
     }
 
@@ -88,6 +92,15 @@ impl CommitEntry<'_> {
         others: Vec<Op>,
     ) -> CommitEntry<'l> {
         CommitEntry { linked, left, others }
+    }
+
+    /// Returns the commit record, if the rows are already in the log.
+    pub fn of_staged(&self) -> Option<Bytes> {
+        let staged = self.left.staged.as_ref()?;
+        let mut writer = OpWriter::staged_commit(staged.first, staged.n_chunks, &staged.deltas);
+        self.begin(&mut writer);
+        self.end(&mut writer);
+        Some(writer.finish())
     }
 
     /// Writes the part before the first row: the link that followers of reference tables navigate
@@ -135,6 +148,10 @@ impl CommitRows {
             self.sums.add(key, base, size);
             if writer.len() < n_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.writes.revision
     }
 
     pub fn deltas(self) -> Vec<Delta> {

@@ -203,30 +203,30 @@ pub(super) fn validate(
         };
         let has_storage = |table: &&TableDescriptor| {
             let mut storages = table.indexes.iter().map(|it| it.storage).chain([table.storage]);
-            storages.any(|it| Some(it) == storage)
+            storages.any(|it| it == storage)
         };
         let table = reads.tables().find(has_storage).map(TableDescriptor::qualified_name);
         Err(ShardError::ReadConflict { table })
     })
 }
 
-/// Returns a conflict, with its storage if that is known.
+/// Returns a storage with a conflict.
 fn find_conflict(
     state: &State,
     since: LogIndex,
     reads: &Reads,
     pending: &[Changes],
-) -> Option<Option<StorageId>> {
+) -> Option<StorageId> {
     let first = state.commits.partition_point(|it| it.index <= since);
     let commits = || state.commits.range(first..).chain(pending);
     if let Some(key) = commits().flat_map(|it| &it.keys).find(|key| reads.has_key(key)) {
-        return Some(Some(storage_of(key)));
+        return Some(storage_of(key));
     }
     let older = state.storages.iter().filter(|(_, changed)| **changed > since).map(|(it, _)| it);
     let mut changed = older.chain(commits().flat_map(|it| &it.storages)).peekable();
     changed.peek()?;
     let read = reads.all_storages();
-    changed.find(|storage| read.contains(*storage)).map(|storage| Some(*storage))
+    changed.find(|storage| read.contains(*storage)).copied()
 }
 
 /// Like `validate`, outside the sequencer. A commit can still fail later.

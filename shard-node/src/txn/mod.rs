@@ -26,6 +26,8 @@ pub(crate) mod sequencer;
 
 pub(crate) mod snapshot;
 
+pub(crate) mod staging;
+
 pub(crate) mod write_set;
 
 use std::{
@@ -100,6 +102,7 @@ pub(crate) struct TxnState {
     pub notifications: Vec<Notification>,
     /// True after commit or rollback. A request that is still running must not write.
     pub is_over: bool,
+    pub staged: Option<staging::Staged>,
     pub commit: CommitStep,
 }
 

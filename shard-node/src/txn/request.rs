@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, MoveId, ShardError, StorageId,
     ids::{NodeId, Term},
@@ -13,7 +14,7 @@ use tokio::sync::{
     oneshot::{self, error::TryRecvError},
 };
 
-use super::Txn;
+use super::{Txn, staging::Owner};
 use crate::{
     checkpoint::Checkpoint,
     fences::FenceKey,
@@ -44,6 +45,13 @@ pub(crate) async fn await_reply<T>(
 pub(crate) enum Request {
     Commit {
         txn: Arc<Txn>,
+        reply: Reply<LogIndex>,
+    },
+    /// Logs chunks of a stage, or with `owner` its start.
+    Stage {
+        tenure: u64,
+        entries: Vec<Bytes>,
+        owner: Option<Owner>,
         reply: Reply<LogIndex>,
     },
     /// Changes outside of transactions: the catalog's rows, sequences, row ids.

@@ -96,7 +96,7 @@ fn failed_start_reports_its_cause_in_one_line() -> Result<()> {
 
     let format = data.join("cortexdb.format");
     let good = std::fs::read_to_string(&format)?;
-    std::fs::write(&format, good.replace("version = 2", "version = 99"))?;
+    std::fs::write(&format, good.replace("version = 3", "version = 99"))?;
     refuses(&mut start(&data)?, "has format version 99")?;
     std::fs::write(&format, "not a format")?;
     refuses(&mut start(&data)?, "is not a format file of CortexDB")?;

@@ -37,8 +37,11 @@ use self::{exported::Snapshot, serializable::Footprint};
 use super::settings::Mark;
 use crate::catalog::{CatalogSavepoint, temporary::TemporarySavepoint};
 
-/// Time limit for each shard to validate a multi-shard commit. On a timeout no shard commits.
+/// How long a shard may be silent while it validates a multi-shard commit. Then no shard commits.
 const VALIDATE_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A slower validation is repeated: while one shard wrote its rows, another may have failed.
+const VALIDATION_AGE_MAX: Duration = Duration::from_millis(500);
 
 /// Maximum time that a session waits for shards to acknowledge a rollback.
 const ROLLBACK_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -389,17 +392,24 @@ impl Transaction {
         // Validate on every shard before any shard commits, so that a rejection leaves nothing
         // committed.
         let timeout = timeout.filter(|timeout| *timeout < VALIDATE_WAIT_MAX);
-        let validated = join_all(clients.iter().map(|client| {
-            let txn = self.id;
-            async move {
-                let limit = timeout.unwrap_or(VALIDATE_WAIT_MAX);
-                match tokio::time::timeout(limit, client.validate(txn)).await {
-                    Ok(validated) => Ok(validated?),
-                    Err(_) => Err(no_answer(client.id(), timeout)),
+        let validate = || {
+            join_all(clients.iter().map(|client| {
+                let txn = self.id;
+                async move {
+                    let limit = timeout.unwrap_or(VALIDATE_WAIT_MAX);
+                    tokio::select! {
+                        biased;
+                        validated = client.validate(txn) => Ok(validated?),
+                        () = silence(&**client, limit) => Err(no_answer(client.id(), timeout)),
+                    }
                 }
-            }
-        }));
-        let validated = validated.await;
+            }))
+        };
+        let begun = tokio::time::Instant::now();
+        let mut validated = validate().await;
+        if begun.elapsed() > VALIDATION_AGE_MAX && validated.iter().all(Result::is_ok) {
+            validated = validate().await;
+        }
         if let Some(error) = validated.into_iter().find_map(Result::err) {
             self.rollback(shards).await;
             return Err(error);
@@ -488,6 +498,24 @@ fn no_answer(shard: ShardId, timeout: Option<Duration>) -> PgError {
     }
     let reason = format!("it did not answer within {} s", VALIDATE_WAIT_MAX.as_secs());
     ShardError::Unavailable { shard, reason }.into()
+}
+
+/// Returns once a shard has not answered for `limit`. A large transaction takes longer to validate,
+/// because the shard writes its rows first.
+async fn silence(shard: &dyn ShardClient, mut limit: Duration) {
+    const PROBES: u32 = 4;
+    let probe = |pause| async move {
+        loop {
+            tokio::time::sleep(pause).await;
+            if shard.status().await.is_ok() {
+                return;
+            }
+        }
+    };
+    while tokio::time::timeout(limit, probe(limit / PROBES)).await.is_ok() {
+        // As in PostgreSQL, statement_timeout does not limit the work of a commit.
+        limit = VALIDATE_WAIT_MAX;
+    }
 }
 
 /// Combines the shards' outcomes into the result of a multi-shard commit.

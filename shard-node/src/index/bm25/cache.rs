@@ -202,6 +202,13 @@ impl PostingCaches {
 pub(crate) struct Feed<'a>(RwLockReadGuard<'a, Caches>);
 
 impl Feed<'_> {
+    /// Records that any entries of an index have changed.
+    pub(crate) fn change_any(&self, storage: StorageId) {
+        if let Some(cache) = self.0.get(&storage) {
+            cache.lists.read().values().for_each(|list| *list.queue.lock() = None);
+        }
+    }
+
     /// Records a change that readers see from entry `at` on.
     #[inline]
     pub(crate) fn change(&self, at: LogIndex, op: &Op) {

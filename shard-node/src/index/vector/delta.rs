@@ -99,6 +99,11 @@ impl Delta {
         }
     }
 
+    /// Like `append`, for changes whose keys are unknown.
+    pub(super) fn lose(&self, at: LogIndex) {
+        *self.inbox.lock() = Inbox { lost: Some(at), ..Inbox::default() };
+    }
+
     /// Returns all changes so far.
     fn known(&self) -> MutexGuard<'_, ChangedKeys> {
         let mut known = self.known.lock();

@@ -70,6 +70,15 @@ impl<'a> Feed<'a> {
         }
     }
 
+    /// Records that any rows of a table have changed.
+    pub(crate) fn change_any(&mut self, at: LogIndex, storage: StorageId) {
+        self.hand_over();
+        for index in self.followers.get(&storage).into_iter().flatten() {
+            index.delta.lose(at);
+            self.to_wake.push(index.clone());
+        }
+    }
+
     /// Passes the pending changes to the indexes. Must be called before the group is published.
     pub(crate) fn hand_over(&mut self) {
         let Some((storage, true)) = self.last else { return };

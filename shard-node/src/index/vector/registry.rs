@@ -52,6 +52,12 @@ impl VectorIndexes {
         Feed::new(self, self.followers.read())
     }
 
+    /// True if an index follows the changes of this table.
+    pub(crate) fn is_followed(&self, storage: StorageId) -> bool {
+        // The sequencer may hold a feed while it waits for the caller.
+        self.followers.read_recursive().contains_key(&storage)
+    }
+
     /// Schedules an index for a worker.
     pub(super) fn wake(&self, index: &Arc<Index>) {
         if index.turn.wake() {

@@ -14,13 +14,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cortex_shard_api::usage::StorageHealth;
+use cortex_shard_api::{LogIndex, usage::StorageHealth};
 use lsm_tree::{InternalValue, SeqNo, ValueType};
 use parking_lot::Mutex;
 
 use self::snapshot::DiskSnapshot;
 use super::{
-    FlushToken, Keyspace, Op, PendingWrites, Storage, StorageError, StorageSnapshot, Versions,
+    FlushToken, Keyspace, Op, Ops, PendingWrites, Prepared, Storage, StorageError, StorageSnapshot,
+    Versions,
     gaps::Gaps,
     hot_keys::HotKeys,
     sources::{Caches, FilteredMemtable},
@@ -106,6 +107,16 @@ impl DiskStorage {
         Ok(DiskStorage { trees, writer, gaps: Arc::default() })
     }
 
+    fn add_files(&self, Prepared { keyspace, files, .. }: Prepared) -> Result<(), StorageError> {
+        let tree = &self.trees[keyspace.position()];
+        self.writer.lock().active[keyspace.position()].rotate(tree);
+        // No snapshot has the new keys before this call returns.
+        let linked = tree.link(files);
+        self.gaps.forget(keyspace);
+        tree.wake();
+        linked
+    }
+
     fn commit(&self, ops: Vec<Op>) {
         let Writer { next_seqno, active } = &mut *self.writer.lock();
         for op in ops {
@@ -164,14 +175,23 @@ impl Storage for DiskStorage {
         keyspace: Keyspace,
         ops: &mut dyn Iterator<Item = Result<Op, StorageError>>,
     ) -> Result<(), StorageError> {
+        self.add_files(self.prepare(keyspace, ops)?)
+    }
+
+    fn prepare(&self, keyspace: Keyspace, ops: Ops<'_>) -> Result<Prepared, StorageError> {
         let tree = &self.trees[keyspace.position()];
+        let files = tree.prepare(&mut ops.map(|op| Ok(entry_of(op?, 0))))?;
         tree.admit(memtable_bytes(keyspace) as usize)?;
+        // The link has to flush only what is written from now on.
         self.writer.lock().active[keyspace.position()].rotate(tree);
-        // No snapshot has the new keys before this call returns.
-        let ingested = tree.ingest(&mut ops.map(|op| Ok(entry_of(op?, 0))));
-        self.gaps.forget(keyspace);
-        tree.wake();
-        ingested
+        Ok(Prepared { keyspace, files, ops: Vec::new() })
+    }
+
+    fn link(&self, prepared: Prepared, commit: LogIndex) -> Result<(), StorageError> {
+        if prepared.keyspace == Keyspace::Rows {
+            prepared.files.iter().for_each(|file| _ = file.commit.set(commit));
+        }
+        self.add_files(prepared)
     }
 
     fn drop_files(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<bool, StorageError> {

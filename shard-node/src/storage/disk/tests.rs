@@ -108,9 +108,9 @@ fn previous_release_and_this_one_take_turns_on_a_state() {
                 value: value.map(|it| vec![it].into()),
                 ..put(&[key], b"")
             };
-            storage.trees[0]
-                .ingest(&mut changes(turn).map(|it| Ok(entry_of(op(it), 0))))
-                .expect("a run");
+            let files =
+                storage.trees[0].prepare(&mut changes(turn).map(|it| Ok(entry_of(op(it), 0))));
+            storage.trees[0].link(files.expect("files")).expect("a run");
             model.extend(changes(turn));
         }
         drop(storage);
@@ -175,6 +175,23 @@ fn open_snapshot_keeps_no_later_memtables() {
     assert!(most < 8 << 20, "{most} bytes of memtables");
     let snapshot = storage.snapshot();
     assert!(snapshot.range(Keyspace::Rows, KeyRange::prefix(&[]), false).next().is_none());
+}
+
+#[test]
+fn compaction_keeps_the_versions_of_linked_rows() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
+    for n in 1..=8 {
+        let rows = [put(&[n], &[0; 9]), put(b"copied", &[7; 9])];
+        let prepared = storage.prepare(Keyspace::Rows, &mut rows.into_iter().map(Ok));
+        storage.link(prepared.expect("a file"), LogIndex(n.into())).expect("a link");
+    }
+    while storage.compact().expect("a compaction") {}
+    assert!(storage.trees[0].height() < 5);
+    let get =
+        |key: &[u8]| storage.snapshot().get(Keyspace::Rows, key).expect("a read").expect("a row");
+    (1..=8).for_each(|n| assert_eq!(get(&[n])[..], [0, 0, 0, 0, 0, 0, 0, n, 0]));
+    assert_eq!(get(b"copied")[..], [7; 9]);
 }
 
 #[test]

@@ -6,8 +6,9 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use cortex_shard_api::LogIndex;
 use lsm_tree::{
-    Checksum, CompressionType, Table, TableId,
+    Checksum, CompressionType, InternalValue, Table, TableId,
     table::{
         Block, BlockHandle,
         block::BlockType,
@@ -16,7 +17,7 @@ use lsm_tree::{
 };
 
 use super::{cache::PageId, opener::FileOpener, page::Page};
-use crate::storage::StorageError;
+use crate::storage::{StorageError, prepared::with_version};
 
 /// Numbers the files of all trees of this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
@@ -28,6 +29,8 @@ pub(in crate::storage) struct File {
     pub table: Table,
     /// The size on disk.
     pub bytes: u64,
+    /// The version of the rows that were written without one, before their commit.
+    pub commit: OnceLock<LogIndex>,
     number: u64,
     opener: Arc<FileOpener>,
     /// The top pages of a partitioned index and filter. They are small, and every lookup needs them.
@@ -60,6 +63,7 @@ impl File {
             // The metadata is the last section.
             bytes: table.regions.metadata.offset().0,
             table,
+            commit: OnceLock::new(),
             number: NEXT_FILE.fetch_add(1, Ordering::Relaxed),
             opener: opener.clone(),
             index_root: OnceLock::new(),
@@ -77,6 +81,14 @@ impl File {
     pub(in crate::storage) fn bounds(&self) -> (&[u8], &[u8]) {
         let keys = &self.table.metadata.key_range;
         (keys.min(), keys.max())
+    }
+
+    /// Completes an entry that was read past the pages.
+    pub(in crate::storage) fn with_version(&self, mut entry: InternalValue) -> InternalValue {
+        if let Some(commit) = self.commit.get() {
+            entry.value = with_version(&entry.value, *commit).into();
+        }
+        entry
     }
 
     /// A file that the manifest does not list is deleted when it is dropped.
@@ -153,7 +165,10 @@ impl File {
         let failed =
             |error| self.failed(&format!("the block at offset {}", handle.offset().0), error);
         let block = read().map_err(failed)?;
-        let page = Arc::new(decode(block));
+        let page = Arc::new(match self.commit.get() {
+            Some(commit) if kind == BlockType::Data => decode(block).with_version(*commit),
+            _ => decode(block),
+        });
         self.opener.pages().insert((self.number, handle.offset().0), page.clone());
         Ok(page)
     }

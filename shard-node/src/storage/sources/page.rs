@@ -3,9 +3,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use cortex_shard_api::LogIndex;
 use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock, IndexBlock, util::SliceIndexes};
 
 use super::directory::Directory;
+use crate::storage::prepared::set_version;
 
 /// Memory of a cached page besides its entries.
 const OVERHEAD_BYTES: usize = 192;
@@ -85,6 +87,15 @@ impl Page {
             }
         }
         builder.finish(values.iter().copied())
+    }
+
+    /// Gives the rows of a new page this version, unless they have one.
+    pub(super) fn with_version(mut self, commit: LogIndex) -> Page {
+        let mut data = Vec::from(std::mem::take(&mut self.data));
+        for row in (0..self.len()).filter_map(|at| self.value_range(at)) {
+            set_version(&mut data[row], commit);
+        }
+        Page { data: data.into(), ..self }
     }
 
     pub(super) fn of_index(block: Block) -> Page {

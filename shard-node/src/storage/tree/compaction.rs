@@ -60,7 +60,7 @@ impl<'a> Reader<'a> {
                 None => self.scanner.insert(file.table.scan().map_err(failed)?),
             };
             if let Some(entry) = scanner.next() {
-                return entry.map(Some).map_err(failed);
+                return entry.map(|entry| Some(file.with_version(entry))).map_err(failed);
             }
             (self.scanner, self.input.files) = (None, later);
         }

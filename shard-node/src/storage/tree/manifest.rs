@@ -7,6 +7,8 @@ use std::{
 };
 
 use bytes::{Buf, BufMut};
+use cortex_shard_api::LogIndex;
+use hashbrown::HashMap;
 use lsm_tree::{Checksum, TableId};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -32,6 +34,8 @@ pub(super) struct Manifest {
     version: u64,
     /// The oldest version that it may name after a crash.
     pub durable: u64,
+    /// `File::commit` of the files that were listed at the open.
+    pub commits: HashMap<TableId, LogIndex>,
 }
 
 impl Manifest {
@@ -47,7 +51,8 @@ impl Manifest {
             return Err(malformed(&pointer));
         };
         let version = u64::from_le_bytes(*version);
-        let manifest = Manifest { directory: directory.to_owned(), version, durable: version };
+        let (directory, commits) = (directory.to_owned(), HashMap::new());
+        let mut manifest = Manifest { directory, version, durable: version, commits };
         let path = manifest.path_of(manifest.version);
         let bytes = read(&path)?;
         if xxh3_128(&bytes).to_le_bytes() != *checksum {
@@ -56,6 +61,7 @@ impl Manifest {
                 "manifest {path} does not match the checksum in {pointer}"
             )));
         }
+        manifest.commits = decode_commits(&bytes).ok_or_else(|| malformed(&path))?;
         Ok((manifest, decode(&bytes).ok_or_else(|| malformed(&path))?))
     }
 
@@ -126,6 +132,14 @@ fn decode(bytes: &[u8]) -> Option<Listed> {
     Some(runs.into_iter().rev().flatten().collect())
 }
 
+fn decode_commits(bytes: &[u8]) -> Option<HashMap<TableId, LogIndex>> {
+    let archive = sfa::Reader::from_reader(&mut Cursor::new(bytes)).ok()?;
+    let Some(section) = archive.toc().section(b"commits") else { return Some(HashMap::new()) };
+    let pairs =
+        bytes.get(section.pos() as usize..)?.get(..section.len() as usize)?.chunks_exact(16);
+    Some(pairs.map(|mut pair| (pair.get_u64_le(), LogIndex(pair.get_u64_le()))).collect())
+}
+
 fn encode(runs: &[Run]) -> io::Result<Vec<u8>> {
     // Release 0.3 orders versions by sequence number, and adds this offset to those in a file.
     let (mut first_seqno, mut encoded) = (0, Vec::new());
@@ -149,12 +163,15 @@ fn encode(runs: &[Run]) -> io::Result<Vec<u8>> {
         tables.put_u8(run.is_some().into());
         tables.extend(run.into_iter().flatten());
     }
-    let sections: [(&str, &[u8]); 7] = [
+    let commits = runs.iter().flatten().filter_map(|file| Some([file.id(), file.commit.get()?.0]));
+    let commits: Vec<u8> = commits.flatten().flat_map(u64::to_le_bytes).collect();
+    let sections: [(&str, &[u8]); 8] = [
         ("format_version", &[3]),
         ("tree_type", &[0]),
         ("level_count", &[n_levels]),
         ("filter_hash_type", &[XXH3]),
         ("tables", &tables),
+        ("commits", &commits),
         ("blob_files", &[0; 4]),
         ("blob_gc_stats", &[0; 4]),
     ];

@@ -102,6 +102,9 @@ impl Tree {
         let opener = Arc::new(FileOpener::new(directory.join("tables"), caches));
         let files = listed.iter().map(|(id, checksum)| File::open(&opener, *id, *checksum));
         let runs = stack(files.collect::<Result<Vec<_>, _>>()?);
+        for file in runs.iter().flatten() {
+            manifest.commits.get(&file.id()).inspect(|commit| _ = file.commit.set(**commit));
+        }
         let ids: HashSet<_> = listed.iter().map(|(id, _)| *id).collect();
         let removed = manifest.remove_others().and_then(|()| opener.delete_all_but(&ids));
         removed.map_err(|error| StorageError::io(&directory.display().to_string(), &error))?;
@@ -207,30 +210,31 @@ impl Tree {
         let Some(oldest) = self.layout.lock().memtables[1..].last().cloned() else {
             return Ok(false);
         };
-        self.add_run(&mut oldest.entries().map(Ok), Some(&oldest)).map(|()| true)
-    }
-
-    /// Writes sorted entries directly to files. The active memtable must be empty until it ends.
-    pub(super) fn ingest(
-        &self,
-        entries: &mut dyn Iterator<Item = Result<InternalValue, StorageError>>,
-    ) -> Result<(), StorageError> {
-        while self.flush_one()? {}
-        self.add_run(entries, None)
-    }
-
-    fn add_run(
-        &self,
-        entries: &mut dyn Iterator<Item = Result<InternalValue, StorageError>>,
-        flushed: Option<&Arc<FilteredMemtable>>,
-    ) -> Result<(), StorageError> {
         let runs = self.runs();
         let mut output = Output::new(self, &runs, runs.len());
+        oldest.entries().try_for_each(|entry| output.push(entry))?;
+        let added = output.finish()?;
+        self.install(|files| files.extend(added), Some(&oldest)).map(|()| true)
+    }
+
+    /// Writes sorted entries to files that are not yet part of the tree.
+    pub(super) fn prepare(
+        &self,
+        entries: &mut dyn Iterator<Item = Result<InternalValue, StorageError>>,
+    ) -> Result<Run, StorageError> {
+        let runs = self.runs();
+        let mut output = Output::new(self, &runs, runs.len());
+        output.keep_tombstones();
         for entry in entries {
             output.push(entry?)?;
         }
-        let added = output.finish()?;
-        self.install(|files| files.extend(added), flushed)
+        output.finish()
+    }
+
+    /// Adds prepared files as the newest. The active memtable must be empty until it ends.
+    pub(super) fn link(&self, added: Run) -> Result<(), StorageError> {
+        while self.flush_one()? {}
+        self.install(|files| files.extend(added), None)
     }
 
     /// Runs the most urgent compaction. Returns false if none is due, or none fits on the disk.

@@ -37,6 +37,7 @@ pub(super) struct Output<'a> {
     /// The remaining files of the older run that holds most of the current storage.
     guide: &'a [Arc<File>],
     is_one_file: bool,
+    keeps_tombstones: bool,
     open: Option<OpenFile>,
     unfinished: Option<TableId>,
     last_key: Vec<u8>,
@@ -52,6 +53,7 @@ impl<'a> Output<'a> {
             older: &runs[..target],
             guide: &[],
             is_one_file: false,
+            keeps_tombstones: false,
             open: None,
             unfinished: None,
             last_key: Vec::new(),
@@ -61,6 +63,11 @@ impl<'a> Output<'a> {
 
     pub(super) fn keep_in_one_file(&mut self) {
         self.is_one_file = true;
+    }
+
+    /// For files below which others may still be added.
+    pub(super) fn keep_tombstones(&mut self) {
+        self.keeps_tombstones = true;
     }
 
     /// Adds an entry. Of several entries with one key, the first is the newest and is kept.
@@ -77,7 +84,7 @@ impl<'a> Output<'a> {
             self.end_file()?;
         }
         key.clone_into(&mut self.last_key);
-        if entry.is_tombstone() && height(self.older, (key, key)) == 0 {
+        if entry.is_tombstone() && !self.keeps_tombstones && height(self.older, (key, key)) == 0 {
             return Ok(());
         }
         let open = match &mut self.open {

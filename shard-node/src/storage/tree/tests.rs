@@ -74,7 +74,7 @@ impl Fixture {
             self.model.insert(bytes(key), value.clone());
             Ok(InternalValue::from_components(bytes(key), value, 0, lsm_tree::ValueType::Value))
         });
-        self.tree.ingest(&mut entries).expect("a run");
+        self.tree.link(self.tree.prepare(&mut entries).expect("files")).expect("a run");
     }
 
     fn write(&mut self, changes: impl Iterator<Item = (Key, bool)>) {

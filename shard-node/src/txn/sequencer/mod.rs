@@ -26,12 +26,15 @@ mod publish;
 
 mod replicas;
 
+mod staging;
+
 use super::{
     Follows, Txn,
     commit_entry::{CommitEntry, CommitMetadata, CommitRows},
     history::{self, Changes},
     request::{CheckpointStart, Guard, Reply, Request},
     snapshot::Published,
+    staging::stages::Stages,
 };
 use crate::{
     checkpoint::Checkpoint,
@@ -79,6 +82,7 @@ pub(crate) struct Sequencer {
     /// The ID for the next transaction with several entries.
     next_chunks: ChunksId,
     linked: Linked,
+    stages: Stages,
 }
 
 /// Entries of the group that is being made.
@@ -110,6 +114,7 @@ impl Sequencer {
         requests: mpsc::Receiver<Request>,
         tasks: Sender<Task>,
         linked: Linked,
+        stages: Stages,
         end: End,
     ) -> Sequencer {
         Sequencer {
@@ -126,6 +131,7 @@ impl Sequencer {
             // log.
             next_chunks: LogId::random().0 as ChunksId,
             linked,
+            stages,
             core,
         }
     }
@@ -152,10 +158,14 @@ impl Sequencer {
             if matches!(self.apply_committed(), Ok(true)) {
                 committed.mark_changed();
             }
+            if self.stages.any_open() {
+                self.discard_abandoned().await;
+            }
             let first = tokio::select! {
                 biased;
                 request = self.requests.recv() => request,
                 _ = committed.changed() => continue,
+                () = staging::next_check(), if self.stages.any_open() => continue,
             };
             let Some(first) = first else { return };
             let mut requests = vec![first];
@@ -178,6 +188,9 @@ impl Sequencer {
         for request in requests {
             match request {
                 Request::Commit { txn, reply } => self.take_commit(&mut group, txn, reply),
+                Request::Stage { tenure, entries, owner, reply } => {
+                    self.take_staged(&mut group, tenure, (entries, owner), reply);
+                }
                 Request::Write { tenure, guard, ops, reply } => {
                     self.take_write(&mut group, tenure, guard, ops, reply);
                 }
@@ -237,6 +250,7 @@ impl Sequencer {
         match result {
             Ok(index) => group.answers.push(Answer::Commit { txn, index, reply }),
             Err(error) => {
+                txn.state.lock().staged = None;
                 self.core.locks.release_all(txn.id, false);
                 // A caller that went away needs no answer.
                 let _ = reply.send(Err(error));
@@ -315,6 +329,9 @@ impl Sequencer {
         entry: &CommitEntry<'_>,
         txn: &Txn,
     ) -> Result<LogIndex, ShardError> {
+        if let Some(record) = entry.of_staged() {
+            return Ok(self.push(group, record));
+        }
         let mut rows = CommitRows::new(txn).map_err(|error| self.core.storage_error(error))?;
         let mut ops = OpWriter::default();
         entry.begin(&mut ops);
@@ -327,8 +344,8 @@ impl Sequencer {
         Ok(self.push(group, writer.finish()))
     }
 
-    /// Logs a large write set in one pass: the chunks go straight to the log, and the commit record
-    /// after them has the count deltas.
+    /// Logs a write set that is not staged in one pass: the chunks go straight to the log, and the
+    /// commit record after them has the count deltas.
     fn log_chunks(
         &mut self,
         group: &mut Group,
@@ -598,12 +615,15 @@ impl Sequencer {
                 core.purged_link.store(linked.0, Ordering::Release);
                 // Keep the entries that a move or a follower still reads.
                 let has_room = core.space.has_room(&*core.storage, Need::Rows);
-                let end = core.published.load().lsn;
+                // One transaction, however large, does not force a follower to take a full copy.
+                let end =
+                    Lsn(core.published.load().lsn.0.saturating_sub(self.stages.largest_bytes()));
                 let leads = core.replica_state.role() != ReplicaRole::Follower;
                 let index = core.followers.purge_limit(index, end, leads, has_room);
                 // The lock keeps a truncation from reading an entry that is being purged.
                 let purged = core.log_writer().and_then(|_lock| {
-                    let purged = core.log.purge_to(core.moves.purge_limit(index));
+                    let index = self.stages.purge_limit(core.moves.purge_limit(index));
+                    let purged = core.log.purge_to(index);
                     purged.map_err(|error| error.into_shard_error(core.id))
                 });
                 let _ = reply.send(purged);
@@ -615,6 +635,7 @@ impl Sequencer {
                 let _ = reply.send(self.begin_copy(node, copy));
             }
             Request::Commit { .. }
+            | Request::Stage { .. }
             | Request::Write { .. }
             | Request::Fence { .. }
             | Request::Barrier { .. }

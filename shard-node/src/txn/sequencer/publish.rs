@@ -7,12 +7,13 @@ use cortex_shard_api::{LogIndex, ShardError, ids::Lsn, replica::Place};
 
 use super::Sequencer;
 use crate::{
-    apply::Applier,
+    apply::{Applier, Seen},
     effects::Effects,
-    entry::Entry,
+    entry::{Chunks, Entry},
     fences::Raised,
     maintenance::Task,
-    storage::{Op, StorageError},
+    stats::storage_of,
+    storage::StorageError,
     txn::snapshot::Published,
 };
 
@@ -97,7 +98,16 @@ impl Sequencer {
         let postings = core.postings.feed();
         let mut effects = Effects::default();
         let mut n_ops = 0u64;
-        let mut on_change = |index: LogIndex, op: &Op| {
+        let mut on_change = |index: LogIndex, seen: Seen<'_>| {
+            let op = match seen {
+                Seen::Op(op) => op,
+                Seen::KeysFrom(first) => {
+                    feed.change_any(index, storage_of(first));
+                    columns.change_from(index, first);
+                    postings.change_any(storage_of(first));
+                    return;
+                }
+            };
             effects.see(index, op);
             if is_followed {
                 feed.change(index, op);
@@ -121,6 +131,18 @@ impl Sequencer {
                 && let Entry::Dropped { storage } = &entry
             {
                 applier.delete_storage(*storage)?;
+            }
+            match &entry {
+                Entry::Stage => self.stages.start(place.index),
+                Entry::StagedChunk { first, ops } => {
+                    self.stages.add(&self.core, *first, place.index, ops.n_bytes());
+                }
+                Entry::Commit { chunks: Chunks::Staged(first), .. } => {
+                    let builder = self.stages.end(core, *first, place.index);
+                    applier.built = builder.and_then(|builder| builder.finish(core));
+                }
+                Entry::Discard { first } => _ = self.stages.end(core, *first, place.index),
+                _ => {}
             }
             applier.apply(place.index, entry)?;
             self.begun = applier.begun();

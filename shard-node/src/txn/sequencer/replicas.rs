@@ -35,6 +35,7 @@ impl Sequencer {
             log.enter_term(term, true)?;
             core.quorum.unsettle();
             core.followers.reset();
+            self.stages.owners.clear();
             let end = log.end();
             (self.next, self.end) = (LogIndex(end.index.0 + 1), end.lsn);
             (self.term, self.has_opened) = (term, false);

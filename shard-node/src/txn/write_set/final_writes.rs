@@ -22,7 +22,7 @@ pub(crate) struct FinalWrite<'a> {
 pub(crate) struct FinalWrites {
     part: usize,
     walk: Option<Walk>,
-    revision: u64,
+    pub revision: u64,
 }
 
 enum Walk {

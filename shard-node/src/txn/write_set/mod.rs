@@ -98,6 +98,10 @@ impl WriteSet {
         self.parts.is_empty()
     }
 
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Returns about the most bytes that the commit will log.
     pub(crate) fn log_bytes(&self) -> u64 {
         let runs = self.parts.iter().filter_map(|part| Some(part.spilled.as_ref()?.log_bytes));

@@ -85,7 +85,7 @@ fn compare_with_model(seed: u64) -> Result<(), StorageError> {
         }
         drop(set);
         let end = random.random_bool(0.8).then(|| key(random.random_range(0..300)));
-        let (range, reverse) = (KeyRange { start: key(first / 2), end }, random.random());
+        let (range, reverse) = (KeyRange { start: key(first / 2), end }, random.random_bool(0.5));
         let mut left: Vec<_> = visible.into_iter().filter(|it| range.contains(&it.0)).collect();
         if !reverse {
             left.reverse();

@@ -130,6 +130,11 @@ impl cortex_shard_node::simulation::Host for Disks {
         if is_slow { random::millis(4..20) } else { Duration::ZERO }
     }
 
+    /// Like a slow sync, staging would move the moment at which a script's fault strikes.
+    fn staged_chunk_bytes(&self) -> Option<usize> {
+        (HAS_SLOW_SYNCS.get() && random::one_in(4)).then_some(1)
+    }
+
     fn disabled_protection(&self) -> Option<Protection> {
         DISABLED.get()
     }

@@ -228,6 +228,7 @@ impl Host {
             let Assignment::Lead { term, followers, voters } = &duty else { return Ok(()) };
             let (term, votes) = (*term, !voters.is_empty());
             shard.keep_followers(followers);
+            shard.set_cluster_version(known.version);
             if self.may_lead(shard, term) {
                 self.set_voters(shard, voters);
                 self.begin_term(shard, term).await?;
