@@ -53,6 +53,9 @@ pub(super) fn start_filler(inner: &Arc<Inner>) -> Result<JoinHandle<()>, LogErro
         .map_err(|error| LogError::io("start the filler thread", error))
 }
 
+/// Zeros make a sync cheaper but double the written bytes, which does not pay for larger batches.
+const SMALL_BATCH_BYTES: u64 = 64 << 10;
+
 impl Inner {
     pub(super) fn spare_name(&self) -> String {
         format!("{SPARE_PREFIX}{:08}", self.n_spares_made.fetch_add(1, Ordering::Relaxed))
@@ -63,6 +66,8 @@ impl Inner {
         if self.options.prefill == Prefill::Background
             && writer.spares.is_empty()
             && writer.active().end > writer.limit / 2
+            && writer.active().end
+                < (writer.next_seq - writer.active().first_seq) * SMALL_BATCH_BYTES
         {
             let mut fill = self.fill.lock();
             if fill.wanted_bytes.is_none() {
