@@ -136,6 +136,7 @@ impl<'a> Applier<'a> {
         self.flush()?;
         for keyspace in [Keyspace::Rows, Keyspace::Index] {
             let mut left = storage_range(storage);
+            self.storage.drop_files(keyspace, &left.start)?;
             while let Some(ops) = next_deletes(&*self.storage.snapshot(), keyspace, &mut left)? {
                 self.storage.apply(ops)?;
             }
