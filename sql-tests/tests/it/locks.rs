@@ -14,13 +14,13 @@ use cortex_sql_tests::{
 
 const WAIT: Duration = Duration::from_secs(60);
 
-fn value(client: &mut Client, sql: &str) -> Result<String> {
+pub fn value(client: &mut Client, sql: &str) -> Result<String> {
     let text = client.simple(sql).with_context(|| sql.to_owned())?.text();
     Ok(text.into_iter().flatten().map(|it| it.unwrap_or_default()).collect::<Vec<_>>().join(" "))
 }
 
 /// The SQLSTATE of a statement that fails.
-fn refused(client: &mut Client, sql: &str) -> Result<String> {
+pub fn refused(client: &mut Client, sql: &str) -> Result<String> {
     let error = client.simple(sql).err().with_context(|| format!("{sql} succeeded"))?;
     error.code().map(str::to_owned).with_context(|| format!("{sql}: {error}"))
 }

@@ -29,6 +29,7 @@ mod installed;
 mod inverted_indexes;
 mod isolation;
 mod kits;
+mod large_transactions;
 mod limits;
 mod locks;
 mod logins;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use cortex_errors::PgError;
 use cortex_planner::{
     bind::write::{BoundDeleteByKey, BoundUpdateByKey, Returning},
-    query::target::IDENTITY_COLUMNS,
+    query::{LockStrength, LockWait, target::IDENTITY_COLUMNS},
 };
 use cortex_row_executor::identity;
 use cortex_shard_api::{
     Datum, LogIndex, ShardId,
-    client::{Key, RowUpdate, WriteOp, WriteOutcome},
+    client::{Key, Row, RowUpdate, WriteOp, WriteOutcome},
     key,
 };
 
@@ -21,7 +21,7 @@ use super::{
     source::Source,
 };
 use crate::{
-    read::fast::primary_key,
+    read::{fast::primary_key, locking::request_locks},
     session::{Session, scope::Scope},
 };
 
@@ -119,7 +119,8 @@ async fn write_found<T: Item>(
         if let Some((check, assigned)) = policy_check {
             Box::pin(super::policy::check_updated(session, check, run, &rows, assigned)).await?;
         }
-        for mut values in rows {
+        let mut rows = rows.into_iter();
+        while let Some(mut values) = rows.next() {
             let (key, version) = identity(&values)?;
             values.drain(..IDENTITY_COLUMNS);
             // Shards skip repeated rows, but joined values need one answer for each row sent.
@@ -135,12 +136,43 @@ async fn write_found<T: Item>(
             }
             found.push(to_item(key, version, values), run.returning);
             if !send_if_full(&mut session.scope(), run, shard, found, &to_op, &mut written).await? {
+                let unsent = pending.values().flat_map(|found| &found.items);
+                let unsent = unsent.filter_map(Item::key).cloned().collect();
+                Box::pin(lock_remaining(session, run, unsent, rows.collect(), source)).await?;
                 return Ok(Attempt::Retry);
             }
         }
     }
     drop(source);
     send_last(&mut session.scope(), run, pending, to_op, written).await
+}
+
+/// Locks the rows that an attempt has not reached. Otherwise a large statement on a busy table would
+/// start again for each of its requests.
+async fn lock_remaining(
+    session: &mut Session,
+    run: &WriteRun,
+    mut keys: Vec<Key>,
+    mut rows: Vec<Row>,
+    mut source: Source,
+) -> Result<(), PgError> {
+    /// No row has this version, so the shard sends none back.
+    const UNSEEN: LogIndex = LogIndex(u64::MAX);
+    loop {
+        for row in rows {
+            keys.push(identity(&row)?.0);
+        }
+        let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        for key in keys.drain(..) {
+            by_shard.entry(key::shard_of_key(&run.table, &key)).or_default().push((key, UNSEEN));
+        }
+        for (shard, keys) in by_shard {
+            let lock = (LockStrength::NoKeyUpdate, LockWait::Wait);
+            request_locks(session, shard, &run.table, keys, lock).await?;
+        }
+        let Some(next) = source.next_rows(session).await? else { return Ok(()) };
+        rows = next;
+    }
 }
 
 /// Sends the buffered rows if they fill a request. Returns false if the statement must be
