@@ -108,7 +108,7 @@ unsafe impl GlobalAlloc for Allocator {
                 return MiMalloc.alloc(layout);
             };
             let fresh = || {
-                count_bytes(layout.size().cast_signed());
+                count_bytes(size as isize);
                 MiMalloc.alloc(Layout::from_size_align_unchecked(size as usize, ALIGN))
             };
             STACKS.with(|stacks| stacks[at].pop(size)).unwrap_or_else(fresh)
@@ -117,7 +117,8 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        let is_kept = class_of(layout.size(), layout.align()).is_some_and(|(at, size)| {
+        let class = class_of(layout.size(), layout.align());
+        let is_kept = class.is_some_and(|(at, size)| {
             STACKS.with(|stacks| {
                 let Stack { top, room } = &stacks[at];
                 let Some(left) = room.get().checked_sub(size) else { return false };
@@ -128,7 +129,7 @@ unsafe impl GlobalAlloc for Allocator {
             })
         });
         if !is_kept {
-            count_bytes(-layout.size().cast_signed());
+            count_bytes(-class.map_or(layout.size(), |it| it.1 as usize).cast_signed());
             // SAFETY: the caller gives up the block.
             unsafe { MiMalloc.dealloc(block, layout) };
         }
