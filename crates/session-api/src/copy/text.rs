@@ -241,6 +241,11 @@ impl TextWriter {
             _ => text,
         };
         let bytes = text.as_bytes();
+        // Most fields need no escape. Without an early exit, the compiler vectorizes this test.
+        let is_suspect = |byte: u8| (byte < b' ') | (byte == b'\\') | (byte == self.delimiter);
+        if bytes.iter().fold(0, |any, byte| any | u8::from(is_suspect(*byte))) == 0 {
+            return out.extend_from_slice(bytes);
+        }
         let mut plain = 0;
         for (at, byte) in bytes.iter().enumerate() {
             if !self.special[usize::from(*byte)] {

@@ -3,7 +3,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bytes::Bytes;
+use arrow::record_batch::RecordBatch;
+use bytes::{Buf, Bytes};
 use cortex_cluster::catalog::hold::run_holding;
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::{
@@ -17,7 +18,11 @@ use cortex_session_api::{
         csv::CsvWriter, text::TextWriter,
     },
     encode,
-    encode::{rows::check_row_width, text::TextContext},
+    encode::{
+        rows::{check_row_width, encode_batch},
+        text::TextContext,
+    },
+    message::Formats,
     parse,
     statement::{CopyShape, CopyStream, Execution, RowSource},
 };
@@ -180,17 +185,18 @@ fn written(writer: RowWriter, target: &CopyTarget, rows: RowSource) -> CopyStrea
         RowSource::Rows(rows) => {
             Box::pin(stream::iter(rows.map(move |row| Ok((writer.row(&row)?, 1)))))
         }
-        RowSource::Batches(batches) => Box::pin(
-            batches
-                .map(move |batch| {
-                    let batch = batch?;
-                    let reader = BatchRows::new(&batch, &writer.types);
-                    let rows = (0..batch.num_rows())
-                        .map(|index| Ok::<_, PgError>((writer.row(&reader.row(index)?)?, 1u64)));
-                    Ok::<_, PgError>(stream::iter(rows.collect::<Vec<_>>()))
-                })
-                .try_flatten(),
-        ),
+        RowSource::Batches(batches) => {
+            let rows_of = move |batch: RecordBatch| {
+                let (writer, mut at) = (writer.clone(), 0);
+                let pieces = std::iter::from_fn(move || {
+                    let rows = (at < batch.num_rows()).then(|| writer.rows(&batch, at))?;
+                    at += rows.len();
+                    Some(rows)
+                });
+                stream::iter(pieces.flatten().map(|row| row.map(|bytes| (bytes, 1_u64))))
+            };
+            Box::pin(batches.map_ok(rows_of).try_flatten())
+        }
     };
     Box::pin(stream::iter(begin).chain(body).chain(stream::iter(end.map(Ok))))
 }
@@ -323,18 +329,70 @@ impl RowWriter {
             if !is_null {
                 self.format_value(value, self.columns[column].ty, &mut shown);
             }
-            let field = (!is_null).then_some(shown.as_str());
-            match &self.format {
-                Format::Text(writer) => writer.field(column, field, &mut out),
-                Format::Csv(writer) => writer.field(column, field, &mut out),
-                Format::Binary(_) => {}
-            }
+            self.text_field(column, (!is_null).then_some(shown.as_str()), &mut out);
         }
-        match &self.format {
-            Format::Text(writer) => writer.end_row(&mut out),
-            Format::Csv(writer) => writer.end_row(&mut out),
-            Format::Binary(_) => return Ok(out.into()),
+        if matches!(self.format, Format::Binary(_)) {
+            return Ok(out.into());
         }
+        self.end_line(&mut out);
         self.encoded(out)
+    }
+
+    fn text_field(&self, column: usize, field: Option<&str>, out: &mut Vec<u8>) {
+        match &self.format {
+            Format::Text(writer) => writer.field(column, field, out),
+            Format::Csv(writer) => writer.field(column, field, out),
+            Format::Binary(_) => {}
+        }
+    }
+
+    fn end_line(&self, out: &mut Vec<u8>) {
+        match &self.format {
+            Format::Text(writer) => writer.end_row(out),
+            Format::Csv(writer) => writer.end_row(out),
+            Format::Binary(_) => {}
+        }
+    }
+
+    /// Encodes at least one row of a batch, starting at row `from`.
+    fn rows(&self, batch: &RecordBatch, from: usize) -> Vec<Result<Bytes, PgError>> {
+        if matches!(self.format, Format::Binary(_)) || self.encoding.is_foreign() {
+            let reader = BatchRows::new(batch, &self.types);
+            return (from..batch.num_rows()).map(|at| self.row(&reader.row(at)?)).collect();
+        }
+        match self.lines(batch, from) {
+            Ok((mut text, lengths)) => {
+                lengths.into_iter().map(|it| Ok(text.split_to(it))).collect()
+            }
+            Err(error) => vec![Err(error)],
+        }
+    }
+
+    /// Returns the next lines of a batch, and their lengths. The fields come from DataRow messages,
+    /// whose encoder reads arrays without creating datums.
+    fn lines(&self, batch: &RecordBatch, from: usize) -> Result<(Bytes, Vec<usize>), PgError> {
+        /// The type, the length and the number of fields.
+        const HEADER_BYTES: usize = 7;
+        let object_name = |ty, oid| self.session.object_name(ty, oid);
+        let (settings, scratch) = (&self.settings, &mut String::new());
+        let context = &mut TextContext { settings, object_name: &object_name, scratch };
+        let (mut messages, formats) = (Vec::new(), &Formats::default());
+        encode_batch(&mut messages, batch, from, usize::MAX, &self.columns, formats, context)?;
+        let (mut out, mut lengths) = (Vec::with_capacity(messages.len()), Vec::new());
+        let mut rest = &messages[..];
+        while !rest.is_empty() {
+            let start = out.len();
+            rest.advance(HEADER_BYTES);
+            for column in 0..self.columns.len() {
+                // NULL has the length -1.
+                let field = usize::try_from(rest.get_i32()).ok().and_then(|n| rest.split_off(..n));
+                let field = field.map(std::str::from_utf8).transpose();
+                let field = field.map_err(|_| PgError::internal("a value's text is not UTF-8"))?;
+                self.text_field(column, field, &mut out);
+            }
+            self.end_line(&mut out);
+            lengths.push(out.len() - start);
+        }
+        Ok((out.into(), lengths))
     }
 }
