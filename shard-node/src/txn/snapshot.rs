@@ -349,13 +349,15 @@ impl ReadView {
         self.own.as_ref().is_none_or(|(set, _)| set.read().is_free(keyspace, first, last))
     }
 
-    /// Returns the rows of these keys. Many ascending keys are read by a scan while they are dense.
+    /// Returns the rows of the first keys, until they reach `bytes_max`. Many ascending keys are
+    /// read by a scan while they are dense.
     pub(crate) fn rows_at(
         &self,
         table: &Arc<TableDescriptor>,
         keys: &[Bytes],
+        bytes_max: usize,
     ) -> Result<Vec<Option<StoredRow>>, StorageError> {
-        let mut found = Vec::with_capacity(keys.len());
+        let (mut found, mut n_bytes) = (Vec::with_capacity(keys.len()), 0);
         if let [first, .., last] = keys
             && keys.len() >= SCANNED_KEYS_MIN
             && keys.is_sorted_by(|left, right| left < right)
@@ -367,15 +369,20 @@ impl ReadView {
                     found.push(None);
                 }
                 if keys[found.len()] == row.key {
+                    n_bytes += row.value.len();
                     found.push(Some(row));
                 }
-                if n_read > SCANNED_KEYS_MIN + found.len() * SCANNED_ROWS_PER_KEY {
+                if n_bytes >= bytes_max
+                    || n_read > SCANNED_KEYS_MIN + found.len() * SCANNED_ROWS_PER_KEY
+                {
                     break;
                 }
             }
         }
-        for key in &keys[found.len()..] {
-            found.push(self.row(table, key)?);
+        while let Some(key) = keys.get(found.len()).filter(|_| n_bytes < bytes_max) {
+            let row = self.row(table, key)?;
+            n_bytes += row.as_ref().map_or(0, |row| row.value.len());
+            found.push(row);
         }
         Ok(found)
     }

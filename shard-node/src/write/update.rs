@@ -23,6 +23,9 @@ use crate::{
     txn::{locks::LockMode, snapshot::ReadView},
 };
 
+/// Bytes of old rows that a request holds at a time. The gateway does not know their size.
+const OLD_BYTES_MAX: usize = 16 << 20;
+
 /// A row and its new values. Its lock is held, and `old` is its newest state.
 pub(super) struct PlannedUpdate {
     pub old: StoredRow,
@@ -91,21 +94,24 @@ impl Statement<'_> {
     ) -> Result<WriteOutcome, ShardError> {
         let keys = rows.iter().map(|row| (row.key.clone(), row.seen)).collect();
         let (rows, keys) = self.without_repeated(rows, keys)?;
-        let Seen::Rows(stored) = self.lock_seen(table, &keys, LockMode::NoKeyUpdate).await? else {
-            return Ok(WriteOutcome::Retry);
-        };
-        let mut planned = Vec::with_capacity(rows.len());
-        for (old, update) in stored.into_iter().zip(rows) {
-            let old_row = self.decode(table, &old)?;
-            planned.push(self.planned(
-                table,
-                old,
-                old_row,
-                update.row,
-                assigned.iter().copied(),
-            )?);
+        self.lock_seen(table, &keys, LockMode::NoKeyUpdate).await?;
+        let (mut updates, mut unread, mut returned) = (rows.into_iter(), &keys[..], Vec::new());
+        while !unread.is_empty() {
+            let Seen::Rows(stored) = self.read_seen(table, &mut unread)? else {
+                return Ok(WriteOutcome::Retry);
+            };
+            let mut planned = Vec::with_capacity(stored.len());
+            for (old, update) in stored.into_iter().zip(&mut updates) {
+                let (old_row, assigned) = (self.decode(table, &old)?, assigned.iter().copied());
+                planned.push(self.planned(table, old, old_row, update.row, assigned)?);
+            }
+            if let WriteOutcome::Done { rows, .. } =
+                self.update_and_answer(table, planned, returning, effects).await?
+            {
+                returned.extend(rows);
+            }
         }
-        self.update_and_answer(table, planned, returning, effects).await
+        Ok(WriteOutcome::Done { affected: keys.len() as u64, rows: returned })
     }
 
     /// Returns the update with the generated columns that depend on the assigned columns computed.
@@ -182,22 +188,32 @@ impl Statement<'_> {
         Ok((kept, kept_keys))
     }
 
-    /// Locks rows and compares them with what the statement saw.
+    /// Locks the rows that the statement saw.
     async fn lock_seen(
         &self,
         table: &Arc<TableDescriptor>,
         rows: &[(Bytes, LogIndex)],
         mode: LockMode,
-    ) -> Result<Seen, ShardError> {
+    ) -> Result<(), ShardError> {
         for (key, _) in rows {
             self.check_owner(table, key)?;
         }
         let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
-        self.lock_keys(table.oid, keys.clone(), mode).await?;
-        let mut stored = Vec::with_capacity(rows.len());
-        for (found, (_, seen)) in
-            self.storage(self.view().rows_at(table, &keys))?.into_iter().zip(rows)
-        {
+        self.lock_keys(table.oid, keys, mode).await
+    }
+
+    /// Takes the first of these locked rows, and compares them with what the statement saw.
+    fn read_seen(
+        &self,
+        table: &Arc<TableDescriptor>,
+        rows: &mut &[SeenKey],
+    ) -> Result<Seen, ShardError> {
+        let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
+        let found = self.storage(self.view().rows_at(table, &keys, OLD_BYTES_MAX))?;
+        let (read, unread) = rows.split_at(found.len());
+        *rows = unread;
+        let mut stored = Vec::with_capacity(read.len());
+        for (found, (_, seen)) in found.into_iter().zip(read) {
             match found {
                 Some(row) if row.version == *seen => stored.push(row),
                 newest if self.base().is_some() => return Err(concurrent_change(newest.as_ref())),
@@ -291,12 +307,15 @@ impl Statement<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
         let (_, keys) = self.without_repeated(vec![(); rows.len()], rows)?;
-        let Seen::Rows(stored) = self.lock_seen(table, &keys, LockMode::Update).await? else {
-            return Ok(WriteOutcome::Retry);
-        };
-        let affected = stored.len() as u64;
-        let rows = self.delete_stored(table, stored, returning, effects).await?;
-        Ok(WriteOutcome::Done { affected, rows })
+        self.lock_seen(table, &keys, LockMode::Update).await?;
+        let (mut unread, mut rows) = (&keys[..], Vec::new());
+        while !unread.is_empty() {
+            let Seen::Rows(stored) = self.read_seen(table, &mut unread)? else {
+                return Ok(WriteOutcome::Retry);
+            };
+            rows.extend(self.delete_stored(table, stored, returning, effects).await?);
+        }
+        Ok(WriteOutcome::Done { affected: keys.len() as u64, rows })
     }
 
     /// Deletes rows whose locks are held; returns them if asked to.
