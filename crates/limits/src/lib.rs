@@ -8,16 +8,18 @@
 //! # Subsystems
 //!
 //! - **Limits**: cancellation checks, memory accounts, long polls and temporary files
-//!   (docs/adr/0021).
+//!   (docs/adr/0021, 0034).
 //!   - `crates/limits/src/`
 //!   - `crates/allocator/`
 
 mod clock;
+mod huge_pages;
 mod in_place;
 mod interrupt;
 mod monitor;
 mod scope;
 
+pub mod budget;
 pub mod footprint;
 pub mod machine;
 pub mod process;
@@ -30,6 +32,7 @@ pub use interrupt::Interrupt;
 pub use monitor::{Monitor, Reserved, StopOnDrop};
 pub use scope::{
     Monitored, check, check_process, count_bytes, guard, guard_future, poll, poll_at, reserve,
+    uncounted,
 };
 
 #[cfg(test)]

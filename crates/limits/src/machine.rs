@@ -15,6 +15,27 @@ pub fn resident() -> Option<usize> {
     bytes_in(Path::new("/proc/self/status"), "RssAnon:")
 }
 
+/// Returns how full the machine or the fullest cgroup of the process is, in percent. Other
+/// processes count, and file pages do not.
+pub fn used_percent() -> Option<usize> {
+    used_percent_below(Path::new("/"))
+}
+
+pub(crate) fn used_percent_below(root: &Path) -> Option<usize> {
+    let field = |name| bytes_in(&root.join("proc/meminfo"), name);
+    let free_percent = field("MemAvailable:")?.checked_div(field("MemTotal:")? / 100)?;
+    let of_group = |file: PathBuf| {
+        let limit: usize = fs::read_to_string(&file).ok()?.trim().parse().ok()?;
+        let stat = fs::read_to_string(file.with_file_name("memory.stat")).ok()?;
+        let mut fields = stat.lines().filter_map(|line| line.split_once(' '));
+        let (_, used) = fields.find(|(name, _)| matches!(*name, "anon" | "total_rss"))?;
+        used.parse::<usize>().ok()?.checked_div(limit / 100)
+    };
+    let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let files = groups.lines().flat_map(|line| limit_files(root, line));
+    Some(files.filter_map(of_group).fold(100_usize.saturating_sub(free_percent), usize::max))
+}
+
 /// Reads a line such as `MemTotal: 24000000 kB`.
 fn bytes_in(file: &Path, name: &str) -> Option<usize> {
     let text = fs::read_to_string(file).ok()?;

@@ -61,6 +61,14 @@ pub fn count_bytes(bytes: isize) {
     ALLOCATED.set(ALLOCATED.get().wrapping_add(bytes));
 }
 
+/// Runs work on shared memory, such as an eviction, without charging the running statement.
+#[inline]
+pub fn uncounted<T>(work: impl FnOnce() -> T) -> T {
+    let (before, result) = (ALLOCATED.get(), work());
+    ALLOCATED.set(before);
+    result
+}
+
 pub(crate) fn current() -> Option<Arc<Monitor>> {
     MONITOR.with_borrow(Clone::clone)
 }

@@ -85,6 +85,21 @@ fn memory_is_the_lowest_limit_on_the_cgroup_path() {
 }
 
 #[test]
+fn used_memory_is_that_of_the_fullest_cgroup_or_the_machine() {
+    let root = tempfile::tempdir().expect("a directory");
+    let percent_with = |path: &str, text: &str| {
+        let path = root.path().join(path);
+        fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+        fs::write(path, text).expect("written");
+        machine::used_percent_below(root.path())
+    };
+    assert_eq!(percent_with("proc/self/cgroup", "0::/a\n"), None);
+    assert_eq!(percent_with("proc/meminfo", "MemTotal: 100 kB\nMemAvailable: 70 kB\n"), Some(30));
+    assert_eq!(percent_with("sys/fs/cgroup/memory.max", "1000\n"), Some(30));
+    assert_eq!(percent_with("sys/fs/cgroup/memory.stat", "file 100\nanon 900\n"), Some(90));
+}
+
+#[test]
 fn interleaved_files_keep_their_bytes_when_blocks_are_reused() {
     let space = Arc::new(Space::default());
     let bytes = |seed: usize| (0..50_001).map(|at| (at * seed % 251) as u8).collect::<Vec<_>>();

@@ -50,6 +50,10 @@ pub fn of_process(process: &str) -> Samples {
             bytes as f64,
         );
     }
+    for (part, bytes) in cortex_limits::budget::parts() {
+        let used = gauge("cortexdb_memory_bytes", "The memory of caches, buffers and indexes.");
+        out.add(used, &[("part", &part)], bytes as f64);
+    }
     let read =
         |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
     let (status, stat) = (read("status"), read("stat"));

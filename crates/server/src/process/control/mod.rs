@@ -165,6 +165,8 @@ pub async fn start(load: impl Fn() -> Result<Settings> + Send + Sync + 'static) 
     if let Some(bytes) = settings.process.memory {
         cortex_limits::process::set_limit(bytes);
     }
+    // Turns huge pages off under a small limit, before shards allocate.
+    cortex_limits::process::balance();
     if let Some(path) = &settings.process.temp_dir {
         cortex_limits::spill::prepare_directory(path)
             .with_context(|| format!("could not use {} for temporary files", path.display()))?;
