@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Bytes of variable-width columns at which a batch should be finished. Offsets have 32 bits, and
-/// dozens of batches are held at once.
+/// dozens of batches are held at once. A process with little memory finishes batches earlier.
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// A projected column: its position, and its value in rows that predate it.
@@ -48,6 +48,7 @@ pub struct RowBatchBuilder {
     columns: Vec<Projected>,
     identity: Option<Identity>,
     len: usize,
+    bytes_max: usize,
 }
 
 impl RowBatchBuilder {
@@ -94,6 +95,7 @@ impl RowBatchBuilder {
             columns: projected,
             identity,
             len: 0,
+            bytes_max: cortex_limits::process::batch_bytes().min(BATCH_BYTES_MAX),
         }
     }
 
@@ -140,7 +142,7 @@ impl RowBatchBuilder {
     /// Whether the batch should be finished before its row limit: wide rows.
     pub fn is_full(&self) -> bool {
         self.columns.iter().map(|column| column.builder.variable_bytes()).sum::<usize>()
-            >= BATCH_BYTES_MAX
+            >= self.bytes_max
     }
 
     /// Returns the rows pushed so far and resets the builder. Fails if a row contains invalid text.

@@ -6,6 +6,7 @@
 //! serialized.
 
 mod checked;
+mod filter;
 mod join;
 mod operator;
 mod plan;

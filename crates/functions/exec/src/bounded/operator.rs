@@ -10,6 +10,7 @@ use datafusion::{
     physical_plan::{
         DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
         aggregates::AggregateExec,
+        filter::FilterExec,
         joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec},
         limit::LocalLimitExec,
         metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricValue, MetricsSet},
@@ -23,7 +24,7 @@ use datafusion::{
 use futures::StreamExt;
 
 use super::{
-    check, checked,
+    check, checked, filter,
     join::HashJoin,
     plan::{Demand, Plan, with_children},
     slices,
@@ -61,6 +62,10 @@ pub(super) fn wrap(inner: Plan, demand: Demand) -> Result<Plan> {
         && let Some(sliced) = slices::for_constants(&inner)?
     {
         Kind::Checked(sliced)
+    } else if let Some(original) = inner.downcast_ref::<FilterExec>()
+        && let Some(plan) = filter::without_gathering(original)?
+    {
+        Kind::Filter { plan, rows_max: original.batch_size() }
     } else {
         return Ok(inner);
     };
@@ -77,6 +82,11 @@ struct Wrapper {
 enum Kind {
     /// This plan runs in place of the operator, with a check for each batch.
     Checked(Plan),
+    /// A filter whose rows can be wide.
+    Filter {
+        plan: Plan,
+        rows_max: usize,
+    },
     HashJoin(Arc<HashJoin>),
     Window,
     /// A sort with a limit, which keeps its rows in memory.
@@ -177,6 +187,9 @@ impl ExecutionPlan for Wrapper {
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let batches = match &self.kind {
             Kind::Checked(plan) => plan.execute(partition, context)?.boxed(),
+            Kind::Filter { plan, rows_max } => {
+                filter::gather(plan.execute(partition, context)?.boxed(), *rows_max)
+            }
             Kind::HashJoin(join) => join.execute(partition, context)?,
             Kind::Top => {
                 let plan = spillable_top(&self.inner, &context);
@@ -195,7 +208,7 @@ impl ExecutionPlan for Wrapper {
 
     fn metrics(&self) -> Option<MetricsSet> {
         match &self.kind {
-            Kind::Checked(plan) => plan.metrics(),
+            Kind::Checked(plan) | Kind::Filter { plan, .. } => plan.metrics(),
             Kind::HashJoin(_) | Kind::Window | Kind::Top => Some(self.metrics.clone_inner()),
         }
     }
