@@ -61,7 +61,7 @@ pub(crate) struct Core {
     pub leader: Mutex<Option<LeaderSeen>>,
     pub moves: Moves,
     pub vectors: VectorIndexes,
-    pub postings: PostingCaches,
+    pub postings: Arc<PostingCaches>,
     pub columns: Arc<ColumnCopies>,
     pub expiring: ExpiringTables,
     pub space: Space,

@@ -21,6 +21,10 @@
 //! - **Page cache**: reads of the LSM tree's memtables and files, with decoded blocks in one cache
 //!   per process (docs/adr/0020).
 //!   - `shard-node/src/storage/sources/`
+//! - **Memory budget**: caches use free memory; memtables and write sets share limits
+//!   (docs/adr/0034).
+//!   - `shard-node/src/budget.rs`
+//!   - `crates/limits/src/{budget,process}.rs`
 //! - **Column cache**: Arrow copies of tables that are scanned, brought up to date between scans or
 //!   by the next one (docs/adr/0017).
 //!   - `shard-node/src/columns/`
@@ -100,6 +104,9 @@ mod replica;
 
 /// Moves: rows that go to another shard, or come from one.
 mod moves;
+
+/// The memory limits that all shards of a process share.
+mod budget;
 
 /// The disk space guard.
 mod space;

@@ -54,7 +54,7 @@ pub const FORMAT_VERSION: u32 = 2;
 const FORMAT_VERSION_MIN: u32 = 1;
 const FORMAT_FILE: &str = "FORMAT";
 
-/// Blocks of a shard take this part of the memory, within these bounds.
+/// Blocks of a shard take at least this part of the memory, within these bounds.
 const CACHE_PART: u64 = 64;
 const CACHE_BYTES_MIN: u64 = 64 << 20;
 const CACHE_BYTES_MAX: u64 = 1 << 30;
@@ -78,7 +78,8 @@ pub struct ShardConfig {
     pub id: ShardId,
     pub directory: PathBuf,
     pub storage: StorageKind,
-    /// Memory for blocks read from disk. The shards of a process pool it.
+    /// Minimum memory for blocks read from disk. The shards of a process pool it, up to a 16th of
+    /// the memory limit. The cache also uses free memory.
     pub cache_bytes: u64,
     /// Maximum number of open SSTables, at least 10. Each takes a file descriptor.
     pub open_tables_max: usize,

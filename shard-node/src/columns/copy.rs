@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Budget, IDLE_MIN, Reserved,
+    admission::Admission,
     changes::{Change, Changes},
     delta::{Delta, Span},
     saved::Saved,
@@ -87,6 +88,8 @@ struct State {
     memory_bytes: usize,
     /// `ScanDemand::rest_since`
     rest_since: Option<Instant>,
+    /// Whether the last scan of whole rows was for a write.
+    last_bulk_read: Option<bool>,
 }
 
 /// The demands that scans have placed on a cache.
@@ -141,21 +144,35 @@ impl ColumnCopy {
         copy
     }
 
+    /// Records a scan of whole rows. Returns true if the previous such scan had the same purpose.
+    pub(super) fn repeats_bulk_read(&self, is_for_write: bool) -> bool {
+        self.state.lock().last_bulk_read.replace(is_for_write) == Some(is_for_write)
+    }
+
+    /// Returns the cached columns for a shape, and whether a scan has used them recently.
+    pub(super) fn columns(&self, shape: &Shape) -> (Arc<[usize]>, bool) {
+        let state = self.state.lock();
+        match state.shape.as_ref() == Some(shape) {
+            true => (state.columns.clone(), state.is_in_use()),
+            false => (Arc::default(), false),
+        }
+    }
+
     /// Returns the columns that segments should have, which now include this scan's. Returns `None`
     /// if the scan cannot use the cache.
     pub(super) fn begin_scan(
         &self,
         table: &Arc<TableDescriptor>,
         shape: &Shape,
-        columns: &[usize],
+        (columns, admission): (&[usize], Admission),
         budget: &Budget,
     ) -> Option<Arc<[usize]>> {
         let mut state = self.state.lock();
-        let is_in_use = state.scanned.is_some_and(|at| at.elapsed() < IDLE_MIN);
-        if is_in_use && state.shape.as_ref().is_some_and(|known| shape.is_older_than(known)) {
+        if state.is_in_use() && state.shape.as_ref().is_some_and(|known| shape.is_older_than(known))
+        {
             return None;
         }
-        if state.shape.as_ref() != Some(shape) {
+        if state.shape.as_ref() != Some(shape) || admission == Admission::Replace {
             self.changes.lock().restart(self.start.clone());
             *state = State { shape: Some(shape.clone()), ..State::default() };
         }
@@ -262,7 +279,7 @@ impl ColumnCopy {
         budget: &Budget,
     ) -> bool {
         // Reserve before locking `changes`: reserving may evict other caches.
-        let Some(memory) = budget.reserve(segment.bytes(), self) else { return false };
+        let Some(memory) = budget.reserve_more(segment.bytes(), self) else { return false };
         self.hear(state);
         let mut changes = self.changes.lock();
         if changes.is_lost || *start != changes.end || segment.as_of < changes.known_since {
@@ -274,6 +291,8 @@ impl ColumnCopy {
         drop(changes);
         let later = state.behind.split_off(&(end.clone(), LogIndex(0)));
         let changed = mem::replace(&mut state.behind, later);
+        // The arrays no longer belong to the statement that read them.
+        cortex_limits::count_bytes(-segment.bytes().cast_signed());
         let mut held = CachedSegment::new(segment, end, memory);
         changed.into_iter().for_each(|(key, at)| held.note(key, Span::at(at)));
         state.held.push(held);
@@ -349,6 +368,28 @@ impl ColumnCopy {
         })
     }
 
+    /// Drops the last segments, unless the cache is locked. Returns the bytes dropped.
+    pub(super) fn shorten(&self, bytes: usize) -> usize {
+        let Some(mut state) = self.state.try_lock().filter(|_| bytes > 0) else { return 0 };
+        let (mut place, mut freed) = (state.held.len(), 0);
+        while freed < bytes && place > 0 {
+            place -= 1;
+            freed += state.held[place].segment.bytes();
+        }
+        self.cut(&mut state, place);
+        // Only a scan extends the cache again, because it reads those rows anyway.
+        state.rest_since = None;
+        freed
+    }
+
+    /// Drops a segment and all later segments.
+    pub(super) fn cut_at(&self, segment: &Arc<Segment>) {
+        let mut state = self.state.lock();
+        if let Some(place) = state.held.iter().position(|it| Arc::ptr_eq(&it.segment, segment)) {
+            self.cut(&mut state, place);
+        }
+    }
+
     /// Where a segment's range begins.
     fn start_of(&self, state: &State, place: usize) -> Bytes {
         let before = place.checked_sub(1).and_then(|before| state.held.get(before));
@@ -394,6 +435,10 @@ impl ColumnCopy {
 }
 
 impl State {
+    fn is_in_use(&self) -> bool {
+        self.scanned.is_some_and(|at| at.elapsed() < IDLE_MIN)
+    }
+
     /// Assigns each change to its segment, or to the range after the cache's end.
     fn sort_in(&mut self, changes: Vec<Change>, end: &Bytes) {
         for change in changes {

@@ -16,6 +16,8 @@
 //! changed rows. A scan of an older state reads that segment's range from rows. So both paths
 //! return the same rows in the same order.
 
+mod admission;
+
 mod changes;
 
 mod copy;
@@ -44,7 +46,10 @@ use std::{
     time::Duration,
 };
 
-use cortex_limits::process;
+use cortex_limits::{
+    budget::{Cache, Charge, Part},
+    process,
+};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SqlType, StorageId,
     client::{Access, ScanSpec},
@@ -53,9 +58,13 @@ use cortex_shard_api::{
 };
 use parking_lot::RwLock;
 
-use self::copy::{ColumnCopy, Shape};
+use self::{
+    admission::{Admission, Estimate},
+    copy::{ColumnCopy, Shape},
+};
 pub(crate) use self::{changes::Feed, scan::CopyScan, upkeep::Upkeep};
 use crate::{
+    budget::share_of_shard,
     core::Core,
     storage::{KeyRange, Keyspace},
     txn::snapshot::ReadView,
@@ -67,9 +76,9 @@ const ROWS_MIN: u64 = 8192;
 /// A cache that was scanned within this time is not evicted.
 const IDLE_MIN: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(30) };
 
-/// The column caches of all shards of a process take at most this part of its memory.
-const PROCESS_PART: usize = 5;
-static PROCESS_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// The column caches of all shards of a process take at most this part of its memory. The rest
+/// of the free memory is for the page cache.
+const PROCESS_PART: usize = 3;
 
 /// Settings of a shard's column cache.
 #[derive(Clone, Copy, Debug)]
@@ -107,14 +116,19 @@ impl ColumnCopies {
         directory: &Path,
         shard: ShardId,
         applied: LogIndex,
-    ) -> ColumnCopies {
+    ) -> Arc<ColumnCopies> {
         let directory = directory.join("columns");
         let saved = saved::take(&directory, shard, applied).into_iter();
         let copies = saved.map(|(storage, saved)| {
             (storage, Arc::new(ColumnCopy::reopened(storage, applied, saved)))
         });
         let copies = RwLock::new(copies.collect());
-        ColumnCopies { config, directory, copies, bytes: Arc::default() }
+        Part::ColumnCache.register(ColumnCopies {
+            config,
+            directory,
+            copies,
+            bytes: Arc::default(),
+        })
     }
 
     /// Saves the caches for the next start, once nothing changes any more. A failure is only
@@ -168,7 +182,8 @@ impl ColumnCopies {
         }
         let storage = spec.table.storage;
         let all = KeyRange::prefix(&key::storage_prefix(storage));
-        if core.counters.lock().get(storage).rows < copies.config.rows_min
+        let stored = core.counters.lock().get(storage);
+        if stored.rows < copies.config.rows_min
             || !view.is_free_of_own(Keyspace::Rows, &all.start, &all.end?)
         {
             return None;
@@ -176,8 +191,31 @@ impl ColumnCopies {
         let copy = copies.get(core, storage)?;
         let shape = Shape::of(&spec.table)?;
         let budget = Budget { copies: copies.clone(), memory_bytes };
-        let columns = copy.begin_scan(&spec.table, &shape, &needed(spec), &budget)?;
+        let estimate = Estimate {
+            view,
+            table: &spec.table,
+            n_rows: stored.rows,
+            stored_bytes: stored.bytes,
+            cache_bytes_max: memory_bytes.min(share_of_shard(&spec.table, PROCESS_PART)),
+        };
+        let (needed, (cached, is_in_use)) = (needed(spec), copy.columns(&shape));
+        let is_one_off = cached.len() < needed.len()
+            && estimate.is_bulk_read(&needed)
+            && !copy.repeats_bulk_read(spec.with_identity);
+        let admission = match is_one_off {
+            true => Admission::Bypass,
+            false => admission::decide(&cached, &needed, is_in_use, |it| estimate.load(it)),
+        };
+        let columns = match admission {
+            Admission::Bypass => needed.into(),
+            Admission::Extend | Admission::Replace => {
+                copy.begin_scan(&spec.table, &shape, (&needed, admission), &budget)?
+            }
+        };
         let mut scan = CopyScan::new(copy, shape, columns, budget, view.clone(), spec, core.id);
+        if admission == Admission::Bypass {
+            scan.bypass();
+        }
         scan.copied = copied.clone();
         Some(scan)
     }
@@ -221,6 +259,17 @@ impl ColumnCopies {
     }
 }
 
+impl Cache for ColumnCopies {
+    /// Shortens the caches that were scanned least recently.
+    fn shrink(&self, bytes: usize) -> usize {
+        let Some(copies) = self.copies.try_read() else { return 0 };
+        let mut filled: Vec<_> =
+            copies.values().filter_map(|copy| Some((copy.idle_since()?, copy))).collect();
+        filled.sort_by_key(|(since, _)| *since);
+        filled.iter().fold(0, |freed, (_, copy)| freed + copy.shorten(bytes.saturating_sub(freed)))
+    }
+}
+
 /// The memory that a scan allows the caches to use.
 struct Budget {
     copies: Arc<ColumnCopies>,
@@ -234,40 +283,50 @@ impl Budget {
         loop {
             let reserved = Reserved::new(&self.copies.bytes, bytes);
             if self.copies.bytes.load(Ordering::Relaxed) <= self.memory_bytes
-                && PROCESS_BYTES.load(Ordering::Relaxed) <= process::share(PROCESS_PART)
+                && Part::ColumnCache.bytes() <= process::share(PROCESS_PART)
             {
                 return Some(reserved);
             }
             drop(reserved);
-            let copies = self.copies.copies.read();
-            let others = copies.values().filter(|other| other.storage != copy.storage);
-            let idle = others.filter_map(|other| Some((other.idle_since()?, other)));
-            let (since, longest) = idle.min_by_key(|(since, _)| *since)?;
-            if since.elapsed() < IDLE_MIN || !longest.try_clear() {
+            if !self.evict_idle(copy) {
                 return None;
             }
         }
+    }
+
+    /// Like `reserve`, for additional rows. They also need free memory in the process.
+    fn reserve_more(&self, bytes: usize, copy: &ColumnCopy) -> Option<Reserved> {
+        let has_memory = process::free_for(Part::ColumnCache) >= bytes || self.evict_idle(copy);
+        has_memory.then(|| self.reserve(bytes, copy))?
+    }
+
+    /// Clears the other cache that has been idle longest. Returns false if there is none.
+    fn evict_idle(&self, copy: &ColumnCopy) -> bool {
+        let copies = self.copies.copies.read();
+        let others = copies.values().filter(|other| other.storage != copy.storage);
+        let idle = others.filter_map(|other| Some((other.idle_since()?, other)));
+        idle.min_by_key(|(since, _)| *since)
+            .is_some_and(|(since, longest)| since.elapsed() >= IDLE_MIN && longest.try_clear())
     }
 }
 
 /// Memory that is counted until this is dropped.
 struct Reserved {
     all: Arc<AtomicUsize>,
-    bytes: usize,
+    charge: Charge,
 }
 
 impl Reserved {
     fn new(all: &Arc<AtomicUsize>, bytes: usize) -> Reserved {
-        let mut reserved = Reserved { all: all.clone(), bytes: 0 };
+        let mut reserved = Reserved { all: all.clone(), charge: Charge::new(Part::ColumnCache) };
         reserved.resize(bytes);
         reserved
     }
 
     /// Changes the size of the reservation.
     fn resize(&mut self, bytes: usize) {
-        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
-        self.all.fetch_add(change, Ordering::Relaxed);
-        PROCESS_BYTES.fetch_add(change, Ordering::Relaxed);
+        self.all.fetch_add(bytes.wrapping_sub(self.charge.bytes()), Ordering::Relaxed);
+        self.charge.set(bytes);
     }
 }
 

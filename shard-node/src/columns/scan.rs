@@ -34,6 +34,9 @@ use crate::{
     txn::snapshot::{ReadView, version_and_row},
 };
 
+/// A segment whose range has grown beyond this many full batches is dropped instead of refreshed.
+const REFRESHED_BATCHES_MAX: usize = 4;
+
 /// Batches of the rows of a table, all or those of some ranges of keys, in key order.
 pub(crate) struct CopyScan {
     copy: Arc<ColumnCopy>,
@@ -45,6 +48,8 @@ pub(crate) struct CopyScan {
     needed: Arc<[usize]>,
     /// Whether the scan extends the cache. A range scan never does, because the cache has no gaps.
     is_taken: bool,
+    /// Whether the scan reads only rows.
+    is_bypassing: bool,
     view: ReadView,
     shard: ShardId,
     table: Arc<TableDescriptor>,
@@ -87,6 +92,7 @@ impl CopyScan {
             columns,
             needed: needed(spec).into(),
             is_taken: matches!(spec.access, Access::Full),
+            is_bypassing: false,
             view,
             shard,
             table: spec.table.clone(),
@@ -98,10 +104,18 @@ impl CopyScan {
         }
     }
 
+    /// Makes the scan ignore the cache.
+    pub(super) fn bypass(&mut self) {
+        (self.is_bypassing, self.is_taken) = (true, false);
+    }
+
     /// Returns the cache's contents at the current key, and that key. Returns `None` at the end.
     fn look(&mut self) -> Option<(Found, Bytes)> {
         loop {
             if let Some(at) = self.at.take().filter(|at| *at < self.until) {
+                if self.is_bypassing {
+                    return Some((Found::Nothing, at));
+                }
                 let found = self.copy.find(&self.shape, &at, self.view.applied(), &self.needed);
                 return Some((found, at));
             }
@@ -138,8 +152,13 @@ impl CopyScan {
                 let patched = patched.transpose()?.flatten();
                 let changed = changed.filter(|_| patched.is_some());
                 let new = match patched {
-                    Some(patched) => vec![(patched, end.clone())],
+                    Some(patched) => Some(vec![(patched, end.clone())]),
                     None => self.read_range(&columns, start, &end)?,
+                };
+                let Some(new) = new else {
+                    self.copy.cut_at(&segment);
+                    self.at = Some(at);
+                    return Ok(());
                 };
                 // These segments stay in the cache.
                 let compact =
@@ -160,16 +179,15 @@ impl CopyScan {
                 self.at = Some(end);
             }
             Found::TooNew { end } => {
-                let (needed, end) = (self.needed.clone(), end.min(self.until.clone()));
-                for (segment, _) in self.read_range(&needed, at.clone(), &end)? {
-                    self.give(&segment, &at)?;
-                }
-                self.at = Some(end);
+                let end = end.min(self.until.clone());
+                let Read { segment, next } = self.read(&self.needed, at.clone(), &end)?;
+                self.give(&segment, &at)?;
+                self.at = Some(next.unwrap_or(end));
             }
             Found::Nothing => {
                 self.read_on(at)?;
                 // A scan that stops early does not need the rest.
-                if self.at.is_none() {
+                if self.at.is_none() && !self.is_bypassing {
                     self.copy.want_rest();
                 }
             }
@@ -194,20 +212,26 @@ impl CopyScan {
         Ok(Some(patched).filter(|patched| !patched.is_overgrown()))
     }
 
-    /// All rows of a range of keys, at least one segment.
+    /// Returns all rows of a key range in at least one segment, or `None` if they are too large.
     fn read_range(
         &self,
         columns: &Arc<[usize]>,
         mut start: Bytes,
         end: &Bytes,
-    ) -> Result<Vec<(Segment, Bytes)>, ShardError> {
-        let mut segments = Vec::new();
+    ) -> Result<Option<Vec<(Segment, Bytes)>>, ShardError> {
+        let (mut segments, mut n_bytes) = (Vec::new(), 0);
         while start < *end {
+            if segments.len() > 1
+                && n_bytes > REFRESHED_BATCHES_MAX * cortex_limits::process::batch_bytes()
+            {
+                return Ok(None);
+            }
             let Read { segment, next } = self.read(columns, start, end)?;
             start = next.unwrap_or_else(|| end.clone());
+            n_bytes += segment.bytes();
             segments.push((segment, start.clone()));
         }
-        Ok(segments)
+        Ok(Some(segments))
     }
 
     /// Reads the next rows after the cache's end, and extends the cache with them.

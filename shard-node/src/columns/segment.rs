@@ -9,7 +9,8 @@ use arrow::{
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use bytes::Bytes;
-use cortex_shard_api::{LogIndex, value::arrow::BATCH_BYTES_MAX};
+use cortex_limits::process::batch_bytes;
+use cortex_shard_api::LogIndex;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 
 /// Rows of a new segment. It grows to twice as many before it is split.
@@ -73,12 +74,14 @@ impl Segment {
     pub(super) fn can_join(&self, other: &Segment) -> bool {
         self.columns == other.columns
             && self.len() + other.len() <= SEGMENT_ROWS
-            && self.bytes + other.bytes <= BATCH_BYTES_MAX
+            && self.bytes + other.bytes <= batch_bytes()
     }
 
     /// Returns true if the segment must be split.
     pub(super) fn is_overgrown(&self) -> bool {
-        self.len() > 2 * SEGMENT_ROWS || self.bytes > 2 * BATCH_BYTES_MAX
+        // A batch ends by the bytes of its variable-width values only.
+        let fixed_bytes_max = self.len() * self.batch.num_columns() * size_of::<u128>();
+        self.len() > 2 * SEGMENT_ROWS || self.bytes > 2 * batch_bytes() + fixed_bytes_max
     }
 
     /// Returns a function from a row to its key. The key is empty after the last row.

@@ -10,13 +10,14 @@ use std::{
 };
 
 use arrow::{compute::concat_batches, record_batch::RecordBatch};
+use cortex_limits::budget::Cache as _;
 use cortex_shard_api::{
     Datum, Oid, ShardId, SnapshotId, SqlType, TableDescriptor,
     client::{Access, RequestContext, ScanSource, ScanSpec, ShardClient, WriteOp},
     descriptor::{Placement, SLOTS, SlotMap},
     expr::ScalarExpr,
     key::is_owned,
-    value::arrow::{BATCH_BYTES_MAX, RowBatchBuilder},
+    value::arrow::RowBatchBuilder,
 };
 use futures::TryStreamExt;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
@@ -207,6 +208,7 @@ async fn run(seed: u64, memory_bytes: usize, steps: usize) {
                 snapshots.push(shard.open_snapshot(&context, &[t.clone()]).await.expect("one"));
             }
             13 if snapshots.len() > 2 => shard.close_snapshot(snapshots.swap_remove(0)),
+            13 if rng.random_bool(0.3) => _ = shard.core.columns.shrink(rng.random_range(0..9_000)),
             14 if rng.random_bool(0.2) => {
                 let mut next = (*t).clone();
                 next.version += 1;
@@ -314,7 +316,7 @@ async fn changed_rows_that_fill_more_than_a_batch_all_stay() {
     fill(&shard, &t, 0..10).await;
     scan_all(&shard, &newest(&shard), &t);
     for id in 0..7 {
-        let long = Datum::Text("x".repeat(BATCH_BYTES_MAX / 5).into());
+        let long = Datum::Text("x".repeat((cortex_limits::process::batch_bytes() - 1) / 5).into());
         write(&shard, RequestContext::default(), &t, update(&t, id, 2, long))
             .await
             .expect("a text");
@@ -520,4 +522,28 @@ async fn restart_reuses_the_saved_column_cache() {
     drop(shard);
     let shard = reopen(directory.path());
     assert_eq!(scan(&shard), 0);
+}
+
+#[tokio::test]
+async fn scan_of_columns_that_cannot_fit_leaves_the_cache_to_narrow_scans() {
+    // The wide scan would cache a third of its rows, or almost none.
+    for width in [250, 2_000] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (shard, t) = (open(directory.path(), 100_000), Arc::new(t()));
+        let text = Datum::Text("x".repeat(width).into());
+        let rows =
+            (0..1_000).map(|id| vec![Datum::Int4(id), Datum::Null, text.clone(), Datum::Null]);
+        write(&shard, RequestContext::default(), &t, insert(rows.collect())).await.expect("rows");
+        let narrow = ScanSpec { columns: vec![1], ..scan_spec(&t, Access::Full) };
+        let n_cached =
+            || Running::begin(&shard, &newest(&shard), &narrow).expect("a scan").finish();
+        scan_all(&shard, &newest(&shard), &t);
+        assert_eq!(shard.core.columns.n_rows(t.storage), 0);
+        for expected in [0, 1_000, 1_000] {
+            assert_eq!(scan_all(&shard, &newest(&shard), &t), 0);
+            assert_eq!(n_cached(), expected);
+        }
+        assert!(shard.core.columns.shrink(1) > 0);
+        assert_eq!([n_cached(), n_cached()], [992, 1_000]);
+    }
 }

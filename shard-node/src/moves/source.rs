@@ -253,7 +253,9 @@ impl LogReader<'_> {
             }
             if op.keyspace == Keyspace::Rows && self.ranges.contains(&op.key) {
                 self.n_bytes += op.key.len() + op.value.as_ref().map_or(0, Bytes::len);
-                let row = moved(op.key, op.value).map_err(|error| self.corrupt(error))?;
+                // A slice would keep its whole log entry in memory.
+                let key = Bytes::copy_from_slice(&op.key);
+                let row = moved(key, op.value).map_err(|error| self.corrupt(error))?;
                 self.rows.push(row);
             }
         }

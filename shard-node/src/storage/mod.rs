@@ -7,6 +7,8 @@
 //! Only the log is durable: a storage guarantees only the data that `flush` reported as on disk.
 //! `cortex_shard_api::key` and `row` define keys and values, and `txn` implements transactions.
 
+mod arena;
+
 pub(crate) mod disk;
 
 mod gaps;

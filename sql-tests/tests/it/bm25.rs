@@ -203,3 +203,39 @@ fn an_ambiguous_index_is_refused_and_plans_hide_the_statistics() -> Result<()> {
     client.simple("SELECT body <@> to_bm25query('w1', 'by_body') FROM t")?;
     Ok(())
 }
+
+/// Each of the 16 shards may cache 3.2 MB of the index, and all rows are on one shard.
+#[test]
+fn index_larger_than_its_cache_is_searched_in_storage() -> Result<()> {
+    let server = CortexServer::start_with(16, &["--memory", "256MB"])?;
+    let (mut client, random) = (server.connect()?, &mut StdRng::seed_from_u64(2));
+    client.simple(
+        "CREATE TABLE t (id int, body text, expires timestamptz, tenant int DEFAULT 1,
+             PRIMARY KEY (tenant, id)) WITH (shard_by = 'hash(tenant)', ttl = 'expires');
+         INSERT INTO t SELECT generate_series(1000, 49000), 'x'",
+    )?;
+    client.simple(
+        "CREATE INDEX ON t USING bm25 (body) WITH (text_config = 'simple', k1 = 1.5, b = 0.6)",
+    )?;
+    client.simple("INSERT INTO t VALUES (-1, 'w1 w2', '2000-01-01'), (-2, NULL, NULL)")?;
+    let bodies = Vec::from_iter((0..30).map(|_| words(random, 12)));
+    for (id, body) in bodies.iter().enumerate() {
+        if id == 20 {
+            client.simple("BEGIN")?;
+        }
+        client.simple(&format!("INSERT INTO t VALUES ({id}, '{body}')"))?;
+    }
+    let mut documents = vec![vec!["x"]; 48_001];
+    documents.extend(bodies.iter().map(|it| Vec::from_iter(it.split_whitespace())));
+    let mut expected =
+        Vec::from_iter(bodies.iter().map(|it| formula(&documents, it, "w1 w2")).zip(0..));
+    expected.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let found = ranking(&mut client, "SELECT id, body <@> 'w1 w2' FROM t ORDER BY 2 LIMIT 28")?;
+    assert_eq!(found.len(), 28);
+    for ((id, score), wanted) in found.into_iter().zip(expected) {
+        let is_equal = id == wanted.1 && score.is_some_and(|it| (it - wanted.0).abs() < 1e-9);
+        ensure!(is_equal, "row {id} with {score:?} instead of {wanted:?}");
+    }
+    let cached = "SELECT value FROM cortex.metrics WHERE labels::text LIKE '%bm25_cache%'";
+    await_value(&mut client, cached, "0")
+}

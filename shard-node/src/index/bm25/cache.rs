@@ -5,13 +5,16 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
-use cortex_limits::process;
+use cortex_limits::{
+    budget::{Cache, Charge, Part},
+    process,
+};
 use cortex_shard_api::{
     LogIndex, StorageId, TableDescriptor, bm25::Occurrences, key::terms::end_of_term,
 };
@@ -20,6 +23,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::{documents::Documents, postings::Postings};
 use crate::{
+    budget::share_of_shard,
     core::Core,
     stats::storage_of,
     storage::{Keyspace, Op},
@@ -27,8 +31,13 @@ use crate::{
 };
 
 /// The caches of all shards of a process take at most this part of its memory.
-const PROCESS_PART: usize = 8;
-static PROCESS_BYTES: AtomicUsize = AtomicUsize::new(0);
+const PROCESS_PART: usize = 4;
+
+/// One search uses at most this part. It is smaller, so that a search never evicts its own lists.
+const SEARCH_PART: usize = 5;
+
+/// The usual memory of a document's ID and of its entry in the list of all documents.
+const DOCUMENT_BYTES: usize = 70;
 
 /// A search waits this long for the sequencer, and then goes on without adding to the cache.
 const SEQUENCER_WAIT: Duration = Duration::from_millis(20);
@@ -37,22 +46,6 @@ const SEQUENCER_WAIT: Duration = Duration::from_millis(20);
 const CHANGES_MIN: usize = 256;
 const DOCUMENTS_PER_CHANGE: usize = 16;
 const CHANGE_BYTES: usize = 80;
-
-/// Memory that counts toward the limit until this is dropped.
-#[derive(Default)]
-pub(super) struct Charge(AtomicUsize);
-
-impl Charge {
-    pub fn set(&self, bytes: usize) {
-        PROCESS_BYTES.fetch_add(bytes.wrapping_sub(self.0.swap(bytes, Relaxed)), Relaxed);
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.set(0);
-    }
-}
 
 /// The key of an entry, and its new value.
 pub(super) type Change = (Bytes, Option<Occurrences>);
@@ -87,10 +80,25 @@ impl List {
 /// The cache of one index, for the rows that the shard owns under one shard map.
 pub(super) struct IndexCache {
     epoch: u64,
+    /// The memory that one search may use. With 0, searches read only from storage.
+    pub bytes_max: usize,
     pub documents: RwLock<Documents>,
     pub charge: Charge,
     /// By the bytes that the keys of the term's entries begin with.
     lists: RwLock<HashMap<Bytes, Arc<List>>>,
+}
+
+impl IndexCache {
+    fn new(epoch: u64, bytes_max: usize) -> Arc<IndexCache> {
+        let (documents, lists) = Default::default();
+        Arc::new(IndexCache {
+            epoch,
+            bytes_max,
+            documents,
+            charge: Charge::new(Part::Bm25Cache),
+            lists,
+        })
+    }
 }
 
 type Caches = HashMap<StorageId, Arc<IndexCache>>;
@@ -103,6 +111,10 @@ pub(crate) struct PostingCaches {
 }
 
 impl PostingCaches {
+    pub(crate) fn new() -> Arc<PostingCaches> {
+        Part::Bm25Cache.register(PostingCaches::default())
+    }
+
     /// Returns the feed for one group of entries. It must live until the group is published.
     pub(crate) fn feed(&self) -> Feed<'_> {
         Feed(self.caches.read())
@@ -128,15 +140,20 @@ impl PostingCaches {
         let is_dense =
             |cache: &IndexCache| cache.documents.read().len() as u64 <= 2 * n_rows + 4_096;
         let known = self.caches.read().get(&storage).cloned();
-        if let Some(known) = known.as_ref().filter(|it| it.epoch == epoch && is_dense(it)) {
+        let bytes = n_rows as usize * DOCUMENT_BYTES;
+        let is_usable =
+            |it: &IndexCache| it.epoch == epoch && bytes <= it.bytes_max && is_dense(it);
+        if let Some(known) = known.as_ref().filter(|it| is_usable(it)) {
             return known.clone();
         }
-        let cache = Arc::new(IndexCache {
-            epoch,
-            documents: RwLock::default(),
-            charge: Charge::default(),
-            lists: RwLock::default(),
-        });
+        let bytes_max = share_of_shard(table, SEARCH_PART);
+        let yielding = Part::PageCache.bytes() / 2 + Part::ColumnCache.bytes();
+        // A cache that cannot stay would be built again by every search.
+        if bytes > bytes_max.min(process::free_for(Part::Bm25Cache).saturating_add(yielding)) {
+            self.drop_storage(storage);
+            return IndexCache::new(epoch, 0);
+        }
+        let cache = IndexCache::new(epoch, bytes_max);
         if known.is_none_or(|it| it.epoch <= epoch)
             && let Some(mut caches) = self.caches.try_write_for(SEQUENCER_WAIT)
         {
@@ -167,7 +184,7 @@ impl PostingCaches {
             postings: Mutex::default(),
             queue: Mutex::new(Some(Queue { changes: Vec::new(), len_max: CHANGES_MIN << 10 })),
             last_use: self.clock.fetch_add(1, Relaxed).into(),
-            charge: Charge::default(),
+            charge: Charge::new(Part::Bm25Cache),
         });
         let mut postings = list.postings.lock();
         cache.lists.write().insert(term.clone(), list.clone());
@@ -179,22 +196,40 @@ impl PostingCaches {
         Ok(Some(list))
     }
 
-    /// Drops the least recently used half of this shard's lists while the process has too many.
+    /// Drops this shard's lists while the process has too many.
     pub(super) fn evict(&self) {
-        while PROCESS_BYTES.load(Relaxed) > process::share(PROCESS_PART) {
-            let Some(mut caches) = self.caches.try_write_for(SEQUENCER_WAIT) else { return };
-            let uses_of = |cache: &Arc<IndexCache>| {
-                Vec::from_iter(cache.lists.read().values().map(|it| it.last_use.load(Relaxed)))
-            };
-            let mut uses: Vec<u64> = caches.values().flat_map(uses_of).collect();
-            uses.sort_unstable();
-            let Some(median) = uses.get(uses.len() / 2) else { return caches.clear() };
-            caches.retain(|_, cache| {
-                let mut lists = cache.lists.write();
-                lists.retain(|_, list| list.last_use.load(Relaxed) > *median);
-                !lists.is_empty()
-            });
+        let bytes_max = process::share(PROCESS_PART);
+        if Part::Bm25Cache.bytes() > bytes_max
+            && let Some(mut caches) = self.caches.try_write_for(SEQUENCER_WAIT)
+        {
+            evict_to(&mut caches, bytes_max);
         }
+    }
+}
+
+impl Cache for PostingCaches {
+    fn shrink(&self, bytes: usize) -> usize {
+        let Some(mut caches) = self.caches.try_write() else { return 0 };
+        let before = Part::Bm25Cache.bytes();
+        evict_to(&mut caches, before.saturating_sub(bytes));
+        before.saturating_sub(Part::Bm25Cache.bytes())
+    }
+}
+
+/// Drops the least recently used half of the lists until the process has at most `bytes_max`.
+fn evict_to(caches: &mut Caches, bytes_max: usize) {
+    while Part::Bm25Cache.bytes() > bytes_max {
+        let uses_of = |cache: &Arc<IndexCache>| {
+            Vec::from_iter(cache.lists.read().values().map(|it| it.last_use.load(Relaxed)))
+        };
+        let mut uses: Vec<u64> = caches.values().flat_map(uses_of).collect();
+        uses.sort_unstable();
+        let Some(median) = uses.get(uses.len() / 2) else { return caches.clear() };
+        caches.retain(|_, cache| {
+            let mut lists = cache.lists.write();
+            lists.retain(|_, list| list.last_use.load(Relaxed) > *median);
+            !lists.is_empty()
+        });
     }
 }
 

@@ -5,6 +5,7 @@ mod documents;
 mod postings;
 mod rank;
 mod reader;
+mod stored;
 
 use std::{sync::Arc, time::Instant};
 
@@ -40,7 +41,6 @@ pub(crate) async fn nearest(
     let answers = crate::blocking(move || {
         let reader = Reader::new(&core, &view, (&table, asked.index), &eval.stop)?;
         let search = Search {
-            documents: reader.postings(EVERY_DOCUMENT)?,
             reader,
             filter: asked.filter.as_ref().map(|it| (it, Needed::by(table.clone(), [it]))),
             eval: &eval,
@@ -56,8 +56,6 @@ pub(crate) async fn nearest(
 /// The state that the queries of one request share.
 struct Search<'a> {
     reader: Reader<'a>,
-    /// All rows whose text is not NULL.
-    documents: Arc<Postings>,
     filter: Option<(&'a ScalarExpr, Needed)>,
     eval: &'a EvalContext,
 }
@@ -66,31 +64,46 @@ impl Search<'_> {
     fn answer(&self, asked: &NearestQuery, budget: &mut Budget) -> Result<NearestRows, ShardError> {
         let (started, query) = (Instant::now(), bm25::query(&asked.other)?);
         let Reader { core, view, table, index, cache, .. } = &self.reader;
-        let lists =
-            query.terms().map(|it| self.reader.postings(it)).collect::<Result<Vec<_>, _>>()?;
+        let lists = self.reader.lists(query.terms())?;
+        // The first list has all rows whose text is not NULL.
+        let cached = lists.as_ref().and_then(|lists| lists.split_first());
         let mut statistics = SearchStatistics {
-            strategy: "block-max".to_owned(),
+            strategy: if cached.is_some() { "block-max" } else { "merge" }.to_owned(),
             is_complete: true,
             ..SearchStatistics::default()
         };
         if asked.k == 0 {
-            let Postings { n_documents, n_words, .. } = *self.documents;
-            let n_with_term = lists.iter().map(|it| it.n_documents).collect();
-            statistics.corpus = Some(CorpusCounts { n_documents, n_words, n_with_term });
+            statistics.corpus = Some(match cached {
+                Some((documents, lists)) => CorpusCounts {
+                    n_documents: documents.n_documents,
+                    n_words: documents.n_words,
+                    n_with_term: lists.iter().map(|it| it.n_documents).collect(),
+                },
+                None => stored::counts(&self.reader, &query)?,
+            });
             return Ok(NearestRows { rows: Vec::new(), statistics });
         }
         let mut best = Best::new(asked.k, asked.distance_max, row_key_header(table));
-        rank::rank(&query, &lists, |document, distance| {
+        let mut offer = |key: &[u8], distance| {
             self.reader.check_stop()?;
-            let key = Bytes::copy_from_slice(cache.documents.read().key(document));
-            if best.wants_row(distance, &key)
-                && let Some(row) = scan::indexed_row(view, table, index, &key, core.id)?
+            if best.wants_row(distance, key)
+                && let Some(row) =
+                    scan::indexed_row(view, table, index, &Bytes::copy_from_slice(key), core.id)?
                 && self.passes(&row, asked, &mut statistics)?
             {
                 best.offer(&row, distance, budget)?;
             }
             Ok::<_, ShardError>(best.limit().map_or(0.0, |distance| -distance))
-        })?;
+        };
+        match cached {
+            Some((_, lists)) => rank::rank(&query, lists, |document, distance| {
+                let key = cache.documents.read().key(document).to_vec();
+                offer(&key, distance)
+            })?,
+            None => {
+                stored::rank(&self.reader, &query, |key, distance| offer(key, distance).map(drop))?
+            }
+        }
         // Rows without any of the terms follow with the score 0, as they do in a scan.
         for row in
             best.wants(0.0).then(|| self.rows_by_primary_key()).transpose()?.into_iter().flatten()
@@ -102,10 +115,17 @@ impl Search<'_> {
             }
             let document = cache.documents.read().find(&row.key);
             let is_in = |list: &Arc<Postings>| document.is_some_and(|it| list.contains(it));
-            if lists.iter().any(is_in) || !self.passes(&row, asked, &mut statistics)? {
+            let (is_ranked, has_text) = match cached {
+                Some((documents, lists)) => (lists.iter().any(is_in), is_in(documents)),
+                None => (
+                    stored::has_any(&self.reader, query.terms(), &row.key)?,
+                    stored::has_any(&self.reader, [EVERY_DOCUMENT], &row.key)?,
+                ),
+            };
+            if is_ranked || !self.passes(&row, asked, &mut statistics)? {
                 continue;
             }
-            match is_in(&self.documents) {
+            match has_text {
                 true => best.offer(&row, 0.0, budget)?,
                 false => statistics.is_complete = false,
             }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cortex_functions::session::Stop;
 use cortex_shard_api::{
     ShardError, TableDescriptor,
-    bm25::Occurrences,
+    bm25::{EVERY_DOCUMENT, Occurrences},
     descriptor::IndexDescriptor,
     key::{is_owned, storage_prefix, terms::Term},
 };
@@ -38,8 +38,8 @@ pub(super) struct Reader<'a> {
     pub index: &'a IndexDescriptor,
     pub cache: Arc<IndexCache>,
     stop: &'a Stop,
-    /// The keys of the expired rows that are still stored.
-    expired: Vec<Bytes>,
+    /// The keys of the expired rows that are still stored, ascending.
+    pub expired: Vec<Bytes>,
 }
 
 impl<'a> Reader<'a> {
@@ -51,13 +51,16 @@ impl<'a> Reader<'a> {
     ) -> Result<Reader<'a>, ShardError> {
         let index = &table.indexes[index];
         core.dropped.check(view, table, index.storage, core.id)?;
-        let n_rows = core.counters.lock().get(table.storage).rows;
+        let count = |storage| core.counters.lock().get(storage).rows;
+        // A partial index can have fewer entries than its table has rows.
+        let n_rows = count(table.storage).min(count(index.storage));
         let cache = core.postings.of_index(table, index.storage, n_rows);
         let due = table
             .expiry_index()
             .map(|it| due::find(view, table, it, core.id, view.at_micros(), (None, usize::MAX)));
-        let expired =
+        let mut expired: Vec<Bytes> =
             due.transpose()?.into_iter().flat_map(|it| it.rows).map(|it| it.key).collect();
+        expired.sort_unstable();
         Ok(Reader { core, view, table, index, cache, stop, expired })
     }
 
@@ -65,7 +68,26 @@ impl<'a> Reader<'a> {
         if self.stop.is_set() { Err(ShardError::Canceled) } else { Ok(()) }
     }
 
-    pub fn postings(&self, lexeme: &str) -> Result<Arc<Postings>, ShardError> {
+    /// Returns the postings of all documents and then those of each term, or `None` if they need
+    /// too much memory.
+    pub fn lists<'t>(
+        &self,
+        terms: impl Iterator<Item = &'t str>,
+    ) -> Result<Option<Vec<Arc<Postings>>>, ShardError> {
+        let (mut lists, mut n_bytes) = (Vec::new(), 0);
+        for lexeme in std::iter::once(EVERY_DOCUMENT).chain(terms) {
+            if n_bytes + self.cache.charge.bytes() >= self.cache.bytes_max {
+                return Ok(None);
+            }
+            let list = self.postings(lexeme)?;
+            // A cached list also has a queue of changes.
+            n_bytes += list.bytes() * 3 / 2;
+            lists.push(list);
+        }
+        Ok(Some(lists))
+    }
+
+    fn postings(&self, lexeme: &str) -> Result<Arc<Postings>, ShardError> {
         let term = Term::new(self.index, 0, lexeme.as_bytes(), false).start;
         let mut postings = self.committed(&term)?;
         let own = self.view.own_entries(KeyRange::prefix(&term));

@@ -10,6 +10,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use cortex_limits::budget::{Charge, Part};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SqlType, StorageId, TableDescriptor,
     vector::{self, BuildPhase, VectorEngine, VectorIndexSpec, VectorIndexStatus, VectorMetric},
@@ -65,6 +66,7 @@ pub(super) struct Index {
     pub is_held: AtomicBool,
     /// The memory that must be available before the next attempt.
     pub bytes_wanted: AtomicUsize,
+    pub charge: Charge,
     is_gone: AtomicBool,
     pub turn: Turn,
     /// Entries that ended up to this log index have been garbage-collected.
@@ -94,6 +96,7 @@ impl Index {
             failure: Mutex::default(),
             is_held: AtomicBool::new(false),
             bytes_wanted: AtomicUsize::new(0),
+            charge: Charge::new(Part::VectorIndexes),
             is_gone: AtomicBool::new(false),
             turn: Turn::default(),
             collected: AtomicU64::new(0),

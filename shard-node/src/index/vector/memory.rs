@@ -1,7 +1,7 @@
 //! The memory limit for vector indexes: the process as a whole leaves part of the machine's memory
 //! to other programs.
 
-use cortex_limits::{machine, process};
+use cortex_limits::process;
 use cortex_shard_api::ShardError;
 use parking_lot::{Condvar, Mutex};
 
@@ -63,18 +63,10 @@ fn check(more: usize) -> Result<(), ShardError> {
     check_against(more, PERCENT_MAX)
 }
 
-/// Succeeds if the system does not report its memory.
+/// Shrinks caches if necessary. Succeeds if the system does not report its memory.
 fn check_against(more: usize, percent: usize) -> Result<(), ShardError> {
     let Some(total) = process::limit() else { return Ok(()) };
-    let fits = || {
-        machine::resident().is_none_or(|used| used.saturating_add(more) <= total / 100 * percent)
-    };
-    if fits() {
-        return Ok(());
-    }
-    // Resident memory includes what the allocator has not yet returned to the system.
-    process::purge();
-    if fits() {
+    if process::fits(more, percent) {
         return Ok(());
     }
     let what = "memory of the process, vector indexes included,".to_owned();

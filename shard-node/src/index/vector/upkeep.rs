@@ -95,6 +95,7 @@ impl Index {
     /// Fails if the process uses too much memory to continue the build. `has` is the build's own
     /// share.
     pub(super) fn check_memory(&self, core: &Core, has: usize) -> Result<(), ShardError> {
+        self.charge.set(has.max(self.charge.bytes()));
         core.vectors.memory.check(0).inspect_err(|_| {
             self.bytes_wanted.store(has + has / ROOM_SHARE, Ordering::Relaxed);
         })
@@ -125,6 +126,7 @@ impl Index {
              available; searches scan all rows"
         );
         self.built.store(None);
+        self.charge.set(0);
         core.vectors.unfollow(self);
         self.delta.clear();
         // Set last, because it allows a retry.
@@ -147,6 +149,7 @@ impl Index {
         self.collect(core, &built)?;
         // Both are in memory for a while.
         let bytes = built.contents.memory_bytes();
+        self.charge.set(bytes);
         if built.contents.is_worn() && core.vectors.memory.check(bytes).is_ok() {
             return self.rebuild(core);
         }

@@ -22,11 +22,13 @@ use self::snapshot::DiskSnapshot;
 use super::{
     FlushToken, Keyspace, Op, Ops, PendingWrites, Prepared, Storage, StorageError, StorageSnapshot,
     Versions,
+    arena::Arena,
     gaps::Gaps,
     hot_keys::HotKeys,
-    sources::{Caches, FilteredMemtable},
+    sources::{Caches, FilteredMemtable, maintain_page_cache},
     tree::{GARBAGE_SHARE_ON_FULL_DISK, Sizes, Tree},
 };
+use crate::budget::MemtableMemory;
 
 /// Memory that rows may fill before they go to an SSTable.
 const ROWS_MEMTABLE_BYTES: u64 = 32 << 20;
@@ -36,6 +38,9 @@ const SMALL_MEMTABLE_BYTES: u64 = 4 << 20;
 
 /// A memtable takes at most this part of the memory of the process.
 const MEMTABLE_PART: usize = 64;
+
+/// A longer value fills most of its allocation, so a memtable needs no copy of it.
+const COPIED_BYTES_MAX: usize = 64 << 10;
 
 /// A delete frees space only once it is flushed, which a quiet shard would never do.
 const DELETE_AGE_MAX: Duration = Duration::from_secs(30);
@@ -56,13 +61,21 @@ struct Writer {
 /// The memtable that takes the writes of a keyspace.
 struct Active {
     memtable: Arc<FilteredMemtable>,
+    memory: MemtableMemory,
+    arena: Arena,
     hot_keys: HotKeys,
     first_delete: Option<Instant>,
 }
 
 impl Active {
     fn of(tree: &Arc<Tree>) -> Active {
-        Active { memtable: tree.active(), hot_keys: HotKeys::default(), first_delete: None }
+        Active {
+            memtable: tree.active(),
+            memory: MemtableMemory::default(),
+            arena: Arena::default(),
+            hot_keys: HotKeys::default(),
+            first_delete: None,
+        }
     }
 
     /// Starts flushing the memtable, and replaces it.
@@ -85,7 +98,7 @@ pub(crate) enum Expect {
 /// How to open a state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskOptions {
-    /// Memory for blocks read from disk.
+    /// This storage's part of the page cache's minimum size.
     pub cache_bytes: u64,
     /// Maximum number of open SSTables, at least 10.
     pub open_tables_max: usize,
@@ -119,17 +132,25 @@ impl DiskStorage {
 
     fn commit(&self, ops: Vec<Op>) {
         let Writer { next_seqno, active } = &mut *self.writer.lock();
-        for op in ops {
+        for mut op in ops {
             let active = &mut active[op.keyspace.position()];
             active.hot_keys.note(&op.key, op.value.is_none());
             if op.value.is_none() {
                 active.first_delete.get_or_insert_with(Instant::now);
             }
+            op.key = active.arena.copy(&op.key);
+            if let Some(value) = op.value.as_mut().filter(|it| it.len() < COPIED_BYTES_MAX) {
+                *value = active.arena.copy(value);
+            }
             active.memtable.insert(entry_of(op, *next_seqno));
             *next_seqno += 1;
         }
         for ((active, tree), keyspace) in active.iter_mut().zip(&self.trees).zip(Keyspace::ALL) {
-            if active.hot_keys.take_due() || active.memtable.bytes() >= memtable_bytes(keyspace) {
+            let bytes = active.memtable.bytes();
+            if active.hot_keys.take_due()
+                || bytes >= memtable_bytes(keyspace)
+                || active.memory.must_flush(bytes)
+            {
                 active.rotate(tree);
             }
         }
@@ -258,8 +279,11 @@ impl Storage for DiskStorage {
     }
 
     fn tick(&self) {
+        maintain_page_cache();
         for (active, tree) in self.writer.lock().active.iter_mut().zip(&self.trees) {
-            if active.first_delete.is_some_and(|it| it.elapsed() >= DELETE_AGE_MAX) {
+            if active.first_delete.is_some_and(|it| it.elapsed() >= DELETE_AGE_MAX)
+                || active.memory.must_flush(active.memtable.bytes())
+            {
                 active.rotate(tree);
             }
             tree.retry();

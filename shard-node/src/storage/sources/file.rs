@@ -42,6 +42,7 @@ pub(in crate::storage) struct File {
 
 impl Drop for File {
     fn drop(&mut self) {
+        self.opener.pages().forget(self.number);
         if !*self.is_listed.get_mut() {
             self.opener.delete(self.id());
         }
@@ -136,7 +137,7 @@ impl File {
         }
     }
 
-    fn cached(&self, handle: BlockHandle) -> Option<Arc<Page>> {
+    pub(super) fn cached(&self, handle: BlockHandle) -> Option<Arc<Page>> {
         self.opener.pages().get((self.number, handle.offset().0))
     }
 
@@ -148,8 +149,23 @@ impl File {
         self.cached(handle).map_or_else(|| self.load(handle, kind), Ok)
     }
 
-    /// Reads a block, verifies its checksum, and adds it to the cache.
+    pub(super) fn cache_bytes_min(&self) -> u64 {
+        self.opener.pages().minimum()
+    }
+
+    /// Reads a block, and adds it to the cache.
     fn load(&self, handle: BlockHandle, kind: BlockType) -> Result<Arc<Page>, StorageError> {
+        let page = self.read(handle, kind)?;
+        self.opener.pages().insert((self.number, handle.offset().0), page.clone());
+        Ok(page)
+    }
+
+    /// Reads a block, and verifies its checksum.
+    pub(super) fn read(
+        &self,
+        handle: BlockHandle,
+        kind: BlockType,
+    ) -> Result<Arc<Page>, StorageError> {
         let metadata = &self.table.metadata;
         let (compression, decode): (_, fn(Block) -> Page) = match kind {
             BlockType::Index => (metadata.index_block_compression, Page::of_index),
@@ -165,12 +181,10 @@ impl File {
         let failed =
             |error| self.failed(&format!("the block at offset {}", handle.offset().0), error);
         let block = read().map_err(failed)?;
-        let page = Arc::new(match self.commit.get() {
+        Ok(Arc::new(match self.commit.get() {
             Some(commit) if kind == BlockType::Data => decode(block).with_version(*commit),
             _ => decode(block),
-        });
-        self.opener.pages().insert((self.number, handle.offset().0), page.clone());
-        Ok(page)
+        }))
     }
 
     /// Asks the file's Bloom filter.

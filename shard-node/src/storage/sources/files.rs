@@ -7,7 +7,10 @@ use std::{hash::Hash, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use lsm_tree::{TableId, table::block::BlockType};
+use lsm_tree::{
+    TableId,
+    table::{BlockHandle, block::BlockType},
+};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
@@ -16,6 +19,9 @@ use crate::storage::{StorageError, gaps::Span};
 
 /// Storages that a map remembers. A full map is cleared, and reads fill it again.
 const STORAGES_MAX: usize = 4_096;
+
+/// A cursor always caches this much of what it reads: a scan of a large range may stop early.
+const CACHED_BYTES_MIN: usize = 128 << 10;
 
 fn remember<K: Eq + Hash, T>(map: &mut HashMap<K, T>, prefix: K, value: T) {
     if map.len() >= STORAGES_MAX {
@@ -135,6 +141,8 @@ pub(super) struct FileCursor {
     extents: Arc<[Extent]>,
     unread: Range<usize>,
     current: usize,
+    /// Bytes of the blocks that were not cached.
+    missed_bytes: usize,
     /// The pages from the root of the current file down, each with a position. A position outside
     /// of its page means that the page is done.
     path: SmallVec<[(Arc<Page>, usize); 3]>,
@@ -142,7 +150,7 @@ pub(super) struct FileCursor {
 
 impl FileCursor {
     fn new(extents: Arc<[Extent]>, unread: Range<usize>) -> FileCursor {
-        FileCursor { extents, unread, current: 0, path: SmallVec::new() }
+        FileCursor { extents, unread, current: 0, missed_bytes: 0, path: SmallVec::new() }
     }
 
     /// Returns the page and the position of the current entry.
@@ -197,7 +205,8 @@ impl FileCursor {
             } else if self.path.len() <= file.n_index_levels() {
                 let is_data = self.path.len() == file.n_index_levels();
                 let kind = if is_data { BlockType::Data } else { BlockType::Index };
-                self.enter(file.page(page.handle(*at), kind)?, kind, scan);
+                let child = self.page(page.handle(*at), kind)?;
+                self.enter(child, kind, scan);
             } else if *at == 0 && self.end_of_previous_page() == Some(page.key(0)) {
                 // The previous page has a newer version of this key.
                 self.step(scan);
@@ -205,6 +214,22 @@ impl FileCursor {
                 return Ok(true);
             }
         }
+    }
+
+    /// Returns a page of the current file. A long scan caches only its last files, because filling
+    /// new memory costs more than reading a block does.
+    fn page(&mut self, handle: BlockHandle, kind: BlockType) -> Result<Arc<Page>, StorageError> {
+        let file = &self.extents[self.current].file;
+        if let Some(page) = file.cached(handle) {
+            return Ok(page);
+        }
+        self.missed_bytes += handle.size() as usize;
+        let mut rest = std::iter::once(self.current).chain(self.unread.clone());
+        let take = |free: u64, at: usize| free.checked_sub(self.extents[at].file.bytes);
+        let is_cached = kind == BlockType::Index
+            || self.missed_bytes <= CACHED_BYTES_MIN
+            || rest.try_fold(file.cache_bytes_min(), take).is_some();
+        if is_cached { file.page(handle, kind) } else { file.read(handle, kind) }
     }
 
     /// Adds a page to the path, at the first of its entries that the scan can need.

@@ -10,11 +10,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use cortex_limits::budget::{Charge, Part};
 use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, ValueType};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Scan, prefix_of};
-use crate::storage::KEY_BYTES_MAX;
+use crate::{budget::in_steps, storage::KEY_BYTES_MAX};
 
 /// Words of a filter: 256 kB. With the keys of a full memtable, about one lookup in ten passes.
 const FILTER_WORDS: usize = 1 << 15;
@@ -52,11 +53,16 @@ pub(in crate::storage) struct FilteredMemtable {
     /// A Bloom filter of keys and storage ids: a search of the skip list misses the CPU cache at
     /// each level.
     filter: OnceLock<Box<[AtomicU64]>>,
+    charge: Charge,
 }
 
 impl FilteredMemtable {
     pub(in crate::storage) fn new(id: u64) -> FilteredMemtable {
-        FilteredMemtable { memtable: Memtable::new(id), filter: OnceLock::new() }
+        FilteredMemtable {
+            memtable: Memtable::new(id),
+            filter: OnceLock::new(),
+            charge: Charge::new(Part::Memtables),
+        }
     }
 
     pub(in crate::storage) fn id(&self) -> u64 {
@@ -84,7 +90,8 @@ impl FilteredMemtable {
                 filter[word].store(old | bits, Ordering::Relaxed);
             }
         }
-        self.memtable.insert(entry);
+        let (_, bytes) = self.memtable.insert(entry);
+        self.charge.set(in_steps(bytes as usize));
     }
 
     pub(super) fn may_contain(&self, hash: u64) -> bool {

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use lsm_tree::SeqNo;
 
 pub(super) use self::{
+    cache::maintain_page_cache,
     file::File,
     files::Files,
     memtable::FilteredMemtable,

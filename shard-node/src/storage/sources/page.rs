@@ -120,6 +120,11 @@ impl Page {
         Page { data: block.data.into(), ends: Box::new([0]), directory: None }
     }
 
+    #[cfg(all(test, target_os = "linux"))]
+    pub(super) fn of_bytes(bytes: &'static [u8]) -> Page {
+        Page { data: bytes.into(), ends: Box::new([0]), directory: None }
+    }
+
     pub(super) fn data(&self) -> &Bytes {
         &self.data
     }

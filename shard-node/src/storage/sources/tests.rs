@@ -214,3 +214,12 @@ fn large_files_are_read_in_both_directions() {
     assert!(scan(1, 20_000, false).eq((2..20_000).step_by(2).map(key)));
     assert!(scan(0, 20_000, true).eq((0..20_000).step_by(2).rev().map(key)));
 }
+
+#[test]
+fn memtable_does_not_keep_the_log_entry_of_a_small_write() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (storage, entry) = (open(&directory), Bytes::from(vec![1; 1 << 20]));
+    let (key, value) = (entry.slice(..20), Some(entry.slice(20..30)));
+    storage.apply(vec![Op { keyspace: Keyspace::Index, key, value }]).expect("a write");
+    assert!(entry.is_unique());
+}

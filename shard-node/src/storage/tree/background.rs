@@ -152,7 +152,7 @@ impl Tree {
             thread::sleep(time);
             self.background.stalled_micros.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
         };
-        while self.n_sealed() >= SEALED_MAX {
+        while self.n_sealed() >= if crate::budget::are_memtables_full() { 1 } else { SEALED_MAX } {
             self.check()?;
             wait(POLL);
         }

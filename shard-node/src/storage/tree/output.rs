@@ -10,6 +10,7 @@ use super::{
 };
 use crate::storage::{
     StorageError,
+    arena::Arena,
     sources::{File, Prefix, prefix_of},
 };
 
@@ -41,6 +42,7 @@ pub(super) struct Output<'a> {
     open: Option<OpenFile>,
     unfinished: Option<TableId>,
     last_key: Vec<u8>,
+    keys: Arena,
     files: Run,
 }
 
@@ -57,6 +59,7 @@ impl<'a> Output<'a> {
             open: None,
             unfinished: None,
             last_key: Vec::new(),
+            keys: Arena::default(),
             files: Run::new(),
         }
     }
@@ -101,7 +104,10 @@ impl<'a> Output<'a> {
             }
         };
         open.n_bytes += (key.len() + entry.value.len()) as u64;
+        crate::budget::note_progress(open.n_bytes, key.len() + entry.value.len());
         open.n_entries += 1;
+        // The writer keeps some keys until the file ends.
+        entry.key.user_key = self.keys.copy(key).into();
         // The order of the runs decides which version is newer.
         entry.key.seqno = 0;
         Ok(open.writer.write(entry)?)

@@ -65,7 +65,8 @@ fn encode(
     chunk_bytes: usize,
 ) -> Result<(CommitRows, Vec<Bytes>, bool), StorageError> {
     let (mut chunks, mut is_last) = (Vec::new(), false);
-    while chunks.len() < CHUNKS_PER_GROUP && !is_last {
+    while chunks.iter().map(Bytes::len).sum::<usize>() < CHUNKS_PER_GROUP * chunk_bytes && !is_last
+    {
         let mut writer = OpWriter::staged_chunk(first);
         rows.fill(&mut writer, chunk_bytes)?;
         is_last = writer.is_empty();

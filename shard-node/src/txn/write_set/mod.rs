@@ -28,7 +28,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_limits::{Monitor, process};
 
 use self::{
     buffer::Buffer,
@@ -42,7 +41,10 @@ pub(crate) use self::{
     final_writes::{FinalWrite, FinalWrites},
     version::{NEWEST, Visibility},
 };
-use crate::storage::{KeyRange, Keyspace, StorageError, after, key_word::word_at};
+use crate::{
+    budget::WriteSetMemory,
+    storage::{KeyRange, Keyspace, StorageError, after, key_word::word_at},
+};
 
 /// Memory of one transaction's writes in one shard, before they go to disk.
 pub(crate) const WRITE_SET_BYTES_MAX: usize = 48 << 20;
@@ -79,6 +81,7 @@ pub(crate) struct WriteSet {
     /// The memory of the buffers.
     bytes: usize,
     budget: usize,
+    memory: WriteSetMemory,
     /// Changes with the runs, so that cursors seek again.
     generation: u64,
     /// Changes with each write, undo and spill.
@@ -90,8 +93,18 @@ pub(crate) struct WriteSet {
 
 impl WriteSet {
     pub(crate) fn new(directory: PathBuf, budget: usize) -> WriteSet {
-        let (parts, file) = Default::default();
-        WriteSet { parts, epoch: 0, bytes: 0, budget, generation: 0, revision: 0, directory, file }
+        let (parts, memory, file) = Default::default();
+        WriteSet {
+            parts,
+            epoch: 0,
+            bytes: 0,
+            budget,
+            memory,
+            generation: 0,
+            revision: 0,
+            directory,
+            file,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -148,12 +161,7 @@ impl WriteSet {
 
     /// Moves writes to disk if they exceed the set's budget or its statement's, or memory is short.
     pub(crate) fn maybe_spill(&mut self) -> Result<(), StorageError> {
-        /// A smaller set is not worth a run on disk.
-        const EARLY_BYTES_MIN: usize = 4 << 20;
-        let is_early = self.bytes >= EARLY_BYTES_MIN
-            && (Monitor::current().is_some_and(|it| self.bytes >= it.budget())
-                || process::is_short());
-        if !is_early && self.bytes < self.budget {
+        if !self.memory.must_spill(self.bytes) && self.bytes < self.budget {
             return Ok(());
         }
         // Small buffers stay. Together they have less than a quarter of the memory.
@@ -187,6 +195,7 @@ impl WriteSet {
             let run = Run::write(&part.buffer, &file)?;
             part.spilled.get_or_insert_default().push(run);
             self.bytes -= std::mem::take(&mut part.buffer).memory();
+            self.memory.resize(self.bytes);
         }
         Ok(())
     }
@@ -271,6 +280,7 @@ impl WriteSet {
             spilled.take_if(|spilled| spilled.runs().is_empty());
             !buffer.is_empty() || spilled.is_some()
         });
+        self.memory.resize(self.bytes);
         self.revision += u64::from(before != (self.bytes, self.generation));
     }
 }

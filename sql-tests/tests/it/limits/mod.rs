@@ -1,6 +1,8 @@
 //! No statement can take the server down: cancellation, memory limits, spilling, and the controls
 //! of the process.
 
+#[cfg(target_os = "linux")]
+mod budget;
 mod controls;
 mod interrupts;
 mod memory;
