@@ -6,7 +6,7 @@
 use std::{io, path::Path};
 
 use bytes::{Buf, BufMut};
-use cortex_shard_api::{LogIndex, StorageId, client::StorageStats, ids::Lsn};
+use cortex_shard_api::{LogIndex, StorageId, client::StorageStats, damage, ids::Lsn};
 
 use crate::{
     log::LogFiles,
@@ -82,7 +82,7 @@ impl Checkpoint {
     /// checkpoint.
     pub(crate) fn write(&self, files: &dyn LogFiles, versions: &Versions) -> io::Result<()> {
         write_file(files, CHECKPOINT_FILE, &self.encode())?;
-        write_file(files, VERSIONS_FILE, versions.to_string().as_bytes())
+        write_file(files, VERSIONS_FILE, damage::with_checksum(&versions.to_string()).as_bytes())
     }
 
     /// `Some(None)`: the file is damaged.
@@ -96,7 +96,13 @@ pub(crate) fn check_versions(files: &dyn LogFiles, state: &Path) -> Result<(), S
     let io_error =
         |error: io::Error| StorageError::io("could not read the state's versions", &error);
     let Some(bytes) = read_file(files, VERSIONS_FILE).map_err(io_error)? else { return Ok(()) };
-    let kept = Versions::parse(&String::from_utf8_lossy(&bytes));
+    let text = String::from_utf8_lossy(&bytes);
+    if !damage::matches_checksum(&text) {
+        // The file holds no data, and the next checkpoint replaces it.
+        tracing::warn!(directory = files.location(), "ignoring the damaged file {VERSIONS_FILE}");
+        return Ok(());
+    }
+    let kept = Versions::parse(&text);
     // A later check detects parts that are missing entirely.
     let Ok(found) = Versions::of(state) else { return Ok(()) };
     match kept.find_older(&found) {

@@ -433,6 +433,7 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::Deadlock => SqlState::DEADLOCK_DETECTED,
         ValueErrorKind::OutOfMemory => SqlState::OUT_OF_MEMORY,
         ValueErrorKind::QueryCanceled => SqlState::QUERY_CANCELED,
+        ValueErrorKind::DataCorrupted => SqlState::DATA_CORRUPTED,
         ValueErrorKind::DiskFull => SqlState::DISK_FULL,
         ValueErrorKind::ZeroLengthString => SqlState("2200F"),
         ValueErrorKind::Syntax => SqlState("42601"),

@@ -16,6 +16,9 @@ use parking_lot::Mutex;
 
 const BLOCK_BYTES: u64 = 64 << 10;
 
+/// Each page of this size has a checksum in memory, and is read as a whole.
+const PAGE_BYTES: u64 = 16 << 10;
+
 /// Free space is checked whenever the file has grown by so many blocks.
 const BLOCKS_PER_CHECK: u64 = 64;
 
@@ -86,12 +89,13 @@ impl Space {
 pub struct TempFile {
     space: Arc<Space>,
     blocks: Vec<u64>,
+    checksums: Vec<u32>,
     size: u64,
 }
 
 impl TempFile {
     pub fn new(space: Arc<Space>) -> TempFile {
-        TempFile { space, blocks: Vec::new(), size: 0 }
+        TempFile { space, blocks: Vec::new(), checksums: Vec::new(), size: 0 }
     }
 
     pub fn size(&self) -> u64 {
@@ -107,21 +111,46 @@ impl TempFile {
             }
             let (at, n) = self.locate(self.size, bytes.len());
             self.space.file()?.write_all_at(&bytes[..n], at)?;
-            self.size += n as u64;
+            self.extend_checksums(&bytes[..n]);
             bytes = &bytes[n..];
         }
         Ok(start..self.size)
     }
 
-    /// Reads bytes that were appended.
+    fn extend_checksums(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let within = self.size % PAGE_BYTES;
+            let (part, rest) = bytes.split_at(bytes.len().min((PAGE_BYTES - within) as usize));
+            let begun = if within > 0 { self.checksums.pop() } else { None };
+            let mut hasher = crc32fast::Hasher::new_with_initial(begun.unwrap_or(0));
+            hasher.update(part);
+            self.checksums.push(hasher.finalize());
+            (self.size, bytes) = (self.size + part.len() as u64, rest);
+        }
+    }
+
+    /// Reads bytes that were appended. Fails with `InvalidData` if they have changed on disk.
     pub fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; (range.end.min(self.size).saturating_sub(range.start)) as usize];
+        let end = range.end.min(self.size);
+        if range.start >= end {
+            return Ok(Vec::new());
+        }
+        let start = range.start - range.start % PAGE_BYTES;
+        let mut bytes = vec![0; (end.next_multiple_of(PAGE_BYTES).min(self.size) - start) as usize];
         let mut done = 0;
         while done < bytes.len() {
-            let (at, n) = self.locate(range.start + done as u64, bytes.len() - done);
+            let (at, n) = self.locate(start + done as u64, bytes.len() - done);
             self.space.file()?.read_exact_at(&mut bytes[done..done + n], at)?;
             done += n;
         }
+        let checksums = &self.checksums[(start / PAGE_BYTES) as usize..];
+        let mut pages = bytes.chunks(PAGE_BYTES as usize).zip(checksums);
+        if pages.any(|(page, checksum)| crc32fast::hash(page) != *checksum) {
+            let cause = format!("data in {} does not match its checksum", directory().display());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
+        }
+        bytes.truncate((end - start) as usize);
+        bytes.drain(..(range.start - start) as usize);
         Ok(bytes)
     }
 
@@ -135,5 +164,20 @@ impl TempFile {
 impl Drop for TempFile {
     fn drop(&mut self) {
         self.space.blocks.lock().free.append(&mut self.blocks);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flipped_bit_fails_the_reads_of_its_page() -> io::Result<()> {
+        let mut file = TempFile::new(Arc::default());
+        let (first, second) = (file.append(&[6; 20_000])?, file.append(&[6; 20_000])?);
+        file.space.file()?.write_all_at(&[7], 39_999)?;
+        assert_eq!(file.read(first)?, [6; 20_000]);
+        assert_eq!(file.read(second).map_err(|it| it.kind()), Err(io::ErrorKind::InvalidData));
+        Ok(())
     }
 }

@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
-use cortex_shard_api::cluster::Identity;
+use cortex_shard_api::{
+    cluster::Identity,
+    damage::{matches_checksum, with_checksum},
+};
 use cortex_shard_node::Shard;
 use serde::{Deserialize, Serialize};
 
@@ -215,13 +218,13 @@ fn write_identity(path: &Path, identity: &NodeIdentity) -> Result<()> {
         has_own: identity.has_own,
     };
     let path = path.join(IDENTITY_FILE);
-    write_durably(&path, &toml::to_string(&stored)?)
+    write_durably(&path, &with_checksum(&toml::to_string(&stored)?))
         .with_context(|| format!("could not write {}", path.display()))
 }
 
 fn write_format(path: &Path, format: &Format) -> Result<()> {
     let path = path.join(FORMAT_FILE);
-    write_durably(&path, &toml::to_string(format)?)
+    write_durably(&path, &with_checksum(&toml::to_string(format)?))
         .with_context(|| format!("could not write {}", path.display()))
 }
 
@@ -274,7 +277,16 @@ pub(crate) fn refuse_full(path: &Path, hint: &str) -> Result<()> {
     Ok(())
 }
 
+/// Fails if a text file of the data directory is damaged.
+pub(crate) fn verify_text(text: &str) -> Result<()> {
+    if !matches_checksum(text) {
+        bail!("the file does not match its checksum: correct its values and delete its last line");
+    }
+    Ok(())
+}
+
 fn read_identity(text: &str) -> Result<NodeIdentity> {
+    verify_text(text)?;
     let stored: StoredIdentity =
         toml::from_str(text).map_err(|error| anyhow!("{}", error.message()))?;
     let parse = |text: &str| text.parse::<Identity>().map_err(|error| anyhow!(error));
@@ -400,6 +412,8 @@ fn read_format(text: &str, path: &Path) -> Result<Format> {
             format.version
         );
     }
+    verify_text(text)
+        .with_context(|| format!("could not read {}", path.join(FORMAT_FILE).display()))?;
     Ok(format)
 }
 

@@ -6,6 +6,9 @@
 
 pub mod vector_classes;
 
+#[doc(hidden)]
+pub mod damage;
+
 pub mod descriptor;
 
 pub mod expr;

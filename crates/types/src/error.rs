@@ -154,6 +154,8 @@ pub enum ValueErrorKind {
     JsonObjectNotFound,
     /// SQLSTATE 2200F. Since protocol version 13.
     ZeroLengthString,
+    /// SQLSTATE XX001. Since protocol version 14.
+    DataCorrupted,
 }
 
 impl ValueErrorKind {
@@ -188,7 +190,13 @@ impl From<Interrupt> for ValueError {
 impl ValueError {
     /// Returns the error for a temporary file that cannot be written or read.
     pub fn temporary_file(error: &std::io::Error) -> ValueError {
-        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        use std::io::ErrorKind::{InvalidData, QuotaExceeded, StorageFull};
+        if error.kind() == InvalidData {
+            let kind =
+                ValueErrorKind::DataCorrupted.or_before(14, ValueErrorKind::ShardUnavailable);
+            return ValueError::new(kind, format!("could not read a temporary file: {error}"))
+                .with_hint("Check the disk, and retry the statement.");
+        }
         let kind = match error.kind() {
             StorageFull | QuotaExceeded => {
                 ValueErrorKind::DiskFull.or_before(13, ValueErrorKind::LimitExceeded)

@@ -13,6 +13,7 @@ use cortex_shard_api::{
     LogIndex, ShardId,
     client::ShardClient,
     cluster::ClusterError,
+    damage::with_checksum,
     ids::Term,
     position::{LogPosition, POSITIONS_SINCE, PositionReport},
 };
@@ -20,7 +21,7 @@ use cortex_shard_node::blocking;
 use tokio::time::Instant;
 
 use super::Host;
-use crate::data_dir::write_durably;
+use crate::data_dir::{verify_text, write_durably};
 
 /// File in the data directory: term, index and opening as decimal numbers.
 const META_POSITION_FILE: &str = "cortexdb.meta-position";
@@ -50,7 +51,10 @@ impl Reporter {
         let path = data_dir.join(META_POSITION_FILE);
         let failed = || format!("could not read \"{}\"", path.display());
         let meta = match std::fs::read_to_string(&path) {
-            Ok(text) => Some(parse(&text).with_context(failed)?),
+            Ok(text) => {
+                verify_text(&text).with_context(failed)?;
+                Some(parse(&text).with_context(failed)?)
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(error).with_context(failed),
         };
@@ -108,7 +112,7 @@ impl Reporter {
         if let Some(meta) = meta.filter(|meta| Some(rank(*meta)) > self.meta.map(rank)) {
             let text = format!("{} {} {}\n", meta.term, meta.index, meta.opening);
             let path = self.path.clone();
-            match blocking(move || write_durably(&path, &text)).await {
+            match blocking(move || write_durably(&path, &with_checksum(&text))).await {
                 Ok(Ok(())) => {}
                 // A full disk must not end the reports.
                 error => tracing::warn!(?error, "could not store the position of the meta shard"),
