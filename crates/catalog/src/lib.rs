@@ -86,6 +86,8 @@ mod letter_variants;
 
 mod properties;
 
+mod storage_names;
+
 mod user_types;
 
 pub mod format;

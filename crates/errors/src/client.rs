@@ -630,7 +630,10 @@ impl From<ShardError> for PgError {
             ShardError::Poisoned { shard: _, reason: _ } => with(SqlState::SYSTEM_ERROR).with_hint(
                 "Check the disk, then restart this shard. Acknowledged commits are safe.",
             ),
-            ShardError::Corrupt { shard: _, what: _ } => with(SqlState::DATA_CORRUPTED),
+            ShardError::Corrupt { shard: _, what: _ } => with(SqlState::DATA_CORRUPTED).with_hint(
+                "If the shard has a follower, retry after the automatic repair. Otherwise restore \
+                 a backup, or stop the process and run \"cortexdb check\".",
+            ),
             ShardError::Io { shard: _, context: _, error: _ } => with(SqlState::IO_ERROR),
             ShardError::Execution(_) => with(SqlState::INTERNAL_ERROR),
             ShardError::Internal { shard: _, what: _ } => with(SqlState::INTERNAL_ERROR),

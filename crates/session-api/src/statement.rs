@@ -199,6 +199,11 @@ pub trait SqlSession: Send {
     /// Reports that the client has received the result of `execute`, or a part of its rows.
     fn completed(&mut self, _prepared: &Prepared, _rows: u64) {}
 
+    /// Returns an error about damaged data with the names of the affected tables.
+    fn explain_damage(&mut self, _error: &PgError) -> Option<PgError> {
+        None
+    }
+
     /// Reports an error for the statistics, before `failed`.
     fn count_error(&mut self, _error: &PgError) {}
 

@@ -34,6 +34,7 @@ impl Shard {
     /// Sets the node that holds this replica. The replica votes only in that node's name.
     pub fn set_node(&self, node: NodeId) {
         *self.core.election.node.lock() = Some(node);
+        self.core.storage.set_node(node);
     }
 
     /// Rejects entries of earlier terms from now on, durably.

@@ -42,7 +42,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_shard_api::{LogIndex, ShardError, ShardId, usage::StorageHealth};
+use cortex_shard_api::{LogIndex, ShardError, ShardId, ids::NodeId, usage::StorageHealth};
 use rustix::io::Errno;
 
 pub(crate) use self::{prepared::Prepared, versions::Versions};
@@ -276,6 +276,9 @@ pub(crate) trait Storage: Send + Sync {
     fn health(&self) -> StorageHealth {
         StorageHealth::default()
     }
+
+    /// Sets the node that errors name.
+    fn set_node(&self, _node: NodeId) {}
 
     /// Starts the background work that has become due with time. Called about once a second.
     fn tick(&self) {}

@@ -231,16 +231,25 @@ async fn settled_voters(
 
 /// Returns the checksums of all replicas at one log entry, the leader's first. Writers are blocked
 /// until every replica has pinned its state at that entry.
-async fn checksums(replicas: &[Asked]) -> Result<Vec<StateChecksum>, ShardError> {
+async fn checksums(replicas: &[Asked]) -> Result<Vec<StateChecksum>, PgError> {
     let mut tries = 0;
     loop {
         let paused = replicas[0].client.pause_writes(PIN_MAX).await?;
         let at = paused.progress.applied.index;
         let sums = replicas.iter().map(|it| it.client.checksum_state(at, PIN_MAX));
-        match join_all(sums).await.into_iter().collect() {
+        let sums = join_all(sums).await;
+        let first_failed = sums.iter().take_while(|sum| sum.is_ok()).count();
+        match sums.into_iter().collect() {
             // A follower was too slow, and writers have resumed.
             Err(ShardError::Conflict { .. }) if tries < PIN_TRIES => tries += 1,
-            sums => return sums,
+            Err(error) => {
+                let node = replicas[first_failed].replica.node;
+                let mut error = PgError::from(error);
+                error.message =
+                    format!("could not verify the replica on node {node}: {}", error.message);
+                return Err(error);
+            }
+            Ok(sums) => return Ok(sums),
         }
     }
 }

@@ -203,6 +203,15 @@ impl SqlSession for Session {
         }
     }
 
+    fn explain_damage(&mut self, error: &PgError) -> Option<PgError> {
+        (error.code == SqlState::DATA_CORRUPTED).then(|| {
+            self.reclaim();
+            let mut explained = error.clone();
+            explained.message = self.catalog().name_storages(&error.message);
+            explained
+        })
+    }
+
     fn count_error(&mut self, error: &PgError) {
         self.reclaim();
         self.recorder.fail(error, self.transaction.is_some());

@@ -1,6 +1,7 @@
 //! Finds the current problems of the cluster, each with its remedy.
 
 use cortex_cluster::{
+    catalog::store::CatalogStore,
     clock::{ANSWER_WAIT, now_micros},
     moves::record::Records,
 };
@@ -11,6 +12,7 @@ use cortex_shard_api::{
     cluster::{MemberState, Members},
     usage::{ShardUsage, StorageHealth},
 };
+use futures::future::join_all;
 
 use super::{
     cluster::{Leaders, ask_shards, leaders, members},
@@ -93,6 +95,7 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
         found.of_shard(*shard, status, usage.as_ref());
         health.iter().for_each(|health| found.of_storage(*shard, health));
     }
+    found.of_damage(store, &members).await;
     for record in moves.ok().flatten().unwrap_or_default().iter().filter(|it| it.is_open()) {
         if let Some(error) = &record.failed {
             let (id, hint) =
@@ -212,14 +215,38 @@ impl Problems {
         }
     }
 
-    fn of_storage(&mut self, shard: ShardId, health: &StorageHealth) {
-        let subject = format!("shard {shard}");
-        if let Some(damage) = &health.damage {
-            let predicate = format!("has a damaged file on its leader: {damage}");
-            let hint = "Move the leadership with cortex.transfer, then remove this replica and \
-                        add it again. Without a follower, restore a backup.";
+    /// Adds the damaged files of leaders and followers, including those of the meta shard.
+    async fn of_damage(&mut self, store: &CatalogStore, members: &Members) {
+        let mut asked = Vec::new();
+        for shard in std::iter::once(ShardId::META).chain(store.data_shards()) {
+            let is_down =
+                members.replicas_of(shard).any(|it| it.leads && it.state == MemberState::Down);
+            let mut replicas =
+                Vec::from_iter((!is_down).then(|| (format!("shard {shard}"), store.shard(shard))));
+            for it in
+                members.replicas_of(shard).filter(|it| !it.leads && it.state == MemberState::Up)
+            {
+                let subject = format!("the replica of shard {shard} on node {}", it.node);
+                replicas.push((subject, store.cluster().replica(shard, &it.address)));
+            }
+            for (subject, client) in replicas {
+                asked.push(tokio::time::timeout(ANSWER_WAIT, async move {
+                    Some((subject, client.ok()?.storage_health().await.ok()?.damage?))
+                }));
+            }
+        }
+        for (subject, damage) in join_all(asked).await.into_iter().flatten().flatten() {
+            let predicate =
+                format!("has a damaged file: {}", store.current().name_storages(&damage));
+            let hint = "Check the disk. The repair is automatic if an intact replica is up; under \
+                        Raft, a majority must be intact. Otherwise restore a backup, or stop the \
+                        process and run \"cortexdb check\".";
             self.add((Severity::Critical, "damaged_file"), &subject, &predicate, hint, None);
         }
+    }
+
+    fn of_storage(&mut self, shard: ShardId, health: &StorageHealth) {
+        let subject = format!("shard {shard}");
         if let Some(failure) = &health.failure {
             let predicate = format!("cannot flush or compact {failure}");
             let hint = "Check the disk. The work is retried automatically.";

@@ -382,6 +382,8 @@ impl Connection {
 
     /// Sends an error and tells the SQL side that its transaction has failed.
     async fn report(&mut self, error: &PgError) {
+        let explained = self.sql.explain_damage(error);
+        let error = explained.as_ref().unwrap_or(error);
         self.log.failed(self.sql.log_settings(), error);
         self.guard.end();
         self.sql.count_error(error);

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cortex_shard_api::{LogIndex, usage::StorageHealth};
+use cortex_shard_api::{LogIndex, ids::NodeId, usage::StorageHealth};
 use lsm_tree::{InternalValue, SeqNo, ValueType};
 use parking_lot::Mutex;
 
@@ -112,6 +112,7 @@ impl DiskStorage {
         let caches = Arc::new(Caches::new(options.cache_bytes, options.open_tables_max.max(10)));
         let open = |keyspace| {
             Tree::open(&directory::tree_path(path, keyspace), caches.clone(), Sizes::DEFAULT)
+                .inspect(|tree| _ = tree.opener.keyspace.set(keyspace))
         };
         let [rows, index, kv, meta] = Keyspace::ALL;
         let trees = [open(rows)?, open(index)?, open(kv)?, open(meta)?];
@@ -276,6 +277,10 @@ impl Storage for DiskStorage {
         let mut health = StorageHealth::default();
         self.trees.iter().for_each(|tree| tree.report(&mut health));
         health
+    }
+
+    fn set_node(&self, node: NodeId) {
+        self.trees.iter().for_each(|tree| _ = tree.opener.node.set(node));
     }
 
     fn tick(&self) {

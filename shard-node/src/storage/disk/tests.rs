@@ -150,7 +150,7 @@ fn damaged_block_is_reported_with_its_file_and_offset() {
     fs::write(path, bytes).expect("a file");
     let error = storage.snapshot().get(Keyspace::Rows, b"key").expect_err("damage").to_string();
     assert!(error.starts_with("could not read the block at offset 0 of /"), "{error}");
-    assert!(error.ends_with(": the data does not match its checksum"), "{error}");
+    assert!(error.contains(": the data does not match its checksum (storage "), "{error}");
 }
 
 #[test]

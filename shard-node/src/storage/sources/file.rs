@@ -104,14 +104,25 @@ impl File {
 
     /// Returns the error for a part that could not be read, and records damage.
     pub(in crate::storage) fn failed(&self, part: &str, error: lsm_tree::Error) -> StorageError {
-        let error =
-            StorageError::reading(format!("{part} of {}", self.table.path.display()), error);
+        let error = StorageError::reading(
+            format!("{part} of {}", self.opener.location_of(self.id())),
+            error,
+        );
         if let StorageError::Corrupt(what) = &error
-            && self.damage.set(what.clone()).is_ok()
+            && self.damage.set(self.opener.naming(what, self.bounds())).is_ok()
         {
             tracing::error!(%error, "a storage file is damaged");
         }
         error
+    }
+
+    /// Adds the storages of the keys that were being read to an error.
+    #[cold]
+    pub(super) fn naming(&self, error: StorageError, keys: (&[u8], &[u8])) -> StorageError {
+        match error {
+            StorageError::Corrupt(what) => StorageError::Corrupt(self.opener.naming(&what, keys)),
+            other => other,
+        }
     }
 
     fn pinned<'p>(
@@ -208,6 +219,15 @@ impl File {
 
     /// Returns the only page of data that can have the newest version of a key.
     pub(super) fn page_for(
+        &self,
+        key: &[u8],
+        path: &mut IndexPath,
+    ) -> Result<Option<Arc<Page>>, StorageError> {
+        self.find_page(key, path).map_err(|error| self.naming(error, (key, key)))
+    }
+
+    #[inline]
+    fn find_page(
         &self,
         key: &[u8],
         path: &mut IndexPath,

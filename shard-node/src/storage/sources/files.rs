@@ -15,7 +15,7 @@ use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
 use super::{Prefix, Scan, file::File, page::Page, prefix_of};
-use crate::storage::{StorageError, gaps::Span};
+use crate::storage::{KEY_BYTES_MAX, StorageError, gaps::Span};
 
 /// Storages that a map remembers. A full map is cleared, and reads fill it again.
 const STORAGES_MAX: usize = 4_096;
@@ -66,7 +66,17 @@ impl FileExtents {
         let outermost = |reverse| {
             let scan = Scan { span: (start.clone(), end.clone()), reverse };
             let mut cursor = FileCursor::new(Arc::new([self.whole.clone()]), 0..1);
-            let is_found = cursor.advance(&scan)?;
+            let is_found = match cursor.advance(&scan) {
+                // A wider extent limits the error to the reads that need the damaged block.
+                Err(StorageError::Corrupt(_)) if reverse => {
+                    let highest = Bytes::from([&start[..], &[u8::MAX; KEY_BYTES_MAX]].concat());
+                    return Ok(Some(highest.min(self.whole.last.clone())));
+                }
+                Err(StorageError::Corrupt(_)) => {
+                    return Ok(Some((&start).max(&self.whole.first).clone()));
+                }
+                found => found?,
+            };
             // A copy, because the extent outlives the page.
             Ok::<_, StorageError>(is_found.then(|| Bytes::copy_from_slice(cursor.key())))
         };
@@ -185,7 +195,14 @@ impl FileCursor {
     pub(super) fn advance(&mut self, scan: &Scan) -> Result<bool, StorageError> {
         self.step(scan);
         let is_inside = self.path.last().is_some_and(|(page, at)| (1..page.len()).contains(at));
-        Ok((is_inside || self.descend(scan)?) && !scan.is_beyond(self.key()))
+        let is_found = is_inside || self.descend(scan).map_err(|error| self.naming(error))?;
+        Ok(is_found && !scan.is_beyond(self.key()))
+    }
+
+    #[cold]
+    fn naming(&self, error: StorageError) -> StorageError {
+        let extent = &self.extents[self.current];
+        extent.file.naming(error, (&extent.first, &extent.last))
     }
 
     /// Completes the path to an entry. Returns false after the last file.

@@ -4,17 +4,21 @@ use std::{
     fs, io,
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
 
+use cortex_shard_api::{damage::with_storages, ids::NodeId};
 use hashbrown::HashSet;
 use lsm_tree::{Checksum, DescriptorTable, GlobalTableId, Table, TableId, TreeId};
 use parking_lot::RwLock;
 
 use super::cache::PageCache;
-use crate::storage::workers::FLUSHES;
+use crate::{
+    stats::storage_of,
+    storage::{Keyspace, workers::FLUSHES},
+};
 
 /// What the trees of one shard share.
 pub(in crate::storage) struct Caches {
@@ -43,16 +47,38 @@ pub(in crate::storage) struct FileOpener {
     caches: Arc<Caches>,
     /// A snapshot can outlive its tree. By then, the names of its files may belong to other files.
     is_open: RwLock<bool>,
+    /// The node and the keyspace of the files, for error messages.
+    pub node: OnceLock<NodeId>,
+    pub keyspace: OnceLock<Keyspace>,
 }
 
 impl FileOpener {
     pub(in crate::storage) fn new(directory: PathBuf, caches: Arc<Caches>) -> FileOpener {
         let tree = caches.n_trees.fetch_add(1, Ordering::Relaxed);
-        FileOpener { directory, tree, caches, is_open: RwLock::new(true) }
+        let (node, keyspace) = Default::default();
+        FileOpener { directory, tree, caches, is_open: RwLock::new(true), node, keyspace }
     }
 
     pub(in crate::storage) fn path_of(&self, id: TableId) -> PathBuf {
         self.directory.join(id.to_string())
+    }
+
+    /// Returns the path of a file with its node.
+    pub(super) fn location_of(&self, id: TableId) -> String {
+        let node = self.node.get().map(|node| format!(" on node {node}")).unwrap_or_default();
+        format!("{}{node}", self.path_of(id).display())
+    }
+
+    /// Adds the storages from the first to the last key to a message.
+    pub(in crate::storage) fn naming(
+        &self,
+        message: &str,
+        (first, last): (&[u8], &[u8]),
+    ) -> String {
+        match self.keyspace.get() {
+            None | Some(Keyspace::Kv | Keyspace::Meta) => message.to_owned(),
+            Some(_) => with_storages(message, storage_of(first)..=storage_of(last)),
+        }
     }
 
     pub(super) fn pages(&self) -> &PageCache {

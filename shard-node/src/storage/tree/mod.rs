@@ -80,7 +80,7 @@ struct Layout {
 pub(super) struct Tree {
     directory: PathBuf,
     sizes: Sizes,
-    opener: Arc<FileOpener>,
+    pub opener: Arc<FileOpener>,
     next_file: AtomicU64,
     is_closed: AtomicBool,
     /// Held during a flush, so that files arrive in the order of their writes.
