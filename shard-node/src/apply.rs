@@ -137,8 +137,20 @@ impl<'a> Applier<'a> {
         for keyspace in [Keyspace::Rows, Keyspace::Index] {
             let mut left = storage_range(storage);
             self.storage.drop_files(keyspace, &left.start)?;
-            while let Some(ops) = next_deletes(&*self.storage.snapshot(), keyspace, &mut left)? {
-                self.storage.apply(ops)?;
+            loop {
+                match next_deletes(&*self.storage.snapshot(), keyspace, &mut left) {
+                    Ok(Some(ops)) => self.storage.apply(ops)?,
+                    Ok(None) => break,
+                    // No statement reads these keys again, so their damage must not stop the shard.
+                    Err(StorageError::Corrupt(error)) => {
+                        left = storage_range(storage);
+                        if !self.storage.drop_files(keyspace, &left.start)? {
+                            tracing::warn!(error, "could not delete all keys of a dropped storage");
+                            break;
+                        }
+                    }
+                    Err(error) => return Err(error),
+                }
             }
         }
         Ok(())

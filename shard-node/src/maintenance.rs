@@ -266,7 +266,7 @@ impl Maintenance {
     }
 
     /// Deletes the files that hold only keys of a storage. Only the other keys need tombstones.
-    async fn drop_files(&self, storage: StorageId, keyspace: Keyspace) -> Result<(), ShardError> {
+    async fn drop_files(&self, storage: StorageId, keyspace: Keyspace) -> Result<bool, ShardError> {
         let (core, prefix) = (&self.core, storage_range(storage).start);
         let failed = |error| core.storage_error(error);
         // A follower may have deleted the keys already. Dropping their tombstones would bring them
@@ -276,8 +276,9 @@ impl Maintenance {
         if is_pending && core.storage.drop_files(keyspace, &prefix).map_err(failed)? {
             // Publishes the new state.
             self.ask(|reply| Request::Clean { ops: Vec::new(), reply }).await?;
+            return Ok(true);
         }
-        Ok(())
+        Ok(false)
     }
 
     async fn clean(&self, storage: StorageId) -> Result<(), ShardError> {
@@ -294,6 +295,11 @@ impl Maintenance {
                 let snapshot = core.published.load().snapshot.clone();
                 let ops = next_deletes(&*snapshot, keyspace, &mut left);
                 drop(snapshot);
+                if ops.is_err() && self.drop_files(storage, keyspace).await? {
+                    // The read has found a damaged block, which is removed now.
+                    left = storage_range(storage);
+                    continue;
+                }
                 let ops = ops.map_err(|error| core.storage_error(error))?;
                 let Some(ops) = ops else { break };
                 self.ask(|reply| Request::Clean { ops, reply }).await?;

@@ -293,7 +293,12 @@ pub(crate) fn recover(
     let has_checkpoint = checkpoint.is_some();
     let checkpoint = match checkpoint {
         Some(Some(checkpoint)) => checkpoint,
-        Some(None) => return Err(corrupt("the checkpoint file is damaged".to_owned())),
+        Some(None) => {
+            return Err(corrupt(format!(
+                "the checkpoint file in {} is damaged",
+                parts.files.location()
+            )));
+        }
         None => Checkpoint::default(),
     };
     let log_options = LogOptions { create: is_new, ..parts.log_options };

@@ -7,6 +7,8 @@
 //! Only the log is durable: a storage guarantees only the data that `flush` reported as on disk.
 //! `cortex_shard_api::key` and `row` define keys and values, and `txn` implements transactions.
 
+mod archive;
+
 mod arena;
 
 pub(crate) mod disk;
@@ -228,8 +230,8 @@ pub(crate) trait Storage: Send + Sync {
         self.ingest(prepared.keyspace, &mut prepared.ops.into_iter().map(Ok))
     }
 
-    /// Deletes the files that contain only keys with this prefix, and returns whether there were
-    /// any. Deleted keys with the prefix may reappear. Any thread may call this.
+    /// Deletes the files and the damaged blocks that contain only keys with this prefix, and returns
+    /// whether there were any. Deleted keys with the prefix may reappear. Any thread may call this.
     fn drop_files(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<bool, StorageError> {
         let _ = (keyspace, prefix);
         Ok(false)

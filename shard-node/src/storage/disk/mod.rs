@@ -218,7 +218,7 @@ impl Storage for DiskStorage {
 
     fn drop_files(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<bool, StorageError> {
         let tree = &self.trees[keyspace.position()];
-        let has_files = tree.drop_files(prefix)?;
+        let has_files = tree.drop_files(prefix)? | tree.drop_damage(prefix)?;
         if has_files {
             self.gaps.forget(keyspace);
             tree.wake();

@@ -38,6 +38,7 @@ pub(in crate::storage) struct File {
     filter_root: OnceLock<Arc<Page>>,
     is_listed: AtomicBool,
     damage: OnceLock<String>,
+    is_beyond_repair: AtomicBool,
 }
 
 impl Drop for File {
@@ -71,6 +72,7 @@ impl File {
             filter_root: OnceLock::new(),
             is_listed: AtomicBool::new(true),
             damage: OnceLock::new(),
+            is_beyond_repair: AtomicBool::new(false),
         }))
     }
 
@@ -84,6 +86,10 @@ impl File {
         (keys.min(), keys.max())
     }
 
+    pub(in crate::storage) fn set_commit(&self, commit: Option<&LogIndex>) {
+        commit.inspect(|commit| _ = self.commit.set(**commit));
+    }
+
     /// Completes an entry that was read past the pages.
     pub(in crate::storage) fn with_version(&self, mut entry: InternalValue) -> InternalValue {
         if let Some(commit) = self.commit.get() {
@@ -92,14 +98,33 @@ impl File {
         entry
     }
 
+    /// True if the file's range includes keys with this prefix.
+    pub(in crate::storage) fn overlaps(&self, prefix: &[u8]) -> bool {
+        let (first, last) = self.bounds();
+        last >= prefix && (first < prefix || first.starts_with(prefix))
+    }
+
     /// A file that the manifest does not list is deleted when it is dropped.
     pub(in crate::storage) fn set_listed(&self, is_listed: bool) {
         self.is_listed.store(is_listed, Ordering::Relaxed);
     }
 
+    pub(in crate::storage) fn is_listed(&self) -> bool {
+        self.is_listed.load(Ordering::Relaxed)
+    }
+
     /// Returns the first damage that a read has found. Compactions leave such a file as it is.
     pub(in crate::storage) fn damage(&self) -> Option<&str> {
         self.damage.get().map(String::as_str)
+    }
+
+    /// True for a damaged file whose data blocks have not been examined.
+    pub(in crate::storage) fn may_be_repairable(&self) -> bool {
+        self.damage().is_some() && !self.is_beyond_repair.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::storage) fn give_up_repair(&self) {
+        self.is_beyond_repair.store(true, Ordering::Relaxed);
     }
 
     /// Returns the error for a part that could not be read, and records damage.
@@ -212,7 +237,10 @@ impl File {
     }
 
     /// Returns the newest version of a key: `Some(None)` is a tombstone.
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, StorageError> {
+    pub(in crate::storage) fn get(
+        &self,
+        key: &[u8],
+    ) -> Result<Option<Option<Bytes>>, StorageError> {
         let page = self.page_for(key, &mut IndexPath::default())?;
         Ok(page.and_then(|page| Some(page.find(key)?.map(|value| page.data().slice(value)))))
     }

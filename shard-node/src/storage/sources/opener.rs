@@ -17,7 +17,7 @@ use parking_lot::RwLock;
 use super::cache::PageCache;
 use crate::{
     stats::storage_of,
-    storage::{Keyspace, workers::FLUSHES},
+    storage::{Keyspace, archive::verify_contents, workers::FLUSHES},
 };
 
 /// What the trees of one shard share.
@@ -86,7 +86,12 @@ impl FileOpener {
     }
 
     /// Reads a file's metadata.
-    pub(super) fn table(&self, id: TableId, checksum: Checksum) -> lsm_tree::Result<Table> {
+    pub(in crate::storage) fn table(
+        &self,
+        id: TableId,
+        checksum: Checksum,
+    ) -> lsm_tree::Result<Table> {
+        verify_contents(&mut fs::File::open(self.path_of(id))?)?;
         let (blocks, descriptors) =
             (self.caches.blocks.clone(), Some(self.caches.descriptors.clone()));
         Table::recover(self.path_of(id), checksum, 0, self.tree, blocks, descriptors, false, false)
@@ -121,15 +126,28 @@ impl FileOpener {
         });
     }
 
-    pub(in crate::storage) fn delete_all_but(&self, listed: &HashSet<TableId>) -> io::Result<()> {
+    /// Returns the IDs of all files in the directory, ascending.
+    pub(in crate::storage) fn stored_ids(&self) -> io::Result<Vec<TableId>> {
+        let mut ids = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
-            let entry = entry?;
-            let id = entry.file_name().to_str().and_then(|name| name.parse::<TableId>().ok());
-            if id.is_some_and(|id| !listed.contains(&id)) {
-                fs::remove_file(entry.path())?;
-            }
+            ids.extend(entry?.file_name().to_str().and_then(|name| name.parse::<TableId>().ok()));
         }
-        Ok(())
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
+    /// Returns an ID for a new file of a tree that is not open.
+    pub(in crate::storage) fn unused_id(
+        &self,
+        listed: &[(TableId, Checksum)],
+    ) -> lsm_tree::Result<TableId> {
+        let used = self.stored_ids()?.into_iter().chain(listed.iter().map(|it| it.0));
+        Ok(used.max().map_or(0, |id| id + 1))
+    }
+
+    pub(in crate::storage) fn delete_all_but(&self, listed: &HashSet<TableId>) -> io::Result<()> {
+        let mut others = self.stored_ids()?.into_iter().filter(|id| !listed.contains(id));
+        others.try_for_each(|id| fs::remove_file(self.path_of(id)))
     }
 
     /// Leaves all further deletions to the next open.

@@ -92,7 +92,11 @@ impl Tree {
         self.progress(work).is_outdated = false;
         let run = || match work {
             Work::Flush => self.flush_one(),
-            Work::Compaction => self.compact_once(GARBAGE_SHARE),
+            Work::Compaction => {
+                // A repair that fails must not block the compactions.
+                let repaired = self.repair_once();
+                Ok(self.compact_once(GARBAGE_SHARE)? || repaired?)
+            }
         };
         let result = catch_unwind(AssertUnwindSafe(run))
             .unwrap_or_else(|_| Err(StorageError::Io("a storage thread panicked".to_owned())));
@@ -128,6 +132,10 @@ impl Tree {
         for work in [Work::Flush, Work::Compaction] {
             let due = self.progress(work).retry_at.take_if(|at| *at <= Instant::now());
             due.inspect(|_| self.request(work));
+        }
+        let is_paused = self.progress(Work::Compaction).retry_at.is_some();
+        if !is_paused && self.runs().iter().flatten().any(|file| file.may_be_repairable()) {
+            self.request(Work::Compaction);
         }
     }
 

@@ -1,6 +1,10 @@
 //! Merges the inputs of a compaction. It reads each file once, without the page cache.
 
-use std::sync::Arc;
+use std::{
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
 
 use hashbrown::HashSet;
 use lsm_tree::{InternalValue, table::Scanner};
@@ -66,6 +70,21 @@ impl<'a> Reader<'a> {
         }
         Ok(None)
     }
+}
+
+/// Treats the inputs of a merge that panics as damaged, so that it is not chosen again.
+pub(super) fn guarded<T>(
+    inputs: &[Input<'_>],
+    merge: impl FnOnce() -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
+    const CAUSE: &str = "a compaction panicked";
+    catch_unwind(AssertUnwindSafe(merge)).unwrap_or_else(|_| {
+        for file in inputs.iter().flat_map(|it| it.files) {
+            file.give_up_repair();
+            file.failed("the entries", io::Error::new(io::ErrorKind::InvalidData, CAUSE).into());
+        }
+        Err(StorageError::Io(CAUSE.to_owned()))
+    })
 }
 
 /// Runs a compaction. Returns all files of the tree as they are afterwards, the oldest first.

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::{Buf, BufMut};
 use cortex_shard_api::LogIndex;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use lsm_tree::{Checksum, TableId};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -36,6 +36,9 @@ pub(super) struct Manifest {
     pub durable: u64,
     /// `File::commit` of the files that were listed at the open.
     pub commits: HashMap<TableId, LogIndex>,
+    /// Files that only a failed commit lists. A restart may find them, so they stay until the next
+    /// commit.
+    unconfirmed: Run,
 }
 
 impl Manifest {
@@ -51,8 +54,13 @@ impl Manifest {
             return Err(malformed(&pointer));
         };
         let version = u64::from_le_bytes(*version);
-        let (directory, commits) = (directory.to_owned(), HashMap::new());
-        let mut manifest = Manifest { directory, version, durable: version, commits };
+        let mut manifest = Manifest {
+            directory: directory.to_owned(),
+            version,
+            durable: version,
+            commits: HashMap::new(),
+            unconfirmed: Run::new(),
+        };
         let path = manifest.path_of(manifest.version);
         let bytes = read(&path)?;
         if xxh3_128(&bytes).to_le_bytes() != *checksum {
@@ -83,8 +91,26 @@ impl Manifest {
         Ok(())
     }
 
+    /// True if a restart may find other files than those of the last successful `write`.
+    pub(super) fn is_uncertain(&self) -> bool {
+        self.durable < self.version
+    }
+
+    /// Replaces the list of files durably.
+    pub(super) fn write(&mut self, runs: &[Run]) -> Result<(), StorageError> {
+        let failed = |error| StorageError::io("could not write a manifest", &error);
+        self.prepare(runs).map_err(failed)?;
+        let added = runs.iter().flatten().filter(|file| !file.is_listed());
+        self.unconfirmed.extend(added.cloned());
+        self.unconfirmed.iter().for_each(|file| file.set_listed(true));
+        self.commit().map_err(failed)?;
+        let ids: HashSet<_> = runs.iter().flatten().map(|file| file.id()).collect();
+        self.unconfirmed.drain(..).for_each(|file| file.set_listed(ids.contains(&file.id())));
+        Ok(())
+    }
+
     /// Writes the next version. It has no effect until `commit`.
-    pub(super) fn prepare(&self, runs: &[Run]) -> io::Result<()> {
+    fn prepare(&self, runs: &[Run]) -> io::Result<()> {
         let (version, bytes) = (self.version + 1, encode(runs)?);
         let pointer =
             [&version.to_le_bytes()[..], &xxh3_128(&bytes).to_le_bytes(), &[XXH3]].concat();
@@ -98,13 +124,14 @@ impl Manifest {
     }
 
     /// Switches to the prepared version. After an error, a restart may find either version.
-    pub(super) fn commit(&mut self) -> io::Result<()> {
+    fn commit(&mut self) -> io::Result<()> {
         self.version += 1;
         fs::rename(self.directory.join(NEXT), self.directory.join(CURRENT))?;
         self.sync_directory()?;
-        self.durable = self.version;
-        // The next open removes a file that remains.
-        let _ = fs::remove_file(self.path_of(self.version - 1));
+        for version in std::mem::replace(&mut self.durable, self.version)..self.version {
+            // The next open removes a file that remains.
+            let _ = fs::remove_file(self.path_of(version));
+        }
         Ok(())
     }
 

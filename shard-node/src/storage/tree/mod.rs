@@ -12,6 +12,8 @@ mod free_space;
 mod manifest;
 mod output;
 mod policy;
+mod remains;
+mod repair;
 mod runs;
 #[cfg(test)]
 mod tests;
@@ -98,14 +100,10 @@ impl Tree {
         caches: Arc<Caches>,
         sizes: Sizes,
     ) -> Result<Arc<Tree>, StorageError> {
-        let (manifest, listed) = Manifest::open(directory)?;
+        let (mut manifest, listed) = Manifest::open(directory)?;
         let opener = Arc::new(FileOpener::new(directory.join("tables"), caches));
-        let files = listed.iter().map(|(id, checksum)| File::open(&opener, *id, *checksum));
-        let runs = stack(files.collect::<Result<Vec<_>, _>>()?);
-        for file in runs.iter().flatten() {
-            manifest.commits.get(&file.id()).inspect(|commit| _ = file.commit.set(**commit));
-        }
-        let ids: HashSet<_> = listed.iter().map(|(id, _)| *id).collect();
+        let runs = repair::open_files(&opener, &mut manifest, &listed)?;
+        let ids: HashSet<_> = runs.iter().flatten().map(|file| file.id()).collect();
         let removed = manifest.remove_others().and_then(|()| opener.delete_all_but(&ids));
         removed.map_err(|error| StorageError::io(&directory.display().to_string(), &error))?;
         let layout = Layout {
@@ -250,7 +248,8 @@ impl Tree {
             return Ok(false);
         };
         let _space = free_space::Reservation::new(inputs.iter().map(|it| bytes_of(it.files)).sum());
-        let compacted = compaction::run(self, &runs, inputs)?;
+        let compacted =
+            compaction::guarded(&inputs, || compaction::run(self, &runs, inputs.clone()))?;
         let known: HashSet<_> = runs.iter().flatten().map(|file| file.id()).collect();
         let replace = |files: &mut Vec<Arc<File>>| {
             // Files that were added meanwhile are newer than all others.
@@ -281,16 +280,17 @@ impl Tree {
         let mut manifest = self.manifest.lock();
         self.check_open()?;
         let (old_runs, old_files) = (self.runs(), self.layout.lock().files.clone());
+        if manifest.is_uncertain() {
+            // Releases the files of a failed commit, so that retries do not fill the disk.
+            manifest.write(&old_runs)?;
+        }
         let mut listed = old_runs.concat();
         edit(&mut listed);
         let runs = stack(listed);
         let ids: HashSet<_> = runs.iter().flatten().map(|file| file.id()).collect();
         // A memtable of a queue often has only tombstones that no file needs.
         if ids != old_runs.iter().flatten().map(|file| file.id()).collect() {
-            let failed = |error| StorageError::io("could not write a manifest", &error);
-            manifest.prepare(&runs).map_err(failed)?;
-            runs.iter().flatten().for_each(|file| file.set_listed(true));
-            manifest.commit().map_err(failed)?;
+            manifest.write(&runs)?;
             old_runs.iter().flatten().for_each(|file| file.set_listed(ids.contains(&file.id())));
         }
         let files = Arc::new(old_files.next(&runs));

@@ -6,7 +6,7 @@ use lsm_tree::{CompressionType, InternalValue, TableId, table::Writer};
 
 use super::{
     Tree,
-    runs::{Run, bytes_of, height},
+    runs::{Run, bytes_of, needs_tombstone},
 };
 use crate::storage::{
     StorageError,
@@ -87,7 +87,7 @@ impl<'a> Output<'a> {
             self.end_file()?;
         }
         key.clone_into(&mut self.last_key);
-        if entry.is_tombstone() && !self.keeps_tombstones && height(self.older, (key, key)) == 0 {
+        if entry.is_tombstone() && !self.keeps_tombstones && !needs_tombstone(self.older, key) {
             return Ok(());
         }
         let open = match &mut self.open {

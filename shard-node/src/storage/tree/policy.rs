@@ -236,6 +236,13 @@ impl<'r> Search<'r> {
             {
                 // Below 1, because height delays writers and garbage does not.
                 garbage / (1.0 + garbage)
+            } else if run > 0
+                && gain.entries as f64 >= self.garbage_share * cost.entries as f64
+                && self.weight_within(run - 1, bounds).damaged > 0
+            {
+                // This run is the oldest that can be reached. Its tombstones may have to stay, so
+                // they are no reason to merge it again.
+                garbage / (1.0 + garbage)
             } else {
                 0.0
             };

@@ -30,6 +30,16 @@ pub(super) fn height(runs: &[Run], bounds: Bounds<'_>) -> usize {
     runs.iter().rposition(|run| !overlapping(run, bounds).is_empty()).map_or(0, |at| at + 1)
 }
 
+/// True if a tombstone may hide an older entry. No compaction passes a damaged file, so there the
+/// key is looked up. The tombstones of a queue would otherwise stay above that file forever.
+pub(super) fn needs_tombstone(older: &[Run], key: &[u8]) -> bool {
+    let files = || older.iter().flat_map(|run| &run[overlapping(run, (key, key))]);
+    match files().map(|file| file.damage().is_some()).max() {
+        Some(true) => files().any(|file| !matches!(file.get(key), Ok(None))),
+        found => found.is_some(),
+    }
+}
+
 /// Returns the positions of the files that overlap the range.
 pub(super) fn overlapping(run: &[Arc<File>], (first, last): Bounds<'_>) -> Range<usize> {
     run.partition_point(|it| it.bounds().1 < first)..run.partition_point(|it| it.bounds().0 <= last)

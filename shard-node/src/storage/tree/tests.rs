@@ -270,3 +270,64 @@ fn failed_manifest_changes_nothing() {
     assert!(it.tree.compact_once(GARBAGE_SHARE).expect("a compaction"));
     it.check();
 }
+
+fn flip(path: &Path, offset: usize) {
+    let mut file = fs::read(path).expect("a file");
+    file[offset] ^= 0x80;
+    fs::write(path, file).expect("damage");
+}
+
+#[test]
+fn failed_manifest_commits_leak_no_files() {
+    let mut it = Fixture::new(0);
+    (0..2).for_each(|_| it.add(rows(1, 0..100, true)));
+    let current = it.tree.directory.join("current");
+    fs::remove_file(&current).and_then(|()| fs::create_dir(&current)).expect("an obstacle");
+    (0..5).for_each(|_| drop(it.tree.compact_once(GARBAGE_SHARE).expect_err("no commit")));
+    it.await_files(3);
+    fs::remove_dir(current).expect("a repair");
+    it.write(std::iter::empty());
+    it.await_files(1);
+    assert_eq!(fs::read_dir(&it.tree.directory).expect("files").count(), 3);
+    it.check();
+}
+
+#[test]
+fn compaction_that_panics_is_not_chosen_again() {
+    let mut it = Fixture::new(0);
+    (0..2).for_each(|_| it.add(rows(1, 0..100, true)));
+    let runs = it.tree.runs();
+    let inputs = policy::choose(&runs, SIZES, u64::MAX, GARBAGE_SHARE).expect("a compaction");
+    compaction::guarded::<()>(&inputs, || panic!("a bug")).expect_err("a panic");
+    assert!(!it.tree.repair_once().expect("no repair"));
+    assert!(!it.tree.compact_once(GARBAGE_SHARE).expect("no compaction"));
+    it.check();
+}
+
+#[test]
+fn queue_above_a_damaged_file_stays_small() {
+    let mut it = Fixture::new(0);
+    it.write(rows(1, 0..10, true).chain(rows(3, 0..150, true)));
+    flip(&it.tree.opener.path_of(0), 10_000);
+    let sources = it.tree.sources(1);
+    assert!(it.model.keys().any(|key| sources.get(key).is_err()));
+    for start in (0..10_000).step_by(100) {
+        it.write(rows(2, start..start + 100, true));
+        it.write(rows(2, start..start + 100, false));
+    }
+    assert!(it.highest <= 6 && it.stored() < 100_000, "{} runs, {}", it.highest, it.stored());
+}
+
+#[test]
+fn damaged_block_is_removed_only_with_its_own_table() {
+    let mut it = Fixture::new(0);
+    it.write(rows(1, 0..10, true).chain(rows(3, 0..150, true)));
+    flip(&it.tree.opener.path_of(0), 10_000);
+    let sources = it.tree.sources(1);
+    assert!(it.model.keys().any(|key| sources.get(key).is_err()));
+    assert!(!it.tree.repair_once().expect("no repair"));
+    let dropped =
+        [1_u32, 3].map(|table| it.tree.drop_damage(&table.to_be_bytes()).expect("a read"));
+    assert_eq!(dropped, [false, true]);
+    assert!(contents(&it.tree.sources(1)).iter().take(10).eq(it.model.iter().take(10)));
+}
