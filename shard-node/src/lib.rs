@@ -114,6 +114,9 @@ mod space;
 /// Background work: checkpoints, and deleting dropped or moved data.
 mod maintenance;
 
+/// Background verification of checksums.
+mod scrub;
+
 /// The encoding of log entries.
 mod entry;
 

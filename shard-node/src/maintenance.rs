@@ -20,6 +20,7 @@ use crate::{
     columns::Upkeep,
     core::Core,
     log::LogFiles,
+    scrub::Scrub,
     space::Need,
     storage::Keyspace,
     txn::request::{Request, await_reply},
@@ -77,6 +78,7 @@ impl Maintenance {
     pub(crate) fn run(self) {
         let (mut tried, mut warned) = (Attempts::default(), None);
         let mut columns = Upkeep::default();
+        let mut scrub = Scrub::new();
         loop {
             match self.tasks.recv_timeout(TICK) {
                 Ok(Task::Stop) | Err(RecvTimeoutError::Disconnected) => return,
@@ -85,6 +87,10 @@ impl Maintenance {
             }
             block_on(self.checkpoint_if_due());
             block_on(self.make_room(&mut tried));
+            if self.core.storage.is_persistent() && scrub.advance(&self.core, Instant::now()) {
+                // Rewrites the small files, and secures the commits of a damaged log.
+                block_on(self.checkpoint_or_warn());
+            }
             self.core.storage.tick();
             self.core.followers.forget_abandoned_copies();
             block_on(self.follow_layout());
@@ -142,8 +148,13 @@ impl Maintenance {
     /// Also called between the batches of long work, because nothing else keeps the log short.
     pub(crate) async fn checkpoint_if_due(&self) {
         let is_due = self.core.log_bytes.load(Ordering::Relaxed) >= self.checkpoint_log_bytes;
-        if is_due
-            && self.core.storage.is_persistent()
+        if is_due {
+            self.checkpoint_or_warn().await;
+        }
+    }
+
+    async fn checkpoint_or_warn(&self) {
+        if self.core.storage.is_persistent()
             && let Err(error) = self.checkpoint().await
         {
             tracing::warn!(shard = %self.core.id, %error, "could not take a checkpoint");

@@ -211,6 +211,11 @@ pub trait ShardLog: Send + Sync {
 
     /// Returns the reason why the log rejects writes, if it does.
     fn poisoned(&self) -> Option<String>;
+
+    /// Returns the damage that a read has found in a segment that is still in use.
+    fn damage(&self) -> Option<String> {
+        None
+    }
 }
 
 /// How much a replay holds in memory at a time (one entry may be larger).

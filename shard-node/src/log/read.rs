@@ -64,6 +64,11 @@ impl Inner {
                 if index < first {
                     return Err(purged(first));
                 }
+                if let LogError::Corrupt { .. } = &error {
+                    let found = (run.segment, format!("{}: {error}", self.files.location()));
+                    let mut damage = self.damage.lock();
+                    *damage = damage.take().max(Some(found));
+                }
                 if let LogError::Io { context, source } = &error {
                     self.poison(context.clone(), io::Error::new(source.kind(), source.to_string()));
                 }

@@ -43,6 +43,8 @@ pub(super) struct Inner {
     pub(super) metadata: Mutex<Metadata>,
     /// Set once, by the first I/O error.
     pub(super) poison: OnceLock<Arc<str>>,
+    /// The newest segment in which a read has found damage, with the error.
+    pub(super) damage: Mutex<Option<(u64, String)>>,
     /// Copies for readers that should not wait for a write.
     pub(super) first_index: AtomicU64,
     pub(super) last: Mutex<LogPoint>,
@@ -181,6 +183,7 @@ impl Inner {
             committed: Condvar::new(),
             metadata: Mutex::new(meta),
             poison: OnceLock::new(),
+            damage: Mutex::default(),
             first_index: AtomicU64::new(purged.index.0 + 1),
             last: Mutex::default(),
             durable_index: AtomicU64::new(last_index),
@@ -294,6 +297,11 @@ impl ShardLog for SegmentedLog {
         let mut changed = meta.clone();
         changed.set_vote(vote);
         self.inner.replace_metadata(&mut meta, changed)
+    }
+
+    fn damage(&self) -> Option<String> {
+        let (segment, error) = self.inner.damage.lock().clone()?;
+        self.inner.writer.lock().segments.iter().any(|it| it.number == segment).then_some(error)
     }
 
     fn poisoned(&self) -> Option<String> {

@@ -275,7 +275,12 @@ impl Admitted<'_> {
     }
 
     pub(super) async fn storage_health(&self) -> Result<StorageHealth, ShardError> {
-        Ok(self.core.storage.health())
+        let mut health = self.core.storage.health();
+        if let Some(damage) = self.core.log.damage() {
+            health.n_damaged_files += 1;
+            health.damage.get_or_insert(damage);
+        }
+        Ok(health)
     }
 
     pub(super) async fn storage_usage(&self) -> Result<Vec<(StorageId, StorageUsage)>, ShardError> {

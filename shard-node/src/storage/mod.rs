@@ -202,6 +202,9 @@ pub(crate) struct PendingWrites {
     pub is_compacting: bool,
 }
 
+/// Verifies the next part of one file, and returns its size in bytes, or 0 at the end.
+pub(crate) type ScrubStep = Box<dyn FnMut() -> Result<u64, StorageError> + Send>;
+
 /// Identifies a flush. Everything applied before it is on disk once `is_flushed` returns true.
 pub(crate) struct FlushToken(pub(crate) Vec<u64>);
 
@@ -277,6 +280,11 @@ pub(crate) trait Storage: Send + Sync {
 
     fn health(&self) -> StorageHealth {
         StorageHealth::default()
+    }
+
+    /// Returns the work that verifies all current files. `health` reports the damage that it finds.
+    fn scrub(&self) -> Vec<ScrubStep> {
+        Vec::new()
     }
 
     /// Sets the node that errors name.

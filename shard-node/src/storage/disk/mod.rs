@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 
 use self::snapshot::DiskSnapshot;
 use super::{
-    FlushToken, Keyspace, Op, Ops, PendingWrites, Prepared, Storage, StorageError, StorageSnapshot,
-    Versions,
+    FlushToken, Keyspace, Op, Ops, PendingWrites, Prepared, ScrubStep, Storage, StorageError,
+    StorageSnapshot, Versions,
     arena::Arena,
     gaps::Gaps,
     hot_keys::HotKeys,
@@ -277,6 +277,10 @@ impl Storage for DiskStorage {
         let mut health = StorageHealth::default();
         self.trees.iter().for_each(|tree| tree.report(&mut health));
         health
+    }
+
+    fn scrub(&self) -> Vec<ScrubStep> {
+        self.trees.iter().flat_map(|tree| tree.scrub()).collect()
     }
 
     fn set_node(&self, node: NodeId) {

@@ -15,6 +15,7 @@ mod policy;
 mod remains;
 mod repair;
 mod runs;
+mod scrub;
 #[cfg(test)]
 mod tests;
 

@@ -331,3 +331,39 @@ fn damaged_block_is_removed_only_with_its_own_table() {
     assert_eq!(dropped, [false, true]);
     assert!(contents(&it.tree.sources(1)).iter().take(10).eq(it.model.iter().take(10)));
 }
+
+fn scrub(tree: &Tree) {
+    tree.scrub().into_iter().for_each(|mut step| while step().is_ok_and(|n| n > 0) {});
+}
+
+#[test]
+fn flipped_bit_after_the_data_blocks_is_repaired_without_loss() {
+    let mut it = Fixture::new(0);
+    it.write(rows(1, 0..3, true));
+    for distance in (1..200).chain((200..).step_by(7)) {
+        let file = it.tree.runs()[0][0].clone();
+        let offset = fs::metadata(&*file.table.path).expect("a file").len() - distance;
+        if offset < file.table.regions.index.expect("an index").offset().0 {
+            return;
+        }
+        it.tree.close();
+        flip(&file.table.path, offset as usize);
+        it.tree = open(&it.tree.directory);
+        scrub(&it.tree);
+        it.tree.repair_once().expect("a repair");
+        assert_ne!(it.tree.runs()[0][0].id(), file.id(), "offset {offset}");
+        it.check();
+    }
+}
+
+#[test]
+fn scrub_replaces_a_damaged_manifest_and_accepts_intact_files() {
+    let mut it = Fixture::new(0);
+    it.write(rows(1, 0..1_000, true));
+    flip(&it.tree.directory.join("current"), 10);
+    scrub(&it.tree);
+    assert!(it.tree.runs().concat().iter().all(|it| it.damage().is_none()));
+    it.tree.close();
+    it.tree = open(&it.tree.directory);
+    it.check();
+}
