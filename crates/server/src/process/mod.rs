@@ -12,6 +12,8 @@ mod replicas;
 
 mod elections;
 
+mod repair;
+
 mod open_port;
 
 pub mod temporary;

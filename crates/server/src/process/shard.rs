@@ -124,7 +124,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
                 )
             }
             // No SQL function can repair it, and the process has no other work.
-            Prepared::Stopped(Fault::Missing | Fault::Unreadable(_))
+            Prepared::Stopped(Fault::Missing | Fault::Unreadable(_) | Fault::Damaged(_))
                 if !holds_others && !is_replicated =>
             {
                 bail!("could not start: the only replica of this process is stopped");

@@ -6,6 +6,7 @@ mod backup;
 mod backup_order;
 mod chaos;
 mod commit_index;
+mod damage;
 mod directories;
 mod drain;
 mod failover;

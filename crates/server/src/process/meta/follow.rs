@@ -24,7 +24,7 @@ use cortex_telemetry::say;
 use tokio::time::{sleep, timeout};
 
 use super::{MetaProcess, PAUSE, TICK, failed, follower, join, peers::Peer};
-use crate::process::elections;
+use crate::process::{elections, repair};
 
 /// Time for the first join after a start. The leader may need this follower for its lease.
 const FIRST_JOIN_WAIT: Duration = Duration::from_millis(700);
@@ -98,12 +98,29 @@ impl MetaProcess {
             };
             let is_apart = tokio::select! {
                 () = replication.apart() => true,
+                () = self.await_repair(shard, node) => true,
                 () = is_replaced => false,
                 () = self.stay_joined(shard, &leader, node, member) => false,
             };
             drop(replication);
             if is_apart && self.may_replace(shard, &leader).await? {
                 return Ok((node, leader));
+            }
+        }
+    }
+
+    /// Returns once the replica is damaged and may be copied again.
+    async fn await_repair(&self, shard: &Shard, node: NodeId) {
+        loop {
+            repair::await_damage(shard).await;
+            let clients = self.peers.reachable().into_iter().map(|peer| peer.client as _).collect();
+            let mut others = repair::ask(clients).await;
+            // Two addresses can lead to one process.
+            others.sort_by_key(|it| it.node);
+            others.dedup_by_key(|it| it.node);
+            if self.refresh(shard).is_ok_and(|known| repair::may_copy(node, &known.voters, &others))
+            {
+                return;
             }
         }
     }

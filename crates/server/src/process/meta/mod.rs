@@ -41,7 +41,7 @@ use self::peers::Peers;
 use super::{
     RemoteShards, bind,
     control::{Subject, report_health},
-    join, open_port, ready,
+    join, open_port, ready, repair,
 };
 use crate::{
     config::{NodeConfig, NodeTls, addresses, lease_seconds},
@@ -170,6 +170,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     let replicas = move || reported.shard.lock().iter().map(|it| it.clone() as _).collect();
     report_health(Subject::Node(Arc::new(replicas)));
     let mut holding = AbortOnDropHandle::new(tokio::spawn(process.clone().hold()));
+    let watching = AbortOnDropHandle::new(tokio::spawn(process.clone().watch_damage()));
     let mut failure = None;
     let stopping = async {
         tokio::select! {
@@ -183,7 +184,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         }
     };
     let served = server.serve(stopping).await;
-    drop(holding);
+    drop((holding, watching));
     if let Some(service) = process.leader_slot.service()
         && let Err(error) = service.end().await
     {
@@ -282,6 +283,20 @@ impl MetaProcess {
                     tracing::warn!(error, "could not lead or follow the meta shard; retrying");
                     tokio::time::sleep(PAUSE).await;
                 }
+            }
+        }
+    }
+
+    /// Switches over whenever this process leads with a damaged replica.
+    async fn watch_damage(self: Arc<MetaProcess>) {
+        loop {
+            tokio::time::sleep(repair::POLL).await;
+            let Some(shard) = self.shard.lock().clone() else { continue };
+            if repair::is_damaged(&*shard).await
+                && let Some(session) = self.leader_slot.service().map(|it| it.connect())
+                && let Ok(members) = session.members(0, Duration::ZERO).await
+            {
+                repair::switch_over(shard, &self.reach(), &*session, &members).await;
             }
         }
     }

@@ -10,7 +10,8 @@ use cortex_shard_api::{
     ShardId, client::ShardClient, cluster::Replica, ids::Term, position::LogPosition,
 };
 use cortex_shard_node::{
-    OpenReport, Shard, ShardConfig, blocking, put_in_place, release_shard, simulation::Protection,
+    OpenError, OpenReport, Shard, ShardConfig, blocking, log::LogError, put_in_place,
+    release_shard, simulation::Protection,
 };
 use cortex_telemetry::say;
 use futures::future::join_all;
@@ -29,6 +30,8 @@ pub(in crate::process) enum Fault {
     Outdated(LogPosition),
     /// The shard does not open, with this error.
     Unreadable(String),
+    /// Like `Unreadable`, because a file is damaged.
+    Damaged(String),
 }
 
 /// Reports an open replica as stopped until this is dropped. It neither follows nor leads, because
@@ -97,7 +100,17 @@ impl Host {
         }
         let (shard, report) = match self.open_directory(id).await {
             Ok(opened) => opened,
-            Err(error) => return Ok(self.stop(id, Fault::Unreadable(format!("{error:#}")))),
+            Err(error) => {
+                // A copy would hide that the volume of the state is not mounted.
+                let has_state = self.config(id).directory.join("state/keyspaces").exists();
+                let fault = match error.downcast_ref().filter(|_| has_state) {
+                    Some(OpenError::Corrupt { .. } | OpenError::Log(LogError::Corrupt { .. })) => {
+                        Fault::Damaged
+                    }
+                    _ => Fault::Unreadable,
+                };
+                return Ok(self.stop(id, fault(format!("{error:#}"))));
+            }
         };
         let status = shard.replica_status().await?;
         if let Some(lacked) = position.filter(|position| !position.is_in(&status))
@@ -172,6 +185,14 @@ impl Host {
             Fault::Outdated(lacked) => {
                 let index = lacked.index;
                 (format!("is outdated: it lacks log entry {index}, which this replica had"), "")
+            }
+            Fault::Damaged(error) => {
+                return format!(
+                    "the replica of shard {id} is stopped: \"{directory}\" could not be opened: \
+                     {error}. It is copied again once another replica leads; without Raft, run \
+                     cortex.promote({id}) if it was the leader. Without another replica, restore a \
+                     backup or run \"cortexdb check\""
+                );
             }
             Fault::Unreadable(error) => {
                 (format!("could not be opened: {error}"), "move the directory away, ")

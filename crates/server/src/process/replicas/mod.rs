@@ -7,6 +7,7 @@
 //! `cortex_session::administration::replicas` chooses leaders, and `cortex_shard_node` replicates
 //! the log.
 
+mod damaged;
 mod directory;
 mod positions;
 mod shuffle_peers;
@@ -132,6 +133,7 @@ impl Host {
     /// Maintains all replicas assigned to this process, until the future is dropped.
     pub async fn run(self: Arc<Host>) {
         let mut tasks = JoinSet::new();
+        tasks.spawn(self.clone().watch_leaders());
         let mut held: BTreeMap<ShardId, tokio::task::AbortHandle> = BTreeMap::new();
         let mut members = self.members.clone();
         loop {
@@ -185,6 +187,14 @@ impl Host {
             (Prepared::New, Assignment::Follow { leader, .. }) => {
                 copy_shard(&self.config(id), self.node, &*self.peers().client(id, leader)).await?;
                 say(format_args!("shard {id} is copied from {leader}"));
+                Ok(())
+            }
+            (Prepared::Stopped(Fault::Damaged(_)), Assignment::Follow { leader, .. }) => {
+                if let Err(error) = self.replace_unopened(id, leader).await {
+                    let error = format!("{error:#}");
+                    tracing::warn!(shard = %id, error, "could not copy a damaged replica again; retrying");
+                    let _ = timeout(RECHECK, members.changed()).await;
+                }
                 Ok(())
             }
             (Prepared::New | Prepared::Stopped(_), _) => {
@@ -313,7 +323,11 @@ impl Host {
             &replicas.into_iter().filter(|it| *it != self.node).collect::<Vec<_>>(),
         );
         let needs_copy = async {
-            replication.apart().await;
+            tokio::select! {
+                biased;
+                () = replication.apart() => {}
+                () = self.await_repair(&shard, voters) => {}
+            }
             if self.is_ahead_of(&shard, &*leader).await? {
                 say(format_args!(
                     "the leader of shard {id} at {address} is outdated: it lacks commits of this \
