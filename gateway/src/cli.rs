@@ -8,10 +8,10 @@ use cortex_functions::version;
 use cortex_server::{
     backup,
     config::{
-        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, Config, DemoFlags, GatewayConfig,
-        MetaFlags, NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags, RecoverFlags,
-        RestoreConfig, RestoreFlags, SessionFlags, ShardFlags, StartFlags, reject_url_arguments,
-        with_short_help, without_empty_variables, wrong_variable,
+        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, CheckFlags, Config, DemoFlags,
+        GatewayConfig, MetaFlags, NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags,
+        RecoverFlags, RestoreConfig, RestoreFlags, SessionFlags, ShardFlags, StartFlags,
+        reject_url_arguments, with_short_help, without_empty_variables, wrong_variable,
     },
     process,
     process::{control, control::Settings},
@@ -60,6 +60,8 @@ enum Command {
     Restore(RestoreFlags),
     /// Makes a stopped meta process the only one, after the others are permanently lost
     Recover(RecoverFlags),
+    /// Verifies the data directory of a stopped process, and can salvage it
+    Check(CheckFlags),
 }
 
 /// Runs the command line of this process. `commit` is the hash that `--version` prints.
@@ -83,6 +85,8 @@ pub fn main(commit: &'static str) -> ExitCode {
     let log_filter = match command {
         // The demo stops and kills processes on purpose, and its console shows the effects.
         Command::Demo(_) => "error",
+        // The report has each finding in words.
+        Command::Check(_) => "off",
         _ => "warn,connections=info",
     };
     let ready = telemetry::init(log_filter).and_then(|()| reject_url_arguments(&matches));
@@ -115,6 +119,7 @@ fn run_command(command: Command) -> Result<ExitCode> {
         Command::Backup(flags) => serve(backup::save::run(BackupConfig::load(flags)?))?,
         Command::Restore(flags) => serve(backup::restore::run(RestoreConfig::new(flags)))?,
         Command::Recover(flags) => serve(process::recover::run(flags))?,
+        Command::Check(flags) => serve(process::check::run(flags))?,
         Command::Ready(flags) => {
             let config = ReadyConfig::load(flags)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

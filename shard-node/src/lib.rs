@@ -117,6 +117,10 @@ mod maintenance;
 /// Background verification of checksums.
 mod scrub;
 
+/// Checks and salvages the directory of a stopped shard.
+#[doc(hidden)]
+pub mod salvage;
+
 /// The encoding of log entries.
 mod entry;
 

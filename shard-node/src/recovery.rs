@@ -335,7 +335,7 @@ pub(crate) fn recover(
         corrupt(format!(
             "{what}. Commits up to log entry {} are stored only in the state. Put back the \
              shard's directory as it was (is a volume not mounted?) or restore all of it from one \
-             backup",
+             backup. \"cortexdb check\" can salvage damaged files",
             checkpoint.index
         ))
     };
@@ -410,7 +410,7 @@ pub(crate) fn exists(directory: &Path) -> bool {
 
 /// The version in FORMAT, if that is there; an error if it cannot be read here, or is another
 /// shard's.
-fn find_format(shard: ShardId, files: &dyn LogFiles) -> Result<Option<u32>, OpenError> {
+pub(crate) fn find_format(shard: ShardId, files: &dyn LogFiles) -> Result<Option<u32>, OpenError> {
     let io_error = |error: io::Error| OpenError::Io {
         shard,
         context: format!("{FORMAT_FILE} in {}", files.location()),

@@ -12,6 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail};
 use cortex_shard_api::{
+    ShardId,
     cluster::Identity,
     damage::{matches_checksum, with_checksum},
 };
@@ -316,6 +317,48 @@ impl DataDir {
             write_format(path, &Format { version: FORMAT_VERSION, ..format })?;
         }
         Ok(DataDir { path: path.to_owned(), shards: format.shards, is_new, _lock: lock })
+    }
+}
+
+/// The data directory of any stopped process, locked until the value is dropped.
+pub(crate) struct StoppedDir {
+    /// The shards with their relative paths.
+    pub shards: Vec<(ShardId, PathBuf)>,
+    format: Format,
+    _lock: File,
+}
+
+impl StoppedDir {
+    pub fn open(path: &Path) -> Result<StoppedDir> {
+        let failed = |name| format!("could not read {}", path.join(name).display());
+        let read = |name| fs::read_to_string(path.join(name)).with_context(|| failed(name));
+        let (format, lock) = (read_format(&read(FORMAT_FILE)?, path)?, lock(path)?);
+        let mut shards =
+            Vec::from_iter((format.owner != Owner::Shard).then(|| (ShardId::META, "meta".into())));
+        shards.extend((1..=format.shards).map(|id| (ShardId(id), format!("shard-{id}").into())));
+        if format.owner != Owner::Embedded {
+            let identity =
+                read_identity(&read(IDENTITY_FILE)?).with_context(|| failed(IDENTITY_FILE))?;
+            let own = identity.shard.filter(|_| path.join("shard").exists());
+            shards.extend(own.map(|id| (ShardId(id), "shard".into())));
+        }
+        if path.join("replicas").exists() {
+            for entry in fs::read_dir(path.join("replicas")).with_context(|| failed("replicas"))? {
+                let name = entry?.file_name();
+                let id = name.to_str().and_then(|it| it.parse().ok());
+                shards.extend(id.map(|id| (ShardId(id), Path::new("replicas").join(name))));
+            }
+        }
+        Ok(StoppedDir { shards, format, _lock: lock })
+    }
+
+    pub fn is_embedded(&self) -> bool {
+        self.format.owner == Owner::Embedded
+    }
+
+    /// Completes a copy of this directory.
+    pub fn finish_copy(&self, copy: Restoring) -> Result<()> {
+        copy.end(self.format.owner, self.format.shards)
     }
 }
 

@@ -51,6 +51,8 @@ mod retire;
 
 mod filler;
 
+pub(crate) mod salvage;
+
 #[cfg(test)]
 mod tests;
 

@@ -339,7 +339,7 @@ fn build(
     write_format(shard, &*parts.files)
 }
 
-fn flush(storage: &dyn Storage) -> Result<(), StorageError> {
+pub(crate) fn flush(storage: &dyn Storage) -> Result<(), StorageError> {
     let token = storage.begin_flush()?;
     while !storage.is_flushed(&token) {
         storage.check()?;

@@ -47,7 +47,7 @@ use bytes::Bytes;
 use cortex_shard_api::{LogIndex, ShardError, ShardId, ids::NodeId, usage::StorageHealth};
 use rustix::io::Errno;
 
-pub(crate) use self::{prepared::Prepared, versions::Versions};
+pub(crate) use self::{prepared::Prepared, tree::salvage::check_tree, versions::Versions};
 
 /// The fixed keyspaces. The numbers are part of the entry format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

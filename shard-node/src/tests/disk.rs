@@ -223,7 +223,7 @@ async fn flipped_bit_in_a_manifest_prevents_opening_and_deletes_no_rows() {
     assert_eq!(rows(&open(directory.path(), StorageKind::Disk), auto(), &t).await.len(), 2);
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a folder");
     for entry in fs::read_dir(from).expect("a folder") {
         let entry = entry.expect("an entry");

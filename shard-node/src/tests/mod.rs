@@ -16,6 +16,8 @@ mod crash;
 
 mod crash_replica;
 
+mod damage;
+
 mod deferred;
 
 mod disk;

@@ -28,8 +28,8 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use cortex_gateway::config::{
-    AllGatewayFlags, BackupFlags, CertsFlags, DemoFlags, MetaFlags, NodeFlags, ReadyFlags,
-    RecoverFlags, RestoreFlags, ShardFlags, StartFlags,
+    AllGatewayFlags, BackupFlags, CertsFlags, CheckFlags, DemoFlags, MetaFlags, NodeFlags,
+    ReadyFlags, RecoverFlags, RestoreFlags, ShardFlags, StartFlags,
 };
 use cortex_sql_tests::{Client, ClientError, CortexServer, KillAtEnd, client::Target};
 
@@ -45,7 +45,7 @@ const EXAMPLES_TIMEOUT: Duration = Duration::from_secs(300);
 type GivesFlags = fn(clap::Command) -> clap::Command;
 
 /// The program's subcommands, each with the function that adds its flags.
-pub(crate) const COMMANDS: [(&str, GivesFlags); 10] = [
+pub(crate) const COMMANDS: [(&str, GivesFlags); 11] = [
     ("start", StartFlags::augment_args),
     ("meta", NodeFlags::<MetaFlags>::augment_args),
     ("shard", NodeFlags::<ShardFlags>::augment_args),
@@ -56,6 +56,7 @@ pub(crate) const COMMANDS: [(&str, GivesFlags); 10] = [
     ("backup", BackupFlags::augment_args),
     ("restore", RestoreFlags::augment_args),
     ("recover", RecoverFlags::augment_args),
+    ("check", CheckFlags::augment_args),
 ];
 
 fn path_of(page: &str) -> PathBuf {

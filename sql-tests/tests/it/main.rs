@@ -12,6 +12,7 @@ mod console;
 mod copy;
 mod cortexql;
 mod cursor;
+mod damage;
 mod databases;
 mod differential;
 mod docs;

@@ -26,8 +26,8 @@ use clap::error::{ContextKind, ContextValue};
 pub use cortex_wire::tls::TlsFiles;
 pub use local_paths::reject_url_arguments;
 pub use node::{
-    CertsFlags, GatewayConfig, GatewayFlags, MetaFlags, NodeConfig, NodeTls, ReadyConfig,
-    ReadyFlags, RecoverFlags, ShardFlags, addresses,
+    CertsFlags, CheckFlags, GatewayConfig, GatewayFlags, MetaFlags, NodeConfig, NodeTls,
+    ReadyConfig, ReadyFlags, RecoverFlags, ShardFlags, addresses,
 };
 pub use process::{
     AllGatewayFlags, DemoFlags, HealthFlag, InsecureFlag, NodeFlags, ProcessConfig, ProcessFlags,

@@ -72,6 +72,18 @@ pub struct RecoverFlags {
     pub data_dir: PathBuf,
 }
 
+/// Flags of `cortexdb check`.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[non_exhaustive]
+pub struct CheckFlags {
+    /// The data directory of a stopped process; its data is not changed
+    #[arg(value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// Copies all readable data into this new data directory
+    #[arg(long, value_name = "DIR")]
+    pub salvage: Option<PathBuf>,
+}
+
 /// Flags of `cortexdb shard`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ShardFlags {

@@ -22,6 +22,8 @@ pub mod ready;
 
 pub mod recover;
 
+pub mod check;
+
 pub mod certs;
 
 pub mod visitor;

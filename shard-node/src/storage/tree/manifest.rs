@@ -13,7 +13,7 @@ use lsm_tree::{Checksum, TableId};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::runs::Run;
-use crate::storage::StorageError;
+use crate::storage::{StorageError, archive::verify_contents};
 
 /// The file that names the manifest, and its next version.
 const CURRENT: &str = "current";
@@ -26,7 +26,7 @@ const XXH3: u8 = 0;
 const SORTED_LEVELS: usize = 6;
 
 /// The files that a manifest lists, the oldest first.
-type Listed = Vec<(TableId, Checksum)>;
+pub(super) type Listed = Vec<(TableId, Checksum)>;
 
 pub(super) struct Manifest {
     directory: PathBuf,
@@ -71,6 +71,38 @@ impl Manifest {
         }
         manifest.commits = decode_commits(&bytes).ok_or_else(|| malformed(&path))?;
         Ok((manifest, decode(&bytes).ok_or_else(|| malformed(&path))?))
+    }
+
+    /// Reads what `open` has rejected. Returns the list of files if it can be proven: it is one bit
+    /// away from its checksum, or it names exactly the `stored` files.
+    pub(super) fn salvage(
+        directory: &Path,
+        stored: &[TableId],
+    ) -> io::Result<(Manifest, Option<Listed>)> {
+        let current = fs::read(directory.join(CURRENT)).unwrap_or_default();
+        let checksum = current.get(8..).and_then(|mut it| it.try_get_u128_le().ok());
+        let mut manifest = Manifest {
+            directory: directory.to_owned(),
+            version: 0,
+            durable: 0,
+            commits: HashMap::new(),
+            unconfirmed: Run::new(),
+        };
+        let (mut exact, mut complete) = (None, None);
+        for entry in fs::read_dir(directory)? {
+            let name = entry?.file_name();
+            let version = name.to_str().and_then(|it| it.strip_prefix('v')?.parse().ok());
+            let Some(version) = version else { continue };
+            manifest.version = manifest.version.max(version);
+            let bytes = fs::read(manifest.path_of(version)).unwrap_or_default();
+            complete = complete.or(decode(&bytes).filter(|listed| {
+                let ids: HashSet<_> = listed.iter().map(|it| it.0).collect();
+                ids == stored.iter().copied().collect()
+            }));
+            exact = exact.or_else(|| decode(&correct_one_bit(bytes, checksum?)?));
+        }
+        manifest.durable = manifest.version;
+        Ok((manifest, exact.or(complete)))
     }
 
     fn path_of(&self, version: u64) -> PathBuf {
@@ -140,7 +172,23 @@ impl Manifest {
     }
 }
 
+/// Returns the bytes that were written, if at most one bit of them or of the checksum has flipped.
+fn correct_one_bit(mut bytes: Vec<u8>, checksum: u128) -> Option<Vec<u8>> {
+    if (xxh3_128(&bytes) ^ checksum).count_ones() <= 1 {
+        return Some(bytes);
+    }
+    for bit in 0..8 * bytes.len() {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        if xxh3_128(&bytes) == checksum {
+            return Some(bytes);
+        }
+        bytes[bit / 8] ^= 1 << (bit % 8);
+    }
+    None
+}
+
 fn decode(bytes: &[u8]) -> Option<Listed> {
+    verify_contents(&mut Cursor::new(bytes)).ok()?;
     let archive = sfa::Reader::from_reader(&mut Cursor::new(bytes)).ok()?;
     let mut section = bytes.get(archive.toc().section(b"tables")?.pos() as usize..)?;
     let mut runs = Vec::new();

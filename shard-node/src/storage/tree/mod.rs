@@ -15,6 +15,7 @@ mod policy;
 mod remains;
 mod repair;
 mod runs;
+pub(super) mod salvage;
 mod scrub;
 #[cfg(test)]
 mod tests;
