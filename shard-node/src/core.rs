@@ -27,7 +27,7 @@ use crate::{
         tail::Tail,
     },
     scan::DroppedStorages,
-    space::{Need, Space},
+    space::Space,
     statistics::Samples,
     stats::Counters,
     storage::{Storage, StorageError, storage_error},
@@ -94,8 +94,8 @@ impl Core {
     }
 
     /// Rejects a write that would fill the disk.
-    pub(crate) fn check_room(&self, need: Need) -> Result<(), ShardError> {
-        self.space.check(&*self.storage, need)
+    pub(crate) fn check_room(&self) -> Result<(), ShardError> {
+        self.space.check(&*self.storage)
     }
 
     pub(crate) fn progress(&self) -> Progress {

@@ -37,7 +37,11 @@
 //!   - `crates/cluster/src/catalog/expiring.rs`
 //! - **Disk space**: new rows are rejected before a volume is full; space reclamation
 //!   (docs/operations.md).
-//!   - `shard-node/src/{space,maintenance}.rs`
+//!   - `shard-node/src/{space,volume,maintenance}.rs`
+//! - **Damage**: the scrub, the repair of files and replicas, and `cortexdb check` (docs/adr/0035).
+//!   - `shard-node/src/{scrub,salvage}.rs`
+//!   - `shard-node/src/storage/tree/{remains,repair}.rs`
+//!   - `crates/server/src/process/{repair,check}.rs`
 //! - **Replicas**: log shipping, replica states assigned by the meta shard, synchronous commit and
 //!   promotion (docs/adr/0015).
 //!   - `shard-node/src/replica/`
@@ -110,6 +114,9 @@ mod budget;
 
 /// The disk space guard.
 mod space;
+
+/// The free space of a volume, which shards and compactions reserve.
+mod volume;
 
 /// Background work: checkpoints, and deleting dropped or moved data.
 mod maintenance;

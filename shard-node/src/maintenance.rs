@@ -21,7 +21,6 @@ use crate::{
     core::Core,
     log::LogFiles,
     scrub::Scrub,
-    space::Need,
     storage::Keyspace,
     txn::request::{Request, await_reply},
 };
@@ -190,8 +189,8 @@ impl Maintenance {
     async fn make_room(&self, tried: &mut Attempts) {
         let core = &self.core;
         if !core.storage.is_persistent()
+            || core.space.has_room(&*core.storage)
             || tried.last.is_some_and(|last| last.elapsed() < ROOM_PAUSE)
-            || core.space.has_room(&*core.storage, Need::Rows)
         {
             return;
         }
@@ -201,10 +200,7 @@ impl Maintenance {
         if tried.n_ineffective >= ROOM_TRIES {
             return;
         }
-        core.space.is_reclaiming.store(true, Ordering::Relaxed);
-        let compacted = self.compact().await;
-        core.space.is_reclaiming.store(false, Ordering::Relaxed);
-        if let Err(error) = compacted {
+        if let Err(error) = self.compact().await {
             tracing::warn!(
                 shard = %core.id,
                 %error,
@@ -220,7 +216,7 @@ impl Maintenance {
         // A waiting task may be a DROP, which frees space at no cost.
         while self.tasks.is_empty()
             && !core.is_stopping.load(Ordering::Acquire)
-            && !core.space.has_room(&*core.storage, Need::Rows)
+            && !core.space.has_room(&*core.storage)
             && core.storage.compact().map_err(|error| core.storage_error(error))?
         {
             // The published state holds the replaced files.

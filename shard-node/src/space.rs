@@ -3,49 +3,36 @@
 //! A shard whose log or flushes hit a full disk rejects writes until a restart. So some space is
 //! reserved, and free space is checked several times a second. New rows are rejected first. Deletes
 //! are rejected once their own reserve is used up. Reads always continue, and writes resume as soon
-//! as space is free. `maintenance` reclaims space.
+//! as space is free. `volume` has the accounts, and `maintenance` reclaims space.
 
 use std::{
-    fs,
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
-    time::{Duration, Instant},
+    path::Path,
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    time::Instant,
 };
 
 use cortex_shard_api::{ShardError, ShardId};
+use parking_lot::Mutex;
 
-use crate::storage::{PendingWrites, Storage};
+use crate::{
+    storage::{PendingWrites, Storage},
+    volume::{Claim, MEASUREMENT_AGE_MAX, Purpose, Reservation, Volume, charge_spill},
+};
 
-/// Space that new rows must leave for deletes and for small catalog writes.
-const FOR_DELETES: u64 = 64 << 20;
+/// A transaction of this size reserves its space while it grows. Otherwise some shards could commit
+/// their part of a load, and others reject theirs.
+const LARGE_BYTES: u64 = 1 << 20;
 
-/// Space for log segments that are started or preallocated.
-const FOR_LOG: u64 = 48 << 20;
+/// Writers wait only for compactions that run. If those keep failing, new rows are rejected at this
+/// height, far below the 261 runs that a manifest can list.
+const HEIGHT_MAX: usize = 64;
 
-/// On a small volume, each reserve is limited to the volume's size divided by this number.
-const PART_MAX: u64 = 8;
+/// The space that a transaction holds on the volumes of its shard, until the value is dropped.
+#[derive(Default)]
+pub(crate) struct CommitSpace(Mutex<[Option<Reservation>; 2]>);
 
-/// Maximum age of a free-space measurement. A disk writes at most about 100 MB in that time, which
-/// is less than the reserve.
-const LOOK: Duration = Duration::from_millis(100);
-
-/// Returns the space that a volume of this size keeps free for the log.
-pub(crate) fn log_reserve(volume_bytes: u64) -> u64 {
-    FOR_LOG.min(volume_bytes / PART_MAX)
-}
-
-/// The space that a write needs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Need {
-    /// The unknown amount written by a statement that adds or changes rows.
-    Rows,
-    /// Approximately this many bytes.
-    Bytes(u64),
-}
-
-struct Volume {
-    path: PathBuf,
+struct UsedVolume {
+    volume: Volume,
     has_log: bool,
     has_state: bool,
 }
@@ -53,95 +40,103 @@ struct Volume {
 /// The volumes of a shard.
 pub(crate) struct Space {
     shard: ShardId,
-    volumes: Vec<Volume>,
+    volumes: Vec<UsedVolume>,
     begun: Instant,
-    /// The time of the next measurement, in milliseconds since `begun`.
-    look_at: AtomicU64,
-    /// Bytes that may be written in total, and by new rows. Negative if free space is below the
-    /// reserve.
-    for_all: AtomicI64,
-    for_rows: AtomicI64,
-    /// True from the start of a compaction that reclaims space until its old files are removed.
-    pub is_reclaiming: AtomicBool,
+    /// The time of the next update of the claims, in milliseconds since `begun`.
+    claim_at: AtomicU64,
+    height: AtomicUsize,
 }
 
 impl Space {
     /// Monitors those of the shard's directories that exist.
     pub(crate) fn new(shard: ShardId, directory: &Path) -> Space {
-        let mut volumes: Vec<(u64, Volume)> = Vec::new();
+        cortex_limits::spill::set_account(charge_spill);
+        let mut volumes: Vec<UsedVolume> = Vec::new();
         for name in ["log", "state"] {
-            let path = directory.join(name);
-            let Ok(device) = fs::metadata(&path).map(|it| it.dev()) else { continue };
+            let Ok(volume) = Volume::of(&directory.join(name)) else { continue };
             let (has_log, has_state) = (name == "log", name == "state");
-            match volumes.iter_mut().find(|(other, _)| *other == device) {
-                Some((_, volume)) => volume.has_state |= has_state,
-                None => volumes.push((device, Volume { path, has_log, has_state })),
+            match volumes.iter_mut().find(|it| it.volume.is_same(&volume)) {
+                Some(used) => used.has_state |= has_state,
+                None => volumes.push(UsedVolume { volume, has_log, has_state }),
             }
         }
-        Space {
-            shard,
-            volumes: volumes.into_iter().map(|(_, volume)| volume).collect(),
-            begun: Instant::now(),
-            look_at: AtomicU64::new(0),
-            for_all: AtomicI64::new(i64::MAX),
-            for_rows: AtomicI64::new(i64::MAX),
-            is_reclaiming: AtomicBool::new(false),
-        }
+        let (claim_at, height) = Default::default();
+        Space { shard, volumes, begun: Instant::now(), claim_at, height }
     }
 
     /// Returns the free and total bytes of the volume with the least free space.
     pub(crate) fn fullest_volume(&self) -> Option<(u64, u64)> {
-        let found = self.volumes.iter().filter_map(|it| rustix::fs::statvfs(&it.path).ok());
-        found
-            .filter(|it| it.f_blocks > 0)
-            .map(|it| (it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize))
-            .min()
+        self.volumes.iter().filter_map(|it| it.volume.measure()).min()
     }
 
-    /// Rejects a write that would use the reserve.
-    pub(crate) fn check(&self, storage: &dyn Storage, need: Need) -> Result<(), ShardError> {
-        if self.has_room(storage, need) {
-            return Ok(());
-        }
-        Err(ShardError::DiskFull { shard: self.shard })
-    }
-
-    pub(crate) fn has_room(&self, storage: &dyn Storage, need: Need) -> bool {
+    fn update_claims(&self, storage: &dyn Storage) {
         let now = self.begun.elapsed().as_millis() as u64;
-        if self.look_at.load(Ordering::Relaxed) <= now {
-            self.look_at.store(now + LOOK.as_millis() as u64, Ordering::Relaxed);
-            let (mut for_all, mut for_rows) = (i64::MAX, i64::MAX);
-            let is_reclaiming = self.is_reclaiming.load(Ordering::Relaxed);
-            for (all, rows) in self.volumes.iter().filter_map(|it| it.room(storage, is_reclaiming))
-            {
-                (for_all, for_rows) = (for_all.min(all), for_rows.min(rows));
-            }
-            self.for_all.store(for_all, Ordering::Relaxed);
-            self.for_rows.store(for_rows, Ordering::Relaxed);
+        if self.claim_at.load(Ordering::Relaxed) > now {
+            return;
         }
-        match need {
-            Need::Rows => self.for_rows.load(Ordering::Relaxed) >= 0,
-            Need::Bytes(n) => self.for_all.load(Ordering::Relaxed) >= n.min(1 << 60) as i64,
+        self.claim_at.store(now + MEASUREMENT_AGE_MAX.as_millis() as u64, Ordering::Relaxed);
+        let pending = storage.ahead();
+        self.height.store(pending.height, Ordering::Relaxed);
+        for used in &self.volumes {
+            let PendingWrites { flush, compaction, .. } =
+                if used.has_state { pending } else { PendingWrites::default() };
+            used.volume.claim(Claim { has_log: used.has_log, flush, compaction });
         }
     }
-}
 
-impl Volume {
-    /// Returns the bytes that may be written in total and by new rows, or `None` if the system does
-    /// not report free space.
-    fn room(&self, storage: &dyn Storage, is_reclaiming: bool) -> Option<(i64, i64)> {
-        let found = rustix::fs::statvfs(&self.path).ok().filter(|found| found.f_blocks > 0)?;
-        let (free, size) = (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize);
-        let log = if self.has_log { log_reserve(size) } else { 0 };
-        let ahead = if self.has_state { storage.ahead() } else { PendingWrites::default() };
-        let left = free as i64 - (log + ahead.flush) as i64;
-        // Deletes are still accepted while a compaction uses its reserve.
-        let for_all = if ahead.is_compacting || is_reclaiming {
-            left
-        } else {
-            left - ahead.compaction as i64
-        };
-        let deletes = FOR_DELETES.min(size / PART_MAX);
-        Some((for_all, left - (ahead.compaction + deletes) as i64))
+    /// True if new rows would leave the reserves.
+    pub(crate) fn has_room(&self, storage: &dyn Storage) -> bool {
+        self.update_claims(storage);
+        self.volumes.iter().all(|it| it.volume.accepts_rows())
+    }
+
+    /// Rejects a statement that adds or changes rows, if the disk cannot take them.
+    pub(crate) fn check(&self, storage: &dyn Storage) -> Result<(), ShardError> {
+        let shard = self.shard;
+        if !self.has_room(storage) {
+            return Err(ShardError::DiskFull { shard });
+        }
+        match self.height.load(Ordering::Relaxed) {
+            ..HEIGHT_MAX => Ok(()),
+            height => Err(ShardError::Io {
+                shard,
+                context: "could not write rows".to_owned(),
+                error: format!("{height} sorted runs are not compacted; see cortex.problems"),
+            }),
+        }
+    }
+
+    /// Reserves the bytes of a commit once for the log and once for the files of the state.
+    pub(crate) fn reserve(
+        &self,
+        storage: &dyn Storage,
+        held: &CommitSpace,
+        bytes: u64,
+    ) -> Result<(), ShardError> {
+        self.update_claims(storage);
+        for (used, held) in self.volumes.iter().zip(&mut *held.0.lock()) {
+            let bytes = bytes * (u64::from(used.has_log) + u64::from(used.has_state));
+            let fits = match held {
+                Some(reservation) => used.volume.resize(reservation, bytes),
+                None => {
+                    *held = used.volume.reserve(Purpose::Commit, bytes);
+                    held.is_some()
+                }
+            };
+            if !fits {
+                return Err(ShardError::DiskFull { shard: self.shard });
+            }
+        }
+        Ok(())
+    }
+
+    /// Like `reserve`, for a transaction that is still writing.
+    pub(crate) fn reserve_if_large(
+        &self,
+        storage: &dyn Storage,
+        held: &CommitSpace,
+        bytes: u64,
+    ) -> Result<(), ShardError> {
+        if bytes < LARGE_BYTES { Ok(()) } else { self.reserve(storage, held, bytes) }
     }
 }

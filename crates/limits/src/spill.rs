@@ -28,6 +28,17 @@ const KEPT_PART: u64 = 4;
 
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
+/// Charges the growth of a file to the volume of a directory, given the old and the added bytes.
+type Account = fn(&Path, u64, u64) -> io::Result<()>;
+
+static ACCOUNT: OnceLock<Account> = OnceLock::new();
+
+/// Makes temporary files leave the space that the shards of this process have reserved.
+#[doc(hidden)]
+pub fn set_account(account: Account) {
+    let _ = ACCOUNT.set(account);
+}
+
 /// Sets the directory of the process's temporary files. It must exist before the first spill.
 pub fn set_directory(path: PathBuf) {
     let _ = DIRECTORY.set(path);
@@ -77,6 +88,9 @@ impl Space {
             if volume.f_bavail * volume.f_frsize < kept {
                 let cause = format!("the last {} MB of the volume are reserved", kept >> 20);
                 return Err(io::Error::new(io::ErrorKind::StorageFull, cause));
+            }
+            if let Some(charge) = ACCOUNT.get() {
+                charge(&directory(), blocks.count * BLOCK_BYTES, BLOCKS_PER_CHECK * BLOCK_BYTES)?;
             }
         }
         blocks.count += 1;

@@ -47,7 +47,6 @@ use crate::{
     replica::{barrier, source},
     scan::ShardScan,
     simulation::Protection,
-    space::Need,
     statistics,
     storage::{KeyRange, Keyspace, Op},
     txn::{
@@ -270,7 +269,7 @@ impl Admitted<'_> {
             n_waits,
             commit_times: usage.commit_times.read(),
             disk: space.fullest_volume(),
-            has_room: space.has_room(&**storage, Need::Rows),
+            has_room: space.has_room(&**storage),
         })
     }
 

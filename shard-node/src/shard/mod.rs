@@ -61,7 +61,7 @@ use crate::{
     scan::DroppedStorages,
     sequences::{RowIds, Sequences, log},
     simulation,
-    space::{Need, Space},
+    space::Space,
     txn::{
         Txn,
         locks::{Granted, LockKey, LockManager, LockMode, LockRequest},
@@ -544,10 +544,11 @@ impl Shard {
                 return Err(ShardError::Internal { shard: self.core.id, what: what.to_owned() });
             }
         }
+        let n_bytes = txn.writes.read().log_bytes();
         let checked = txn.check_tenure(&self.core).and(self.core.locks.check_doomed(txn.id));
         // A commit without changes confirms its reads, so the replica must still be the leader.
         let may_end = || match is_writing {
-            true => Ok(()),
+            true => self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes),
             false => self.core.check_readable(),
         };
         if let Err(error) = checked.and_then(|()| may_end()) {
@@ -567,10 +568,7 @@ impl Shard {
         // This is the last reference to the transaction. Release its locks if this future is
         // dropped before the commit is queued.
         let mut abandon = AbandonOnDrop { shard: self, txn: Some(txn.clone()) };
-        if !context.until_canceled(self.stage(&txn)).await?? {
-            // The data is written to the log and to table files, which a compaction may rewrite.
-            self.core.check_room(Need::Bytes(3 * txn.writes.read().log_bytes()))?;
-        }
+        context.until_canceled(self.stage(&txn)).await??;
         let place = context.until_canceled(self.requests.reserve()).await?;
         let place = place.map_err(|_closed| self.stopped())?;
         if let Some(txn) = abandon.txn.take() {

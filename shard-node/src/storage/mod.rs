@@ -198,8 +198,8 @@ pub(crate) struct PendingWrites {
     pub flush: u64,
     /// Bytes needed for the largest compaction of the data on disk.
     pub compaction: u64,
-    /// True if a compaction is running: part of its output is written, and its input still exists.
-    pub is_compacting: bool,
+    /// The sorted runs of the highest tree.
+    pub height: usize,
 }
 
 /// Verifies the next part of one file, and returns its size in bytes, or 0 at the end.

@@ -163,3 +163,22 @@ async fn a_spill_that_fails_leaves_nothing_behind() {
     write(&shard, RequestContext::default(), &t, batch(0)).await.expect("a small write");
     shard.shutdown().await.expect("shutdown");
 }
+
+#[tokio::test]
+async fn shards_on_one_volume_reject_a_load_before_its_commits() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let Some(volume) = Volume::mount(directory.path().join("volume"), 32) else { return };
+    let (t, shards) = (wide(), ["a", "b"].map(|name| open(&volume.0.join(name))));
+    let mut n_batches = 0;
+    let error = loop {
+        let (shard, context) = (&shards[n_batches as usize % 2], in_txn(1, n_batches as u32 + 1));
+        match write(shard, context, &t, batch(n_batches)).await {
+            Ok(_) => n_batches += 1,
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(error, ShardError::DiskFull { .. }), "{error}");
+    assert!((10..20).contains(&n_batches), "{n_batches}");
+    shards[0].rollback(TxnId(1)).await.expect("rolled back");
+    shards[1].commit(TxnId(1)).await.expect("the reserved space");
+}

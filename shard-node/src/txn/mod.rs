@@ -62,6 +62,8 @@ pub(crate) struct Txn {
     pub state: Mutex<TxnState>,
     /// Set above READ COMMITTED.
     pub base: OnceLock<TxnBase>,
+    /// The disk space for the commit.
+    pub space: crate::space::CommitSpace,
 }
 
 /// See `isolation::Base`.
@@ -180,6 +182,7 @@ impl Txn {
             writes: Arc::new(RwLock::new(writes)),
             state: Mutex::default(),
             base: OnceLock::new(),
+            space: Default::default(),
         }
     }
 

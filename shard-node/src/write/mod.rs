@@ -49,7 +49,7 @@ pub(crate) use self::{
     isolation::lock_changed_row,
     statement::{Deferred, eval_context},
 };
-use crate::{shard::Shard, space::Need, txn::Txn};
+use crate::{shard::Shard, txn::Txn};
 
 /// Approximate limit on the rows that a request returns. The answer is sent whole, and must be sent
 /// once the request has committed.
@@ -104,13 +104,15 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     shard.core.expiring.hear(context.statement_micros);
     // A delete frees space, so it may use the reserve for deletes.
     if !matches!(op, WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. }) {
-        shard.core.check_room(Need::Rows)?;
+        shard.core.check_room()?;
     }
     let (txn, is_own) = match context.txn {
         Some(id) => (shard.transaction(id)?, false),
         None if commit => (shard.own_transaction_of(context.process_id)?, true),
         None => return Err(internal(shard, "a write outside of a transaction must commit itself")),
     };
+    let n_bytes = txn.writes.read().log_bytes();
+    shard.core.space.reserve_if_large(&*shard.core.storage, &txn.space, n_bytes)?;
     shard.attach_base(&txn, context.base)?;
     let is_all = commit && txn.state.lock().used.is_empty();
     let mut undo = Undo::new(shard, &txn, context.mark, is_own);

@@ -264,8 +264,8 @@ impl Storage for DiskStorage {
     fn ahead(&self) -> PendingWrites {
         PendingWrites {
             flush: 2 * self.trees.iter().map(|tree| tree.unflushed_bytes()).sum::<u64>(),
-            compaction: self.trees.iter().map(|tree| tree.compaction_bytes()).sum(),
-            is_compacting: self.trees.iter().any(|tree| tree.is_compacting()),
+            compaction: self.trees.iter().map(|tree| tree.compaction_bytes()).max().unwrap_or(0),
+            height: self.trees.iter().map(|tree| tree.height()).max().unwrap_or(0),
         }
     }
 

@@ -260,3 +260,19 @@ fn lookups_of_oversized_keys_find_nothing() {
     assert_eq!(within(&keys[1], Some(&long)), keys[1..2]);
     assert!(within(&long, Some(&key(b'b', KEY_BYTES_MAX + 2))).is_empty());
 }
+
+#[test]
+fn new_rows_are_rejected_while_too_many_runs_are_not_compacted() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
+    let check =
+        || crate::space::Space::new(cortex_shard_api::ShardId(1), directory.path()).check(&storage);
+    for _ in 0..64 {
+        check().expect("few runs");
+        let mut row = std::iter::once(Ok(entry_of(put(b"key", b"row"), 0)));
+        storage.trees[0].link(storage.trees[0].prepare(&mut row).expect("files")).expect("a run");
+    }
+    check().expect_err("too many runs");
+    storage.compact().expect("a compaction");
+    check().expect("few runs");
+}

@@ -8,7 +8,6 @@
 
 mod background;
 mod compaction;
-mod free_space;
 mod manifest;
 mod output;
 mod policy;
@@ -43,6 +42,7 @@ use super::{
     StorageError,
     sources::{Caches, File, FileOpener, Files, FilteredMemtable, Sources},
 };
+use crate::volume::{Purpose, Reservation, Volume};
 
 /// The sizes of a tree, which tests scale down.
 #[derive(Clone, Copy)]
@@ -83,6 +83,7 @@ struct Layout {
 /// The locks are taken in the order of the fields.
 pub(super) struct Tree {
     directory: PathBuf,
+    volume: Volume,
     sizes: Sizes,
     pub opener: Arc<FileOpener>,
     next_file: AtomicU64,
@@ -117,6 +118,7 @@ impl Tree {
         };
         Ok(Arc::new(Tree {
             directory: directory.to_owned(),
+            volume: Volume::of(directory).map_err(lsm_tree::Error::from)?,
             sizes,
             opener,
             next_file: AtomicU64::new(ids.iter().max().map_or(0, |id| id + 1)),
@@ -240,8 +242,7 @@ impl Tree {
     /// Runs the most urgent compaction. Returns false if none is due, or none fits on the disk.
     pub(super) fn compact_once(&self, garbage_share: f64) -> Result<bool, StorageError> {
         let _replacing = self.replacing.lock();
-        let free = free_space::spare(&self.directory);
-        let bytes_max = free.saturating_sub(self.unflushed_bytes()).min(self.sizes.compaction());
+        let bytes_max = self.volume.spare_for_compaction().min(self.sizes.compaction());
         if bytes_max < self.compaction_bytes() {
             self.retry_later(Work::Compaction);
         }
@@ -249,7 +250,9 @@ impl Tree {
         let Some(inputs) = policy::choose(&runs, self.sizes, bytes_max, garbage_share) else {
             return Ok(false);
         };
-        let _space = free_space::Reservation::new(inputs.iter().map(|it| bytes_of(it.files)).sum());
+        let Some(_space) = self.reserve(inputs.iter().map(|it| bytes_of(it.files)).sum()) else {
+            return Ok(false);
+        };
         let compacted =
             compaction::guarded(&inputs, || compaction::run(self, &runs, inputs.clone()))?;
         let known: HashSet<_> = runs.iter().flatten().map(|file| file.id()).collect();
@@ -259,6 +262,15 @@ impl Tree {
             files.splice(..0, compacted);
         };
         self.install(replace, None).map(|()| true)
+    }
+
+    /// Reserves the space for rewriting files, or schedules another attempt.
+    fn reserve(&self, bytes: u64) -> Option<Reservation> {
+        let reservation = self.volume.reserve(Purpose::Compaction, bytes);
+        if reservation.is_none() {
+            self.retry_later(Work::Compaction);
+        }
+        reservation
     }
 
     /// Removes the files that hold only keys with this prefix. Returns false if there are none.

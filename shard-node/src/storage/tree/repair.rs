@@ -74,6 +74,7 @@ impl Tree {
 
     fn rebuild(&self, file: &File, dropped: Option<&[u8]>) -> Result<bool, StorageError> {
         self.check_open()?;
+        let Some(_space) = self.reserve(file.bytes) else { return Ok(false) };
         let remains = Remains::of(&self.opener, file.id(), Some(&file.table))?;
         if !remains.holes.iter().all(|hole| dropped.is_some_and(|prefix| hole.is_within(prefix))) {
             file.give_up_repair();

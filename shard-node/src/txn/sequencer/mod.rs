@@ -47,7 +47,6 @@ use crate::{
     notifications::Head,
     recovery::End,
     reference_copies::Linked,
-    space::Need,
     stats::DeltaSum,
     storage::{Keyspace, Op},
 };
@@ -614,7 +613,7 @@ impl Sequencer {
             Request::Purge { index, linked, reply } => {
                 core.purged_link.store(linked.0, Ordering::Release);
                 // Keep the entries that a move or a follower still reads.
-                let has_room = core.space.has_room(&*core.storage, Need::Rows);
+                let has_room = core.space.has_room(&*core.storage);
                 // One transaction, however large, does not force a follower to take a full copy.
                 let end =
                     Lsn(core.published.load().lsn.0.saturating_sub(self.stages.largest_bytes()));

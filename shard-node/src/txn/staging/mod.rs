@@ -26,7 +26,6 @@ use crate::{
     entry::{self, CHUNK_BYTES, OpWriter},
     shard::Shard,
     simulation,
-    space::Need,
     stats::Delta,
     storage::StorageError,
 };
@@ -83,8 +82,8 @@ impl Shard {
     }
 
     /// Does the long part of a large commit. It has no effect unless the commit follows, so it can
-    /// fail or be dropped at any time. Returns false for a transaction that is not staged.
-    pub(crate) async fn stage(&self, txn: &Arc<Txn>) -> Result<bool, ShardError> {
+    /// fail or be dropped at any time.
+    pub(crate) async fn stage(&self, txn: &Arc<Txn>) -> Result<(), ShardError> {
         let (revision, n_bytes) = {
             let writes = txn.writes.read();
             (writes.revision(), writes.log_bytes())
@@ -93,16 +92,16 @@ impl Shard {
             let staged = &mut txn.state.lock().staged;
             staged.take_if(|staged| staged.revision != revision);
             if staged.is_some() {
-                return Ok(true);
+                return Ok(());
             }
         }
         let simulated = simulation::host().and_then(|host| host.staged_chunk_bytes());
         let chunk_bytes = simulated.unwrap_or(CHUNK_BYTES);
         if n_bytes < CHUNKS_MIN * chunk_bytes as u64 || !self.core.may_stage.load(Ordering::Relaxed)
         {
-            return Ok(false);
+            return Ok(());
         }
-        self.core.check_room(Need::Bytes(2 * n_bytes))?;
+        self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes)?;
         let staging =
             Box::pin(self.core.during_tenure(txn.tenure, self.log_rows(txn, chunk_bytes)));
         let staged = staging.await.map_err(|error| match error {
@@ -113,7 +112,7 @@ impl Shard {
             other => other,
         })?;
         txn.state.lock().staged = Some(staged);
-        Ok(true)
+        Ok(())
     }
 
     async fn log_rows(&self, txn: &Arc<Txn>, chunk_bytes: usize) -> Result<Staged, ShardError> {

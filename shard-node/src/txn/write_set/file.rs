@@ -13,7 +13,7 @@ use std::{
     thread,
 };
 
-use crate::storage::StorageError;
+use crate::{storage::StorageError, volume::charge_spill};
 
 const WRITE_BYTES: usize = 256 << 10;
 
@@ -123,7 +123,11 @@ impl Appender<'_> {
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
-        if let Err(error) = self.file.with(|file| file.write_all_at(&self.buffer, self.offset)) {
+        let written = self.file.with(|file| {
+            charge_spill(&self.file.path, self.offset, self.buffer.len() as u64)?;
+            file.write_all_at(&self.buffer, self.offset)
+        });
+        if let Err(error) = written {
             // The disk may be full. If this fails too, the space returns with the file.
             let _ = self.file.with(|file| file.set_len(self.file.len()));
             return Err(error);
