@@ -10,9 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cortex_shard_api::{MoveId, ShardError, StorageId, replica::ReplicaRole};
+use cortex_shard_api::{LogIndex, MoveId, ShardError, StorageId, replica::ReplicaRole};
 use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
 use futures::executor::block_on;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
@@ -48,6 +49,12 @@ pub(crate) const DROPS_MAX: usize = 1 << 16;
 /// Number of fruitless attempts to reclaim space. Another compaction may have blocked ours.
 const ROOM_TRIES: u32 = 3;
 
+/// A shard is quiet if it logs less than `QUIET_BYTES` in this time. It then takes a checkpoint if
+/// that frees a log segment.
+const QUIET_TIME: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 10 });
+const QUIET_BYTES: u64 = 1 << 20;
+const QUIET_LOG_BYTES_MAX: u64 = 16 << 20;
+
 #[derive(Default)]
 struct Attempts {
     last: Option<Instant>,
@@ -70,6 +77,8 @@ pub(crate) struct Maintenance {
     pub tasks: Receiver<Task>,
     pub files: Arc<dyn LogFiles>,
     pub checkpoint_log_bytes: u64,
+    /// The index and the newest link of the last checkpoint since the start.
+    pub checkpointed: Mutex<(LogIndex, LogIndex)>,
 }
 
 impl Maintenance {
@@ -78,6 +87,7 @@ impl Maintenance {
         let (mut tried, mut warned) = (Attempts::default(), None);
         let mut columns = Upkeep::default();
         let mut scrub = Scrub::new();
+        let mut log_size = (Instant::now(), 0);
         loop {
             match self.tasks.recv_timeout(TICK) {
                 Ok(Task::Stop) | Err(RecvTimeoutError::Disconnected) => return,
@@ -86,6 +96,7 @@ impl Maintenance {
             }
             block_on(self.checkpoint_if_due());
             block_on(self.make_room(&mut tried));
+            block_on(self.shorten_log(&mut log_size));
             if self.core.storage.is_persistent() && scrub.advance(&self.core, Instant::now()) {
                 // Rewrites the small files, and secures the commits of a damaged log.
                 block_on(self.checkpoint_or_warn());
@@ -157,6 +168,25 @@ impl Maintenance {
             && let Err(error) = self.checkpoint().await
         {
             tracing::warn!(shard = %self.core.id, %error, "could not take a checkpoint");
+        }
+    }
+
+    /// Returns the space of a log that no further writes would truncate. `last` is the time and the
+    /// size of the log at the previous check.
+    async fn shorten_log(&self, last: &mut (Instant, u64)) {
+        if last.0.elapsed() < QUIET_TIME {
+            return;
+        }
+        let bytes = self.core.log_bytes.load(Ordering::Relaxed);
+        let (_, before) = std::mem::replace(last, (Instant::now(), bytes));
+        if bytes >= QUIET_LOG_BYTES_MAX && bytes.abs_diff(before) < QUIET_BYTES {
+            return self.checkpoint_or_warn().await;
+        }
+        // A follower or a move may have needed the log at the last checkpoint.
+        let (index, linked) = *self.checkpointed.lock();
+        if self.core.log.first_index() <= index {
+            // It fails only on a shard that has stopped or is damaged, and has reported that.
+            let _ = self.ask(|reply| Request::Purge { index, linked, reply }).await;
         }
     }
 
@@ -267,6 +297,7 @@ impl Maintenance {
         core.log_bytes.fetch_sub(bytes_before, Ordering::Relaxed);
         if checkpoint.index.0 > 0 {
             let (index, linked) = (checkpoint.index, checkpoint.linked);
+            *self.checkpointed.lock() = (index, linked);
             self.ask(|reply| Request::Purge { index, linked, reply }).await?;
         }
         Ok(())

@@ -224,6 +224,7 @@ impl Shard {
             tasks: task_queue,
             files: recovered.files,
             checkpoint_log_bytes: config.checkpoint_log_bytes,
+            checkpointed: Mutex::default(),
         };
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(format!("shard-{id}-{name}")).spawn(run).map_err(

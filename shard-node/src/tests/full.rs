@@ -182,3 +182,21 @@ async fn shards_on_one_volume_reject_a_load_before_its_commits() {
     shards[0].rollback(TxnId(1)).await.expect("rolled back");
     shards[1].commit(TxnId(1)).await.expect("the reserved space");
 }
+
+#[tokio::test]
+async fn quiet_shard_truncates_its_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (shard, t, begun) = (open(directory.path()), wide(), Instant::now());
+    let mut row = int_row(1, 1);
+    row.push(Datum::Text("x".repeat(1 << 20).into()));
+    for id in 0..17 {
+        row[0] = Datum::Int4(id);
+        write(&shard, RequestContext::default(), &t, insert(vec![row.clone()]))
+            .await
+            .expect("a row");
+    }
+    while shard.core.log.first_index().0 < 16 {
+        assert!(begun.elapsed() < PATIENCE, "the log stays");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
