@@ -11,7 +11,7 @@ use cortex_session_api::{
 
 use super::{
     copy::run_copy,
-    ddl::{analyze::run_analyze, reindex::renew_indexes},
+    ddl::{analyze::run_analyze, reindex::renew_indexes, vacuum::vacuum},
     notifications::{run_listen, run_notify, run_unlisten},
     plans::prepared::{run_deallocate, run_prepare},
     read::cursor::run_close,
@@ -108,8 +108,7 @@ async fn run_discard(session: &mut Session, target: DiscardTarget) -> Result<Exe
     Ok(Execution::command(tag))
 }
 
-/// VACUUM and REINDEX. Storage compacts itself and shards repair their indexes, but the named
-/// objects must exist.
+/// VACUUM and REINDEX. Shards repair their indexes automatically, but the named objects must exist.
 async fn run_maintenance(
     session: &mut Session,
     word: &'static str,
@@ -131,6 +130,11 @@ async fn run_maintenance(
         let named = schema.and_then(|it| namespace.catalog.schema_by_name(it));
         authority.require_owner(named.map_or(session.database, |it| it.oid))?;
     }
+    let mut vacuumed = Vec::new();
+    if word == "VACUUM" && tables.is_empty() {
+        vacuumed.extend(namespace.catalog.tables.values().map(|it| it.descriptor.clone()));
+        vacuumed.retain(|table| may_maintain(session, table.oid, "vacuum"));
+    }
     for parts in tables {
         namespace.catalog.check_database_of(parts)?;
         let (schema, name) = match &parts[..] {
@@ -142,8 +146,12 @@ async fn run_maintenance(
         let oid = namespace.relation_oid(schema, name);
         match oid {
             Some(oid) if word == "REINDEX" => authority.require_owner(oid)?,
-            Some(oid) => _ = may_maintain(session, oid, "vacuum"),
-            None => {}
+            Some(oid) if may_maintain(session, oid, "vacuum") => {
+                if let Some(Relation::Table(table)) = namespace.relation(schema, name) {
+                    vacuumed.push(table.descriptor.clone());
+                }
+            }
+            _ => {}
         }
         let is_index = word == "REINDEX" && namespace.index(schema, name).is_some();
         match namespace.relation(schema, name) {
@@ -163,6 +171,9 @@ async fn run_maintenance(
     if let Some(name) = schema.filter(|name| namespace.catalog.schema_by_name(name).is_none()) {
         let message = format!("schema \"{name}\" does not exist");
         return Err(PgError::new(SqlState::INVALID_SCHEMA_NAME, message));
+    }
+    if word == "VACUUM" {
+        vacuum(session, &vacuumed).await;
     }
     if word == "REINDEX" && renew_indexes(session, tables, schema).await? == 0 {
         session.notices.notice(

@@ -261,6 +261,9 @@ macro_rules! shard_requests {
 
                 /// Returns the backlog and the failures of this replica's flushes and compactions.
                 StorageHealth = quick fn storage_health() -> $crate::usage::StorageHealth;
+
+                /// Compacts the key ranges of these tables and indexes that have garbage.
+                Vacuum = long fn vacuum(storages: Vec<StorageId>) -> ();
             }
         }
     };

@@ -282,6 +282,22 @@ impl Admitted<'_> {
         Ok(health)
     }
 
+    pub(super) async fn vacuum(&self, mut storages: Vec<StorageId>) -> Result<(), ShardError> {
+        self.check_open()?;
+        storages.sort_unstable();
+        // A cancelled statement drops this future, and with it the last strong reference.
+        let (core, caller) = (self.core.clone(), Arc::new(()));
+        let waiting = Arc::downgrade(&caller);
+        let done = crate::blocking(move || {
+            let continues = || {
+                waiting.strong_count() > 0
+                    && !core.is_stopping.load(std::sync::atomic::Ordering::Acquire)
+            };
+            core.storage.vacuum(&storages, &continues).map_err(|error| core.storage_error(error))
+        });
+        done.await.map_err(|_| self.stopped())?
+    }
+
     pub(super) async fn storage_usage(&self) -> Result<Vec<(StorageId, StorageUsage)>, ShardError> {
         Ok(self.core.usage.by_storage())
     }

@@ -162,6 +162,9 @@ macro_rules! access {
     (storage_health) => {
         Access::AnyReplica
     };
+    (vacuum $($_:ident)*) => {
+        Access::AnyReplica
+    };
     (storage_usage) => {
         Access::AnyReplica
     };

@@ -44,7 +44,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_shard_api::{LogIndex, ShardError, ShardId, ids::NodeId, usage::StorageHealth};
+use cortex_shard_api::{
+    LogIndex, ShardError, ShardId, StorageId, ids::NodeId, usage::StorageHealth,
+};
 use rustix::io::Errno;
 
 pub(crate) use self::{prepared::Prepared, tree::salvage::check_tree, versions::Versions};
@@ -233,7 +235,7 @@ pub(crate) trait Storage: Send + Sync {
         self.ingest(prepared.keyspace, &mut prepared.ops.into_iter().map(Ok))
     }
 
-    /// Deletes the files and the damaged blocks that contain only keys with this prefix, and returns
+    /// Deletes the files and damaged blocks that contain only keys with this prefix, and returns
     /// whether there were any. Deleted keys with the prefix may reappear. Any thread may call this.
     fn drop_files(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<bool, StorageError> {
         let _ = (keyspace, prefix);
@@ -292,6 +294,15 @@ pub(crate) trait Storage: Send + Sync {
 
     /// Starts the background work that has become due with time. Called about once a second.
     fn tick(&self) {}
+
+    /// Reclaims the space of the old row versions and index entries of these sorted storages.
+    fn vacuum(
+        &self,
+        _storages: &[StorageId],
+        _continues: &dyn Fn() -> bool,
+    ) -> Result<(), StorageError> {
+        Ok(())
+    }
 
     /// Reclaims some space of deleted data, also at a high cost. Returns false if it finds none.
     fn compact(&self) -> Result<bool, StorageError> {

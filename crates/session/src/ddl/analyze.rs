@@ -29,6 +29,9 @@ pub(crate) async fn run_analyze(
     tables.retain(|table| {
         may_maintain(session, table.oid, if statement.is_vacuum { "vacuum" } else { "analyze" })
     });
+    if statement.is_vacuum {
+        super::vacuum::vacuum(session, &tables).await;
+    }
     for table in tables {
         let (name, refreshed) =
             (&table.name, session.gateway.statistics.refresh(&table, true).await);

@@ -10,6 +10,8 @@ pub(crate) mod convert_indexes;
 
 pub(crate) mod analyze;
 
+pub(crate) mod vacuum;
+
 pub(crate) mod keyspaces;
 
 pub(crate) mod online_index;

@@ -222,7 +222,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("transaction_read_only", "off", Kind::Mode(Mode::ReadOnly), "Sets the current transaction's read-only status."),
     setting("transaction_timeout", "0", Kind::Only(&["0"], "Use statement_timeout."), "Sets the maximum allowed duration of a transaction."),
     setting("transform_null_equals", "off", Kind::Only(&["off", "false", "0"], "Write IS NULL."), "Treats \"expr=NULL\" as \"expr IS NULL\"."),
-    setting("vacuum_cost_delay", "0", Kind::FractionalMilliseconds(100.0), "VACUUM does no work that could be throttled."),
+    setting("vacuum_cost_delay", "0", Kind::FractionalMilliseconds(100.0), "VACUUM is not throttled."),
     setting("work_mem", "4MB", Kind::Bytes("kB", 1), "cortex.query_memory bounds a whole query; there is no bound for each sort."),
     setting("xmloption", "content", Kind::Enum(&["content", "document"]), "Sets whether XML data is to be considered documents or content fragments."),
 ];

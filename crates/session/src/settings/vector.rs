@@ -86,7 +86,7 @@ pub fn without_effect(name: &str) -> Option<&'static str> {
         "jit" => Some("Queries are not compiled."),
         "enable_seqscan" => Some("An index is used wherever it helps."),
         "maintenance_work_mem" => Some("An index takes the memory it needs, in the shards."),
-        "vacuum_cost_delay" => Some("VACUUM has no work to slow down."),
+        "vacuum_cost_delay" => Some("VACUUM is not throttled."),
         "work_mem" => Some("cortex.query_memory limits the memory of a query."),
         "max_parallel_maintenance_workers"
         | "max_parallel_workers"

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cortex_shard_api::{LogIndex, ids::NodeId, usage::StorageHealth};
+use cortex_shard_api::{LogIndex, StorageId, ids::NodeId, usage::StorageHealth};
 use lsm_tree::{InternalValue, SeqNo, ValueType};
 use parking_lot::Mutex;
 
@@ -297,6 +297,19 @@ impl Storage for DiskStorage {
             }
             tree.retry();
         }
+    }
+
+    fn vacuum(
+        &self,
+        storages: &[StorageId],
+        continues: &dyn Fn() -> bool,
+    ) -> Result<(), StorageError> {
+        for at in [Keyspace::Rows, Keyspace::Index].map(Keyspace::position) {
+            self.writer.lock().active[at].rotate(&self.trees[at]);
+            self.trees[at].vacuum(storages, continues)?;
+            self.trees[at].wake();
+        }
+        Ok(())
     }
 
     fn compact(&self) -> Result<bool, StorageError> {

@@ -18,6 +18,7 @@ pub(super) mod salvage;
 mod scrub;
 #[cfg(test)]
 mod tests;
+mod vacuum;
 
 use std::{
     path::{Path, PathBuf},
@@ -241,13 +242,22 @@ impl Tree {
 
     /// Runs the most urgent compaction. Returns false if none is due, or none fits on the disk.
     pub(super) fn compact_once(&self, garbage_share: f64) -> Result<bool, StorageError> {
+        self.compact_around(garbage_share, None)
+    }
+
+    fn compact_around(
+        &self,
+        garbage_share: f64,
+        wanted: policy::Wanted<'_>,
+    ) -> Result<bool, StorageError> {
         let _replacing = self.replacing.lock();
         let bytes_max = self.volume.spare_for_compaction().min(self.sizes.compaction());
         if bytes_max < self.compaction_bytes() {
             self.retry_later(Work::Compaction);
         }
         let runs = self.runs();
-        let Some(inputs) = policy::choose(&runs, self.sizes, bytes_max, garbage_share) else {
+        let Some(inputs) = policy::choose(&runs, self.sizes, bytes_max, garbage_share, wanted)
+        else {
             return Ok(false);
         };
         let Some(_space) = self.reserve(inputs.iter().map(|it| bytes_of(it.files)).sum()) else {

@@ -50,6 +50,9 @@ pub(super) struct Input<'r> {
 /// The inputs of a compaction, the newest first. The bounds of each contain those before it.
 pub(super) type Compaction<'r> = SmallVec<[Input<'r>; 8]>;
 
+/// Limits the choice to compactions that include an accepted file and reach the oldest run.
+pub(super) type Wanted<'a> = Option<&'a dyn Fn(&File) -> bool>;
+
 /// The sums over some files.
 #[derive(Clone, Copy, Default)]
 struct Weight {
@@ -95,16 +98,19 @@ struct Search<'r> {
     sizes: Sizes,
     bytes_max: u64,
     garbage_share: f64,
+    needs_oldest_run: bool,
+    has_damage: bool,
     best: (f64, Compaction<'r>),
 }
 
 /// Returns the most urgent compaction that reads at most `bytes_max` and no damaged file.
-pub(super) fn choose(
-    runs: &[Run],
+pub(super) fn choose<'r>(
+    runs: &'r [Run],
     sizes: Sizes,
     bytes_max: u64,
     garbage_share: f64,
-) -> Option<Compaction<'_>> {
+    wanted: Wanted<'_>,
+) -> Option<Compaction<'r>> {
     let sums = runs.iter().map(|run| {
         let mut sums = vec![Weight::default()];
         for (at, file) in run.iter().enumerate() {
@@ -118,15 +124,19 @@ pub(super) fn choose(
         sizes,
         bytes_max,
         garbage_share,
+        needs_oldest_run: wanted.is_some(),
+        has_damage: runs.iter().flatten().any(|file| file.damage().is_some()),
         best: Default::default(),
     };
-    let neighbors = (0..runs.len()).find_map(|run| search.small_neighbors(run));
+    let neighbors =
+        (0..runs.len()).filter(|_| wanted.is_none()).find_map(|run| search.small_neighbors(run));
     let neighbors = neighbors.map(|input| Compaction::from_iter([input]));
     if neighbors.is_some() && runs.len() < URGENT_HEIGHT {
         return neighbors;
     }
     for (run, files) in runs.iter().enumerate() {
-        for bounds in files.iter().map(|file| file.bounds()) {
+        let files = files.iter().filter(|file| wanted.is_none_or(|it| it(file)));
+        for bounds in files.map(|file| file.bounds()) {
             let seed = Seed { bounds, run, height: height(runs, bounds) };
             for top in run..seed.height {
                 search.descend(seed, top, false);
@@ -236,7 +246,8 @@ impl<'r> Search<'r> {
             {
                 // Below 1, because height delays writers and garbage does not.
                 garbage / (1.0 + garbage)
-            } else if run > 0
+            } else if self.has_damage
+                && run > 0
                 && gain.entries as f64 >= self.garbage_share * cost.entries as f64
                 && self.weight_within(run - 1, bounds).damaged > 0
             {
@@ -246,7 +257,7 @@ impl<'r> Search<'r> {
             } else {
                 0.0
             };
-            if score > self.best.0 {
+            if score > self.best.0 && (run == 0 || !self.needs_oldest_run) {
                 self.best = (score, inputs.clone());
             }
         }

@@ -297,7 +297,7 @@ fn compaction_that_panics_is_not_chosen_again() {
     let mut it = Fixture::new(0);
     (0..2).for_each(|_| it.add(rows(1, 0..100, true)));
     let runs = it.tree.runs();
-    let inputs = policy::choose(&runs, SIZES, u64::MAX, GARBAGE_SHARE).expect("a compaction");
+    let inputs = policy::choose(&runs, SIZES, u64::MAX, GARBAGE_SHARE, None).expect("a compaction");
     compaction::guarded::<()>(&inputs, || panic!("a bug")).expect_err("a panic");
     assert!(!it.tree.repair_once().expect("no repair"));
     assert!(!it.tree.compact_once(GARBAGE_SHARE).expect("no compaction"));
@@ -365,5 +365,20 @@ fn scrub_replaces_a_damaged_manifest_and_accepts_intact_files() {
     assert!(it.tree.runs().concat().iter().all(|it| it.damage().is_none()));
     it.tree.close();
     it.tree = open(&it.tree.directory);
+    it.check();
+}
+
+#[test]
+fn vacuum_reclaims_only_the_garbage_of_its_table() {
+    let mut it = Fixture::new(0);
+    it.write((1..=2).flat_map(|table| rows(table, 0..5_000, true)));
+    it.write((1..=2).flat_map(|table| rows(table, (0..5_000).step_by(10), false)));
+    it.tree.vacuum(&[cortex_shard_api::StorageId(2)], &|| true).expect("compactions");
+    let n_entries = [1_u32, 2].map(|table| {
+        let files =
+            it.tree.runs().concat().into_iter().filter(|it| it.overlaps(&table.to_be_bytes()));
+        files.map(|it| it.table.metadata.item_count).sum::<u64>()
+    });
+    assert_eq!(n_entries, [5_500, 4_500]);
     it.check();
 }
