@@ -53,6 +53,7 @@ mod routines;
 mod schema_changes;
 mod session_defaults;
 mod sessions;
+mod soak;
 mod tpch;
 mod ttl;
 mod vector_moves;
