@@ -9,11 +9,11 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    ShardId,
+    ShardId, TxnId,
     client::{RequestContext, ShardClient},
 };
 
-use super::{disk::copy, index, insert, int_row, open, table, write};
+use super::{disk::copy, in_txn, index, insert, int_row, open, table, write};
 use crate::{
     OpenError, Shard, ShardConfig, StorageKind,
     log::LogError,
@@ -102,6 +102,34 @@ async fn flipped_bit_in_any_file_gives_correct_rows_or_an_error_and_is_salvaged(
     }
     // The rows, the index entries and the end of the log.
     assert!((3..=5).contains(&n_lossy), "{n_lossy}");
+}
+
+#[tokio::test]
+async fn repair_and_salvage_keep_a_staged_transaction() {
+    for (damaged, is_checkpointed) in [("log", false), ("state/keyspaces/1/tables", true)] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let shard = open(directory.path(), StorageKind::Disk);
+        let rows = insert((0..3_000).map(|id| int_row(id, id)).collect());
+        write(&shard, in_txn(1, 1), &Arc::new(table(100)), rows).await.expect("rows");
+        shard.validate(TxnId(1)).await.expect("a stage");
+        shard.checkpoint().await.expect("a checkpoint");
+        shard.commit(TxnId(1)).await.expect("a commit");
+        if is_checkpointed {
+            shard.checkpoint().await.expect("a checkpoint");
+        }
+        let expected = entries(&shard).expect("entries");
+        drop(shard);
+        // The header of a segment, or the trailer of a table file.
+        let files = files(&directory.path().join(damaged));
+        let file = files.iter().filter(|it| !it.ends_with("meta")).min().expect("a file");
+        assert!(flip(file, if is_checkpointed { 100 } else { 0 }));
+        let config = ShardConfig::new(ShardId(1), directory.path());
+        assert!(!salvage::check(&config).expect("a check").is_empty(), "{file:?}");
+        if !is_checkpointed {
+            salvage::salvage(&config).expect("a salvage");
+        }
+        assert!(entries(&open(directory.path(), StorageKind::Disk)).expect("entries") == expected);
+    }
 }
 
 #[tokio::test]
