@@ -35,6 +35,7 @@ const SINCE: u32 = 14;
 
 /// A smaller transaction delays the others only briefly, and is not worth files of its own.
 const CHUNKS_MIN: u64 = 8;
+const WRITES_MIN: usize = 50_000;
 
 /// Another commit waits for the sync of so many chunks.
 const CHUNKS_PER_GROUP: usize = 2;
@@ -84,9 +85,9 @@ impl Shard {
     /// Does the long part of a large commit. It has no effect unless the commit follows, so it can
     /// fail or be dropped at any time.
     pub(crate) async fn stage(&self, txn: &Arc<Txn>) -> Result<(), ShardError> {
-        let (revision, n_bytes) = {
+        let (revision, n_bytes, n_writes) = {
             let writes = txn.writes.read();
-            (writes.revision(), writes.log_bytes())
+            (writes.revision(), writes.log_bytes(), writes.n_writes())
         };
         {
             let staged = &mut txn.state.lock().staged;
@@ -97,8 +98,8 @@ impl Shard {
         }
         let simulated = simulation::host().and_then(|host| host.staged_chunk_bytes());
         let chunk_bytes = simulated.unwrap_or(CHUNK_BYTES);
-        if n_bytes < CHUNKS_MIN * chunk_bytes as u64 || !self.core.may_stage.load(Ordering::Relaxed)
-        {
+        let is_small = n_bytes < CHUNKS_MIN * chunk_bytes as u64 && n_writes < WRITES_MIN;
+        if is_small || !self.core.may_stage.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes)?;

@@ -111,6 +111,10 @@ impl Buffer {
         self.slots.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
     /// Returns about the bytes that the writes take in the log.
     pub(super) fn log_bytes(&self) -> u64 {
         (self.bytes.len() + self.shared_bytes + 3 * self.slots.len()) as u64

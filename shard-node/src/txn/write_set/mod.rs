@@ -115,6 +115,11 @@ impl WriteSet {
         self.revision
     }
 
+    pub(crate) fn n_writes(&self) -> usize {
+        let runs = self.parts.iter().flat_map(Part::runs).map(Run::n_writes);
+        runs.chain(self.parts.iter().map(|part| part.buffer.len())).sum()
+    }
+
     /// Returns about the most bytes that the commit will log.
     pub(crate) fn log_bytes(&self) -> u64 {
         let runs = self.parts.iter().filter_map(|part| Some(part.spilled.as_ref()?.log_bytes));

@@ -51,6 +51,7 @@ struct Content {
     bounds: [Box<[u8]>; 2],
     marks: [u32; 2],
     log_bytes: u64,
+    n_writes: usize,
 }
 
 #[derive(Clone)]
@@ -108,12 +109,17 @@ impl Run {
             bounds: [buffer.key(sorted[0]).into(), previous.into()],
             marks,
             log_bytes: buffer.log_bytes(),
+            n_writes: buffer.len(),
         };
         Ok(Run { content: Arc::new(content), undone_from: u32::MAX })
     }
 
     pub(super) fn log_bytes(&self) -> u64 {
         self.content.log_bytes
+    }
+
+    pub(super) fn n_writes(&self) -> usize {
+        self.content.n_writes
     }
 
     pub(super) fn n_blocks(&self) -> usize {
