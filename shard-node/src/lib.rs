@@ -151,6 +151,8 @@ pub mod simulation;
 mod blocking;
 /// Reference tables: copies follow the log of the shard with the primary copy.
 mod reference_copies;
+
+mod release;
 mod sequence_keys;
 
 #[cfg(test)]

@@ -113,6 +113,7 @@ impl Inner {
             (writer.segments.drain(..n).collect::<Vec<_>>(), writer.spares.len())
         };
         let mut free_places = SPARES_MAX.saturating_sub(n_spares);
+        let (mut deleted, mut deleted_bytes) = (Vec::new(), 0);
         for segment in retired {
             let name = segment_name(segment.number);
             let io = |error| self.poison(format!("retire {name}"), error);
@@ -122,6 +123,8 @@ impl Inner {
                 && bytes == self.options.segment_bytes;
             if !is_wanted {
                 self.files.remove(&name).map_err(io)?;
+                deleted_bytes += bytes;
+                deleted.push(segment.file);
                 continue;
             }
             free_places -= 1;
@@ -130,6 +133,7 @@ impl Inner {
             let file = segment.file;
             self.writer.lock().spares.push(Spare { name: spare, file, bytes, is_recycled: true });
         }
+        crate::release::release(deleted_bytes, move || deleted.pop().is_some());
         Ok(())
     }
 

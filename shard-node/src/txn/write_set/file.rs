@@ -10,15 +10,15 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    thread,
 };
 
-use crate::{storage::StorageError, volume::charge_spill};
+use crate::{
+    release::{STEP_BYTES, release},
+    storage::StorageError,
+    volume::charge_spill,
+};
 
 const WRITE_BYTES: usize = 256 << 10;
-
-/// Closing a larger deleted file takes long enough to delay commits.
-const CLOSED_IN_PLACE_BYTES_MAX: u64 = 32 << 20;
 
 /// Numbers the files of this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
@@ -92,11 +92,11 @@ impl Drop for SpillFile {
         if let Err(error) = fs::remove_file(&self.path) {
             tracing::warn!(path = %self.path.display(), %error, "could not remove a spill file");
         }
-        if self.len() > CLOSED_IN_PLACE_BYTES_MAX {
-            let file = self.file.take();
-            // If no thread starts, the file is closed here.
-            let _ = thread::Builder::new().name("cortexdb-close".into()).spawn(|| drop(file));
-        }
+        let (file, mut len) = (self.file.take(), self.len());
+        release(len, move || {
+            len = len.saturating_sub(STEP_BYTES);
+            len > 0 && file.as_ref().is_some_and(|file| file.set_len(len).is_ok())
+        });
     }
 }
 
