@@ -620,6 +620,8 @@ impl Admitted<'_> {
             return Ok(());
         }
         // The commits of all shards are then short, and unlikely to fail.
+        let n_bytes = transaction.writes.read().log_bytes();
+        self.core.space.reserve(&*self.core.storage, &transaction.space, n_bytes)?;
         self.stage(&transaction).await?;
         self.core.locks.check_doomed(txn)?;
         self.core.check_writable()?;
