@@ -68,6 +68,7 @@ pub fn salvage(config: &ShardConfig) -> Result<Vec<String>> {
     // The state is complete at least up to the purge point, and a replay is idempotent.
     let checkpoint = checkpoint.or_else(|| {
         let index = log::salvage::purged(&*parts.log_files)?;
+        let index = last_incomplete_commit(&parts).unwrap_or(index);
         Some(Checkpoint { index, linked: index, ..Checkpoint::default() })
     });
     let checkpoint = checkpoint.ok_or("CHECKPOINT and log/meta are both damaged")?;
@@ -93,6 +94,18 @@ pub fn salvage(config: &ShardConfig) -> Result<Vec<String>> {
     }
     findings.extend(recount(config)?.into_iter().filter(|_| has_counts));
     Ok(findings)
+}
+
+/// Returns the last commit record whose chunks are purged. A checkpoint has covered it.
+fn last_incomplete_commit(parts: &Parts) -> Option<LogIndex> {
+    let options = LogOptions { create: false, ..LogOptions::default() };
+    let log: &dyn ShardLog = &SegmentedLog::open(parts.log_files.clone(), options).ok()?.0;
+    let is_incomplete = |entry: &log::Entry| match Entry::decode(&entry.payload) {
+        Ok(Entry::Commit { chunks: Chunks::Staged(first), .. }) => first < log.first_index(),
+        _ => false,
+    };
+    let entries = log.replay(log.first_index()..LogIndex(log.last_index().0 + 1));
+    entries.flatten().filter(is_incomplete).map(|entry| entry.index).max()
 }
 
 /// Replaces the log by its readable entries after `start`. Empty entries stand for the lost ones,

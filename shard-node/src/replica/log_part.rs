@@ -35,6 +35,11 @@ fn point_of(mut key: &[u8]) -> Option<LogPoint> {
     Some(LogPoint { index: LogIndex(key.try_get_u64().ok()?), term: Term(key.try_get_u64().ok()?) })
 }
 
+/// True if a copy that starts now has no such part.
+pub(super) fn is_empty(core: &Core) -> bool {
+    Stages::load(&*core.published.load().snapshot).is_ok_and(|stages| !stages.any_open())
+}
+
 /// Returns the page after a key, or the first page.
 pub(super) fn read(core: &Core, state: &Published, after: &[u8]) -> Result<Page, ShardError> {
     let failed = |error: LogError| error.into_shard_error(core.id);

@@ -107,8 +107,11 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
     check_leading()?;
     let entries = match entries {
         Ok(entries) => entries,
+        Err(LogError::Purged { .. }) => return Ok(LogAnswer::Apart),
         // A full copy does not need the damaged entries.
-        Err(LogError::Purged { .. } | LogError::Corrupt { .. }) => return Ok(LogAnswer::Apart),
+        Err(LogError::Corrupt { .. }) if after < leader.index && log_part::is_empty(core) => {
+            return Ok(LogAnswer::Apart);
+        }
         Err(error) => return Err(error.into_shard_error(core.id)),
     };
     let record = |it: crate::log::Entry| LogRecord { term: it.term, payload: it.payload };

@@ -73,7 +73,7 @@ impl Manifest {
         Ok((manifest, decode(&bytes).ok_or_else(|| malformed(&path))?))
     }
 
-    /// Reads what `open` has rejected. Returns the list of files if it can be proven: it is one bit
+    /// Reads a damaged manifest. Returns the list of files if it can be proven: it is one bit
     /// away from its checksum, or it names exactly the `stored` files.
     pub(super) fn salvage(
         directory: &Path,

@@ -38,7 +38,7 @@ pub(crate) fn check_tree(
                 Some(_) => format!("{error}; the list of files is recoverable"),
                 None => format!(
                     "{error}; the order of {} files is lost, so any key of this directory may \
-                     return to an older version",
+                     return to an older version, or show a write that was not committed",
                     stored.len()
                 ),
             });
