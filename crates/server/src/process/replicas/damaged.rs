@@ -1,6 +1,6 @@
 //! Repairs the damaged replicas of a shard process (docs/adr/0035).
 
-use std::{collections::BTreeSet, fs, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fs, io, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use cortex_shard_api::{
@@ -18,6 +18,16 @@ use crate::process::repair::{self, Other};
 
 /// Longer than an election or a promotion waits for answers that this replica may have sent.
 const OLD_ANSWERS_WAIT: Duration = Duration::from_secs(3);
+
+/// Installs the copy of a replica whose damaged directory was moved away, also after a crash.
+pub(super) fn finish_repair(directory: &Path) -> io::Result<()> {
+    let [copy, kept] = ["repair.new", "damaged"].map(|it| directory.with_extension(it));
+    if !directory.try_exists()? && kept.try_exists()? && Shard::exists(&copy) {
+        fs::rename(copy, directory)?;
+        fs::File::open(directory.join(".."))?.sync_all()?;
+    }
+    Ok(())
+}
 
 impl Host {
     /// Switches over each shard that this process leads with a damaged replica.
@@ -82,8 +92,7 @@ impl Host {
         copy_shard(&config, self.node, &*leader).await?;
         ensure!(is_same(&leader.replica_status().await?), "the leader has changed");
         fs::rename(&directory, &kept)?;
-        fs::rename(directory.with_extension("repair.new"), &directory)?;
-        fs::File::open(directory.join(".."))?.sync_all()?;
+        finish_repair(&directory)?;
         say(format_args!(
             "shard {id} is copied again from {address}; the damaged replica is in {}",
             kept.display()

@@ -141,7 +141,10 @@ impl Host {
     pub(super) async fn has_directory(&self, id: ShardId) -> Result<bool> {
         let directory = self.config(id).directory;
         let shown = directory.display().to_string();
-        let exists = move || put_in_place(&directory).map(|()| Shard::exists(&directory));
+        let exists = move || {
+            super::damaged::finish_repair(&directory)?;
+            put_in_place(&directory).map(|()| Shard::exists(&directory))
+        };
         blocking(exists).await?.with_context(|| format!("could not read \"{shown}\""))
     }
 
