@@ -39,6 +39,8 @@ pub(in crate::storage) struct File {
     is_listed: AtomicBool,
     damage: OnceLock<String>,
     is_beyond_repair: AtomicBool,
+    /// True if a compaction of this file has panicked.
+    pub has_panicked: AtomicBool,
 }
 
 impl Drop for File {
@@ -73,6 +75,7 @@ impl File {
             is_listed: AtomicBool::new(true),
             damage: OnceLock::new(),
             is_beyond_repair: AtomicBool::new(false),
+            has_panicked: AtomicBool::new(false),
         }))
     }
 
@@ -113,9 +116,14 @@ impl File {
         self.is_listed.load(Ordering::Relaxed)
     }
 
-    /// Returns the first damage that a read has found. Compactions leave such a file as it is.
+    /// Returns the first damage that a read has found.
     pub(in crate::storage) fn damage(&self) -> Option<&str> {
         self.damage.get().map(String::as_str)
+    }
+
+    /// True if compactions must leave the file as it is.
+    pub(in crate::storage) fn is_frozen(&self) -> bool {
+        self.damage().is_some() || self.has_panicked.load(Ordering::Relaxed)
     }
 
     /// True for a damaged file whose data blocks have not been examined.

@@ -187,6 +187,9 @@ impl Tree {
                 health.failure = Some(format!("{}: {error}", self.directory.display()));
             }
         }
+        if runs.iter().flatten().any(|file| file.has_panicked.load(Ordering::Relaxed)) {
+            health.failure = Some(format!("{}: a compaction panicked", self.directory.display()));
+        }
         for damage in runs.iter().flatten().filter_map(|file| file.damage()) {
             health.n_damaged_files += 1;
             health.damage.get_or_insert_with(|| damage.to_owned());

@@ -1,9 +1,8 @@
 //! Merges the inputs of a compaction. It reads each file once, without the page cache.
 
 use std::{
-    io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use hashbrown::HashSet;
@@ -72,18 +71,16 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Treats the inputs of a merge that panics as damaged, so that it is not chosen again.
+/// Freezes the inputs of a merge that panics, so that it is not chosen again.
 pub(super) fn guarded<T>(
     inputs: &[Input<'_>],
     merge: impl FnOnce() -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
-    const CAUSE: &str = "a compaction panicked";
     catch_unwind(AssertUnwindSafe(merge)).unwrap_or_else(|_| {
         for file in inputs.iter().flat_map(|it| it.files) {
-            file.give_up_repair();
-            file.failed("the entries", io::Error::new(io::ErrorKind::InvalidData, CAUSE).into());
+            file.has_panicked.store(true, Ordering::Relaxed);
         }
-        Err(StorageError::Io(CAUSE.to_owned()))
+        Err(StorageError::Io("a compaction panicked".to_owned()))
     })
 }
 

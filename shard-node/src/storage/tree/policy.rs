@@ -69,7 +69,7 @@ impl Weight {
             bytes: file.bytes,
             entries: metadata.item_count,
             tombstones: metadata.tombstone_count,
-            damaged: file.damage().is_some().into(),
+            damaged: file.is_frozen().into(),
         }
     }
 
@@ -125,7 +125,7 @@ pub(super) fn choose<'r>(
         bytes_max,
         garbage_share,
         needs_oldest_run: wanted.is_some(),
-        has_damage: runs.iter().flatten().any(|file| file.damage().is_some()),
+        has_damage: runs.iter().flatten().any(|file| file.is_frozen()),
         best: Default::default(),
     };
     let neighbors =

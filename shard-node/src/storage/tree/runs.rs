@@ -34,7 +34,7 @@ pub(super) fn height(runs: &[Run], bounds: Bounds<'_>) -> usize {
 /// key is looked up. The tombstones of a queue would otherwise stay above that file forever.
 pub(super) fn needs_tombstone(older: &[Run], key: &[u8]) -> bool {
     let files = || older.iter().flat_map(|run| &run[overlapping(run, (key, key))]);
-    match files().map(|file| file.damage().is_some()).max() {
+    match files().map(|file| file.is_frozen()).max() {
         Some(true) => files().any(|file| !matches!(file.get(key), Ok(None))),
         found => found.is_some(),
     }

@@ -299,6 +299,9 @@ fn compaction_that_panics_is_not_chosen_again() {
     let runs = it.tree.runs();
     let inputs = policy::choose(&runs, SIZES, u64::MAX, GARBAGE_SHARE, None).expect("a compaction");
     compaction::guarded::<()>(&inputs, || panic!("a bug")).expect_err("a panic");
+    let mut health = Default::default();
+    it.tree.report(&mut health);
+    assert!(health.failure.is_some() && health.damage.is_none());
     assert!(!it.tree.repair_once().expect("no repair"));
     assert!(!it.tree.compact_once(GARBAGE_SHARE).expect("no compaction"));
     it.check();
