@@ -88,8 +88,8 @@ struct State {
     memory_bytes: usize,
     /// `ScanDemand::rest_since`
     rest_since: Option<Instant>,
-    /// Whether the last scan of whole rows was for a write.
-    last_bulk_read: Option<bool>,
+    /// Whether whole rows were scanned for a read, and for a write.
+    had_bulk_read: [bool; 2],
 }
 
 /// The demands that scans have placed on a cache.
@@ -144,9 +144,9 @@ impl ColumnCopy {
         copy
     }
 
-    /// Records a scan of whole rows. Returns true if the previous such scan had the same purpose.
+    /// Records a scan of whole rows. Returns true if an earlier such scan had the same purpose.
     pub(super) fn repeats_bulk_read(&self, is_for_write: bool) -> bool {
-        self.state.lock().last_bulk_read.replace(is_for_write) == Some(is_for_write)
+        std::mem::replace(&mut self.state.lock().had_bulk_read[usize::from(is_for_write)], true)
     }
 
     /// Returns the cached columns for a shape, and whether a scan has used them recently.

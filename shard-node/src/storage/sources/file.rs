@@ -41,6 +41,8 @@ pub(in crate::storage) struct File {
     is_beyond_repair: AtomicBool,
     /// True if a compaction of this file has panicked.
     pub has_panicked: AtomicBool,
+    /// Bytes that long scans have read from disk.
+    scanned_bytes: AtomicU64,
 }
 
 impl Drop for File {
@@ -76,6 +78,7 @@ impl File {
             damage: OnceLock::new(),
             is_beyond_repair: AtomicBool::new(false),
             has_panicked: AtomicBool::new(false),
+            scanned_bytes: AtomicU64::new(0),
         }))
     }
 
@@ -193,8 +196,14 @@ impl File {
         self.cached(handle).map_or_else(|| self.load(handle, kind), Ok)
     }
 
-    pub(super) fn cache_bytes_min(&self) -> u64 {
-        self.opener.pages().minimum()
+    /// Counts a block that a long scan has missed. Returns the bytes of files that it may cache.
+    pub(super) fn note_scan(&self, handle: BlockHandle) -> u64 {
+        /// From the second pass on, the files may have this part of the process's memory.
+        const REPEATED_PART: usize = 8;
+        match self.scanned_bytes.fetch_add(handle.size().into(), Ordering::Relaxed) > self.bytes {
+            true => cortex_limits::process::share(REPEATED_PART) as u64,
+            false => self.opener.pages().minimum(),
+        }
     }
 
     /// Reads a block, and adds it to the cache.

@@ -245,7 +245,7 @@ impl FileCursor {
         let take = |free: u64, at: usize| free.checked_sub(self.extents[at].file.bytes);
         let is_cached = kind == BlockType::Index
             || self.missed_bytes <= CACHED_BYTES_MIN
-            || rest.try_fold(file.cache_bytes_min(), take).is_some();
+            || rest.try_fold(file.note_scan(handle), take).is_some();
         if is_cached { file.page(handle, kind) } else { file.read(handle, kind) }
     }
 
