@@ -150,7 +150,10 @@ impl PostingCaches {
         let yielding = Part::PageCache.bytes() / 2 + Part::ColumnCache.bytes();
         // A cache that cannot stay would be built again by every search.
         if bytes > bytes_max.min(process::free_for(Part::Bm25Cache).saturating_add(yielding)) {
-            self.drop_storage(storage);
+            if let Some(mut caches) = known.and_then(|_| self.caches.try_write_for(SEQUENCER_WAIT))
+            {
+                caches.remove(&storage);
+            }
             return IndexCache::new(epoch, 0);
         }
         let cache = IndexCache::new(epoch, bytes_max);
