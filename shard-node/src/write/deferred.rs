@@ -30,7 +30,11 @@ use super::{
     isolation::concurrent_update,
     statement::{Effect, Statement, internal},
 };
-use crate::{shard::Shard, storage::KeyRange, txn::snapshot::ReadView};
+use crate::{
+    shard::Shard,
+    storage::{KeyRange, Keyspace},
+    txn::snapshot::ReadView,
+};
 
 /// Parents that are locked and looked for together: some megabytes.
 const KEYS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 16 };
@@ -216,13 +220,13 @@ impl Statement<'_> {
         columns: &[usize],
     ) -> Result<bool, ShardError> {
         // While a row appeared expired, its parent may have been deleted.
-        let Some(command) = self.context.command.filter(|_| self.table.ttl.is_none()) else {
+        if self.context.command.is_none() || self.table.ttl.is_some() {
             return Ok(false);
-        };
-        let before = |mark| self.storage(view.clone().before(Some(mark)).stored_row(key));
-        let Some(committed) = before(0)? else { return Ok(false) };
+        }
+        let Some(committed) = self.storage(view.committed_row(key))? else { return Ok(false) };
         let encoded = |row: &[Datum]| encode(self.table, columns, &values_of(row, columns));
-        Ok(before(command)?.is_some_and(|it| it.version == committed.version)
+        // Between two writes, the row may have been deleted together with its parent.
+        Ok(!self.storage(self.txn.writes.read().is_written_twice(Keyspace::Rows, key))?
             && encoded(&self.decode(self.table, &committed)?) == encoded(row))
     }
 

@@ -254,6 +254,19 @@ impl WriteSet {
         Ok(found)
     }
 
+    pub(crate) fn is_written_twice(
+        &self,
+        keyspace: Keyspace,
+        key: &[u8],
+    ) -> Result<bool, StorageError> {
+        let mut is_second = false;
+        let visit = |_, _: Value<'_>| match std::mem::replace(&mut is_second, true) {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        };
+        Ok(self.versions((keyspace, key), 0, visit)?.is_some())
+    }
+
     /// True if no key from `first` to `last`, of one storage, was written. False if that is costly
     /// to tell, which it never is for a load in key order.
     pub(crate) fn is_free(&self, keyspace: Keyspace, first: &Bytes, last: &Bytes) -> bool {
