@@ -4,12 +4,12 @@
 //! `cortex_wire::connection` implements the protocol. Every other part of the crate is a set of
 //! functions that take the part of the session that they need:
 //!
-//! - A field or a value, such as [`Gateway`], [`Settings`], [`Notices`] or a [`Namespace`].
-//! - [`Reads`], to read from shards.
-//! - [`Environment`], to look up the catalog, bind statements and evaluate expressions.
-//! - [`Scope`], to write or lock on shards, which may begin a transaction.
+//! - A field or a value, such as `Gateway`, `Settings`, `Notices` or a `Namespace`.
+//! - `Reads`, to read from shards.
+//! - `Environment`, to look up the catalog, bind statements and evaluate expressions.
+//! - `Scope`, to write or lock on shards, which may begin a transaction.
 //!
-//! A function takes the whole [`Session`] if it can run a nested statement, such as the body of a
+//! A function takes the whole `Session` if it can run a nested statement, such as the body of a
 //! trigger. So does a function that spans several parts, as SET and transaction control do.
 
 mod run;
