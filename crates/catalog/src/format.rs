@@ -397,6 +397,7 @@ mod tests {
             primary_key_name: None,
             placement: Placement::Home(ShardId(1)),
             placement_epoch: 0,
+            omits_slot: false,
             indexes: vec![index],
             checks: Vec::new(),
             foreign_keys: Vec::new(),

@@ -25,6 +25,7 @@ pub fn empty_table(oid: Oid, schema: &Schema, name: &str, storage: StorageId, ow
             primary_key_name: None,
             placement: Placement::Home(schema.home),
             placement_epoch: 0,
+            omits_slot: false,
             indexes: Vec::new(),
             checks: Vec::new(),
             foreign_keys: Vec::new(),

@@ -264,7 +264,9 @@ fn range(
     if path.n_skipped == 0 {
         start.extend(key::storage_prefix(index.map_or(table.storage, |index| index.storage)));
     }
-    if let Some(slot) = slot.filter(|_| index.is_none_or(|index| index.has_slot(table))) {
+    if let Some(slot) =
+        slot.filter(|_| index.map_or(table.has_slot(), |index| index.has_slot(table)))
+    {
         start.extend(slot.0.to_be_bytes());
     }
     for (value, (ty, order)) in prefix.iter().zip(&path.columns) {

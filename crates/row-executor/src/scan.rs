@@ -102,6 +102,14 @@ impl<'p> Scan<'p> {
             && is_countable(self.access)
     }
 
+    /// True if the scan merges the shards of a hash table in the order of their row keys.
+    fn merges_row_keys(&self) -> bool {
+        self.streams.len() > 1
+            && self.access.table.omits_slot
+            && matches!(&self.access.paths[..], [Path { index: None, direction: Some(_), .. }])
+            && is_countable(self.access)
+    }
+
     /// Skips up to `n_max` first rows of a merge without reading them, and returns their number.
     ///
     /// Shards hold about equal parts. So the first shard passes a little less than its part, and
@@ -166,14 +174,20 @@ impl<'p> Scan<'p> {
         let mut scan = Scan::new(run, access, first_register, n_wanted).await?;
         let (mut n_left, mut n_wanted) = (offset, n_wanted);
         let is_single = scan.streams.len() == 1 && is_countable(access);
-        if offset >= SKIPPED_ROWS_MIN && (is_single || scan.merges_entries()) {
+        if offset >= SKIPPED_ROWS_MIN
+            && (is_single || scan.merges_entries() || scan.merges_row_keys())
+        {
             if is_single {
                 n_left -= scan.pass(run, 0, offset).await?;
+            } else if scan.merges_row_keys() {
+                while let n_passed @ 1.. = scan.pass_counted(run, n_left).await? {
+                    n_left -= n_passed;
+                }
             } else {
                 n_left -= scan.pass_counted(run, offset).await?;
                 n_left -= scan.pass_merged(run, n_left).await?;
             }
-            n_wanted = n_wanted.map(|n_wanted| n_wanted - offset);
+            n_wanted = n_wanted.map(|n_wanted| n_wanted - offset + n_left);
             let page_rows = first_page(&access.paths[0], n_wanted, scan.streams.len());
             scan.streams.iter_mut().for_each(|stream| stream.page_rows = page_rows);
         }

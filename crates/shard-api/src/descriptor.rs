@@ -19,7 +19,7 @@ use crate::{
     version::Since,
 };
 
-/// Number of slots of every hash table. Frozen: the slot is part of each row's key on disk.
+/// Number of slots of every hash table. Frozen: stored keys and the placement of rows depend on it.
 pub const SLOTS: u16 = 1024;
 
 /// A table as shards see it.
@@ -58,6 +58,10 @@ pub struct TableDescriptor {
     /// Generated columns. Shards compute their values and ignore the values in incoming rows.
     #[serde(default, with = "Since::<10>")]
     pub generated: Vec<GeneratedColumn>,
+    /// True if the row keys of a hash table do not begin with the slot. The primary key then begins
+    /// with the shard key (docs/adr/0036).
+    #[serde(default, with = "Since::<14>")]
+    pub omits_slot: bool,
 }
 
 /// `GENERATED ALWAYS AS (expr) STORED`
@@ -95,7 +99,7 @@ pub struct ColumnDescriptor {
 pub enum Placement {
     /// Whole on one shard.
     Home(ShardId),
-    /// By `hash(shard key) mod SLOTS`; the row key begins with the slot.
+    /// By `hash(shard key) mod SLOTS`.
     Hash { key: Vec<usize>, map: Arc<SlotMap> },
     /// By ranges of the shard key's first column; the row key begins with the primary key, of which it is the first.
     Range { key: Vec<usize>, map: Arc<RangeMap> },
@@ -322,7 +326,7 @@ impl IndexDescriptor {
     /// True if each entry begins with the slot of its row, so that a search needs the shard key.
     pub fn has_slot(&self, table: &TableDescriptor) -> bool {
         let omits_slot = self.omits_slot && !matches!(self.method, IndexMethod::Expiry);
-        matches!(table.placement, Placement::Hash { .. }) && !omits_slot
+        table.has_slot() && !omits_slot
     }
 
     /// Whether no two rows may have the same key once constraints are checked.
@@ -402,6 +406,14 @@ impl IndexDescriptor {
 }
 
 impl TableDescriptor {
+    /// First protocol version with `omits_slot`.
+    pub const OMITS_SLOT_SINCE: u32 = 14;
+
+    /// True if each row key begins with its slot.
+    pub fn has_slot(&self) -> bool {
+        matches!(self.placement, Placement::Hash { .. }) && !self.omits_slot
+    }
+
     /// Returns the positions of the shard key's columns. Home and reference tables have none.
     pub fn shard_key(&self) -> &[usize] {
         match &self.placement {

@@ -1,6 +1,6 @@
 //! Memcomparable keys, whose byte order equals SQL order. The format is in docs/format/keys.md.
 //!
-//! A row key is `[storage u32 BE][slot u16 BE, hash tables only][primary key columns | hidden row
+//! A row key is `[storage u32 BE][slot u16 BE, if has_slot][primary key columns | hidden row
 //! id u64 BE]`. In a range table whose primary key is missing or does not start with the shard key,
 //! the shard key columns come before it.
 //!
@@ -82,12 +82,9 @@ pub fn row_key(
     Ok(key.into())
 }
 
-/// Bytes of a row key before its first column: storage id, and slot in a hash table.
+/// Bytes of a row key before its first column: the storage ID, and the slot if it has one.
 pub fn row_key_header(table: &TableDescriptor) -> usize {
-    match &table.placement {
-        Placement::Hash { .. } => 6,
-        Placement::Home(_) | Placement::Reference(_) | Placement::Range { .. } => 4,
-    }
+    STORAGE_LEN + if table.has_slot() { SLOT_LEN } else { 0 }
 }
 
 /// Returns the length of an index entry's key before its first column.
@@ -191,15 +188,34 @@ pub fn shard_of_key(table: &TableDescriptor, key: &[u8]) -> ShardId {
 fn shard_of_tail(table: &TableDescriptor, tail: &[u8]) -> ShardId {
     match &table.placement {
         Placement::Home(_) | Placement::Reference(_) => unsharded_owner(table),
-        Placement::Hash { map, .. } => {
-            let slot = tail.first_chunk::<SLOT_LEN>().map_or(0, |slot| u16::from_be_bytes(*slot));
-            owner_of_slot(&map.owner, Slot(slot))
-        }
+        Placement::Hash { map, .. } => owner_of_slot(&map.owner, slot_of_tail(table, tail).0),
         Placement::Range { map, .. } => owner_of_range(map, tail),
     }
 }
 
-/// The slot in a key of a hash table (or of an index of it).
+/// Returns the slot of a row key of a hash table, and the start of the key that decides it.
+pub fn slot_of_row<'k>(table: &TableDescriptor, key: &'k [u8]) -> (Slot, &'k [u8]) {
+    let (slot, length) = slot_of_tail(table, key.get(STORAGE_LEN..).unwrap_or_default());
+    (slot, key.get(..STORAGE_LEN + length).unwrap_or(key))
+}
+
+#[inline]
+fn slot_of_tail(table: &TableDescriptor, tail: &[u8]) -> (Slot, usize) {
+    if !table.omits_slot {
+        return (Slot(tail.first_chunk().map_or(0, |slot| u16::from_be_bytes(*slot))), SLOT_LEN);
+    }
+    let pass = |at: usize, column: &usize| {
+        let ty = table.columns.get(*column)?.ty.ty;
+        Some(at + datum_len(&tail[at..], ty, KeyOrder::default()).ok()?)
+    };
+    let length = match table.shard_key() {
+        whole if whole.len() == table.primary_key.len() => tail.len(),
+        first => first.iter().try_fold(0, pass).unwrap_or(tail.len()),
+    };
+    (slot_of_bytes(&tail[..length]), length)
+}
+
+/// Returns the slot with which a row key or an index entry begins.
 pub fn slot_of_key(key: &[u8]) -> Option<Slot> {
     let slot = key.get(STORAGE_LEN..)?.first_chunk::<SLOT_LEN>()?;
     Some(Slot(u16::from_be_bytes(*slot)))
@@ -295,6 +311,7 @@ fn start_key<'a>(
     key.extend_from_slice(&storage_prefix(storage));
     match &table.placement {
         Placement::Home(_) | Placement::Reference(_) => {}
+        Placement::Hash { .. } if table.omits_slot => {}
         Placement::Hash { key: columns, .. } => {
             let slot = slot_of_bytes(&encode_columns(table, columns, value));
             key.extend_from_slice(&slot.0.to_be_bytes());

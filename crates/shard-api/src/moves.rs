@@ -5,7 +5,8 @@
 //! orders the steps, and `shard_node::moves` serves the requests.
 //!
 //! Ranges are ascending, disjoint `[start, end)` intervals of stored row keys
-//! (`[storage][slot?][primary key]`).
+//! (`[storage][slot?][primary key]`). For a table with `omits_slot`, they select the slots whose
+//! `key::slot_prefix` they contain.
 
 use std::{sync::Arc, time::Duration};
 

@@ -726,6 +726,7 @@ impl Ddl<'_> {
         let mut descriptor = changed.clone();
         descriptor.placement = now.descriptor.placement.clone();
         descriptor.storage = now.descriptor.storage;
+        descriptor.omits_slot = now.descriptor.omits_slot;
         for (index, moved) in descriptor.indexes.iter_mut().zip(&now.descriptor.indexes) {
             index.storage = moved.storage;
         }

@@ -2,7 +2,7 @@
 
 use cortex_catalog::new_table::empty_table;
 use cortex_query_planner::{PlanError, PlanErrorKind, catalog::Table};
-use cortex_shard_api::{Oid, descriptor::IndexState};
+use cortex_shard_api::Oid;
 use cortex_sql_parser::ddl::{
     ColumnDefinition, ConstraintDefinition, ConstraintKind, CreateTable, LikeClause,
 };
@@ -49,7 +49,7 @@ impl Ddl<'_> {
         self.create_constraints(&mut table, &constraints, &command.likes)?;
         self.settle_ttl(&mut table)?;
         self.place(&mut table)?;
-        self.add_key_order(&mut table, IndexState::Public)?;
+        self.choose_row_keys(&mut table)?;
         let parents: Vec<_> = table.descriptor.foreign_keys.iter().map(|key| key.parent).collect();
         self.catalog.put_table(table);
         for parent in parents {

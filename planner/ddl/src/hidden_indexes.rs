@@ -35,7 +35,7 @@ pub fn can_omit_slot(table: &TableDescriptor, index: &IndexDescriptor) -> bool {
 }
 
 fn lacks_key_order(table: &TableDescriptor) -> bool {
-    matches!(table.placement, Placement::Hash { .. })
+    table.has_slot()
         && !table.primary_key.is_empty()
         && !table.indexes.iter().any(|index| index.is_key_order() && !is_obsolete(table, index))
         && is_spoken_by_all(IndexDescriptor::KEY_ORDER_SINCE)
@@ -43,19 +43,23 @@ fn lacks_key_order(table: &TableDescriptor) -> bool {
 
 fn is_obsolete(table: &TableDescriptor, index: &IndexDescriptor) -> bool {
     if index.is_key_order() {
-        return !matches!(table.placement, Placement::Hash { .. })
-            || index.plain_columns().as_ref() != Some(&table.primary_key);
+        return !table.has_slot() || index.plain_columns().as_ref() != Some(&table.primary_key);
     }
     index.state != IndexState::Public && !table.public_indexes().any(|it| it.oid == index.oid)
 }
 
 impl Ddl<'_> {
+    /// Chooses the row keys of new storage. They omit the slot if they can, so that the rows are in
+    /// primary key order without an index.
+    pub(crate) fn choose_row_keys(&self, table: &mut Table) -> Result<(), PlanError> {
+        let descriptor = Arc::make_mut(&mut table.descriptor);
+        descriptor.omits_slot = is_spoken_by_all(TableDescriptor::OMITS_SLOT_SINCE)
+            && matches!(&descriptor.placement, Placement::Hash { key, .. } if descriptor.primary_key.starts_with(key));
+        self.add_key_order(table, IndexState::Public)
+    }
+
     /// Adds the index in primary key order if the table needs one. The index has no entries.
-    pub(crate) fn add_key_order(
-        &self,
-        table: &mut Table,
-        state: IndexState,
-    ) -> Result<(), PlanError> {
+    fn add_key_order(&self, table: &mut Table, state: IndexState) -> Result<(), PlanError> {
         if !lacks_key_order(&table.descriptor) {
             return Ok(());
         }

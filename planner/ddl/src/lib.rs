@@ -363,6 +363,8 @@ pub fn plan(
     ddl.follow_field_numbers(catalog)?;
     ddl.follow_changes(catalog)?;
     ddl.follow_domains(catalog)?;
+    // These steps can rewrite tables, which then need no index in key order.
+    ddl.drop_obsolete_indexes(catalog);
     ddl.follow_privileges(catalog);
     ddl.authorize_result(command, catalog)?;
     Ok(ddl.into_plan(command.tag()))

@@ -338,7 +338,7 @@ impl Ddl<'_> {
 
     /// The same table on fresh storage, indexes too: for rewrites and TRUNCATE.
     pub(crate) fn move_storage(&self, table: &mut Table) -> Result<(), PlanError> {
-        self.add_key_order(table, IndexState::Public)?;
+        self.choose_row_keys(table)?;
         table.move_storage(&self.catalog.ids)
     }
 }

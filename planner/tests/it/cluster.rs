@@ -323,6 +323,7 @@ impl TableBuilder {
                 primary_key_name: (!key.is_empty()).then(|| format!("{name}_pkey")),
                 placement: Placement::Home(ShardId(1)),
                 placement_epoch: 0,
+                omits_slot: false,
                 indexes: vec![],
                 checks: vec![],
                 foreign_keys: vec![],

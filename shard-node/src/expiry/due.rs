@@ -20,10 +20,13 @@ pub(crate) struct DueRow {
     pub expired_micros: i64,
 }
 
+/// The search for the next expiry time passes so many rows that are moving in or out.
+const FOREIGN_ROWS_MAX: usize = 1_000;
+
 /// A batch of expired rows.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
-    /// Ordered by expiry time; in a hash table, by slot first.
+    /// Ordered by expiry time; by slot first, if the keys have one.
     pub rows: Vec<DueRow>,
     /// The index key at which the next batch begins, or `None` for the last batch.
     pub next: Option<Bytes>,
@@ -47,7 +50,7 @@ pub(crate) fn find(
     let end = prefix_end(&prefix);
     // Entries have the slot where row keys have it.
     let header = key::row_key_header(table);
-    let mut due = Due::default();
+    let (mut due, mut n_foreign) = (Due::default(), 0);
     let mut start = Some(from.unwrap_or_else(|| Bytes::copy_from_slice(&prefix)));
     while let Some(from) = start.take() {
         for entry in view.index_entries(KeyRange { start: from, end: end.clone() }, false) {
@@ -60,6 +63,9 @@ pub(crate) fn find(
             if micros > at_micros {
                 if is_ours {
                     due.earliest_micros = earlier(due.earliest_micros, Some(micros));
+                } else if !table.has_slot() && n_foreign < FOREIGN_ROWS_MAX {
+                    n_foreign += 1;
+                    continue;
                 }
                 // The slot's remaining rows expire even later.
                 start = prefix_end(slot);

@@ -18,7 +18,7 @@ use crate::{
     core::Core,
     shard::Shard,
     storage::{KeyRange, StorageError, storage_error},
-    txn::snapshot::ReadView,
+    txn::snapshot::{ReadView, split},
     write::entries,
 };
 
@@ -57,15 +57,14 @@ fn of_table(
     let eval = EvalContext::default();
     let mut expected = vec![0_u64; table.indexes.len()];
     for span in ranges.spans() {
-        let range = KeyRange { start: span.start.clone(), end: Some(span.end.clone()) };
-        for stored in view.stored_rows(range, false) {
-            let stored = stored.map_err(failed)?;
+        span.visit_all(view.committed(), span.keys(), |key, stored| {
+            let stored = split(key, stored).map_err(failed)?;
             sum.rows += 1;
             // A reference table has another storage on each side.
             let key = stored.key.get(STORAGE_LEN..).unwrap_or_default();
             sum.checksum = sum.checksum.wrapping_add(hash(key, &stored.value));
             if table.indexes.is_empty() {
-                continue;
+                return Ok(());
             }
             let row = row::decode(table, &stored.value)?;
             for entry in entries(table, &row, &stored.key, true, &eval)? {
@@ -77,7 +76,8 @@ fn of_table(
                 }
                 expected[entry.index] += 1;
             }
-        }
+            Ok(())
+        })?;
     }
     for (position, index) in table.indexes.iter().enumerate() {
         // Keys are distinct and every required entry exists, so equal counts prove that there are

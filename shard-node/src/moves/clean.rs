@@ -5,7 +5,10 @@
 //! resumes where it stopped. No transaction writes in these ranges meanwhile: the shard maps assign
 //! them to another shard, and a move back waits until deletion ends.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    ops::ControlFlow,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 use cortex_functions::session::EvalContext;
@@ -91,6 +94,7 @@ impl Maintenance {
                 }
                 let Some(next) = piece.next else { break };
                 start = next;
+                tokio::task::yield_now().await;
             }
         }
         self.ask(|reply| Request::Cleaned { id, reply }).await?;
@@ -111,14 +115,10 @@ impl Maintenance {
             // It is dropped as a whole.
             return Ok(Piece { deletes: Vec::new(), next: None });
         }
-        let (mut deletes, mut n_bytes) = (Vec::new(), 0);
+        let (mut deletes, mut n_rows, mut n_bytes) = (Vec::new(), 0, 0);
         let eval = EvalContext::default();
         let range = KeyRange { start, end: Some(span.end.clone()) };
-        for (n, entry) in snapshot.range(Keyspace::Rows, range, false).enumerate() {
-            let (key, stored) = entry.map_err(failed)?;
-            if n >= PIECE_ROWS || n_bytes >= CHUNK_BYTES {
-                return Ok(Piece { deletes, next: Some(key) });
-            }
+        let next = span.visit(snapshot, range, |key, stored| {
             let is_sharded =
                 matches!(table.placement, Placement::Hash { .. } | Placement::Range { .. });
             if is_sharded && is_owned(table, &key, core.id) {
@@ -145,8 +145,11 @@ impl Maintenance {
             n_bytes += key.len();
             let base = Some((key.len() + stored.len()) as u64);
             deletes.push((Op { keyspace: Keyspace::Rows, key, value: None }, base));
-        }
-        Ok(Piece { deletes, next: None })
+            n_rows += 1;
+            let is_full = n_rows >= PIECE_ROWS || n_bytes >= CHUNK_BYTES;
+            Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(Piece { deletes, next })
     }
 }
 

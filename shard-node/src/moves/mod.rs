@@ -17,6 +17,8 @@ pub(crate) mod clean;
 
 pub(crate) mod hold;
 
+mod ranges;
+
 pub(crate) mod source;
 
 pub(crate) mod target;
@@ -29,16 +31,16 @@ use std::{
 
 use bytes::{BufMut, Bytes};
 use cortex_shard_api::{
-    LogIndex, MoveId, ShardError, ShardId, TableDescriptor,
+    LogIndex, MoveId,
     client::Key,
     copies::{CopyCursor, CopyPart},
-    key::{prefix_end, storage_prefix},
     moves::{MovePosition, TableRanges},
     version::in_version,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+pub(crate) use self::ranges::{Ranges, Span};
 use crate::storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot};
 
 /// `Keyspace::Meta`: how far the target of a move is, `[prefix][move u32 BE]`.
@@ -62,6 +64,9 @@ const RANGES_VERSION_11: u8 = 4;
 
 /// Like `RANGES_VERSION_11`, for protocol version 12.
 const RANGES_VERSION_12: u8 = 5;
+
+/// Version of records that depend on a field of protocol version 14.
+const VERSION_14: u8 = 6;
 
 /// Format version of positions. A postcard body follows it.
 const POSITION_VERSION: u8 = 3;
@@ -303,6 +308,7 @@ fn of_prefix(
 /// Returns the protocol version in which a record of this version holds types of `shard-api`.
 fn stored_as(version: u8) -> u32 {
     match version {
+        VERSION_14 => 14,
         RANGES_VERSION_12 => 12,
         RANGES_VERSION_11 => 11,
         _ => STORED_AS,
@@ -312,7 +318,9 @@ fn stored_as(version: u8) -> u32 {
 /// The cleanup computes the index entries to delete from these descriptors.
 fn encode_ranges(tables: &[TableRanges]) -> Result<Bytes, StorageError> {
     let indexes = || tables.iter().flat_map(|it| &it.table.indexes);
-    let version = if indexes().any(|index| !index.included.is_empty()) {
+    let version = if tables.iter().any(|it| it.table.omits_slot) {
+        VERSION_14
+    } else if indexes().any(|index| !index.included.is_empty()) {
         RANGES_VERSION_12
     } else if indexes().any(|index| index.omits_slot || index.nulls_not_distinct) {
         RANGES_VERSION_11
@@ -324,7 +332,7 @@ fn encode_ranges(tables: &[TableRanges]) -> Result<Bytes, StorageError> {
 
 fn decode_ranges(bytes: &Bytes) -> Result<Vec<TableRanges>, StorageError> {
     match bytes.first() {
-        Some(&later @ (RANGES_VERSION_11 | RANGES_VERSION_12)) => decode(later, bytes),
+        Some(&later @ (RANGES_VERSION_11 | RANGES_VERSION_12 | VERSION_14)) => decode(later, bytes),
         _ => decode(RANGES_VERSION, bytes),
     }
 }
@@ -352,69 +360,6 @@ fn decode<T: DeserializeOwned>(expected: u8, bytes: &Bytes) -> Result<T, Storage
             "format {version}, expected {expected}; finish its moves with the release that wrote it"
         ))),
         None => Err(corrupt("it is empty".to_owned())),
-    }
-}
-
-/// A part of one table.
-#[derive(Clone, Debug)]
-pub(crate) struct Span {
-    pub start: Bytes,
-    pub end: Bytes,
-    pub table: Arc<TableDescriptor>,
-}
-
-/// The ranges of a request, in key order.
-#[derive(Clone, Debug)]
-pub(crate) struct Ranges(Vec<Span>);
-
-impl Ranges {
-    /// Errors: ranges outside of their table, empty, or overlapping.
-    pub(crate) fn new(shard: ShardId, tables: &[TableRanges]) -> Result<Ranges, ShardError> {
-        let refuse = |what: &str| ShardError::Internal { shard, what: what.to_owned() };
-        let mut spans = Vec::new();
-        for TableRanges { table, ranges } in tables {
-            let prefix = storage_prefix(table.storage);
-            let behind = prefix_end(&prefix);
-            for (start, end) in ranges {
-                let is_inside =
-                    start[..] >= prefix[..] && behind.as_ref().is_none_or(|it| end <= it);
-                if !is_inside || start >= end {
-                    return Err(refuse("a moving range is empty or not in its table"));
-                }
-                let (start, end) = (start.clone(), end.clone());
-                spans.push(Span { start, end, table: table.clone() });
-            }
-        }
-        spans.sort_by(|a, b| a.start.cmp(&b.start));
-        if spans.windows(2).any(|pair| pair[0].end > pair[1].start) {
-            return Err(refuse("moving ranges overlap"));
-        }
-        Ok(Ranges(spans))
-    }
-
-    /// The range that a key is in.
-    pub(crate) fn find(&self, key: &[u8]) -> Option<&Span> {
-        let behind = self.0.partition_point(|span| span.start[..] <= *key);
-        let span = self.0.get(behind.checked_sub(1)?)?;
-        (span.end[..] > *key).then_some(span)
-    }
-
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.find(key).is_some()
-    }
-
-    fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
-        let first = self.0.partition_point(|span| span.end[..] <= *start);
-        self.0.get(first).is_some_and(|span| span.start[..] < *end)
-    }
-
-    /// Returns the ranges from the first one that ends after a key.
-    fn from(&self, key: &[u8]) -> impl Iterator<Item = &Span> {
-        self.0.iter().skip(self.0.partition_point(|span| span.end[..] <= *key))
-    }
-
-    pub(crate) fn spans(&self) -> &[Span] {
-        &self.0
     }
 }
 

@@ -3,6 +3,8 @@
 //! Only durable, applied data is read, so a target is never ahead of its source, even after a
 //! crash.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, ShardError,
@@ -15,10 +17,9 @@ use super::{Ranges, is_cleaning};
 use crate::{
     core::Core,
     entry::{Entry, OpenChunks, StoredOps},
-    incarnations::Incarnations,
     log::LogError,
     shard::Shard,
-    storage::{KeyRange, Keyspace, StorageError, after, storage_error},
+    storage::{KeyRange, Keyspace, StorageError, storage_error},
     txn::snapshot::ReadView,
 };
 
@@ -43,11 +44,7 @@ pub(crate) async fn read(shard: &Shard, request: MovingRequest) -> Result<Moving
             let context = RequestContext { snapshot: Some(snapshot), ..RequestContext::default() };
             let view = shard.view(&context)?;
             core.moves.lease_snapshot(id, view.applied());
-            let read = move || {
-                let page = page(&view, &ranges, start, &core.incarnations);
-                page.map_err(|error| storage_error(core.id, error))
-            };
-            crate::blocking(read).await
+            crate::blocking(move || page(&core, &view, &ranges, start)).await
         }
         MovingFrom::Log { cursor, wait } => {
             let needed = cursor.part.map_or(cursor.after, |part| LogIndex(part.first.0 - 1));
@@ -77,14 +74,14 @@ fn moved(key: Bytes, stored: Option<Bytes>) -> Result<MovedRow, StorageError> {
 }
 
 fn page(
+    core: &Core,
     view: &ReadView,
     ranges: &Ranges,
     start: Option<Key>,
-    incarnations: &Incarnations,
-) -> Result<MovingRows, StorageError> {
+) -> Result<MovingRows, ShardError> {
     let from = start.unwrap_or_default();
     let mut spans = ranges.from(&from);
-    let log = incarnations.marked(CopyCursor::behind(view.applied()));
+    let log = core.incarnations.marked(CopyCursor::behind(view.applied()));
     let Some(span) = spans.next() else {
         let (start, end) = (from.clone(), from.clone());
         return Ok(MovingRows::Page { start, end, rows: Vec::new(), next: None, log });
@@ -92,22 +89,15 @@ fn page(
     let start = from.clone().max(span.start.clone());
     let range = KeyRange { start: start.clone(), end: Some(span.end.clone()) };
     let (mut rows, mut n_bytes) = (Vec::new(), 0);
-    for entry in view.committed().range(Keyspace::Rows, range, false) {
-        let (key, value) = entry?;
-        n_bytes += key.len() + value.len();
-        rows.push(moved(key, Some(value))?);
-        if n_bytes >= ANSWER_BYTES {
-            break;
-        }
-    }
-    if let Some(last) = rows.last().filter(|_| n_bytes >= ANSWER_BYTES) {
-        let end = after(&last.key).min(span.end.clone());
-        let rest = if end < span.end { Some(end.clone()) } else { None };
-        let next = rest.or_else(|| spans.next().map(|span| span.start.clone()));
-        return Ok(MovingRows::Page { start, end, rows, next, log });
-    }
-    let next = spans.next().map(|span| span.start.clone());
-    Ok(MovingRows::Page { start, end: span.end.clone(), rows, next, log })
+    let rest = span.visit(view.committed(), range, |key, stored| {
+        let row = moved(key, Some(stored)).map_err(|error| core.storage_error(error))?;
+        n_bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        rows.push(row);
+        Ok(if n_bytes < ANSWER_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    let end = rest.clone().unwrap_or_else(|| span.end.clone());
+    let next = rest.or_else(|| spans.next().map(|span| span.start.clone()));
+    Ok(MovingRows::Page { start, end, rows, next, log })
 }
 
 /// Why reading the log stops.

@@ -116,7 +116,10 @@ fn build(core: &Core, txn: &Txn, ranges: &Ranges, request: ApplyMoving) -> Resul
     };
     match request.page {
         Some((start, end)) => {
-            let span = ranges.find(&start).filter(|span| end <= span.end && start < end);
+            let span = ranges
+                .from(&start)
+                .next()
+                .filter(|span| span.start <= start && end <= span.end && start < end);
             let span = match span {
                 Some(span) => span,
                 // The one page of a move without ranges.
@@ -124,21 +127,22 @@ fn build(core: &Core, txn: &Txn, ranges: &Ranges, request: ApplyMoving) -> Resul
                 None => return Err(refuse("a page is not in one range")),
             };
             let is_ascending = request.rows.windows(2).all(|pair| pair[0].key < pair[1].key);
-            let is_inside = |row: &MovedRow| row.key >= start && row.key < end;
+            let is_inside = |row: &MovedRow| {
+                row.key >= start && row.key < end && span.staying(&row.key).is_none()
+            };
             if !is_ascending || !request.rows.iter().all(is_inside) {
                 return Err(refuse("the rows of a page are not in its range and order"));
             }
             let range = KeyRange { start, end: Some(end) };
             let mut rows = request.rows.into_iter().peekable();
-            for entry in snapshot.range(Keyspace::Rows, range, false) {
-                let (key, old) = entry.map_err(failed)?;
+            span.visit_all(snapshot, range, |key, old| {
                 while let Some(row) = rows.next_if(|row| row.key < key) {
                     build.put(span, row, None)?;
                 }
                 let same = rows.next_if(|row| row.key == key);
                 let row = same.unwrap_or(MovedRow { key, value: None });
-                build.put(span, row, Some(old))?;
-            }
+                build.put(span, row, Some(old))
+            })?;
             for row in rows {
                 build.put(span, row, None)?;
             }

@@ -90,6 +90,7 @@ pub(crate) fn table(oid: u32) -> TableDescriptor {
         primary_key_name: Some(format!("t{oid}_pkey")),
         placement: Placement::Home(ShardId(1)),
         placement_epoch: 0,
+        omits_slot: false,
         indexes: Vec::new(),
         checks: Vec::new(),
         foreign_keys: Vec::new(),

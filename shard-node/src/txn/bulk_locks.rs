@@ -5,14 +5,22 @@
 
 use std::path::Path;
 
+use cortex_shard_api::key::prefix_end;
+
 use super::{
     locks::LockMode,
     write_set::{NEWEST, WriteSet},
 };
-use crate::storage::{KeyRange, Keyspace, StorageError};
+use crate::{
+    moves::Span,
+    storage::{Keyspace, StorageError},
+};
 
 /// The memory of the locks of one mode. A spill delays other requests for locks.
 const BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 4 << 20 };
+
+/// Each shard key costs a seek in the spilled locks, during which no lock is granted.
+const SHARD_KEYS_MAX: usize = 32;
 
 /// Row keys and index keys share one lock space.
 const KEYS: Keyspace = Keyspace::Rows;
@@ -45,9 +53,19 @@ impl BulkLocks {
         Ok(false)
     }
 
-    /// False if no key of the range, which lies within one storage, is locked.
-    pub(super) fn may_have(&self, range: &KeyRange) -> bool {
-        self.0.iter().any(|(_, keys)| keys.may_have(KEYS, range))
+    /// False if no row of the span is locked.
+    pub(super) fn may_have(&self, span: &Span) -> bool {
+        self.0.iter().any(|(_, keys)| {
+            // The load of some tenants must outlast the move of another.
+            let mut rest = span.keys();
+            for _ in 0..SHARD_KEYS_MAX {
+                let Ok(first) = keys.first_key(KEYS, &rest) else { break };
+                let Some(first) = first else { return false };
+                let Some(next) = span.staying(&first).and_then(prefix_end) else { break };
+                rest.start = next;
+            }
+            true
+        })
     }
 
     pub(super) fn release_after(&mut self, mark: u32) {

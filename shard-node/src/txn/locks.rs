@@ -29,11 +29,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::bulk_locks::BulkLocks;
-use crate::{
-    moves::Ranges,
-    stats::storage_of,
-    storage::{KeyRange, storage_error},
-};
+use crate::{moves::Ranges, stats::storage_of, storage::storage_error};
 
 /// After so many locks, the row locks of a transaction go to its `BulkLocks`.
 const LISTED_LOCKS_MAX: usize = if cfg!(test) { 16 } else { 10_000 };
@@ -409,9 +405,8 @@ impl LockManager {
         };
         let held = inner.held.iter();
         let inside = held.filter(|(txn, grants)| grants.iter().any(|it| counts(**txn, &it.key)));
-        let spans = ranges.spans().iter();
-        let spans = spans.map(|it| KeyRange { start: it.start.clone(), end: Some(it.end.clone()) });
-        let bulk = inner.bulk.iter().filter(|it| spans.clone().any(|span| it.1.may_have(&span)));
+        let bulk =
+            inner.bulk.iter().filter(|it| ranges.spans().iter().any(|span| it.1.may_have(span)));
         inside.map(|(txn, _)| *txn).chain(bulk.map(|it| it.0)).collect()
     }
 

@@ -464,7 +464,7 @@ pub(crate) fn version_and_row(stored: &[u8]) -> Result<(LogIndex, &[u8]), Storag
     Ok((LogIndex(u64::from_be_bytes(*version)), row))
 }
 
-fn split(key: Bytes, mut stored: Bytes) -> Result<StoredRow, StorageError> {
+pub(crate) fn split(key: Bytes, mut stored: Bytes) -> Result<StoredRow, StorageError> {
     let (version, row) = version_and_row(&stored)?;
     stored.advance(stored.len() - row.len());
     Ok(StoredRow { key, value: stored, version })

@@ -116,7 +116,7 @@ fn narrow(
 ) -> Option<KeyRange> {
     let mut prefix = key::storage_prefix(index.map_or(table.storage, |it| it.storage)).to_vec();
     if let Placement::Hash { key: shard_key, .. } = &table.placement
-        && index.is_none_or(|index| index.has_slot(table))
+        && index.map_or(table.has_slot(), |index| index.has_slot(table))
     {
         if !shard_key.iter().all(|position| columns.contains(position)) {
             return None;

@@ -38,6 +38,7 @@ fn table(types: &[SqlType]) -> TableDescriptor {
         primary_key_name: None,
         placement: Placement::Home(ShardId(1)),
         placement_epoch: 0,
+        omits_slot: false,
         indexes: Vec::new(),
         checks: Vec::new(),
         foreign_keys: Vec::new(),

@@ -167,6 +167,7 @@ pub fn table(oid: u32, version: u32) -> Arc<TableDescriptor> {
         primary_key_name: Some("t_pkey".to_owned()),
         placement: Placement::Home(ShardId(7)),
         placement_epoch: 0,
+        omits_slot: false,
         indexes: vec![],
         checks: vec![],
         foreign_keys: vec![],

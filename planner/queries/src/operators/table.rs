@@ -365,8 +365,9 @@ fn reordered(
     Ok(Arc::new(ProjectionExec::try_new(columns, scan)?))
 }
 
-/// The order in which a shard gives the rows, as far as Arrow orders the values in the same way: that of the row key. Rows of a
-/// hash table come slot by slot, and rows found by an index in the index's order.
+/// Returns the order of the row key, as far as Arrow orders its values in the same way. Hash tables
+/// declare none: DataFusion would merge the shards in order below a GROUP BY of the shard key, which
+/// each shard can finish alone.
 fn key_ordering(table: &TableDescriptor, route: &Route, shape: &ScanShape) -> Option<LexOrdering> {
     let by_key = matches!(route.path, Path::Full | Path::KeyPoints(_) | Path::KeyRanges);
     if !by_key || matches!(table.placement, Placement::Hash { .. }) {

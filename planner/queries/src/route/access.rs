@@ -176,7 +176,7 @@ fn everything(
     let mut scans = Vec::new();
     for (shard, slots) in shards {
         let access = match slots {
-            Some(ShardSlots { slots, pruned: true }) => {
+            Some(ShardSlots { slots, pruned: true }) if table.has_slot() => {
                 n_slots += slots.len();
                 let ranges = slots.iter().filter_map(|slot| {
                     let start = key::slot_prefix(table.storage, *slot);
@@ -184,7 +184,7 @@ fn everything(
                 });
                 Access::KeyRanges(ranges.collect())
             }
-            Some(ShardSlots { pruned: false, .. }) | None => Access::Full,
+            Some(_) | None => Access::Full,
         };
         scans.push((*shard, access));
     }
@@ -206,7 +206,12 @@ fn encode(
         match slots.as_ref().filter(|_| shape.has_slot) {
             None => {
                 let start = key::storage_prefix(shape.storage);
-                for prefix in &reach.prefixes {
+                let is_here = |prefix: &&Vec<Datum>| match (&table.placement, shape.index) {
+                    (Placement::Hash { map, .. }, None) => slot_of_prefix(table, shape, prefix)
+                        .is_none_or(|slot| map.owner.get(usize::from(slot.0)) == Some(shard)),
+                    _ => true,
+                };
+                for prefix in reach.prefixes.iter().filter(is_here) {
                     add_ranges(&mut ranges, &start, shape, reach, prefix)?;
                 }
             }

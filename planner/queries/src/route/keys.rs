@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use cortex_functions::scalar::columns_of;
 use cortex_shard_api::{
     StorageId, TableDescriptor,
-    descriptor::{IndexDescriptor, IndexKey, Placement},
+    descriptor::{IndexDescriptor, IndexKey},
     key::{KeyOrder, has_shard_key_prefix, row_key_columns},
 };
 
@@ -48,7 +48,7 @@ pub fn usable<P>(
         parts: row_key_columns(table).into_iter().map_while(column).collect(),
         is_unique: !table.primary_key.is_empty(),
         partial: None,
-        has_slot: matches!(table.placement, Placement::Hash { .. }),
+        has_slot: table.has_slot(),
         is_key_order: false,
         n_skipped: 0,
     }];

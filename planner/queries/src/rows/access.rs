@@ -303,14 +303,12 @@ impl Table<'_> {
             common.iter().any(|it| it.target.is_same(expr) && test(&it.test))
         };
         let is_fixed = |expr: &ScalarExpr| has(expr, &Test::is_fixed);
-        let is_one_slot = match &self.table.placement {
-            Placement::Hash { key, .. } => key.iter().all(|at| is_fixed(&self.column(*at))),
-            _ => true,
-        };
+        let is_one_slot = !self.table.has_slot()
+            || self.table.shard_key().iter().all(|at| is_fixed(&self.column(*at)));
         if key.has_slot && (!is_one_slot || lookups.iter().any(|it| it.shard_key.is_none())) {
             return None;
         }
-        // Entries with equal values are ordered by their row key, which begins with the slot.
+        // Entries with equal values are ordered by their row key, which may begin with the slot.
         let tail = if key.index.is_some() && is_one_slot { self.row_key() } else { Vec::new() };
         let ends_with_row_key = key.index.is_none() || is_one_slot || key.is_key_order;
         let mut parts = key.parts.iter().chain(&tail).filter(|(part, _)| !is_fixed(part));

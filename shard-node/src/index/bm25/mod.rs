@@ -153,12 +153,12 @@ impl Search<'_> {
 
     fn rows_by_primary_key(&self) -> Result<scan::Rows, ShardError> {
         let Reader { core, view, table, .. } = self.reader;
-        let access = match (&table.placement, table.key_order_index()) {
-            (_, Some((index, found))) => {
+        let access = match table.key_order_index() {
+            Some((index, found)) => {
                 Access::IndexRanges { index, ranges: storage_ranges(found.storage) }
             }
-            (Placement::Hash { .. }, None) => Access::AcrossSlots(storage_ranges(table.storage)),
-            _ => Access::Full,
+            None if table.has_slot() => Access::AcrossSlots(storage_ranges(table.storage)),
+            None => Access::Full,
         };
         let spec = ScanSpec {
             table: table.clone(),

@@ -63,6 +63,10 @@ struct Part {
 }
 
 impl Part {
+    fn any_key(&self) -> &[u8] {
+        self.runs().first().map_or_else(|| self.buffer.key(0), |run| run.bounds().0)
+    }
+
     fn runs(&self) -> &[Run] {
         self.spilled.as_ref().map_or(&[], |spilled| spilled.runs())
     }
@@ -276,16 +280,23 @@ impl WriteSet {
         part.buffer.is_free(&range) && !part.runs().iter().any(|run| run.overlaps(&range))
     }
 
-    /// False if no key of a range within one storage was written. Reads nothing from disk.
-    pub(crate) fn may_have(&self, keyspace: Keyspace, range: &KeyRange) -> bool {
-        let Ok(at) = self.position(keyspace, &range.start) else { return false };
-        let part = &self.parts[at];
-        part.runs().iter().any(|run| run.overlaps(range))
-            || !range.is_empty()
-                && part
-                    .buffer
-                    .range((range, false), NEWEST, |_, _| ControlFlow::Break(()))
-                    .is_break()
+    /// Returns the first key that was written in a range within one storage.
+    pub(crate) fn first_key(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        let Some(at) = self.position(keyspace, &range.start).ok().filter(|_| !range.is_empty())
+        else {
+            return Ok(None);
+        };
+        let spilled = merge::Merge::new(self.parts[at].runs(), (range, false), NEWEST)?.current;
+        let mut keys = Vec::from_iter(spilled.map(|it| it.key).filter(|key| range.contains(key)));
+        let _ = self.parts[at].buffer.range((range, false), NEWEST, |key, _| {
+            keys.push(key.to_vec());
+            ControlFlow::Break(())
+        });
+        Ok(keys.into_iter().min())
     }
 
     /// Undoes everything with this mark or a later one.

@@ -61,8 +61,8 @@ fn views_of_tables_ask_for_the_one_that_is_wanted() -> Result<()> {
     };
     let all = asked("SELECT * FROM cortex.placements")?;
     let one = asked(&format!("SELECT * FROM cortex.placements WHERE table_oid = {oid}"))?;
-    // The keyspace has its rows and its expiry index, and the hash table its rows and its key order.
-    ensure!((all, one) == (4 * u64::from(SHARDS), 2 * u64::from(SHARDS)), "{all} {one}");
+    // The keyspace has its rows and its expiry index, and the hash table only its rows.
+    ensure!((all, one) == (3 * u64::from(SHARDS), 2 * u64::from(SHARDS)), "{all} {one}");
     // Totals, shards, indexes.
     let stats = asked("STATS letters")?;
     ensure!(stats == 3 * 2 * u64::from(SHARDS), "{stats}");

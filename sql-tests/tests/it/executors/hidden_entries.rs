@@ -90,17 +90,19 @@ fn the_key_order_of_a_hash_table_follows_schema_changes() -> Result<()> {
     let by_id = "SELECT * FROM t WHERE id# > 300 ORDER BY id# DESC LIMIT 9 OFFSET 70";
     let by_both = "SELECT * FROM t WHERE k# >= 7 ORDER BY k#, id# LIMIT 30";
     for (change, query, access) in [
-        (fill, by_id, "IndexScan"),
-        ("DROP INDEX t_unique", by_id, "primary key order"),
-        ("ALTER TABLE t ALTER v TYPE bigint", by_id, "primary key order"),
-        ("UPDATE t SET v = 0 WHERE k = 3; DELETE FROM t WHERE k = 4", by_id, "primary key order"),
+        (fill, by_id, "key range"),
+        ("DROP INDEX t_unique", by_id, "key range"),
+        // This primary key does not begin with the shard key.
         (
             "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (k, id)",
             by_both,
             "primary key order",
         ),
+        ("ALTER TABLE t ALTER v TYPE bigint", by_both, "primary key order"),
+        ("UPDATE t SET v = 0 WHERE k = 8; DELETE FROM t WHERE k = 7", by_both, "primary key order"),
+        ("ALTER TABLE t SET (shard_by = 'hash(k)')", by_both, "key range"),
         ("ALTER TABLE t SET (shard_by = 'none')", by_both, "key range"),
-        ("ALTER TABLE t SET (shard_by = 'hash(k)')", by_both, "primary key order"),
+        ("ALTER TABLE t SET (shard_by = 'hash(id)')", by_both, "primary key order"),
         (&format!("BEGIN; TRUNCATE t; {fill}"), by_both, "primary key order"),
         ("COMMIT", by_both, "primary key order"),
     ] {

@@ -54,6 +54,8 @@ struct Table {
     placement_epoch: u64,
     indexes: Vec<IndexDescriptor>,
     ttl: Option<usize>,
+    #[serde(skip)]
+    omits_slot: bool,
 }
 
 pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), CodecError> {
@@ -89,13 +91,14 @@ pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), Code
     out.extend_from_slice(&bytes);
     // The descriptors of this format lack these fields. Only a cluster that knows them has such
     // indexes. An index with included columns also has `omits_slot`.
-    if table.indexes.iter().any(|index| index.omits_slot) {
+    if table.omits_slot || table.indexes.iter().any(|index| index.omits_slot) {
         out.extend(table.indexes.iter().map(|index| u8::from(index.omits_slot)));
     }
-    if table.indexes.iter().any(|index| !index.included.is_empty()) {
+    if table.omits_slot || table.indexes.iter().any(|index| !index.included.is_empty()) {
         let included: Vec<_> = table.indexes.iter().map(|index| &index.included).collect();
         out.extend(postcard::to_stdvec(&included).map_err(|error| malformed(error.to_string()))?);
     }
+    out.extend(table.omits_slot.then_some(1));
     Ok(())
 }
 
@@ -107,7 +110,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<TableScanExec, CodecError> {
         index.omits_slot = *omits_slot != 0;
     }
     if !rest.is_empty() {
-        let included: Vec<Vec<usize>> = postcard::from_bytes(rest).map_err(unreadable)?;
+        let (included, rest): (Vec<Vec<usize>>, _) =
+            postcard::take_from_bytes(rest).map_err(unreadable)?;
+        scan.table.omits_slot = rest == [1];
         scan.table.indexes.iter_mut().zip(included).for_each(|(index, it)| index.included = it);
     }
     let schema = protobuf::Schema::decode(&scan.schema[..])
@@ -189,6 +194,7 @@ impl Table {
             placement_epoch: table.placement_epoch,
             indexes: table.indexes.clone(),
             ttl: table.ttl,
+            omits_slot: table.omits_slot,
         }
     }
 
@@ -209,6 +215,7 @@ impl Table {
             foreign_keys: Vec::new(),
             referenced_by: Vec::new(),
             ttl: self.ttl,
+            omits_slot: self.omits_slot,
             generated: Vec::new(),
         }
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cortex_shard_api::{
     Datum, SqlType, TableDescriptor,
     client::Access,
-    descriptor::{IndexState, Placement},
+    descriptor::IndexState,
     key::{self, KeyOrder},
     value::arrow::{arrow_type, datum_at},
     version::is_spoken_by_all,
@@ -95,7 +95,9 @@ impl Lookup {
         prefixes.sort_unstable();
         prefixes.dedup();
         (prefixes.len() <= self.n_keys_max).then_some(())?;
-        if !self.path.slot.is_empty() {
+        let has_shard_key =
+            self.path.index.is_none() && self.path.parts.len() >= table.shard_key().len();
+        if !self.path.slot.is_empty() || table.omits_slot && has_shard_key {
             prefixes.retain(|prefix| key::is_owned(table, prefix, partition.shard));
         }
         let range = |prefix: Bytes| key::prefix_end(&prefix).map(|end| (prefix, end));
@@ -140,7 +142,7 @@ fn best_path(table: &TableDescriptor, part: &dyn Fn(usize) -> Option<Part>) -> O
         path(Some(number), index.has_slot(table), columns.collect())
     });
     let columns = key::row_key_columns(table).into_iter().map(|it| (Some(it), KeyOrder::default()));
-    let row_key = path(None, matches!(table.placement, Placement::Hash { .. }), columns.collect());
+    let row_key = path(None, table.has_slot(), columns.collect());
     indexes.chain(row_key).max_by_key(|path| path.parts.len())
 }
 
