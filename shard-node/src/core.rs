@@ -43,8 +43,8 @@ pub(crate) struct Core {
     pub published: Readers,
     pub locks: LockManager,
     pub history: History,
-    /// True if every replica reads the log entries of staged transactions.
-    pub may_stage: AtomicBool,
+    /// True if every replica reads staged transactions, and rows whose values are stored apart.
+    pub is_upgraded: AtomicBool,
     pub counters: Mutex<Counters>,
     pub samples: Samples,
     pub usage: Arc<Usage>,
@@ -84,6 +84,10 @@ pub(crate) struct Core {
 }
 
 impl Core {
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.is_upgraded.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     pub(crate) fn storage_error(&self, error: StorageError) -> ShardError {
         storage_error(self.id, error)
     }

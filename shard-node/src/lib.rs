@@ -76,6 +76,8 @@ mod notifications;
 /// Which leader incarnation wrote which part of the log.
 mod incarnations;
 
+mod large_values;
+
 /// Reads on one snapshot: by key, by range, by index.
 mod scan;
 

@@ -166,7 +166,7 @@ fn recount(config: &ShardConfig) -> Result<Vec<String>> {
     for keyspace in [Keyspace::Rows, Keyspace::Index] {
         snapshot.visit(keyspace, KeyRange::prefix(&[]), &mut |key, value| {
             if !shard.dropping.contains(&storage_of(key)) {
-                sum.add(key, None, Some((key.len() + value.len()) as u64));
+                sum.add((keyspace, key), None, Some((key.len() + value.len()) as u64));
             }
             ControlFlow::Continue(())
         })?;

@@ -19,7 +19,7 @@ use cortex_shard_api::{
     client::{Access, BatchStream, ScanSource, ScanSpec, StoredRow},
     descriptor::{IndexDescriptor, IndexState},
     key::{self, KeyOrder, is_owned},
-    row,
+    row::{self, apart::SkippedColumns},
     value::arrow::RowBatchBuilder,
 };
 use hashbrown::HashMap;
@@ -468,22 +468,25 @@ impl ScanSource for ShardScan {
         copied: &Arc<AtomicU64>,
     ) -> Result<BatchStream, ShardError> {
         self.check(spec)?;
+        let view =
+            self.view.clone().skipping(SkippedColumns::ALL.except(spec.columns.iter().copied()));
+        let source = ShardScan { view, ..self.clone() };
         let batches = match &spec.access {
-            Access::IndexRanges { .. } if spec.limit.is_some() => self.read(spec, copied),
+            Access::IndexRanges { .. } if spec.limit.is_some() => source.read(spec, copied),
             Access::IndexRanges { index, ranges } | Access::IndexLookups { index, ranges } => {
-                Ok(index_probe::scan(self.clone(), spec, (*index, ranges), copied.clone()))
+                Ok(index_probe::scan(source, spec, (*index, ranges), copied.clone()))
             }
             Access::Terms { is_exact: true, clauses, .. }
                 if spec.limit.is_some()
                     || key_rows::suffice(spec)
                     || terms::has_prefix(clauses) =>
             {
-                self.read(spec, copied)
+                source.read(spec, copied)
             }
             Access::Terms { .. } => {
-                Ok(index_probe::scan_terms(self.clone(), spec.clone(), copied.clone()))
+                Ok(index_probe::scan_terms(source, spec.clone(), copied.clone()))
             }
-            _ => self.read(spec, copied),
+            _ => source.read(spec, copied),
         }?;
         Ok(match self.core.upgrade() {
             Some(core) => usage::counted(&core.usage, spec, batches),

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use cortex_shard_api::{StorageId, client::StorageStats};
 
+use crate::{large_values::is_value_key, storage::Keyspace};
+
 /// A change of one storage's counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Delta {
@@ -29,11 +31,16 @@ pub(crate) struct DeltaSum(BTreeMap<StorageId, (i64, i64)>);
 
 impl DeltaSum {
     /// Counts one key, given its committed stored size before and after.
-    pub(crate) fn add(&mut self, key: &[u8], before: Option<u64>, after: Option<u64>) {
+    pub(crate) fn add(
+        &mut self,
+        (keyspace, key): (Keyspace, &[u8]),
+        before: Option<u64>,
+        after: Option<u64>,
+    ) {
         let rows = i64::from(after.is_some()) - i64::from(before.is_some());
         let bytes = after.unwrap_or(0) as i64 - before.unwrap_or(0) as i64;
         let sum = self.0.entry(storage_of(key)).or_default();
-        sum.0 += rows;
+        sum.0 += if is_value_key(keyspace, key) { 0 } else { rows };
         sum.1 += bytes;
     }
 

@@ -11,7 +11,11 @@ use cortex_shard_api::{
         ScanRowsRequest, ScanSpec, ShardClient, StoredRow,
     },
     descriptor::SLOTS,
-    key, row,
+    key,
+    row::{
+        self,
+        apart::{self, SkippedColumns},
+    },
     version::is_spoken_by_all,
 };
 use futures::future::try_join_all;
@@ -452,8 +456,13 @@ impl Stream<'_> {
         &self,
         access: &TableAccess,
         client: &dyn ShardClient,
-        context: RequestContext,
+        mut context: RequestContext,
     ) -> Result<Vec<StoredRow>, Halt> {
+        // `key_of` computes the index entry of a row.
+        let indexed =
+            self.path.index.into_iter().flat_map(|at| access.table.indexes[at].input_columns());
+        context.skipped_columns =
+            SkippedColumns::ALL.except(self.columns(access).iter().copied()).except(indexed);
         if self.path.n_skipped > 0 && self.unread.len() > SKIP_RANGES_MAX {
             return Err(Halt::TooLarge);
         }
@@ -518,7 +527,11 @@ impl Stream<'_> {
             let (entry, _) = key::split_entry(&table.indexes[index], &stored.value)?;
             return Ok(stored.value.slice_ref(entry));
         }
-        let row = row::decode(table, &stored.value)?;
+        let row = apart::decode(
+            table,
+            &stored.value,
+            SkippedColumns::ALL.except(table.indexes[index].input_columns()),
+        )?;
         let entry =
             scalar::index_entry(table, &table.indexes[index], &row, &stored.key, &run.eval)?;
         let missing = || Halt::internal("a partial index has an entry of a row that it excludes");
@@ -544,7 +557,8 @@ async fn fetch_row(
     shard: ShardId,
     key: Bytes,
 ) -> Result<StoredRow, Halt> {
-    let (client, context) = run.reach(shard).await?;
+    let (client, mut context) = run.reach(shard).await?;
+    context.skipped_columns = SkippedColumns::ALL.except(access.columns.iter().copied());
     let request = GetRequest { context, table: access.table.clone(), keys: vec![key] };
     let found = client.get(request).await?.pop().flatten();
     let stored = found.ok_or_else(|| Halt::internal("an index has an entry without a row"))?;

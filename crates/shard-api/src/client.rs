@@ -29,6 +29,7 @@ use crate::{
     ids::{LogIndex, Oid, SnapshotId, StorageId, TxnId},
     isolation::Base,
     report::FragmentReport,
+    row::apart::SkippedColumns,
     trace::TraceIds,
     value::{Datum, check_settings::CheckSettings},
     version::Since,
@@ -97,6 +98,9 @@ pub struct RequestContext {
     /// - `check_deferred` checks the foreign keys of these writes only.
     #[serde(default, with = "Since::<14>")]
     pub command: Option<u32>,
+    /// The columns that the caller does not read from the rows that the shard returns.
+    #[serde(default, with = "Since::<14>")]
+    pub skipped_columns: SkippedColumns,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.
@@ -495,6 +499,7 @@ pub struct RowUpdate {
     pub key: Key,
     /// The version the statement saw.
     pub seen: LogIndex,
+    /// A column that keeps its value may be `row::apart::UNREAD`.
     pub row: Row,
 }
 

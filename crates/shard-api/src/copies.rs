@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     client::Key,
     ids::{LogIndex, SnapshotId},
+    version::Since,
 };
 
 /// The keyspace of a table that contains a key.
@@ -40,6 +41,10 @@ pub struct CopyCursor {
     /// The leader incarnation that wrote that entry, or 0 if unknown. A shard restored from an
     /// older backup writes different entries, and makes its readers start over.
     pub opening: u64,
+    /// The operations of the next entry that the reader has received. With its large values, one
+    /// entry can exceed any answer.
+    #[serde(default, with = "Since::<14>")]
+    pub n_passed_ops: u32,
 }
 
 impl CopyCursor {

@@ -360,6 +360,15 @@ impl IndexDescriptor {
         self.columns.iter().map(|column| column.column).collect()
     }
 
+    /// Returns the positions of the columns from which the entries are computed. Some may repeat.
+    pub fn input_columns(&self) -> impl Iterator<Item = usize> {
+        let vector =
+            self.vector().into_iter().flat_map(|it| it.predicate.iter().chain([&it.vector]));
+        let exprs = self.expressions.iter().map(|it| &it.expr).chain(&self.predicate).chain(vector);
+        let plain = self.columns.iter().filter_map(|column| column.column);
+        plain.chain(self.included.iter().copied()).chain(exprs.flat_map(crate::expr::columns_of))
+    }
+
     /// Returns the specification if this is a vector index.
     pub fn vector(&self) -> Option<&Arc<VectorIndexSpec>> {
         match &self.method {

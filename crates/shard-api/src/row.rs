@@ -5,6 +5,8 @@
 //! so a scan reads only the columns that it needs. Keys are in `key`, and Arrow columns in
 //! `value::arrow`.
 
+pub mod apart;
+
 use cortex_types::row::malformed;
 pub use cortex_types::row::{fixed_width, read_value, write_value};
 
@@ -15,6 +17,15 @@ const FORMAT_NARROW: u8 = 1;
 
 /// First byte: offsets of four bytes.
 const FORMAT_WIDE: u8 = 2;
+
+/// First byte: as `FORMAT_WIDE`, with references to values that are stored apart.
+const FORMAT_APART: u8 = 3;
+
+/// Marks the offset of a column that holds a reference.
+const IS_REFERENCE: u32 = 1 << 31;
+
+/// A row with references ends with the start and the end of its offsets.
+const TRAILER_LEN: usize = 8;
 
 /// Bytes of an offset in the two formats.
 const NARROW: usize = 2;
@@ -77,9 +88,10 @@ impl RowLayout {
 
     /// Checks the frame of a row of this version.
     pub fn open<'a>(&self, bytes: &'a [u8]) -> Result<StoredColumns<'a>, ValueError> {
-        let wide = match bytes.first() {
-            Some(&FORMAT_NARROW) => false,
-            Some(&FORMAT_WIDE) => true,
+        let (bytes, wide) = match bytes.first() {
+            Some(&FORMAT_NARROW) => (bytes, false),
+            Some(&FORMAT_WIDE) => (bytes, true),
+            Some(&FORMAT_APART) => (&bytes[..bytes.len().saturating_sub(TRAILER_LEN)], true),
             _ => return Err(malformed()),
         };
         let row = StoredColumns { bytes, wide };
@@ -104,7 +116,7 @@ impl RowLayout {
             let at = self.offsets_at + (count - 1) * WIDE;
             row.bytes[at..]
                 .first_chunk::<4>()
-                .map_or(usize::MAX / 2, |end| u32::from_le_bytes(*end) as usize)
+                .map_or(usize::MAX / 2, |end| (u32::from_le_bytes(*end) & !IS_REFERENCE) as usize)
         } else {
             let at = self.offsets_at + (count - 1) * NARROW;
             row.bytes[at..]
@@ -114,7 +126,17 @@ impl RowLayout {
         start + length
     }
 
-    /// The stored bytes of a column that rows of this version have; `None` is NULL.
+    #[inline]
+    fn has_reference(&self, row: &StoredColumns<'_>, position: usize) -> bool {
+        let Some(Slot::Variable(n)) = self.slots.get(position).filter(|_| row.wide) else {
+            return false;
+        };
+        let end = row.bytes[self.offsets_at + n * WIDE..].first_chunk();
+        end.is_some_and(|end| u32::from_le_bytes(*end) & IS_REFERENCE != 0)
+    }
+
+    /// Returns the stored bytes of a column that rows of this version have; `None` is NULL. Fails
+    /// if the value is stored apart and was not read.
     #[inline]
     pub fn column<'a>(
         &self,
@@ -127,6 +149,9 @@ impl RowLayout {
         }
         let bytes = match self.slots.get(position) {
             Some(Slot::Fixed { offset, width }) => row.bytes.get(*offset..*offset + *width),
+            Some(Slot::Variable(_)) if self.has_reference(row, position) => {
+                return Err(apart::not_read(position));
+            }
             Some(Slot::Variable(n)) => {
                 row.bytes.get(self.end_of_variable(row, *n)..self.end_of_variable(row, *n + 1))
             }

@@ -3,15 +3,12 @@
 //! A cache has the columns of all scans so far, as long as they fit. One scan of a wide column must
 //! not replace a complete cache with the first few rows of the table.
 
-use std::ops::ControlFlow;
-
-use cortex_shard_api::{TableDescriptor, key::storage_prefix, value::arrow::RowBatchBuilder};
+use cortex_shard_api::{
+    TableDescriptor, key::storage_prefix, row::apart::SkippedColumns, value::arrow::RowBatchBuilder,
+};
 
 use super::segment::Segment;
-use crate::{
-    storage::{KeyRange, Keyspace},
-    txn::snapshot::{ReadView, version_and_row},
-};
+use crate::{storage::KeyRange, txn::snapshot::ReadView};
 
 /// Columns count as fitting up to this multiple of the limit, because most rows are still cached.
 const FITTING_MAX: f64 = 1.5;
@@ -90,19 +87,18 @@ impl Estimate<'_> {
     /// Returns `None` if no row can be read. The scan reports the error.
     fn row_bytes(&self, columns: &[usize]) -> Option<u64> {
         let mut builder = RowBatchBuilder::new(self.table, columns, true, SAMPLE_ROWS);
-        let (mut is_valid, mut n_bytes) = (true, 0);
-        let mut take = |key: &[u8], stored: &[u8]| {
-            is_valid =
-                version_and_row(stored).is_ok_and(|it| builder.push(key, it.0, it.1).is_ok());
-            n_bytes += stored.len();
-            match is_valid && builder.len() < SAMPLE_ROWS && n_bytes < SAMPLE_BYTES_MAX {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+        let view =
+            self.view.untracked().skipping(SkippedColumns::ALL.except(columns.iter().copied()));
+        let (all, mut n_bytes) = (KeyRange::prefix(&storage_prefix(self.table.storage)), 0);
+        for row in view.stored_rows(all, false).take(SAMPLE_ROWS) {
+            let row = row.ok()?;
+            builder.push(&row.key, row.version, &row.value).ok()?;
+            n_bytes += row.value.len();
+            if n_bytes >= SAMPLE_BYTES_MAX {
+                break;
             }
-        };
-        let all = KeyRange::prefix(&storage_prefix(self.table.storage));
-        self.view.committed().visit(Keyspace::Rows, all, &mut take).ok()?;
-        let batch = is_valid.then(|| builder.finish())?.ok()?;
+        }
+        let batch = builder.finish().ok()?;
         let sample = Segment::new(columns.into(), batch, self.view.applied()).compact().ok()?;
         Some(sample.bytes().checked_div(sample.len())? as u64)
     }

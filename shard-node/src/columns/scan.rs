@@ -20,6 +20,7 @@ use cortex_shard_api::{
     ShardError, ShardId, TableDescriptor,
     client::{Access, ScanSpec},
     key::{is_owned, prefix_end},
+    row::apart::SkippedColumns,
     value::arrow::RowBatchBuilder,
 };
 
@@ -30,6 +31,7 @@ use super::{
     segment::{SEGMENT_ROWS, Segment},
 };
 use crate::{
+    large_values::ValueReader,
     storage::{KeyRange, Keyspace, after, storage_error},
     txn::snapshot::{ReadView, version_and_row},
 };
@@ -199,10 +201,12 @@ impl CopyScan {
     /// segment.
     fn patch(&self, segment: &Segment, changed: &[Bytes]) -> Result<Option<Segment>, ShardError> {
         let mut builder = RowBatchBuilder::new(&self.table, segment.columns(), true, changed.len());
+        let mut values =
+            ValueReader::new(SkippedColumns::ALL.except(segment.columns().iter().copied()), false);
         for key in changed {
             let stored = self.view.committed().get(Keyspace::Rows, key);
             if let Some(stored) = stored.map_err(|error| storage_error(self.shard, error))?
-                && !self.add(&mut builder, key, &stored)?
+                && !self.add(&mut builder, &mut values, key, &stored)?
             {
                 return Ok(None);
             }
@@ -258,14 +262,17 @@ impl CopyScan {
     /// Takes rows until they are enough for a segment.
     fn read(&self, columns: &Arc<[usize]>, start: Bytes, end: &Bytes) -> Result<Read, ShardError> {
         let mut builder = RowBatchBuilder::new(&self.table, columns, true, SEGMENT_ROWS);
+        let mut values =
+            ValueReader::new(SkippedColumns::ALL.except(columns.iter().copied()), true);
         let mut next = Ok(None);
-        let mut take = |key: &[u8], stored: &[u8]| match self.add(&mut builder, key, stored) {
-            Ok(true) => ControlFlow::Continue(()),
-            added => {
-                next = added.map(|_| Some(after(key)));
-                ControlFlow::Break(())
-            }
-        };
+        let mut take =
+            |key: &[u8], stored: &[u8]| match self.add(&mut builder, &mut values, key, stored) {
+                Ok(true) => ControlFlow::Continue(()),
+                added => {
+                    next = added.map(|_| Some(after(key)));
+                    ControlFlow::Break(())
+                }
+            };
         // A transaction that has written to the table does not come here.
         let range = KeyRange { start, end: Some(end.clone()) };
         let visited = self.view.committed().visit(Keyspace::Rows, range, &mut take);
@@ -280,13 +287,15 @@ impl CopyScan {
     fn add(
         &self,
         builder: &mut RowBatchBuilder,
+        values: &mut ValueReader,
         key: &[u8],
         stored: &[u8],
     ) -> Result<bool, ShardError> {
         if is_owned(&self.table, key, self.shard) {
-            let (version, row) =
-                version_and_row(stored).map_err(|it| storage_error(self.shard, it))?;
-            builder.push(key, version, row)?;
+            let failed = |error| storage_error(self.shard, error);
+            let (version, row) = version_and_row(stored).map_err(failed)?;
+            let whole = values.attach(&self.view, (key, version), row).map_err(failed)?;
+            builder.push(key, version, whole.as_deref().unwrap_or(row))?;
         }
         // Wide rows make short segments.
         Ok(builder.len() < SEGMENT_ROWS && !builder.is_full())

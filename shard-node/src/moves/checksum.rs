@@ -58,7 +58,7 @@ fn of_table(
     let mut expected = vec![0_u64; table.indexes.len()];
     for span in ranges.spans() {
         span.visit_all(view.committed(), span.keys(), |key, stored| {
-            let stored = split(key, stored).map_err(failed)?;
+            let stored = split(key, stored).and_then(|it| view.with_values(it)).map_err(failed)?;
             sum.rows += 1;
             // A reference table has another storage on each side.
             let key = stored.key.get(STORAGE_LEN..).unwrap_or_default();

@@ -13,18 +13,24 @@ use std::{
 use bytes::Bytes;
 use cortex_functions::session::EvalContext;
 use cortex_shard_api::{
-    MoveId, ShardError, StorageId, descriptor::Placement, key::is_owned, moves::TableRanges, row,
+    MoveId, ShardError, StorageId,
+    descriptor::Placement,
+    key::is_owned,
+    moves::TableRanges,
+    row::apart::{self, SkippedColumns},
 };
 
 use super::{Ranges, Span};
 use crate::{
     apply::dropping,
     entry::CHUNK_BYTES,
+    large_values::stored_value,
     maintenance::{Maintenance, Task},
     shard::Shard,
     stats::storage_of,
-    storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot},
+    storage::{KeyRange, Keyspace, Op, StorageError},
     txn::request::Request,
+    txn::snapshot::{ReadView, split},
     write::entries,
 };
 
@@ -83,13 +89,16 @@ impl Maintenance {
                     // The list is durable: the next open continues.
                     return Ok(());
                 }
-                let snapshot = core.published.load().snapshot.clone();
-                let gone = dropping(&*snapshot).map_err(|error| core.storage_error(error))?;
-                let piece = self.piece(&*snapshot, span, start, &gone)?;
+                let indexed =
+                    span.table.stored_indexes().flat_map(|(_, index)| index.input_columns());
+                let view = ReadView::of_state(core.published.load_full())
+                    .skipping(SkippedColumns::ALL.except(indexed));
+                let gone = dropping(view.committed()).map_err(|error| core.storage_error(error))?;
+                let piece = self.piece(&view, span, start, &gone)?;
                 if !piece.deletes.is_empty() {
                     let deletes = piece.deletes;
                     self.ask(|reply| Request::CleanRanges { id, deletes, reply }).await?;
-                    drop(snapshot);
+                    drop(view);
                     self.checkpoint_if_due().await;
                 }
                 let Some(next) = piece.next else { break };
@@ -103,14 +112,14 @@ impl Maintenance {
 
     fn piece(
         &self,
-        snapshot: &dyn StorageSnapshot,
+        view: &ReadView,
         span: &Span,
         start: Bytes,
         gone: &[StorageId],
     ) -> Result<Piece, ShardError> {
         let core = &self.core;
         let failed = |error: StorageError| core.storage_error(error);
-        let table = &*span.table;
+        let (table, snapshot) = (&*span.table, view.committed());
         if gone.contains(&table.storage) {
             // It is dropped as a whole.
             return Ok(Piece { deletes: Vec::new(), next: None });
@@ -127,8 +136,17 @@ impl Maintenance {
             }
             // Slices of their blocks would keep the blocks in memory.
             let key = Bytes::copy_from_slice(&key);
+            let row = split(key.clone(), stored.clone()).map_err(failed)?;
+            for (key, size) in apart::references(&row.value).map(|it| stored_value(&key, it)) {
+                n_bytes += key.len();
+                deletes.push((Op { keyspace: Keyspace::Index, key, value: None }, Some(size)));
+            }
             if !table.indexes.is_empty() {
-                let row = row::decode(table, stored.get(8..).unwrap_or_default())?;
+                let row = apart::decode(
+                    table,
+                    &view.with_values(row).map_err(failed)?.value,
+                    view.skipped(),
+                )?;
                 for entry in entries(table, &row, &key, false, &eval)? {
                     let other = snapshot.get(Keyspace::Index, &entry.key).map_err(failed)?;
                     // A unique entry may have become another row's while they moved.

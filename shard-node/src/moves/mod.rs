@@ -84,7 +84,7 @@ enum PositionBefore {
 
 impl From<PositionBefore> for MovePosition {
     fn from(position: PositionBefore) -> MovePosition {
-        let cursor = |(after, part)| CopyCursor { after, part, opening: 0 };
+        let cursor = |(after, part)| CopyCursor { after, part, ..CopyCursor::default() };
         match position {
             PositionBefore::Copying { next, log } => {
                 MovePosition::Copying { next, log: cursor(log) }
@@ -151,7 +151,9 @@ impl Step {
 
     /// Sets the position.
     pub(crate) fn op(&self) -> Result<Op, StorageError> {
-        Ok(put(POSITION_PREFIX, self.id, encode(POSITION_VERSION, &self.to)?))
+        let (MovePosition::Copying { log, .. } | MovePosition::Following { log }) = &self.to;
+        let version = if log.n_passed_ops > 0 { VERSION_14 } else { POSITION_VERSION };
+        Ok(put(POSITION_PREFIX, self.id, encode(version, &self.to)?))
     }
 }
 
@@ -345,6 +347,7 @@ fn encode<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Bytes, Storag
 fn decode_position(bytes: &Bytes) -> Result<MovePosition, StorageError> {
     match bytes.first() {
         Some(2) => decode::<PositionBefore>(2, bytes).map(MovePosition::from),
+        Some(&VERSION_14) => decode(VERSION_14, bytes),
         _ => decode(POSITION_VERSION, bytes),
     }
 }
@@ -375,7 +378,7 @@ mod tests {
         assert_eq!(decode_position(&following).expect("read"), expected);
         let copying = Bytes::from_static(&[2, 0, 1, 2, b'k', b'9', 7, 1, 8, 9, 12]);
         let part = CopyPart { first: LogIndex(8), next: LogIndex(9), commit: LogIndex(12) };
-        let log = CopyCursor { after: LogIndex(7), part: Some(part), opening: 0 };
+        let log = CopyCursor { after: LogIndex(7), part: Some(part), ..CopyCursor::default() };
         let expected = MovePosition::Copying { next: Some(Bytes::from_static(b"k9")), log };
         assert_eq!(decode_position(&copying).expect("read"), expected);
         let stored = encode(POSITION_VERSION, &expected).expect("encoded");

@@ -11,6 +11,7 @@ use cortex_shard_api::{
     client::{Key, RequestContext},
     copies::{CHANGES_BYTES, CopyCursor, CopyPart},
     moves::{MovedRow, MovingFrom, MovingRequest, MovingRows},
+    row::apart::has_references,
 };
 
 use super::{Ranges, is_cleaning};
@@ -20,7 +21,7 @@ use crate::{
     log::LogError,
     shard::Shard,
     storage::{KeyRange, Keyspace, StorageError, storage_error},
-    txn::snapshot::ReadView,
+    txn::snapshot::{ReadView, split, version_and_row},
 };
 
 /// Size at which an answer is split. Tests use a small size, so that transactions of many parts
@@ -61,16 +62,10 @@ pub(crate) async fn read(shard: &Shard, request: MovingRequest) -> Result<Moving
     answer.map_err(|_| shard.stopped())?
 }
 
-/// A row as it travels; the stored value has its version in front.
-fn moved(key: Bytes, stored: Option<Bytes>) -> Result<MovedRow, StorageError> {
-    let value = match stored {
-        Some(stored) if stored.len() < 8 => {
-            return Err(StorageError::Corrupt("a stored row is shorter than its index".to_owned()));
-        }
-        Some(stored) => Some(stored.slice(8..)),
-        None => None,
-    };
-    Ok(MovedRow { key, value })
+/// Returns a row of the view as it travels: with its large values, and without its version.
+fn moved(view: &ReadView, key: Bytes, stored: Option<Bytes>) -> Result<MovedRow, StorageError> {
+    let row = stored.map(|stored| view.with_values(split(key.clone(), stored)?)).transpose()?;
+    Ok(MovedRow { key, value: row.map(|row| row.value) })
 }
 
 fn page(
@@ -90,7 +85,7 @@ fn page(
     let range = KeyRange { start: start.clone(), end: Some(span.end.clone()) };
     let (mut rows, mut n_bytes) = (Vec::new(), 0);
     let rest = span.visit(view.committed(), range, |key, stored| {
-        let row = moved(key, Some(stored)).map_err(|error| core.storage_error(error))?;
+        let row = moved(view, key, Some(stored)).map_err(|error| core.storage_error(error))?;
         n_bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
         rows.push(row);
         Ok(if n_bytes < ANSWER_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
@@ -110,6 +105,10 @@ enum Stop {
 struct LogReader<'a> {
     core: &'a Core,
     ranges: &'a Ranges,
+    /// The state after the last entry that is read.
+    view: ReadView,
+    /// `CopyCursor::n_passed_ops` of the next entry.
+    n_passed_ops: u32,
     rows: Vec<MovedRow>,
     /// Of the rows found.
     n_bytes: usize,
@@ -121,9 +120,18 @@ fn of_log(core: &Core, ranges: &Ranges, cursor: CopyCursor) -> Result<MovingRows
     if !core.incarnations.contains(cursor) {
         return Ok(MovingRows::Behind);
     }
-    let applied = core.published.load().applied;
-    let mut reader =
-        LogReader { core, ranges, rows: Vec::new(), n_bytes: 0, n_looked_through: 0, n_entries: 0 };
+    let view = ReadView::of_state(core.published.load_full());
+    let applied = view.applied();
+    let mut reader = LogReader {
+        core,
+        ranges,
+        view,
+        n_passed_ops: cursor.n_passed_ops,
+        rows: Vec::new(),
+        n_bytes: 0,
+        n_looked_through: 0,
+        n_entries: 0,
+    };
     let read = match cursor.part {
         Some(part) => reader.read_part(part),
         None => reader.read_log(cursor.after, applied),
@@ -132,7 +140,8 @@ fn of_log(core: &Core, ranges: &Ranges, cursor: CopyCursor) -> Result<MovingRows
         Ok(next) => {
             let at = next.part.map_or(next.after, |part| LogIndex(part.next.0 - 1));
             let behind_bytes = reader.guess_behind(applied.0.saturating_sub(at.0));
-            let next = core.incarnations.marked(next);
+            let next =
+                core.incarnations.marked(CopyCursor { n_passed_ops: reader.n_passed_ops, ..next });
             Ok(MovingRows::Log { rows: reader.rows, next, behind_bytes })
         }
         Err(Stop::Purged) => Ok(MovingRows::Behind),
@@ -145,7 +154,8 @@ impl LogReader<'_> {
     fn guess_behind(&self, n_entries: u64) -> u64 {
         let average = match self.n_entries {
             0 => ENTRY_BYTES_GUESS,
-            n => (self.n_looked_through as u64).div_ceil(n).max(1),
+            // Large values are sent although the log does not have them.
+            n => (self.n_looked_through.max(self.n_bytes) as u64).div_ceil(n).max(1),
         };
         n_entries.saturating_mul(average)
     }
@@ -177,7 +187,17 @@ impl LogReader<'_> {
             let entry = entry.map_err(|error| self.stop(error))?;
             let before = begun.take();
             match Entry::decode(&entry.payload).map_err(|error| self.corrupt(error))? {
-                Entry::Batch { ops, .. } => self.take(ops.at(entry.index))?,
+                Entry::Batch { ops, .. } => {
+                    let n_earlier = self.rows.len();
+                    if !self.take(ops.at(entry.index))? {
+                        // A part of a transaction could repeat a unique value of an earlier row.
+                        if n_earlier > 0 {
+                            self.rows.truncate(n_earlier);
+                            self.n_passed_ops = 0;
+                        }
+                        break;
+                    }
+                }
                 Entry::Commit { chunks, .. } => {
                     let first = chunks.begin_at(before).map_err(|error| self.corrupt(error))?;
                     let part = CopyPart { first, next: first, commit: entry.index };
@@ -221,8 +241,10 @@ impl LogReader<'_> {
         for entry in log.replay(part.next..part.commit) {
             let entry = entry.map_err(|error| self.stop(error))?;
             let decoded = Entry::decode(&entry.payload).map_err(|error| self.corrupt(error))?;
-            if let Some(ops) = chunks.ops_of(decoded) {
-                self.take(ops.at(part.commit))?;
+            if let Some(ops) = chunks.ops_of(decoded)
+                && !self.take(ops.at(part.commit))?
+            {
+                break;
             }
             self.n_looked_through += entry.payload.len();
             self.n_entries += 1;
@@ -234,21 +256,36 @@ impl LogReader<'_> {
         Ok(chunks.cursor(part))
     }
 
-    /// Collects the moving rows of a batch or chunk.
-    fn take(&mut self, ops: StoredOps) -> Result<(), Stop> {
-        for (n, op) in ops.enumerate() {
-            let op = op.map_err(|error| self.corrupt(error))?;
+    /// Collects the moving rows of a batch or chunk. Returns false if it stops before the end.
+    fn take(&mut self, ops: StoredOps) -> Result<bool, Stop> {
+        for (n, op) in (0..).zip(ops).skip(std::mem::take(&mut self.n_passed_ops) as usize) {
+            let mut op = op.map_err(|error| self.corrupt(error))?;
             if n == 0 && is_cleaning(&op) {
-                return Ok(());
+                break;
+            } else if op.keyspace != Keyspace::Rows || !self.ranges.contains(&op.key) {
+                continue;
             }
-            if op.keyspace == Keyspace::Rows && self.ranges.contains(&op.key) {
-                self.n_bytes += op.key.len() + op.value.as_ref().map_or(0, Bytes::len);
-                // A slice would keep its whole log entry in memory.
-                let key = Bytes::copy_from_slice(&op.key);
-                let row = moved(key, op.value).map_err(|error| self.corrupt(error))?;
-                self.rows.push(row);
+            if op
+                .value
+                .as_ref()
+                .is_some_and(|it| version_and_row(it).is_ok_and(|it| has_references(it.1)))
+            {
+                if self.n_bytes >= ANSWER_BYTES {
+                    self.n_passed_ops = n;
+                    return Ok(false);
+                }
+                // Only the state has all values. If the row has changed again, the target deletes
+                // it until it reaches that change.
+                let newest = self.view.committed().get(Keyspace::Rows, &op.key);
+                let newest = newest.map_err(|error| self.corrupt(error))?;
+                op.value = op.value.filter(|logged| newest.as_ref() == Some(logged));
             }
+            // A slice would keep its whole log entry in memory.
+            let key = Bytes::copy_from_slice(&op.key);
+            let row = moved(&self.view, key, op.value).map_err(|error| self.corrupt(error))?;
+            self.n_bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+            self.rows.push(row);
         }
-        Ok(())
+        Ok(true)
     }
 }

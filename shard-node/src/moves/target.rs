@@ -23,11 +23,13 @@ use super::{Place, Ranges, Span, Step};
 use crate::{
     core::Core,
     index::vector,
+    large_values::RowChange,
     shard::Shard,
-    storage::{KeyRange, Keyspace, StorageError, StorageSnapshot, storage_error},
+    storage::{KeyRange, Keyspace, StorageError, storage_error},
     txn::{
         Txn,
         request::{Request, await_reply},
+        snapshot::{ReadView, split},
     },
     write::{IndexEntry, entries},
 };
@@ -104,12 +106,12 @@ impl super::Moves {
 fn build(core: &Core, txn: &Txn, ranges: &Ranges, request: ApplyMoving) -> Result<(), ShardError> {
     let refuse = |what: &str| ShardError::Internal { shard: core.id, what: what.to_owned() };
     let failed = |error: StorageError| storage_error(core.id, error);
-    let published = core.published.load_full();
-    let snapshot = &*published.snapshot;
+    let view = &ReadView::of_state(core.published.load_full());
+    let snapshot = view.committed();
     let mut build = Build {
         core,
         txn,
-        snapshot,
+        view,
         removed: Vec::new(),
         added: BTreeMap::new(),
         eval: EvalContext::default(),
@@ -165,7 +167,7 @@ fn build(core: &Core, txn: &Txn, ranges: &Ranges, request: ApplyMoving) -> Resul
 struct Build<'a> {
     core: &'a Core,
     txn: &'a Txn,
-    snapshot: &'a dyn StorageSnapshot,
+    view: &'a ReadView,
     removed: Vec<IndexEntry>,
     added: BTreeMap<Bytes, Bytes>,
     eval: EvalContext,
@@ -179,7 +181,14 @@ impl Build<'_> {
     /// Replaces what is stored under the row's key.
     fn put(&mut self, span: &Span, row: MovedRow, old: Option<Bytes>) -> Result<(), ShardError> {
         let MovedRow { key, value } = row;
-        let old_row = old.as_ref().and_then(|old| old.get(8..));
+        let old =
+            old.map(|old| split(key.clone(), old)).transpose().map_err(|it| self.failed(it))?;
+        let whole = old
+            .clone()
+            .map(|old| self.view.with_values(old))
+            .transpose()
+            .map_err(|it| self.failed(it))?;
+        let old_row = whole.as_ref().map(|old| &old.value[..]);
         let table = &*span.table;
         if old_row == value.as_deref() {
             // The row's entries may be missing: it arrived before the index existed, or replayed
@@ -205,8 +214,11 @@ impl Build<'_> {
             let new = value.as_deref().map(decode).transpose()?;
             self.index(table, &key, old, new)?;
         }
-        let committed = old.as_ref().map(|old| (key.len() + old.len()) as u64);
-        self.txn.writes.write().put(Keyspace::Rows, &key, value.as_ref(), 0, committed);
+        let mut change = RowChange::delete(&key, old.as_ref());
+        if let Some(row) = &value {
+            change.put((self.core, self.view), table, (row, &[]))?;
+        }
+        change.write(&mut self.txn.writes.write(), 0);
         Ok(())
     }
 
@@ -242,7 +254,7 @@ impl Build<'_> {
             if self.added.contains_key(&entry.key) {
                 continue;
             }
-            let stored = self.snapshot.get(Keyspace::Index, &entry.key);
+            let stored = self.view.committed().get(Keyspace::Index, &entry.key);
             let stored = stored.map_err(|error| self.failed(error))?;
             // Keep an entry that now belongs to another row.
             if stored.as_ref() == Some(&entry.value) {
@@ -251,7 +263,7 @@ impl Build<'_> {
             }
         }
         for (key, value) in std::mem::take(&mut self.added) {
-            let stored = self.snapshot.get(Keyspace::Index, &key);
+            let stored = self.view.committed().get(Keyspace::Index, &key);
             let stored = stored.map_err(|error| self.failed(error))?;
             if stored.as_ref() == Some(&value) {
                 continue;

@@ -484,6 +484,7 @@ impl Admitted<'_> {
         if holds.wait(id, table, WrittenRows::Keys(&keys)).await {
             self.core.fences.check_now(self.core.id, &request.table)?;
         }
+        let skipped = context.skipped_columns.except(crate::write::key_columns(&request.table));
         let mut locked = Vec::with_capacity(request.rows.len());
         for (key, seen) in &request.rows {
             if let Some(command) = context.command
@@ -494,7 +495,7 @@ impl Admitted<'_> {
                 continue;
             }
             let current = || {
-                let row = self.live_view(&txn, context).row(&request.table, key);
+                let row = self.live_view(&txn, context).skipping(skipped).row(&request.table, key);
                 row.map_err(|error| self.core.storage_error(error))
             };
             // A changed row is not locked: the lock would block the worker that has taken this job.

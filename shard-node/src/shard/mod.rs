@@ -190,7 +190,7 @@ impl Shard {
             locks: LockManager::new(id, config.directory.join("spill")),
             history: Default::default(),
             // A shard that opens as the leader is no part of a cluster.
-            may_stage: AtomicBool::new(role == ReplicaRole::Leader || cfg!(test)),
+            is_upgraded: AtomicBool::new(role == ReplicaRole::Leader || cfg!(test)),
             notified: watch::Sender::new(()),
             counters: Mutex::new(recovered.counters),
             samples: Default::default(),

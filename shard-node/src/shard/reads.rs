@@ -12,11 +12,12 @@ use crate::{core::Core, scan, txn::snapshot::ReadView};
 pub(super) fn get(
     core: &Core,
     view: &ReadView,
-    GetRequest { table, keys, .. }: &GetRequest,
+    GetRequest { context, table, keys }: &GetRequest,
 ) -> Result<Vec<Option<StoredRow>>, ShardError> {
     core.fences.check_view(core.id, view.applied(), table)?;
     core.dropped.check(view, table, table.storage, core.id)?;
     view.begin_reading(table)?;
+    let view = view.clone().skipping(context.skipped_columns);
     let mut rows = Vec::with_capacity(keys.len());
     for key in keys {
         let row = if is_owned(table, key, core.id) { view.row(table, key) } else { Ok(None) };
@@ -29,9 +30,10 @@ pub(super) fn get(
 pub(super) fn scan_rows(
     core: &Core,
     view: &ReadView,
-    ScanRowsRequest { spec, reverse, .. }: &ScanRowsRequest,
+    ScanRowsRequest { context, spec, reverse }: &ScanRowsRequest,
 ) -> Result<Vec<StoredRow>, ShardError> {
-    let rows = scan::rows(view, spec, *reverse, core.id, &core.fences, &core.dropped)?;
+    let view = view.clone().skipping(context.skipped_columns);
+    let rows = scan::rows(&view, spec, *reverse, core.id, &core.fences, &core.dropped)?;
     let (mut found, mut bytes) = (Vec::new(), 0);
     for row in rows.take(SCAN_ROWS_MAX) {
         let row = row?;

@@ -18,6 +18,7 @@ use cortex_shard_api::{
     LogIndex, ShardError, SqlType, StorageId, TableDescriptor,
     client::StorageStats,
     key::{is_owned, storage_prefix},
+    row::apart::SkippedColumns,
     statistics::{SampleRequest, TableSample},
 };
 use parking_lot::Mutex;
@@ -103,7 +104,7 @@ pub(crate) async fn table_sample(
     let reading = core.samples.reading.clone().lock_owned().await;
     let work = blocking(move || {
         let _reading = reading;
-        let view = ReadView::of_state(core.published.load_full());
+        let view = ReadView::of_state(core.published.load_full()).skipping(SkippedColumns::ALL);
         core.fences.check_view(shard, view.applied(), &table)?;
         let stored = core.counters.lock().get(table.storage);
         let at_micros = request.at_micros;

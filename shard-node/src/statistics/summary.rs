@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cortex_shard_api::{
     SqlType, TableDescriptor, ValueError,
     key::{KeyOrder, encode_datum},
-    row::{self, RowLayout},
+    row::{self, RowLayout, apart},
     statistics::{ColumnSample, FrequentValue, HASHES_MAX, STATISTICS_TARGET},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -64,8 +64,16 @@ impl<'a> Summary<'a> {
         let version = row::version_of(bytes)?;
         let layout =
             self.layouts.entry(version).or_insert_with(|| RowLayout::new(self.table, version));
-        let stored = layout.open(bytes)?;
+        let (stored, references) = (layout.open(bytes)?, Vec::from_iter(apart::references(bytes)));
         for (position, column) in self.table.live_columns() {
+            if let Some(large) = references.iter().find(|it| usize::from(it.column) == position) {
+                self.columns[position].add_wide(
+                    block,
+                    (large.n_bytes as usize, large.hash),
+                    column.ty.ty,
+                );
+                continue;
+            }
             let mut missing = Vec::new();
             let value = if position < layout.n_columns() {
                 layout.column(&stored, position)?
@@ -91,6 +99,10 @@ impl Column {
             self.n_nulls += 1;
             return Ok(());
         };
+        if value.len() > VALUE_BYTES_MAX {
+            self.add_wide(block, (value.len(), xxh3_64(value)), ty);
+            return Ok(());
+        }
         // PostgreSQL's widths include the length header of a value.
         let header = match row::fixed_width(ty) {
             Some(_) => 0,
@@ -101,15 +113,18 @@ impl Column {
         if ty.element().unwrap_or(ty) == SqlType::Json {
             return Ok(());
         }
-        if value.len() > VALUE_BYTES_MAX {
-            self.wide.entry(xxh3_64(value)).or_default().add(block);
-            return Ok(());
-        }
         let mut key = Vec::new();
         encode_datum(&mut key, &row::read_value(value, ty)?, ty, KeyOrder::default());
         let new = || (Bytes::copy_from_slice(value), Count::default());
         self.narrow.entry(key).or_insert_with(new).1.add(block);
         Ok(())
+    }
+
+    fn add_wide(&mut self, block: u32, (n_bytes, hash): (usize, u64), ty: SqlType) {
+        self.n_bytes += n_bytes as u64 + 4;
+        if ty.element().unwrap_or(ty) != SqlType::Json {
+            self.wide.entry(hash).or_default().add(block);
+        }
     }
 
     fn finish(self, target: usize) -> ColumnSample {

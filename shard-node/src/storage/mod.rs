@@ -45,7 +45,7 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    LogIndex, ShardError, ShardId, StorageId, ids::NodeId, usage::StorageHealth,
+    LogIndex, ShardError, ShardId, StorageId, ValueError, ids::NodeId, usage::StorageHealth,
 };
 use rustix::io::Errno;
 
@@ -57,7 +57,7 @@ pub(crate) use self::{prepared::Prepared, tree::salvage::check_tree, versions::V
 pub(crate) enum Keyspace {
     /// Row key → `[commit index u64 BE][row]`.
     Rows = 1,
-    /// Entries of secondary indexes.
+    /// Entries of secondary indexes, and large values.
     Index = 2,
     /// The catalog's entries (meta shard).
     Kv = 3,
@@ -132,6 +132,12 @@ impl StorageError {
         };
         let what = format!("could not read {what}: {}", StorageError::from(error));
         if is_damage { StorageError::Corrupt(what) } else { StorageError::Io(what) }
+    }
+}
+
+impl From<ValueError> for StorageError {
+    fn from(error: ValueError) -> StorageError {
+        StorageError::Corrupt(error.to_string())
     }
 }
 

@@ -145,7 +145,7 @@ impl CommitRows {
                 writer.push(keyspace, key, value);
                 value.map(|value| stored_size(keyspace, key, value))
             };
-            self.sums.add(key, base, size);
+            self.sums.add((keyspace, key), base, size);
             if writer.len() < n_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
     }

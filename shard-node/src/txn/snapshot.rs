@@ -12,7 +12,12 @@ use std::{
 use arc_swap::ArcSwap;
 use bytes::{Buf, Bytes};
 use cortex_shard_api::{
-    LogIndex, Oid, ShardError, TableDescriptor, client::StoredRow, ids::Lsn, key, replica::Place,
+    LogIndex, Oid, ShardError, TableDescriptor,
+    client::StoredRow,
+    ids::Lsn,
+    key,
+    replica::Place,
+    row::apart::{self, SkippedColumns},
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -22,6 +27,7 @@ use super::{
 };
 use crate::{
     expiry::{Expiry, has_expired},
+    large_values::ValueReader,
     now_micros,
     storage::{Entries, KeyRange, Keyspace, StorageError, StorageSnapshot, Visitor, after},
 };
@@ -134,6 +140,8 @@ pub(crate) struct ReadView {
     reads: Option<Arc<ReadSet>>,
     /// Tables whose indexes or rows in the write set do not match this state.
     excluded: Option<Arc<[Oid]>>,
+    /// Rows lack the large values of these columns.
+    skipped: SkippedColumns,
 }
 
 impl ReadView {
@@ -149,7 +157,14 @@ impl ReadView {
 
     /// Creates a view of the committed state in which no row has expired, for maintenance.
     pub(crate) fn of_state(published: Arc<Published>) -> ReadView {
-        ReadView { published, own: None, at_micros: i64::MIN, reads: None, excluded: None }
+        ReadView {
+            published,
+            own: None,
+            at_micros: i64::MIN,
+            reads: None,
+            excluded: None,
+            skipped: SkippedColumns::NONE,
+        }
     }
 
     /// Creates a writer's view: the committed state, and the transaction's writes as of each read.
@@ -192,6 +207,14 @@ impl ReadView {
     /// Makes `begin_reading` fail for these tables.
     pub(crate) fn excluding(self, tables: Vec<Oid>) -> ReadView {
         ReadView { excluded: (!tables.is_empty()).then(|| tables.into()), ..self }
+    }
+
+    pub(crate) fn skipping(self, skipped: SkippedColumns) -> ReadView {
+        ReadView { skipped, ..self }
+    }
+
+    pub(crate) fn skipped(&self) -> SkippedColumns {
+        self.skipped
     }
 
     pub(crate) fn reads(&self) -> Option<&ReadSet> {
@@ -263,7 +286,7 @@ impl ReadView {
             && let Some(own) = set.read().get(Keyspace::Rows, key, *visibility)?
         {
             let row = |value| StoredRow { key: key.clone(), value, version: LogIndex(0) };
-            return Ok(own.map(row));
+            return own.map(|value| self.with_values(row(value))).transpose();
         }
         self.committed_row(key)
     }
@@ -279,7 +302,7 @@ impl ReadView {
         let values = self.published.snapshot.get_many(Keyspace::Rows, &keys)?;
         keys.into_iter()
             .zip(values)
-            .map(|(key, value)| value.map(|it| split(key, it)).transpose())
+            .map(|(key, value)| value.map(|it| self.with_values(split(key, it)?)).transpose())
             .collect()
     }
 
@@ -287,7 +310,7 @@ impl ReadView {
     pub(crate) fn committed_row(&self, key: &Bytes) -> Result<Option<StoredRow>, StorageError> {
         self.reads().inspect(|reads| reads.add_key(key));
         let stored = self.published.snapshot.get(Keyspace::Rows, key)?;
-        stored.map(|stored| split(key.clone(), stored)).transpose()
+        stored.map(|stored| self.with_values(split(key.clone(), stored)?)).transpose()
     }
 
     /// Whether the transaction itself wrote a row under a key (`true`) or deleted it (`false`).
@@ -297,7 +320,7 @@ impl ReadView {
     }
 
     /// Returns the transaction's own writes in a range of row keys, in key order. A deleted row is
-    /// `None`.
+    /// `None`, and the others lack their large values.
     pub(crate) fn own_rows(&self, range: KeyRange) -> Written {
         self.written(Keyspace::Rows, range)
     }
@@ -369,7 +392,7 @@ impl ReadView {
                     found.push(None);
                 }
                 if keys[found.len()] == row.key {
-                    n_bytes += row.value.len();
+                    n_bytes += apart::whole_len(&row.value);
                     found.push(Some(row));
                 }
                 if n_bytes >= bytes_max
@@ -381,17 +404,21 @@ impl ReadView {
         }
         while let Some(key) = keys.get(found.len()).filter(|_| n_bytes < bytes_max) {
             let row = self.row(table, key)?;
-            n_bytes += row.as_ref().map_or(0, |row| row.value.len());
+            n_bytes += row.as_ref().map_or(0, |row| apart::whole_len(&row.value));
             found.push(row);
         }
         Ok(found)
     }
 
+    /// Returns the transaction's own write of an index entry. `Some(None)` is a delete.
+    pub(crate) fn own_entry(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, StorageError> {
+        let Some((set, visibility)) = &self.own else { return Ok(None) };
+        set.read().get(Keyspace::Index, key, *visibility)
+    }
+
     /// The value of an index entry.
     pub(crate) fn index_entry(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        if let Some((set, visibility)) = &self.own
-            && let Some(own) = set.read().get(Keyspace::Index, key, *visibility)?
-        {
+        if let Some(own) = self.own_entry(key)? {
             return Ok(own);
         }
         self.reads().inspect(|reads| reads.add_key(key));
@@ -405,13 +432,20 @@ impl ReadView {
         range: KeyRange,
         reverse: bool,
     ) -> RowIterator {
-        let expiry = Expiry::of(table, self.at_micros);
-        RowIterator { stored: self.merged(Keyspace::Rows, range, reverse), expiry }
+        RowIterator {
+            expiry: Expiry::of(table, self.at_micros),
+            ..self.stored_rows(range, reverse)
+        }
     }
 
     /// All that is stored in a range of row keys, expired or not.
     pub(crate) fn stored_rows(&self, range: KeyRange, reverse: bool) -> RowIterator {
-        RowIterator { stored: self.merged(Keyspace::Rows, range, reverse), expiry: None }
+        RowIterator {
+            stored: self.merged(Keyspace::Rows, range, reverse),
+            expiry: None,
+            view: self.clone(),
+            values: ValueReader::new(self.skipped, !reverse),
+        }
     }
 
     /// Index entries of a key range.
@@ -558,20 +592,29 @@ pub(crate) struct RowIterator {
     stored: Merged,
     /// The filter for expired rows, if any.
     expiry: Option<Expiry>,
+    view: ReadView,
+    values: ValueReader,
 }
 
 impl RowIterator {
     fn read_next(&mut self) -> Result<Option<StoredRow>, StorageError> {
         while let Some(entry) = self.stored.read_next()? {
-            let row = if entry.is_own {
+            let mut row = if entry.is_own {
                 StoredRow { key: entry.key, value: entry.value, version: LogIndex(0) }
             } else {
                 split(entry.key, entry.value)?
             };
-            match &self.expiry {
-                Some(expiry) if expiry.has_passed(&row.value)? => {}
-                Some(_) | None => return Ok(Some(row)),
+            if let Some(expiry) = &self.expiry
+                && expiry.has_passed(&row.value)?
+            {
+                continue;
             }
+            if let Some(whole) =
+                self.values.attach(&self.view, (&row.key, row.version), &row.value)?
+            {
+                row.value = whole;
+            }
+            return Ok(Some(row));
         }
         Ok(None)
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cortex_functions::{
     row_checks::{check_row, describe_index_key, describe_key},
-    scalar::{self, columns_of},
+    scalar,
     session::EvalContext,
 };
 use cortex_shard_api::{
@@ -17,7 +17,7 @@ use cortex_shard_api::{
     client::{RequestContext, StoredRow},
     descriptor::{IndexDescriptor, IndexState},
     key::{self, is_owned},
-    row::{self, RowLayout},
+    row::{self, RowLayout, apart::SkippedColumns},
 };
 
 use super::{
@@ -57,8 +57,10 @@ pub(crate) async fn build_index(
     statement.delete_expired_before_build(table, position).await?;
     let published = shard.core.published.load_full();
     let view = ReadView::pin(published, txn.written(), context.statement_micros);
+    let view = view.skipping(SkippedColumns::ALL.except(index.input_columns()));
     let rows = view.stored_rows(KeyRange::prefix(&key::storage_prefix(table.storage)), false);
-    let (columns, mut row) = (columns_read(index), vec![Datum::Null; table.columns.len()]);
+    let (columns, mut row) =
+        (Vec::from_iter(index.input_columns()), vec![Datum::Null; table.columns.len()]);
     let (mut n_bytes, mut layout) = (0, RowLayout::new(table, table.version));
     let live = statement.view();
     for stored in rows {
@@ -99,13 +101,6 @@ pub(crate) async fn build_index(
     }
     undo.is_armed = false;
     Ok(())
-}
-
-/// Returns the positions of the columns from which the entries of an index are computed.
-fn columns_read(index: &IndexDescriptor) -> Vec<usize> {
-    let exprs = index.expressions.iter().map(|it| &it.expr).chain(&index.predicate);
-    let plain = index.columns.iter().filter_map(|column| column.column);
-    plain.chain(exprs.flat_map(columns_of)).chain(index.included.iter().copied()).collect()
 }
 
 /// Writes every row of `from` as a row of `to`.

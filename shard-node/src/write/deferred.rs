@@ -19,7 +19,7 @@ use cortex_shard_api::{
     Datum, LogIndex, Oid, ShardError, TableDescriptor,
     client::{CheckDeferredRequest, StoredRow},
     descriptor::ReferentialAction,
-    key, row,
+    key,
 };
 
 use super::{
@@ -252,7 +252,7 @@ impl Statement<'_> {
     async fn check_children(&self, position: usize) -> Result<(), ShardError> {
         let child = self.table;
         let Some(foreign_key) = child.foreign_keys.get(position) else { return Ok(()) };
-        let view = self.view();
+        let view = self.view_of_keys(child);
         let (mut needing, mut seen) = (Vec::new(), HashSet::new());
         let written = view.own_rows(KeyRange::prefix(&key::storage_prefix(child.storage)));
         for (n, written) in written.enumerate() {
@@ -263,7 +263,8 @@ impl Statement<'_> {
             if self.is_of_earlier_command(&key)? {
                 continue;
             }
-            let stored = StoredRow { key, value, version: LogIndex(0) };
+            let stored =
+                self.storage(view.with_values(StoredRow { key, value, version: LogIndex(0) }))?;
             if self.storage(view.has_expired(child, &stored))? {
                 continue;
             }
@@ -292,7 +293,7 @@ impl Statement<'_> {
         let parent = self.table_by_oid(foreign_key.parent);
         let parent = parent.ok_or_else(|| internal(self.shard, "a check lacks parent tables"))?;
         let columns = &foreign_key.parent_columns;
-        let view = self.view();
+        let view = self.view_of_keys(parent);
         // A row has been locked since it was changed, so its committed state is the earlier one.
         let before = view.clone().before(Some(self.context.command.unwrap_or(0)));
         let mut unindexed = Unindexed::default();
@@ -307,7 +308,9 @@ impl Statement<'_> {
             }
             let Some(old) = self.storage(before.stored_row(&key))? else { continue };
             let old = self.decode(parent, &old)?;
-            let new = value.map(|value| row::decode(parent, &value)).transpose()?;
+            let new =
+                value.map(|value| view.with_values(StoredRow { key, value, version: LogIndex(0) }));
+            let new = new.map(|new| self.decode(parent, &self.storage(new)?)).transpose()?;
             let effect = Effect { table: parent.clone(), old: Some(old), new, is_unchecked: false };
             let is_gone = effect.new.is_none() || self.is_changed(&effect, columns);
             let Some(old) = effect.old.filter(|old| is_gone && !has_null(&values_of(old, columns)))

@@ -13,6 +13,7 @@ use cortex_shard_api::{
     ShardError, TableDescriptor,
     client::{RequestContext, StoredRow},
     key,
+    row::apart::{SkippedColumns, whole_len},
 };
 
 use super::{
@@ -78,7 +79,7 @@ impl Statement<'_> {
         table: &TableDescriptor,
         key: &Bytes,
     ) -> Result<Option<StoredRow>, ShardError> {
-        let view = self.view();
+        let view = self.view_of_rows();
         match self.storage(view.stored_row(key))? {
             Some(row) if self.storage(view.has_expired(table, &row))? => Ok(Some(row)),
             Some(_) | None => Ok(None),
@@ -150,7 +151,11 @@ impl Statement<'_> {
         }
         // The previous lock holder may have extended the row's expiry time.
         let Some(row) = self.expired_row(table, key)? else { return Ok(Attempt::Gone) };
-        let entries = entries(table, &self.decode(table, &row)?, key, false, &self.eval)?;
+        let mut values = self.decode(table, &row)?;
+        self.read_values((None, table, &row), &mut [&mut values], || {
+            SkippedColumns::ALL.except(table.stored_indexes().flat_map(|it| it.1.input_columns()))
+        })?;
+        let entries = entries(table, &values, key, false, &self.eval)?;
         let claims: Vec<Bytes> = entries.into_iter().filter_map(|entry| entry.claim).collect();
         Ok(if is_free(&claims)? { Attempt::Locked(row) } else { Attempt::Taken })
     }
@@ -201,7 +206,7 @@ pub(crate) async fn sweep(
         swept.n_seen += 1;
         match statement.try_lock_expired(table, key)? {
             Attempt::Locked(row) => {
-                n_bytes += row.value.len();
+                n_bytes += whole_len(&row.value);
                 locked.push(row);
             }
             Attempt::Taken => {

@@ -1,7 +1,9 @@
 //! Fills indexes in small transactions while writers maintain them; see `WriteOp::FillIndexes`.
 
 use bytes::Bytes;
-use cortex_shard_api::{Datum, ShardError, client::WriteOutcome, descriptor::IndexState};
+use cortex_shard_api::{
+    Datum, ShardError, client::WriteOutcome, descriptor::IndexState, row::apart::SkippedColumns,
+};
 
 use super::{
     constraints::{add_entries, index_violation},
@@ -27,16 +29,18 @@ impl Statement<'_> {
             }
         }
         self.lock_keys(table.oid, keys.clone(), mode).await?;
-        let (mut view, mut affected) = (self.view(), 0);
+        let pending = || table.stored_indexes().filter(|(_, it)| it.state == IndexState::WriteOnly);
+        let unindexed =
+            SkippedColumns::ALL.except(pending().flat_map(|(_, it)| it.input_columns()));
+        let newest = || self.view().skipping(unindexed);
+        let (mut view, mut affected) = (newest(), 0);
         let is_alone = keys.len() == 1 && skipped.is_empty();
         for key in &keys {
             // An expired row has its entries until it is deleted.
             let Some(stored) = self.storage(view.stored_row(key))? else { continue };
             let row = self.decode(table, &stored)?;
-            let pending =
-                table.stored_indexes().filter(|(_, it)| it.state == IndexState::WriteOnly);
             let mut entries = Vec::new();
-            for (position, _) in pending {
+            for (position, _) in pending() {
                 add_entries(&mut entries, table, position, &row, key, &self.eval)?;
             }
             for entry in entries {
@@ -52,7 +56,7 @@ impl Statement<'_> {
                         break;
                     }
                     self.lock_keys(table.oid, claims, mode).await?;
-                    view = self.view();
+                    view = newest();
                 }
                 match self.storage(view.index_entry(&entry.key))? {
                     Some(other) if entry.is_unique() && other != entry.value => {

@@ -24,6 +24,7 @@ use cortex_shard_api::{
     descriptor::{ForeignKeyDescriptor, IndexDescriptor, IndexState, Placement, ReferentialAction},
     error::ValueErrorKind,
     key::{self, KeyOrder, is_owned},
+    row::apart::SkippedColumns,
 };
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -291,7 +292,7 @@ impl Statement<'_> {
             let GoneKeys { parent, child, hashes } = &gone;
             let Some(of_child) = child.foreign_keys.get(foreign_key) else { continue };
             self.shard.core.fences.check_now(self.shard.core.id, child)?;
-            let view = self.view();
+            let view = self.view_of_keys(child);
             let range = KeyRange::prefix(&key::storage_prefix(child.storage));
             for (n, stored) in view.rows(child, range, false).enumerate() {
                 if n % STEP_ROWS == STEP_ROWS - 1 {
@@ -461,7 +462,10 @@ impl Statement<'_> {
         let mut wanted = Vec::with_capacity(orphans.len());
         // Above READ COMMITTED, the parent must be in the snapshot. The locks keep it, so these
         // reads need no validation.
-        let view = self.base().map_or_else(|| self.view(), ReadView::untracked);
+        let view = self
+            .base()
+            .map_or_else(|| self.view(), ReadView::untracked)
+            .skipping(SkippedColumns::ALL);
         for (n, orphan) in orphans.iter().enumerate() {
             if n % STEP_ROWS == STEP_ROWS - 1 {
                 tokio::task::yield_now().await;
@@ -489,7 +493,7 @@ impl Statement<'_> {
         }
         let keys = wanted.iter().map(|(_, _, row_key)| row_key.clone()).collect();
         self.lock_keys(parent.oid, keys, LockMode::KeyShare).await?;
-        let view = self.view();
+        let view = self.view_of_rows();
         for (n, (orphan, values, row_key)) in wanted.into_iter().enumerate() {
             if n % STEP_ROWS == STEP_ROWS - 1 {
                 tokio::task::yield_now().await;
@@ -513,7 +517,7 @@ impl Statement<'_> {
             return Ok(true);
         };
         let columns = &foreign_key.parent_columns;
-        let view = self.view();
+        let view = self.view_of_rows();
         let values = values_of(&gone.old, columns);
         match self.find_parent(&view, &gone.parent, columns, &values)? {
             Some(row_key) => Ok(self.read(&view, &gone.parent, &row_key)?.is_some()),
@@ -555,7 +559,7 @@ impl Statement<'_> {
         };
         let wanted = encode(child, columns, &values);
         self.shard.core.fences.check_now(self.shard.core.id, child)?;
-        let view = self.view();
+        let view = self.view_of_keys(child);
         let mut found = Vec::new();
         let mut seen = HashSet::new();
         let mut take = |stored: StoredRow| -> Result<bool, ShardError> {
@@ -660,12 +664,11 @@ impl Statement<'_> {
                 new_row,
                 foreign_key.set_columns(new_parent.is_none()).iter().copied(),
             )?;
-            effects.push(Effect {
-                table: child.clone(),
-                old: Some(update.old_row.clone()),
-                new: Some(update.new_row.clone()),
-                is_unchecked: update.is_unchecked,
-            });
+            effects.push(Effect::new(
+                child,
+                [Some(&update.old_row), Some(&update.new_row)],
+                update.is_unchecked,
+            ));
             planned.push(update);
         }
         self.update_planned(child, planned).await?;

@@ -16,6 +16,7 @@ use cortex_shard_api::{
     client::{Arbiter, OnConflict, Row, StoredRow, WriteOutcome},
     descriptor::IndexDescriptor,
     key,
+    row::apart::SkippedColumns,
 };
 
 use super::{
@@ -89,14 +90,14 @@ impl Statement<'_> {
         };
         self.lock_keys(table.oid, keys, mode).await?;
         if table.ttl.is_some() {
-            let free = self.free_key_range(table, &self.view(), &new_rows)?;
+            let free = self.free_key_range(table, &self.view_of_rows(), &new_rows)?;
             // No other row has the hidden key of a row without a primary key.
             let is_free = table.primary_key.is_empty() || free.of_committed && free.of_own;
             let wanted =
                 new_rows.iter().map(|new| ((!is_free).then_some(&new.key), &new.entries[..]));
             Box::pin(self.clear_expired(table, wanted.collect())).await?;
         }
-        let view = self.view();
+        let view = self.view_of_rows();
         let free = match on_conflict {
             OnConflict::Fail | OnConflict::DoNothing { .. } => {
                 self.free_key_range(table, &view, &new_rows)?
@@ -133,10 +134,10 @@ impl Statement<'_> {
             n_updated += u64::from(stored.is_some());
             let (old, new, is_unchecked) = stored.unwrap_or((None, new.row, false));
             if returning {
-                returned.push(new.clone());
+                returned.push(self.returned(&new));
             }
             if follows || (old.is_some() && !table.referenced_by.is_empty()) {
-                effects.push(Effect { table: table.clone(), old, new: Some(new), is_unchecked });
+                effects.push(Effect::new(table, [old.as_ref(), Some(&new)], is_unchecked));
             }
         }
         self.shard.core.usage.count(table.storage, |it| {
@@ -204,7 +205,7 @@ impl Statement<'_> {
             }
             self.lock_keys(table.oid, vec![conflict.existing.clone()], LockMode::NoKeyUpdate)
                 .await?;
-            view = self.view();
+            view = self.view_of_rows();
             if let Some(existing) = self.read(&view, table, &conflict.existing)? {
                 self.require_seen(&existing)?;
                 return self.update_instead(table, existing, new, on_conflict).await;
@@ -309,10 +310,15 @@ impl Statement<'_> {
         if self.is_written_by_this_statement(&existing.key)? {
             return Err(ShardError::CardinalityViolation);
         }
-        let old_row = self.decode(table, &existing)?;
+        let mut old_row = self.decode(table, &existing)?;
         let OnConflict::DoUpdate { assignments, predicate, parameters, .. } = on_conflict else {
+            self.read_values((None, table, &existing), &mut [&mut old_row], || self.unreturned)?;
             return Ok(Placed::Locked(old_row));
         };
+        self.read_values((None, table, &existing), &mut [&mut old_row], || {
+            let exprs = assignments.iter().map(|it| &it.1).chain(predicate);
+            SkippedColumns::ALL.except_inputs(exprs).except(super::key_columns(table))
+        })?;
         let mut both = old_row.clone();
         both.extend(new.row.iter().cloned());
         if let Some(predicate) = predicate

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cortex_shard_api::{
     ShardError, TableDescriptor,
     client::{RequestContext, RowLock, StoredRow},
-    row,
+    row::apart::{self, SkippedColumns},
 };
 
 use super::{constraints::IndexEntry, statement::Statement, update::changes_key};
@@ -37,7 +37,7 @@ impl Statement<'_> {
     /// Fails unless the snapshot shows the newest version of an existing row.
     pub(super) fn require_seen(&self, newest: &StoredRow) -> Result<(), ShardError> {
         let Some(base) = self.base() else { return Ok(()) };
-        match self.storage(base.stored_row(&newest.key))? {
+        match self.storage(base.clone().skipping(SkippedColumns::ALL).stored_row(&newest.key))? {
             Some(seen) if seen.version == newest.version => Ok(()),
             Some(_) | None => Err(concurrent_update()),
         }
@@ -92,8 +92,8 @@ pub(crate) fn lock_changed_row(
         && let Some(seen) = base.stored_row(key).map_err(|error| core.storage_error(error))?
         && !changes_key(
             table,
-            &row::decode(table, &seen.value)?,
-            &row::decode(table, &newest.value)?,
+            &apart::decode(table, &seen.value, SkippedColumns::NONE)?,
+            &apart::decode(table, &newest.value, SkippedColumns::NONE)?,
         )
     {
         return Ok(seen);

@@ -28,6 +28,8 @@ mod insert;
 
 mod isolation;
 
+mod old_values;
+
 mod statement;
 
 mod update;
@@ -47,6 +49,7 @@ pub(crate) use self::{
     deferred::{DeferredChecks, check_deferred},
     expired::sweep,
     isolation::lock_changed_row,
+    old_values::key_columns,
     statement::{Deferred, eval_context},
 };
 use crate::{shard::Shard, txn::Txn};
@@ -116,7 +119,10 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     shard.attach_base(&txn, context.base)?;
     let is_all = commit && txn.state.lock().used.is_empty();
     let mut undo = Undo::new(shard, &txn, context.mark, is_own);
-    let statement = Statement::new(shard, &txn, &context, &table, &related, &deferred);
+    let mut statement = Statement::new(shard, &txn, &context, &table, &related, &deferred);
+    if returning {
+        statement.unreturned = context.skipped_columns;
+    }
     shard.hold_for_writing(&txn, &table, &context).await?;
     shard.note_copied(&txn, &table)?;
     let mut effects = Vec::new();

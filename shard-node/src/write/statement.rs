@@ -10,15 +10,19 @@ use cortex_shard_api::{
     client::{RequestContext, Row, StatementPart, StoredRow, WaitPolicy},
     descriptor::IndexState,
     key::is_owned,
-    row,
+    row::{
+        self,
+        apart::{self, SkippedColumns},
+    },
     value::ValueSettings,
 };
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use super::constraints::IndexEntry;
+use super::{constraints::IndexEntry, key_columns};
 use crate::{
     fences::Used,
+    large_values::{RowChange, VALUE_BYTES_MIN},
     moves::hold::WrittenRows,
     shard::Shard,
     storage::{KEY_BYTES_MAX, Keyspace, StorageError, stored_size},
@@ -29,7 +33,7 @@ use crate::{
     },
 };
 
-/// A row that is stored is written, logged and read as a whole.
+/// A row with its large values is held in memory as a whole.
 const ROW_BYTES_MAX: usize = 32 << 20;
 
 /// Changed rows of one statement whose foreign keys wait for its last request: their key columns
@@ -108,24 +112,20 @@ impl Deferred {
 }
 
 impl Effect {
-    /// Forgets the values that no foreign key can ask for: its own columns, and those that identify
-    /// a row.
-    fn trim(&mut self) {
-        let table = &self.table;
-        let is_key = |position: usize| {
-            let unique = table.indexes.iter().filter(|index| index.unique);
-            table.primary_key.contains(&position)
-                || table.ttl == Some(position)
-                || table.foreign_keys.iter().any(|key| key.columns.contains(&position))
-                || unique.flat_map(|index| &index.columns).any(|it| it.column == Some(position))
+    /// Keeps only the values that a foreign key can ask for.
+    pub(super) fn new(
+        table: &Arc<TableDescriptor>,
+        [old, new]: [Option<&Row>; 2],
+        is_unchecked: bool,
+    ) -> Effect {
+        let keys = |row: &Row| {
+            let mut keys = vec![Datum::Null; row.len()];
+            key_columns(table)
+                .filter(|at| *at < row.len())
+                .for_each(|at| keys[at] = row[at].clone());
+            keys
         };
-        for row in [&mut self.old, &mut self.new].into_iter().flatten() {
-            for (position, value) in row.iter_mut().enumerate() {
-                if !is_key(position) {
-                    *value = Datum::Null;
-                }
-            }
-        }
+        Effect { table: table.clone(), old: old.map(keys), new: new.map(keys), is_unchecked }
     }
 }
 
@@ -141,6 +141,8 @@ pub(super) struct Statement<'a> {
     pub eval: EvalContext,
     /// New values of columns with a deferrable UNIQUE constraint.
     pub claims: Mutex<Vec<Claim>>,
+    /// The columns that the answer does not need.
+    pub unreturned: SkippedColumns,
 }
 
 /// Returns the context, besides the row, in which a request's expressions are evaluated.
@@ -178,7 +180,17 @@ impl<'a> Statement<'a> {
     ) -> Statement<'a> {
         let eval = eval_context(context);
         let claims = Mutex::default();
-        Statement { shard, txn, context, table, related, deferred, eval, claims }
+        Statement {
+            shard,
+            txn,
+            context,
+            table,
+            related,
+            deferred,
+            eval,
+            claims,
+            unreturned: SkippedColumns::ALL,
+        }
     }
 
     /// Returns the effects that foreign keys must process now. A statement's last request includes
@@ -201,9 +213,6 @@ impl<'a> Statement<'a> {
             Some(deferred) if deferred.mark == mark => deferred.effects,
             Some(_) | None => Vec::new(),
         };
-        if more {
-            effects.iter_mut().for_each(Effect::trim);
-        }
         all.append(&mut effects);
         if more && all.len() < DEFERRED_ROWS_MAX {
             state.deferred = Some(Deferred { mark, effects: all });
@@ -230,12 +239,13 @@ impl<'a> Statement<'a> {
         self.storage(view.row(table, key))
     }
 
+    /// Decodes a row. The large values that its view has skipped are `UNREAD`.
     pub(super) fn decode(
         &self,
         table: &TableDescriptor,
         stored: &StoredRow,
     ) -> Result<Row, ShardError> {
-        Ok(row::decode(table, &stored.value)?)
+        Ok(apart::decode(table, &stored.value, SkippedColumns::NONE)?)
     }
 
     /// Refuses keys that the shard does not own under the request's map.
@@ -337,7 +347,26 @@ impl<'a> Statement<'a> {
         new: &[Datum],
         replaced: Option<&StoredRow>,
     ) -> Result<(), ShardError> {
-        self.put(Keyspace::Rows, key, Some(&encode_row(table, new)?), replaced.map(row_size))
+        let row = row::encode(table, new);
+        if row.len() < VALUE_BYTES_MIN && replaced.is_none_or(is_small) {
+            return self.put(Keyspace::Rows, key, Some(&row.into()), replaced.map(row_size));
+        }
+        check_key(key)?;
+        check_row_size(row.len())?;
+        let replaced = replaced.map(|old| self.without_values(old)).transpose()?;
+        let mut change = RowChange::delete(key, replaced.as_ref());
+        check_row_size(change.put((&self.shard.core, &self.view()), table, (&row, new))?)?;
+        change.write(&mut self.txn.writes.write(), self.context.mark);
+        Ok(())
+    }
+
+    /// Returns a locked row as it is stored. A long row may have values attached.
+    fn without_values(&self, row: &StoredRow) -> Result<StoredRow, ShardError> {
+        if row.value.len() < VALUE_BYTES_MIN {
+            return Ok(row.clone());
+        }
+        let stored = self.storage(self.view_of_rows().stored_row(&row.key))?;
+        stored.ok_or_else(|| internal(self.shard, "a locked row is missing"))
     }
 
     pub(super) fn put_entry(
@@ -350,7 +379,13 @@ impl<'a> Statement<'a> {
     }
 
     pub(super) fn delete_row(&self, old: &StoredRow) -> Result<(), ShardError> {
-        self.put(Keyspace::Rows, &old.key, None, Some(row_size(old)))
+        if is_small(old) {
+            return self.put(Keyspace::Rows, &old.key, None, Some(row_size(old)));
+        }
+        let old = self.without_values(old)?;
+        RowChange::delete(&old.key, Some(&old))
+            .write(&mut self.txn.writes.write(), self.context.mark);
+        Ok(())
     }
 
     pub(super) fn delete_entry(
@@ -373,6 +408,10 @@ impl<'a> Statement<'a> {
     }
 }
 
+fn is_small(row: &StoredRow) -> bool {
+    row.value.len() < VALUE_BYTES_MIN && !apart::has_references(&row.value)
+}
+
 fn row_size(row: &StoredRow) -> u64 {
     stored_size(Keyspace::Rows, &row.key, &row.value)
 }
@@ -387,13 +426,12 @@ fn check_key(key: &[u8]) -> Result<(), ShardError> {
     })
 }
 
-fn encode_row(table: &TableDescriptor, row: &[Datum]) -> Result<Bytes, ShardError> {
-    let value = row::encode(table, row);
-    if value.len() <= ROW_BYTES_MAX {
-        return Ok(value.into());
+fn check_row_size(n_bytes: usize) -> Result<(), ShardError> {
+    if n_bytes <= ROW_BYTES_MAX {
+        return Ok(());
     }
     Err(ShardError::LimitExceeded {
-        what: format!("row of {} bytes", value.len()),
+        what: format!("row of {n_bytes} bytes"),
         limit: format!("{ROW_BYTES_MAX} bytes"),
     })
 }

@@ -10,12 +10,16 @@ use cortex_functions::{row_checks::check_changed_row, scalar, session::EvalConte
 use cortex_shard_api::{
     Datum, LogIndex, ScalarExpr, ShardError, TableDescriptor,
     client::{Row, RowUpdate, StoredRow, WriteOutcome},
+    descriptor::IndexState,
     key,
+    row::apart::{self, SkippedColumns},
 };
 
 use super::{
-    constraints::{IndexEntry, entries, index_violation, primary_key_violation},
+    build::rest,
+    constraints::{IndexEntry, add_entries, entries, index_violation, primary_key_violation},
     isolation::concurrent_change,
+    key_columns,
     statement::{Effect, Statement},
 };
 use crate::{
@@ -101,14 +105,18 @@ impl Statement<'_> {
                 return Ok(WriteOutcome::Retry);
             };
             let mut planned = Vec::with_capacity(stored.len());
-            for (old, update) in stored.into_iter().zip(&mut updates) {
+            for (old, mut update) in stored.into_iter().zip(&mut updates) {
                 let (old_row, assigned) = (self.decode(table, &old)?, assigned.iter().copied());
+                apart::keep_unread(table, &old_row, &mut update.row);
                 planned.push(self.planned(table, old, old_row, update.row, assigned)?);
             }
             if let WriteOutcome::Done { rows, .. } =
                 self.update_and_answer(table, planned, returning, effects).await?
             {
                 returned.extend(rows);
+            }
+            if !unread.is_empty() {
+                rest(self).await?;
             }
         }
         Ok(WriteOutcome::Done { affected: keys.len() as u64, rows: returned })
@@ -119,11 +127,15 @@ impl Statement<'_> {
         &self,
         table: &TableDescriptor,
         old: StoredRow,
-        old_row: Row,
+        mut old_row: Row,
         mut new_row: Row,
         assigned: impl Iterator<Item = usize>,
     ) -> Result<PlannedUpdate, ShardError> {
         let assigned = if table.generated.is_empty() { Vec::new() } else { assigned.collect() };
+        self.read_values((None, table, &old), &mut [&mut old_row, &mut new_row], || {
+            let computed = table.generated.iter().filter(|it| it.is_recomputed_by(&assigned));
+            SkippedColumns::ALL.except_inputs(computed.map(|it| &it.expr))
+        })?;
         for generated in &table.generated {
             let value = match old_row.get(generated.column) {
                 Some(stored) if !generated.is_recomputed_by(&assigned) => stored.clone(),
@@ -135,7 +147,9 @@ impl Statement<'_> {
         }
         let has_pending = table.foreign_keys.iter().any(|key| self.is_pending(key.oid));
         let is_unchecked = has_pending && self.storage(self.txn.has_written_row(&old.key))?;
-        Ok(PlannedUpdate { old, old_row, new_row, is_unchecked })
+        let mut update = PlannedUpdate { old, old_row, new_row, is_unchecked };
+        self.read_for_update(table, &mut update)?;
+        Ok(update)
     }
 
     async fn update_and_answer(
@@ -148,14 +162,11 @@ impl Statement<'_> {
         let affected = planned.len() as u64;
         let mut returned = Vec::new();
         if returning {
-            returned.extend(planned.iter().map(|update| update.new_row.clone()));
+            returned.extend(planned.iter().map(|update| self.returned(&update.new_row)));
         }
         if !table.foreign_keys.is_empty() || !table.referenced_by.is_empty() {
-            effects.extend(planned.iter().map(|update| Effect {
-                table: table.clone(),
-                old: Some(update.old_row.clone()),
-                new: Some(update.new_row.clone()),
-                is_unchecked: update.is_unchecked,
+            effects.extend(planned.iter().map(|it| {
+                Effect::new(table, [Some(&it.old_row), Some(&it.new_row)], it.is_unchecked)
             }));
         }
         self.update_planned(table, planned).await?;
@@ -209,7 +220,7 @@ impl Statement<'_> {
         rows: &mut &[SeenKey],
     ) -> Result<Seen, ShardError> {
         let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
-        let found = self.storage(self.view().rows_at(table, &keys, OLD_BYTES_MAX))?;
+        let found = self.storage(self.view_of_rows().rows_at(table, &keys, OLD_BYTES_MAX))?;
         let (read, unread) = rows.split_at(found.len());
         *rows = unread;
         let mut stored = Vec::with_capacity(read.len());
@@ -221,6 +232,21 @@ impl Statement<'_> {
             }
         }
         Ok(Seen::Rows(stored))
+    }
+
+    fn check_update(
+        &self,
+        table: &TableDescriptor,
+        update: &mut PlannedUpdate,
+    ) -> Result<(), ShardError> {
+        let (PlannedUpdate { old, old_row, new_row, .. }, eval) = (update, self.check_eval()?);
+        let checked = check_changed_row(table, Some(old_row), new_row, &eval);
+        if checked.is_err() && apart::has_references(&old.value) {
+            // The error shows the whole row.
+            self.read_values((None, table, old), &mut [old_row, new_row], || SkippedColumns::NONE)?;
+            check_changed_row(table, Some(old_row), new_row, &eval)?;
+        }
+        checked
     }
 
     /// Replaces rows with all their index entries.
@@ -237,9 +263,8 @@ impl Statement<'_> {
         }
         let mut changes = Vec::with_capacity(planned.len());
         let mut keys = Vec::new();
-        for update in planned {
-            let eval = self.check_eval()?;
-            check_changed_row(table, Some(&update.old_row[..]), &update.new_row, &eval)?;
+        for mut update in planned {
+            self.check_update(table, &mut update)?;
             key::check_same_shard_key(table, &update.old_row, &update.new_row)?;
             let new_key = if table.primary_key.is_empty() {
                 update.old.key.clone()
@@ -247,8 +272,16 @@ impl Statement<'_> {
                 key::row_key(table, &update.new_row, None)?
             };
             self.check_owner(table, &new_key)?;
-            let mut removed = entries(table, &update.old_row, &update.old.key, false, &self.eval)?;
-            let mut added = entries(table, &update.new_row, &new_key, true, &self.eval)?;
+            let (mut removed, mut added) = (Vec::new(), Vec::new());
+            for (at, index) in table
+                .stored_indexes()
+                .filter(|(_, index)| new_key != update.old.key || update.affects(index))
+            {
+                add_entries(&mut removed, table, at, &update.old_row, &update.old.key, &self.eval)?;
+                if index.state != IndexState::DeleteOnly {
+                    add_entries(&mut added, table, at, &update.new_row, &new_key, &self.eval)?;
+                }
+            }
             remove_unchanged(&mut removed, &mut added);
             if changes_key(table, &update.old_row, &update.new_row) {
                 keys.push(update.old.key.clone());
@@ -275,7 +308,7 @@ impl Statement<'_> {
                 self.delete_entry(table, entry.clone())?;
             }
         }
-        let view = self.view();
+        let view = self.view_of_rows();
         for change in changes {
             let PlannedUpdate { old, new_row, .. } = &change.update;
             let is_moved = change.new_key != old.key;
@@ -314,6 +347,9 @@ impl Statement<'_> {
                 return Ok(WriteOutcome::Retry);
             };
             rows.extend(self.delete_stored(table, stored, returning, effects).await?);
+            if !unread.is_empty() {
+                rest(self).await?;
+            }
         }
         Ok(WriteOutcome::Done { affected: keys.len() as u64, rows })
     }
@@ -334,8 +370,12 @@ impl Statement<'_> {
         }
         let mut keys = Vec::new();
         let mut removed = Vec::with_capacity(stored.len());
+        let indexed = table.stored_indexes().flat_map(|(_, index)| index.input_columns());
+        let skipped = if returning { self.unreturned } else { SkippedColumns::ALL };
+        let skipped = skipped.except(indexed).except(key_columns(table).filter(|_| follows));
         for old in stored {
-            let row = self.decode(table, &old)?;
+            let mut row = apart::decode(table, &old.value, skipped)?;
+            self.read_values((None, table, &old), &mut [&mut row], || skipped)?;
             let entries = entries(table, &row, &old.key, false, &self.eval)?;
             keys.extend(entries.iter().filter_map(|entry| entry.claim.clone()));
             removed.push((old, row, entries));
@@ -346,15 +386,10 @@ impl Statement<'_> {
             self.delete_row(&old)?;
             entries.into_iter().try_for_each(|entry| self.delete_entry(table, entry))?;
             if returning {
-                returned.push(row.clone());
+                returned.push(self.returned(&row));
             }
             if follows {
-                effects.push(Effect {
-                    table: table.clone(),
-                    old: Some(row),
-                    new: None,
-                    is_unchecked: false,
-                });
+                effects.push(Effect::new(table, [Some(&row), None], false));
             }
         }
         Ok(returned)
@@ -368,12 +403,14 @@ impl Statement<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
         let mode = LockMode::NoKeyUpdate;
-        let Some((old, old_row)) =
+        let Some((old, mut old_row)) =
             self.lock_one(table, change.key, mode, change.predicate, change.parameters).await?
         else {
             return Ok(WriteOutcome::Done { affected: 0, rows: Vec::new() });
         };
         let (assignments, parameters) = (change.assignments, change.parameters);
+        let skipped = || SkippedColumns::ALL.except_inputs(assignments.iter().map(|it| &it.1));
+        self.read_values((None, table, &old), &mut [&mut old_row], skipped)?;
         let new_row = assign(&old_row, &old_row, assignments, parameters, &self.eval)?;
         let planned =
             vec![self.planned(table, old, old_row, new_row, assignments.iter().map(|it| it.0))?];
@@ -410,7 +447,7 @@ impl Statement<'_> {
         self.check_owner(table, &key)?;
         let Some(base) = self.base() else {
             // As in PostgreSQL, a row that the statement does not select is neither awaited nor locked.
-            let before = self.view();
+            let before = self.view_of_rows();
             let Some(found) = self.read_if(&before, table, &key, predicate, parameters)? else {
                 // The row may be missing because it has just moved.
                 return self.shard.core.fences.check_now(self.shard.core.id, table).map(|()| None);
@@ -419,14 +456,15 @@ impl Statement<'_> {
             if self.shard.core.published.load().applied == before.applied() {
                 return Ok(Some(found));
             }
-            return self.read_if(&self.view(), table, &key, predicate, parameters);
+            return self.read_if(&self.view_of_rows(), table, &key, predicate, parameters);
         };
         base.begin_reading(table)?;
+        let base = &base.clone().skipping(SkippedColumns::ALL);
         let Some((seen, row)) = self.read_if(base, table, &key, predicate, parameters)? else {
             return Ok(None);
         };
         self.lock_keys(table.oid, vec![key.clone()], mode).await?;
-        match self.read(&self.view(), table, &key)? {
+        match self.read(&self.view_of_rows(), table, &key)? {
             Some(newest) if newest.version == seen.version => Ok(Some((seen, row))),
             newest => Err(concurrent_change(newest.as_ref())),
         }
@@ -442,7 +480,10 @@ impl Statement<'_> {
         parameters: &[Datum],
     ) -> Result<Option<(StoredRow, Row)>, ShardError> {
         let Some(old) = self.read(view, table, key)? else { return Ok(None) };
-        let row = self.decode(table, &old)?;
+        let mut row = self.decode(table, &old)?;
+        self.read_values((Some(view), table, &old), &mut [&mut row], || {
+            SkippedColumns::ALL.except_inputs(predicate)
+        })?;
         if let Some(predicate) = predicate
             && !scalar::holds(predicate, &row, parameters, &self.eval)?
         {

@@ -683,7 +683,7 @@ impl Driver {
         }
         self.save_progress(record).await?;
         // In the middle of a transaction, more entries always follow.
-        let has_more = next.part.is_some() || behind.is_some();
+        let has_more = next.part.is_some() || next.n_passed_ops > 0 || behind.is_some();
         let behind_bytes = if has_more { u64::MAX } else { behind_bytes };
         Ok(Event::Followed { behind_bytes })
     }

@@ -93,6 +93,10 @@ fn check_indexed_vectors(
 ) -> Result<(), ShardError> {
     for index in &table.indexes {
         let IndexMethod::Vector(spec) = &index.method else { continue };
+        // An update reads all inputs of an index if it changes one of them.
+        if index.input_columns().any(|at| cortex_shard_api::row::apart::is_unread(table, row, at)) {
+            continue;
+        }
         let check = |row: &[Datum]| -> Result<(), ValueError> {
             if spec.predicate.as_ref().map_or(Ok(true), |it| scalar::holds(it, row, &[], eval))? {
                 scalar::evaluate(&spec.vector, row, &[], eval)?;

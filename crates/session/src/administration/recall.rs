@@ -16,6 +16,7 @@ use cortex_shard_api::{
     Datum, TableDescriptor,
     client::Row,
     key::row_key_header,
+    row::apart::SkippedColumns,
     vector::{SearchEffort, VectorEngine},
 };
 use futures::StreamExt;
@@ -177,7 +178,15 @@ async fn distances(
         key_header: row_key_header(table),
     };
     let effort = move |_: usize| effort;
-    let found = find_nearest(reads, table, nearest, wanted, &effort, &mut Vec::new()).await?;
+    let found = find_nearest(
+        reads,
+        (table, SkippedColumns::ALL),
+        nearest,
+        wanted,
+        &effort,
+        &mut Vec::new(),
+    )
+    .await?;
     let rows = found.into_iter().flat_map(|found| match found {
         Found::Rows(rows) | Found::CutShort { rows, .. } => rows,
         // Only where ties matter, or rows without a vector.

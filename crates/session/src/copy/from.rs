@@ -19,6 +19,7 @@ use cortex_session_api::{
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId,
     client::{OnConflict, Row},
+    row::apart::SkippedColumns,
 };
 
 use super::{
@@ -82,6 +83,7 @@ pub(super) async fn copy_from(
         types: Vec::new(),
         eval: session.eval_context(),
         returning: false,
+        unreturned: SkippedColumns::ALL,
         joined: 0,
         autocommit: false,
         outbox: session.functions.outbox.clone(),

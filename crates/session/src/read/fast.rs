@@ -11,7 +11,11 @@ use cortex_shard_api::{
     Datum, ScalarExpr,
     client::{GetRequest, Key, Row},
     descriptor::{Placement, TableDescriptor},
-    key, row,
+    key,
+    row::{
+        self,
+        apart::{self, SkippedColumns},
+    },
 };
 
 use super::partial::get_from_copies;
@@ -70,8 +74,10 @@ async fn get_row(
             key::shard_of_key(table, &key)
         }
     };
-    let request =
+    let skipped = SkippedColumns::ALL.except_inputs(fast.projection.iter().chain(&fast.predicate));
+    let mut request =
         GetRequest { context: session.read_base(), table: table.clone(), keys: vec![key] };
+    request.context.skipped_columns = skipped;
     // Only a reference table can be read from another shard.
     let again = table.primary_copy().map(|_| request.clone());
     let found = match session.readers().get(shard)?.get(request).await {
@@ -86,7 +92,7 @@ async fn get_row(
     if let (Some(columns), None) = (&fast.plain_columns, &fast.predicate) {
         return Ok(vec![row::decode_columns(table, &stored.value, columns)?]);
     }
-    let full = row::decode(table, &stored.value)?;
+    let full = apart::decode(table, &stored.value, skipped)?;
     if let Some(predicate) = &fast.predicate
         && !scalar::holds(predicate, &full, parameters, eval)?
     {

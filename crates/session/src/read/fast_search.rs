@@ -22,7 +22,7 @@ use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, SqlType, TableDescriptor, ValueError,
     client::Row,
     key::row_key_header,
-    row,
+    row::{self, apart::SkippedColumns},
     vector::{NearestRequest, NearestSearch, Neighbor, SearchEffort, VectorEngine},
 };
 
@@ -105,19 +105,21 @@ async fn find(
     };
     let engine = VectorEngine::of(&fast.table.descriptor, fast.index);
     let effort = |shards: usize| reads.settings.search_effort(engine, shards);
-    find_nearest(reads, &fast.table.descriptor, nearest, wanted, &effort, asked).await
+    let skipped = SkippedColumns::ALL.except(fast.read.iter().copied());
+    find_nearest(reads, (&fast.table.descriptor, skipped), nearest, wanted, &effort, asked).await
 }
 
 /// Sends the search to the replicas that the running statement reads from.
 pub(crate) async fn find_nearest(
     reads: &Reads<'_>,
-    table: &Arc<TableDescriptor>,
+    (table, skipped): (&Arc<TableDescriptor>, SkippedColumns),
     nearest: Nearest<'_>,
     wanted: &Wanted,
     effort: &(dyn Fn(usize) -> SearchEffort + Send + Sync),
     asked: &mut Vec<Asked>,
 ) -> Result<Vec<Found>, PgError> {
-    let (context, shards) = (reads.read_base(), reads.readers());
+    let (mut context, shards) = (reads.read_base(), reads.readers());
+    context.skipped_columns = skipped;
     let ask = |shard: ShardId, search: NearestSearch| {
         let (context, table) = (context.clone(), table.clone());
         async move {

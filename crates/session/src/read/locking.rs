@@ -27,6 +27,7 @@ use cortex_shard_api::{
     Datum, LogIndex, ShardId, SqlType, TableDescriptor,
     client::{Key, LockRowsRequest, LockedRow, WaitPolicy},
     key,
+    row::apart::SkippedColumns,
 };
 use datafusion::{
     common::ParamValues,
@@ -362,7 +363,8 @@ pub(crate) async fn lock_rows(
     rows: Vec<(Key, LogIndex)>,
     (strength, wait): (LockStrength, LockWait),
 ) -> Result<Vec<LockedRow>, PgError> {
-    let mut locked = request_locks(session, shard, table, rows, (strength, wait)).await?;
+    let mut locked =
+        request_locks(session, shard, (table, SkippedColumns::ALL), rows, (strength, wait)).await?;
     if let Some(command) = &session.command.running {
         command.check_locked(&mut locked, wait)?;
     }
@@ -373,11 +375,12 @@ pub(crate) async fn lock_rows(
 pub(crate) async fn request_locks(
     session: &mut Session,
     shard: ShardId,
-    table: &Arc<TableDescriptor>,
+    (table, skipped): (&Arc<TableDescriptor>, SkippedColumns),
     rows: Vec<(Key, LogIndex)>,
     (strength, wait): (LockStrength, LockWait),
 ) -> Result<Vec<LockedRow>, PgError> {
     let mut context = session.scope().write_context(shard)?;
+    context.skipped_columns = skipped;
     if let Some(command) = &session.command.running {
         // Locks with the first mark outlast the undo before a retry.
         context.mark = if command.can_retry() { command.number } else { context.mark };

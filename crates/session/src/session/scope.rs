@@ -129,6 +129,7 @@ pub(crate) fn request_base(
         process_id: 0,
         base: None,
         tracks_reads: false,
+        skipped_columns: Default::default(),
         part: None,
         command: None,
         cancel: None,

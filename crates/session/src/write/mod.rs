@@ -53,7 +53,7 @@ use cortex_planner::{
     catalog::{Catalog, Table},
 };
 use cortex_session_api::statement::Execution;
-use cortex_shard_api::{Datum, ShardId, SqlType, TableDescriptor};
+use cortex_shard_api::{Datum, ShardId, SqlType, TableDescriptor, row::apart::SkippedColumns};
 
 pub(crate) use self::{
     insert::InsertSender,
@@ -152,6 +152,7 @@ fn new_run(
         types: types.to_vec(),
         eval: env.eval_context(),
         returning: write.returning().is_some(),
+        unreturned: write.returning().map_or(SkippedColumns::ALL, |it| it.skipped_columns()),
         joined: write.returning().map_or(0, |returning| returning.joined),
         autocommit: false,
         outbox: env.functions.outbox.clone(),

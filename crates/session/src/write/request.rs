@@ -10,6 +10,7 @@ use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, SqlType, TableDescriptor,
     client::{RequestContext, Row, WriteOp, WriteOutcome, WriteRequest},
+    row::apart::SkippedColumns,
 };
 
 use crate::{
@@ -26,6 +27,8 @@ pub(crate) struct WriteRun {
     pub types: Vec<SqlType>,
     pub eval: EvalContext,
     pub returning: bool,
+    /// The columns that RETURNING does not read.
+    pub unreturned: SkippedColumns,
     /// The number of values from joined tables that RETURNING needs after each row.
     pub joined: usize,
     /// The write may commit with its only request.
@@ -157,6 +160,7 @@ impl Scope<'_> {
         }
         context.part = run.parts.as_ref().and_then(|parts| parts.before_write(shard, &run.table));
         context.command = run.command;
+        context.skipped_columns = run.unreturned;
         let deferred = match part {
             _ if commit => Arc::default(),
             Part::More => run.deferred.but_last.clone(),

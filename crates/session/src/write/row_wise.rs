@@ -21,7 +21,11 @@ use cortex_row_executor::identity;
 use cortex_shard_api::{
     Datum, LogIndex, ScalarExpr, ShardId,
     client::{Key, LockedRow, OnConflict, Row, StoredRow},
-    key, row,
+    key,
+    row::{
+        self,
+        apart::{self, SkippedColumns},
+    },
 };
 
 use super::{
@@ -181,6 +185,7 @@ async fn apply(
         event.new = Some(evaluate_all(session, exprs, &row, parameters, eval).await?);
     }
     if let (BoundWrite::Update(update), Some(new)) = (write, &mut event.new) {
+        event.old.iter().for_each(|old| apart::keep_unread(table, old, new));
         for (at, value) in &update.deferred {
             new[*at] = evaluate(session, value, new, parameters, eval).await?;
         }
@@ -312,8 +317,14 @@ async fn lock_targets(
         };
         for targets in targets.chunks(LOCKS_PER_REQUEST) {
             let rows = targets.iter().map(|it| it.0.clone()).collect();
-            let locked =
-                request_locks(session, shard, &table, rows, (strength, LockWait::Wait)).await?;
+            let locked = request_locks(
+                session,
+                shard,
+                (&table, SkippedColumns::NONE),
+                rows,
+                (strength, LockWait::Wait),
+            )
+            .await?;
             for ((_, place), row) in targets.iter().zip(locked) {
                 match row {
                     LockedRow::Same(row) => changes[*place].stored = Some(row),

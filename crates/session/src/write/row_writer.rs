@@ -9,10 +9,7 @@ use std::{
 };
 
 use cortex_errors::{PgError, SqlState};
-use cortex_functions::{
-    effects::Calls,
-    row_checks::{check_changed_row, generate},
-};
+use cortex_functions::{effects::Calls, row_checks::check_changed_row};
 use cortex_planner::{
     bind::write::{Returning, cascades_to_triggers},
     catalog::{
@@ -26,7 +23,9 @@ use cortex_shard_api::{
     client::{
         LockedRow, OnConflict, RequestContext, Row, RowUpdate, StoredRow, WriteOp, WriteOutcome,
     },
+    expr::columns_of,
     key,
+    row::apart::{SkippedColumns, is_unread},
 };
 use cortex_sql_parser::plpgsql::Op;
 
@@ -150,6 +149,7 @@ impl RowWriter {
         level.unchecked.extend(deferred.iter().filter(|it| !outer.deferred.whole.contains(it)));
         let deferred: Arc<[Oid]> = deferred.into_iter().collect();
         let run = WriteRun {
+            unreturned: SkippedColumns::NONE,
             table: adapted(&outer.table),
             related: outer.related.iter().map(adapted).collect(),
             deferred: Deferred { whole: deferred.clone(), but_last: deferred },
@@ -270,7 +270,8 @@ impl RowWriter {
         let (table, rows) = (&self.run.table, vec![(stored.key.clone(), stored.version)]);
         let (shard, mode) =
             (key::shard_of_key(table, &stored.key), (LockStrength::NoKeyUpdate, LockWait::Wait));
-        match request_locks(session, shard, table, rows, mode).await?.pop() {
+        match request_locks(session, shard, (table, SkippedColumns::NONE), rows, mode).await?.pop()
+        {
             // A shard of version 0.3 does not report a second write of the transaction.
             Some(LockedRow::Same(now)) => Ok(now.value != stored.value),
             _ => Ok(true),
@@ -281,7 +282,19 @@ impl RowWriter {
     /// changed the old one. PostgreSQL notices that change only afterwards.
     pub fn check_unwritten(&self, event: &Event) -> Result<(), PgError> {
         if let Some(mut new) = event.new.clone() {
-            generate(&self.run.table, &mut new, &self.run.eval)?;
+            for generated in &self.run.table.generated {
+                if !columns_of(&generated.expr)
+                    .into_iter()
+                    .any(|at| is_unread(&self.run.table, &new, at))
+                {
+                    new[generated.column] = cortex_functions::scalar::evaluate(
+                        &generated.expr,
+                        &new,
+                        &[],
+                        &self.run.eval,
+                    )?;
+                }
+            }
             check_changed_row(&self.run.table, event.old.as_deref(), &new, &self.run.eval)?;
         }
         Ok(())

@@ -13,6 +13,7 @@ use cortex_shard_api::{
     Datum, LogIndex, ShardId,
     client::{Key, Row, RowUpdate, WriteOp, WriteOutcome},
     key,
+    row::apart::SkippedColumns,
 };
 
 use super::{
@@ -168,7 +169,7 @@ async fn lock_remaining(
         }
         for (shard, keys) in by_shard {
             let lock = (LockStrength::NoKeyUpdate, LockWait::Wait);
-            request_locks(session, shard, &run.table, keys, lock).await?;
+            request_locks(session, shard, (&run.table, SkippedColumns::ALL), keys, lock).await?;
         }
         let Some(next) = source.next_rows(session).await? else { return Ok(()) };
         rows = next;

@@ -47,6 +47,7 @@ fn context() -> RequestContext {
         process_id: 0,
         base: None,
         tracks_reads: false,
+        skipped_columns: Default::default(),
         part: None,
         command: None,
         cancel: None,

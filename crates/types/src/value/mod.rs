@@ -153,6 +153,12 @@ impl Datum {
     /// SQL equality is in the crate `functions`.
     pub fn is_identical(&self, other: &Datum) -> bool {
         match (self, other) {
+            (Datum::Int4(a), Datum::Int4(b)) => a == b,
+            (Datum::Int8(a), Datum::Int8(b)) | (Datum::Timestamptz(a), Datum::Timestamptz(b)) => {
+                a == b
+            }
+            (Datum::Uuid(a), Datum::Uuid(b)) => a == b,
+            (Datum::Text(a), Datum::Text(b)) | (Datum::Jsonb(a), Datum::Jsonb(b)) => a == b,
             (Datum::Float4(a), Datum::Float4(b)) => a.to_bits() == b.to_bits(),
             (Datum::Float8(a), Datum::Float8(b)) => a.to_bits() == b.to_bits(),
             (Datum::Numeric(a), Datum::Numeric(b)) => a == b && a.scale() == b.scale(),

@@ -15,7 +15,6 @@ use cortex_shard_api::{
     ScalarExpr, ShardError,
     bm25::{CorpusCounts, EVERY_DOCUMENT},
     client::{Access, ScanSpec, StoredRow},
-    descriptor::Placement,
     key::{row_key_header, storage_ranges},
     vector::{NearestQuery, NearestRequest, NearestRows, SearchStatistics},
 };
@@ -36,6 +35,8 @@ pub(crate) async fn nearest(
 ) -> Result<Vec<NearestRows>, ShardError> {
     let NearestRequest { context, table, search: asked } = request;
     let view = super::open_view(shard, &context, &table)?;
+    let inputs = table.indexes.get(asked.index).into_iter().flat_map(|it| it.input_columns());
+    let view = view.skipping(context.skipped_columns.except_inputs(&asked.filter).except(inputs));
     let (core, eval) = (shard.core.clone(), eval_context(&context));
     let _stop = StopOnDrop(eval.stop.clone());
     let answers = crate::blocking(move || {

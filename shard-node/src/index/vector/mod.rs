@@ -79,6 +79,8 @@ pub(crate) async fn nearest(
     let NearestRequest { context, table, search: asked } = request;
     let view = super::open_view(shard, &context, &table)?;
     let spec = spec_of(shard, &table, asked.index)?;
+    let inputs = asked.filter.iter().chain([&spec.vector]);
+    let view = view.skipping(context.skipped_columns.except_inputs(inputs));
     check(&asked)?;
     let index = if asked.effort.exact { None } else { index_of(shard, &table, asked.index) };
     let eval = eval_context(&context);

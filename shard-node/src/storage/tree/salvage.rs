@@ -118,7 +118,7 @@ fn consequence(keyspace: Keyspace) -> &'static str {
         }
         Keyspace::Index => {
             "after a salvage, such an index misses rows or has older entries, and does not enforce \
-             uniqueness for them"
+             uniqueness for them; a lost large value of a table fails with XX001 until it is replaced"
         }
         Keyspace::Kv => {
             "after a salvage, tables, roles and members may be missing or have older definitions"

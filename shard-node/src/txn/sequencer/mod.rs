@@ -432,7 +432,7 @@ impl Sequencer {
     fn deletion(&self, id: MoveId, deletes: &[(Op, Option<u64>)]) -> Bytes {
         let mut sum = DeltaSum::default();
         for (delete, size) in deletes {
-            sum.add(&delete.key, *size, None);
+            sum.add((delete.keyspace, &delete.key), *size, None);
         }
         let mut writer = OpWriter::batch(&sum.finish());
         writer.put(&moves::cleaning_op(id));

@@ -21,6 +21,7 @@ use crate::{
     apply::{Seen, by_keyspace, read_chunks},
     core::Core,
     entry::Chunks,
+    large_values::is_value_key,
     stats::storage_of,
     storage::{Keyspace, Op, Prepared, StorageError},
 };
@@ -57,6 +58,9 @@ pub(crate) struct Built {
 impl Built {
     fn note(&mut self, core: &Core, Op { keyspace, key, .. }: &Op) {
         let (keyspace, storage) = (*keyspace, storage_of(key));
+        if is_value_key(keyspace, key) {
+            return;
+        }
         if self.changed.last().is_none_or(|it| (it.keyspace, it.storage) != (keyspace, storage)) {
             let start = (keyspace == Keyspace::Rows).then_some(self.ends.len() - 1);
             let keys_max =

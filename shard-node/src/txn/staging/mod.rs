@@ -79,7 +79,7 @@ impl Shard {
     /// Sets the protocol version that all processes of the cluster support. Until then, a shard
     /// that was opened as a follower writes only log entries that the previous release reads.
     pub fn set_cluster_version(&self, version: u32) {
-        self.core.may_stage.store(version >= SINCE, Ordering::Relaxed);
+        self.core.is_upgraded.store(version >= SINCE, Ordering::Relaxed);
     }
 
     /// Does the long part of a large commit. It has no effect unless the commit follows, so it can
@@ -99,7 +99,7 @@ impl Shard {
         let simulated = simulation::host().and_then(|host| host.staged_chunk_bytes());
         let chunk_bytes = simulated.unwrap_or(CHUNK_BYTES);
         let is_small = n_bytes < CHUNKS_MIN * chunk_bytes as u64 && n_writes < WRITES_MIN;
-        if is_small || !self.core.may_stage.load(Ordering::Relaxed) {
+        if is_small || !self.core.is_upgraded() {
             return Ok(());
         }
         self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes)?;

@@ -5,7 +5,10 @@ use std::ops::ControlFlow;
 use cortex_shard_api::StorageId;
 
 use super::{NEWEST, Part, Visibility, WriteSet, merge::Merge, run::Run};
-use crate::storage::{KeyRange, Keyspace, StorageError};
+use crate::{
+    large_values::is_value_key,
+    storage::{KeyRange, Keyspace, StorageError},
+};
 
 /// The blocks that `changed_keys` reads at most.
 const KEY_BLOCKS_MAX: usize = 2_048;
@@ -38,14 +41,17 @@ impl WriteSet {
 
     /// Visits the changed keys, as far as that is quick. Returns the storages that this leaves out.
     pub(crate) fn changed_keys(&self, mut visit: impl FnMut(&[u8])) -> Vec<StorageId> {
-        for part in self.parts.iter().filter(|part| part.spilled.is_none()) {
+        // A large value changes only together with its row.
+        let parts =
+            || self.parts.iter().filter(|part| !is_value_key(part.keyspace, part.any_key()));
+        for part in parts().filter(|part| part.spilled.is_none()) {
             let _ = walk_buffer(part, &part.buffer.sorted(), &mut 0, &mut |write| {
                 visit(write.key);
                 ControlFlow::Continue(())
             });
         }
         let (mut unread, mut n_blocks) = (Vec::new(), 0);
-        for part in self.parts.iter().filter(|part| part.spilled.is_some()) {
+        for part in parts().filter(|part| part.spilled.is_some()) {
             n_blocks += part.runs().iter().map(Run::n_blocks).sum::<usize>();
             let is_short = n_blocks <= KEY_BLOCKS_MAX && part.buffer.is_empty();
             if !is_short || visit_keys(part.runs(), &mut visit).is_err() {

@@ -75,7 +75,7 @@ fn with_arrays(condition: &ast::Expr) -> ast::Expr {
 impl Binder<'_> {
     /// Returns true if the policies of a table apply. Fails with 42501 if they would, and
     /// `row_security` is off.
-    pub(super) fn is_under_policies(
+    pub(in crate::bind) fn is_under_policies(
         &self,
         table: &Table,
         role: Option<Oid>,

@@ -89,7 +89,7 @@ impl Binder<'_> {
     }
 
     /// Returns the role whose privileges and policies apply to the target's table.
-    fn target_role(&self) -> Option<Oid> {
+    pub(in crate::bind) fn target_role(&self) -> Option<Oid> {
         self.security.target.last().map(|it| self.security.uses[*it].role)
     }
 
@@ -238,7 +238,7 @@ impl Binder<'_> {
         Ok(ConflictPolicies::InGateway(Box::new([*old, *new])))
     }
 
-    fn runs_code(&self) -> bool {
+    pub(in crate::bind) fn runs_code(&self) -> bool {
         self.routines.fires_triggers || self.routines.has_calls || self.routines.is_row_wise
     }
 

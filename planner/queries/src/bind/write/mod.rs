@@ -24,7 +24,7 @@ mod update;
 
 use std::sync::Arc;
 
-use cortex_shard_api::{ScalarExpr, client::Arbiter};
+use cortex_shard_api::{ScalarExpr, client::Arbiter, row::apart::SkippedColumns};
 use sqlparser::ast::{Query, SetExpr, Statement};
 
 pub use self::{
@@ -167,6 +167,17 @@ pub struct Returning {
     pub is_requested: bool,
 }
 
+impl Returning {
+    /// Returns the columns of the table's row that the list does not read.
+    pub fn skipped_columns(&self) -> SkippedColumns {
+        match self.checked_views.is_empty() {
+            true => SkippedColumns::ALL.except_inputs(&self.exprs),
+            // A violation shows the whole row.
+            false => SkippedColumns::NONE,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct BoundInsert {
     pub table: Arc<Table>,
@@ -212,7 +223,8 @@ pub struct BoundUpdate {
     pub assigned: Vec<usize>,
     /// See `BoundInsert::policy_check`.
     pub policy_check: Option<Box<Returning>>,
-    /// Yields row key, version, then the new value of each live column in order.
+    /// Yields row key, version, then the new value of each live column in order, or
+    /// `row::apart::UNREAD`.
     pub query: Box<BoundQuery>,
     /// Always `None`.
     pub direct: Option<Direct>,

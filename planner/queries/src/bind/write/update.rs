@@ -1,7 +1,14 @@
 //! UPDATE and DELETE: by primary key where the predicate gives it, through a query otherwise.
 
 use cortex_functions::effects::Calls;
-use cortex_shard_api::{Datum, ScalarExpr};
+use cortex_shard_api::{
+    Datum, ScalarExpr, SqlType, TypeMod,
+    row::{
+        self,
+        apart::{self, SkippedColumns},
+    },
+    version::is_spoken_by_all,
+};
 use sqlparser::ast::{
     Assignment, AssignmentTarget, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr,
     FunctionArguments, ObjectName, SelectItem, TableFactor, TableWithJoins, Update,
@@ -85,6 +92,9 @@ impl Binder<'_> {
             from,
             selection: update.selection.as_ref(),
         };
+        let needs_whole_rows = fires
+            || self.is_under_policies(&table, self.target_role())?
+            || !is_spoken_by_all(apart::SINCE);
         let (mut returning, mut deferred) = (None, Vec::new());
         let query = self.bind_target_rows(rows, &target.views, |binder, scope, stored| {
             let mut values =
@@ -105,6 +115,11 @@ impl Binder<'_> {
             let mut outputs = new_row(&table, &stored.relation, &values);
             let items = update.returning.as_deref();
             returning = binder.returning_of_query(items, scope, stored, &target, &mut outputs)?;
+            if !needs_whole_rows && !binder.runs_code() && deferred.is_empty() {
+                let skipped =
+                    returning.as_ref().map_or(SkippedColumns::ALL, Returning::skipped_columns);
+                leave_unread(&table, &mut outputs, skipped.except(assigned.iter().copied()));
+            }
             Ok(outputs)
         })?;
         let query = Box::new(query);
@@ -445,6 +460,20 @@ fn new_row(
             (column.name.clone(), value)
         })
         .collect()
+}
+
+/// Leaves the skipped values of variable width in their shard, because they can be large.
+fn leave_unread(table: &Table, new_row: &mut Outputs, skipped: SkippedColumns) {
+    let table = &table.descriptor;
+    // The gateway checks a row that another part of the statement has changed.
+    let skipped = skipped
+        .except_inputs(table.checks.iter().map(|it| &it.expr))
+        .except(table.shard_key().iter().copied());
+    for ((position, column), (_, value)) in table.live_columns().zip(new_row) {
+        if skipped.contains(position) && row::fixed_width(column.ty.ty).is_none() {
+            *value = TypedExpr::new(Kind::Literal(apart::UNREAD), TypeMod::plain(SqlType::Bool));
+        }
+    }
 }
 
 /// Fails with 428C9 if a GENERATED ALWAYS column gets a value other than DEFAULT.
