@@ -14,7 +14,10 @@ use cortex_shard_api::{
 use crate::{
     Halt,
     pattern::{above_prefix, like_prefix},
-    plan::{Bound, Comparison, Expr, Path, Probe, ShardKeyValue, TableAccess, Values},
+    plan::{
+        Block, Bound, Comparison, Expr, Path, Probe, ShardKeyValue, Source, Step, TableAccess,
+        Values,
+    },
     run::Run,
 };
 
@@ -80,6 +83,30 @@ impl Run<'_> {
         let search = plan.search(table, &values);
         self.charge(search.clauses.iter().map(|it| it.terms.len() * RANGE_WORK).sum())?;
         Ok(search)
+    }
+
+    /// Returns the ranges of row keys on each shard, if they alone select the rows of a block.
+    pub async fn key_ranges(&mut self, block: &Block) -> Option<BTreeMap<ShardId, Ranges>> {
+        let [step @ Step { source: Source::Table(access), .. }] = &block.steps[..] else {
+            return None;
+        };
+        let [
+            path @ Path {
+                index: None,
+                n_skipped: 0,
+                merges_slots: false,
+                is_points: false,
+                terms: None,
+                ..
+            },
+        ] = &access.paths[..]
+        else {
+            return None;
+        };
+        let is_exact = block.is_separable()
+            && [&block.filter, &step.on, &step.filter].iter().all(|it| it.is_empty())
+            && path.exprs().iter().all(|expr| expr.subqueries.is_empty());
+        if is_exact { self.ranges(access, path).await.ok() } else { None }
     }
 
     pub(crate) async fn ranges(

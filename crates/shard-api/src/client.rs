@@ -492,6 +492,17 @@ pub enum WriteOp {
     FillIndexes {
         keys: Vec<Key>,
     },
+    /// Like `Delete`, for all rows that a snapshot has in these ranges of row keys. It returns no
+    /// rows, and no foreign key may reference the table.
+    DeleteRanges {
+        snapshot: SnapshotId,
+        ranges: Vec<(Key, Key)>,
+    },
+}
+
+impl WriteOp {
+    /// First protocol version with `DeleteRanges`.
+    pub const DELETE_RANGES_SINCE: u32 = 14;
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

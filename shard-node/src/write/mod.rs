@@ -16,6 +16,8 @@ mod constraints;
 
 mod deferred;
 
+mod delete_ranges;
+
 mod distinct;
 
 mod expired;
@@ -105,8 +107,12 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
         return Err(internal(shard, "a write that commits cannot defer checks"));
     }
     shard.core.expiring.hear(context.statement_micros);
+    let deletes = matches!(
+        op,
+        WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. } | WriteOp::DeleteRanges { .. }
+    );
     // A delete frees space, so it may use the reserve for deletes.
-    if !matches!(op, WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. }) {
+    if !deletes {
         shard.core.check_room()?;
     }
     let (txn, is_own) = match context.txn {
@@ -128,7 +134,6 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     let mut effects = Vec::new();
     let is_by_key = matches!(op, WriteOp::UpdateByKey { .. } | WriteOp::DeleteByKey { .. });
     let updates = matches!(op, WriteOp::Update { .. } | WriteOp::UpdateByKey { .. });
-    let deletes = matches!(op, WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. });
     let outcome = match op {
         WriteOp::Insert { rows, on_conflict } => {
             statement.insert(&table, rows, &on_conflict, returning, &mut effects).await?
@@ -137,6 +142,9 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
             statement.update(&table, rows, &assigned, returning, &mut effects).await?
         }
         WriteOp::Delete { rows } => statement.delete(&table, rows, returning, &mut effects).await?,
+        WriteOp::DeleteRanges { snapshot, ranges } => {
+            Box::pin(statement.delete_ranges(snapshot, ranges)).await?
+        }
         WriteOp::FillIndexes { keys } => statement.fill_indexes(keys).await?,
         WriteOp::UpdateByKey { key, predicate, assignments, parameters } => {
             let change = update::KeyedUpdate {

@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use anyhow::{Result, anyhow};
-use cortex_sql_tests::CortexServer;
+use cortex_sql_tests::{ClusterServer, CortexServer};
 
 use crate::locks::{refused, value};
 
@@ -71,5 +71,37 @@ fn caches_indexes_and_snapshots_follow_a_staged_commit() -> Result<()> {
     )?;
     assert_eq!(read(&mut writer)?, ["200", "107", "20093"]);
     assert_eq!(read(&mut reader)?, ["100", "7", "5050"]);
+    Ok(())
+}
+
+#[test]
+fn range_delete_waits_for_changed_rows_and_keeps_indexes_exact() -> Result<()> {
+    let cluster = ClusterServer::start(2, 1)?;
+    let (mut large, mut other) = (cluster.connect(1)?, cluster.connect(1)?);
+    other.simple(
+        "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (shard_by = 'hash(id)'); CREATE INDEX ON t (n);
+         INSERT INTO t SELECT i, i % 2 FROM generate_series(1, 12000) i",
+    )?;
+    other.simple("BEGIN; UPDATE t SET n = 7 WHERE id = 9000; DELETE FROM t WHERE id = 9001")?;
+    large.simple("SET lock_timeout = '100s'; BEGIN; INSERT INTO t VALUES (0, 7); SAVEPOINT s")?;
+    let blocked =
+        format!("SELECT pg_blocking_pids({})", value(&mut large, "SELECT pg_backend_pid()")?);
+    thread::scope(|scope| -> Result<()> {
+        let delete = scope.spawn(|| large.simple("DELETE FROM t WHERE id <= 10000"));
+        while value(&mut other, &blocked)? == "{}" && !delete.is_finished() {
+            thread::sleep(Duration::from_millis(50));
+        }
+        other.simple("COMMIT")?;
+        assert_eq!(delete.join().map_err(|_| anyhow!("a session panicked"))??.n_rows(), 10_000);
+        Ok(())
+    })?;
+    other.simple("SET lock_timeout = '10ms'; INSERT INTO t VALUES (-1, 7)")?;
+    assert_eq!(refused(&mut other, "DELETE FROM t WHERE id = 10000")?, "55P03");
+    assert_eq!(value(&mut large, "SELECT id FROM t WHERE n = 7")?, "-1");
+    large.simple("ROLLBACK TO s")?;
+    // Another condition than the range must not be lost.
+    assert_eq!(large.simple("DELETE FROM t WHERE id > 100 AND id % 2 = 0")?.n_rows(), 5_950);
+    large.simple("DELETE FROM t; COMMIT")?;
+    assert_eq!(value(&mut other, "SELECT pg_total_relation_size('t')")?, "0");
     Ok(())
 }

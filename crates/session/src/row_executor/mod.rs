@@ -10,12 +10,19 @@ pub(crate) mod explain;
 mod host;
 mod in_shards;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::rows::RowPlan;
 use cortex_row_executor::{Halt, Options, Run, StepCounts};
-use cortex_shard_api::{Datum, client::Row, descriptor::Placement};
+use cortex_shard_api::{
+    Datum, ShardId,
+    client::{Key, Row},
+    descriptor::Placement,
+};
 
 pub(crate) use self::compiled::CostedPlans;
 use self::{
@@ -89,6 +96,19 @@ pub(crate) async fn try_rows(
         session.gateway.counters.count_fast_statement();
     }
     Ok(answer.map(|answer| answer.rows))
+}
+
+/// Returns the ranges of row keys on each shard, if they alone select the rows of a query.
+pub(crate) async fn key_ranges(
+    session: &mut Session,
+    query: &QueryPlan,
+    parameters: &[Datum],
+) -> Option<BTreeMap<ShardId, Vec<(Key, Key)>>> {
+    let plan = &query.rows.as_ref().filter(|_| !query.has_effects())?.plan;
+    let statement = row_statement(&session.environment(), plan, parameters).ok()?;
+    Run::new(&mut InGateway::new(session), statement, Options::default())
+        .key_ranges(plan.variants.first()?)
+        .await
 }
 
 async fn run_variants(

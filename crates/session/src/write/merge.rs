@@ -83,7 +83,9 @@ async fn apply(
 ) -> Result<Attempt, PgError> {
     let check = action.policy_check.as_deref();
     match &action.change {
-        MergeChange::Delete => delete_found(session, Source::Rows(Some(rows)), run).await,
+        MergeChange::Delete => {
+            delete_found(session, (Vec::new(), Source::Rows(Some(rows))), run).await
+        }
         MergeChange::Update { assigned, values } => {
             let updated = |mut row: Row| {
                 let columns = (0..IDENTITY_COLUMNS).chain(values.iter().copied());

@@ -44,6 +44,8 @@ mod upsert;
 
 pub(crate) mod defaults;
 
+mod delete_ranges;
+
 use crate::session::environment::Environment;
 use std::sync::Arc;
 
@@ -66,7 +68,7 @@ use self::{
     returning::{answer, open_returning},
     source::source,
     table_lock::share_table,
-    update::{attempt_delete_by_key, attempt_update_by_key, delete_found, update_found},
+    update::{attempt_delete_by_key, attempt_update_by_key, update_found},
 };
 use super::{
     plans::plan::WritePlan,
@@ -244,8 +246,7 @@ async fn attempt(
                 .await
         }
         BoundWrite::Delete(_) => {
-            let found = source(session, plan.read()?, run, true).await?;
-            delete_found(session, found, run).await
+            Box::pin(delete_ranges::attempt_delete(session, plan.read()?, run)).await
         }
         BoundWrite::Merge(merge) => Box::pin(merge::attempt_merge(session, merge, plan, run)).await,
         BoundWrite::UpdateByKey(update) => {

@@ -75,7 +75,7 @@ struct TableEffect<'a> {
 fn keep_parents(run: &WriteRun, shard: ShardId, op: &WriteOp) -> Result<(), PgError> {
     let assigned = match op {
         WriteOp::FillIndexes { .. } => return Ok(()),
-        WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. } => None,
+        WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. } | WriteOp::DeleteRanges { .. } => None,
         WriteOp::Update { assigned, .. } => Some(assigned.clone()),
         WriteOp::UpdateByKey { assignments, .. }
         | WriteOp::Insert { on_conflict: OnConflict::DoUpdate { assignments, .. }, .. } => {

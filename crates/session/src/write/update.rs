@@ -90,13 +90,21 @@ pub(super) async fn update_found(
         }
         RowUpdate { key, seen, row }
     };
-    write_found(session, found, policy_check.zip(Some(assigned)), run, to_update, to_op).await
+    write_found(
+        session,
+        (Vec::new(), found),
+        policy_check.zip(Some(assigned)),
+        run,
+        to_update,
+        to_op,
+    )
+    .await
 }
 
-/// Deletes rows that begin with a key and a version.
+/// Deletes rows that begin with a key and a version: those already read, and then the others.
 pub(super) async fn delete_found(
     session: &mut Session,
-    found: Source,
+    found: (Vec<Row>, Source),
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
     let to_op = |rows| WriteOp::Delete { rows };
@@ -107,7 +115,7 @@ pub(super) async fn delete_found(
 /// finds twice is written once, with its first match.
 async fn write_found<T: Item>(
     session: &mut Session,
-    mut source: Source,
+    (mut first, mut source): (Vec<Row>, Source),
     policy_check: Option<(&Returning, &[usize])>,
     run: &WriteRun,
     to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
@@ -116,7 +124,10 @@ async fn write_found<T: Item>(
     let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
     let mut seen_keys = std::collections::HashSet::new();
     let mut written = Written::default();
-    while let Some(rows) = source.next_rows(session).await? {
+    while let Some(rows) = match first.is_empty() {
+        true => source.next_rows(session).await?,
+        false => Some(std::mem::take(&mut first)),
+    } {
         if let Some((check, assigned)) = policy_check {
             Box::pin(super::policy::check_updated(session, check, run, &rows, assigned)).await?;
         }

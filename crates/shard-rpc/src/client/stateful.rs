@@ -11,7 +11,7 @@ use cortex_shard_api::{
     client::{
         BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
         MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
-        SequenceState, SequenceValues, StoredRow, TableLock, WriteOutcome, WriteRequest,
+        SequenceState, SequenceValues, StoredRow, TableLock, WriteOp, WriteOutcome, WriteRequest,
     },
     copies::{Changes, ChangesRequest},
     descriptor::Fence,
@@ -206,6 +206,10 @@ pub async fn write(
     let WriteRequest { context, table, related, op, commit, returning, more, deferred } = request;
     let txn = context.txn;
     let build = |tables: &mut Tables<'_>| {
+        let mut op = op;
+        if let WriteOp::DeleteRanges { snapshot, .. } = &mut op {
+            *snapshot = shared.snapshot(*snapshot, tables.epoch)?;
+        }
         Ok(Call::Write {
             context: shared.context(&context, tables.epoch)?,
             table: tables.number(&table)?,

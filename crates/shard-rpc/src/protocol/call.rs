@@ -265,6 +265,7 @@ impl Call {
                 WriteOp::Update { rows, .. } => rows.len() > INLINE_KEYS_MAX,
                 WriteOp::FillIndexes { keys } => keys.len() > INLINE_KEYS_MAX,
                 WriteOp::Delete { rows } => rows.len() > INLINE_KEYS_MAX,
+                WriteOp::DeleteRanges { .. } => true,
                 WriteOp::UpdateByKey { .. } | WriteOp::DeleteByKey { .. } => false,
             },
             Call::LockRows { rows, .. } => rows.len() > INLINE_KEYS_MAX,

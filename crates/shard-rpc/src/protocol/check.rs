@@ -139,6 +139,7 @@ pub(crate) fn write(request: &WriteRequest) -> Result<(), Defect> {
             assigns(assignments)
         }
         WriteOp::DeleteByKey { key, .. } => keys([key]),
+        WriteOp::DeleteRanges { ranges, .. } => keys(ranges.iter().map(|(start, _)| start)),
         WriteOp::FillIndexes { keys: filled } => keys(filled),
     }
 }

@@ -6,7 +6,8 @@ use cortex_shard_api::{
     LogIndex, MoveId, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor,
     client::{
         CheckDeferredRequest, Fragment, FragmentRequest, GetRequest, LockRowsRequest,
-        ProgramRequest, RequestContext, ScanRowsRequest, ShardClient, WriteOutcome, WriteRequest,
+        ProgramRequest, RequestContext, ScanRowsRequest, ShardClient, WriteOp, WriteOutcome,
+        WriteRequest,
     },
     copies::ChangesRequest,
     ids::{NodeId, Term},
@@ -196,6 +197,7 @@ fn validate(session: &Session, tables: &Tables, call: &Call) -> Result<(), NotSt
             }));
         }
         Call::ReadChanges(ChangesRequest::Snapshot { snapshot, .. })
+        | Call::Write { op: WriteOp::DeleteRanges { snapshot, .. }, .. }
         | Call::ReadMoving { from: MovingFrom::Snapshot { snapshot, .. }, .. }
             if !session.has_snapshot(*snapshot) =>
         {
