@@ -14,7 +14,7 @@ use crate::{
     reference_copies::storage_key,
     sequence_keys::sequence_key,
     stats::Change,
-    storage::{KeyRange, Keyspace, Op, Ops, Storage, StorageError, StorageSnapshot, after},
+    storage::{KeyRange, Keyspace, Op, Prepared, Storage, StorageError, StorageSnapshot, after},
     txn::staging::{builder::Built, stages::stage_op},
 };
 
@@ -186,17 +186,20 @@ impl<'a> Applier<'a> {
     ) -> Result<u64, StorageError> {
         let (index, mut n_found) = (range.end, 0);
         let chunks = read_chunks(self.log, range, chunks).inspect(|_| n_found += 1);
-        let chunks = chunks.map(|chunk| chunk.map(|ops| ops.at(index)));
         let mut see = |seen: Seen<'_>| self.on_change.iter_mut().for_each(|it| it(index, seen));
         if let Some(mut built) = self.built.take().filter(|built| built.n_chunks == n_chunks) {
             built.files.drain(..).try_for_each(|files| self.storage.link(files, index))?;
             built.report(see);
             return Ok(n_chunks);
         } else if n_chunks >= INGEST_CHUNKS_MIN {
-            by_keyspace(chunks, |op| see(Seen::Op(op)), |of, ops| self.storage.ingest(of, ops))?;
+            let see =
+                |of, key: &[u8], value: Option<&[u8]>| see(Seen::Op(&Op::copy_of(of, key, value)));
+            prepare_chunks(self.storage, (chunks, index), see, |files| {
+                self.storage.link(files, index)
+            })?;
         } else {
             for ops in chunks {
-                self.push_ops(index, ops?)?;
+                self.push_ops(index, ops?.at(index))?;
                 self.flush()?;
             }
         }
@@ -220,36 +223,30 @@ pub(crate) fn read_chunks(
     })
 }
 
-/// Passes the operations of some chunks to `take`, in one call for each keyspace.
-pub(crate) fn by_keyspace(
-    mut chunks: impl Iterator<Item = Result<StoredOps, StorageError>>,
-    mut see: impl FnMut(&Op),
-    mut take: impl FnMut(Keyspace, Ops<'_>) -> Result<(), StorageError>,
+/// Builds the files of some chunks, whose rows get the version `place`.
+pub(crate) fn prepare_chunks(
+    storage: &dyn Storage,
+    (mut chunks, place): (impl Iterator<Item = Result<OpReader, StorageError>>, LogIndex),
+    mut see: impl FnMut(Keyspace, &[u8], Option<&[u8]>),
+    mut take: impl FnMut(Prepared) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
-    // Nested iterator adapters would copy each of millions of operations several times.
-    let mut current: Option<StoredOps> = None;
-    let mut next_op = || loop {
-        if let Some(op) = current.as_mut().and_then(Iterator::next) {
-            let op = op?;
-            see(&op);
-            return Ok(Some(op));
-        }
-        current = chunks.next().transpose()?;
-        if current.is_none() {
-            return Ok::<_, StorageError>(None);
-        }
-    };
-    let mut head = next_op()?;
-    while let Some(first) = head.take() {
-        let keyspace = first.keyspace;
-        let rest = std::iter::from_fn(|| match next_op() {
-            Ok(Some(op)) if op.keyspace != keyspace => {
-                head = Some(op);
-                None
+    let mut next_chunk =
+        || chunks.find(|it| !it.as_ref().is_ok_and(|ops| ops.n_bytes() == 0)).transpose();
+    let mut current = next_chunk()?;
+    while let Some(keyspace) = current.as_ref().map_or(Ok(None), OpReader::keyspace)? {
+        take(storage.prepare(keyspace, &mut |sink| {
+            while let Some(ops) = &mut current {
+                ops.drain((keyspace, place), &mut |key, value| {
+                    see(keyspace, key, value);
+                    sink(key, value)
+                })?;
+                if ops.n_bytes() > 0 {
+                    break;
+                }
+                current = next_chunk()?;
             }
-            op => op.transpose(),
-        });
-        take(keyspace, &mut std::iter::once(Ok(first)).chain(rest.fuse()))?;
+            Ok(())
+        })?)?;
     }
     Ok(())
 }

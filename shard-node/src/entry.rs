@@ -13,7 +13,7 @@ use cortex_shard_api::{
 
 use crate::{
     stats::Delta,
-    storage::{Keyspace, Op, StorageError},
+    storage::{Keyspace, Op, Sink, StorageError},
 };
 
 /// Version of every entry that is written. Format 1 is read, too; another one stops the shard.
@@ -35,6 +35,10 @@ const TAG_DELETE: u8 = 0x80;
 
 /// Set in an operation's tag when its stored value begins with the entry's log index.
 const TAG_PLACED: u8 = 0x40;
+
+const TAG_FLAGS: u8 = TAG_DELETE | TAG_PLACED;
+
+const TRUNCATED_OP: EntryError = EntryError::Malformed("incomplete operation");
 
 /// Bytes in front of the operations of an empty batch.
 pub(crate) const HEADER_BYTES: usize = 2;
@@ -327,6 +331,32 @@ impl OpReader {
         self.0.len()
     }
 
+    /// Returns the keyspace of the next operation.
+    pub(crate) fn keyspace(&self) -> Result<Option<Keyspace>, EntryError> {
+        self.0.first().copied().map(keyspace_of).transpose()
+    }
+
+    /// Takes the next operations while they are of this keyspace. See `at` for `place`.
+    pub(crate) fn drain(
+        &mut self,
+        (keyspace, place): (Keyspace, LogIndex),
+        sink: Sink<'_>,
+    ) -> Result<(), StorageError> {
+        let (mut rest, mut placed) = (&self.0[..], place.0.to_be_bytes().to_vec());
+        while let Some(tag) = rest.first().filter(|tag| **tag & !TAG_FLAGS == keyspace as u8) {
+            match take_op(&mut rest).ok_or(TRUNCATED_OP)? {
+                (key, Some(value)) if tag & TAG_PLACED != 0 => {
+                    placed.truncate(size_of::<LogIndex>());
+                    placed.extend_from_slice(value);
+                    sink(key, Some(&placed))?;
+                }
+                (key, value) => sink(key, value)?,
+            }
+        }
+        self.0.advance(self.0.len() - rest.len());
+        Ok(())
+    }
+
     /// Returns the operations in stored form, in order. `place` is the log index of the entry, or
     /// of the commit record for a chunk.
     pub(crate) fn at(self, place: LogIndex) -> StoredOps {
@@ -345,21 +375,11 @@ pub(crate) struct StoredOps {
 
 impl StoredOps {
     fn read(&mut self) -> Result<Op, EntryError> {
-        let tag = self.ops.get_u8();
-        let keyspace = Keyspace::from_byte(tag & !(TAG_DELETE | TAG_PLACED))
-            .ok_or(EntryError::Malformed("unknown keyspace"))?;
-        let key = get_bytes(&mut self.ops)?;
-        if key.is_empty() {
-            return Err(EntryError::Malformed("empty key"));
-        }
-        let value = match (tag & TAG_DELETE != 0, tag & TAG_PLACED != 0) {
-            (true, _) => None,
-            (false, false) => Some(get_bytes(&mut self.ops)?),
-            (false, true) => {
-                let value = get_bytes(&mut self.ops)?;
-                Some(self.place(&value))
-            }
-        };
+        let (tag, mut rest) = (self.ops[0], &self.ops[..]);
+        let (keyspace, (key, value)) = (keyspace_of(tag)?, take_op(&mut rest).ok_or(TRUNCATED_OP)?);
+        let (key, value) = (self.ops.slice_ref(key), value.map(|it| self.ops.slice_ref(it)));
+        self.ops.advance(self.ops.len() - rest.len());
+        let value = value.map(|it| if tag & TAG_PLACED == 0 { it } else { self.place(&it) });
         Ok(Op { keyspace, key, value })
     }
 
@@ -391,6 +411,19 @@ impl Iterator for StoredOps {
     }
 }
 
+fn keyspace_of(tag: u8) -> Result<Keyspace, EntryError> {
+    Keyspace::from_byte(tag & !TAG_FLAGS).ok_or(EntryError::Malformed("unknown keyspace"))
+}
+
+/// Takes the key and the logged value of one operation.
+#[inline]
+fn take_op<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+    let tag = *rest.split_off_first()?;
+    let mut take = || take_varint(rest).and_then(|length| rest.split_off(..length as usize));
+    let key = take().filter(|key| !key.is_empty())?;
+    Some((key, if tag & TAG_DELETE == 0 { Some(take()?) } else { None }))
+}
+
 fn put_deltas(bytes: &mut Vec<u8>, deltas: &[Delta]) {
     put_varint(bytes, deltas.len() as u64);
     for delta in deltas {
@@ -414,6 +447,7 @@ fn get_deltas(bytes: &mut Bytes) -> Result<Vec<Delta>, EntryError> {
 }
 
 /// LEB128.
+#[inline]
 pub(crate) fn put_varint(bytes: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         bytes.push(value as u8 | 0x80);
@@ -422,6 +456,7 @@ pub(crate) fn put_varint(bytes: &mut Vec<u8>, mut value: u64) {
     bytes.push(value as u8);
 }
 
+#[inline]
 pub(crate) fn put_bytes(bytes: &mut Vec<u8>, value: &[u8]) {
     put_varint(bytes, value.len() as u64);
     bytes.extend_from_slice(value);

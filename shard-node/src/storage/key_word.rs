@@ -10,3 +10,11 @@ pub(crate) fn word_at(key: &[u8], at: usize) -> u64 {
         _ => rest.iter().rfold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
     }
 }
+
+/// Returns the length of the common start of two keys.
+#[inline]
+pub(crate) fn shared_len(left: &[u8], right: &[u8]) -> usize {
+    let words = left.as_chunks::<8>().0.iter().zip(right.as_chunks::<8>().0);
+    let at = 8 * words.take_while(|(a, b)| a == b).count();
+    at + left[at..].iter().zip(&right[at..]).take_while(|(a, b)| a == b).count()
+}

@@ -11,6 +11,8 @@ mod archive;
 
 mod arena;
 
+mod block;
+
 pub(crate) mod disk;
 
 mod gaps;
@@ -95,6 +97,12 @@ pub(crate) struct Op {
     pub value: Option<Bytes>,
 }
 
+impl Op {
+    pub(crate) fn copy_of(keyspace: Keyspace, key: &[u8], value: Option<&[u8]>) -> Op {
+        Op { keyspace, key: Bytes::copy_from_slice(key), value: value.map(Bytes::copy_from_slice) }
+    }
+}
+
 /// A storage failure, described for the operator.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum StorageError {
@@ -160,8 +168,11 @@ impl From<lsm_tree::Error> for StorageError {
 /// Keys with values, in key order (or reverse).
 pub(crate) type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StorageError>> + Send>;
 
-/// Changes whose keys ascend within one keyspace, each once.
-pub(crate) type Ops<'a> = &'a mut dyn Iterator<Item = Result<Op, StorageError>>;
+/// Takes the change of one key; `None` deletes.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), StorageError>;
+
+/// Produces changes whose keys ascend within one keyspace, each once.
+pub(crate) type Fill<'a> = &'a mut dyn FnMut(Sink<'_>) -> Result<(), StorageError>;
 
 /// A callback for keys with their values.
 pub(crate) type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
@@ -229,8 +240,13 @@ pub(crate) trait Storage: Send + Sync {
     ) -> Result<(), StorageError>;
 
     /// Does the long part of an ingestion without changing the state. Any thread may call this.
-    fn prepare(&self, keyspace: Keyspace, ops: Ops<'_>) -> Result<Prepared, StorageError> {
-        Ok(Prepared { keyspace, files: Vec::new(), ops: ops.collect::<Result<_, _>>()? })
+    fn prepare(&self, keyspace: Keyspace, fill: Fill<'_>) -> Result<Prepared, StorageError> {
+        let mut ops = Vec::new();
+        fill(&mut |key, value| {
+            ops.push(Op::copy_of(keyspace, key, value));
+            Ok(())
+        })?;
+        Ok(Prepared { keyspace, files: Vec::new(), ops })
     }
 
     /// Applies prepared changes. `commit` becomes the version of the rows that have none.

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use self::snapshot::DiskSnapshot;
 use super::{
-    FlushToken, Keyspace, Op, Ops, PendingWrites, Prepared, ScrubStep, Storage, StorageError,
+    Fill, FlushToken, Keyspace, Op, PendingWrites, Prepared, ScrubStep, Storage, StorageError,
     StorageSnapshot, Versions,
     arena::Arena,
     gaps::Gaps,
@@ -197,12 +197,17 @@ impl Storage for DiskStorage {
         keyspace: Keyspace,
         ops: &mut dyn Iterator<Item = Result<Op, StorageError>>,
     ) -> Result<(), StorageError> {
-        self.add_files(self.prepare(keyspace, ops)?)
+        self.add_files(self.prepare(keyspace, &mut |sink| {
+            for op in &mut *ops {
+                op.and_then(|op| sink(&op.key, op.value.as_deref()))?;
+            }
+            Ok(())
+        })?)
     }
 
-    fn prepare(&self, keyspace: Keyspace, ops: Ops<'_>) -> Result<Prepared, StorageError> {
+    fn prepare(&self, keyspace: Keyspace, fill: Fill<'_>) -> Result<Prepared, StorageError> {
         let tree = &self.trees[keyspace.position()];
-        let files = tree.prepare(&mut ops.map(|op| Ok(entry_of(op?, 0))))?;
+        let files = tree.prepare(fill)?;
         tree.admit(memtable_bytes(keyspace) as usize)?;
         // The link has to flush only what is written from now on.
         self.writer.lock().active[keyspace.position()].rotate(tree);

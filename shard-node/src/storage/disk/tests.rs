@@ -108,8 +108,9 @@ fn previous_release_and_this_one_take_turns_on_a_state() {
                 value: value.map(|it| vec![it].into()),
                 ..put(&[key], b"")
             };
-            let files =
-                storage.trees[0].prepare(&mut changes(turn).map(|it| Ok(entry_of(op(it), 0))));
+            let files = storage.trees[0].prepare(&mut |sink| {
+                changes(turn).map(op).try_for_each(|it| sink(&it.key, it.value.as_deref()))
+            });
             storage.trees[0].link(files.expect("files")).expect("a run");
             model.extend(changes(turn));
         }
@@ -183,7 +184,9 @@ fn compaction_keeps_the_versions_of_linked_rows() {
     let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
     for n in 1..=8 {
         let rows = [put(&[n], &[0; 9]), put(b"copied", &[7; 9])];
-        let prepared = storage.prepare(Keyspace::Rows, &mut rows.into_iter().map(Ok));
+        let prepared = storage.prepare(Keyspace::Rows, &mut |sink| {
+            rows.iter().try_for_each(|it| sink(&it.key, it.value.as_deref()))
+        });
         storage.link(prepared.expect("a file"), LogIndex(n.into())).expect("a link");
     }
     while storage.compact().expect("a compaction") {}
@@ -269,8 +272,8 @@ fn new_rows_are_rejected_while_too_many_runs_are_not_compacted() {
         || crate::space::Space::new(cortex_shard_api::ShardId(1), directory.path()).check(&storage);
     for _ in 0..64 {
         check().expect("few runs");
-        let mut row = std::iter::once(Ok(entry_of(put(b"key", b"row"), 0)));
-        storage.trees[0].link(storage.trees[0].prepare(&mut row).expect("files")).expect("a run");
+        let files = storage.trees[0].prepare(&mut |sink| sink(b"key", Some(b"row")));
+        storage.trees[0].link(files.expect("files")).expect("a run");
     }
     check().expect_err("too many runs");
     storage.compact().expect("a compaction");

@@ -8,7 +8,7 @@ use std::sync::{
 use bytes::Bytes;
 use cortex_shard_api::LogIndex;
 use lsm_tree::{
-    Checksum, CompressionType, InternalValue, Table, TableId,
+    Checksum, CompressionType, Table, TableId,
     table::{
         Block, BlockHandle,
         block::BlockType,
@@ -17,7 +17,7 @@ use lsm_tree::{
 };
 
 use super::{cache::PageId, opener::FileOpener, page::Page};
-use crate::storage::{StorageError, prepared::with_version};
+use crate::storage::StorageError;
 
 /// Numbers the files of all trees of this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
@@ -94,14 +94,6 @@ impl File {
 
     pub(in crate::storage) fn set_commit(&self, commit: Option<&LogIndex>) {
         commit.inspect(|commit| _ = self.commit.set(**commit));
-    }
-
-    /// Completes an entry that was read past the pages.
-    pub(in crate::storage) fn with_version(&self, mut entry: InternalValue) -> InternalValue {
-        if let Some(commit) = self.commit.get() {
-            entry.value = with_version(&entry.value, *commit).into();
-        }
-        entry
     }
 
     /// True if the file's range includes keys with this prefix.
@@ -220,10 +212,10 @@ impl File {
         kind: BlockType,
     ) -> Result<Arc<Page>, StorageError> {
         let metadata = &self.table.metadata;
-        let (compression, decode): (_, fn(Block) -> Page) = match kind {
-            BlockType::Index => (metadata.index_block_compression, Page::of_index),
-            BlockType::Filter => (CompressionType::None, Page::of_filter),
-            BlockType::Data | BlockType::Meta => (metadata.data_block_compression, Page::of_data),
+        let compression = match kind {
+            BlockType::Index => metadata.index_block_compression,
+            BlockType::Filter => CompressionType::None,
+            BlockType::Data | BlockType::Meta => metadata.data_block_compression,
         };
         let read = || {
             let block =
@@ -234,9 +226,12 @@ impl File {
         let failed =
             |error| self.failed(&format!("the block at offset {}", handle.offset().0), error);
         let block = read().map_err(failed)?;
-        Ok(Arc::new(match self.commit.get() {
-            Some(commit) if kind == BlockType::Data => decode(block).with_version(*commit),
-            _ => decode(block),
+        Ok(Arc::new(match kind {
+            BlockType::Index => Page::of_index(block),
+            BlockType::Filter => Page::of_filter(block),
+            BlockType::Data | BlockType::Meta => {
+                Page::of_data(block, self.commit.get()).map_err(failed)?
+            }
         }))
     }
 

@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use cortex_shard_api::LogIndex;
-use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock, IndexBlock, util::SliceIndexes};
+use lsm_tree::table::{Block, BlockHandle, BlockOffset, IndexBlock};
 
 use super::directory::Directory;
-use crate::storage::prepared::set_version;
+use crate::storage::{block::BlockReader, prepared::set_version};
 
 /// Memory of a cached page besides its entries.
 const OVERHEAD_BYTES: usize = 192;
@@ -39,11 +39,10 @@ impl Builder {
         Builder { keys: Vec::with_capacity(n_bytes), ends }
     }
 
-    fn push_key(&mut self, block: &[u8], prefix: Option<&SliceIndexes>, rest: &SliceIndexes) {
-        if let Some(prefix) = prefix {
-            self.keys.extend_from_slice(&block[prefix.0..prefix.1]);
-        }
-        self.keys.extend_from_slice(&block[rest.0..rest.1]);
+    #[inline]
+    fn push_key(&mut self, prefix: &[u8], rest: &[u8]) {
+        self.keys.extend_from_slice(prefix);
+        self.keys.extend_from_slice(rest);
         self.ends.push(self.keys.len() as u32);
     }
 
@@ -61,12 +60,18 @@ impl Builder {
     }
 
     /// Adds one value for each key; `None` is a tombstone.
-    fn finish<'v>(mut self, values: impl Iterator<Item = Option<&'v [u8]>> + Clone) -> Page {
+    fn finish<'v>(
+        mut self,
+        values: impl Iterator<Item = Option<&'v [u8]>> + Clone,
+        commit: Option<&LogIndex>,
+    ) -> Page {
         let n_bytes: usize = values.clone().flatten().map(<[u8]>::len).sum();
         let mut data = Vec::with_capacity(self.keys.len() + n_bytes);
         data.extend_from_slice(&self.keys);
         for value in values {
+            let start = data.len();
             data.extend_from_slice(value.unwrap_or_default());
+            commit.inspect(|commit| set_version(&mut data[start..], **commit));
             self.ends.push(data.len() as u32 | if value.is_some() { 0 } else { DELETED });
         }
         Page { data: data.into(), ends: self.ends.into(), directory: None }
@@ -74,28 +79,19 @@ impl Builder {
 }
 
 impl Page {
-    /// Keeps only the newest version of each key.
-    pub(super) fn of_data(block: Block) -> Page {
-        let block = DataBlock::new(block);
-        let bytes = &block.as_slice()[..];
-        let mut builder = Builder::new(block.len(), 2 * bytes.len().min(8 << 10));
-        let mut values = Vec::with_capacity(block.len());
-        for item in block.iter() {
-            builder.push_key(bytes, item.prefix.as_ref(), &item.key);
+    /// Keeps only the newest version of each key. Rows without a version get that of `commit`.
+    pub(super) fn of_data(block: Block, commit: Option<&LogIndex>) -> lsm_tree::Result<Page> {
+        let bytes = Bytes::from(block.data);
+        let mut block = BlockReader::new(bytes.clone())?;
+        let mut builder = Builder::new(block.n_left, 2 * bytes.len().min(8 << 10));
+        let mut values = Vec::with_capacity(block.n_left);
+        while let Some(entry) = block.next_entry()? {
+            builder.push_key(&bytes[entry.prefix], &bytes[entry.rest]);
             if !builder.pop_repeated() {
-                values.push(item.value.map(|value| &bytes[value.0..value.1]));
+                values.push(entry.value.map(|value| &bytes[value]));
             }
         }
-        builder.finish(values.iter().copied())
-    }
-
-    /// Gives the rows of a new page this version, unless they have one.
-    pub(super) fn with_version(mut self, commit: LogIndex) -> Page {
-        let mut data = Vec::from(std::mem::take(&mut self.data));
-        for row in (0..self.len()).filter_map(|at| self.value_range(at)) {
-            set_version(&mut data[row], commit);
-        }
-        Page { data: data.into(), ..self }
+        Ok(builder.finish(values.iter().copied(), commit))
     }
 
     pub(super) fn of_index(block: Block) -> Page {
@@ -104,13 +100,14 @@ impl Page {
         let mut builder = Builder::new(block.len(), bytes.len());
         let mut handles = Vec::with_capacity(block.len());
         for item in block.iter() {
-            builder.push_key(bytes, item.prefix.as_ref(), &item.end_key);
+            let prefix = item.prefix.map_or(0..0, |it| it.0..it.1);
+            builder.push_key(&bytes[prefix], &bytes[item.end_key.0..item.end_key.1]);
             let mut handle = [0; 12];
             handle[..8].copy_from_slice(&item.offset.0.to_le_bytes());
             handle[8..].copy_from_slice(&item.size.to_le_bytes());
             handles.push(handle);
         }
-        let page = builder.finish(handles.iter().map(|handle| Some(&handle[..])));
+        let page = builder.finish(handles.iter().map(|handle| Some(&handle[..])), None);
         let directory = Directory::new((0..page.len()).map(|at| page.key(at))).map(Box::new);
         Page { directory, ..page }
     }

@@ -6,22 +6,21 @@ use std::{
 };
 
 use hashbrown::HashSet;
-use lsm_tree::{InternalValue, table::Scanner};
 
 use super::{
     Tree,
     output::Output,
     policy::{Compaction, Input},
     runs::Run,
+    scanner::Scanner,
 };
 use crate::storage::{StorageError, sources::File};
 
 /// Reads the entries of one input.
 struct Reader<'a> {
     input: Input<'a>,
-    scanner: Option<Scanner>,
-    /// The next entry within the bounds.
-    head: Option<InternalValue>,
+    /// At the next entry within the bounds.
+    scanner: Scanner<'a>,
     /// Receives the entries outside the bounds. `None` if there are none.
     rest: Option<Output<'a>>,
     is_past_start: bool,
@@ -33,41 +32,30 @@ impl<'a> Reader<'a> {
         let is_split = input.files.iter().any(|it| it.bounds().0 < first || it.bounds().1 > last);
         let mut rest = is_split.then(|| Output::new(tree, runs, input.run));
         rest.iter_mut().for_each(Output::keep_in_one_file);
-        let mut reader = Reader { input, scanner: None, head: None, rest, is_past_start: false };
-        reader.head = reader.next_within()?;
+        let mut reader =
+            Reader { scanner: Scanner::new(input.files), input, rest, is_past_start: false };
+        reader.advance()?;
         Ok(reader)
     }
 
-    fn next_within(&mut self) -> Result<Option<InternalValue>, StorageError> {
-        while let Some(entry) = self.next_entry()? {
-            let Some(rest) = &mut self.rest else { return Ok(Some(entry)) };
-            let (key, (first, last)) = (&entry.key.user_key[..], self.input.bounds);
+    fn advance(&mut self) -> Result<(), StorageError> {
+        loop {
+            self.scanner.advance()?;
+            let Some((rest, key)) = self.rest.as_mut().zip(self.scanner.key()) else {
+                return Ok(());
+            };
+            let (first, last) = self.input.bounds;
             if !self.is_past_start && key >= first {
                 // No remaining file may span the merged range.
                 rest.end_file()?;
                 self.is_past_start = true;
             }
             if self.is_past_start && key <= last {
-                return Ok(Some(entry));
+                return Ok(());
             }
-            rest.push(entry)?;
+            let (key, value) = self.scanner.entry();
+            rest.push(key, value)?;
         }
-        Ok(None)
-    }
-
-    fn next_entry(&mut self) -> Result<Option<InternalValue>, StorageError> {
-        while let [file, later @ ..] = self.input.files {
-            let failed = |error| file.failed("a block", error);
-            let scanner = match &mut self.scanner {
-                Some(scanner) => scanner,
-                None => self.scanner.insert(file.table.scan().map_err(failed)?),
-            };
-            if let Some(entry) = scanner.next() {
-                return entry.map(|entry| Some(file.with_version(entry))).map_err(failed);
-            }
-            (self.scanner, self.input.files) = (None, later);
-        }
-        Ok(None)
     }
 }
 
@@ -101,12 +89,11 @@ pub(super) fn run<'a>(
     let mut readers = readers.collect::<Result<Vec<_>, _>>()?;
     loop {
         let heads = readers.iter().enumerate();
-        let keys = heads.filter_map(|(at, it)| Some((&it.head.as_ref()?.key.user_key[..], at)));
+        let keys = heads.filter_map(|(at, it)| Some((it.scanner.key()?, at)));
         let Some((_, at)) = keys.min() else { break };
-        let next = readers[at].next_within()?;
-        if let Some(entry) = std::mem::replace(&mut readers[at].head, next) {
-            output.push(entry)?;
-        }
+        let (key, value) = readers[at].scanner.entry();
+        output.push(key, value)?;
+        readers[at].advance()?;
     }
     let mut result = runs.to_vec();
     result[target].extend(output.finish()?);

@@ -15,10 +15,12 @@ mod remains;
 mod repair;
 mod runs;
 pub(super) mod salvage;
+mod scanner;
 mod scrub;
 #[cfg(test)]
 mod tests;
 mod vacuum;
+mod writer;
 
 use std::{
     path::{Path, PathBuf},
@@ -29,7 +31,7 @@ use std::{
 };
 
 use hashbrown::HashSet;
-use lsm_tree::{InternalValue, SeqNo};
+use lsm_tree::SeqNo;
 use parking_lot::Mutex;
 
 pub(super) use self::policy::GARBAGE_SHARE_ON_FULL_DISK;
@@ -40,7 +42,7 @@ use self::{
     runs::{Run, bytes_of, stack},
 };
 use super::{
-    StorageError,
+    Fill, StorageError,
     sources::{Caches, File, FileOpener, Files, FilteredMemtable, Sources},
 };
 use crate::volume::{Purpose, Reservation, Volume};
@@ -215,22 +217,19 @@ impl Tree {
         };
         let runs = self.runs();
         let mut output = Output::new(self, &runs, runs.len());
-        oldest.entries().try_for_each(|entry| output.push(entry))?;
+        oldest.entries().try_for_each(|it| {
+            output.push(&it.key.user_key, (!it.is_tombstone()).then_some(&it.value))
+        })?;
         let added = output.finish()?;
         self.install(|files| files.extend(added), Some(&oldest)).map(|()| true)
     }
 
     /// Writes sorted entries to files that are not yet part of the tree.
-    pub(super) fn prepare(
-        &self,
-        entries: &mut dyn Iterator<Item = Result<InternalValue, StorageError>>,
-    ) -> Result<Run, StorageError> {
+    pub(super) fn prepare(&self, fill: Fill<'_>) -> Result<Run, StorageError> {
         let runs = self.runs();
         let mut output = Output::new(self, &runs, runs.len());
         output.keep_tombstones();
-        for entry in entries {
-            output.push(entry?)?;
-        }
+        fill(&mut |key, value| output.push(key, value))?;
         output.finish()
     }
 

@@ -2,32 +2,23 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use lsm_tree::{CompressionType, InternalValue, TableId, table::Writer};
+use lsm_tree::TableId;
 
 use super::{
     Tree,
     runs::{Run, bytes_of, needs_tombstone},
+    writer::FileWriter,
 };
 use crate::storage::{
     StorageError,
-    arena::Arena,
     sources::{File, Prefix, prefix_of},
 };
-
-/// Indexes and filters are read in parts of this size, so a lookup needs little of the cache.
-const PARTITION_BYTES: u32 = 8 << 10;
 
 /// A file ends together with an older one once it has this part of that file's entries.
 const ALIGNED_PART: u64 = 8;
 
 /// Each file costs two syncs. After so many, a few rows of a large storage share their file.
 const SMALL_FILES_MAX: usize = 32;
-
-struct OpenFile {
-    writer: Writer,
-    n_bytes: u64,
-    n_entries: u64,
-}
 
 /// The new files of one run. They are deleted unless a manifest lists them.
 pub(super) struct Output<'a> {
@@ -39,10 +30,9 @@ pub(super) struct Output<'a> {
     guide: &'a [Arc<File>],
     is_one_file: bool,
     keeps_tombstones: bool,
-    open: Option<OpenFile>,
+    open: Option<FileWriter>,
     unfinished: Option<TableId>,
     last_key: Vec<u8>,
-    keys: Arena,
     files: Run,
 }
 
@@ -59,7 +49,6 @@ impl<'a> Output<'a> {
             open: None,
             unfinished: None,
             last_key: Vec::new(),
-            keys: Arena::default(),
             files: Run::new(),
         }
     }
@@ -74,8 +63,7 @@ impl<'a> Output<'a> {
     }
 
     /// Adds an entry. Of several entries with one key, the first is the newest and is kept.
-    pub(super) fn push(&mut self, mut entry: InternalValue) -> Result<(), StorageError> {
-        let key = &entry.key.user_key[..];
+    pub(super) fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), StorageError> {
         let order = key.cmp(&self.last_key);
         if order.is_eq() {
             return Ok(());
@@ -87,7 +75,7 @@ impl<'a> Output<'a> {
             self.end_file()?;
         }
         key.clone_into(&mut self.last_key);
-        if entry.is_tombstone() && !self.keeps_tombstones && !needs_tombstone(self.older, key) {
+        if value.is_none() && !self.keeps_tombstones && !needs_tombstone(self.older, key) {
             return Ok(());
         }
         let open = match &mut self.open {
@@ -95,29 +83,19 @@ impl<'a> Output<'a> {
             None => {
                 let id = self.tree.next_file.fetch_add(1, Ordering::Relaxed);
                 self.unfinished = Some(id);
-                let writer = Writer::new(self.tree.opener.path_of(id), id, 0)?
-                    .use_data_block_compression(CompressionType::Lz4)
-                    .use_partitioned_index()
-                    .use_partitioned_filter()
-                    .use_meta_partition_size(PARTITION_BYTES);
-                self.open.insert(OpenFile { writer, n_bytes: 0, n_entries: 0 })
+                self.open.insert(FileWriter::create(self.tree.opener.path_of(id), id)?)
             }
         };
-        open.n_bytes += (key.len() + entry.value.len()) as u64;
-        crate::budget::note_progress(open.n_bytes, key.len() + entry.value.len());
-        open.n_entries += 1;
-        // The writer keeps some keys until the file ends.
-        entry.key.user_key = self.keys.copy(key).into();
-        // The order of the runs decides which version is newer.
-        entry.key.seqno = 0;
-        Ok(open.writer.write(entry)?)
+        open.push(key, value)?;
+        crate::budget::note_progress(open.counts.bytes, key.len() + value.map_or(0, <[u8]>::len));
+        Ok(())
     }
 
     /// A large storage gets files of its own, which DROP can delete. Within a storage, files end
     /// where older ones do, so that a later compaction needs few of those.
     fn ends_before(&mut self, key: &[u8]) -> bool {
         let (n_bytes, n_entries) =
-            self.open.as_ref().map_or((0, 0), |it| (it.n_bytes, it.n_entries));
+            self.open.as_ref().map_or((0, 0), |it| (it.counts.bytes, it.counts.entries));
         let (previous, next) = (prefix_of(&self.last_key), prefix_of(key));
         let sizes = self.tree.sizes;
         if previous != next {
@@ -141,9 +119,8 @@ impl<'a> Output<'a> {
     }
 
     pub(super) fn end_file(&mut self) -> Result<(), StorageError> {
-        if let Some(open) = self.open.take()
-            && let Some((id, checksum)) = open.writer.finish()?
-        {
+        if let Some(open) = self.open.take() {
+            let (id, checksum) = open.finish()?;
             let file = File::open(&self.tree.opener, id, checksum)?;
             file.set_listed(false);
             self.files.push(file);

@@ -65,16 +65,19 @@ impl Fixture {
     }
 
     fn add(&mut self, changes: impl Iterator<Item = (Key, bool)>) {
-        let mut entries = BTreeMap::from_iter(changes).into_iter().map(|(key, is_put)| {
-            if !is_put {
-                self.model.remove(&bytes(key));
-                return Ok(InternalValue::new_tombstone(bytes(key), 0));
-            }
-            let value = Bytes::copy_from_slice(&self.random.random::<[u8; VALUE_BYTES]>());
-            self.model.insert(bytes(key), value.clone());
-            Ok(InternalValue::from_components(bytes(key), value, 0, lsm_tree::ValueType::Value))
+        let changes = BTreeMap::from_iter(changes);
+        let files = self.tree.prepare(&mut |sink| {
+            changes.iter().try_for_each(|(&key, is_put)| {
+                if !is_put {
+                    self.model.remove(&bytes(key));
+                    return sink(&bytes(key), None);
+                }
+                let value = Bytes::copy_from_slice(&self.random.random::<[u8; VALUE_BYTES]>());
+                self.model.insert(bytes(key), value.clone());
+                sink(&bytes(key), Some(&value))
+            })
         });
-        self.tree.link(self.tree.prepare(&mut entries).expect("files")).expect("a run");
+        self.tree.link(files.expect("files")).expect("a run");
     }
 
     fn write(&mut self, changes: impl Iterator<Item = (Key, bool)>) {
@@ -205,7 +208,7 @@ fn one_file_of_tombstones_frees_more_than_one_compaction_can_read() {
     let mut output = Output::new(&it.tree, &runs, 1);
     output.keep_in_one_file();
     for key in std::mem::take(&mut it.model).into_keys() {
-        output.push(InternalValue::new_tombstone(key, 0)).expect("a tombstone");
+        output.push(&key, None).expect("a tombstone");
     }
     let added = output.finish().expect("a file");
     it.tree.install(|files| files.extend(added), None).expect("a manifest");

@@ -18,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 
 use super::Owner;
 use crate::{
-    apply::{Seen, by_keyspace, read_chunks},
+    apply::{Seen, prepare_chunks, read_chunks},
     core::Core,
     entry::Chunks,
     large_values::is_value_key,
@@ -56,8 +56,8 @@ pub(crate) struct Built {
 }
 
 impl Built {
-    fn note(&mut self, core: &Core, Op { keyspace, key, .. }: &Op) {
-        let (keyspace, storage) = (*keyspace, storage_of(key));
+    fn note(&mut self, core: &Core, keyspace: Keyspace, key: &[u8]) {
+        let storage = storage_of(key);
         if is_value_key(keyspace, key) {
             return;
         }
@@ -178,14 +178,18 @@ fn build(
     let read = |range| read_chunks(&*core.log, range, Chunks::Staged(first));
     let chunks = ranges.iter().flat_map(read).map(|chunk| {
         progress.n_chunks.fetch_add(1, Ordering::Relaxed);
-        check().and(chunk).map(|ops| ops.at(Prepared::NO_VERSION))
+        check().and(chunk)
     });
     // A canceled build must not complete its last file.
     let chunks = chunks.chain(std::iter::from_fn(|| check().err().map(Err)));
-    by_keyspace(
-        chunks,
-        |op| built.note(core, op),
-        |keyspace, ops| core.storage.prepare(keyspace, ops).map(|prepared| files.push(prepared)),
+    prepare_chunks(
+        &*core.storage,
+        (chunks, Prepared::NO_VERSION),
+        |keyspace, key, _| built.note(core, keyspace, key),
+        |prepared| {
+            files.push(prepared);
+            Ok(())
+        },
     )?;
     Ok(Built { files, n_chunks: progress.n_chunks.load(Ordering::Relaxed), ..built })
 }

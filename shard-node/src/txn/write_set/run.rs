@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     entry::{put_bytes, put_varint, take_varint},
-    storage::{KeyRange, StorageError},
+    storage::{KeyRange, StorageError, key_word::shared_len},
 };
 
 /// The memory of a block that has been read.
@@ -71,7 +71,7 @@ impl Run {
         for (position, at) in sorted.iter().enumerate() {
             buffer.preload(&sorted, position);
             let (key, origin) = (buffer.key(*at), buffer.origin(*at));
-            let mut n_shared = key.iter().zip(previous).take_while(|(a, b)| a == b).count();
+            let mut n_shared = shared_len(key, previous);
             if block.is_empty() {
                 separators.extend_from_slice(&key[..key.len().min(n_shared + 1)]);
                 separator = (separator.1, separators.len() as u32);
