@@ -27,8 +27,8 @@ mod entry;
 pub mod terms;
 
 pub use entry::{
-    columns_of_entry, included_values, index_entry, is_entry_owned, is_unique_entry, join_entry,
-    row_key_of_entry, split_entry,
+    append_index_entry, columns_of_entry, included_values, index_entry, is_entry_owned,
+    is_unique_entry, join_entry, row_key_of_entry, split_entry,
 };
 
 pub use cortex_types::key::{KeyOrder, NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum};
@@ -61,7 +61,18 @@ pub fn row_key(
     row: &[Datum],
     hidden: Option<u64>,
 ) -> Result<Bytes, ValueError> {
-    let mut key = start_key(table, table.storage, |position| value_at(row, position));
+    let mut key = Vec::with_capacity(KEY_CAPACITY);
+    append_row_key(&mut key, table, row, hidden).map(|()| key.into())
+}
+
+/// Like `row_key`, appending to a buffer.
+pub fn append_row_key(
+    key: &mut Vec<u8>,
+    table: &TableDescriptor,
+    row: &[Datum],
+    hidden: Option<u64>,
+) -> Result<(), ValueError> {
+    start_key(key, table, |position| value_at(row, position));
     for position in &table.primary_key {
         let value = value_at(row, *position);
         if matches!(value, Datum::Null) {
@@ -71,7 +82,7 @@ pub fn row_key(
                 format!("null value in primary key column \"{name}\""),
             ));
         }
-        encode_column(&mut key, table, *position, value);
+        encode_column(key, table, *position, value);
     }
     if table.primary_key.is_empty() {
         let row_id = hidden.ok_or_else(|| {
@@ -79,7 +90,7 @@ pub fn row_key(
         })?;
         key.extend_from_slice(&row_id.to_be_bytes());
     }
-    Ok(key.into())
+    Ok(())
 }
 
 /// Bytes of a row key before its first column: the storage ID, and the slot if it has one.
@@ -94,7 +105,8 @@ pub fn entry_header(table: &TableDescriptor, index: &IndexDescriptor) -> usize {
 
 /// The row key from primary key values alone, in key order (the shard key is part of the primary key).
 pub fn row_key_from_primary_key(table: &TableDescriptor, values: &[Datum]) -> Bytes {
-    let mut key = start_key(table, table.storage, |position| {
+    let mut key = Vec::with_capacity(KEY_CAPACITY);
+    start_key(&mut key, table, |position| {
         let at = table.primary_key.iter().position(|column| *column == position);
         at.and_then(|at| values.get(at)).unwrap_or(&Datum::Null)
     });
@@ -301,14 +313,9 @@ fn unsharded_owner(table: &TableDescriptor) -> ShardId {
     }
 }
 
-/// Returns the part of a key before the primary key.
-fn start_key<'a>(
-    table: &TableDescriptor,
-    storage: StorageId,
-    value: impl Fn(usize) -> &'a Datum,
-) -> Vec<u8> {
-    let mut key = Vec::with_capacity(KEY_CAPACITY);
-    key.extend_from_slice(&storage_prefix(storage));
+/// Appends the part of a key before the primary key.
+fn start_key<'a>(key: &mut Vec<u8>, table: &TableDescriptor, value: impl Fn(usize) -> &'a Datum) {
+    key.extend_from_slice(&storage_prefix(table.storage));
     match &table.placement {
         Placement::Home(_) | Placement::Reference(_) => {}
         Placement::Hash { .. } if table.omits_slot => {}
@@ -322,7 +329,6 @@ fn start_key<'a>(
             }
         }
     }
-    key
 }
 
 fn encode_columns<'a>(

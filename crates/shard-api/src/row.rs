@@ -63,10 +63,12 @@ pub struct StoredColumns<'a> {
 impl RowLayout {
     /// The layout of rows that were written when the table had this version.
     pub fn new(table: &TableDescriptor, version: u32) -> RowLayout {
-        let columns = || table.columns.iter().take_while(|column| column.added_in <= version);
-        let mut offset = HEADER_LEN + columns().count().div_ceil(8);
+        let n_columns =
+            table.columns.iter().take_while(|column| column.added_in <= version).count();
+        let mut offset = HEADER_LEN + n_columns.div_ceil(8);
         let mut n_variable = 0;
-        let slots = columns()
+        let slots = table.columns[..n_columns]
+            .iter()
             .map(|column| match fixed_width(column.ty.ty) {
                 Some(width) => {
                     offset += width;
@@ -169,6 +171,13 @@ pub fn version_of(bytes: &[u8]) -> Result<u32, ValueError> {
 
 /// Encodes all columns by position.
 pub fn encode(table: &TableDescriptor, row: &[Datum]) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode_into(&mut out, table, row);
+    out
+}
+
+/// Like `encode`, replacing the contents of a buffer.
+pub fn encode_into(out: &mut Vec<u8>, table: &TableDescriptor, row: &[Datum]) {
     let value = |position: usize, dropped: bool| match row.get(position) {
         Some(value) if !dropped => value,
         _ => &Datum::Null,
@@ -186,7 +195,8 @@ pub fn encode(table: &TableDescriptor, row: &[Datum]) -> Vec<u8> {
     let fixed_start = HEADER_LEN + table.columns.len().div_ceil(8);
     let offsets_at = fixed_start + fixed_len;
     let variable_at = offsets_at + n_variable * NARROW;
-    let mut out = Vec::with_capacity(variable_at + variable_len);
+    out.clear();
+    out.reserve_exact(variable_at + variable_len);
     out.push(FORMAT_NARROW);
     out.extend_from_slice(&table.version.to_le_bytes());
     out.resize(fixed_start, 0);
@@ -197,7 +207,7 @@ pub fn encode(table: &TableDescriptor, row: &[Datum]) -> Vec<u8> {
         }
         if let Some(width) = fixed_width(column.ty.ty) {
             let end = out.len() + width;
-            write_value(&mut out, value);
+            write_value(out, value);
             debug_assert!(matches!(value, Datum::Null) || out.len() == end, "wrong variant");
             out.resize(end, 0);
         }
@@ -208,16 +218,15 @@ pub fn encode(table: &TableDescriptor, row: &[Datum]) -> Vec<u8> {
         if fixed_width(column.ty.ty).is_some() {
             continue;
         }
-        write_value(&mut out, value(position, column.dropped));
+        write_value(out, value(position, column.dropped));
         // Overflows are repaired below; the last offset is the largest.
         let end = (out.len() - variable_at) as u16;
         out[end_at..end_at + NARROW].copy_from_slice(&end.to_le_bytes());
         end_at += NARROW;
     }
     if out.len() - variable_at > usize::from(u16::MAX) {
-        return widen(table, row, &out[..offsets_at], &out[variable_at..]);
+        *out = widen(table, row, &out[..offsets_at], &out[variable_at..]);
     }
-    out
 }
 
 /// Re-encodes the row with four-byte offsets.
@@ -273,8 +282,11 @@ fn estimated_len(value: &Datum) -> usize {
 /// Decodes all columns; those added after the row was written read `missing`, dropped ones `Null`.
 pub fn decode(table: &TableDescriptor, bytes: &[u8]) -> Result<Row, ValueError> {
     let layout = RowLayout::new(table, version_of(bytes)?);
-    let row = layout.open(bytes)?;
-    (0..table.columns.len()).map(|position| column(table, &layout, &row, position)).collect()
+    let (stored, mut row) = (layout.open(bytes)?, Row::with_capacity(table.columns.len()));
+    for position in 0..table.columns.len() {
+        row.push(column(table, &layout, &stored, position)?);
+    }
+    Ok(row)
 }
 
 /// Decodes some columns, in the order asked for.

@@ -62,7 +62,7 @@ pub(crate) async fn build_index(
     let (columns, mut row) =
         (Vec::from_iter(index.input_columns()), vec![Datum::Null; table.columns.len()]);
     let (mut n_bytes, mut layout) = (0, RowLayout::new(table, table.version));
-    let live = statement.view();
+    let (live, mut entry) = (statement.view(), Vec::new());
     for stored in rows {
         let stored = statement.storage(stored)?;
         if ends_step(&mut n_bytes, &stored) {
@@ -85,6 +85,11 @@ pub(crate) async fn build_index(
             };
             scalar::each_term_entry(table, index, (&row, &stored.key), &statement.eval, &mut add)?;
             result?;
+        } else if !index.unique && index.expressions.is_empty() && index.predicate.is_none() {
+            entry.clear();
+            let value =
+                key::append_index_entry(&mut entry, (table, index), (&row, &[]), &stored.key);
+            statement.put(Keyspace::Index, &entry, Some(&value), None)?;
         } else if let Some((key, value)) =
             scalar::index_entry(table, index, &row, &stored.key, &statement.eval)?
         {

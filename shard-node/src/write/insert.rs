@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use cortex_functions::{
     row_checks::{check_row, generate},
     scalar,
@@ -32,6 +32,8 @@ use crate::{
 /// A conflicting row can vanish during the wait for its lock. More rounds than this indicate
 /// another problem.
 const CONFLICT_ROUNDS_MAX: usize = 100;
+
+const KEYS_PER_ALLOCATION: usize = 64;
 
 /// A row to insert.
 struct NewRow {
@@ -74,7 +76,7 @@ impl Statement<'_> {
             self.wait_outside(table.oid, &keys).await?;
             self.enter(table.oid, &keys).await?;
         }
-        let mut keys = Vec::new();
+        let mut keys = Vec::with_capacity(new_rows.len());
         for new in &new_rows {
             if !table.primary_key.is_empty() {
                 keys.push(new.key.clone());
@@ -159,10 +161,20 @@ impl Statement<'_> {
             row_id = Some(shard.row_ids.take(shard, n_rows).await?);
         }
         let mut prepared = Vec::with_capacity(rows.len());
+        let (mut buffer, mut keys, eval) = (Vec::new(), BytesMut::new(), self.check_eval()?);
+        let n_rows = rows.len();
         for mut row in rows {
             generate(table, &mut row, &self.eval)?;
-            check_row(table, &row, &*self.check_eval()?)?;
-            let key = key::row_key(table, &row, row_id)?;
+            check_row(table, &row, &eval)?;
+            buffer.clear();
+            key::append_row_key(&mut buffer, table, &row, row_id)?;
+            if keys.capacity() < buffer.len() {
+                keys = BytesMut::with_capacity(
+                    buffer.len() * KEYS_PER_ALLOCATION.min(n_rows - prepared.len()),
+                );
+            }
+            keys.extend_from_slice(&buffer);
+            let key = keys.split().freeze();
             row_id = row_id.map(|id| id + 1);
             self.check_owner(table, &key)?;
             let entries = entries(table, &row, &key, true, &self.eval)?;

@@ -143,6 +143,8 @@ pub(super) struct Statement<'a> {
     pub claims: Mutex<Vec<Claim>>,
     /// The columns that the answer does not need.
     pub unreturned: SkippedColumns,
+    /// The buffer for the row that is being written.
+    encoded: Mutex<Vec<u8>>,
 }
 
 /// Returns the context, besides the row, in which a request's expressions are evaluated.
@@ -189,6 +191,7 @@ impl<'a> Statement<'a> {
             deferred,
             eval,
             claims,
+            encoded: Mutex::default(),
             unreturned: SkippedColumns::ALL,
         }
     }
@@ -347,15 +350,17 @@ impl<'a> Statement<'a> {
         new: &[Datum],
         replaced: Option<&StoredRow>,
     ) -> Result<(), ShardError> {
-        let row = row::encode(table, new);
-        if row.len() < VALUE_BYTES_MIN && replaced.is_none_or(is_small) {
-            return self.put(Keyspace::Rows, key, Some(&row.into()), replaced.map(row_size));
-        }
         check_key(key)?;
+        let row = &mut *self.encoded.lock();
+        row::encode_into(row, table, new);
+        if row.len() < VALUE_BYTES_MIN && replaced.is_none_or(is_small) {
+            self.txn.writes.write().put_row(key, row, self.context.mark, replaced.map(row_size));
+            return Ok(());
+        }
         check_row_size(row.len())?;
         let replaced = replaced.map(|old| self.without_values(old)).transpose()?;
         let mut change = RowChange::delete(key, replaced.as_ref());
-        check_row_size(change.put((&self.shard.core, &self.view()), table, (&row, new))?)?;
+        check_row_size(change.put((&self.shard.core, &self.view()), table, (row, new))?)?;
         change.write(&mut self.txn.writes.write(), self.context.mark);
         Ok(())
     }

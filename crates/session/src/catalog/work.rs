@@ -307,8 +307,11 @@ impl Conversion<'_> {
     async fn converted(&self, rows: Vec<StoredRow>) -> Result<Vec<Row>, PgError> {
         let mut reserved = reserve(self.columns, rows.len(), self.store, self.catalog).await?;
         let mut converted = Vec::with_capacity(rows.len());
+        // A value that is only copied, and only once, can move to the new row.
+        let mut n_uses = vec![0; self.from.columns.len()];
+        self.columns.iter().flat_map(scalar::columns_of).for_each(|position| n_uses[position] += 1);
         for stored in &rows {
-            let old = row::decode(self.from, &stored.value)?;
+            let mut old = row::decode(self.from, &stored.value)?;
             let mut new: Row = Vec::with_capacity(self.columns.len());
             for (column, reserved) in self.columns.iter().zip(&mut reserved) {
                 let eval = self.context.environment.eval;
@@ -317,7 +320,12 @@ impl Conversion<'_> {
                         let from = TypeMod::plain(SqlType::Int8);
                         scalar::cast(Datum::Int8(value), from, column.ty(), false, eval)?
                     }
-                    None => scalar::evaluate(column, &old, &[], eval)?,
+                    None => match column {
+                        ScalarExpr::Column { position, .. } if n_uses[*position] == 1 => {
+                            std::mem::take(&mut old[*position])
+                        }
+                        _ => scalar::evaluate(column, &old, &[], eval)?,
+                    },
                 });
             }
             converted.push(new);

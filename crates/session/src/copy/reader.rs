@@ -124,7 +124,7 @@ impl Layout {
     fn rows(&self, reader: &mut CopyReader) -> Result<Vec<Row>, PgError> {
         let mut rows = Vec::new();
         while let Some(row) = reader.next_row()? {
-            let mut values = vec![Datum::Null; self.width];
+            let mut values: Row = std::iter::repeat_with(|| Datum::Null).take(self.width).collect();
             for (column, position) in self.positions.iter().enumerate() {
                 values[*position] = match row.datum(column, &self.settings) {
                     Ok(value) => value,

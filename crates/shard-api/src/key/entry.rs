@@ -27,13 +27,24 @@ pub fn index_entry(
     row_key: &Bytes,
 ) -> (Bytes, Bytes) {
     let mut key = Vec::with_capacity(KEY_CAPACITY + row_key.len());
+    let value = append_index_entry(&mut key, (table, index), (row, computed), row_key);
+    (key.into(), value)
+}
+
+/// Like `index_entry`, but appends the key to a buffer and returns only the value.
+pub fn append_index_entry(
+    key: &mut Vec<u8>,
+    (table, index): (&TableDescriptor, &IndexDescriptor),
+    (row, computed): (&[Datum], &[Datum]),
+    row_key: &Bytes,
+) -> Bytes {
     key.extend_from_slice(&storage_prefix(index.storage));
-    let tail = row_key.slice(STORAGE_LEN.min(row_key.len())..);
+    let tail = &row_key[STORAGE_LEN.min(row_key.len())..];
     if index.is_key_order() {
         let (slot, primary_key) = tail.split_at(SLOT_LEN.min(tail.len()));
         key.extend_from_slice(primary_key);
         key.extend_from_slice(slot);
-        return (key.into(), Bytes::new());
+        return Bytes::new();
     }
     if index.has_slot(table) {
         key.extend_from_slice(&tail[..SLOT_LEN.min(tail.len())]);
@@ -46,19 +57,18 @@ pub fn index_entry(
         };
         has_null |= matches!(value, Datum::Null);
         if let Some(ty) = column.ty(table) {
-            encode_datum(&mut key, value, ty, order);
+            encode_datum(key, value, ty, order);
         }
     }
     let is_unique = index.unique && (!has_null || index.nulls_not_distinct);
     if !is_unique {
-        key.extend_from_slice(&tail);
+        key.extend_from_slice(tail);
     }
-    let value = match index.included.is_empty() {
-        true if is_unique => tail,
+    match index.included.is_empty() {
+        true if is_unique => row_key.slice_ref(tail),
         true => Bytes::new(),
-        false => covering_value(index, row, is_unique.then_some(&tail)),
-    };
-    (key.into(), value)
+        false => covering_value(index, row, is_unique.then_some(tail)),
+    }
 }
 
 /// Returns the row key that an index entry points to.

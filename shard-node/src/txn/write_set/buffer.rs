@@ -153,13 +153,16 @@ impl Buffer {
         }
         let start = self.bytes.len();
         self.bytes.extend_from_slice(key);
-        let value = match value {
-            Value::Shared(bytes) if bytes.len() > INLINE_BYTES_MAX => {
+        let value = match value.in_memory() {
+            Some(bytes) if bytes.len() > INLINE_BYTES_MAX => {
                 self.shared_bytes += bytes.len();
-                self.shared.push(bytes.clone());
+                self.shared.push(match value {
+                    Value::Shared(shared) => shared.clone(),
+                    _ => Bytes::copy_from_slice(bytes),
+                });
                 SHARED + (self.shared.len() - 1) as u32
             }
-            value => value.in_memory().map_or(DELETED, |bytes| {
+            bytes => bytes.map_or(DELETED, |bytes| {
                 self.bytes.extend_from_slice(bytes);
                 bytes.len() as u32
             }),

@@ -155,6 +155,12 @@ impl WriteSet {
         self.write(keyspace, key, value, mark, committed.unwrap_or(0) as u32);
     }
 
+    /// Like `put`, for a row in a buffer that the caller reuses.
+    pub(crate) fn put_row(&mut self, key: &[u8], row: &[u8], mark: u32, committed: Option<u64>) {
+        self.write(Keyspace::Rows, key, Value::Inline(row), mark, committed.unwrap_or(0) as u32);
+    }
+
+    #[inline]
     fn write(&mut self, keyspace: Keyspace, key: &[u8], value: Value<'_>, mark: u32, base: u32) {
         let at = self.position(keyspace, key).unwrap_or_else(|at| {
             let (id, buffer) = (part_of(keyspace, key), Buffer::default());

@@ -6,6 +6,15 @@ use crate::error::{ValueError, ValueErrorKind};
 /// Parses a signed decimal integer with optional surrounding whitespace, like `pg_strtoint32`.
 /// `type_name` is for messages.
 pub fn parse_integer<T: TryFrom<i64>>(text: &str, type_name: &str) -> Result<T, ValueError> {
+    // Up to 18 plain digits cannot overflow.
+    let plain = |value: i64, digit: u8| {
+        digit.is_ascii_digit().then(|| value * 10 + i64::from(digit - b'0'))
+    };
+    if (1..=18).contains(&text.len())
+        && let Some(Ok(value)) = text.bytes().try_fold(0, plain).map(T::try_from)
+    {
+        return Ok(value);
+    }
     let body = trim(text);
     let (negative, digits) = match body.as_bytes() {
         [b'-', digits @ ..] => (true, digits),
