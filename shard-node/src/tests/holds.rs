@@ -16,7 +16,7 @@ use cortex_shard_api::{
 use super::{
     copies::Node,
     in_txn, insert,
-    moves::{GROUP, Map, SHARDS, ranges, tables, three},
+    moves::{GROUP, Map, SHARDS, keyed_row, ranges, tables},
     write,
 };
 use crate::Shard;
@@ -34,7 +34,7 @@ fn own() -> RequestContext {
 /// A tenant whose rows move, and one whose rows stay.
 fn tenants() -> (i32, i32) {
     let [t, _] = tables(Map { epoch: 1, owner: ShardId(2) });
-    let moves = |tenant: &i32| key::shard_of_row(&t, &three(*tenant, 0, 0)) == ShardId(2);
+    let moves = |tenant: &i32| key::shard_of_row(&t, &keyed_row(*tenant, 0, 0)) == ShardId(2);
     let moving = (0..).find(moves).expect("one that moves");
     (moving, (0..).find(|tenant| !moves(tenant)).expect("one that stays"))
 }
@@ -55,7 +55,7 @@ async fn add(
     tenant: i32,
     id: i32,
 ) -> Result<u64, ShardError> {
-    let mut row = three(tenant, id, id);
+    let mut row = keyed_row(tenant, id, id);
     if t.primary_key.is_empty() {
         row = vec![Datum::Int4(tenant), Datum::Int4(id)];
     }
@@ -88,7 +88,7 @@ async fn hold_blocks_only_writers_of_moving_rows() {
     let lock = LockRowsRequest {
         context: in_txn(5, 1),
         table: t.clone(),
-        rows: vec![(key::row_key(&t, &three(moving, 1, 1), None).expect("a key"), LogIndex(0))],
+        rows: vec![(key::row_key(&t, &keyed_row(moving, 1, 1), None).expect("a key"), LogIndex(0))],
         lock: RowLock::Update,
         wait: WaitPolicy::Wait,
     };

@@ -30,7 +30,10 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use super::{column, copies::Node, index, insert, scan_spec, table, write};
 use crate::{
     Shard,
+    large_values::{VALUE_BYTES_MIN, is_value_key},
+    moves::Ranges,
     storage::{KeyRange, Keyspace},
+    txn::snapshot::ReadView,
 };
 
 /// Runs of the normal test.
@@ -64,7 +67,8 @@ pub(super) struct Map {
     pub owner: ShardId,
 }
 
-/// Tables `(tenant, id, u)` with a primary key and unique `u`s, and `(tenant, u)` without any key.
+/// Tables `(tenant, id, u, text)` with a primary key and unique `u`s, and `(tenant, u)` without
+/// any key. Only the keys of the second begin with the slot.
 pub(super) fn tables(map: Map) -> [Arc<TableDescriptor>; 2] {
     let mut owner = vec![map.owner; usize::from(SLOTS)];
     owner[usize::from(SLOTS) / 2..].fill(SHARDS[0]);
@@ -74,7 +78,8 @@ pub(super) fn tables(map: Map) -> [Arc<TableDescriptor>; 2] {
     let by = |column| IndexColumn { column: Some(column), descending: false, nulls_first: false };
     let unique = IndexDescriptor { columns: vec![by(0), by(2)], ..index(101, 2, true) };
     let keyed = TableDescriptor {
-        columns: vec![int("tenant"), int("id"), int("u")],
+        columns: vec![int("tenant"), int("id"), int("u"), column("text", SqlType::Text, true)],
+        omits_slot: true,
         primary_key: vec![0, 1],
         placement: placement.clone(),
         indexes: vec![unique, IndexDescriptor { omits_slot: true, ..index(102, 2, false) }],
@@ -101,8 +106,9 @@ pub(super) fn ranges(map: Map) -> Vec<TableRanges> {
     tables(map).into_iter().map(of).collect()
 }
 
-pub(super) fn three(tenant: i32, id: i32, u: i32) -> Row {
-    vec![Datum::Int4(tenant), Datum::Int4(id), Datum::Int4(u)]
+pub(super) fn keyed_row(tenant: i32, id: i32, u: i32) -> Row {
+    let text = u.to_string().repeat(if u % 8 == 3 { VALUE_BYTES_MIN } else { 0 });
+    vec![Datum::Int4(tenant), Datum::Int4(id), Datum::Int4(u), Datum::Text(text.into())]
 }
 
 fn own() -> RequestContext {
@@ -306,14 +312,17 @@ impl World {
             txn.mark += 1;
             loop {
                 let [t, _] = tables(map);
-                let owner = key::shard_of_row(&t, &three(tenant, 0, 0));
+                let owner = key::shard_of_row(&t, &keyed_row(tenant, 0, 0));
                 let op = match &step[..] {
                     [((tenant, id), None)] => {
-                        let key = key::row_key(&t, &three(*tenant, *id, 0), None).expect("a key");
+                        let key =
+                            key::row_key(&t, &keyed_row(*tenant, *id, 0), None).expect("a key");
                         WriteOp::DeleteByKey { key, predicate: None, parameters: Arc::from([]) }
                     }
                     rows => insert(
-                        rows.iter().map(|((t, id), u)| three(*t, *id, u.unwrap_or(0))).collect(),
+                        rows.iter()
+                            .map(|((t, id), u)| keyed_row(*t, *id, u.unwrap_or(0)))
+                            .collect(),
                     ),
                 };
                 // What it wrote before the rows moved cannot be committed any more, and is not seen here.
@@ -427,14 +436,14 @@ impl World {
         let map = self.some_map();
         for map in [map, self.map] {
             let [t, _] = tables(map);
-            let owner = key::shard_of_row(&t, &three(tenant, 0, 0));
+            let owner = key::shard_of_row(&t, &keyed_row(tenant, 0, 0));
             let spec = scan_spec(&t, Access::Full);
             let request = ScanRowsRequest { context: own(), spec, reverse: false };
             match self.shard(owner).scan_rows(request).await {
                 Ok(found) => {
                     let found: Model = found.iter().map(|row| decode(&t, &row.value)).collect();
                     let is_here =
-                        |at: &(i32, i32)| key::shard_of_row(&t, &three(at.0, 0, 0)) == owner;
+                        |at: &(i32, i32)| key::shard_of_row(&t, &keyed_row(at.0, 0, 0)) == owner;
                     let expected = self.committed.iter().filter(|(at, _)| is_here(at));
                     let expected: Model = expected.map(|(at, u)| (*at, *u)).collect();
                     if found.len() < cortex_shard_api::client::SCAN_ROWS_MAX {
@@ -727,7 +736,7 @@ impl World {
         for id in SHARDS {
             let shard = self.shard(id);
             for (at, u) in stored_rows(&shard) {
-                let owner = key::shard_of_row(&t, &three(at.0, 0, 0));
+                let owner = key::shard_of_row(&t, &keyed_row(at.0, 0, 0));
                 assert_eq!(owner, id, "seed {seed}: a row of another shard: {at:?}");
                 assert!(all.insert(at, u).is_none(), "seed {seed}: a row twice: {at:?}");
             }
@@ -777,10 +786,9 @@ fn decode(t: &TableDescriptor, value: &[u8]) -> ((i32, i32), i32) {
 
 /// Every stored row of a table, whoever owns it.
 fn values(shard: &Shard, t: &TableDescriptor) -> Vec<Bytes> {
-    let snapshot = shard.core.published.load().snapshot.clone();
     let range = KeyRange::prefix(&key::storage_prefix(t.storage));
-    let entries = snapshot.range(Keyspace::Rows, range, false);
-    entries.map(|entry| entry.expect("an entry").1.slice(8..)).collect()
+    let rows = ReadView::of_state(shard.core.published.load_full()).stored_rows(range, false);
+    rows.map(|row| row.expect("a row with its values").value).collect()
 }
 
 /// How many rows without a key are equal to one of these.
@@ -801,15 +809,10 @@ fn stored_rows(shard: &Shard) -> Model {
 /// The rows of the moving slots as they are stored.
 fn moving_rows(shard: &Shard) -> Vec<(Bytes, Bytes)> {
     let snapshot = shard.core.published.load().snapshot.clone();
-    let mut rows = Vec::new();
-    for part in ranges(Map { epoch: 0, owner: SHARDS[0] }) {
-        for (start, end) in part.ranges {
-            let range = KeyRange { start, end: Some(end) };
-            let entries = snapshot.range(Keyspace::Rows, range, false);
-            rows.extend(entries.map(|entry| entry.expect("an entry")));
-        }
-    }
-    rows
+    let moving =
+        Ranges::new(SHARDS[0], &ranges(Map { epoch: 0, owner: SHARDS[0] })).expect("ranges");
+    let entries = snapshot.range(Keyspace::Rows, KeyRange::prefix(&[]), false);
+    entries.map(|entry| entry.expect("an entry")).filter(|it| moving.contains(&it.0)).collect()
 }
 
 async fn check_counts(shard: &Shard, storage: StorageId) {
@@ -820,7 +823,7 @@ async fn check_counts(shard: &Shard, storage: StorageId) {
             snapshot.range(keyspace, KeyRange::prefix(&key::storage_prefix(storage)), false)
         {
             let (key, value) = entry.expect("an entry");
-            rows += 1;
+            rows += u64::from(!is_value_key(keyspace, &key));
             n_bytes += (key.len() + value.len()) as u64;
         }
     }

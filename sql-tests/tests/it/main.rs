@@ -31,6 +31,7 @@ mod inverted_indexes;
 mod isolation;
 mod kits;
 mod large_transactions;
+mod large_values;
 mod limits;
 mod locks;
 mod logins;

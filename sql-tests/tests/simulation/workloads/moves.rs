@@ -46,7 +46,7 @@ impl Workload for Moves {
 
     fn schema(&self) -> &'static [&'static str] {
         &[
-            "CREATE TABLE items (id int PRIMARY KEY)",
+            "CREATE TABLE items (id int PRIMARY KEY, n int, body text)",
             "SELECT create_distributed_table('items', 'id', colocate_with => 'none')",
         ]
     }
@@ -63,8 +63,20 @@ impl Workload for Moves {
             result
         } else if n_items > 0 && random::one_in(3) {
             self.items.read(client, "items", random::within(0..n_items) as i64).await
+        } else if n_items > 0 && random::one_in(4) {
+            // The log has these rows without their large values.
+            client
+                .run(format!(
+                    "UPDATE items SET n = n + 1 WHERE id = {}",
+                    random::within(0..n_items)
+                ))
+                .await?;
+            Ok(())
         } else {
-            self.items.write(client, |id| format!("INSERT INTO items VALUES ({id})")).await?;
+            let insert = |id| {
+                format!("INSERT INTO items VALUES ({id}, 0, lpad('{id}', {id} % 2 * 1600 + 9))")
+            };
+            self.items.write(client, insert).await?;
             Ok(())
         }
     }
@@ -76,6 +88,6 @@ impl Workload for Moves {
             client.run(format!("SELECT cortex.retry({id})")).await?;
         }
         ensure!(moves.is_empty(), "moves do not finish: {moves:?}");
-        self.items.check_table(client, "items").await
+        self.items.check_table(client, "items WHERE body::int = id").await
     }
 }
