@@ -336,7 +336,7 @@ impl Binder<'_> {
         for call in &mut calls {
             inputs.extend(call.children_mut());
         }
-        let plan = self.project_subqueries(plan, &mut inputs)?;
+        let plan = self.project_arguments(plan, &mut inputs)?;
         let plan = self.project_volatile(plan, &mut inputs)?;
         let mut aggregation =
             Aggregation { parts: Vec::new(), finished: Vec::new(), groups: Vec::new() };

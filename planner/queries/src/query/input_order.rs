@@ -99,6 +99,22 @@ impl Binder<'_> {
         self.filter(plan, predicate)
     }
 
+    /// Computes the subqueries in the arguments of aggregates or window functions. Calls with
+    /// effects must see ordered rows in that order, which a join would not keep.
+    pub(super) fn project_arguments(
+        &mut self,
+        plan: LogicalPlan,
+        arguments: &mut [&mut TypedExpr],
+    ) -> Result<LogicalPlan, PlanError> {
+        if is_sequence(&plan) && arguments.iter().any(|it| it.has(Calls::WithEffects)) {
+            arguments
+                .iter_mut()
+                .filter(|it| joins_subquery(it))
+                .try_for_each(|it| self.subplans_in(it))?;
+        }
+        self.project_subqueries(plan, arguments)
+    }
+
     /// Like `input_order`, for rows that are about to be joined with subqueries. It also numbers
     /// the rows of functions and of VALUES.
     pub(super) fn order_before_joins(

@@ -266,7 +266,7 @@ impl Binder<'_> {
         for call in &mut calls {
             inputs.extend(call.children_mut());
         }
-        let plan = self.project_subqueries(plan, &mut inputs)?;
+        let plan = self.project_arguments(plan, &mut inputs)?;
         let plan = self.project_volatile(plan, &mut inputs)?;
         let plan = self.project_inputs(plan, &mut calls)?;
         let mut parts = WindowParts::default();
