@@ -76,6 +76,7 @@ mod notifications;
 /// Which leader incarnation wrote which part of the log.
 mod incarnations;
 
+/// Values that are stored apart from their rows (docs/adr/0037).
 mod large_values;
 
 /// Reads on one snapshot: by key, by range, by index.
