@@ -113,7 +113,9 @@ impl Statement<'_> {
         let follows = !table.foreign_keys.is_empty();
         let (mut affected, mut n_updated) = (0, 0);
         let mut returned = Vec::new();
-        for new in new_rows {
+        let mut new_rows = new_rows.into_iter();
+        while let Some(new) = new_rows.next() {
+            preload(new_rows.as_slice().iter().map(|it| &it.row));
             let placed = match cannot_conflict {
                 true => self.put_new(table, &new).map(|()| Placed::Inserted)?,
                 false => self.place(table, &view, free, &new, on_conflict).await?,
@@ -162,16 +164,16 @@ impl Statement<'_> {
         }
         let mut prepared = Vec::with_capacity(rows.len());
         let (mut buffer, mut keys, eval) = (Vec::new(), BytesMut::new(), self.check_eval()?);
-        let n_rows = rows.len();
-        for mut row in rows {
+        let mut rows = rows.into_iter();
+        while let Some(mut row) = rows.next() {
+            preload(rows.as_slice().iter());
             generate(table, &mut row, &self.eval)?;
             check_row(table, &row, &eval)?;
             buffer.clear();
             key::append_row_key(&mut buffer, table, &row, row_id)?;
             if keys.capacity() < buffer.len() {
-                keys = BytesMut::with_capacity(
-                    buffer.len() * KEYS_PER_ALLOCATION.min(n_rows - prepared.len()),
-                );
+                keys =
+                    BytesMut::with_capacity(buffer.len() * KEYS_PER_ALLOCATION.min(1 + rows.len()));
             }
             keys.extend_from_slice(&buffer);
             let key = keys.split().freeze();
@@ -345,6 +347,15 @@ impl Statement<'_> {
         let (new_row, is_unchecked) = (planned.new_row.clone(), planned.is_unchecked);
         self.update_planned(table, vec![planned]).await?;
         Ok(Placed::Updated { old: old_row, new: new_row, is_unchecked })
+    }
+}
+
+/// Reads ahead in the remaining rows, so that their cache misses overlap. The rows of one shard lie
+/// between those of the others in memory.
+fn preload<'r>(rows: impl ExactSizeIterator<Item = &'r Row>) {
+    const PRELOADED: usize = 32;
+    if rows.len().is_multiple_of(PRELOADED) {
+        std::hint::black_box(rows.take(PRELOADED).flatten().filter(|it| it.is_null()).count());
     }
 }
 

@@ -36,6 +36,10 @@ const SCANNED_MAX: usize = 16;
 /// Writes whose cache misses overlap when they are read in key order.
 const PRELOADED: usize = 32;
 
+/// A sort compares integers with so many bytes of the keys, in a few rounds, and then whole keys.
+const HEAD_BYTES: usize = 12;
+const SORTED_HEADS_MAX: usize = 3;
+
 struct Slot {
     origin: Origin,
     start: usize,
@@ -267,15 +271,27 @@ impl Buffer {
         if self.descents.is_empty() {
             return (0..self.slots.len() as u32).collect();
         }
-        // Each integer has twelve bytes of a key, and the number of its write.
-        let heads =
-            self.slots.iter().zip(0..).map(|(it, at)| head_of(self.key_of(it)) >> 32 << 32 | at);
-        let mut heads: Vec<u128> = heads.collect();
-        heads.sort_unstable();
-        for alike in heads.chunk_by_mut(|left, right| left >> 32 == right >> 32) {
-            alike.sort_unstable_by_key(|it| (self.key(*it as u32), !(*it as u32)));
-        }
+        // Each integer has some bytes of a key, and the number of its write.
+        let mut heads = Vec::from_iter(0..self.slots.len() as u128);
+        self.sort_from(0, &mut heads);
         heads.iter().map(|it| *it as u32).collect()
+    }
+
+    /// Sorts writes whose keys are equal before an offset.
+    fn sort_from(&self, offset: usize, heads: &mut [u128]) {
+        if offset >= SORTED_HEADS_MAX * HEAD_BYTES {
+            return heads.sort_unstable_by_key(|it| (self.key(*it as u32), !(*it as u32)));
+        }
+        for head in heads.iter_mut() {
+            let rest = self.key(*head as u32).get(offset..).unwrap_or_default();
+            *head = head_of(rest) >> 32 << 32 | u128::from(*head as u32);
+        }
+        heads.sort_unstable();
+        for alike in
+            heads.chunk_by_mut(|left, right| left >> 32 == right >> 32).filter(|it| it.len() > 1)
+        {
+            self.sort_from(offset + HEAD_BYTES, alike);
+        }
     }
 
     /// Called for each position of a walk over `sorted`, whose writes are scattered in memory.
