@@ -356,7 +356,11 @@ pub static FUNCTIONS: &[Function] = &[
         oid: 9226,
         schema: "cortex",
         name: "remove_replica",
-        arguments: &[argument("shard", SqlType::Int4), argument("node", SqlType::Int4)],
+        arguments: &[
+            argument("shard", SqlType::Int4),
+            argument("node", SqlType::Int4),
+            defaulted("force", SqlType::Bool, "false"),
+        ],
         columns: &[("remove_replica", SqlType::Void)],
         returns_table: false,
         in_block: false,

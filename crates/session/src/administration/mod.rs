@@ -21,6 +21,8 @@ mod shards;
 
 mod replicas;
 
+mod quorum;
+
 mod promotion;
 
 mod recall;
@@ -134,9 +136,7 @@ async fn call_administration(
             remove_shard(&session.gateway, arguments).await.map(|()| void())
         }
         Administration::AddReplica => add_replica(&session.gateway, arguments).await,
-        Administration::RemoveReplica => {
-            remove_replica(&session.gateway, arguments).await.map(|()| void())
-        }
+        Administration::RemoveReplica => remove_replica(session, arguments).await.map(|()| void()),
         Administration::Promote => {
             promote_replica(session, arguments, arguments.maybe_node(1)?, arguments.boolean(2)?)
                 .await

@@ -14,6 +14,7 @@ use cortex_cluster::{
     promotion::{Asked, POLL, ask, not_now},
 };
 use cortex_errors::{PgError, SqlState};
+use cortex_session_api::statement::Notice;
 use cortex_shard_api::{
     Datum, LogIndex, ShardError, ShardId,
     client::Row,
@@ -23,8 +24,8 @@ use cortex_shard_api::{
 };
 use futures::future::join_all;
 
-use super::Arguments;
-use crate::session::shared::Gateway;
+use super::{Arguments, quorum::check_quorum};
+use crate::session::{Session, shared::Gateway};
 
 /// Maximum time that a comparison blocks writers, and the number of attempts.
 const PIN_MAX: Duration = Duration::from_millis(500);
@@ -32,9 +33,6 @@ const PIN_TRIES: usize = 5;
 
 /// Time limit for a leader to adopt a new set of voters.
 const VOTERS_WAIT: Duration = Duration::from_secs(10);
-
-/// The time limit while a voter is unreachable, in which case the leader may have lost its quorum.
-const AWAY_WAIT: Duration = Duration::from_secs(1);
 
 /// Chooses the node for a new replica. It must be up and have no replica of the shard. Nodes on
 /// another host and with few replicas are preferred.
@@ -100,34 +98,54 @@ pub(super) async fn add_replica(
 }
 
 pub(super) async fn remove_replica(
-    gateway: &Arc<Gateway>,
+    session: &mut Session,
     arguments: &Arguments,
 ) -> Result<(), PgError> {
-    let (shard, node) = (arguments.shard(0)?, arguments.node(1)?);
-    let cluster = gateway.store.cluster().clone();
+    let (shard, node, is_forced) = (arguments.shard(0)?, arguments.node(1)?, arguments.boolean(2)?);
+    let cluster = session.gateway.store.cluster().clone();
     let members = cluster.fresh_members().await?;
     check_has_processes(&members)?;
     check_shard(&members, shard)?;
-    let replica = members.replicas_of(shard).find(|it| it.node == node);
-    let change = ReplicaChange::Remove(node);
-    let change = match replica {
-        // Remove one voter at a time: a majority of the remaining voters must have all
-        // committed entries.
-        Some(it) if it.votes && shard != ShardId::META => {
-            let is_away = it.state == MemberState::Down;
-            let wait = if is_away { AWAY_WAIT } else { VOTERS_WAIT };
-            match settled_voters(&cluster, shard, wait).await {
-                Ok(voters) => change.only_while(voters),
-                // A leader that has lost its quorum cannot regain it until the unreachable
-                // voters are removed.
-                Err(_) if is_away => change,
-                Err(error) => return Err(error),
-            }
+    let change = match checked_removal(&cluster, &members, shard, node).await {
+        Err(error) if is_forced => {
+            session.notices.extend([Notice {
+                severity: "WARNING",
+                code: SqlState::WARNING.0,
+                message: format!(
+                    "shard {shard} may lose commits or its quorum without node {node}"
+                ),
+                detail: Some(format!("This error is ignored: {}.", error.message)),
+                hint: None,
+            }]);
+            ReplicaChange::Remove(node)
         }
-        Some(_) | None => change,
+        checked => checked?,
     };
     cluster.meta().change_replicas(shard, change).await?;
     await_voters(&cluster, shard).await
+}
+
+/// Returns the change that removes a replica, if the shard keeps its commits and its quorum.
+async fn checked_removal(
+    cluster: &Cluster,
+    members: &Members,
+    shard: ShardId,
+    node: NodeId,
+) -> Result<ReplicaChange, PgError> {
+    let (change, voters) = (ReplicaChange::Remove(node), members.voters_of(shard));
+    let follows = members.replicas_of(shard).any(|it| it.node == node && !it.leads);
+    if shard == ShardId::META || !follows {
+        // The meta service checks these cases.
+        return Ok(change);
+    }
+    // Under Raft, no commit depends on a replica without a vote.
+    if voters.is_empty() || voters.contains(&node) {
+        check_quorum(cluster, members, shard, Some(node), "remove a replica").await?;
+    }
+    if voters.len() > 2 && voters.contains(&node) {
+        await_settled(cluster, shard).await?;
+    }
+    Ok(change.only_while(voters))
 }
 
 pub(super) async fn set_replication(
@@ -150,6 +168,10 @@ pub(super) async fn set_replication(
     let members = cluster.fresh_members().await?;
     check_has_processes(&members)?;
     check_shard(&members, shard)?;
+    // The meta shard commits its own change with its quorum.
+    if !votes && shard != ShardId::META && cluster.elects(shard) {
+        check_quorum(&cluster, &members, shard, None, "end the elections").await?;
+    }
     cluster.meta().change_replicas(shard, ReplicaChange::Elect(votes)).await?;
     await_voters(&cluster, shard).await
 }
@@ -207,20 +229,17 @@ async fn counts_on(cluster: &Cluster, shard: ShardId) -> Option<BTreeSet<NodeId>
     cluster.shards.get(shard).ok()?.replica_status().await.ok()?.voters
 }
 
-/// Returns the voters once the leader has adopted them and a majority has all committed entries.
-async fn settled_voters(
-    cluster: &Cluster,
-    shard: ShardId,
-    wait: Duration,
-) -> Result<BTreeSet<NodeId>, PgError> {
+/// Waits until the leader has adopted the voters and a majority has all committed entries. Voters
+/// change one at a time, so that consecutive majorities overlap.
+async fn await_settled(cluster: &Cluster, shard: ShardId) -> Result<(), PgError> {
     let begun = Instant::now();
-    while begun.elapsed() < wait {
+    while begun.elapsed() < VOTERS_WAIT {
         let members = cluster.fresh_members().await?;
         let others = others_voting(&members, shard);
         if counts_on(cluster, shard).await.as_ref() == Some(&others) {
             let confirm = ConfirmRequest::quorum(others.into_iter().collect(), PIN_MAX);
             if cluster.shards.get(shard)?.confirm(confirm).await? {
-                return Ok(members.voters_of(shard));
+                return Ok(());
             }
         }
         tokio::time::sleep(10 * POLL).await;

@@ -35,6 +35,7 @@ mod starved;
 mod tls;
 mod upgrade;
 mod vectors;
+mod voters;
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

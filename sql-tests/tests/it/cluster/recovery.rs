@@ -114,7 +114,7 @@ fn three_metas() -> Result<(ClusterServer, Client)> {
 }
 
 /// Starts shard 1 with voting replicas on the nodes 2 and 3, which have no shard of their own.
-fn three_replicas() -> Result<(ClusterServer, Client)> {
+pub(super) fn three_replicas() -> Result<(ClusterServer, Client)> {
     let mut cluster = ClusterServer::start(1, 1)?;
     let mut client = cluster.connect(1)?;
     for node in ["2", "3"] {

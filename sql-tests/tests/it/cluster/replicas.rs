@@ -346,15 +346,12 @@ fn nobody_is_missed() -> Result<()> {
     println!("and the next one after {:?}", since.elapsed());
     // The two are permanently lost, so the third continues alone.
     for shard in 1..=3 {
-        let led = format!("SELECT leader FROM cortex.shards WHERE shard_id = {shard}");
-        if client.simple(&led)?.text() != [[Some("3".to_owned())]] {
-            let promote = format!("SELECT cortex.promote({shard}, force => true)");
-            client.notices.clear();
-            client.simple(&promote).with_context(|| cluster.logs())?;
-            let told =
-                format!("shard {shard} continues without commits that only these nodes had: 1, 2");
-            ensure!(client.notices.contains(&told), "{:?}", client.notices);
-        }
+        let promote = format!("SELECT cortex.promote({shard}, force => true)");
+        client.notices.clear();
+        client.simple(&promote).with_context(|| cluster.logs())?;
+        let told =
+            format!("shard {shard} continues without commits that only these nodes had: 1, 2");
+        ensure!(client.notices.contains(&told), "{:?}", client.notices);
         for gone in 1..=2 {
             let remove = format!("SELECT cortex.remove_replica({shard}, {gone})");
             client.simple(&remove).with_context(|| cluster.logs())?;

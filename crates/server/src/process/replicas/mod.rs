@@ -28,7 +28,7 @@ use cortex_shard_api::{
     client::ShardClient,
     cluster::{Identity, MemberState, Members, MetaClient, ReplicaChange, Role},
     ids::{NodeId, Term},
-    replica::ReplicaRole,
+    replica::{ReplicaRole, common_end},
 };
 use cortex_shard_node::{Follower, Shard, copy_shard, release_shard, replace_shard};
 use cortex_shard_rpc::server::Shards;
@@ -373,7 +373,7 @@ impl Host {
         Ok(elections::is_ahead(&ours, &theirs, record.lossless_since()))
     }
 
-    /// Deletes an unassigned replica, unless its log is ahead of the leader's.
+    /// Deletes an unassigned replica, unless it has entries that the leader lacks.
     async fn give_up(&self, id: ShardId) -> Result<()> {
         self.stopped.lock().remove(&id);
         let open = self.open.lock().get(&id).cloned();
@@ -390,7 +390,8 @@ impl Host {
         shard.step_down();
         let client = self.peers().client(id, &leader.address);
         let theirs = timeout(ANSWER_WAIT, client.replica_status()).await??;
-        if shard.replica_status().await?.rank() > theirs.rank() {
+        let ours = shard.replica_status().await?;
+        if ours.rank() > theirs.rank() {
             return Err(anyhow!("could not delete replica: its log is ahead of the leader's"));
         }
         self.forget(id);
@@ -401,6 +402,18 @@ impl Host {
             return Err(anyhow!("could not delete replica: it has been added again"));
         }
         let path = self.config(id).directory;
+        let (term, last) = ours.rank();
+        if common_end((&ours.openings, last), (&theirs.openings, theirs.rank().1)) < last {
+            let kept = path.with_extension(format!("removed-{term}-{last}"));
+            std::fs::rename(&path, &kept)
+                .with_context(|| format!("could not rename {}", path.display()))?;
+            say(format_args!(
+                "the removed replica of shard {id} has log entries that its leader lacks, and is \
+                 kept in {}",
+                kept.display()
+            ));
+            return Ok(());
+        }
         directory::remove(&path).with_context(|| format!("could not delete {}", path.display()))?;
         say(format_args!("the replica of shard {id} is deleted"));
         Ok(())
