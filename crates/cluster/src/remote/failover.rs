@@ -143,14 +143,16 @@ impl Shared {
         }
     }
 
-    /// Repeats the member's reports, which a new session does not have.
-    async fn repeat_reports(&self, open: &Open) {
+    /// Repeats the member's reports, which a new session does not have. Returns true on success.
+    async fn repeat_reports(&self, open: &Open) -> bool {
         let said = *self.said.lock();
         for report in [Some(Report::Catalog(said.catalog)), said.state].into_iter().flatten() {
             if let Err(error) = open.ask::<_, ()>("report", report, Duration::ZERO).await {
                 tracing::debug!(%error, "could not repeat a report to the meta process");
+                return false;
             }
         }
+        true
     }
 }
 
@@ -179,8 +181,15 @@ async fn open_session(calls: &ServiceClient, join: &Join) -> Result<Session, Clu
 pub(super) async fn keep(shared: Arc<Shared>, mut join: Join, mut session: Session) {
     join.cluster = Some(session.joined.cluster);
     join.member = Some(session.joined.member);
+    let mut has_reported = true;
     loop {
         let Session { open, mut stream, .. } = session;
+        let reporting = async {
+            while !has_reported && !shared.repeat_reports(&open).await {
+                sleep(HEARTBEAT).await;
+            }
+            std::future::pending().await
+        };
         let successor = tokio::select! {
             biased;
             // After its first item, the stream only ends.
@@ -189,6 +198,7 @@ pub(super) async fn keep(shared: Arc<Shared>, mut join: Join, mut session: Sessi
                 None
             }
             successor = shared.await_failover(&join, &open) => Some(successor),
+            never = reporting => never,
         };
         // Fails the calls that are in flight.
         shared.session.send_replace(None);
@@ -201,7 +211,7 @@ pub(super) async fn keep(shared: Arc<Shared>, mut join: Join, mut session: Sessi
             }
         };
         tracing::info!(address = session.open.calls.address(), "rejoined at the meta leader");
-        shared.repeat_reports(&session.open).await;
+        has_reported = shared.repeat_reports(&session.open).await;
         shared.session.send_replace(Some(session.open.clone()));
     }
 }

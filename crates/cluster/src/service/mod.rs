@@ -5,6 +5,7 @@
 //! members that views show, and `remote` is the network layer.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -165,7 +166,7 @@ impl MetaService {
             address: address.to_owned(),
             is_draining,
             state: MemberState::Joining,
-            session: None,
+            sessions: BTreeSet::new(),
             seen: Instant::now(),
             seen_micros: 0,
             catalog_version: 0,
@@ -267,7 +268,7 @@ impl MetaService {
                 address: String::new(),
                 is_draining,
                 state: MemberState::Up,
-                session: Some(session),
+                sessions: [session].into(),
                 seen: Instant::now(),
                 seen_micros: now_micros(),
                 catalog_version: 0,
@@ -480,6 +481,13 @@ impl MetaClient for MetaSession {
             if state.twin_of(&join).is_some() {
                 continue;
             }
+            if let Some(known) = state.members.get_mut(&(join.role, member))
+                && known.is_live()
+                && known.run == join.run
+            {
+                known.sessions.insert(self.id);
+                break member;
+            }
             state.revision += 1;
             let draining = state.members.get(&(join.role, member)).map(|it| it.is_draining);
             let known = MemberEntry {
@@ -488,7 +496,7 @@ impl MetaClient for MetaSession {
                 address: join.address.clone(),
                 is_draining: draining.unwrap_or(false),
                 state: MemberState::Joining,
-                session: Some(self.id),
+                sessions: [self.id].into(),
                 seen: Instant::now(),
                 seen_micros: now_micros(),
                 catalog_version: 0,
@@ -508,7 +516,7 @@ impl MetaClient for MetaSession {
             let mut state = self.service.state.lock();
             let mut is_new = false;
             if let Some(known) =
-                state.members.values_mut().find(|known| known.session == Some(self.id))
+                state.members.values_mut().find(|known| known.sessions.contains(&self.id))
             {
                 let said = match report {
                     Report::Up => MemberState::Up,
@@ -606,7 +614,7 @@ impl MetaClient for MetaSession {
                 let state = self.service.state.lock();
                 let missing = state.members.iter().filter(|((role, _), known)| {
                     *role == Role::Gateway
-                        && known.session != Some(self.id)
+                        && !known.sessions.contains(&self.id)
                         && known.shown() == MemberState::Up
                         && known.catalog_version < version
                 });

@@ -82,7 +82,8 @@ impl MetaSession {
             }
         }
         let prefix = self.service.state.lock().members.iter().find_map(|((role, id), known)| {
-            (*role == Role::Gateway && known.session == Some(self.id)).then(|| process_prefix(*id))
+            (*role == Role::Gateway && known.sessions.contains(&self.id))
+                .then(|| process_prefix(*id))
         });
         let take = || -> Vec<QueuedSignal> {
             let mut pending = signals.pending.lock();

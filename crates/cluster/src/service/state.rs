@@ -48,8 +48,9 @@ pub(super) struct MemberEntry {
     pub(super) is_draining: bool,
     /// The last reported state. The displayed state also depends on the connection.
     pub(super) state: MemberState,
-    /// Its connection.
-    pub(super) session: Option<u64>,
+    /// Its connections. A join that the process has abandoned can arrive after the join that it
+    /// uses, so no session replaces another.
+    pub(super) sessions: BTreeSet<u64>,
     /// The last time that the member was connected.
     pub(super) seen: Instant,
     pub(super) seen_micros: i64,
@@ -60,7 +61,7 @@ pub(super) struct MemberEntry {
 
 impl MemberEntry {
     pub(super) fn is_live(&self) -> bool {
-        self.session.is_some()
+        !self.sessions.is_empty()
     }
 
     /// Returns true for a gateway that is no longer expected to return.
@@ -216,14 +217,14 @@ impl State {
     }
 
     pub(super) fn of_session(&self, session: u64) -> Option<(&(Role, u32), &MemberEntry)> {
-        self.members.iter().find(|(_, known)| known.session == Some(session))
+        self.members.iter().find(|(_, known)| known.sessions.contains(&session))
     }
 
     /// Releases everything that a session holds.
     pub(super) fn end(&mut self, session: u64) {
         self.locks.retain(|_, holder| holder.session != session);
-        for known in self.members.values_mut().filter(|known| known.session == Some(session)) {
-            known.session = None;
+        for known in self.members.values_mut().filter(|known| known.sessions.contains(&session)) {
+            known.sessions.remove(&session);
             known.seen = Instant::now();
             known.seen_micros = now_micros();
             self.revision += 1;

@@ -15,6 +15,7 @@ mod fencing;
 mod gateways;
 mod isolation;
 mod kills;
+mod late_joins;
 mod leases;
 mod led_moves;
 mod limits;
