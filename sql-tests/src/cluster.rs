@@ -348,7 +348,7 @@ impl ClusterServer {
         }
         let metas = self.processes.iter().filter(|it| it.node.role() == "meta" && it.node != node);
         let metas: Vec<String> = metas.map(Process::address).collect();
-        if node != Node::Meta {
+        if node != Node::Meta && !process.flags.iter().any(|it| it == "--join") {
             command.args(["--join", &metas.join(",")]);
         }
         command.args(&process.flags);

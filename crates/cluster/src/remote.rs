@@ -5,6 +5,7 @@
 //! the IDs from its first join. The other methods identify the session by its ID. Only the leader
 //! of the meta processes answers; `failover` finds it.
 
+mod discovery;
 mod failover;
 
 use std::{
@@ -33,6 +34,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::watch, task::AbortHandle};
 
+pub use self::discovery::{Contacts, serve_contacts};
 use self::failover::{Search, keep};
 use super::{
     advisory::LEASE,
@@ -293,6 +295,8 @@ struct Shared {
     config: ClientConfig,
     /// Known meta processes: those configured at the start, and those learned from the members.
     places: Mutex<Vec<ServiceClient>>,
+    /// Meta processes of an earlier start, which are asked if none of `places` answers.
+    stored: Mutex<Vec<ServiceClient>>,
     /// The newest term of the meta shard that is known.
     term: AtomicU64,
     /// The session, while there is one.
@@ -324,11 +328,18 @@ impl RemoteMeta {
         let shared = Shared {
             config: config.clone(),
             places: Mutex::new(places.collect::<Result<_, _>>()?),
+            stored: Mutex::default(),
             term: AtomicU64::new(0),
             session: watch::Sender::new(None),
             said: Mutex::default(),
         };
         Ok(RemoteMeta { shared: Arc::new(shared), keeping: Mutex::default() })
+    }
+
+    /// Sets the meta processes to ask if no configured address answers.
+    pub fn fall_back_to(&self, list: &str) {
+        let connect = |address: String| ServiceClient::new(&address, &self.shared.config).ok();
+        *self.shared.stored.lock() = addresses(list).into_iter().filter_map(connect).collect();
     }
 
     /// Returns the address of the meta process that answered last.
@@ -406,12 +417,16 @@ impl Shared {
     fn learn(&self, members: &Members) {
         for replica in members.replicas_of(ShardId::META) {
             self.term.fetch_max(replica.term.0, Ordering::Relaxed);
-            let mut places = self.places.lock();
-            if places.iter().all(|it| it.address() != replica.address)
-                && let Ok(calls) = ServiceClient::new(&replica.address, &self.config)
-            {
-                places.push(calls);
-            }
+            self.add_place(&replica.address);
+        }
+    }
+
+    fn add_place(&self, address: &str) {
+        let mut places = self.places.lock();
+        if places.iter().all(|it| it.address() != address)
+            && let Ok(calls) = ServiceClient::new(address, &self.config)
+        {
+            places.push(calls);
         }
     }
 }
@@ -419,6 +434,7 @@ impl Shared {
 #[async_impl]
 impl MetaClient for RemoteMeta {
     async fn join(&self, join: Join) -> Result<Joined, ClusterError> {
+        let join = Join { cluster: self.shared.discover(&join).await?, ..join };
         let session = self.shared.find_leader(&join, Search::OneRound, None).await?;
         let joined = session.joined;
         self.shared.session.send_replace(Some(session.open.clone()));

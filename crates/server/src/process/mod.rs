@@ -12,6 +12,8 @@ mod replicas;
 
 mod elections;
 
+mod meta_addresses;
+
 mod repair;
 
 mod open_port;
@@ -101,7 +103,18 @@ pub async fn join(
     tls: Option<&NodeTls>,
     join: Join,
 ) -> Result<(Arc<RemoteMeta>, Joined)> {
+    join_or_fall_back(address, "", tls, join).await
+}
+
+/// Like `join`. The list `stored` is used while no process of `address` answers.
+async fn join_or_fall_back(
+    address: &str,
+    stored: &str,
+    tls: Option<&NodeTls>,
+    join: Join,
+) -> Result<(Arc<RemoteMeta>, Joined)> {
     let meta = RemoteMeta::new(address, &client_config(tls)).map_err(|error| anyhow!("{error}"))?;
+    meta.fall_back_to(stored);
     let mut n_failed = 0;
     loop {
         match meta.join(join.clone()).await {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
-use cortex_cluster::remote::RemoteMeta;
+use cortex_cluster::remote::{Contacts, RemoteMeta, serve_contacts};
 use cortex_shard_api::{
     ShardId,
     cluster::{ClusterError, Join, Members, MetaClient, Replica, ReplicaChange, Report, Role},
@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     bind,
     control::{self, Subject},
-    join, open_port, ready,
+    join_or_fall_back, meta_addresses, open_port, ready,
     replicas::{Fault, Host, Prepared, Reporter},
 };
 use crate::{
@@ -60,8 +60,10 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         speaks: Versions::OURS,
     };
     let meta_address = config.join.as_deref().context("--join is missing")?;
+    let stored = meta_addresses::read(&config.data_dir);
     let joining = async {
-        let (meta, joined) = join(meta_address, config.tls.as_ref(), request).await?;
+        let (meta, joined) =
+            join_or_fall_back(meta_address, &stored, config.tls.as_ref(), request).await?;
         let members = retry(|| meta.members(0, Duration::ZERO)).await?;
         anyhow::Ok((meta, joined, members))
     };
@@ -80,6 +82,14 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     warn_of_predecessor(&members, NodeId(joined.member), &address);
     let (news, members) = watch::channel(Arc::new(members));
     let watching = AbortOnDropHandle::new(tokio::spawn(hear(meta.clone(), news)));
+    let storing = meta_addresses::maintain(config.data_dir.clone(), stored, members.clone());
+    let storing = AbortOnDropHandle::new(tokio::spawn(storing));
+    let (known, own_address) = (members.clone(), address.clone());
+    let server = server.add_service(serve_contacts(move || Contacts {
+        cluster: joined.cluster,
+        address: own_address.clone(),
+        metas: meta_addresses::of(&known.borrow()),
+    }));
     let host = Arc::new(Host {
         node: NodeId(joined.member),
         has_own,
@@ -170,7 +180,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         }
     };
     let served = server.serve(stopping).await;
-    drop((holding, telling, watching));
+    drop((holding, telling, watching, storing));
     queries.end();
     host.close().await?;
     drop(directory);

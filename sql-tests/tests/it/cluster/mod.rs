@@ -14,6 +14,7 @@ mod faults;
 mod fencing;
 mod gateways;
 mod isolation;
+mod joining;
 mod kills;
 mod late_joins;
 mod leases;

@@ -104,7 +104,7 @@ pub(super) fn await_voters(client: &mut Client, shard: u32, nodes: &str) -> Resu
 }
 
 /// Starts shard 1, a gateway and three voting meta processes, which are the nodes 0, 2 and 3.
-fn three_metas() -> Result<(ClusterServer, Client)> {
+pub(super) fn three_metas() -> Result<(ClusterServer, Client)> {
     let options = ClusterOptions { n_metas: 3, ..ClusterOptions::new(1, 1)? };
     let cluster = ClusterServer::start_with(options)?;
     let mut client = cluster.connect(1)?;

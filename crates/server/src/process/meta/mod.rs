@@ -17,8 +17,12 @@ use std::{
 
 use anyhow::{Context, Result, anyhow};
 use cortex_cluster::{
-    MetaService, catalog::store::bootstrap, metas::MetaProcesses, promotion::promote, remote,
-    remote::LeaderSlot,
+    MetaService,
+    catalog::store::bootstrap,
+    metas::MetaProcesses,
+    promotion::promote,
+    remote,
+    remote::{Contacts, LeaderSlot},
 };
 use cortex_errors::PgError;
 use cortex_session_api::auth::scram_verifier;
@@ -161,6 +165,8 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         leader_slot,
     });
     process.begin().await?;
+    let asked = process.clone();
+    let server = server.add_service(remote::serve_contacts(move || asked.contacts()));
     open_port::record(&config, server.address(), &directory)?;
     say(format_args!(
         "meta process of cluster {cluster}: ready in {:.1} s on {address}",
@@ -344,6 +350,14 @@ impl MetaProcess {
         let is_silent = !known.voters.is_empty() && shard.leader_silence() > SILENCE_MIN / 2;
         self.peers.watch(addresses, follows && (is_silent || self.leader(shard).is_none()));
         Ok(known)
+    }
+
+    /// Returns the registered meta processes; none during a full copy.
+    fn contacts(&self) -> Contacts {
+        let shard = self.shard.lock().clone();
+        let known = shard.and_then(|it| MetaProcesses::logged(&it).ok()).unwrap_or_default();
+        let metas = known.all.into_iter().map(|(_, address)| address).collect();
+        Contacts { cluster: self.cluster, address: self.address.clone(), metas }
     }
 
     /// Returns the error that ends a process with an outdated directory.

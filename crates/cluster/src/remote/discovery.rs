@@ -1,0 +1,83 @@
+//! Finds the meta processes through any meta or shard process of the cluster.
+
+use std::time::Duration;
+
+use cortex_shard_api::cluster::{ClusterError, Identity, Join};
+use cortex_shard_rpc::{CallError, Service, ServiceClient};
+use futures::{StreamExt, stream::FuturesUnordered};
+use serde::{Deserialize, Serialize};
+
+use super::Shared;
+use crate::replica_set::refused;
+
+const SERVICE: &str = "cortexdb.Discovery";
+
+/// Longest time by which a frozen process delays the start of another process.
+const ANSWER_WAIT: Duration = Duration::from_secs(1);
+
+/// A process's knowledge of its cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Contacts {
+    pub cluster: Identity,
+    /// Advertised address of the process itself.
+    pub address: String,
+    /// Advertised addresses of all meta processes.
+    pub metas: Vec<String>,
+}
+
+/// Returns the service that sends the contacts to starting processes.
+pub fn serve_contacts(contacts: impl Fn() -> Contacts + Send + Sync + 'static) -> Service {
+    Service::new(SERVICE).unary("contacts", move |(): ()| std::future::ready(contacts()))
+}
+
+impl Shared {
+    /// Learns the addresses of the meta processes. Returns the cluster to join, if it is known.
+    pub(super) async fn discover(&self, join: &Join) -> Result<Option<Identity>, ClusterError> {
+        let places = self.places.lock().clone();
+        let mut answers = ask(places, join.cluster).await;
+        let is_silent = answers.iter().all(|it| matches!(it, Err(CallError::Unavailable { .. })));
+        if is_silent {
+            let stored = self.stored.lock().clone();
+            answers = ask(stored, join.cluster).await;
+        }
+        let mut found: Vec<Contacts> = answers.into_iter().flatten().collect();
+        found.retain(|it| join.cluster.is_none_or(|ours| ours == it.cluster));
+        let Some(first) = found.first() else { return Ok(join.cluster) };
+        if let Some(other) = found.iter().find(|it| it.cluster != first.cluster) {
+            return Err(refused(format!(
+                "could not join: {} belongs to cluster {}, and {} to cluster {}. Correct --join. If \
+                 a meta process has lost its disk, start it with --join on an empty directory",
+                first.address, first.cluster, other.address, other.cluster
+            )));
+        }
+        for address in found.iter().flat_map(|it| &it.metas) {
+            // A gateway that joined one process under two names would get two IDs.
+            let is_listed = !is_silent && found.iter().any(|it| it.address == *address);
+            if !is_listed && *address != join.address {
+                self.add_place(address);
+            }
+        }
+        Ok(Some(first.cluster))
+    }
+}
+
+/// Asks processes concurrently, until all have answered or one belongs to `cluster`.
+async fn ask(
+    places: Vec<ServiceClient>,
+    cluster: Option<Identity>,
+) -> Vec<Result<Contacts, CallError>> {
+    let mut asked = FuturesUnordered::new();
+    for calls in places {
+        asked.push(async move {
+            calls.unary::<(), Contacts>(SERVICE, "contacts", &(), ANSWER_WAIT).await
+        });
+    }
+    let mut answers = Vec::new();
+    while let Some(answer) = asked.next().await {
+        if answer.as_ref().is_ok_and(|it| Some(it.cluster) == cluster) {
+            return vec![answer];
+        }
+        answers.push(answer);
+    }
+    answers
+}
