@@ -339,6 +339,9 @@ impl ClusterServer {
         let mut command = self.command(process)?;
         command.args([node.role(), "--listen", &process.address()]);
         command.args(self.certificate_flags(node));
+        // The first start need not wait. After a lost disk, a busy machine must not miss a claim.
+        command
+            .env("CORTEX_CREATE_WAIT_SECONDS", if log.metadata()?.len() == 0 { "0" } else { "5" });
         if self.certificates.is_none() && process.host.address != Host::loopback().address {
             // Earlier releases would reject the flag, but ignore the variable.
             command.env("CORTEX_INSECURE", "true");

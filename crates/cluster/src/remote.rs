@@ -5,6 +5,7 @@
 //! the IDs from its first join. The other methods identify the session by its ID. Only the leader
 //! of the meta processes answers; `failover` finds it.
 
+mod claims;
 mod discovery;
 mod failover;
 
@@ -34,6 +35,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::watch, task::AbortHandle};
 
+pub use self::claims::Claims;
 pub use self::discovery::{Contacts, serve_contacts};
 use self::failover::{Search, keep};
 use super::{

@@ -33,7 +33,8 @@ pub async fn set_up() -> Result<()> {
     let (founder, followers) = process::all()[..3].split_at(1);
     for process in founder.iter().chain(&process::all()[3..]).chain(followers) {
         process.start_in(Duration::ZERO);
-        sleep(millis(500)).await;
+        // The founder first listens for an existing cluster.
+        sleep(millis(if process.index == 0 { 3000 } else { 500 })).await;
     }
     let mut client = Client::of_any_gateway("setup");
     for (shard, node) in [(1, 2), (2, 1), (2, 3)] {

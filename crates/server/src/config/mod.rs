@@ -194,6 +194,17 @@ pub(crate) fn lease_seconds() -> Result<Option<u64>> {
     }
 }
 
+/// Returns how long a meta process listens for an existing cluster before it creates a cluster.
+pub(crate) fn creation_wait() -> Result<Duration> {
+    // Covers two claims of another meta process that time out.
+    const DEFAULT: Duration = Duration::from_secs(2);
+    let Some(text) = variable("CORTEX_CREATE_WAIT_SECONDS") else { return Ok(DEFAULT) };
+    match text.parse() {
+        Ok(seconds) => Ok(Duration::from_secs(seconds)),
+        Err(_) => bail!("CORTEX_CREATE_WAIT_SECONDS must be a whole number, not \"{text}\""),
+    }
+}
+
 /// Returns the data directory from the flag or the file.
 fn data_dir(flag: Option<PathBuf>, file: &File) -> PathBuf {
     flag.or_else(|| file.data_dir.clone()).unwrap_or_else(|| PathBuf::from(DATA_DIR_DEFAULT))

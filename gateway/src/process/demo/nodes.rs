@@ -121,6 +121,7 @@ fn spawn(directory: &Path, addresses: &[String], node: usize) -> Result<Child> {
     {
         command.env_remove(name);
     }
+    command.env("CORTEX_CREATE_WAIT_SECONDS", "0");
     // In a group of its own, a child does not receive the Ctrl-C of the terminal.
     command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     end_with_parent(&mut command);

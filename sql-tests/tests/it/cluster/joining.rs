@@ -1,13 +1,13 @@
 //! Starting processes find their cluster, and no other cluster.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{
     ClusterServer,
     cluster::{Node, free_port},
     patience::await_value,
 };
 
-use super::recovery::{await_voters, three_metas};
+use super::recovery::{await_voters, restart_on_new_disk, three_metas};
 use crate::backup::{program, refused};
 
 #[test]
@@ -37,4 +37,37 @@ fn gateway_with_addresses_of_two_clusters_does_not_start() -> Result<()> {
     let join = [one.address(Node::Meta)?, other.address(Node::Meta)?].join(",");
     let listen = format!("127.0.0.1:{}", free_port()?);
     refused(program("gateway")?.args(["--listen", &listen, "--join", &join]), &["Correct --join"])
+}
+
+#[test]
+fn first_meta_process_on_an_empty_disk_rejoins_its_cluster() -> Result<()> {
+    let _alone = super::alone();
+    let (mut cluster, mut client) = three_metas()?;
+    let mut checked = || {
+        await_voters(&mut client, 0, "0 2 3")?;
+        restart_on_new_disk(&mut cluster, Node::Meta)?;
+        cluster.kill(Node::Gateway(1))?;
+        cluster.add_flags(Node::Gateway(1), &["--join", &cluster.address(Node::Meta)?])?;
+        cluster.restart(Node::Gateway(1))?;
+        client = cluster.connect(1)?;
+        client.simple("TABLE t")?;
+        client.simple("SELECT cortex.remove_replica(0, 0)")?;
+        await_voters(&mut client, 0, "2 3 4")?;
+        cluster.kill(Node::Meta)?;
+        cluster.restart(Node::Meta)?;
+        await_value(
+            &mut client,
+            "SELECT count(*) FROM cortex.verify_replicas(0) WHERE is_equal",
+            "3",
+        )
+    };
+    checked().with_context(|| cluster.logs())
+}
+
+#[test]
+fn only_meta_process_on_an_empty_disk_creates_no_cluster() -> Result<()> {
+    let mut cluster = ClusterServer::start(1, 0)?;
+    let error = restart_on_new_disk(&mut cluster, Node::Meta).err().context("it has started")?;
+    ensure!(error.to_string().contains("could not create a cluster"), "{error}");
+    Ok(())
 }

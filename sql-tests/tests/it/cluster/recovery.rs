@@ -127,7 +127,7 @@ pub(super) fn three_replicas() -> Result<(ClusterServer, Client)> {
     Ok((cluster, client))
 }
 
-fn restart_on_new_disk(cluster: &mut ClusterServer, node: Node) -> Result<()> {
+pub(super) fn restart_on_new_disk(cluster: &mut ClusterServer, node: Node) -> Result<()> {
     cluster.kill(node)?;
     fs::remove_dir_all(cluster.data_dir(node))?;
     cluster.restart(node)

@@ -5,6 +5,7 @@
 //! through `cortex.promote(0)` or an election. A process is identified by the identity in its data
 //! directory.
 
+mod creation;
 mod follow;
 mod lead;
 mod peers;
@@ -35,7 +36,7 @@ use cortex_shard_api::{
     version::Versions,
 };
 use cortex_shard_node::{Shard, ShardConfig, copy_shard, put_in_place};
-use cortex_shard_rpc::server::Shards;
+use cortex_shard_rpc::{Server, ServerConfig, server::Shards};
 use cortex_telemetry::say;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ use super::{
     join, open_port, ready, repair,
 };
 use crate::{
-    config::{NodeConfig, NodeTls, addresses, lease_seconds},
+    config::{NodeConfig, NodeTls, addresses, creation_wait, lease_seconds},
     data_dir::{NodeDir, Owner},
     open_files::tables_of_each_shard,
     run::Signals,
@@ -93,11 +94,11 @@ struct MetaProcess {
 struct Outdated(String);
 
 /// Runs until Ctrl-C or SIGTERM.
-pub async fn run(config: NodeConfig) -> Result<()> {
+pub async fn run(mut config: NodeConfig) -> Result<()> {
     let begun = Instant::now();
     let lease_seconds = lease_seconds()?;
     let mut signals = Signals::new()?;
-    let (server, address) = bind(&config).await?;
+    let (mut server, address) = bind(&config).await?;
     let mut directory = NodeDir::open(&config.data_dir, Owner::Meta)?;
     let path = config.data_dir.join("meta");
     put_in_place(&path).with_context(|| path.display().to_string())?;
@@ -106,8 +107,20 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         ..ShardConfig::new(ShardId::META, directory.shard_directory("meta")?)
     };
     let run = rand::random();
-    let peers = addresses(config.join.as_deref().unwrap_or_default());
-    let is_new = directory.identity.cluster.is_none();
+    let (is_new, wait) = (directory.identity.cluster.is_none(), creation_wait()?);
+    let mut peers = addresses(config.join.as_deref().unwrap_or_default());
+    if is_new && peers.is_empty() && !wait.is_zero() {
+        let listen = server.address();
+        config.join = tokio::select! {
+            claimed = creation::await_claim(server, wait) => claimed?,
+            () = signals.next() => {
+                say("stopped while starting");
+                return Ok(());
+            }
+        };
+        peers.extend(config.join.clone());
+        server = Server::bind(listen, ServerConfig::new(String::new(), config.tls.clone())).await?;
+    }
     if is_new && !peers.is_empty() {
         let request = follower((directory.identity.node, run), None, &address, Term(0));
         let copying = copy(&config, request, &shard_config);
@@ -177,6 +190,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     report_health(Subject::Node(Arc::new(replicas)));
     let mut holding = AbortOnDropHandle::new(tokio::spawn(process.clone().hold()));
     let watching = AbortOnDropHandle::new(tokio::spawn(process.clone().watch_damage()));
+    let claiming = AbortOnDropHandle::new(tokio::spawn(process.clone().claim_addresses()));
     let mut failure = None;
     let stopping = async {
         tokio::select! {
@@ -190,7 +204,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         }
     };
     let served = server.serve(stopping).await;
-    drop((holding, watching));
+    drop((holding, watching, claiming));
     if let Some(service) = process.leader_slot.service()
         && let Err(error) = service.end().await
     {
