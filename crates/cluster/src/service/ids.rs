@@ -23,7 +23,27 @@ const TWIN_WAIT: Duration = Duration::from_secs(8);
 /// Reserved for the first shard, whichever process joins before it: schema `public` lives there.
 const HOME: u32 = ShardId::HOME.0;
 
+/// First protocol version whose shard processes accept an ID without a shard.
+const REPLACEMENTS_SINCE: u32 = 14;
+
 impl MetaSession {
+    /// Returns the type under which a process joins. A new shard process at the address of a
+    /// replica has lost that replica's disk, and creates no shard.
+    pub(super) async fn role_of(&self, join: &Join) -> Role {
+        let records = self.service.records.lock().await;
+        if join.role != Role::Shard
+            || records.head.version < REPLACEMENTS_SINCE
+            || records.shards.values().any(|it| it.node == join.node)
+        {
+            return join.role;
+        }
+        let replicas = self.service.state.lock().show_replicas();
+        let is_taken =
+            replicas.iter().any(|it| it.shard != ShardId::META && it.address == join.address);
+        let is_node = records.nodes.values().any(|it| it.node == join.node);
+        if is_node || is_taken && join.member.is_none() { Role::Node } else { Role::Shard }
+    }
+
     /// Waits until no other process with the same identity is connected. Detecting a lost host
     /// takes a moment.
     pub(super) async fn refuse_twins(&self, join: &Join) -> Result<(), ClusterError> {

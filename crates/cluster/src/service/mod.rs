@@ -469,6 +469,7 @@ impl MetaClient for MetaSession {
             )));
         }
         self.service.check_release(&join).await?;
+        let join = Join { role: self.role_of(&join).await, ..join };
         let member = loop {
             self.refuse_twins(&join).await?;
             let member = match join.role {

@@ -74,6 +74,8 @@ pub async fn run(config: NodeConfig) -> Result<()> {
             return Ok(());
         }
     };
+    // A process that replaces a lost disk gets no shard.
+    let has_own = has_own && members.shards().any(|it| it.id == joined.member);
     let queries = query_runtime()?;
     let server = server
         .with_cluster(joined.cluster.to_string())

@@ -7,7 +7,7 @@ use cortex_sql_tests::{
     patience::await_value,
 };
 
-use super::recovery::{await_voters, restart_on_new_disk, three_metas};
+use super::recovery::{await_voters, restart_on_new_disk, three_metas, three_replicas, value};
 use crate::backup::{program, refused};
 
 #[test]
@@ -70,4 +70,26 @@ fn only_meta_process_on_an_empty_disk_creates_no_cluster() -> Result<()> {
     let error = restart_on_new_disk(&mut cluster, Node::Meta).err().context("it has started")?;
     ensure!(error.to_string().contains("could not create a cluster"), "{error}");
     Ok(())
+}
+
+#[test]
+fn shard_process_on_an_empty_disk_creates_no_shard() -> Result<()> {
+    let _alone = super::alone();
+    let (mut cluster, mut client) = three_replicas()?;
+    let mut checked = || {
+        await_voters(&mut client, 1, "1 2 3")?;
+        restart_on_new_disk(&mut cluster, Node::Shard(1))?;
+        ensure!(value(&mut client, "SELECT max(shard_id) FROM cortex.replicas")? == "1");
+        await_value(&mut client, "SELECT count(*) FROM t", "100")?;
+        client.simple("SELECT cortex.add_replica(1, 4)")?;
+        client.simple("SELECT cortex.remove_replica(1, 1)")?;
+        await_voters(&mut client, 1, "2 3 4")?;
+        for node in [Node::Meta, Node::Shard(1)] {
+            cluster.kill(node)?;
+            cluster.restart(node)?;
+            await_value(&mut client, "SELECT state FROM cortex.replicas WHERE node_id = 4", "up")?;
+        }
+        anyhow::Ok(())
+    };
+    checked().with_context(|| cluster.logs())
 }
