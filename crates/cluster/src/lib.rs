@@ -41,6 +41,8 @@ mod records;
 
 mod replica_set;
 
+pub mod redundancy;
+
 pub mod renewed;
 
 pub mod recovery;

@@ -333,7 +333,11 @@ impl Cluster {
     /// reference tables, which any table may refer to.
     pub fn placeable(&self, catalog: &Catalog) -> Vec<ShardId> {
         let members = self.members.load();
-        let is_draining = |id: &ShardId| members.shards().any(|it| it.id == id.0 && it.is_draining);
+        // The client of a new shard process can exist before its member is cached.
+        let is_draining = |id: &ShardId| {
+            let member = members.shards().find(|it| it.id == id.0);
+            member.map_or(self.reach.get().is_some(), |it| it.is_draining)
+        };
         let lacks_copies = |id: &ShardId| {
             catalog.linked_tables(Link::Reference).any(|table| {
                 matches!(&table.descriptor.placement, Placement::Reference(copies) if !copies.contains(id))

@@ -14,6 +14,8 @@ use cortex_shard_api::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use crate::redundancy::Redundancy;
+
 /// Key prefix of all entries.
 pub(super) const PREFIX: u8 = 2;
 
@@ -59,6 +61,10 @@ pub(super) struct ShardRecord {
     pub node: Identity,
     pub address: String,
     pub is_draining: bool,
+    /// True while a new shard lacks replicas. `is_draining` is set too, so that gateways of every
+    /// release place no rows on the shard.
+    #[serde(default)]
+    pub is_joining: bool,
     /// True if the shard was removed. Its process may not rejoin.
     pub is_removed: bool,
     /// The node that leads the shard; `None` for the process that created it.
@@ -81,12 +87,25 @@ pub(super) struct ShardRecord {
 }
 
 impl ShardRecord {
+    fn redundancy(&self) -> Redundancy {
+        Redundancy { n_replicas: self.followers.len() + 1, n_voters: self.voters.len() }
+    }
+
+    /// Keeps rows off a new shard until it is replicated like the shards that take rows.
+    pub fn update_joining(&mut self, records: &Records) {
+        let others = records.shards.values().filter(|it| !it.is_removed && !it.is_draining);
+        let required = Redundancy::least(others.map(ShardRecord::redundancy));
+        self.is_joining = !self.redundancy().meets(required);
+        self.is_draining = self.is_joining;
+    }
+
     /// Returns the record of a shard without followers.
     pub fn new(node: Identity, address: String) -> ShardRecord {
         ShardRecord {
             node,
             address,
             is_draining: false,
+            is_joining: false,
             is_removed: false,
             leader: None,
             term: 0,

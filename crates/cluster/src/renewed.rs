@@ -39,7 +39,7 @@ pub async fn renew(meta: Arc<dyn ShardClient>, to: &Renewed) -> Result<(), Shard
     }
     for (shard, (node, term)) in &to.shards {
         let old = records.shards.get(shard);
-        let is_draining = old.is_some_and(|record| record.is_draining);
+        let is_draining = old.is_some_and(|record| record.is_draining && !record.is_joining);
         let new = ShardRecord::new(*node, String::new());
         let new = ShardRecord { is_draining, term: term.0, ..new };
         records.change(&*meta, head.clone(), Some(Change::Shard(*shard, new))).await?;

@@ -17,6 +17,8 @@ const FOLLOWERS_MAX: usize = 8;
 /// The replicas of a shard.
 #[derive(Clone, Debug)]
 pub(super) struct ReplicaSet {
+    /// `ShardRecord::is_joining`
+    pub is_joining: bool,
     pub leader: NodeId,
     pub term: Term,
     pub followers: Vec<NodeId>,
@@ -31,6 +33,7 @@ impl ReplicaSet {
     /// Returns the state of a shard that has one replica.
     pub fn alone(leader: NodeId) -> ReplicaSet {
         ReplicaSet {
+            is_joining: false,
             leader,
             term: Term(1),
             followers: Vec::new(),
@@ -42,6 +45,7 @@ impl ReplicaSet {
 
     pub fn of(shard: ShardId, record: &ShardRecord) -> ReplicaSet {
         ReplicaSet {
+            is_joining: record.is_joining,
             leader: record.leader.unwrap_or(NodeId(shard.0)),
             // The stored term is 0 if the shard never changed its leader.
             term: Term(record.term.max(1)),

@@ -301,13 +301,16 @@ pub static FUNCTIONS: &[Function] = &[
         oid: 9222,
         schema: "cortex",
         name: "add_shard",
-        arguments: &[argument("address", SqlType::Text)],
+        arguments: &[
+            argument("address", SqlType::Text),
+            defaulted("force", SqlType::Bool, "false"),
+        ],
         columns: &[("add_shard", SqlType::Int4)],
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "copy all reference tables to the shard that joined from this address; \
-            returns its ID",
+        description: "give the shard that joined from this address its replicas and all reference \
+            tables; returns its ID",
     },
     Function {
         id: Administration::DrainShard,

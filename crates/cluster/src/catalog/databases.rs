@@ -97,7 +97,8 @@ impl CatalogStore {
                 check_free(&base, name)?;
                 let owner = owner.as_ref().map_or(Ok(role), |owner| role_by_name(&base, owner))?;
                 let oid = base.ids.oid()?;
-                let home = self.data_shards().first().copied().unwrap_or(ShardId::HOME);
+                let home =
+                    self.cluster().placeable(&base).first().copied().unwrap_or(ShardId::HOME);
                 let DatabaseOptions { collate, ctype, .. } = DatabaseOptions::read(options)?;
                 let database = Database { oid, name: name.clone(), owner, collate, ctype };
                 next.create_database(database, base.ids.oid()?, home);

@@ -632,6 +632,7 @@ impl MetaClient for MetaSession {
     async fn set_draining(&self, shard: ShardId, is_draining: bool) -> Result<(), ClusterError> {
         let change = |record: &mut ShardRecord, _: &Records| {
             record.is_draining = is_draining;
+            record.is_joining = false;
             Ok(())
         };
         self.change_shard(shard, change).await
@@ -649,6 +650,9 @@ impl MetaClient for MetaSession {
             let mut held = ReplicaSet::of(shard, record);
             held.change(shard, change, records)?;
             held.store(record);
+            if record.is_joining {
+                record.update_joining(records);
+            }
             Ok(())
         })
         .await

@@ -128,12 +128,18 @@ impl State {
     pub(super) fn show(&self, role: Role, id: u32, known: &MemberEntry) -> Member {
         let leader = self.replicas.get(&ShardId(id)).filter(|_| role == Role::Shard);
         let at = leader.and_then(|held| self.process(held.leader)).unwrap_or(known);
+        let is_joining = leader.is_some_and(|held| held.is_joining);
+        let state = leader.map_or(at.shown(), |held| self.replica_state(ShardId(id), held.leader));
         Member {
             role,
             id,
             address: at.address.clone(),
-            state: leader.map_or(at.shown(), |held| self.replica_state(ShardId(id), held.leader)),
-            is_draining: known.is_draining,
+            state: if is_joining && state == MemberState::Up {
+                MemberState::Joining
+            } else {
+                state
+            },
+            is_draining: known.is_draining || is_joining,
             seen_micros: if at.is_live() { now_micros() } else { at.seen_micros },
             catalog_version: known.catalog_version,
         }

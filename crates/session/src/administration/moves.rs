@@ -123,8 +123,8 @@ pub(super) fn check_takes(gateway: &Arc<Gateway>, to: ShardId) -> Result<(), PgE
     }
     let members = cluster.members();
     if members.shards().any(|shard| shard.id == to.0 && shard.is_draining) {
-        return Err(invalid(format!("shard {to} is being drained"))
-            .with_hint("Choose another target shard."));
+        return Err(invalid(format!("shard {to} is being drained, or lacks replicas"))
+            .with_hint("Choose another target shard, or run cortex.add_shard for this shard."));
     }
     Ok(())
 }

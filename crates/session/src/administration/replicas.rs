@@ -12,6 +12,7 @@ use std::{
 use cortex_cluster::{
     Cluster,
     promotion::{Asked, POLL, ask, not_now},
+    redundancy::Redundancy,
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Notice;
@@ -95,6 +96,37 @@ pub(super) async fn add_replica(
         tokio::time::sleep(10 * POLL).await;
     }
     Ok(vec![vec![Datum::Int4(node.0 as i32)]])
+}
+
+/// Gives a shard the replicas and voters that all other shards have.
+pub(super) async fn replicate_like_others(
+    cluster: &Cluster,
+    shard: ShardId,
+) -> Result<(), PgError> {
+    let mut members = cluster.fresh_members().await?;
+    let required = Redundancy::required(&members, shard);
+    let lacks = |n: usize, noun: &str| {
+        not_now(format!("could not add shard {shard}: it needs {n} {noun}, like the other shards"))
+            .with_hint("Start more shard processes and retry, or accept fewer with force => true.")
+    };
+    while members.replicas_of(shard).count() < required.n_replicas {
+        let node =
+            choose_node(&members, shard).ok_or_else(|| lacks(required.n_replicas, "replicas"))?;
+        cluster.meta().change_replicas(shard, ReplicaChange::Add(node)).await?;
+        members = cluster.fresh_members().await?;
+        // The gateway creates its client of a new shard in the background.
+        while cluster.shards.get(shard).is_err() || !has_caught_up(cluster, shard, node).await? {
+            tokio::time::sleep(10 * POLL).await;
+        }
+    }
+    if !Redundancy::of(&members, shard).meets(required) {
+        cluster.meta().change_replicas(shard, ReplicaChange::Elect(true)).await?;
+        await_voters(cluster, shard).await?;
+        if !Redundancy::of(&*cluster.fresh_members().await?, shard).meets(required) {
+            return Err(lacks(required.n_voters, "voters"));
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn remove_replica(

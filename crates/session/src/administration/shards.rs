@@ -9,6 +9,7 @@ use cortex_shard_api::{Datum, ShardId, client::Row, cluster::MemberState};
 use super::{
     Arguments,
     rebalance::{add_planned, planned_moves},
+    replicas::replicate_like_others,
 };
 use crate::session::shared::Gateway;
 
@@ -47,11 +48,17 @@ pub(super) async fn add_shard(
             "Start it first: cortexdb shard --listen {address} --data-dir DIR --join META."
         )));
     };
-    if shard.state != MemberState::Up {
-        return Err(not_now(format!("the shard at {address} is {}", shard.state)));
-    }
     let id = ShardId(shard.id);
+    let state = members.replicas_of(id).next().map_or(shard.state, |leader| leader.state);
+    if state != MemberState::Up {
+        return Err(not_now(format!("the shard at {address} is {state}")));
+    }
+    if !arguments.boolean(1)? {
+        replicate_like_others(&cluster, id).await?;
+    }
     cluster.meta().set_draining(id, false).await?;
+    // The next statement places rows by the cached members.
+    cluster.fresh_members().await?;
     gateway.moves.add_copies(id).await?;
     Ok(vec![vec![Datum::Int4(id.0 as i32)]])
 }

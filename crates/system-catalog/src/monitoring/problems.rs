@@ -140,10 +140,23 @@ impl Problems {
                 continue;
             };
             let has_other_node = members.shards().filter(|it| !it.address.is_empty()).count() > 1;
-            if followers.is_empty() && has_other_node && shard != ShardId::META {
+            let idle = members.shards().find(|it| it.id == shard.0 && it.is_draining);
+            if let Some(joining) = idle.filter(|it| it.state == MemberState::Joining) {
+                let address = joining.address.replace('\'', "''");
+                self.add(
+                    (Severity::Warning, "shard_joining"),
+                    &subject,
+                    "takes no rows, because it has fewer replicas or voters than the other shards",
+                    "Add its replicas.",
+                    Some(format!("SELECT cortex.add_shard('{address}')")),
+                );
+            } else if followers.is_empty() && has_other_node && shard != ShardId::META {
+                let is_exception = idle.is_none()
+                    && members.replicas.iter().any(|it| !it.leads && it.shard != ShardId::META);
+                let severity = if is_exception { Severity::Warning } else { Severity::Info };
                 let fix = Some(format!("SELECT cortex.add_replica({shard})"));
                 self.add(
-                    (Severity::Info, "no_follower"),
+                    (severity, "no_follower"),
                     &subject,
                     "has no follower",
                     "Add a replica, so that the shard survives the loss of its machine.",

@@ -46,11 +46,12 @@ pub async fn shards(
         let member = members.shards().find(|member| member.id == id.0);
         let here = tables.iter().filter(|table| table.descriptor.shards().contains(&id));
         let epoch = here.clone().map(|table| table.descriptor.epoch()).max();
-        let is_draining = member.is_some_and(|member| member.is_draining);
+        let is_draining =
+            member.is_some_and(|it| it.is_draining && it.state != MemberState::Joining);
         let state = match is_up {
             false => "down",
             true if is_draining => "draining",
-            // The shard lacks copies of reference tables, and receives no data until it has them.
+            // The shard receives no data until it has its replicas and the reference tables.
             true if !placeable.contains(&id) => "joining",
             true => "up",
         };

@@ -13,6 +13,7 @@ mod failover;
 mod faults;
 mod fencing;
 mod gateways;
+mod growth;
 mod isolation;
 mod joining;
 mod kills;
