@@ -278,7 +278,7 @@ fn choose(
                 .with_hint("Query cortex.replicas to list the followers."))
         }
         Some(node) => Ok(node),
-        None => most_advanced(if leads { followers } else { asked })
+        None => if leads { successor(followers) } else { most_advanced(asked) }
             .or(may_stay.then_some(leader.replica.node))
             .ok_or_else(|| {
                 not_now(format!(
@@ -343,6 +343,12 @@ fn lost(chosen: &Asked, all: &[Asked]) -> Option<GivenUp> {
 fn most_advanced(followers: &[Asked]) -> Option<NodeId> {
     let there = followers.iter().filter(|it| it.status.is_some());
     there.max_by_key(|it| it.rank()).map(|it| it.replica.node)
+}
+
+/// Returns the follower for a switchover. A voter is preferred, because a leader becomes a voter.
+fn successor(followers: &[Asked]) -> Option<NodeId> {
+    let there = followers.iter().filter(|it| it.status.is_some());
+    there.max_by_key(|it| (it.replica.votes, it.rank())).map(|it| it.replica.node)
 }
 
 /// Returns the follower to promote. Fails if it is unreachable.

@@ -1,6 +1,9 @@
 //! Rules that keep new shards and new voters from lowering the fault tolerance (docs/adr/0039).
 
-use cortex_shard_api::{ShardId, cluster::Members};
+use cortex_shard_api::{
+    ShardId,
+    cluster::{MemberState, Members, Replica},
+};
 
 /// The replicas of a shard, counted.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,4 +39,21 @@ impl Redundancy {
     pub fn meets(self, required: Redundancy) -> bool {
         self.n_replicas >= required.n_replicas && self.n_voters >= required.n_voters
     }
+}
+
+/// Returns true if a shard admits no voter until a lost voter returns or is removed.
+///
+/// An even number of voters needs a larger majority. The newcomer often runs on the lost voter's
+/// machine, whose next failure would then cost two votes.
+pub fn defers_admission(replicas: &[Replica], shard: ShardId) -> bool {
+    let replicas = replicas.iter().filter(|it| it.shard == shard);
+    // The connection of a lost host stays open for a while.
+    let is_replaced = |voter: &Replica| {
+        replicas.clone().any(|it| {
+            it.address == voter.address && it.node != voter.node && it.state != MemberState::Down
+        })
+    };
+    let mut voters = replicas.clone().filter(|it| it.votes);
+    voters.clone().count() % 2 == 1
+        && voters.any(|it| it.state == MemberState::Down || is_replaced(it))
 }

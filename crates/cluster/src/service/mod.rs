@@ -46,6 +46,7 @@ use super::{
     clock::now_micros,
     metas::{check_release, epoch_of},
     records::{Change, Head, NodeRecord, Records, ShardRecord},
+    redundancy::defers_admission,
     replica_set::{ReplicaSet, admit, refused},
 };
 
@@ -643,6 +644,13 @@ impl MetaClient for MetaSession {
         shard: ShardId,
         change: ReplicaChange,
     ) -> Result<(), ClusterError> {
+        if matches!(&change, ReplicaChange::While(_, it) if matches!(**it, ReplicaChange::Admit(_)))
+            && defers_admission(&self.service.state.lock().show_replicas(), shard)
+        {
+            return Err(refused(format!(
+                "shard {shard} has an unreachable voter: remove it first"
+            )));
+        }
         if shard == ShardId::META {
             return self.change_meta_replicas(change).await;
         }

@@ -12,7 +12,7 @@ use std::{
 use cortex_cluster::{
     Cluster,
     promotion::{Asked, POLL, ask, not_now},
-    redundancy::Redundancy,
+    redundancy::{Redundancy, defers_admission},
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Notice;
@@ -240,7 +240,8 @@ async fn await_voters(cluster: &Cluster, shard: ShardId) -> Result<(), PgError> 
     while begun.elapsed() < VOTERS_WAIT {
         let members = cluster.fresh_members().await?;
         let votes = !members.voters_of(shard).is_empty();
-        let are_in = members.replicas_of(shard).all(|it| it.votes || it.state != MemberState::Up);
+        let are_in = members.replicas_of(shard).all(|it| it.votes || it.state != MemberState::Up)
+            || defers_admission(&members.replicas, shard);
         let wanted = votes.then(|| others_voting(&members, shard));
         let is_done = (are_in || !votes) && counts_on(cluster, shard).await == wanted;
         if is_done || cluster.missing_voters(shard).is_some() {

@@ -159,6 +159,13 @@ fn meta_process_on_a_new_disk_at_its_old_address_votes() -> Result<()> {
     restart_on_new_disk(&mut cluster, Node::MetaFollower(1))?;
     let mut checked = || {
         await_value(&mut client, "SELECT state FROM cortex.replicas WHERE node_id = 4", "up")?;
+        await_value(&mut client, "SELECT lag_bytes FROM cortex.replicas WHERE node_id = 4", "0")?;
+        // This call waits for admissions. With a fourth voter, one machine would end the quorum.
+        client.simple("SELECT cortex.set_replication(0, 'raft')")?;
+        thread::sleep(Duration::from_millis(500));
+        cluster.kill(Node::MetaFollower(1))?;
+        insist(&mut client, "COMMENT ON TABLE t IS 'two of three machines'", PATIENCE)?;
+        cluster.restart(Node::MetaFollower(1))?;
         client.simple("SELECT cortex.remove_replica(0, 2)")?;
         cluster.kill(Node::Meta)?;
         insist(&mut client, "CREATE TABLE IF NOT EXISTS u (id int PRIMARY KEY)", PATIENCE)?;
