@@ -38,7 +38,7 @@ pub struct Health(Mutex<Option<Subject>>);
 struct Status {
     /// It can serve some requests.
     is_running: bool,
-    /// A gateway takes writes for every shard; another process leads a shard.
+    /// A gateway takes writes for every shard and the catalog; another process leads a shard.
     is_primary: bool,
     /// A gateway takes writes for the home shard.
     is_partly_primary: bool,
@@ -104,12 +104,16 @@ async fn gateway_status(store: &CatalogStore) -> Status {
         let Ok(shard) = store.shard(id) else { return (id, None) };
         (id, probe(&*shard).await)
     });
-    let shards = join_all(probes).await;
+    // Without the meta leader, the gateway misses schema changes and failovers.
+    let meta = async { probe(&*store.shard(ShardId::META).ok()?).await };
+    let (shards, meta) = tokio::join!(join_all(probes), meta);
     let leads = |probe: &Option<Probe>| !is_standby && probe.as_ref().is_some_and(|it| it.leads);
     let mut lags = shards.iter().map(|(_, probe)| probe.as_ref()?.lag);
     Status {
-        is_running: shards.iter().any(|(_, probe)| probe.is_some()),
-        is_primary: !shards.is_empty() && shards.iter().all(|(_, probe)| leads(probe)),
+        is_running: shards.iter().any(|(_, probe)| leads(probe) || is_standby && probe.is_some()),
+        is_primary: leads(&meta)
+            && !shards.is_empty()
+            && shards.iter().all(|(_, probe)| leads(probe)),
         is_partly_primary: shards.iter().any(|(id, probe)| *id == ShardId::HOME && leads(probe)),
         lag: lags.try_fold(0, |most, lag| Some(most.max(lag?))),
         is_standby,

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
@@ -45,6 +46,19 @@ pub(crate) async fn ask_shards<T, F: Future<Output = Result<T, ShardError>>>(
 pub(crate) async fn leaders(store: &CatalogStore) -> Leaders {
     let shards = std::iter::once(ShardId::META).chain(store.data_shards()).collect();
     ask_shards(store, shards, |shard| async move { shard.replica_status().await }).await
+}
+
+/// Returns the shards whose leader serves. A leader without a quorum still reports its status.
+pub(crate) async fn serving(store: &CatalogStore) -> BTreeSet<ShardId> {
+    let shards = std::iter::once(ShardId::META).chain(store.data_shards()).collect();
+    let (cluster, members) = (store.cluster(), store.cluster().members());
+    let check_lease = |shard: Arc<dyn ShardClient>| {
+        // The clients of a standby reach followers.
+        let leader = members.replicas_of(shard.id()).find(|it| it.leads && cluster.is_standby());
+        let leader = leader.and_then(|it| cluster.replica(it.shard, &it.address).ok());
+        async move { leader.unwrap_or(shard).confirm_lead(Duration::ZERO).await }
+    };
+    ask_shards(store, shards, check_lease).await.into_keys().collect()
 }
 
 /// Returns the bytes of the leader's log that a follower has not applied.

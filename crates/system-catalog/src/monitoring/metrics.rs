@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{
-    cluster::{lag_bytes, leaders, members},
+    cluster::{lag_bytes, leaders, members, serving},
     problems::{self, Severity},
     samples::{Labels, Samples, counter, gauge, histogram},
     state::Monitoring,
@@ -86,9 +86,10 @@ pub async fn of_gateway(monitoring: &Monitoring, shards: Shards) -> Samples {
     add_statements(&mut out, monitoring);
     let clients = store.data_shards().into_iter().filter_map(|id| store.shard(id).ok());
     let clients: Vec<_> = clients.filter(|it| shards == Shards::All || !it.is_remote()).collect();
-    let (members, leaders, problems, of_shards) = tokio::join!(
+    let (members, leaders, serving, problems, of_shards) = tokio::join!(
         members(store),
         leaders(store),
+        serving(store),
         problems::find(monitoring),
         of_shards(clients)
     );
@@ -102,8 +103,8 @@ pub async fn of_gateway(monitoring: &Monitoring, shards: Shards) -> Samples {
         );
     }
     for shard in std::iter::once(ShardId::META).chain(store.data_shards()) {
-        let up = gauge("cortexdb_shard_up", "1 if the leader of the shard answers this gateway.");
-        out.add_count(up, &[("shard", &shard)], leaders.contains_key(&shard).into());
+        let up = gauge("cortexdb_shard_up", "1 if the leader of the shard serves this gateway.");
+        out.add_count(up, &[("shard", &shard)], serving.contains(&shard).into());
     }
     for replica in &members.replicas {
         let labels: Labels<'_> = &[("shard", &replica.shard), ("node", &replica.node)];
@@ -193,11 +194,12 @@ async fn of_shard(shard: &dyn ShardClient) -> Option<Samples> {
         tokio::try_join!(shard.status(), shard.replica_status(), shard.usage()).ok()?;
     let (total, mut out) = (usage.total, Samples::default());
     let labels: Labels<'_> = &[("shard", &shard.id())];
+    let has_lease = shard.confirm_lead(std::time::Duration::ZERO).await.is_ok();
     let accepts_writes = status.poisoned.is_none() && usage.has_room;
     for (metric, value) in [
         (
-            gauge("cortexdb_shard_leader", "1 if this replica is the leader."),
-            (replica.role != ReplicaRole::Follower).into(),
+            gauge("cortexdb_shard_leader", "1 if this replica leads and has its quorum."),
+            (replica.role != ReplicaRole::Follower && has_lease).into(),
         ),
         (
             gauge("cortexdb_shard_term", "The term, which grows with each change of the leader."),

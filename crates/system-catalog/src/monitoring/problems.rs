@@ -5,6 +5,7 @@ use cortex_cluster::{
     clock::{ANSWER_WAIT, now_micros},
     moves::record::Records,
 };
+use cortex_errors::client::LOST_QUORUM_HINT;
 use cortex_planner::catalog::{deparse::quote, edit::SUPERUSER};
 use cortex_shard_api::{
     ShardId,
@@ -15,7 +16,7 @@ use cortex_shard_api::{
 use futures::future::join_all;
 
 use super::{
-    cluster::{Leaders, ask_shards, leaders, members},
+    cluster::{Leaders, ask_shards, leaders, members, serving},
     state::Monitoring,
     waits::{ClusterActivity, Gateways},
 };
@@ -82,15 +83,17 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
         Ok((shard.status().await?, shard.usage().await.ok(), shard.storage_health().await.ok()))
     });
     let moves = async { Records(store.shard(ShardId::META).ok()?).all().await.ok() };
-    let (members, leaders, status, moves, activity) = tokio::join!(
+    let (members, mut leaders, serving, status, moves, activity) = tokio::join!(
         members(store),
         leaders(store),
+        serving(store),
         status,
         tokio::time::timeout(ANSWER_WAIT, moves),
         ClusterActivity::collect(monitoring, Gateways::All),
     );
+    leaders.retain(|shard, _| serving.contains(shard));
     let mut found = Problems::default();
-    found.of_replicas(&members, &leaders, store.data_shards());
+    found.of_replicas(&members, &leaders, store);
     for (shard, (status, usage, health)) in &status {
         found.of_shard(*shard, status, usage.as_ref());
         health.iter().for_each(|health| found.of_storage(*shard, health));
@@ -117,8 +120,8 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
 }
 
 impl Problems {
-    fn of_replicas(&mut self, members: &Members, leaders: &Leaders, shards: Vec<ShardId>) {
-        for shard in std::iter::once(ShardId::META).chain(shards) {
+    fn of_replicas(&mut self, members: &Members, leaders: &Leaders, store: &CatalogStore) {
+        for shard in std::iter::once(ShardId::META).chain(store.data_shards()) {
             let subject = if shard == ShardId::META {
                 "the meta shard".to_owned()
             } else {
@@ -126,6 +129,14 @@ impl Problems {
             };
             let followers: Vec<_> = members.replicas_of(shard).filter(|it| !it.leads).collect();
             let Some(leader) = leaders.get(&shard) else {
+                if let Some(nodes) = store.cluster().missing_voters(shard) {
+                    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+                    let predicate =
+                        format!("has lost its quorum: nodes {} are unreachable", nodes.join(", "));
+                    let kind = (Severity::Critical, "shard_down");
+                    self.add(kind, &subject, &predicate, LOST_QUORUM_HINT, None);
+                    continue;
+                }
                 let can_promote = shard != ShardId::META
                     && followers.iter().any(|it| it.state == MemberState::Up && !it.votes);
                 let fix = can_promote.then(|| format!("SELECT cortex.promote({shard})"));

@@ -20,7 +20,7 @@ use super::{
     rows::{Rows, count, maybe_text, oid, text},
     table_sizes::{TableSizes, rows_and_bytes},
 };
-use crate::monitoring::cluster::{lag_bytes, leaders, members};
+use crate::monitoring::cluster::{lag_bytes, leaders, members, serving};
 
 fn seen(member: Option<&Member>) -> Datum {
     let micros = member.map(|member| member.seen_micros).filter(|micros| *micros != 0);
@@ -39,8 +39,12 @@ pub async fn shards(
 ) -> Result<(), ValueError> {
     let tables: Vec<&Arc<Table>> = catalog.tables.values().collect();
     let ids = store.data_shards().into_iter().collect();
-    let (members, held, leaders) =
-        tokio::join!(members(store), TableSizes::on(ids, &tables, store), leaders(store));
+    let (members, held, leaders, serving) = tokio::join!(
+        members(store),
+        TableSizes::on(ids, &tables, store),
+        leaders(store),
+        serving(store)
+    );
     let placeable = store.cluster().placeable(catalog);
     for (id, is_up) in held.shards() {
         let member = members.shards().find(|member| member.id == id.0);
@@ -48,7 +52,7 @@ pub async fn shards(
         let epoch = here.clone().map(|table| table.descriptor.epoch()).max();
         let is_draining =
             member.is_some_and(|it| it.is_draining && it.state != MemberState::Joining);
-        let state = match is_up {
+        let state = match is_up && serving.contains(&id) {
             false => "down",
             true if is_draining => "draining",
             // The shard receives no data until it has its replicas and the reference tables.

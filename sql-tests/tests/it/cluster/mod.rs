@@ -21,6 +21,7 @@ mod late_joins;
 mod leases;
 mod led_moves;
 mod limits;
+mod lost_quorum;
 mod manual;
 mod meta_elections;
 mod monitoring;
