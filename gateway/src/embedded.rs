@@ -1,7 +1,7 @@
 //! Runs the gateway and the shards in one process.
 //!
 //! Only this module knows that the shards are local; all other code uses `ShardClient`. Shard 0 is
-//! the meta shard, and shards 1 to N hold rows. Each shard has a subdirectory of the data
+//! the meta shard, and the other shards hold rows. Each shard has a subdirectory of the data
 //! directory.
 
 use std::{path::Path, sync::Arc};
@@ -27,9 +27,10 @@ const REPLAY_WORTH_SAYING: u64 = 1;
 /// Opens every shard and the catalog.
 pub async fn open(request: OpenRequest) -> Result<Opened> {
     let n_shards = request.data_dir.shards;
+    let ids = request.data_dir.shard_ids.clone();
     let directory = request.data_dir.path.clone();
     let tables_max = tables_of_each_shard(request.config.connections_max, n_shards + 1);
-    let shards = tokio::task::spawn_blocking(move || open_shards(&directory, n_shards, tables_max))
+    let shards = tokio::task::spawn_blocking(move || open_shards(&directory, &ids, tables_max))
         .await
         .context("could not open the shards")??;
     let clients = shards.iter().map(|shard| shard.clone() as Arc<dyn ShardClient>).collect();
@@ -79,12 +80,13 @@ fn follow(shards: &[Arc<Shard>]) -> Vec<Follower> {
     followers
 }
 
-/// Opens shards 0 to n sequentially, because opening is disk-bound.
-fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec<Arc<Shard>>> {
+/// Opens the meta shard and the data shards sequentially, because opening is disk-bound.
+fn open_shards(directory: &Path, ids: &[u32], tables_max: usize) -> Result<Vec<Arc<Shard>>> {
     let mut shards = Vec::new();
     let name = |id| if id == 0 { "meta".to_owned() } else { format!("shard-{id}") };
-    let (known, new): (Vec<u32>, Vec<u32>) =
-        (0..=n_shards).partition(|id| Shard::exists(&directory.join(name(*id))));
+    let (known, new): (Vec<u32>, Vec<u32>) = std::iter::once(0)
+        .chain(ids.iter().copied())
+        .partition(|id| Shard::exists(&directory.join(name(*id))));
     let mut holds_data = false;
     for id in known.into_iter().chain(new.iter().copied()) {
         let name = name(id);
@@ -156,7 +158,7 @@ mod tests {
     async fn lost_shard_is_not_recreated() {
         let directory = std::env::temp_dir().join(format!("cortex-lost-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&directory);
-        let open = || open_shards(&directory, 2, 100);
+        let open = || open_shards(&directory, &[1, 2], 100);
         drop(open().expect("new ones"));
         // An interrupted first start resumes.
         std::fs::remove_dir_all(directory.join("shard-2")).expect("not made yet");

@@ -94,6 +94,11 @@ impl ReplicaSet {
                 || made.is_some_and(|it| !it.is_removed && !it.address.is_empty())
         };
         match change {
+            ReplicaChange::Add(node) if records.nodes.get(&node).is_some_and(|it| it.is_meta) => {
+                return Err(refused(format!(
+                    "node {node} is a meta process: choose a shard process from cortex.nodes"
+                )));
+            }
             ReplicaChange::Add(node) if !is_node(node) => {
                 return Err(refused(format!("node {node} does not exist")));
             }

@@ -40,6 +40,8 @@ pub struct DataDir {
     pub path: PathBuf,
     /// Number of data shards.
     pub shards: u32,
+    /// IDs of the data shards, ascending.
+    pub shard_ids: Vec<u32>,
     /// True if the directory was empty.
     pub is_new: bool,
     _lock: File,
@@ -85,6 +87,21 @@ struct Format {
     owner: Owner,
     /// Data shards of an embedded database.
     shards: u32,
+    /// Their IDs, unless these count from 1. The shard IDs of a restored cluster can have gaps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shard_ids: Option<Vec<u32>>,
+}
+
+impl Format {
+    fn new(owner: Owner, ids: Vec<u32>) -> Format {
+        let shards = ids.len() as u32;
+        let shard_ids = ids.iter().copied().ne(1..=shards).then_some(ids);
+        Format { version: owner.format_version(), owner, shards, shard_ids }
+    }
+
+    fn ids(&self) -> Vec<u32> {
+        self.shard_ids.clone().unwrap_or_else(|| (1..=self.shards).collect())
+    }
 }
 
 /// The data directory of one process of a cluster.
@@ -244,7 +261,7 @@ impl Restoring {
     }
 
     /// Completes the restore as a data directory of `cortexdb start`.
-    pub fn finish(self, shards: u32) -> Result<()> {
+    pub fn finish(self, shards: Vec<u32>) -> Result<()> {
         self.end(Owner::Embedded, shards)
     }
 
@@ -252,11 +269,11 @@ impl Restoring {
     pub fn finish_process(self, owner: Owner, identity: &NodeIdentity) -> Result<()> {
         write_identity(&self.path, identity)?;
         write_protected(&self.path)?;
-        self.end(owner, 0)
+        self.end(owner, Vec::new())
     }
 
-    fn end(self, owner: Owner, shards: u32) -> Result<()> {
-        write_format(&self.path, &Format { version: owner.format_version(), owner, shards })?;
+    fn end(self, owner: Owner, shards: Vec<u32>) -> Result<()> {
+        write_format(&self.path, &Format::new(owner, shards))?;
         fs::remove_file(self.path.join(RESTORING_FILE))?;
         File::open(&self.path)?.sync_all()?;
         Ok(())
@@ -313,10 +330,11 @@ impl DataDir {
                 format.shards
             );
         }
+        let shard_ids = format.ids();
         if is_new || format.version < FORMAT_VERSION {
             write_format(path, &Format { version: FORMAT_VERSION, ..format })?;
         }
-        Ok(DataDir { path: path.to_owned(), shards: format.shards, is_new, _lock: lock })
+        Ok(DataDir { path: path.to_owned(), shards: format.shards, shard_ids, is_new, _lock: lock })
     }
 }
 
@@ -335,7 +353,8 @@ impl StoppedDir {
         let (format, lock) = (read_format(&read(FORMAT_FILE)?, path)?, lock(path)?);
         let mut shards =
             Vec::from_iter((format.owner != Owner::Shard).then(|| (ShardId::META, "meta".into())));
-        shards.extend((1..=format.shards).map(|id| (ShardId(id), format!("shard-{id}").into())));
+        shards
+            .extend(format.ids().into_iter().map(|id| (ShardId(id), format!("shard-{id}").into())));
         if format.owner != Owner::Embedded {
             let identity =
                 read_identity(&read(IDENTITY_FILE)?).with_context(|| failed(IDENTITY_FILE))?;
@@ -358,7 +377,7 @@ impl StoppedDir {
 
     /// Completes a copy of this directory.
     pub fn finish_copy(&self, copy: Restoring) -> Result<()> {
-        copy.end(self.format.owner, self.format.shards)
+        copy.end(self.format.owner, self.format.ids())
     }
 }
 
@@ -379,7 +398,7 @@ fn claim(path: &Path, owner: Owner, shards: u32) -> Result<(Format, bool, File)>
         Ok(text) => (read_format(&text, path)?, false),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             refuse_foreign(path)?;
-            (Format { version: owner.format_version(), owner, shards }, true)
+            (Format::new(owner, (1..=shards).collect()), true)
         }
         Err(error) => {
             let context = format!("could not read {}", format_path.display());

@@ -40,7 +40,7 @@ struct Status {
     is_running: bool,
     /// A gateway takes writes for every shard and the catalog; another process leads a shard.
     is_primary: bool,
-    /// A gateway takes writes for the home shard.
+    /// A gateway takes writes for the first shard: the home shard, unless that was removed.
     is_partly_primary: bool,
     /// The bytes that a standby gateway or a follower lags, if it is one and hears its leader.
     lag: Option<u64>,
@@ -114,7 +114,7 @@ async fn gateway_status(store: &CatalogStore) -> Status {
         is_primary: leads(&meta)
             && !shards.is_empty()
             && shards.iter().all(|(_, probe)| leads(probe)),
-        is_partly_primary: shards.iter().any(|(id, probe)| *id == ShardId::HOME && leads(probe)),
+        is_partly_primary: shards.first().is_some_and(|(_, probe)| leads(probe)),
         lag: lags.try_fold(0, |most, lag| Some(most.max(lag?))),
         is_standby,
     }

@@ -74,7 +74,7 @@ pub async fn run(config: RestoreConfig) -> Result<()> {
     }
     progress.finish();
     if let Some(whole) = whole {
-        whole.finish(manifest.shards.len() as u32 - 1)?;
+        whole.finish(renewed.shards.keys().map(|id| id.0).collect())?;
     }
     for (process, owner, shard, node) in processes {
         let shard = (shard != ShardId::META).then_some(shard.0);
@@ -117,13 +117,10 @@ fn check_shards(shards: &[ShardFile], as_cluster: bool) -> Result<()> {
     if data.is_empty() || data.first().is_some_and(|file| file.shard == meta.shard) {
         bail!("the backup has no shards");
     }
-    let is_counted = data.iter().zip(1..).all(|(file, n)| file.shard == ShardId(n));
-    if !as_cluster && (!is_counted || data.len() > SHARDS_MAX as usize) {
+    if !as_cluster && data.len() > SHARDS_MAX as usize {
         bail!(
-            "the backup has {} shards with IDs up to {}, which do not fit into one process: \
-             restore it with --cluster",
-            data.len(),
-            data.last().map_or(0, |file| file.shard.0)
+            "the backup has {} shards, which do not fit into one process: restore it with --cluster",
+            data.len()
         );
     }
     Ok(())

@@ -147,7 +147,13 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         };
         open_port::record(&config, listen, &directory)?;
         say(ready);
-        if let Some(shard) = config.replica_of {
+        let is_missing = |shard: &u32| host.members.borrow().shards().all(|it| it.id != *shard);
+        // A restart keeps its arguments after the shard was removed.
+        if let Some(shard) = config.replica_of.filter(is_missing)
+            && identity.cluster.is_some()
+        {
+            say(format_args!("--replica-of {shard} is ignored: there is no such shard"));
+        } else if let Some(shard) = config.replica_of {
             let added = retry(|| add_replica(&*meta, ShardId(shard), host.node)).await;
             added.with_context(|| format!("--replica-of {shard}"))?;
         }

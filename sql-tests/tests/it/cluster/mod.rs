@@ -32,6 +32,7 @@ mod recovery;
 mod replicas;
 mod requests;
 mod restart;
+mod shard_ids;
 pub(crate) mod shuffles;
 mod slt;
 mod stalled;
