@@ -8,6 +8,7 @@
 mod claims;
 mod discovery;
 mod failover;
+mod relay;
 
 use std::{
     collections::HashMap,
@@ -24,7 +25,8 @@ use cortex_shard_api::{
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
     backend::{BackendSignal, QueuedSignal, SignalAnswer},
     cluster::{
-        ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, ReplicaChange, Report,
+        ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, Replica,
+        ReplicaChange, Report,
     },
     position::{LogPosition, PositionReport},
     version::hear_of_cluster,
@@ -35,9 +37,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::watch, task::AbortHandle};
 
-pub use self::claims::Claims;
-pub use self::discovery::{Contacts, serve_contacts};
 use self::failover::{Search, keep};
+pub use self::{
+    claims::Claims,
+    discovery::{Contacts, serve_contacts},
+    relay::serve_relay,
+};
 use super::{
     advisory::LEASE,
     service::{MetaService, MetaSession},
@@ -289,6 +294,8 @@ pub struct RemoteMeta {
 #[derive(Clone, Debug)]
 struct Open {
     calls: ServiceClient,
+    /// `SERVICE`, or `relay::RELAY` if `calls` reaches a relay.
+    service: &'static str,
     session: u64,
 }
 
@@ -299,6 +306,8 @@ struct Shared {
     places: Mutex<Vec<ServiceClient>>,
     /// Meta processes of an earlier start, which are asked if none of `places` answers.
     stored: Mutex<Vec<ServiceClient>>,
+    /// The replicas of the last members, whose processes can relay.
+    replicas: Mutex<Vec<Replica>>,
     /// The newest term of the meta shard that is known.
     term: AtomicU64,
     /// The session, while there is one.
@@ -331,6 +340,7 @@ impl RemoteMeta {
             config: config.clone(),
             places: Mutex::new(places.collect::<Result<_, _>>()?),
             stored: Mutex::default(),
+            replicas: Mutex::default(),
             term: AtomicU64::new(0),
             session: watch::Sender::new(None),
             said: Mutex::default(),
@@ -405,7 +415,7 @@ impl Open {
     ) -> Result<A, ClusterError> {
         let question = SessionRequest { session: self.session, ask };
         let answer = self.calls.unary::<_, Result<A, ClusterError>>(
-            SERVICE,
+            self.service,
             method,
             &question,
             wait.min(WAIT_MAX) + ANSWER_WAIT,
@@ -415,8 +425,9 @@ impl Open {
 }
 
 impl Shared {
-    /// Records the addresses of the other meta processes.
+    /// Records the addresses of the other meta processes and of the relays.
     fn learn(&self, members: &Members) {
+        self.replicas.lock().clone_from(&members.replicas);
         for replica in members.replicas_of(ShardId::META) {
             self.term.fetch_max(replica.term.0, Ordering::Relaxed);
             self.add_place(&replica.address);

@@ -12,6 +12,7 @@ mod client;
 mod cluster;
 mod directory_faults;
 mod faults;
+mod partial_partitions;
 mod runner;
 mod scenario;
 mod scripts;
@@ -66,6 +67,11 @@ fn check(scenario: impl runner::Scenario, seeds: &[u64]) -> Result<()> {
         failures.join("\n")
     );
     Ok(())
+}
+
+#[test]
+fn shard_fails_over_while_voters_cannot_reach_the_meta_leader() -> Result<()> {
+    check(partial_partitions::run, &seeds(0..1)?)
 }
 
 #[test]

@@ -20,7 +20,7 @@ use cortex_shard_rpc::{CallError, ServiceClient};
 use futures::{Stream, StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{Open, Opened, SERVICE, Shared, failed, leader_lost, unavailable};
+use super::{Open, Opened, SERVICE, Shared, failed, leader_lost, relay::RELAY, unavailable};
 
 /// Pause between heartbeats, and the timeout of each. Silence is noticed within twice this time.
 const HEARTBEAT: Duration = Duration::from_millis(500);
@@ -55,6 +55,11 @@ pub(super) enum Search {
 }
 
 impl Shared {
+    pub(super) fn with_newest_term(&self, join: &Join) -> Join {
+        let known = Term(self.term.load(Ordering::Relaxed));
+        Join { meta_term: join.meta_term.max(known), ..join.clone() }
+    }
+
     /// Asks all meta processes but `except` concurrently, and joins at the first that accepts.
     pub(super) async fn find_leader(
         &self,
@@ -62,8 +67,7 @@ impl Shared {
         search: Search,
         except: Option<&str>,
     ) -> Result<Session, ClusterError> {
-        let known = Term(self.term.load(Ordering::Relaxed));
-        let join = &Join { meta_term: join.meta_term.max(known), ..join.clone() };
+        let join = &self.with_newest_term(join);
         let mut places = self.places.lock().clone();
         places.retain(|calls| Some(calls.address()) != except);
         let mut unanswered: HashSet<String> =
@@ -72,7 +76,7 @@ impl Shared {
             if is_retry {
                 sleep(RETRY_PAUSE).await;
             }
-            let opened = open_session(&calls, join).await;
+            let opened = open_session(&calls, SERVICE, join).await;
             (calls, opened)
         };
         let mut attempts = FuturesUnordered::new();
@@ -113,6 +117,15 @@ impl Shared {
 
     /// Searches until a leader accepts the member.
     async fn rejoin(&self, join: &Join, except: Option<&str>) -> Session {
+        let has_place = self.places.lock().iter().any(|it| Some(it.address()) != except);
+        tokio::select! {
+            biased;
+            session = self.rejoin_directly(join, except), if has_place => session,
+            session = self.rejoin_by_relay(join) => session,
+        }
+    }
+
+    async fn rejoin_directly(&self, join: &Join, except: Option<&str>) -> Session {
         loop {
             match self.find_leader(join, Search::Persistent, except).await {
                 Ok(session) => return session,
@@ -126,7 +139,7 @@ impl Shared {
     async fn await_failover(&self, join: &Join, open: &Open) -> Session {
         loop {
             sleep(HEARTBEAT).await;
-            let has_others = self.places.lock().len() > 1;
+            let has_others = self.places.lock().len() > 1 || !self.relays(join).is_empty();
             if !has_others || open.heartbeat().await {
                 continue;
             }
@@ -165,13 +178,17 @@ impl Open {
     }
 }
 
-async fn open_session(calls: &ServiceClient, join: &Join) -> Result<Session, ClusterError> {
+pub(super) async fn open_session(
+    calls: &ServiceClient,
+    service: &'static str,
+    join: &Join,
+) -> Result<Session, ClusterError> {
     let opening = async {
-        let stream = calls.streaming::<Join, Opened>(SERVICE, "session", join, JOIN_WAIT);
+        let stream = calls.streaming::<Join, Opened>(service, "session", join, JOIN_WAIT);
         let mut stream = stream.await.map_err(failed)?;
         let opened = stream.next().await.ok_or_else(|| unavailable("it ended the connection"))?;
         let (session, joined) = opened.map_err(failed)?.map_err(leader_lost)?;
-        let open = Open { calls: calls.clone(), session };
+        let open = Open { calls: calls.clone(), service, session };
         Ok(Session { open, joined, stream: Box::pin(stream) })
     };
     timeout(JOIN_WAIT, opening).await.map_err(|_| unavailable("the request timed out"))?
@@ -198,6 +215,7 @@ pub(super) async fn keep(shared: Arc<Shared>, mut join: Join, mut session: Sessi
                 None
             }
             successor = shared.await_failover(&join, &open) => Some(successor),
+            direct = shared.rejoin_directly(&join, None), if open.service == RELAY => Some(direct),
             never = reporting => never,
         };
         // Fails the calls that are in flight.

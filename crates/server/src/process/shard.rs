@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
-use cortex_cluster::remote::{Contacts, RemoteMeta, serve_contacts};
+use cortex_cluster::remote::{Contacts, RemoteMeta, serve_contacts, serve_relay};
 use cortex_shard_api::{
     ShardId,
     cluster::{ClusterError, Join, Members, MetaClient, Replica, ReplicaChange, Report, Role},
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    bind,
+    bind, client_config,
     control::{self, Subject},
     join_or_fall_back, meta_addresses, open_port, ready,
     replicas::{Fault, Host, Prepared, Reporter},
@@ -92,6 +92,10 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         address: own_address.clone(),
         metas: meta_addresses::of(&known.borrow()),
     }));
+    let known = members.clone();
+    let leader = move || Some(known.borrow().replicas_of(ShardId::META).next()?.address.clone());
+    let server =
+        server.add_service(serve_relay(client_config(config.tls.as_ref()), Box::new(leader)));
     let host = Arc::new(Host {
         node: NodeId(joined.member),
         has_own,

@@ -44,7 +44,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::peers::Peers;
 use super::{
-    RemoteShards, bind,
+    RemoteShards, bind, client_config,
     control::{Subject, report_health},
     join, open_port, ready, repair,
 };
@@ -180,6 +180,10 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
     process.begin().await?;
     let asked = process.clone();
     let server = server.add_service(remote::serve_contacts(move || asked.contacts()));
+    let relay = process.clone();
+    let leader = move || Some(relay.leader(relay.shard.lock().as_ref()?)?.address);
+    let server = server
+        .add_service(remote::serve_relay(client_config(config.tls.as_ref()), Box::new(leader)));
     open_port::record(&config, server.address(), &directory)?;
     say(format_args!(
         "meta process of cluster {cluster}: ready in {:.1} s on {address}",
