@@ -15,6 +15,8 @@ mod block;
 
 pub(crate) mod disk;
 
+mod frame;
+
 mod gaps;
 
 mod hot_keys;

@@ -1,23 +1,27 @@
 //! One file of a tree: its blocks as cached pages, and the lookup of a key.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use std::{
+    os::unix::fs::FileExt,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
 use cortex_shard_api::LogIndex;
 use lsm_tree::{
     Checksum, CompressionType, Table, TableId,
+    coding::Decode,
     table::{
-        Block, BlockHandle,
-        block::BlockType,
+        BlockHandle,
+        block::{BlockType, Header},
         filter::standard_bloom::{Builder, StandardBloomFilterReader},
     },
 };
 
 use super::{cache::PageId, opener::FileOpener, page::Page};
-use crate::storage::StorageError;
+use crate::storage::{StorageError, frame::open_block};
 
 /// Numbers the files of all trees of this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
@@ -218,10 +222,10 @@ impl File {
             BlockType::Data | BlockType::Meta => metadata.data_block_compression,
         };
         let read = || {
-            let block =
-                Block::from_file(&*self.opener.descriptor(self.id())?, handle, compression)?;
-            let is_expected = block.header.block_type == kind;
-            is_expected.then_some(block).ok_or(lsm_tree::Error::InvalidHeader("block type"))
+            let mut bytes = vec![0; handle.size() as usize];
+            self.opener.descriptor(self.id())?.read_exact_at(&mut bytes, handle.offset().0)?;
+            let mut stored = &bytes[..];
+            open_block(Header::decode_from(&mut stored)?, stored, (kind, compression))
         };
         let failed =
             |error| self.failed(&format!("the block at offset {}", handle.offset().0), error);

@@ -1,10 +1,20 @@
 //! Reads all entries of some files in order, without the page cache.
 
-use std::{fs, io::BufReader, ops::Range, sync::Arc};
+use std::{
+    fs,
+    io::{BufReader, Read},
+    ops::Range,
+    sync::Arc,
+};
 
-use lsm_tree::table::{Block, block::BlockType};
+use lsm_tree::{
+    coding::Decode,
+    table::block::{BlockType, Header},
+};
 
-use crate::storage::{StorageError, block::BlockReader, prepared::set_version, sources::File};
+use crate::storage::{
+    StorageError, block::BlockReader, frame::open_block, prepared::set_version, sources::File,
+};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -74,10 +84,11 @@ impl<'a> Scanner<'a> {
                 .reader
                 .insert(BufReader::with_capacity(BUFFER_BYTES, fs::File::open(&*file.table.path)?)),
         };
-        let block = Block::from_reader(reader, metadata.data_block_compression)?;
-        if block.header.block_type != BlockType::Data {
-            return Err(lsm_tree::Error::InvalidHeader("block type"));
-        }
+        let header = Header::decode_from(reader)?;
+        let mut stored = vec![0; header.data_length as usize];
+        reader.read_exact(&mut stored)?;
+        let block =
+            open_block(header, &stored, (BlockType::Data, metadata.data_block_compression))?;
         self.block = BlockReader::new(block.data.into())?;
         self.n_blocks_read += 1;
         Ok(())

@@ -11,13 +11,15 @@ use lsm_tree::{
     checksum::ChecksummedWriter,
     coding::Encode,
     table::{
-        Block, BlockHandle, BlockOffset, IndexBlock, KeyedBlockHandle,
-        block::{BlockType, Header},
+        BlockHandle, BlockOffset, IndexBlock, KeyedBlockHandle, block::BlockType,
         filter::standard_bloom,
     },
 };
 
-use crate::storage::block::{BlockBuilder, RESTART_INTERVAL};
+use crate::storage::{
+    block::{BlockBuilder, RESTART_INTERVAL},
+    frame::write_block,
+};
 
 /// The keys and values of a data block.
 const BLOCK_BYTES: usize = 4 << 10;
@@ -30,14 +32,6 @@ const FILTER_BITS_PER_KEY: usize = 10;
 const BUFFER_BYTES: usize = 128 << 10;
 
 type Archive = sfa::Writer<ChecksummedWriter<BufWriter<fs::File>>>;
-
-/// Writes a block, and returns its size in the file.
-fn write_block(to: &mut impl Write, bytes: &[u8], kind: BlockType) -> Result<u32> {
-    let compression =
-        if kind == BlockType::Data { CompressionType::Lz4 } else { CompressionType::None };
-    Ok(Header::serialized_len() as u32
-        + Block::write_into(to, bytes, kind, compression)?.data_length)
-}
 
 fn handle(last_key: &[u8], offset: u64, size: u32) -> KeyedBlockHandle {
     KeyedBlockHandle::new(last_key.into(), 0, BlockHandle::new(BlockOffset(offset), size))
