@@ -12,6 +12,9 @@ use crate::replica_set::refused;
 
 const SERVICE: &str = "cortexdb.Discovery";
 
+/// The first protocol version with this service.
+const SINCE: u32 = 14;
+
 /// Longest time by which a frozen process delays the start of another process.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
@@ -23,6 +26,8 @@ pub struct Contacts {
     pub address: String,
     /// Advertised addresses of all meta processes.
     pub metas: Vec<String>,
+    /// The protocol version of the cluster.
+    pub version: u32,
 }
 
 /// Returns the service that sends the contacts to starting processes.
@@ -40,9 +45,16 @@ impl Shared {
             let stored = self.stored.lock().clone();
             answers = ask(stored, join.cluster).await;
         }
+        let has_older = answers.iter().any(|it| matches!(it, Err(CallError::Mismatch { .. })));
         let mut found: Vec<Contacts> = answers.into_iter().flatten().collect();
         found.retain(|it| join.cluster.is_none_or(|ours| ours == it.cluster));
         let Some(first) = found.first() else { return Ok(join.cluster) };
+        // A process without this service cannot be in a cluster whose processes all have it.
+        if join.cluster.is_none() && has_older && first.version >= SINCE {
+            return Err(super::unavailable(
+                "a process of --join is starting, or belongs to an older cluster",
+            ));
+        }
         if let Some(other) = found.iter().find(|it| it.cluster != first.cluster) {
             return Err(refused(format!(
                 "could not join: {} belongs to cluster {}, and {} to cluster {}. Correct --join. If \

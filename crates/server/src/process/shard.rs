@@ -87,10 +87,14 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     let storing = meta_addresses::maintain(config.data_dir.clone(), stored, members.clone());
     let storing = AbortOnDropHandle::new(tokio::spawn(storing));
     let (known, own_address) = (members.clone(), address.clone());
-    let server = server.add_service(serve_contacts(move || Contacts {
-        cluster: joined.cluster,
-        address: own_address.clone(),
-        metas: meta_addresses::of(&known.borrow()),
+    let server = server.add_service(serve_contacts(move || {
+        let members = known.borrow();
+        Contacts {
+            cluster: joined.cluster,
+            address: own_address.clone(),
+            metas: meta_addresses::of(&members),
+            version: members.version,
+        }
     }));
     let known = members.clone();
     let leader = move || Some(known.borrow().replicas_of(ShardId::META).next()?.address.clone());

@@ -45,7 +45,10 @@ impl MetaProcess {
             sleep(PAUSE).await;
             let (contacts, peers) = (self.contacts(), self.peers.reachable());
             let mut claims = Vec::new();
-            for address in &contacts.metas {
+            // The first meta process may return on an empty disk after its node was removed.
+            for address in std::collections::BTreeSet::from_iter(
+                contacts.metas.iter().chain(&self.join_addresses),
+            ) {
                 if *address != self.address && peers.iter().all(|it| it.address != *address) {
                     claims.push(Claims::send(address, &contacts, &config));
                 }

@@ -375,7 +375,12 @@ impl MetaProcess {
         let shard = self.shard.lock().clone();
         let known = shard.and_then(|it| MetaProcesses::logged(&it).ok()).unwrap_or_default();
         let metas = known.all.into_iter().map(|(_, address)| address).collect();
-        Contacts { cluster: self.cluster, address: self.address.clone(), metas }
+        Contacts {
+            cluster: self.cluster,
+            address: self.address.clone(),
+            metas,
+            version: known.version,
+        }
     }
 
     /// Returns the error that ends a process with an outdated directory.
