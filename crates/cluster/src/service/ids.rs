@@ -97,7 +97,9 @@ impl MetaSession {
             }
             None => {
                 let mut record = ShardRecord::new(join.node, join.address.clone());
-                record.update_joining(&records);
+                if records.head.version >= REPLACEMENTS_SINCE {
+                    record.update_joining(&records);
+                }
                 let is_first =
                     records.shards.is_empty() && !records.nodes.contains_key(&NodeId(HOME));
                 (ShardId(if is_first { HOME } else { records.head.next_shard }), record)

@@ -658,7 +658,8 @@ impl MetaClient for MetaSession {
             let mut held = ReplicaSet::of(shard, record);
             held.change(shard, change, records)?;
             held.store(record);
-            if record.is_joining {
+            // Only a voter has certainly caught up. Otherwise `cortex.add_shard` ends the wait.
+            if record.is_joining && !record.voters.is_empty() {
                 record.update_joining(records);
             }
             Ok(())

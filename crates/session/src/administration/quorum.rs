@@ -5,7 +5,11 @@ use cortex_cluster::{
     promotion::{Asked, ask, not_now},
 };
 use cortex_errors::{PgError, client::LOST_QUORUM_HINT};
-use cortex_shard_api::{ShardId, cluster::Members, ids::NodeId};
+use cortex_shard_api::{
+    ShardId,
+    cluster::{MemberState, Members},
+    ids::NodeId,
+};
 
 /// Fails with 55000 unless the leader and a majority of the voters are reachable, both with and
 /// without `removed`. `action` names the change in the error.
@@ -26,9 +30,11 @@ pub(super) async fn check_quorum(
     // Of two voters, the leader has every commit, and the other cannot win an election.
     let (cause, hint) = if n_voters > 2 && 2 * n_reached <= n_voters {
         (format!("only {n_reached} of {n_voters} voters are reachable"), LOST_QUORUM_HINT)
-    } else if asked.iter().any(|it| it.replica.leads && it.status.is_none()) {
+    } else if asked.iter().any(|it| {
+        it.replica.leads && (it.status.is_none() || it.replica.state == MemberState::Down)
+    }) {
         let hint = "Restart the leader, wait for the election, or run cortex.promote first.";
-        ("its leader is unreachable".to_owned(), hint)
+        ("its leader is unreachable or stopped".to_owned(), hint)
     } else if n_left < n_voters && 2 * n_left_reached <= n_left {
         let hint = "Restart or remove the unreachable replicas first.";
         (format!("only {n_left_reached} of the {n_left} remaining voters are reachable"), hint)

@@ -114,8 +114,18 @@ pub(super) async fn replicate_like_others(
             choose_node(&members, shard).ok_or_else(|| lacks(required.n_replicas, "replicas"))?;
         cluster.meta().change_replicas(shard, ReplicaChange::Add(node)).await?;
         members = cluster.fresh_members().await?;
+    }
+    for node in Vec::from_iter(members.replicas_of(shard).filter(|it| !it.leads).map(|it| it.node))
+    {
         // The gateway creates its client of a new shard in the background.
         while cluster.shards.get(shard).is_err() || !has_caught_up(cluster, shard, node).await? {
+            let members = cluster.fresh_members().await?;
+            if !members
+                .replicas_of(shard)
+                .any(|it| it.node == node && it.state != MemberState::Down)
+            {
+                return Err(lacks(required.n_replicas, "running replicas"));
+            }
             tokio::time::sleep(10 * POLL).await;
         }
     }

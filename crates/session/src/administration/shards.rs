@@ -39,7 +39,12 @@ pub(super) async fn add_shard(
              gateway --join.",
         ));
     }
-    let Some(shard) = members.shards().find(|shard| shard.address == address) else {
+    // A shard is listed at the address of its leader, which need not be the process that added it.
+    let process =
+        members.processes().find(|it| it.address == address && it.state != MemberState::Down);
+    let added = process.and_then(|process| members.shards().find(|it| it.id == process.node.0));
+    let Some(shard) = added.or_else(|| members.shards().find(|shard| shard.address == address))
+    else {
         return Err(PgError::new(
             SqlState::UNDEFINED_OBJECT,
             format!("no shard has joined from {address}"),

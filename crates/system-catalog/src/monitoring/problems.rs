@@ -153,7 +153,9 @@ impl Problems {
             let has_other_node = members.shards().filter(|it| !it.address.is_empty()).count() > 1;
             let idle = members.shards().find(|it| it.id == shard.0 && it.is_draining);
             if let Some(joining) = idle.filter(|it| it.state == MemberState::Joining) {
-                let address = joining.address.replace('\'', "''");
+                let process = members.processes().find(|it| it.node.0 == shard.0);
+                let address =
+                    process.as_ref().map_or(&joining.address, |it| &it.address).replace('\'', "''");
                 self.add(
                     (Severity::Warning, "shard_joining"),
                     &subject,
