@@ -40,6 +40,8 @@ struct Status {
     is_running: bool,
     /// A gateway takes writes for every shard and the catalog; another process leads a shard.
     is_primary: bool,
+    /// Like `is_primary`, without the catalog.
+    serves_rows: bool,
     /// A gateway takes writes for the first shard: the home shard, unless that was removed.
     is_partly_primary: bool,
     /// The bytes that a standby gateway or a follower lags, if it is one and hears its leader.
@@ -86,8 +88,8 @@ impl Status {
         let is_ok = match path {
             "/" | "/primary" | "/read-write" | "/leader" | "/master" => is_primary,
             "/replica" | "/async" | "/asynchronous" => is_replica,
-            "/read-only" => is_primary || is_replica,
-            "/read-only-sync" | "/read-only-quorum" => is_primary,
+            "/read-only" => is_primary || self.serves_rows || is_replica,
+            "/read-only-sync" | "/read-only-quorum" => is_primary || self.serves_rows,
             // No standby is guaranteed to have every commit, and no cluster follows another.
             "/sync" | "/synchronous" | "/quorum" | "/standby-leader" => false,
             "/health" | "/readiness" => self.is_running,
@@ -108,12 +110,12 @@ async fn gateway_status(store: &CatalogStore) -> Status {
     let meta = async { probe(&*store.shard(ShardId::META).ok()?).await };
     let (shards, meta) = tokio::join!(join_all(probes), meta);
     let leads = |probe: &Option<Probe>| !is_standby && probe.as_ref().is_some_and(|it| it.leads);
+    let serves_rows = !shards.is_empty() && shards.iter().all(|(_, probe)| leads(probe));
     let mut lags = shards.iter().map(|(_, probe)| probe.as_ref()?.lag);
     Status {
         is_running: shards.iter().any(|(_, probe)| leads(probe) || is_standby && probe.is_some()),
-        is_primary: leads(&meta)
-            && !shards.is_empty()
-            && shards.iter().all(|(_, probe)| leads(probe)),
+        is_primary: serves_rows && leads(&meta),
+        serves_rows,
         is_partly_primary: shards.first().is_some_and(|(_, probe)| leads(probe)),
         lag: lags.try_fold(0, |most, lag| Some(most.max(lag?))),
         is_standby,
@@ -127,6 +129,7 @@ async fn node_status(replicas: Vec<Arc<dyn ShardClient>>) -> Status {
     Status {
         is_running: probes.iter().all(Option::is_some),
         is_primary,
+        serves_rows: is_primary,
         is_partly_primary: is_primary,
         lag: lag.filter(|_| !probes.is_empty()),
         is_standby: !is_primary,
