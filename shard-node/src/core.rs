@@ -31,7 +31,7 @@ use crate::{
     statistics::Samples,
     stats::Counters,
     storage::{Storage, StorageError, storage_error},
-    txn::{history::History, locks::LockManager, snapshot::Readers},
+    txn::{history::History, locks::LockManager, snapshot::Readers, validated::Validated},
     usage::Usage,
 };
 
@@ -42,6 +42,7 @@ pub(crate) struct Core {
     pub log: Arc<dyn ShardLog>,
     pub published: Readers,
     pub locks: LockManager,
+    pub validated: Validated,
     pub history: History,
     /// True if every replica reads staged transactions, and rows whose values are stored apart.
     pub is_upgraded: AtomicBool,

@@ -34,6 +34,8 @@ pub enum Protection {
     TransactionTenure,
     /// Row IDs are used only after their reservation is committed.
     RowIdReservation,
+    /// Pauses, fences and shutdowns wait for the commits of validated transactions.
+    ValidatedCommits,
 }
 
 impl Protection {

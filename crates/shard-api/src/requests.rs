@@ -64,7 +64,7 @@ macro_rules! shard_requests {
             fn rollback_to(txn: TxnId, mark: u32) -> ();
 
             /// Checks that `commit` would be accepted: the transaction is active here and the shard
-            /// accepts writes.
+            /// accepts writes. Pauses, fences and shutdowns then wait a few seconds for the commit.
             fn validate(txn: TxnId) -> ();
 
             /// Returns after the commit is durable and visible. Fails with

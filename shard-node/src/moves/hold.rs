@@ -20,14 +20,14 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    LogIndex, MoveId, Oid, ShardError, ShardId, TableDescriptor, TxnId, moves::HoldRanges,
+    LogIndex, MoveId, Oid, ShardError, TableDescriptor, TxnId, moves::HoldRanges,
 };
 use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::Ranges;
-use crate::{fences::Excused, txn::locks::LockManager};
+use crate::{core::Core, fences::Excused};
 
 /// How often a hold checks whether the transactions inside have ended. Far below a noticeable
 /// stall.
@@ -222,15 +222,14 @@ impl Drop for EndOnDrop<'_> {
 
 /// Answers `hold_ranges`. `barrier` passes through the sequencer when it is awaited.
 pub(crate) async fn hold(
-    holds: &Holds,
-    locks: &LockManager,
-    shard: ShardId,
+    core: &Core,
     tenure: u64,
     request: HoldRanges,
     barrier: impl Future<Output = Result<LogIndex, ShardError>>,
 ) -> Result<LogIndex, ShardError> {
     let HoldRanges { id, tables, grace, limit } = request;
-    let ranges = Ranges::new(shard, &tables)?;
+    let (holds, locks) = (&core.moves.holds, &core.locks);
+    let ranges = Ranges::new(core.id, &tables)?;
     let started = Instant::now();
     let is_keyless = |table: &TableDescriptor| table.primary_key.is_empty();
     let oids: HashMap<Oid, bool> =
@@ -264,9 +263,8 @@ pub(crate) async fn hold(
             let mut inside = hold.inside.lock();
             inside.txns.retain(|txn| locks.holds_any(*txn));
             if started.elapsed() >= grace {
-                for txn in inside.txns.drain() {
-                    locks.doom(txn);
-                }
+                // A validated transaction may be committed on other shards already.
+                inside.txns.retain(|txn| !core.validated.try_abort(*txn, || locks.doom(*txn)));
             }
             if inside.txns.is_empty() {
                 inside.is_drained = true;

@@ -224,6 +224,7 @@ pub(crate) fn read_page(core: &Core, request: &PageRequest) -> Result<Page, Shar
 
 /// Answers `confirm`.
 pub(crate) async fn confirm(core: &Core, request: ConfirmRequest) -> Result<bool, ShardError> {
+    let tenure = core.replica_state.tenure();
     let index = core.published.load().applied;
     let mut changes = core.followers.subscribe();
     let _waiter = core.followers.pacing.suspend();
@@ -231,7 +232,8 @@ pub(crate) async fn confirm(core: &Core, request: ConfirmRequest) -> Result<bool
         while !core.followers.have(index, &request) {
             // The sender lives as long as the shard.
             let _ = changes.changed().await;
-            core.check_writable()?;
+            // A paused leader still ships its log.
+            core.check_tenure(tenure).and(core.check_healthy())?;
         }
         Ok(true)
     };

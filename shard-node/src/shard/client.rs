@@ -53,6 +53,7 @@ use crate::{
         history::check_current,
         locks::{LockKey, LockMode, LockRequest},
         request::{Guard, Request},
+        validated::Affected,
     },
     write::lock_changed_row,
 };
@@ -108,6 +109,8 @@ impl Admitted<'_> {
             let highest = raised.entry(key).or_insert(version);
             *highest = version.max(*highest);
         }
+        let writers = Affected::Writers(raised.keys().copied().collect());
+        let _drain = self.core.validated.drain(writers, None).await;
         self.ask(|reply| Request::Fence { fences: raised, reply }).await
     }
 
@@ -137,7 +140,7 @@ impl Admitted<'_> {
         self.check_open()?;
         let (core, barrier) = (&self.core, self.ask(|reply| Request::Barrier { reply }));
         let tenure = core.replica_state.tenure();
-        moves::hold::hold(&core.moves.holds, &core.locks, core.id, tenure, request, barrier).await
+        moves::hold::hold(core, tenure, request, barrier).await
     }
 
     pub(super) async fn release_ranges(&self, id: MoveId) -> Result<(), ShardError> {
@@ -220,7 +223,9 @@ impl Admitted<'_> {
         if self.core.replica_state.role() == ReplicaRole::Follower {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }
+        let drain = self.core.validated.drain(Affected::All, None).await;
         self.core.replica_state.pause(limit.min(PAUSE_MAX));
+        drop(drain);
         self.ask(|reply| Request::Barrier { reply }).await?;
         Ok(source::status(&self.core))
     }
@@ -624,6 +629,7 @@ impl Admitted<'_> {
         let n_bytes = transaction.writes.read().log_bytes();
         self.core.space.reserve(&*self.core.storage, &transaction.space, n_bytes)?;
         self.stage(&transaction).await?;
+        self.core.validated.register(&transaction).await?;
         self.core.locks.check_doomed(txn)?;
         self.core.check_writable()?;
         if let Some(reads) = transaction.validated_reads() {

@@ -69,6 +69,7 @@ use crate::{
         sequencer::Sequencer,
         snapshot::{Published, ReadView, Readers},
         staging::stages::Stages,
+        validated::Affected,
     },
 };
 
@@ -188,6 +189,7 @@ impl Shard {
             log: recovered.log,
             published: Readers::new(published),
             locks: LockManager::new(id, config.directory.join("spill")),
+            validated: Default::default(),
             history: Default::default(),
             // A shard that opens as the leader is no part of a cluster.
             is_upgraded: AtomicBool::new(role == ReplicaRole::Leader || cfg!(test)),
@@ -297,6 +299,12 @@ impl Shard {
     /// node.
     pub fn keep_followers(&self, nodes: &[NodeId]) {
         self.core.followers.keep(nodes);
+    }
+
+    /// Waits for the multi-shard commits in progress, and rejects new ones. A process calls this
+    /// before it closes its connections.
+    pub async fn finish_commits(&self) {
+        self.core.validated.close().await;
     }
 
     /// Finishes work in progress, takes a checkpoint so that the next open is quick, and stops the
@@ -529,7 +537,7 @@ impl Shard {
         context: &RequestContext,
     ) -> Result<LogIndex, ShardError> {
         let is_writing = txn.is_writing();
-        {
+        let (_validation, fences) = {
             let mut state = txn.state.lock();
             state.is_over = true;
             let owed = if state.deferred.is_some() {
@@ -544,7 +552,8 @@ impl Shard {
                 self.abandon(&txn);
                 return Err(ShardError::Internal { shard: self.core.id, what: what.to_owned() });
             }
-        }
+            (state.validation.take(), state.strict_fences())
+        };
         let n_bytes = txn.writes.read().log_bytes();
         let checked = txn.check_tenure(&self.core).and(self.core.locks.check_doomed(txn.id));
         // A commit without changes confirms its reads, so the replica must still be the leader.
@@ -570,6 +579,10 @@ impl Shard {
         // dropped before the commit is queued.
         let mut abandon = AbandonOnDrop { shard: self, txn: Some(txn.clone()) };
         context.until_canceled(self.stage(&txn)).await??;
+        let _drain = match fences.is_empty() {
+            true => None,
+            false => Some(self.core.validated.drain(Affected::Writers(fences), Some(txn.id)).await),
+        };
         let place = context.until_canceled(self.requests.reserve()).await?;
         let place = place.map_err(|_closed| self.stopped())?;
         if let Some(txn) = abandon.txn.take() {
@@ -590,7 +603,7 @@ impl Shard {
     /// Ends a transaction without a trace.
     pub(crate) fn abandon(&self, txn: &Txn) {
         let mut state = txn.state.lock();
-        (state.is_over, state.staged) = (true, None);
+        (state.is_over, state.staged, state.validation) = (true, None, None);
         drop(state);
         self.core.locks.release_all(txn.id, false);
     }

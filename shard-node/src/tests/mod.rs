@@ -58,6 +58,8 @@ mod staging;
 
 mod tenures;
 
+mod validated;
+
 mod vectors;
 
 use std::sync::Arc;

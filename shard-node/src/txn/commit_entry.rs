@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_shard_api::{StorageId, descriptor::Fence, notifications::Notification};
+use cortex_shard_api::{StorageId, notifications::Notification};
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
@@ -47,12 +47,9 @@ impl CommitMetadata {
     pub fn by(txn: &Txn) -> CommitMetadata {
         let mut state = txn.state.lock();
         let mut fences = BTreeMap::new();
-        let mut strict = BTreeSet::new();
+        let strict = state.strict_fences();
         for (_, fence) in state.fences.drain(..) {
             let (key, version) = FenceKey::of(fence);
-            if !matches!(fence, Fence::Privileges { .. }) {
-                strict.insert(key);
-            }
             let raised = fences.entry(key).or_insert(version);
             *raised = version.max(*raised);
         }

@@ -28,6 +28,8 @@ pub(crate) mod snapshot;
 
 pub(crate) mod staging;
 
+pub(crate) mod validated;
+
 pub(crate) mod write_set;
 
 use std::{
@@ -106,6 +108,7 @@ pub(crate) struct TxnState {
     pub is_over: bool,
     pub staged: Option<staging::Staged>,
     pub commit: CommitStep,
+    pub validation: Option<validated::Validation>,
 }
 
 /// The state of a queued commit: either the sequencer takes it, or the requester withdraws it.
@@ -135,6 +138,12 @@ impl TxnState {
             highest.insert(key, version);
         }
         highest
+    }
+
+    /// Returns the keys of the fences that reject the earlier writes of other transactions.
+    pub(crate) fn strict_fences(&self) -> BTreeSet<FenceKey> {
+        let strict = self.fences.iter().filter(|(_, it)| !matches!(it, Fence::Privileges { .. }));
+        strict.map(|(_, fence)| FenceKey::of(*fence).0).collect()
     }
 
     /// Forgets what relied on a table lock that a rollback has reduced to `left`.

@@ -187,6 +187,9 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         }
         say("stopping");
         host.hand_over().await;
+        let open: Vec<_> = host.open.lock().values().cloned().collect();
+        futures::future::join_all(open.iter().map(|shard| shard.finish_commits())).await;
+        drop(open);
         let reported = tokio::time::timeout(LAST_REPORT_WAIT, reporter.report(&host, true)).await;
         if !matches!(reported, Ok(Ok(()))) {
             tracing::debug!("could not store the last positions of the replicas");
