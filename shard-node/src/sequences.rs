@@ -3,18 +3,26 @@
 //! A sequence's log entry reserves several values ahead, so that most calls log nothing. After a
 //! crash, the unused values are a gap, as in PostgreSQL. Sequence values and row IDs are handed out
 //! only after a committed entry covers them.
+//!
+//! Rows on other shards keep their sequence values if a promotion loses the reservation. So without
+//! Raft, a reservation also waits for a follower, unless none keeps up (docs/adr/0038).
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes};
 use cortex_shard_api::{
-    ShardError, ShardId, StorageId,
+    LogIndex, ShardError, ShardId, StorageId,
     client::{SequenceSpec, SequenceState, SequenceValues},
 };
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
+use tokio::{
+    sync::{Mutex as AsyncMutex, mpsc, oneshot},
+    time::Instant,
+};
 
 use crate::{
+    core::Core,
+    replica::source::confirm_entry,
     sequence_keys::sequence_key,
     shard::Shard,
     simulation::Protection,
@@ -24,6 +32,16 @@ use crate::{
 
 /// Values logged ahead, as many as PostgreSQL.
 const LOG_AHEAD: i128 = 32;
+
+/// A reservation that waits for a follower is twice as large as the previous one, if that lasted
+/// less than this time. The follower's distance then does not limit the rate of a busy sequence.
+const BUSY_WITHIN: Duration = Duration::from_millis(200);
+
+/// A grown reservation takes at most one in so many of the remaining values: a failover skips it.
+const AHEAD_SHARE: i128 = 1024;
+
+/// How long a reservation waits for a follower that may have failed.
+const FOLLOWER_WAIT: Duration = Duration::from_secs(1);
 
 /// Row ids reserved by one entry.
 const ROW_IDS_AHEAD: u64 = 1 << 16;
@@ -44,6 +62,27 @@ struct Counter {
     state: Option<SequenceState>,
     /// The logged state.
     logged: Option<SequenceState>,
+    /// The entry that stored `logged`, or a later one.
+    index: LogIndex,
+    /// The end and the size of the last reservation, if it waited for a follower.
+    waited: Option<(Instant, i128)>,
+}
+
+impl Counter {
+    /// Returns a counter for a state that the shard has applied.
+    fn applied(core: &Core, state: Option<SequenceState>) -> Counter {
+        Counter { state, logged: state, index: core.published.load().applied, waited: None }
+    }
+
+    /// Returns the number of values to reserve after `last`.
+    fn n_ahead(&self, spec: &SequenceSpec, last: i64) -> i128 {
+        let Some((_, before)) = self.waited.filter(|(at, _)| at.elapsed() < BUSY_WITHIN) else {
+            return LOG_AHEAD;
+        };
+        let end = if spec.increment > 0 { spec.max } else { spec.min };
+        let n_left = (i128::from(end) - i128::from(last)).checked_div(spec.increment.into());
+        (2 * before).min(n_left.unwrap_or(0) / AHEAD_SHARE).max(LOG_AHEAD)
+    }
 }
 
 /// All counters of a shard.
@@ -57,6 +96,8 @@ pub(crate) struct Sequences {
 struct Counters {
     tenure: u64,
     by_storage: HashMap<StorageId, Arc<AsyncMutex<Counter>>>,
+    /// The last entry that no follower confirmed in time. Nothing waits until a follower has it.
+    overdue: LogIndex,
 }
 
 fn sequence_op(storage: StorageId, state: SequenceState) -> Op {
@@ -94,15 +135,32 @@ impl Sequences {
         let mut counters = self.counters.lock();
         shard.core.check_tenure(tenure)?;
         if counters.tenure != tenure {
-            *counters = Counters { tenure, by_storage: HashMap::new() };
+            *counters = Counters { tenure, ..Counters::default() };
         }
         if let Some(counter) = counters.by_storage.get(&storage) {
             return Ok(counter.clone());
         }
         let state = stored_state(shard, storage)?;
-        let counter = Arc::new(AsyncMutex::new(Counter { state, logged: state }));
+        let counter = Arc::new(AsyncMutex::new(Counter::applied(&shard.core, state)));
         counters.by_storage.insert(storage, counter.clone());
         Ok(counter)
+    }
+
+    /// Waits until an asynchronous follower has an entry. Returns false if none keeps up.
+    async fn replicate(&self, core: &Core, index: LogIndex) -> Result<bool, ShardError> {
+        if core.quorum.is_on() || Protection::ReplicatedDependencies.is_off() {
+            return Ok(false);
+        }
+        let overdue = self.counters.lock().overdue;
+        let request = core.followers.any_near(FOLLOWER_WAIT);
+        let Some(request) = request.filter(|it| core.followers.have(overdue, it)) else {
+            return Ok(false);
+        };
+        let is_confirmed = confirm_entry(core, index, request).await?;
+        if !is_confirmed {
+            self.counters.lock().overdue = index;
+        }
+        Ok(is_confirmed)
     }
 
     /// Forgets a sequence that was dropped; its entry goes with `Dropped`.
@@ -111,16 +169,16 @@ impl Sequences {
     }
 
     /// Reserves between one and `count` values. Returns fewer if the sequence ends or wraps around
-    /// first.
+    /// first. Also returns an entry that covers the values.
     pub(crate) async fn next(
         &self,
         shard: &Shard,
         tenure: u64,
         spec: &SequenceSpec,
         count: u32,
-    ) -> Result<SequenceValues, ShardError> {
+    ) -> Result<(SequenceValues, LogIndex), ShardError> {
         let counter = self.counter(shard, tenure, spec.storage)?;
-        let (shard, requests) = (shard.core.id, &shard.requests);
+        let (core, shard, requests) = (&shard.core, shard.core.id, &shard.requests);
         let mut counter = counter.lock().await;
         if counter.state.is_some_and(|state| state.is_gone) {
             return Err(ShardError::StaleEpoch { shard, current: 0 });
@@ -140,7 +198,8 @@ impl Sequences {
             (true | false, Some(_) | None) => false,
         };
         if !is_covered {
-            let ahead = i128::from(step.last) + i128::from(spec.increment) * LOG_AHEAD;
+            let n_ahead = counter.n_ahead(spec, step.last);
+            let ahead = i128::from(step.last) + i128::from(spec.increment) * n_ahead;
             // Ahead, but on the sequence's own steps: what is left to the bound.
             let ahead = if ahead > i128::from(spec.max) || ahead < i128::from(spec.min) {
                 step.last
@@ -149,10 +208,12 @@ impl Sequences {
             };
             let logged = used(ahead);
             log(shard, tenure, requests, vec![sequence_op(spec.storage, logged)]).await?;
-            counter.logged = Some(logged);
+            let index = core.published.load().applied;
+            counter.waited = self.replicate(core, index).await?.then(|| (Instant::now(), n_ahead));
+            (counter.logged, counter.index) = (Some(logged), index);
         }
         counter.state = Some(state);
-        Ok(SequenceValues { first: step.first, count: step.count })
+        Ok((SequenceValues { first: step.first, count: step.count }, counter.index))
     }
 
     pub(crate) async fn set(
@@ -164,7 +225,7 @@ impl Sequences {
     ) -> Result<(), ShardError> {
         let storage = spec.storage;
         let counter = self.counter(shard, tenure, storage)?;
-        let (shard, requests) = (shard.core.id, shard.requests.clone());
+        let (core, shard, requests) = (&shard.core, shard.core.id, shard.requests.clone());
         let mut counter = counter.lock_owned().await;
         let kept = counter.state;
         let turn = kept.map_or(0, |kept| kept.turn);
@@ -192,12 +253,15 @@ impl Sequences {
         };
         // Run in a separate task. Otherwise a cancelled caller could leave the new value in the log
         // and the old value in the counter, and values would be reissued after a crash.
+        let logging = core.clone();
         let set = tokio::spawn(async move {
             log(shard, tenure, &requests, vec![sequence_op(storage, state)]).await?;
-            *counter = Counter { state: Some(state), logged: Some(state) };
-            Ok(())
+            *counter = Counter::applied(&logging, Some(state));
+            Ok(counter.index)
         });
-        set.await.unwrap_or(Err(ShardError::OutcomeUnknown { shard }))
+        let unknown = ShardError::OutcomeUnknown { shard };
+        let index = set.await.unwrap_or(Err(unknown.clone()))?;
+        self.replicate(core, index).await.map(drop).map_err(|_| unknown)
     }
 
     /// Returns the state of a sequence. Followers call this too, so it caches nothing.

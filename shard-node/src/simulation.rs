@@ -36,6 +36,8 @@ pub enum Protection {
     RowIdReservation,
     /// Pauses, fences and shutdowns wait for the commits of validated transactions.
     ValidatedCommits,
+    /// Without Raft, publications and sequence values wait for a follower.
+    ReplicatedDependencies,
 }
 
 impl Protection {

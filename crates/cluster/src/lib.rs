@@ -87,6 +87,8 @@ pub mod backup;
 
 pub mod standby_names;
 
+mod sequences;
+
 pub use membership::{Cluster, ClusterGuard, Reach, new_gateway};
 pub use service::MetaService;
 pub use shards::Shards;

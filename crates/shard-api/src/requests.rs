@@ -264,6 +264,10 @@ macro_rules! shard_requests {
 
                 /// Compacts the key ranges of these tables and indexes that have garbage.
                 Vacuum = long fn vacuum(storages: Vec<StorageId>) -> ();
+
+                /// Like `sequence_next`, and waits until the followers have the reservation that
+                /// covers the values. Returns `None` on timeout.
+                SequenceNextConfirmed = quick fn sequence_next_confirmed(spec: $crate::client::SequenceSpec, count: u32, confirm: ConfirmRequest) -> Option<SequenceValues>;
             }
         }
     };

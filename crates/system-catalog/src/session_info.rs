@@ -74,6 +74,11 @@ pub trait SessionInfo: Send + Sync + fmt::Debug {
 
     fn remember_value(&self, sequence: Oid, value: i64);
 
+    /// Returns the followers that the session's commits wait for.
+    fn standbys(&self) -> Option<Arc<cortex_cluster::standby_names::Standbys>> {
+        None
+    }
+
     /// Advisory locks of all gateways.
     fn advisory_locks(&self) -> BoxFuture<'_, Vec<AdvisoryEntry>> {
         Box::pin(std::future::ready(Vec::new()))

@@ -224,8 +224,17 @@ pub(crate) fn read_page(core: &Core, request: &PageRequest) -> Result<Page, Shar
 
 /// Answers `confirm`.
 pub(crate) async fn confirm(core: &Core, request: ConfirmRequest) -> Result<bool, ShardError> {
-    let tenure = core.replica_state.tenure();
     let index = core.published.load().applied;
+    confirm_entry(core, index, request).await
+}
+
+/// Waits until the followers have an entry. Returns false on timeout.
+pub(crate) async fn confirm_entry(
+    core: &Core,
+    index: LogIndex,
+    request: ConfirmRequest,
+) -> Result<bool, ShardError> {
+    let tenure = core.replica_state.tenure();
     let mut changes = core.followers.subscribe();
     let _waiter = core.followers.pacing.suspend();
     let confirmed = async {

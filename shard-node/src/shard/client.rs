@@ -753,7 +753,19 @@ impl Admitted<'_> {
     ) -> Result<SequenceValues, ShardError> {
         self.check_open()?;
         self.core.check_writable()?;
-        self.sequences.next(self, self.tenure, spec, count).await
+        Ok(self.sequences.next(self, self.tenure, spec, count).await?.0)
+    }
+
+    pub(super) async fn sequence_next_confirmed(
+        &self,
+        spec: SequenceSpec,
+        count: u32,
+        confirm: ConfirmRequest,
+    ) -> Result<Option<SequenceValues>, ShardError> {
+        self.check_open()?;
+        self.core.check_writable()?;
+        let (values, reserved_by) = self.sequences.next(self, self.tenure, &spec, count).await?;
+        Ok(source::confirm_entry(&self.core, reserved_by, confirm).await?.then_some(values))
     }
 
     pub(super) async fn sequence_set(

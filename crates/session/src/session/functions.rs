@@ -11,6 +11,7 @@ use std::{
 
 use cortex_cluster::{
     advisory_client::session::SessionLocks, catalog::CatalogStore, clock::ANSWER_WAIT,
+    standby_names::Standbys,
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::session::{SessionFunctions, Stop};
@@ -400,6 +401,10 @@ impl SessionInfo for SessionHandle {
 
     fn last_sequence(&self) -> Option<Oid> {
         self.state().last_sequence
+    }
+
+    fn standbys(&self) -> Option<Arc<Standbys>> {
+        self.state().settings.standbys()
     }
 
     fn remember_value(&self, sequence: Oid, value: i64) {

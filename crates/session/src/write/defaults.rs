@@ -52,7 +52,9 @@ impl RowMaker {
             // Leave a missing sequence, or one that must not pass its limit, to `nextval`, which
             // reports the error.
             let Some(sequence) = catalog.sequences.get(&oid) else { continue };
-            if !(2..=RESERVE_MAX).contains(&count) || sequence.spec.cycle {
+            // `nextval` blocks its thread, so it cannot wait long for a synchronous follower.
+            let least = if functions.standbys().is_some() { 1 } else { 2 };
+            if !(least..=RESERVE_MAX).contains(&count) || sequence.spec.cycle {
                 continue;
             }
             functions.check_sequence_privilege("nextval", oid)?;
@@ -115,8 +117,15 @@ async fn reserve(
     sequence: &Sequence,
     count: u32,
 ) -> Result<SequenceValues, PgError> {
-    let shard = functions.sequence_shard(sequence);
-    Ok(functions.gateway.shards.get(shard)?.sequence_next(&sequence.spec, count).await?)
+    let shard = functions.gateway.shards.get(functions.sequence_shard(sequence))?;
+    let (cluster, standbys) = (functions.gateway.store.cluster(), functions.standbys());
+    // Like a synchronous commit, this waits until the statement is cancelled.
+    loop {
+        let values = cluster.sequence_values(&*shard, &sequence.spec, count, standbys.as_deref());
+        if let Some(values) = values.await? {
+            return Ok(values);
+        }
+    }
 }
 
 /// Returns the sequence that a default such as `nextval('t_id_seq'::regclass)` reads, looking

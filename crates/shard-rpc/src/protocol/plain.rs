@@ -5,6 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use cortex_shard_api::{
     LogIndex, MoveId, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor,
+    client::SequenceSpec,
     ids::{NodeId, Term},
     moves::{HoldRanges, TableRanges},
     notifications::QueuePosition,
@@ -67,10 +68,12 @@ travel_as_they_are!(
     Option<QueuePosition>,
     PageRequest,
     SampleRequest,
+    SequenceSpec,
     ShardId,
     StorageId,
     Term,
-    VoteRequest
+    VoteRequest,
+    u32
 );
 
 impl<T: Argument> Argument for Vec<T> {

@@ -103,8 +103,19 @@ impl Call<'_> {
 
     pub(super) fn nextval(&self) -> Result<Datum> {
         let sequence = self.sequence()?;
-        let values =
-            self.ask(&sequence, |shard, spec| async move { shard.sequence_next(&spec, 1).await })?;
+        let values = self.ask(&sequence, |shard, spec| {
+            let (cluster, standbys) =
+                (self.session.store().cluster().clone(), self.session.standbys());
+            async move { cluster.sequence_values(&*shard, &spec, 1, standbys.as_deref()).await }
+        })?;
+        let Some(values) = values else {
+            let message = format!(
+                "could not advance sequence \"{}\": its synchronous followers do not respond",
+                sequence.name
+            );
+            return Err(ValueError::new(ValueErrorKind::ShardUnavailable, message)
+                .with_hint("Start the followers, or change synchronous_standby_names."));
+        };
         self.session.remember_value(sequence.oid, values.first);
         Ok(Datum::Int8(values.first))
     }
