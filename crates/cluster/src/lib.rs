@@ -9,6 +9,7 @@
 //!
 //! - `membership`, `shards`: the gateway's view of the members, and its shard clients.
 //! - `elections`, `promotion`: waiting for a leader, and choosing a new one.
+//! - `dependencies`, `sequences`: waiting for asynchronous followers before entries are relied on.
 //! - `followers`, `quorum_reads`, `snapshot_reads`, `statement_reads`, `observed_reads`: shard
 //!   clients for the read modes.
 //! - `catalog`: loading, locking and publishing catalog versions.
@@ -88,6 +89,10 @@ pub mod backup;
 pub mod standby_names;
 
 mod sequences;
+
+pub mod dependencies;
+
+mod meta_keys;
 
 pub use membership::{Cluster, ClusterGuard, Reach, new_gateway};
 pub use service::MetaService;

@@ -19,7 +19,7 @@ use cortex_shard_api::{
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::metas::next_epoch;
+use super::{catalog::storage_hold::StorageHold, dependencies, metas::next_epoch};
 
 /// A replica that does not answer within this time counts as unreachable.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(2);
@@ -121,6 +121,22 @@ pub async fn promote(
     wanted: Option<NodeId>,
     is_forced: bool,
 ) -> Result<Promoted, PgError> {
+    let leader = members.replicas_of(ShardId::META).find(|it| it.leads);
+    let meta_shard = reach(ShardId::META, leader.map_or("", |it| &it.address))?;
+    Ok(promote_with(reach, meta, &*meta_shard, members, shard, wanted, is_forced).await?.0)
+}
+
+/// Like `promote`, with the caller's client of the meta shard. Also returns whether the new leader
+/// has all entries that the catalog depends on, which only `is_forced` can make false.
+pub async fn promote_with(
+    reach: ReachReplica<'_>,
+    meta: &dyn MetaClient,
+    meta_shard: &dyn ShardClient,
+    members: &Members,
+    shard: ShardId,
+    wanted: Option<NodeId>,
+    is_forced: bool,
+) -> Result<(Promoted, bool), PgError> {
     if let Some(node) = wanted.filter(|_| is_forced) {
         accept_outdated(reach, meta, members, shard, node).await?;
     }
@@ -154,8 +170,16 @@ pub async fn promote(
         is_led = matches!((ours, theirs), (Some(ours), Ok(Ok(theirs))) if ours.is_in(&theirs));
     }
     check(answering(&asked, node)?, &asked, is_led)?;
+    let may_lose = shard != ShardId::META && !needs_quorum;
     if is_led {
         hand_over(leader, answering(&asked, node)?).await?;
+    } else if may_lose
+        && !is_forced
+        && let Some(status) = &answering(&asked, node)?.status
+        && !dependencies::has_required(meta_shard, shard, status).await?
+    {
+        // Checked before the promises, which would depose the old leader.
+        return Err(lacks_required(shard, node));
     }
     let (term, promised) = collect_promises(&asked, shard == ShardId::META && !is_elected).await;
     let (leader, _) = split(&promised)?;
@@ -179,6 +203,17 @@ pub async fn promote(
             tokio::time::sleep(SILENCE_MIN).await;
         }
     }
+    let mut has_required = true;
+    if let Some(status) = chosen.status.as_ref().filter(|_| may_lose && !is_handed_over) {
+        has_required = dependencies::admit_leader(meta_shard, shard, status, is_forced).await?;
+        if !has_required && !is_forced {
+            return Err(lacks_required(shard, node));
+        }
+        // Under Raft no position is recorded, so any lost entry may be a dependency.
+        if !has_required || is_elected && given_up.is_some() {
+            StorageHold::begin(meta_shard).await?;
+        }
+    }
     if shard == ShardId::META {
         chosen.client.take_lead(term).await?;
     } else if members.version < POSITIONS_SINCE {
@@ -196,7 +231,18 @@ pub async fn promote(
     // In a failover, another survivor with an equal log may win the election that follows.
     let rivals = if wanted.is_none() && !is_led && is_elected { &promised[..] } else { &[] };
     let node = await_lead(chosen, rivals, term).await?;
-    Ok(Promoted { node, given_up })
+    Ok((Promoted { node, given_up }, has_required))
+}
+
+fn lacks_required(shard: ShardId, node: NodeId) -> PgError {
+    not_now(format!(
+        "could not promote node {node}: it lacks a schema change or shard move of shard {shard}"
+    ))
+    .with_detail("Rewritten tables, new indexes and moved rows would lose older data.")
+    .with_hint(format!(
+        "Start the old leader. If it is permanently lost, restore a backup, or accept the loss \
+             with cortex.promote({shard}, {node}, force => true)."
+    ))
 }
 
 /// Lets a replica open that is stopped because its directory is outdated.

@@ -10,6 +10,7 @@ use cortex_shard_api::{
 };
 
 use super::{
+    meta_keys,
     moves::record::{MoveRequest, Records as Moves},
     records::{Change, Records, ShardRecord},
 };
@@ -38,6 +39,7 @@ pub async fn renew(meta: Arc<dyn ShardClient>, to: &Renewed) -> Result<(), Shard
         records.change(&*meta, head.clone(), Some(Change::NoNode(node))).await?;
     }
     for (shard, (node, term)) in &to.shards {
+        meta_keys::delete(&*meta, &meta_keys::required_position(*shard)).await?;
         let old = records.shards.get(shard);
         let is_draining = old.is_some_and(|record| record.is_draining && !record.is_joining);
         let new = ShardRecord::new(*node, String::new());

@@ -45,6 +45,7 @@ pub enum Administration {
     MeasureRecall,
     BackupBegin,
     BackupRead,
+    ConfirmRecovery,
 }
 
 /// An administration function, which must be called as its own statement.
@@ -464,6 +465,19 @@ pub static FUNCTIONS: &[Function] = &[
         reads_only: false,
         description: "read pages of a state pinned by cortex.backup_begin, and the start of the \
             next pages",
+    },
+    Function {
+        id: Administration::ConfirmRecovery,
+        oid: 9239,
+        schema: "cortex",
+        name: "confirm_recovery",
+        arguments: &[],
+        columns: &[("confirm_recovery", SqlType::Void)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "accept the losses of a recovery or forced promotion, and allow the deletion \
+            of unreferenced storage",
     },
     // Functions that PostgreSQL also has.
     Function {

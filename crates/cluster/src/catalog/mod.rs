@@ -18,5 +18,7 @@ pub mod databases;
 
 pub mod database_options;
 
+pub(crate) mod storage_hold;
+
 pub use locks::TableLocks;
 pub use store::{CatalogGuard, CatalogStore};

@@ -30,7 +30,7 @@ use cortex_shard_api::{
 use parking_lot::{Mutex as SyncMutex, MutexGuard};
 use tokio::sync::{Mutex, watch};
 
-use super::{databases::Views, expiring, objects};
+use super::{databases::Views, expiring, objects, storage_hold::StorageHold};
 use crate::{
     Cluster, ClusterGuard,
     advisory_client::{
@@ -39,6 +39,7 @@ use crate::{
     },
     catalog::TableLocks,
     elections::{RetryingMeta, is_failover},
+    meta_keys,
     moves::record::Records,
 };
 
@@ -511,15 +512,21 @@ impl CatalogStore {
     /// Deletes storage on every shard after a delay. After a failure, the next start collects it.
     pub fn drop_storages(&self, storages: Vec<StorageId>) {
         if !storages.is_empty() {
-            drop_later(&self.cluster, storages, Vec::new(), DROP_DELAY);
+            drop_later(self, storages, Vec::new(), DROP_DELAY);
         }
     }
 
     /// Like `drop_storages`, and also removes the fences of dropped tables.
     pub fn drop_with_fences(&self, storages: Vec<StorageId>, tables: Vec<Oid>) {
         if !storages.is_empty() || !tables.is_empty() {
-            drop_later(&self.cluster, storages, tables, DROP_DELAY);
+            drop_later(self, storages, tables, DROP_DELAY);
         }
+    }
+
+    /// Accepts the losses of a recovery or forced promotion. The next start of a gateway deletes
+    /// unreferenced storage again.
+    pub async fn confirm_recovery(&self) -> Result<(), PgError> {
+        Ok(meta_keys::delete(&*self.meta, &meta_keys::STORAGE_HOLD).await?)
     }
 
     /// Deletes what crashes left behind. False if a schema change was under way for all of `wait`.
@@ -572,6 +579,13 @@ impl CatalogStore {
         if orphans.is_empty() {
             return Ok(());
         }
+        if StorageHold::read(&*self.meta).await?.is_some() {
+            tracing::warn!(
+                count = orphans.len(),
+                "keeping unreferenced storage until cortex.confirm_recovery() is called"
+            );
+            return Ok(());
+        }
         self.publish(&base, &base, &[]).await?;
         tracing::info!(count = orphans.len(), "deleting unreferenced storage");
         let orphans: Vec<StorageId> = orphans.into_iter().collect();
@@ -592,11 +606,18 @@ impl CatalogStore {
 
 /// Deletes storage on every data shard after a delay, then the fences of dropped tables. Shards
 /// reject the deleted storages if an outdated gateway still uses them.
-fn drop_later(cluster: &Arc<Cluster>, storages: Vec<StorageId>, tables: Vec<Oid>, delay: Duration) {
-    let shards = cluster.shards.clone();
+fn drop_later(store: &CatalogStore, storages: Vec<StorageId>, tables: Vec<Oid>, delay: Duration) {
+    let (cluster, version) = (Arc::downgrade(&store.cluster), store.version());
     tokio::spawn(async move {
         tokio::time::sleep(delay).await;
-        for (id, shard) in shards.all().iter().filter(|(id, _)| **id != ShardId::META) {
+        let Some(cluster) = cluster.upgrade() else { return };
+        let Ok(meta) = RetryingMeta::client(&cluster) else { return };
+        let hold = StorageHold::read(&*meta).await;
+        if !hold.is_ok_and(|hold| hold.is_none_or(|hold| hold.version < version)) {
+            tracing::info!("postponed the deletion of dropped storage to the next start");
+            return;
+        }
+        for (id, shard) in cluster.shards.all().iter().filter(|(id, _)| **id != ShardId::META) {
             if let Err(error) = shard.drop_storage(storages.clone()).await {
                 tracing::warn!(shard = %id, %error, "could not delete dropped storage until the next start");
                 continue;

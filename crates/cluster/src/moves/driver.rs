@@ -33,6 +33,7 @@ use crate::{
     ClusterGuard,
     catalog::{CatalogGuard, CatalogStore},
     clock::now_micros,
+    dependencies::{Dependencies, is_followed},
 };
 
 /// Timeouts and intervals of a move. Tests shorten them.
@@ -103,6 +104,8 @@ pub struct Driver {
     calm_until: Option<Instant>,
     known: CachedState,
     held: Option<Instant>,
+    /// The leaders of source and target at the start of the cutover.
+    dependencies: Dependencies,
     /// When the record was last written.
     saved: Instant,
     log_touched: Instant,
@@ -197,6 +200,7 @@ impl Driver {
             calm_until: None,
             known: CachedState::default(),
             held: None,
+            dependencies: Dependencies::default(),
             saved: Instant::now(),
             log_touched: Instant::now(),
         }
@@ -256,6 +260,7 @@ impl Driver {
                 Event::Published
             }
             Command::PublishNewOwners => {
+                self.secure(record).await?;
                 let base = self.locked()?;
                 let next = subject::with_new_owners(&base, record);
                 let moved = Record { phase: Phase::Cleaning, ..record.clone() };
@@ -346,10 +351,31 @@ impl Driver {
     /// Blocks writers of the moving rows.
     async fn hold(&mut self, record: &Record) -> Result<Event> {
         self.held = Some(Instant::now());
+        self.dependencies = Dependencies::on(self.store.cluster(), [record.from, record.to]);
         let tables = subject::parts(&*self.locked()?, record, Side::Source, false);
         let (grace, limit) = (self.timing.grace, self.timing.hold_limit);
         let request = HoldRanges { id: record.attempt, tables, grace, limit };
         Ok(Event::Held(self.shard(record.from)?.hold_ranges(request).await?))
+    }
+
+    /// Ensures that the moved rows and the fences would survive a promotion.
+    async fn secure(&self, record: &Record) -> Result<()> {
+        // A leader that was promoted before the cutover may lack the last rows.
+        if self.shard(record.to)?.move_position(record.attempt).await? != self.known.position {
+            let message = format!("shard {} has lost some of the moved rows", record.to);
+            return Err(Failure { message, is_transient: true });
+        }
+        self.await_target_follower(record).await?;
+        Ok(self.dependencies.secure(&self.store).await?)
+    }
+
+    /// Fails while only the target's leader has the rows, which the source deletes after the move.
+    async fn await_target_follower(&self, record: &Record) -> Result<()> {
+        if is_followed(self.store.cluster(), record.to).await? {
+            return Ok(());
+        }
+        let message = format!("no follower of shard {} has the moved rows yet", record.to);
+        Err(Failure { message, is_transient: true })
     }
 
     /// Unblocks the writers and records how long they waited.
@@ -676,6 +702,7 @@ impl Driver {
             return Ok(Event::Outdated);
         };
         record.behind_bytes = behind_bytes;
+        self.await_target_follower(record).await?;
         let behind = self.copy_behind(&catalog, record).await?;
         if let Some(copy) = behind {
             let message = format!("shard {copy} has not copied the reference tables yet");

@@ -149,6 +149,9 @@ async fn call_administration(
             set_replication(&session.gateway, arguments).await.map(|()| void())
         }
         Administration::EndStandby => end_standby(&session.gateway, arguments).await,
+        Administration::ConfirmRecovery => {
+            session.gateway.store.confirm_recovery().await.map(|()| void())
+        }
         Administration::Position => position(&session.gateway).await,
         Administration::WaitForPosition => wait_for_position(session, arguments).await,
         Administration::MeasureRecall => measure_recall(&session.environment(), arguments).await,

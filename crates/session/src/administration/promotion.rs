@@ -8,7 +8,8 @@ use std::{
 
 use cortex_cluster::{
     Cluster,
-    promotion::{ANSWER_WAIT, GivenUp, LEAD_MAX, POLL, Promoted, not_now, promote},
+    elections::RetryingMeta,
+    promotion::{ANSWER_WAIT, GivenUp, LEAD_MAX, POLL, Promoted, not_now, promote_with},
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Notice;
@@ -46,7 +47,8 @@ pub(super) async fn promote_replica(
     };
     check_has_processes(&members)?;
     check_shard(&members, shard)?;
-    let promoted = promote_here(&cluster, &members, shard, wanted, is_forced).await?;
+    let (promoted, has_required) =
+        promote_here(&cluster, &members, shard, wanted, is_forced).await?;
     if let Some(given_up) = &promoted.given_up {
         session.notices.extend([lost_commits_warning(
             &session.settings,
@@ -54,6 +56,18 @@ pub(super) async fn promote_replica(
             promoted.node,
             given_up,
         )]);
+    }
+    if !has_required {
+        session.notices.extend([Notice {
+            severity: "WARNING",
+            code: SqlState::WARNING.0,
+            message: format!("shard {shard} continues without a schema change or shard move"),
+            detail: Some("Rewritten tables, new indexes and moved rows may lack data.".to_owned()),
+            hint: Some(
+                "Reload the rows, recreate the indexes, and call cortex.confirm_recovery()."
+                    .to_owned(),
+            ),
+        }]);
     }
     Ok(vec![vec![Datum::Int4(promoted.node.0 as i32)]])
 }
@@ -128,15 +142,16 @@ pub(super) async fn end_standby(
 
 /// Promotes a replica, and waits until this gateway routes requests to it.
 async fn promote_here(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     members: &Members,
     shard: ShardId,
     wanted: Option<NodeId>,
     is_forced: bool,
-) -> Result<Promoted, PgError> {
+) -> Result<(Promoted, bool), PgError> {
     let reach = |shard, address: &str| cluster.replica(shard, address);
-    let meta = &**cluster.meta();
-    let promoted = promote(&reach, meta, members, shard, wanted, is_forced).await?;
+    let (meta, meta_shard) = (&**cluster.meta(), RetryingMeta::client(cluster)?);
+    let promoted =
+        promote_with(&reach, meta, &*meta_shard, members, shard, wanted, is_forced).await?;
     let begun = Instant::now();
     while begun.elapsed() < LEAD_MAX && !reaches_leader(cluster, shard).await {
         tokio::time::sleep(POLL).await;

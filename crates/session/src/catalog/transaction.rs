@@ -30,6 +30,7 @@ use cortex_cluster::{
     ClusterGuard,
     catalog::{CatalogStore, changes::ChangeHandle, objects, store::FENCES_PER_REQUEST},
     clock::now_micros,
+    dependencies::Dependencies,
 };
 use cortex_errors::PgError;
 use cortex_planner::{
@@ -123,6 +124,7 @@ pub struct CatalogTransaction {
     shards: BTreeSet<ShardId>,
     /// Written by `fence`.
     intent: Option<Intent>,
+    dependencies: Dependencies,
     /// Progress entries, visible to other sessions until the transaction ends.
     progress: Vec<ChangeHandle>,
     /// The DDL lock, held from `fence` on.
@@ -152,6 +154,7 @@ impl CatalogTransaction {
             fresh: BTreeSet::new(),
             shards: BTreeSet::new(),
             intent: None,
+            dependencies: Dependencies::default(),
             progress: Vec::new(),
             store,
             publishing: None,
@@ -405,6 +408,16 @@ impl CatalogTransaction {
         sent.map(drop)
     }
 
+    /// Notes the leaders of the shards that are about to commit.
+    pub(crate) fn depend_on(&mut self, shards: &BTreeSet<ShardId>) {
+        self.dependencies = Dependencies::on(self.store.cluster(), shards.iter().copied());
+    }
+
+    async fn publish(&self) -> Result<Arc<Catalog>, PgError> {
+        self.dependencies.secure(&self.store).await?;
+        self.store.publish_view(&self.base, &self.current, self.intent.as_slice()).await
+    }
+
     /// Writes and publishes the changes after the shards have committed, and waits for the other
     /// gateways. Returns the new current version.
     pub async fn commit(self) -> Result<Arc<Catalog>, PgError> {
@@ -421,8 +434,7 @@ impl CatalogTransaction {
             self.store.drop_storages(unused.into_iter().collect());
             return Ok(self.base);
         }
-        let intents = self.intent.as_slice();
-        let published = self.store.publish_view(&self.base, &self.current, intents).await;
+        let published = self.publish().await;
         let store = self.store.clone();
         let published = match published {
             Ok(published) => published,

@@ -6,10 +6,12 @@
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{ShardId, client::RequestContext};
 
-use super::{Block, Transaction, constraints::check_deferred};
+use super::{Block, Transaction, constraints::check_deferred, standbys::await_confirmations};
 use crate::{
-    catalog::CatalogTransaction, notifications::Committing, read::cursor::hold_cursors,
-    session::Session,
+    catalog::CatalogTransaction,
+    notifications::Committing,
+    read::cursor::hold_cursors,
+    session::{Session, scope::Unconfirmed},
 };
 
 impl Session {
@@ -76,8 +78,8 @@ impl Session {
         }
         let has_written = !transaction.touched().is_empty();
         // Before SET LOCAL ends.
-        let unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
-        let result = self.commit_everywhere(transaction, ddl).await;
+        let mut unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
+        let result = self.commit_everywhere(transaction, ddl, &mut unconfirmed).await;
         self.names().end_transaction(result.is_ok());
         self.recorder.end_transaction(result.is_ok());
         if has_written && result.is_ok() {
@@ -146,18 +148,29 @@ impl Session {
 
     /// Commits the rows on every shard, then the catalog.
     async fn commit_everywhere(
-        &self,
+        &mut self,
         transaction: Transaction,
-        ddl: Option<CatalogTransaction>,
+        mut ddl: Option<CatalogTransaction>,
+        unconfirmed: &mut Vec<Unconfirmed>,
     ) -> Result<(), PgError> {
         let (txn, has_row_writes) = (transaction.id, transaction.has_row_writes());
         // A schema change may have filled reference table storage on any shard that it touched.
         let changed = if ddl.is_some() { transaction.touched() } else { transaction.references() };
         let changed = changed.clone();
+        if let Some(ddl) = &mut ddl {
+            ddl.depend_on(transaction.touched());
+        }
         let limit = self.settings.statement_timeout();
         let committed = transaction.commit(&self.gateway.shards, limit, ddl.is_some()).await;
         // Record this for any outcome: a reader of a copy must see the changes if they committed.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
+        if committed.is_ok() && ddl.is_some() && !unconfirmed.is_empty() {
+            // The publication replaces confirmed rows, so it follows the confirmation. After an
+            // error, `Dependencies` checks the leaders, and the wait is repeated for the client.
+            if Box::pin(await_confirmations(self, unconfirmed.clone())).await.is_ok() {
+                unconfirmed.clear();
+            }
+        }
         let result = match (committed, ddl) {
             (Ok(()), Some(ddl)) => match Box::pin(ddl.commit()).await {
                 Err(error) if has_row_writes => Err(only_rows_committed(error)),

@@ -34,6 +34,14 @@ pub(crate) async fn await_followers(session: &mut Session) -> Result<(), PgError
         return Ok(());
     }
     let unconfirmed = std::mem::take(&mut session.unconfirmed);
+    await_confirmations(session, unconfirmed).await
+}
+
+/// Like `await_followers`, for the given commits.
+pub(super) async fn await_confirmations(
+    session: &mut Session,
+    unconfirmed: Vec<Unconfirmed>,
+) -> Result<(), PgError> {
     let gateway = session.gateway.clone();
     let waits = unconfirmed.into_iter().map(async |commit: Unconfirmed| {
         let client = gateway.shards.client(commit.shard)?;

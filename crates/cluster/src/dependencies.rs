@@ -1,0 +1,165 @@
+//! Protects the log entries that a catalog version depends on from an asynchronous promotion.
+//!
+//! A rewritten table, a new index or moved rows exist only in recent entries of their shard. Before
+//! the publication, a follower gets time to store those entries, and the meta shard records their
+//! position. A replica without that position is promoted only by force (docs/adr/0038).
+
+use std::time::Duration;
+
+use cortex_catalog::format::encode;
+use cortex_errors::PgError;
+use cortex_shard_api::{
+    LogIndex, ShardError, ShardId,
+    client::ShardClient,
+    cluster::MemberState,
+    ids::Term,
+    position::LogPosition,
+    replica::{ConfirmRequest, Confirmers, ReplicaRole, ReplicaStatus},
+};
+use cortex_shard_node::simulation::Protection;
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{Cluster, catalog::CatalogStore, meta_keys};
+
+/// A follower whose log does not grow for this long counts as unreachable.
+const STALL_MAX: Duration = Duration::from_secs(3);
+
+/// Duration of one poll for a follower's confirmation.
+const CONFIRM_WAIT: Duration = Duration::from_millis(50);
+
+/// The position that every later leader of a shard must have.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Required {
+    /// Leaders of earlier terms have been replaced, and cannot set the position.
+    term: Term,
+    position: LogPosition,
+}
+
+impl Required {
+    fn of(stored: Option<&[u8]>) -> Result<Required, PgError> {
+        stored.map_or(Ok(Required::default()), meta_keys::decode)
+    }
+}
+
+/// The asynchronously replicated shards that a publication depends on, each with its connection.
+#[derive(Debug, Default)]
+pub struct Dependencies(Vec<(ShardId, u64)>);
+
+impl Dependencies {
+    /// Notes the current leaders. Call this before the shards write or report the entries.
+    pub fn on(cluster: &Cluster, shards: impl IntoIterator<Item = ShardId>) -> Dependencies {
+        let connection = |shard| cluster.shards.client(shard).map_or(0, |it| it.connection());
+        let shards = shards.into_iter().filter(|shard| is_asynchronous(cluster, *shard));
+        Dependencies(shards.map(|shard| (shard, connection(shard))).collect())
+    }
+
+    /// Protects all entries that the shards have committed. Fails if a leader may have changed.
+    pub async fn secure(&self, store: &CatalogStore) -> Result<(), PgError> {
+        let secured = self.0.iter().map(|(shard, connection)| secure(store, *shard, *connection));
+        try_join_all(secured).await.map(drop)
+    }
+}
+
+fn is_asynchronous(cluster: &Cluster, shard: ShardId) -> bool {
+    cluster.is_replicated(shard)
+        && !cluster.elects(shard)
+        && !Protection::ReplicatedDependencies.is_off()
+}
+
+async fn secure(store: &CatalogStore, shard: ShardId, connection: u64) -> Result<(), PgError> {
+    let client = store.shard(shard)?;
+    let status = client.replica_status().await?;
+    if status.role == ReplicaRole::Follower || client.connection() != connection {
+        return Err(ShardError::NotLeader { shard }.into());
+    }
+    let new = Required { term: status.term, position: LogPosition::of(&status) };
+    await_follower(store.cluster(), &*client, new.position.index).await?;
+    meta_keys::update(&**store.meta(), &meta_keys::required_position(shard), |old| {
+        let old = Required::of(old)?;
+        if old.term > new.term {
+            return Err(ShardError::NotLeader { shard }.into());
+        }
+        let is_covered = old.term == new.term && old.position.index >= new.position.index;
+        encode(if is_covered { &old } else { &new }).map(Some)
+    })
+    .await
+}
+
+/// Waits until a follower has an entry. Returns false if all followers are down or stalled.
+async fn await_follower(
+    cluster: &Cluster,
+    leader: &dyn ShardClient,
+    index: LogIndex,
+) -> Result<bool, ShardError> {
+    let (mut reached, mut since) = (None, Instant::now());
+    let is_any_up = || {
+        cluster
+            .members()
+            .replicas_of(leader.id())
+            .any(|it| !it.leads && it.state != MemberState::Down)
+    };
+    while is_any_up() && since.elapsed() < STALL_MAX {
+        let any =
+            ConfirmRequest { count: 1, by: Confirmers::Any, is_applied: false, wait: CONFIRM_WAIT };
+        if leader.confirm(any).await? {
+            return Ok(true);
+        }
+        // Under load, a distant follower never has the newest entry, which `confirm` asks for.
+        let followers = leader.replica_status().await?.followers;
+        let newest = followers.iter().map(|it| it.progress.flushed.index).max();
+        if newest >= Some(index) {
+            return Ok(true);
+        }
+        if newest > reached {
+            (reached, since) = (newest, Instant::now());
+        }
+    }
+    Ok(false)
+}
+
+/// Returns false if a shard has asynchronous followers and none catches up with its commits.
+pub(crate) async fn is_followed(cluster: &Cluster, shard: ShardId) -> Result<bool, ShardError> {
+    if !is_asynchronous(cluster, shard) {
+        return Ok(true);
+    }
+    let leader = cluster.shards.client(shard)?;
+    let applied = leader.status().await?.applied;
+    await_follower(cluster, &*leader, applied).await
+}
+
+/// Returns true if a replica has all entries that the catalog depends on.
+pub(crate) async fn has_required(
+    meta: &dyn ShardClient,
+    shard: ShardId,
+    replica: &ReplicaStatus,
+) -> Result<bool, PgError> {
+    let stored = meta_keys::read(meta, &meta_keys::required_position(shard)).await?;
+    Ok(Required::of(stored.as_deref())?.position.is_in(replica))
+}
+
+/// Like `has_required`, for the leader of a new term. If the replica has the entries or is forced,
+/// the same write excludes publications that depend on later entries of the old leader.
+pub(crate) async fn admit_leader(
+    meta: &dyn ShardClient,
+    shard: ShardId,
+    replica: &ReplicaStatus,
+    is_forced: bool,
+) -> Result<bool, PgError> {
+    let mut has_all = true;
+    meta_keys::update(meta, &meta_keys::required_position(shard), |old| {
+        let mut required = Required::of(old)?;
+        if !required.position.is_in(replica) {
+            has_all = false;
+            if !is_forced {
+                return Ok(old.map(Vec::from));
+            }
+            required.position = LogPosition::of(replica);
+        }
+        required.term = required.term.max(replica.term);
+        encode(&required).map(Some)
+    })
+    .await?;
+    Ok(has_all)
+}

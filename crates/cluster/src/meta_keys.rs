@@ -1,0 +1,57 @@
+//! Keys of the entries that tie the catalog to the logs of data shards (docs/format/catalog.md).
+
+use bytes::Bytes;
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{
+    ShardError, ShardId,
+    client::{MetaWrite, ShardClient},
+};
+use serde::de::DeserializeOwned;
+
+const PREFIX: u8 = 6;
+
+pub(crate) const STORAGE_HOLD: [u8; 2] = [PREFIX, 1];
+
+/// Limit on the attempts of a guarded write. Each conflict is another process's success.
+pub(crate) const TRIES_MAX: usize = 10;
+
+pub(crate) fn required_position(shard: ShardId) -> Vec<u8> {
+    [&[PREFIX, 0][..], &shard.0.to_be_bytes()].concat()
+}
+
+/// Reads an entry whose key is not a prefix of another key.
+pub(crate) async fn read(shard: &dyn ShardClient, key: &[u8]) -> Result<Option<Bytes>, ShardError> {
+    Ok(shard.meta_scan(key).await?.pop().map(|(_, value)| value))
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T, PgError> {
+    ciborium::from_reader(value).map_err(|error| {
+        let message = format!("could not read an entry of the meta shard: {error}");
+        PgError::new(SqlState::DATA_CORRUPTED, message)
+    })
+}
+
+/// Replaces an entry atomically. `change` must be idempotent, because it is retried.
+pub(crate) async fn update<E: From<ShardError>>(
+    meta: &dyn ShardClient,
+    key: &[u8],
+    mut change: impl FnMut(Option<&[u8]>) -> Result<Option<Vec<u8>>, E>,
+) -> Result<(), E> {
+    for _ in 0..TRIES_MAX {
+        let old = read(meta, key).await?.map(Vec::from);
+        let value = change(old.as_deref())?;
+        if value == old {
+            return Ok(());
+        }
+        let write = MetaWrite { key: key.to_vec(), value };
+        match meta.meta_write((key.to_vec(), old), vec![write]).await {
+            Err(ShardError::MetaConflict | ShardError::OutcomeUnknown { .. }) => {}
+            written => return Ok(written.map(drop)?),
+        }
+    }
+    Err(ShardError::MetaConflict.into())
+}
+
+pub(crate) async fn delete(meta: &dyn ShardClient, key: &[u8]) -> Result<(), ShardError> {
+    update(meta, key, |_| Ok(None)).await
+}
