@@ -38,6 +38,8 @@ pub enum Protection {
     ValidatedCommits,
     /// Without Raft, publications and sequence values wait for a follower.
     ReplicatedDependencies,
+    /// The commit of a transaction's rows also decides its schema changes.
+    PendingCommits,
 }
 
 impl Protection {

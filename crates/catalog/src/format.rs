@@ -325,7 +325,8 @@ pub fn read_ids(value: &[u8]) -> Result<u32, PgError> {
 
 /// Decodes the catalog version from the head's value.
 pub fn read_head(value: &[u8]) -> Result<u64, PgError> {
-    let bytes = <[u8; 10]>::try_from(value).map_err(|_| corrupt("head"))?;
+    // A locked head is longer.
+    let bytes = *value.first_chunk::<10>().ok_or_else(|| corrupt("head"))?;
     let [f0, f1, version @ ..] = bytes;
     let format = u16::from_be_bytes([f0, f1]);
     if format != FORMAT {

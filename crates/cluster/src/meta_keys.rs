@@ -11,12 +11,19 @@ use serde::de::DeserializeOwned;
 const PREFIX: u8 = 6;
 
 pub(crate) const STORAGE_HOLD: [u8; 2] = [PREFIX, 1];
+pub(crate) const PENDING_COMMIT: [u8; 2] = [PREFIX, 2];
 
 /// Limit on the attempts of a guarded write. Each conflict is another process's success.
 pub(crate) const TRIES_MAX: usize = 10;
 
 pub(crate) fn required_position(shard: ShardId) -> Vec<u8> {
     [&[PREFIX, 0][..], &shard.0.to_be_bytes()].concat()
+}
+
+/// Returns the key that names the pending commit which was published on top of a version. The keys
+/// form a ring of 256, because a gateway reads its receipt within seconds.
+pub(crate) fn receipt(base_version: u64) -> Vec<u8> {
+    vec![PREFIX, 3, base_version as u8]
 }
 
 /// Reads an entry whose key is not a prefix of another key.

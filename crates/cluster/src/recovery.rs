@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use cortex_catalog::format;
 use cortex_errors::PgError;
 use cortex_shard_api::{
@@ -19,6 +19,7 @@ use cortex_shard_api::{
 use cortex_shard_node::Shard;
 
 use super::{
+    catalog::head::Head,
     metas::{EPOCH_TERMS, MetaProcesses, recovery_epoch},
     moves::record::{Record as Move, Records as Moves},
     records::{Change, NodeRecord, Records},
@@ -88,18 +89,16 @@ fn jump(least: u32) -> u32 {
 /// Skips catalog versions and object IDs. Returns the catalog version before that.
 async fn skip_catalog_ids(meta: &dyn ShardClient, term: Term) -> Result<u64> {
     let unreadable = |error: PgError| anyhow!("could not read the catalog: {}", error.message);
-    let (head_key, ids_key) = (format::head(0).0, format::ids(0).0);
-    let head = meta.meta_scan(&head_key).await?;
-    let (_, head) = head.first().context("the meta shard has no catalog")?;
-    let version = format::read_head(head).map_err(unreadable)?;
+    let (head, ids_key) = (Head::read(meta).await?, format::ids(0).0);
+    let version = head.version;
+    ensure!(version > 0, "the meta shard has no catalog");
     let ids = meta.meta_scan(&ids_key).await?;
     let reserved = ids.first().map(|(_, value)| format::read_ids(value)).transpose();
     let reserved = reserved.map_err(unreadable)?.unwrap_or(Oid::FIRST_USER.0);
     let reserved =
         reserved.checked_add(jump(OBJECT_IDS_SKIPPED)).context("object IDs are exhausted")?;
     let skipped = (version + VERSIONS_SKIPPED).max(term.0 / EPOCH_TERMS * VERSIONS_SKIPPED);
-    let writes = [format::head(skipped), format::ids(reserved)];
-    let writes = writes.map(|(key, value)| MetaWrite { key, value: Some(value) });
-    meta.meta_write((head_key, Some(head.to_vec())), writes.into()).await?;
+    let ids = MetaWrite { key: ids_key, value: Some(format::ids(reserved).1) };
+    head.replace(meta, Head { version: skipped, ..head }, vec![ids]).await?;
     Ok(version)
 }

@@ -268,6 +268,16 @@ macro_rules! shard_requests {
                 /// Like `sequence_next`, and waits until the followers have the reservation that
                 /// covers the values. Returns `None` on timeout.
                 SequenceNextConfirmed = quick fn sequence_next_confirmed(spec: $crate::client::SequenceSpec, count: u32, confirm: ConfirmRequest) -> Option<SequenceValues>;
+
+                /// Makes an open transaction store a commit marker with its commit.
+                MarkCommit = quick fn mark_commit(txn: $crate::TxnId) -> ();
+
+                /// Returns whether a transaction with `mark_commit` has committed. An open one gets
+                /// a few seconds to end. After `false` it can never commit.
+                ResolveCommit = long fn resolve_commit(txn: $crate::TxnId) -> bool;
+
+                /// Deletes the marker of a committed transaction.
+                ForgetCommit = long fn forget_commit(txn: $crate::TxnId) -> ();
             }
         }
     };

@@ -52,6 +52,7 @@ use crate::{
     txn::{
         history::check_current,
         locks::{LockKey, LockMode, LockRequest},
+        marker,
         request::{Guard, Request},
         validated::Affected,
     },
@@ -630,6 +631,9 @@ impl Admitted<'_> {
         self.core.space.reserve(&*self.core.storage, &transaction.space, n_bytes)?;
         self.stage(&transaction).await?;
         self.core.validated.register(&transaction).await?;
+        if transaction.state.lock().has_marker && marker::read(&self.core, txn)?.is_some() {
+            return Err(ShardError::TransactionLost { shard: self.core.id });
+        }
         self.core.locks.check_doomed(txn)?;
         self.core.check_writable()?;
         if let Some(reads) = transaction.validated_reads() {

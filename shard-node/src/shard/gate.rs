@@ -116,6 +116,12 @@ macro_rules! access {
     (meta_write $($_:ident)*) => {
         Access::LeaderEffect
     };
+    (resolve_commit $($_:ident)*) => {
+        Access::LeaderEffect
+    };
+    (forget_commit $($_:ident)*) => {
+        Access::LeaderEffect
+    };
     (sequence_set $($_:ident)*) => {
         Access::LeaderEffect
     };

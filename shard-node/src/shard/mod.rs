@@ -7,6 +7,8 @@ mod client;
 
 mod gate;
 
+mod markers;
+
 mod program;
 
 mod reads;

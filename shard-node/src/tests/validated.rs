@@ -87,3 +87,21 @@ async fn pause_proceeds_if_the_commit_never_arrives() -> Outcome {
     assert!(shard.validate(TxnId(1)).await.is_err());
     Ok(())
 }
+
+#[tokio::test]
+async fn resolved_outcome_is_final_and_survives_a_restart() -> Outcome {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (shard, t) = (open(directory.path(), StorageKind::Disk), Arc::new(table(100)));
+    // The requests of transaction 2 arrive late.
+    assert!(!shard.resolve_commit(TxnId(2)).await?);
+    for id in [1, 2] {
+        write(&shard, in_txn(id, 1), &t, insert(vec![int_row(id as i32, 0)])).await?;
+        shard.mark_commit(TxnId(id)).await?;
+        assert_eq!(shard.validate(TxnId(id)).await.is_ok(), id == 1);
+        assert_eq!(shard.commit(TxnId(id)).await.is_ok(), id == 1);
+    }
+    drop(shard);
+    let shard = open(directory.path(), StorageKind::Disk);
+    assert!(shard.resolve_commit(TxnId(1)).await? && !shard.resolve_commit(TxnId(2)).await?);
+    Ok(())
+}

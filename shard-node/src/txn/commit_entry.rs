@@ -39,6 +39,7 @@ pub(super) struct CommitMetadata {
     pub follows: Option<Follows>,
     pub moving: Option<Step>,
     pub notifications: Vec<Notification>,
+    pub has_marker: bool,
     staged: Option<Staged>,
 }
 
@@ -62,6 +63,7 @@ impl CommitMetadata {
             follows: state.follows,
             moving: state.moving.take(),
             notifications: std::mem::take(&mut state.notifications),
+            has_marker: state.has_marker,
             staged: state.staged.take(),
         }
     }
@@ -78,7 +80,7 @@ impl CommitMetadata {
 pub(super) struct CommitEntry<'l> {
     linked: &'l Linked,
     left: &'l CommitMetadata,
-    /// The position of a move after this step, or the changes to the queue of notifications.
+    /// The position of a move after this step, a commit marker, or queued notifications.
     others: Vec<Op>,
 }
 

@@ -18,6 +18,8 @@ pub(crate) mod history;
 
 pub(crate) mod locks;
 
+pub(crate) mod marker;
+
 pub(crate) mod read_set;
 
 pub(crate) mod request;
@@ -104,6 +106,8 @@ pub(crate) struct TxnState {
     /// Tables that it has indexed or rewritten, from their newest rows.
     pub rebuilt: Vec<Oid>,
     pub notifications: Vec<Notification>,
+    /// True if the commit stores a `marker`.
+    pub has_marker: bool,
     /// True after commit or rollback. A request that is still running must not write.
     pub is_over: bool,
     pub staged: Option<staging::Staged>,
@@ -231,7 +235,7 @@ impl Txn {
     pub(crate) fn is_writing(&self) -> bool {
         self.has_written() || {
             let state = self.state.lock();
-            !state.fences.is_empty() || !state.notifications.is_empty()
+            !state.fences.is_empty() || !state.notifications.is_empty() || state.has_marker
         }
     }
 

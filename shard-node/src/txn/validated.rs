@@ -32,14 +32,16 @@ const POLL: Duration = Duration::from_millis(1);
 /// The transactions that an operation would reject.
 pub(crate) enum Affected {
     All,
+    Only(TxnId),
     /// The writers of the tables or shard maps of these fences.
     Writers(BTreeSet<FenceKey>),
 }
 
 impl Affected {
-    fn includes(&self, used: &[Used]) -> bool {
+    fn includes(&self, txn: TxnId, used: &[Used]) -> bool {
         match self {
             Affected::All => true,
+            Affected::Only(only) => *only == txn,
             Affected::Writers(keys) => used.iter().any(|used| keys.contains(&used.key)),
         }
     }
@@ -103,7 +105,8 @@ impl Validated {
     fn try_register(&self, txn: &Txn) -> bool {
         let mut own = txn.state.lock();
         let mut state = self.0.lock();
-        let is_blocked = state.is_closed || state.drains.iter().any(|it| it.includes(&own.used));
+        let is_blocked =
+            state.is_closed || state.drains.iter().any(|it| it.includes(txn.id, &own.used));
         if is_blocked && !state.txns.get(&txn.id).is_some_and(Entry::is_valid) {
             return false;
         }
@@ -118,7 +121,7 @@ impl Validated {
         let drain = Drain(self.clone(), Arc::new(affected));
         self.0.lock().drains.push(drain.1.clone());
         let delays = |(id, entry): (&TxnId, &Entry)| {
-            Some(*id) != caller && entry.is_valid() && drain.1.includes(&entry.used)
+            Some(*id) != caller && entry.is_valid() && drain.1.includes(*id, &entry.used)
         };
         while self.0.lock().txns.iter().any(delays) {
             sleep(POLL).await;

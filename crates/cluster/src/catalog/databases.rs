@@ -58,8 +58,20 @@ impl CatalogStore {
         next: &Catalog,
         intents: &[cortex_catalog::format::Intent],
     ) -> Result<Arc<Catalog>, PgError> {
+        match self.merge_view(base, next)? {
+            Some((whole, merged)) => self.publish(&whole, &merged, intents).await,
+            None => self.publish(base, next, intents).await,
+        }
+    }
+
+    /// Returns the whole catalog before and after the changes, or `None` if `base` is no view.
+    pub(super) fn merge_view(
+        &self,
+        base: &Catalog,
+        next: &Catalog,
+    ) -> Result<Option<(Arc<Catalog>, Catalog)>, PgError> {
         if base.view_of.is_none() {
-            return self.publish(base, next, intents).await;
+            return Ok(None);
         }
         let whole = self.current();
         if whole.version != base.version {
@@ -75,7 +87,7 @@ impl CatalogStore {
             }
             None => merge(base, next, &whole)?,
         };
-        self.publish(&whole, &merged, intents).await
+        Ok(Some((whole, merged)))
     }
 
     /// Runs CREATE, DROP or ALTER DATABASE. `in_use` reports whether sessions of this gateway are

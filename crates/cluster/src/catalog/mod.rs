@@ -20,5 +20,9 @@ pub mod database_options;
 
 pub(crate) mod storage_hold;
 
+pub(crate) mod head;
+
+pub mod pending;
+
 pub use locks::TableLocks;
 pub use store::{CatalogGuard, CatalogStore};

@@ -30,7 +30,7 @@ use cortex_shard_api::{
 use parking_lot::{Mutex as SyncMutex, MutexGuard};
 use tokio::sync::{Mutex, watch};
 
-use super::{databases::Views, expiring, objects, storage_hold::StorageHold};
+use super::{databases::Views, expiring, head::Head, objects, pending, storage_hold::StorageHold};
 use crate::{
     Cluster, ClusterGuard,
     advisory_client::{
@@ -87,6 +87,9 @@ const TIDY_WAIT: Duration = Duration::from_secs(60);
 /// How long a statement with an unknown name waits for the meta shard before it fails.
 const RELOAD_WAIT: Duration = Duration::from_secs(2);
 
+/// A head that stays locked for this long may belong to a failed gateway.
+const ABANDONED_AFTER: Duration = Duration::from_millis(300);
+
 /// The catalog of this gateway.
 #[derive(Debug)]
 pub struct CatalogStore {
@@ -96,7 +99,9 @@ pub struct CatalogStore {
     /// Broadcasts the version number of `current`.
     versions: watch::Sender<u64>,
     /// Serializes loads, so that concurrent callers share one.
-    loading: Mutex<()>,
+    pub(super) loading: Mutex<()>,
+    /// The head that `refresh` read last.
+    head: watch::Sender<Head>,
     /// Serializes the undo of unfinished changes, which many statements may detect at once.
     recovering: Mutex<()>,
     locks: TableLocks,
@@ -145,6 +150,7 @@ impl CatalogStore {
             meta,
             current: ArcSwap::from_pointee(catalog),
             loading: Mutex::default(),
+            head: watch::Sender::default(),
             recovering: Mutex::default(),
             locks: TableLocks::default(),
             views: SyncMutex::default(),
@@ -152,6 +158,7 @@ impl CatalogStore {
         store.report_version(store.version()).await;
         follow(&store);
         report(&store);
+        unlock_abandoned(&store);
         expiring::tell(&store);
         if store.cluster.is_standby() {
             store.cluster.await_leaders().await;
@@ -232,7 +239,7 @@ impl CatalogStore {
     }
 
     /// Installs a version unless a newer one is already installed.
-    fn adopt(&self, mut catalog: Catalog) -> Arc<Catalog> {
+    pub(super) fn adopt(&self, mut catalog: Catalog) -> Arc<Catalog> {
         catalog.ids = self.current.load().ids.clone();
         let catalog = Arc::new(catalog);
         self.versions.send_if_modified(|version| {
@@ -250,10 +257,9 @@ impl CatalogStore {
     /// version.
     pub async fn refresh(&self) -> Result<Arc<Catalog>, PgError> {
         let _one = self.loading.lock().await;
-        let (key, _) = format::head(0);
-        let head = self.meta.meta_scan(&key).await?;
-        let newest = head.first().map(|(_, value)| format::read_head(value)).transpose()?;
-        if newest.is_some_and(|newest| newest > self.version())
+        let head = Head::read(&*self.meta).await?;
+        self.head.send_replace(head);
+        if head.version > self.version()
             && let Some(catalog) = load(&*self.meta).await?
         {
             if self.cluster.is_standby() {
@@ -459,7 +465,10 @@ impl CatalogStore {
     /// The caller holds the DDL lock, so no live change has an open intent. An owner that lost the
     /// lock unknowingly fails the guard of its publication.
     async fn undo_left_behind(&self) -> Result<(), PgError> {
-        let base = self.refresh().await?;
+        let mut base = self.refresh().await?;
+        if self.head.borrow().is_locked() {
+            base = Box::pin(self.unlock_head(false)).await?;
+        }
         let found = self.meta.meta_scan(&Intent::prefix()).await?;
         if found.is_empty() {
             return Ok(());
@@ -478,6 +487,12 @@ impl CatalogStore {
         let published = self.publish(&base, &next, &intents).await?;
         self.await_gateways(published.version).await;
         Ok(())
+    }
+
+    /// Resolves the locks of the head. `is_forced` gives up on unreachable shards.
+    async fn unlock_head(&self, is_forced: bool) -> Result<Arc<Catalog>, PgError> {
+        pending::finish_any(self, is_forced).await?;
+        self.refresh().await
     }
 
     /// Undoes unfinished changes, once those under way have ended.
@@ -526,6 +541,7 @@ impl CatalogStore {
     /// Accepts the losses of a recovery or forced promotion. The next start of a gateway deletes
     /// unreferenced storage again.
     pub async fn confirm_recovery(&self) -> Result<(), PgError> {
+        self.unlock_head(true).await?;
         Ok(meta_keys::delete(&*self.meta, &meta_keys::STORAGE_HOLD).await?)
     }
 
@@ -656,6 +672,22 @@ fn follow(store: &Arc<CatalogStore>) {
     });
 }
 
+/// Unlocks a head that stays locked. No statement would: a new table has no fence to run into.
+fn unlock_abandoned(store: &Arc<CatalogStore>) {
+    let (mut heads, store) = (store.head.subscribe(), Arc::downgrade(store));
+    tokio::spawn(async move {
+        while heads.wait_for(|head| head.is_locked()).await.is_ok() {
+            let locked = *heads.borrow();
+            tokio::time::sleep(ABANDONED_AFTER).await;
+            let Some(store) = store.upgrade() else { return };
+            let is_abandoned = *heads.borrow() == locked && !store.cluster.is_standby();
+            if is_abandoned && let Err(error) = store.lock_ddl(None).await {
+                tracing::debug!(%error, "could not unlock the catalog; retrying");
+            }
+        }
+    });
+}
+
 /// Tells the meta process which version is loaded.
 fn report(store: &Arc<CatalogStore>) {
     let (cluster, mut versions) = (store.cluster.clone(), store.versions.subscribe());
@@ -680,17 +712,11 @@ const VERSIONS_SKIPPED: u64 = 1_000;
 /// Skips catalog versions on a new leader of the meta shard. No gateway can have cached the next
 /// number for a different catalog, so all gateways reload.
 pub async fn skip_versions(meta: &dyn ShardClient) -> Result<(), ShardError> {
-    let (key, _) = format::head(0);
-    let stored = meta.meta_scan(&key).await?;
-    let Some((_, old)) = stored.first() else { return Ok(()) };
-    let version = format::read_head(old).map_err(|error| ShardError::Corrupt {
-        shard: ShardId::META,
-        what: error.message.clone(),
-    })?;
-    let (_, value) = format::head(version + VERSIONS_SKIPPED);
-    let write = MetaWrite { key: key.clone(), value: Some(value) };
-    meta.meta_write((key, Some(old.to_vec())), vec![write]).await?;
-    Ok(())
+    let head = Head::read(meta).await?;
+    if head.version == 0 {
+        return Ok(());
+    }
+    head.replace(meta, Head { version: head.version + VERSIONS_SKIPPED, ..head }, Vec::new()).await
 }
 
 /// Creates the first version: the system schemas, `public`, and the role `postgres` with this

@@ -18,6 +18,9 @@
 //! A crash before step 2 leaves only an intent. A crash before step 3 leaves shards that require
 //! versions that were never published. The next holder of the DDL lock finds the intent and
 //! republishes the old table definitions with higher versions (`CatalogStore::undo_left_behind`).
+//!
+//! Committed rows cannot be undone. So a transaction that also wrote rows calls `tie_to_rows`
+//! before step 2, which makes that step the commit point (`cortex_cluster::catalog::pending`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,11 +31,14 @@ use async_trait::async_trait;
 use cortex_catalog::{format::Intent, merge::merge};
 use cortex_cluster::{
     ClusterGuard,
-    catalog::{CatalogStore, changes::ChangeHandle, objects, store::FENCES_PER_REQUEST},
+    catalog::{
+        CatalogStore, changes::ChangeHandle, objects, pending::PendingCommit,
+        store::FENCES_PER_REQUEST,
+    },
     clock::now_micros,
     dependencies::Dependencies,
 };
-use cortex_errors::PgError;
+use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
     PlanError,
     bind::ddl::{
@@ -43,7 +49,7 @@ use cortex_planner::{
 };
 use cortex_session_api::statement::Notice;
 use cortex_shard_api::{
-    Oid, ShardId, StorageId, TableDescriptor,
+    Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId,
     advisory::AdvisoryLock,
     client::RequestContext,
     descriptor::Fence,
@@ -125,6 +131,8 @@ pub struct CatalogTransaction {
     /// Written by `fence`.
     intent: Option<Intent>,
     dependencies: Dependencies,
+    /// Set by `tie_to_rows`, with the shards that have writes.
+    pending: Option<(Box<PendingCommit>, Vec<ShardId>)>,
     /// Progress entries, visible to other sessions until the transaction ends.
     progress: Vec<ChangeHandle>,
     /// The DDL lock, held from `fence` on.
@@ -154,6 +162,7 @@ impl CatalogTransaction {
             fresh: BTreeSet::new(),
             shards: BTreeSet::new(),
             intent: None,
+            pending: None,
             dependencies: Dependencies::default(),
             progress: Vec::new(),
             store,
@@ -413,7 +422,45 @@ impl CatalogTransaction {
         self.dependencies = Dependencies::on(self.store.cluster(), shards.iter().copied());
     }
 
+    /// Makes the commit on the `touched` shards decide the schema changes, if any is `written`.
+    pub(crate) async fn tie_to_rows(
+        &mut self,
+        txn: TxnId,
+        touched: &BTreeSet<ShardId>,
+        written: Vec<ShardId>,
+    ) -> Result<(), PgError> {
+        if self.is_changed() && !written.is_empty() {
+            let shards = touched.iter().copied().filter(|it| *it != ShardId::TEMPORARY).collect();
+            let (change, intent) = ((&*self.base, &*self.current), self.intent.as_ref());
+            let pending = PendingCommit::begin(&self.store, change, intent, txn, shards).await?;
+            self.pending = pending.map(|pending| (Box::new(pending), written));
+        }
+        Ok(())
+    }
+
+    /// Handles an error of the commit on the shards. Succeeds if all have committed nevertheless.
+    pub(crate) async fn resolve(&self, mut error: PgError) -> Result<(), PgError> {
+        let Some((pending, written)) = &self.pending else { return Err(error) };
+        let is_unknown = error.code == SqlState::STATEMENT_COMPLETION_UNKNOWN;
+        if is_unknown || error.code == SqlState::PARTIAL_COMMIT {
+            match (pending.is_committed(&self.store).await, &written[..]) {
+                (Ok(true), _) if is_unknown => return Ok(()),
+                // The next holder of the DDL lock finishes the commit.
+                (Ok(true) | Err(_), _) => return Err(error),
+                (Ok(false), &[shard]) if is_unknown => {
+                    error = ShardError::TransactionLost { shard }.into()
+                }
+                (Ok(false), _) => {}
+            }
+        }
+        pending.abort(&self.store).await;
+        Err(error)
+    }
+
     async fn publish(&self) -> Result<Arc<Catalog>, PgError> {
+        if let Some((pending, _)) = &self.pending {
+            return pending.publish(&self.store, &self.dependencies).await;
+        }
         self.dependencies.secure(&self.store).await?;
         self.store.publish_view(&self.base, &self.current, self.intent.as_slice()).await
     }
@@ -454,7 +501,7 @@ impl CatalogTransaction {
     /// Undoes the effects on shards after the commit has failed on a shard or in the catalog.
     pub fn failed(self) {
         drop(self.publishing);
-        if self.intent.is_some() {
+        if self.intent.is_some() || self.pending.is_some() {
             self.store.recover_soon();
         }
     }

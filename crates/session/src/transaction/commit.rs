@@ -28,8 +28,7 @@ impl Session {
     ///
     /// Steps that can reject the commit run first: deferred constraints, materializing cursors WITH
     /// HOLD, the gateway's lease on its advisory locks, and fences on the shards of changed tables.
-    /// Then each shard commits independently. The catalog commits last, which is the commit point
-    /// of schema changes.
+    /// Then each shard commits independently. The catalog is published last.
     pub(crate) async fn commit(&mut self) -> Result<(), PgError> {
         let holdable = self.names().holdable();
         if let Some(transaction) = &mut self.transaction
@@ -157,11 +156,11 @@ impl Session {
         // A schema change may have filled reference table storage on any shard that it touched.
         let changed = if ddl.is_some() { transaction.touched() } else { transaction.references() };
         let changed = changed.clone();
-        if let Some(ddl) = &mut ddl {
-            ddl.depend_on(transaction.touched());
-        }
         let limit = self.settings.statement_timeout();
-        let committed = transaction.commit(&self.gateway.shards, limit, ddl.is_some()).await;
+        let committed = match &mut ddl {
+            Some(ddl) => Box::pin(transaction.commit_with(&self.gateway.shards, limit, ddl)).await,
+            None => transaction.commit(&self.gateway.shards, limit, false).await,
+        };
         // Record this for any outcome: a reader of a copy must see the changes if they committed.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
         if committed.is_ok() && ddl.is_some() && !unconfirmed.is_empty() {
@@ -244,8 +243,8 @@ impl Session {
     }
 }
 
-/// Reports a catalog failure that follows the commit of rows. A client would retry after the
-/// original error, and write the rows twice.
+/// Reports a catalog failure that follows the commit of rows, during a rolling upgrade. A client
+/// would retry after the original error, and write the rows twice.
 fn only_rows_committed(cause: PgError) -> PgError {
     if cause.code == SqlState::STATEMENT_COMPLETION_UNKNOWN {
         return cause;

@@ -35,7 +35,7 @@ use tokio::task::JoinHandle;
 
 use self::{exported::Snapshot, serializable::Footprint};
 use super::settings::Mark;
-use crate::catalog::{CatalogSavepoint, temporary::TemporarySavepoint};
+use crate::catalog::{CatalogSavepoint, CatalogTransaction, temporary::TemporarySavepoint};
 
 /// How long a shard may be silent while it validates a multi-shard commit. Then no shard commits.
 const VALIDATE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -365,6 +365,26 @@ impl Transaction {
         &self.references
     }
 
+    /// Like `commit`, for a transaction whose schema changes are published next.
+    async fn commit_with(
+        self,
+        shards: &Shards,
+        timeout: Option<Duration>,
+        ddl: &mut CatalogTransaction,
+    ) -> Result<(), PgError> {
+        let is_written = |it: &ShardId| *it != ShardId::TEMPORARY && self.has_writes_on(*it);
+        let written = self.touched.iter().copied().filter(is_written).collect();
+        ddl.depend_on(&self.touched);
+        if let Err(error) = ddl.tie_to_rows(self.id, &self.touched, written).await {
+            self.rollback(shards).await;
+            return Err(error);
+        }
+        match self.commit(shards, timeout, true).await {
+            Ok(()) => Ok(()),
+            Err(error) => ddl.resolve(error).await,
+        }
+    }
+
     /// Commits on every shard that it touched. `timeout` is the session's `statement_timeout`.
     pub async fn commit(
         self,
@@ -435,6 +455,9 @@ impl Transaction {
     /// Commits on all shards in parallel, with two exceptions. The shard that validates reads may
     /// still refuse, so it goes first. Notifications announce the other shards' rows, so they go
     /// last. After a failure, later stages do not commit.
+    ///
+    /// With schema changes, the shards without rows go first, because their commits can be undone.
+    /// The last written shard follows the others: a migration deletes rows after it copies them.
     async fn commit_in_stages(
         &self,
         mut clients: Vec<Arc<dyn ShardClient>>,
@@ -443,7 +466,9 @@ impl Transaction {
         let validator = self.footprint.as_ref().and_then(|it| it.written());
         let stage = |client: &Arc<dyn ShardClient>| {
             let shard = Some(client.id());
-            (shard != validator, shard == self.carrier)
+            let has_rows = has_ddl && self.has_writes_on(client.id());
+            let is_last = has_rows && shard == self.last_written;
+            (has_rows, shard != validator, is_last, shard == self.carrier)
         };
         clients.sort_by_key(stage);
         let stages: Vec<_> = clients.chunk_by(|left, right| stage(left) == stage(right)).collect();

@@ -4,7 +4,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use cortex_shard_api::{
-    LogIndex, MoveId, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor,
+    LogIndex, MoveId, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::SequenceSpec,
     ids::{NodeId, Term},
     moves::{HoldRanges, TableRanges},
@@ -72,6 +72,7 @@ travel_as_they_are!(
     ShardId,
     StorageId,
     Term,
+    TxnId,
     VoteRequest,
     u32
 );

@@ -32,6 +32,7 @@ use super::{
     Follows, Txn,
     commit_entry::{CommitEntry, CommitMetadata, CommitRows},
     history::{self, Changes},
+    marker,
     request::{CheckpointStart, Guard, Reply, Request},
     snapshot::Published,
     staging::stages::Stages,
@@ -264,7 +265,8 @@ impl Sequencer {
         let mut left = CommitMetadata::by(txn);
         self.check_used(group, &left.used)?;
         self.validate_reads(group, txn)?;
-        let mut others = Vec::new();
+        let marker = left.has_marker.then(|| self.commit_marker(group, txn)).transpose()?;
+        let mut others = Vec::from_iter(marker.clone());
         if let Some(step) = &left.moving {
             others.push(self.check_step(group, step)?);
         }
@@ -280,6 +282,7 @@ impl Sequencer {
         // It will be in the log with this group.
         self.linked.logged(&left.copied);
         group.queue = queue;
+        group.kv.extend(marker.map(|op| (op.key, op.value)));
         group.moves.extend(left.moving.take().map(|step| MoveChange::Reached(step.id, step.to)));
         let raised = left.fences.iter().chain(&left.versions);
         let raised = raised.map(|(&key, &version)| Raised {
@@ -290,6 +293,16 @@ impl Sequencer {
         });
         group.fences.extend(raised);
         Ok(index)
+    }
+
+    /// Returns the marker of a commit. Fails if `resolve_commit` has aborted the transaction.
+    fn commit_marker(&self, group: &Group, txn: &Txn) -> Result<Op, ShardError> {
+        match self.check_guard(group, &marker::absent(txn.id)) {
+            Err(ShardError::MetaConflict) => {
+                Err(ShardError::TransactionLost { shard: self.core.id })
+            }
+            checked => checked.map(|()| marker::op(txn.id, Some(true))),
+        }
     }
 
     /// Fails if the reads of a SERIALIZABLE transaction are no longer current.

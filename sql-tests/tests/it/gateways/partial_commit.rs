@@ -5,45 +5,44 @@ use anyhow::{Result, bail, ensure};
 use super::{Backend, Death, Running, STEPS_MAX, run, runtime, value};
 
 #[test]
-fn catalog_failure_after_the_rows_commit_gives_cx001() -> Result<()> {
-    let n_partial = count_partial_commits(|id| format!("INSERT INTO t VALUES ({id})"))?;
-    ensure!(n_partial > 0, "no request failed between the rows and the catalog");
-    Ok(())
+fn interrupted_migration_on_one_shard_is_atomic() -> Result<()> {
+    interrupt_at_each_request(1, "CREATE TABLE u AS SELECT * FROM t")
 }
 
 #[test]
-fn catalog_failure_after_only_locks_is_no_partial_commit() -> Result<()> {
-    ensure!(count_partial_commits(|_| "SELECT * FROM t FOR UPDATE".to_owned())? == 0);
-    Ok(())
+fn interrupted_migration_with_ddl_on_other_shards_is_atomic() -> Result<()> {
+    interrupt_at_each_request(2, "CREATE UNIQUE INDEX u ON spread (v, id)")
 }
 
-/// Interrupts a commit at each of its requests. CX001 must mean that `statement` stored its row.
-fn count_partial_commits(statement: impl Fn(&str) -> String) -> Result<usize> {
+/// Interrupts a transaction that runs `ddl` and deletes a row.
+fn interrupt_at_each_request(n_shards: u32, ddl: &str) -> Result<()> {
     let queries = runtime()?;
     let checked = runtime()?.block_on(async {
-        let backend = Backend::new(1).await?;
-        let survivor = Running::start(&backend, &queries).await?;
-        let observer = survivor.client().await?;
-        run(&observer, "CREATE TABLE t (id int PRIMARY KEY)").await?;
-        run(&observer, "INSERT INTO t VALUES (0)").await?;
-        let mut n_partial = 0;
         for at in 1..STEPS_MAX {
+            let backend = Backend::new(n_shards).await?;
+            let survivor = Running::start(&backend, &queries).await?;
             let victim = Running::start(&backend, &queries).await?;
-            let client = victim.client().await?;
-            let statement = statement(&at.to_string());
-            run(&client, &format!("BEGIN; {statement}; CREATE TABLE u{at} ()")).await?;
+            let (observer, client) = (survivor.client().await?, victim.client().await?);
+            let create = "CREATE TABLE t (id int); INSERT INTO t VALUES (1); \
+                CREATE TABLE spread (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)')";
+            run(&client, create).await?;
+            run(&client, &format!("BEGIN; {ddl}; DELETE FROM t")).await?;
             victim.life.arm(Death { at, after_request: false });
             let outcome = run(&client, "COMMIT").await;
             victim.life.bury().await;
+            // Finishes the commit now. The survivor would also do that in the background.
+            run(&observer, "SELECT cortex.confirm_recovery()").await?;
+            let is_deleted = value(&observer, "SELECT count(*) FROM t").await? == "0";
+            let objects = "SELECT count(*) FROM pg_class WHERE relname = 'u'";
+            let is_created = value(&observer, objects).await? == "1";
+            ensure!(is_deleted == is_created, "request {at}: partial commit after {outcome:?}");
             let Err(error) = outcome else {
-                return Ok(n_partial);
+                ensure!(is_created);
+                return Ok(());
             };
             let code = error.downcast_ref().and_then(tokio_postgres::Error::code);
-            let is_partial = code.is_some_and(|code| code.code() == "CX001");
-            let n_rows =
-                value(&observer, &format!("SELECT count(*) FROM t WHERE id = {at}")).await?;
-            ensure!(is_partial == (n_rows == "1"), "request {at}: {n_rows} rows after {error:#}");
-            n_partial += usize::from(is_partial);
+            let is_unknown = code.is_some_and(|code| code.code() == "40003");
+            ensure!(is_unknown == is_created, "request {at}: {error:#}");
         }
         bail!("the commit never succeeded")
     });

@@ -1,0 +1,251 @@
+//! Commits a transaction's rows and schema changes together (docs/adr/0038).
+//!
+//! Before the shards commit, the meta shard stores the catalog changes and locks the head. Each
+//! shard stores a commit marker with its commit. The changes are published if and only if every
+//! shard has that marker. Any gateway can find that out, so the outcome does not depend on the
+//! session, on the DDL lock or on the meta leader.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use cortex_catalog::{
+    Catalog,
+    format::{self, Intent},
+};
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{ShardError, ShardId, TxnId, client::MetaWrite, version::is_spoken_by_all};
+use cortex_shard_node::simulation::Protection;
+use futures::{StreamExt, future::try_join_all, stream::FuturesUnordered};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    CatalogStore,
+    head::{Head, LOCKS_SINCE},
+};
+use crate::{
+    dependencies::Dependencies,
+    meta_keys::{self, PENDING_COMMIT, TRIES_MAX},
+};
+
+/// Time limit for a shard to report an outcome. It includes the wait for an open transaction.
+const RESOLVE_WAIT: Duration = Duration::from_secs(10);
+
+/// Pause before an outcome is requested again after a change of a leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The stored form of a pending commit.
+#[derive(Debug, Serialize, Deserialize)]
+struct Stored {
+    txn: TxnId,
+    shards: Vec<ShardId>,
+    /// The entries of the publication, without the head.
+    writes: Vec<(Bytes, Option<Bytes>)>,
+}
+
+/// A session's handle to its pending commit.
+#[derive(Debug)]
+pub struct PendingCommit {
+    stored: Stored,
+    base_version: u64,
+    next: Catalog,
+}
+
+impl PendingCommit {
+    /// Ties the changes from the view `base` to `next` to the commit of `txn` on `shards`. Returns
+    /// `None` during a rolling upgrade. After an error the transaction must be rolled back.
+    pub async fn begin(
+        store: &CatalogStore,
+        (base, next): (&Catalog, &Catalog),
+        intent: Option<&Intent>,
+        txn: TxnId,
+        shards: Vec<ShardId>,
+    ) -> Result<Option<PendingCommit>, PgError> {
+        if !is_spoken_by_all(LOCKS_SINCE) || Protection::PendingCommits.is_off() {
+            return Ok(None);
+        }
+        let (mut writes, next) = match store.merge_view(base, next)? {
+            Some((whole, merged)) => (format::difference(&whole, &merged)?, merged),
+            None => (format::difference(base, next)?, next.clone()),
+        };
+        writes.extend(intent.map(Intent::delete));
+        let receipt = (meta_keys::receipt(base.version), txn.0.to_be_bytes().to_vec());
+        writes.push(MetaWrite { key: receipt.0, value: Some(receipt.1) });
+        let clients: Vec<_> = shards.iter().map(|it| store.shard(*it)).collect::<Result<_, _>>()?;
+        try_join_all(clients.iter().map(|client| client.mark_commit(txn))).await?;
+
+        let writes = writes.into_iter().map(|it| (it.key.into(), it.value.map(Bytes::from)));
+        let stored = Stored { txn, shards, writes: writes.collect() };
+        let write =
+            MetaWrite { key: PENDING_COMMIT.to_vec(), value: Some(format::encode(&stored)?) };
+        let head = Head::unlocked(base.version);
+        match head.replace(&**store.meta(), Head { pending: Some(txn), ..head }, vec![write]).await
+        {
+            Ok(()) => Ok(Some(PendingCommit { stored, base_version: base.version, next })),
+            // No shard will commit, so the client can retry.
+            Err(ShardError::OutcomeUnknown { shard }) => {
+                Err(ShardError::TransactionLost { shard }.into())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Asks the shards whether all of them have committed.
+    pub async fn is_committed(&self, store: &CatalogStore) -> Result<bool, PgError> {
+        self.stored.resolve(store).await
+    }
+
+    /// Unlocks the catalog. The caller knows that a shard has not committed and never will.
+    pub async fn abort(&self, store: &CatalogStore) {
+        if let Err(error) = self.stored.finish(store, false, None).await {
+            tracing::debug!(%error, "could not unlock the catalog; the next schema change will");
+        }
+    }
+
+    /// Publishes the changes after all shards have committed. Fails only with 40003.
+    pub async fn publish(
+        &self,
+        store: &CatalogStore,
+        dependencies: &Dependencies,
+    ) -> Result<Arc<Catalog>, PgError> {
+        let cause = match self.try_publish(store, dependencies).await {
+            Ok(true) => {
+                self.forget_markers(store);
+                return Ok(store.current());
+            }
+            Ok(false) => "a promotion may have discarded the commit".to_owned(),
+            Err(error) => error.message.clone(),
+        };
+        let message = format!("could not confirm the commit of the schema changes: {cause}");
+        Err(PgError::new(SqlState::STATEMENT_COMPLETION_UNKNOWN, message)
+            .with_detail("The schema changes take effect if all shards have the commit.")
+            .with_hint("Read the rows back before you run the transaction again."))
+    }
+
+    async fn try_publish(
+        &self,
+        store: &CatalogStore,
+        dependencies: &Dependencies,
+    ) -> Result<bool, PgError> {
+        let is_committed =
+            dependencies.secure(store).await.is_ok() || self.stored.resolve(store).await?;
+        if self.stored.finish(store, is_committed, Some(&self.next)).await? {
+            return Ok(is_committed);
+        }
+        store.refresh().await?;
+        let receipt =
+            meta_keys::read(&**store.meta(), &meta_keys::receipt(self.base_version)).await?;
+        Ok(receipt.is_some_and(|it| it[..] == self.stored.txn.0.to_be_bytes()))
+    }
+
+    /// Deletes the markers. Only the session may: it would read a missing marker as an abort.
+    fn forget_markers(&self, store: &CatalogStore) {
+        let txn = self.stored.txn;
+        for shard in self.stored.shards.iter().filter_map(|it| store.shard(*it).ok()) {
+            tokio::spawn(async move {
+                if let Err(error) = shard.forget_commit(txn).await {
+                    tracing::debug!(%error, "could not delete a commit marker");
+                }
+            });
+        }
+    }
+}
+
+impl Stored {
+    /// Returns whether all shards have committed, and secures their entries if so.
+    async fn resolve(&self, store: &CatalogStore) -> Result<bool, PgError> {
+        for _ in 1..TRIES_MAX {
+            match self.ask_shards(store).await {
+                Err(error) if error.code.0.starts_with("40") => {
+                    tokio::time::sleep(RETRY_PAUSE).await
+                }
+                outcome => return outcome,
+            }
+        }
+        self.ask_shards(store).await
+    }
+
+    async fn ask_shards(&self, store: &CatalogStore) -> Result<bool, PgError> {
+        let dependencies = Dependencies::on(store.cluster(), self.shards.clone());
+        let mut answers: FuturesUnordered<_> =
+            self.shards.iter().map(|shard| self.ask(store, *shard)).collect();
+        let mut failure = Ok(());
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(error) => failure = Err(error),
+            }
+        }
+        failure?;
+        dependencies.secure(store).await.map(|()| true)
+    }
+
+    async fn ask(&self, store: &CatalogStore, shard: ShardId) -> Result<bool, PgError> {
+        let client = store.led_shard(shard).await?;
+        let reason = match tokio::time::timeout(RESOLVE_WAIT, client.resolve_commit(self.txn)).await
+        {
+            Ok(Err(ShardError::OutcomeUnknown { .. })) => {
+                return Err(ShardError::NotLeader { shard }.into());
+            }
+            Ok(answer) => return Ok(answer?),
+            Err(_) => format!("it did not answer within {} s", RESOLVE_WAIT.as_secs()),
+        };
+        Err(ShardError::Unavailable { shard, reason }.into())
+    }
+
+    /// Publishes or discards the changes, and unlocks the head. Returns false if an earlier write
+    /// has done so. `next` saves loading the published version.
+    async fn finish(
+        &self,
+        store: &CatalogStore,
+        is_committed: bool,
+        next: Option<&Catalog>,
+    ) -> Result<bool, PgError> {
+        let write = |(key, value): &(Bytes, Option<Bytes>)| MetaWrite {
+            key: key.to_vec(),
+            value: value.as_deref().map(Vec::from),
+        };
+        let mut writes: Vec<_> = self.writes.iter().filter(|_| is_committed).map(write).collect();
+        writes.push(MetaWrite { key: PENDING_COMMIT.to_vec(), value: None });
+        for _ in 0..TRIES_MAX {
+            // A new meta leader changes the version, but not the contents or the lock.
+            let head = Head::read(&**store.meta()).await?;
+            if head.pending != Some(self.txn) {
+                return Ok(false);
+            }
+            let version = head.version + u64::from(is_committed);
+            let loading = store.loading.lock().await;
+            match head.replace(&**store.meta(), Head::unlocked(version), writes.clone()).await {
+                Err(ShardError::MetaConflict | ShardError::OutcomeUnknown { .. }) => continue,
+                written => written?,
+            }
+            if let Some(next) = next.filter(|_| is_committed) {
+                store.adopt(Catalog { version, ..next.clone() });
+            }
+            drop(loading);
+            return Ok(true);
+        }
+        Err(ShardError::MetaConflict.into())
+    }
+}
+
+/// Finishes the pending commit of any session. With `is_forced`, an unknown outcome is an abort.
+pub(super) async fn finish_any(store: &CatalogStore, is_forced: bool) -> Result<(), PgError> {
+    let Some(stored) = meta_keys::read(&**store.meta(), &PENDING_COMMIT).await? else {
+        return Ok(());
+    };
+    let stored: Stored = meta_keys::decode(&stored)?;
+    let is_committed = match stored.resolve(store).await {
+        Ok(is_committed) => is_committed,
+        Err(_) if is_forced => false,
+        Err(error) => return Err(blocked("finish an interrupted schema change", &error)),
+    };
+    tracing::info!(txn = stored.txn.0, is_committed, "finishing an interrupted schema change");
+    stored.finish(store, is_committed, None).await.map(drop)
+}
+
+/// Returns the error for a locked head that needs an unreachable shard.
+pub(super) fn blocked(operation: &str, cause: &PgError) -> PgError {
+    PgError::new(SqlState::SYSTEM_ERROR, format!("could not {operation}: {}", cause.message))
+        .with_hint("Start the shard. If it is permanently lost, call cortex.confirm_recovery().")
+}
