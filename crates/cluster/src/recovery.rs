@@ -19,7 +19,7 @@ use cortex_shard_api::{
 use cortex_shard_node::Shard;
 
 use super::{
-    catalog::head::Head,
+    catalog::{head::Head, storage_hold::StorageHold, store::expect_newer_mirrors},
     metas::{EPOCH_TERMS, MetaProcesses, recovery_epoch},
     moves::record::{Record as Move, Records as Moves},
     records::{Change, NodeRecord, Records},
@@ -29,7 +29,7 @@ use super::{
 const VERSIONS_SKIPPED: u64 = 1_000_000;
 
 /// Covers 2,048 lost reservations of object IDs.
-const OBJECT_IDS_SKIPPED: u32 = 1 << 24;
+pub(crate) const OBJECT_IDS_SKIPPED: u32 = 1 << 24;
 
 const GATEWAYS_SKIPPED: u32 = 10_000;
 const NODES_SKIPPED: u32 = 100;
@@ -59,6 +59,7 @@ pub async fn recover(shard: &Arc<Shard>, identity: Identity) -> Result<Recovered
     shard.lead(term).await?;
     shard.settle().await?;
 
+    expect_newer_mirrors(&**shard, known.version).await?;
     let catalog_version = skip_catalog_ids(&**shard, term).await?;
     let moves = Moves(shard.clone());
     moves.skip_numbers(jump(MOVES_SKIPPED)).await?;
@@ -99,6 +100,7 @@ async fn skip_catalog_ids(meta: &dyn ShardClient, term: Term) -> Result<u64> {
         reserved.checked_add(jump(OBJECT_IDS_SKIPPED)).context("object IDs are exhausted")?;
     let skipped = (version + VERSIONS_SKIPPED).max(term.0 / EPOCH_TERMS * VERSIONS_SKIPPED);
     let ids = MetaWrite { key: ids_key, value: Some(format::ids(reserved).1) };
-    head.replace(meta, Head { version: skipped, ..head }, vec![ids]).await?;
+    let hold = StorageHold { version: skipped }.write().map_err(unreadable)?;
+    head.replace(meta, Head { version: skipped, ..head }, vec![ids, hold]).await?;
     Ok(version)
 }

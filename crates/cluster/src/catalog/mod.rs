@@ -24,5 +24,7 @@ pub(crate) mod head;
 
 pub mod pending;
 
+pub(crate) mod mirror;
+
 pub use locks::TableLocks;
 pub use store::{CatalogGuard, CatalogStore};

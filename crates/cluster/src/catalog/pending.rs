@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     CatalogStore,
     head::{Head, LOCKS_SINCE},
+    mirror,
 };
 use crate::{
     dependencies::Dependencies,
@@ -209,7 +210,7 @@ impl Stored {
         writes.push(MetaWrite { key: PENDING_COMMIT.to_vec(), value: None });
         for _ in 0..TRIES_MAX {
             // A new meta leader changes the version, but not the contents or the lock.
-            let head = Head::read(&**store.meta()).await?;
+            let head = mirror::restore(store, false).await?;
             if head.pending != Some(self.txn) {
                 return Ok(false);
             }
@@ -223,6 +224,9 @@ impl Stored {
                 store.adopt(Catalog { version, ..next.clone() });
             }
             drop(loading);
+            if is_committed {
+                mirror::publish(store, version, writes).await;
+            }
             return Ok(true);
         }
         Err(ShardError::MetaConflict.into())

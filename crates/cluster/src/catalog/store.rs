@@ -30,7 +30,13 @@ use cortex_shard_api::{
 use parking_lot::{Mutex as SyncMutex, MutexGuard};
 use tokio::sync::{Mutex, watch};
 
-use super::{databases::Views, expiring, head::Head, objects, pending, storage_hold::StorageHold};
+use super::{
+    databases::Views,
+    expiring,
+    head::{Head, LOCKS_SINCE},
+    mirror, objects, pending,
+    storage_hold::StorageHold,
+};
 use crate::{
     Cluster, ClusterGuard,
     advisory_client::{
@@ -259,7 +265,9 @@ impl CatalogStore {
         let _one = self.loading.lock().await;
         let head = Head::read(&*self.meta).await?;
         self.head.send_replace(head);
+        // The cached catalog may be newer than one that awaits `mirror::restore`.
         if head.version > self.version()
+            && head.survived.is_none()
             && let Some(catalog) = load(&*self.meta).await?
         {
             if self.cluster.is_standby() {
@@ -398,8 +406,8 @@ impl CatalogStore {
         writes.push(MetaWrite { key: author.clone(), value: Some(mark.clone()) });
         writes.extend(others);
         // The watcher is notified before the write returns, and would decode the whole catalog.
-        let _adopted = self.loading.lock().await;
-        match self.meta.meta_write((key, Some(old)), writes).await {
+        let loading = self.loading.lock().await;
+        match self.meta.meta_write((key, Some(old)), writes.clone()).await {
             Ok(_) => {}
             Err(ShardError::OutcomeUnknown { shard }) => {
                 if !self.was_written(&author, &mark).await {
@@ -408,7 +416,10 @@ impl CatalogStore {
             }
             Err(error) => return Err(error.into()),
         }
-        Ok(self.adopt(next))
+        let published = self.adopt(next);
+        drop(loading);
+        mirror::publish(self, published.version, writes).await;
+        Ok(published)
     }
 
     /// Returns true if a publication whose answer was lost is known to be committed. Only a leader
@@ -491,6 +502,7 @@ impl CatalogStore {
 
     /// Resolves the locks of the head. `is_forced` gives up on unreachable shards.
     async fn unlock_head(&self, is_forced: bool) -> Result<Arc<Catalog>, PgError> {
+        mirror::restore(self, is_forced).await?;
         pending::finish_any(self, is_forced).await?;
         self.refresh().await
     }
@@ -610,7 +622,7 @@ impl CatalogStore {
             return Ok(());
         }
         for id in self.data_shards() {
-            match self.shard(id)?.drop_storage(orphans.clone()).await {
+            match drop_on(&*self.meta, &*self.shard(id)?, self.version(), orphans.clone()).await {
                 Ok(()) => {}
                 Err(ShardError::Unavailable { .. } | ShardError::NotLeader { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -618,6 +630,17 @@ impl CatalogStore {
         }
         Ok(())
     }
+}
+
+/// Deletes storage that is unreferenced since a catalog version.
+async fn drop_on(
+    meta: &dyn ShardClient,
+    shard: &dyn ShardClient,
+    version: u64,
+    storages: Vec<StorageId>,
+) -> Result<(), ShardError> {
+    mirror::catch_up(meta, shard, version).await?;
+    shard.drop_storage(storages).await
 }
 
 /// Deletes storage on every data shard after a delay, then the fences of dropped tables. Shards
@@ -634,7 +657,7 @@ fn drop_later(store: &CatalogStore, storages: Vec<StorageId>, tables: Vec<Oid>, 
             return;
         }
         for (id, shard) in cluster.shards.all().iter().filter(|(id, _)| **id != ShardId::META) {
-            if let Err(error) = shard.drop_storage(storages.clone()).await {
+            if let Err(error) = drop_on(&*meta, &**shard, version, storages.clone()).await {
                 tracing::warn!(shard = %id, %error, "could not delete dropped storage until the next start");
                 continue;
             }
@@ -707,7 +730,7 @@ async fn load(meta: &dyn ShardClient) -> Result<Option<Catalog>, PgError> {
 }
 
 /// Versions that a leader of the meta shard may have published without replicating them.
-const VERSIONS_SKIPPED: u64 = 1_000;
+pub(super) const VERSIONS_SKIPPED: u64 = 1_000;
 
 /// Skips catalog versions on a new leader of the meta shard. No gateway can have cached the next
 /// number for a different catalog, so all gateways reload.
@@ -717,6 +740,19 @@ pub async fn skip_versions(meta: &dyn ShardClient) -> Result<(), ShardError> {
         return Ok(());
     }
     head.replace(meta, Head { version: head.version + VERSIONS_SKIPPED, ..head }, Vec::new()).await
+}
+
+/// Makes the gateways look for a newer catalog on the data shards. A meta leader that was promoted
+/// without an election calls this before `skip_versions`, because it may lack publications.
+pub async fn expect_newer_mirrors(
+    meta: &dyn ShardClient,
+    cluster_version: u32,
+) -> Result<(), ShardError> {
+    let head = Head::read(meta).await?;
+    if head.version == 0 || head.survived.is_some() || cluster_version < LOCKS_SINCE {
+        return Ok(());
+    }
+    head.replace(meta, Head { survived: Some(head.version), ..head }, Vec::new()).await
 }
 
 /// Creates the first version: the system schemas, `public`, and the role `postgres` with this

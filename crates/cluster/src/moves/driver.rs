@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     ClusterGuard,
-    catalog::{CatalogGuard, CatalogStore},
+    catalog::{CatalogGuard, CatalogStore, mirror},
     clock::now_micros,
     dependencies::{Dependencies, is_followed},
 };
@@ -763,6 +763,7 @@ impl Driver {
         // Storages of reference tables go as a whole, on all shards.
         tables.retain(|part| part.table.primary_copy().is_none());
         let client = self.shard(shard)?;
+        mirror::catch_up(&**self.store.meta(), &*client, catalog.version).await?;
         client.drop_ranges(record.attempt, tables).await?;
         for _ in 0..CLEAN_POLLS_MAX {
             if client.is_range_clean(record.attempt).await? {

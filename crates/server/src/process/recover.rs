@@ -40,7 +40,8 @@ pub async fn run(flags: RecoverFlags) -> Result<()> {
         "kept the log up to entry {last} of term {last_term}, with catalog version \
          {catalog_version}"
     ));
-    say("later schema changes, shard moves and changes of replicas may be lost");
+    say("gateways restore later schema changes from the shards; changes of replicas may be lost");
+    say("unreferenced storage is kept until you call cortex.confirm_recovery()");
     for open in &recovered.open_moves {
         say(format_args!(
             "move {} from shard {} to shard {} was in phase {} and may have passed its cutover: \

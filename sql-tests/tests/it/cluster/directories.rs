@@ -213,11 +213,7 @@ fn meta_leader_with_older_directory(n_metas: usize, mode: &str) -> Result<()> {
     if n_metas == 1 {
         follow_runbook(&mut client, "The meta quorum is lost", &[&directory])?;
         cluster.restart(Node::Meta)?;
-        // The running gateway loads the recovered catalog without a schema change.
-        await_value(&mut client, "SELECT count(*) FROM pg_class WHERE relname = 't'", "0")?;
-        return insist(&mut client, "CREATE TABLE IF NOT EXISTS u (id int PRIMARY KEY)", PATIENCE);
-    }
-    if mode == "async" {
+    } else if mode == "async" {
         client.simple("SELECT cortex.promote(0)").with_context(|| cluster.logs())?;
     }
     insist(&mut client, "ALTER TABLE t ADD COLUMN v int", PATIENCE)?;
@@ -252,7 +248,7 @@ fn meta_directory_from_before_a_recovery_can_be_recovered() -> Result<()> {
         client.simple(&format!("INSERT INTO {table} VALUES (1)"))?;
         thread::sleep(REPORTED);
     }
-    await_value(&mut client, "SELECT count(*) FROM pg_class WHERE relname = 'first'", "0")
+    await_value(&mut client, "SELECT count(*) FROM first", "1")
 }
 
 #[test]

@@ -235,7 +235,7 @@ fn meta_survivor_becomes_the_only_voter_and_old_processes_rejoin() -> Result<()>
     let (survivor, lost) = (Node::MetaFollower(1), [Node::Meta, Node::MetaFollower(2)]);
     let directory = cluster.data_dir(survivor);
     let mut checked = || {
-        // The survivor misses a table and the start of a gateway.
+        // The survivor misses a table, a rewrite and the start of a gateway.
         let lag = "SELECT lag_bytes FROM cortex.replicas WHERE node_id = 2";
         await_value(&mut client, lag, "0")?;
         cluster.kill(survivor)?;
@@ -243,6 +243,7 @@ fn meta_survivor_becomes_the_only_voter_and_old_processes_rejoin() -> Result<()>
         cluster.restart(Node::Gateway(1))?;
         client = cluster.connect(1)?;
         client.simple("CREATE TABLE missed (id int PRIMARY KEY); INSERT INTO missed VALUES (1)")?;
+        client.simple("ALTER TABLE t ALTER id TYPE bigint")?;
         lost.into_iter().try_for_each(|node| cluster.kill(node))?;
         cluster.restart(survivor)?;
         let promoted = client.simple("SELECT cortex.promote(0, force => true)");
@@ -258,7 +259,9 @@ fn meta_survivor_becomes_the_only_voter_and_old_processes_rejoin() -> Result<()>
         cluster.restart(survivor)?;
         insist(&mut client, "CREATE TABLE IF NOT EXISTS u (id int PRIMARY KEY)", PATIENCE)?;
         await_voters(&mut client, 0, "2")?;
-        await_value(&mut client, "SELECT count(*) FROM pg_class WHERE relname = 'missed'", "0")?;
+        await_value(&mut client, COUNT, "100")?;
+        await_value(&mut client, "SELECT count(*) FROM missed", "1")?;
+        client.simple("SELECT cortex.confirm_recovery()")?;
         await_value(&mut client, "SELECT count(*) FROM u", "0")?;
         // The old majority must not take over, even while the survivor is down.
         cluster.kill(survivor)?;

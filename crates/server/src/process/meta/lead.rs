@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Result, bail};
 use cortex_cluster::{
     MetaService,
-    catalog::store::skip_versions,
+    catalog::store::{expect_newer_mirrors, skip_versions},
     metas::{MetaProcesses, epoch_of},
     service::Here,
 };
@@ -158,6 +158,10 @@ impl MetaProcess {
         let (term, address) = (shard.term(), self.address.clone());
         let here = Here { node: self.identity, address, term };
         if is_new {
+            let known = MetaProcesses::logged(shard)?;
+            if known.voters.is_empty() {
+                expect_newer_mirrors(&**shard, known.version).await?;
+            }
             skip_versions(&**shard).await?;
         }
         let service = MetaService::open_at(shard.clone(), here, is_new).await.map_err(failed)?;
