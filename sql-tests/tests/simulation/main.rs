@@ -13,10 +13,12 @@ mod cluster;
 mod directory_faults;
 mod faults;
 mod partial_partitions;
+mod promotions;
 mod runner;
 mod scenario;
 mod scripts;
 mod stale_catalogs;
+mod two_logs;
 mod workloads;
 mod world;
 
@@ -43,6 +45,11 @@ fn seeds(default: Range<u64>) -> Result<Vec<u64>> {
 #[test]
 fn cluster_under_faults_keeps_its_invariants() -> Result<()> {
     check(scenario::run, &seeds(FIXED_SEEDS)?)
+}
+
+#[test]
+fn asynchronous_promotion_keeps_older_rows() -> Result<()> {
+    check(promotions::run, &seeds(FIXED_SEEDS)?)
 }
 
 #[test]

@@ -14,6 +14,10 @@ use crate::{
     client::{Client, integers},
     cluster::{self, check_converged, eventually},
     faults, runner,
+    two_logs::{
+        migration_with_killed_gateway, migration_with_new_meta_leader,
+        planned_operations_under_commits, rewrite_before_promotion, sequence_before_promotion,
+    },
     world::{
         clock::millis,
         disk, history, network,
@@ -23,15 +27,15 @@ use crate::{
 };
 
 /// The shard of undistributed tables, and of the primary copies of reference tables.
-const HOME: ShardId = ShardId(1);
+pub const HOME: ShardId = ShardId(1);
 
 /// Marks the final check of a script. Any other failure is no proof of a protection.
-const DAMAGE: &str = "damaged data";
+pub const DAMAGE: &str = "damaged data";
 
 /// Long enough for an election, for the reports of log positions, and for a poll of the members.
-const SETTLE: Duration = Duration::from_secs(3);
+pub const SETTLE: Duration = Duration::from_secs(3);
 
-const UNTIL_HEALED: Duration = Duration::from_secs(600);
+pub const UNTIL_HEALED: Duration = Duration::from_secs(600);
 
 macro_rules! scripts {
     ($($script:ident: $protection:expr,)*) => {$(
@@ -62,6 +66,11 @@ scripts! {
     commit_after_leader_returns: Protection::TransactionTenure,
     insert_after_refused_row_id_reservation: Protection::RowIdReservation,
     children_of_uncommitted_reference_row: Protection::CommitIndex(HOME),
+    migration_with_killed_gateway: Protection::PendingCommits,
+    migration_with_new_meta_leader: Protection::PendingCommits,
+    planned_operations_under_commits: Protection::ValidatedCommits,
+    rewrite_before_promotion: Protection::ReplicatedDependencies,
+    sequence_before_promotion: Protection::ReplicatedDependencies,
 }
 
 fn expect_damage(script: impl runner::Scenario) -> Result<()> {
@@ -129,6 +138,8 @@ async fn commit_after_leader_returns() -> Result<()> {
     const INCREMENT: &str = "UPDATE counters SET n = n + 1 WHERE id = 1";
     let [mut paused, mut other] = clients();
     let leader = leader_of(HOME)?;
+    // Staging would reject the transaction even without the protection.
+    disk::end_slow_syncs();
     paused.run("BEGIN").await?;
     paused.run(INCREMENT).await?;
     // A gateway that hears of the other leader closes its connection, which ends the transaction.
@@ -213,16 +224,16 @@ async fn children_of_uncommitted_reference_row() -> Result<()> {
 }
 
 /// Returns a client of each gateway.
-fn clients() -> [Client; 2] {
+pub fn clients() -> [Client; 2] {
     [0, 1].map(|index| Client::new("client", process::of_kind(Kind::Gateway)[index]))
 }
 
-fn leader_of(shard: ShardId) -> Result<&'static Process> {
+pub fn leader_of(shard: ShardId) -> Result<&'static Process> {
     process::leader_of(shard).with_context(|| format!("shard {shard} has no leader"))
 }
 
 /// Returns the first column of a query, as soon as the cluster answers.
-async fn read(client: &mut Client, sql: &str) -> Result<Vec<i64>> {
+pub async fn read(client: &mut Client, sql: &str) -> Result<Vec<i64>> {
     eventually("read the data", async || Ok(integers(&client.run(sql).await?, 0))).await
 }
 
@@ -236,7 +247,7 @@ async fn switch_over(client: &mut Client, to: &Process) -> Result<()> {
 }
 
 /// Injects a fault when the leader has logged its next entry, and no follower has received it.
-async fn at_next_entry(shard: ShardId, inject: impl Fn() + 'static) -> Result<()> {
+pub async fn at_next_entry(shard: ShardId, inject: impl Fn() + 'static) -> Result<()> {
     let (leader, has_fired) = (leader_of(shard)?, Rc::new(Cell::new(false)));
     let fired = has_fired.clone();
     disk::end_slow_syncs();

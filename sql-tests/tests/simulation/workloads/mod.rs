@@ -1,8 +1,9 @@
 //! Workloads: what clients do, what they record of the answers, and the invariants that follow.
 
-mod administration;
+pub mod administration;
 mod advisory_locks;
 mod ledger;
+pub mod migrations;
 mod moves;
 mod references;
 mod row_ids;
@@ -52,6 +53,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(administration::Administration),
         Box::<advisory_locks::AdvisoryLocks>::default(),
+        Box::<migrations::Migrations>::default(),
         Box::<moves::Moves>::default(),
         Box::<references::References>::default(),
         Box::<row_ids::RowIds>::default(),
