@@ -17,6 +17,7 @@ mod growth;
 mod isolation;
 mod joining;
 mod kills;
+mod lagging;
 mod late_joins;
 mod leases;
 mod led_moves;

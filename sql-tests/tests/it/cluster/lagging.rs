@@ -1,0 +1,176 @@
+//! Promotions and recoveries of replicas that lack entries which another log depends on.
+
+use std::thread;
+
+use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::{
+    Client, ClusterServer,
+    cluster::{ClusterOptions, Node},
+    patience::{await_value, insist},
+};
+
+use super::{
+    fencing::expect_error,
+    recovery::{PATIENCE, follow_runbook, replicate, value},
+};
+
+const CREATE: &str = "CREATE TABLE t (id int PRIMARY KEY, v int); \
+                      INSERT INTO t SELECT g, g FROM generate_series(1, 100) g";
+const SPREAD: &str = "SELECT create_distributed_table('t', 'id')";
+const REWRITE: &str = "ALTER TABLE t ALTER v TYPE bigint";
+const COUNT: &str = "SELECT count(*) FROM t";
+const N_DOWN: &str = "SELECT count(*) FROM cortex.replicas WHERE state = 'down'";
+const SYNCHRONOUS: &str = "SET synchronous_standby_names = 'ANY 1 (*)'";
+const FOLLOWER: Node = Node::Replica(1);
+
+/// Runs a test after the only follower of shard 1 has received the table `t` and was killed.
+fn without_follower(
+    n_shards: usize,
+    test: impl FnOnce(&mut ClusterServer, &mut Client) -> Result<()>,
+) -> Result<()> {
+    let _alone = super::alone();
+    let mut cluster = ClusterServer::start(n_shards, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple(CREATE)?;
+    cluster.add_replica(1)?;
+    await_value(&mut client, "SELECT count(*) FROM cortex.verify_replicas(1) WHERE is_equal", "2")?;
+    cluster.kill(FOLLOWER)?;
+    await_value(&mut client, N_DOWN, "1")?;
+    insist(&mut client, "UPDATE t SET v = 1 WHERE id = 1", PATIENCE)?;
+    test(&mut cluster, &mut client).with_context(|| cluster.logs())
+}
+
+fn lose_leader(cluster: &mut ClusterServer, client: &mut Client) -> Result<()> {
+    cluster.kill(Node::Shard(1))?;
+    cluster.restart(FOLLOWER)?;
+    await_value(client, "SELECT state FROM cortex.replicas WHERE node_id = 2", "up")
+}
+
+#[test]
+fn follower_without_a_new_index_is_promoted_only_by_force() -> Result<()> {
+    without_follower(1, |cluster, client| {
+        client.simple("CREATE UNIQUE INDEX ON t (v)")?;
+        lose_leader(cluster, client)?;
+        expect_error(client, "SELECT cortex.promote(1)", &["55000"])?;
+        follow_runbook(client, "A follower lacks a schema change", &[])?;
+        expect_error(client, "INSERT INTO t VALUES (0, 7)", &["23505"])
+    })
+}
+
+#[test]
+fn forced_promotion_keeps_unreferenced_storage_until_it_is_confirmed() -> Result<()> {
+    without_follower(1, |cluster, client| {
+        client.simple(REWRITE)?;
+        lose_leader(cluster, client)?;
+        client.simple("SELECT cortex.promote(1, force => true)")?;
+        const KEPT: &str = "keeping unreferenced storage";
+        // The second start still finds the storage.
+        for (n_warnings, confirms) in [(1, false), (2, true), (2, false)] {
+            cluster.stop(Node::Gateway(1))?;
+            cluster.restart(Node::Gateway(1))?;
+            ensure!(cluster.log(Node::Gateway(1)).matches(KEPT).count() == n_warnings);
+            if confirms {
+                cluster.connect(1)?.simple("SELECT cortex.confirm_recovery()")?;
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn unconfirmed_synchronous_rewrite_leaves_the_old_rows() -> Result<()> {
+    without_follower(1, |cluster, client| {
+        let mut waiting = cluster.connect(1)?;
+        waiting.simple(SYNCHRONOUS)?;
+        let rewrite = thread::spawn(move || waiting.simple(REWRITE).is_err());
+        await_value(
+            client,
+            "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+            "1",
+        )?;
+        lose_leader(cluster, client)?;
+        ensure!(rewrite.join().is_ok_and(|has_failed| has_failed));
+        insist(client, "SELECT cortex.promote(1)", PATIENCE)?;
+        ensure!(value(client, COUNT)? == "100", "confirmed rows are lost");
+        Ok(())
+    })
+}
+
+#[test]
+fn sequence_value_waits_for_the_synchronous_follower() -> Result<()> {
+    without_follower(1, |cluster, client| {
+        client.simple("CREATE TABLE s (id serial PRIMARY KEY)")?;
+        client.simple(SYNCHRONOUS)?;
+        client.simple("BEGIN; SET LOCAL statement_timeout = '1500ms'")?;
+        expect_error(client, "INSERT INTO s VALUES (DEFAULT)", &["57014"])?;
+        client.simple("ROLLBACK")?;
+        expect_error(client, "SELECT nextval('s_id_seq')", &["58000"])?;
+        cluster.restart(FOLLOWER)?;
+        Ok(client.simple("INSERT INTO s VALUES (DEFAULT)").map(drop)?)
+    })
+}
+
+#[test]
+fn cutover_waits_for_a_follower_of_the_target() -> Result<()> {
+    without_follower(2, |cluster, client| {
+        client.simple(SPREAD)?;
+        client.simple("SELECT cortex.move_slots('t', 2, 1, wait => false)")?;
+        let waits =
+            "SELECT count(*) FROM cortex.rebalance_status() WHERE error LIKE 'no follower%'";
+        await_value(client, waits, "1")?;
+        cluster.restart(FOLLOWER)?;
+        await_value(client, "SELECT phase FROM cortex.rebalance_status()", "done")?;
+        cluster.kill(Node::Shard(1))?;
+        insist(client, "SELECT cortex.promote(1)", PATIENCE)?;
+        await_value(client, COUNT, "100")
+    })
+}
+
+/// Runs `take_over` for a meta follower that has missed a rewrite and a move.
+fn after_missed_versions(
+    take_over: impl FnOnce(&mut ClusterServer, &mut Client) -> Result<()>,
+) -> Result<()> {
+    let _alone = super::alone();
+    let mut cluster =
+        ClusterServer::start_with(ClusterOptions { n_metas: 2, ..ClusterOptions::new(2, 1)? })?;
+    let mut client = cluster.connect(1)?;
+    let checked = || {
+        client.simple(CREATE)?;
+        replicate(&mut client, 0, &[], "async")?;
+        cluster.kill(Node::MetaFollower(1))?;
+        // A restarted leader does not wait for a follower that it has never heard from.
+        cluster.stop(Node::Meta)?;
+        cluster.restart(Node::Meta)?;
+        insist(&mut client, SPREAD, PATIENCE)?;
+        client.simple("SELECT cortex.move_slots('t', 1, 2)")?;
+        client.simple("INSERT INTO t VALUES (0, 0)")?;
+        cluster.kill(Node::Meta)?;
+        take_over(&mut cluster, &mut client)?;
+        insist(&mut client, REWRITE, PATIENCE)?;
+        await_value(&mut client, COUNT, "101")
+    };
+    checked().with_context(|| cluster.logs())
+}
+
+#[test]
+fn promoted_meta_follower_restores_missed_versions() -> Result<()> {
+    after_missed_versions(|cluster, client| {
+        cluster.restart(Node::MetaFollower(1))?;
+        insist(client, "SELECT cortex.promote(0)", PATIENCE)
+    })
+}
+
+#[test]
+fn recovered_meta_follower_waits_for_all_mirrors_unless_confirmed() -> Result<()> {
+    after_missed_versions(|cluster, client| {
+        cluster.kill(Node::Shard(1))?;
+        let directory = cluster.data_dir(Node::MetaFollower(1));
+        follow_runbook(client, "The meta quorum is lost", &[&directory])?;
+        cluster.restart(Node::MetaFollower(1))?;
+        await_value(client, "SELECT count(*) FROM cortex.replicas WHERE shard_id = 0", "1")?;
+        expect_error(client, "CREATE ROLE early", &["58000"])?;
+        insist(client, "SELECT cortex.confirm_recovery()", PATIENCE)?;
+        client.simple("CREATE ROLE confirmed")?;
+        cluster.restart(Node::Shard(1))
+    })
+}
