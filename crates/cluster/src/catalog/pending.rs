@@ -22,6 +22,7 @@ use super::{
     CatalogStore,
     head::{Head, LOCKS_SINCE},
     mirror,
+    storage_hold::StorageHold,
 };
 use crate::{
     dependencies::Dependencies,
@@ -39,6 +40,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 struct Stored {
     txn: TxnId,
     shards: Vec<ShardId>,
+    /// The number of shards with rows. More than one can commit partly.
+    n_written: usize,
     /// The entries of the publication, without the head.
     writes: Vec<(Bytes, Option<Bytes>)>,
 }
@@ -60,6 +63,7 @@ impl PendingCommit {
         intent: Option<&Intent>,
         txn: TxnId,
         shards: Vec<ShardId>,
+        n_written: usize,
     ) -> Result<Option<PendingCommit>, PgError> {
         if !is_spoken_by_all(LOCKS_SINCE) || Protection::PendingCommits.is_off() {
             return Ok(None);
@@ -75,7 +79,7 @@ impl PendingCommit {
         try_join_all(clients.iter().map(|client| client.mark_commit(txn))).await?;
 
         let writes = writes.into_iter().map(|it| (it.key.into(), it.value.map(Bytes::from)));
-        let stored = Stored { txn, shards, writes: writes.collect() };
+        let stored = Stored { txn, shards, n_written, writes: writes.collect() };
         let write =
             MetaWrite { key: PENDING_COMMIT.to_vec(), value: Some(format::encode(&stored)?) };
         let head = Head::unlocked(base.version);
@@ -173,7 +177,13 @@ impl Stored {
         while let Some(answer) = answers.next().await {
             match answer {
                 Ok(true) => {}
-                Ok(false) => return Ok(false),
+                Ok(false) => {
+                    if self.n_written > 1 {
+                        // A discarded table may have the only copy of rows that a shard deleted.
+                        StorageHold::begin(&**store.meta()).await?;
+                    }
+                    return Ok(false);
+                }
                 Err(error) => failure = Err(error),
             }
         }

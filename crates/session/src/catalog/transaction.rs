@@ -432,7 +432,9 @@ impl CatalogTransaction {
         if self.is_changed() && !written.is_empty() {
             let shards = touched.iter().copied().filter(|it| *it != ShardId::TEMPORARY).collect();
             let (change, intent) = ((&*self.base, &*self.current), self.intent.as_ref());
-            let pending = PendingCommit::begin(&self.store, change, intent, txn, shards).await?;
+            let pending =
+                PendingCommit::begin(&self.store, change, intent, txn, shards, written.len())
+                    .await?;
             self.pending = pending.map(|pending| (Box::new(pending), written));
         }
         Ok(())

@@ -29,7 +29,11 @@ use std::{
 use cortex_cluster::Shards;
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::Deferral;
-use cortex_shard_api::{Oid, ShardError, ShardId, TxnId, client::ShardClient, isolation::Base};
+use cortex_shard_api::{
+    Oid, ShardError, ShardId, TxnId,
+    client::{ShardClient, WriteOp},
+    isolation::Base,
+};
 use futures::future::join_all;
 use tokio::task::JoinHandle;
 
@@ -91,6 +95,10 @@ pub(crate) struct Transaction {
     pub footprint: Option<Arc<Footprint>>,
     /// The last shard on which it wrote rows, other than temporary ones.
     last_written: Option<ShardId>,
+    /// The shards on which it updated rows.
+    updated_on: BTreeSet<ShardId>,
+    /// The shards on which it deleted rows.
+    deleted_on: BTreeSet<ShardId>,
     /// The shard that logs its notifications.
     carrier: Option<ShardId>,
     /// A vector index that the transaction created. The shards build it after the commit.
@@ -165,6 +173,8 @@ impl Transaction {
             snapshot: None,
             footprint: None,
             last_written: None,
+            updated_on: BTreeSet::new(),
+            deleted_on: BTreeSet::new(),
             carrier: None,
             created_index: None,
         }
@@ -196,6 +206,20 @@ impl Transaction {
         }
         *self.writes.entry(shard).or_default() += 1;
         Ok(())
+    }
+
+    /// Records whether a write removes old values, for the order of `commit_in_stages`.
+    pub(crate) fn note_removal(&mut self, shard: ShardId, op: &WriteOp) {
+        let shards = match op {
+            WriteOp::Insert { .. } | WriteOp::FillIndexes { .. } => return,
+            WriteOp::Update { .. } | WriteOp::UpdateByKey { .. } => &mut self.updated_on,
+            WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. } | WriteOp::DeleteRanges { .. } => {
+                &mut self.deleted_on
+            }
+        };
+        if shard != ShardId::TEMPORARY {
+            shards.insert(shard);
+        }
     }
 
     /// Takes back one `write_on`, whose request changed no row.
@@ -262,6 +286,8 @@ impl Transaction {
         self.writes.clear();
         self.references.clear();
         self.last_written = None;
+        self.updated_on.clear();
+        self.deleted_on.clear();
         self.put_off.clear();
         self.triggers.clear();
         true
@@ -457,7 +483,7 @@ impl Transaction {
     /// last. After a failure, later stages do not commit.
     ///
     /// With schema changes, the shards without rows go first, because their commits can be undone.
-    /// The last written shard follows the others: a migration deletes rows after it copies them.
+    /// Shards with updates and then deletes go last: a new table may have the rows' only copy.
     async fn commit_in_stages(
         &self,
         mut clients: Vec<Arc<dyn ShardClient>>,
@@ -468,7 +494,9 @@ impl Transaction {
             let shard = Some(client.id());
             let has_rows = has_ddl && self.has_writes_on(client.id());
             let is_last = has_rows && shard == self.last_written;
-            (has_rows, shard != validator, is_last, shard == self.carrier)
+            let removes = [&self.deleted_on, &self.updated_on]
+                .map(|it| has_rows && it.contains(&client.id()));
+            (has_rows, shard != validator, removes, is_last, shard == self.carrier)
         };
         clients.sort_by_key(stage);
         let stages: Vec<_> = clients.chunk_by(|left, right| stage(left) == stage(right)).collect();

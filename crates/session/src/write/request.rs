@@ -149,7 +149,9 @@ impl Scope<'_> {
             && self.transaction.is_none()
             && run.outbox.is_empty();
         if !commit {
-            self.ensure_transaction().write_on(shard)?;
+            let transaction = self.ensure_transaction();
+            transaction.write_on(shard)?;
+            transaction.note_removal(shard, &op);
         }
         let mut context = match commit {
             true => RequestContext { process_id: self.activity.process_id, ..self.request_base() },
