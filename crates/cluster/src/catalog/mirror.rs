@@ -137,11 +137,16 @@ pub(super) async fn restore(store: &CatalogStore, is_forced: bool) -> Result<Hea
         let (mut newest, mut has_skipped) = ((survived, None), false);
         let members = store.cluster().fresh_members().await?;
         let shards: Vec<_> = members.shards().map(|it| ShardId(it.id)).collect();
-        for found in join_all(shards.into_iter().map(|it| find(store, it))).await {
+        let mirrors = join_all(shards.into_iter().map(|it| find(store, it))).await;
+        let may_skip = is_forced || (!is_recovery && mirrors.iter().any(Result::is_ok));
+        for found in mirrors {
             match found {
                 Ok((version, shard)) if version > newest.0 => newest = (version, Some(shard)),
                 Ok(_) => {}
-                Err(_) if is_forced || !is_recovery => has_skipped = true,
+                Err(error) if may_skip => {
+                    tracing::warn!(%error, "skipping the catalog mirror of an unreachable shard");
+                    has_skipped = true;
+                }
                 Err(error) => return Err(blocked("finish the recovery of the catalog", &error)),
             }
         }
