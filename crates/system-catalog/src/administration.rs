@@ -471,7 +471,7 @@ pub static FUNCTIONS: &[Function] = &[
         oid: 9239,
         schema: "cortex",
         name: "confirm_recovery",
-        arguments: &[],
+        arguments: &[defaulted("force", SqlType::Bool, "false")],
         columns: &[("confirm_recovery", SqlType::Void)],
         returns_table: false,
         in_block: false,

@@ -261,5 +261,8 @@ pub(super) async fn finish_any(store: &CatalogStore, is_forced: bool) -> Result<
 /// Returns the error for a locked head that needs an unreachable shard.
 pub(super) fn blocked(operation: &str, cause: &PgError) -> PgError {
     PgError::new(SqlState::SYSTEM_ERROR, format!("could not {operation}: {}", cause.message))
-        .with_hint("Start the shard. If it is permanently lost, call cortex.confirm_recovery().")
+        .with_hint(
+            "Start the shard. If it is permanently lost, call \
+             cortex.confirm_recovery(force => true).",
+        )
 }

@@ -333,7 +333,12 @@ impl CatalogStore {
 
     /// Acquires the DDL lock, loads the newest version and undoes unfinished changes.
     pub async fn lock_ddl(&self, timeout: Option<Duration>) -> Result<ClusterGuard, PgError> {
-        let limit = timeout.unwrap_or(DDL_WAIT_MAX);
+        let guard = self.acquire_ddl(timeout.unwrap_or(DDL_WAIT_MAX)).await?;
+        self.undo_left_behind().await?;
+        Ok(guard)
+    }
+
+    async fn acquire_ddl(&self, limit: Duration) -> Result<ClusterGuard, PgError> {
         let Some(guard) = self.cluster.lock(ClusterLock::Ddl, limit).await? else {
             return Err(PgError::new(
                 SqlState::LOCK_NOT_AVAILABLE,
@@ -341,7 +346,6 @@ impl CatalogStore {
             )
             .with_detail("Another transaction is committing changes of the schema."));
         };
-        self.undo_left_behind().await?;
         Ok(guard)
     }
 
@@ -551,9 +555,10 @@ impl CatalogStore {
     }
 
     /// Accepts the losses of a recovery or forced promotion. The next start of a gateway deletes
-    /// unreferenced storage again.
-    pub async fn confirm_recovery(&self) -> Result<(), PgError> {
-        self.unlock_head(true).await?;
+    /// unreferenced storage again. `is_forced` gives up on unreachable shards.
+    pub async fn confirm_recovery(&self, is_forced: bool) -> Result<(), PgError> {
+        let _guard = self.acquire_ddl(DDL_WAIT_MAX).await?;
+        self.unlock_head(is_forced).await?;
         Ok(meta_keys::delete(&*self.meta, &meta_keys::STORAGE_HOLD).await?)
     }
 

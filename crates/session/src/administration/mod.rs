@@ -150,7 +150,7 @@ async fn call_administration(
         }
         Administration::EndStandby => end_standby(&session.gateway, arguments).await,
         Administration::ConfirmRecovery => {
-            session.gateway.store.confirm_recovery().await.map(|()| void())
+            session.gateway.store.confirm_recovery(arguments.boolean(0)?).await.map(|()| void())
         }
         Administration::Position => position(&session.gateway).await,
         Administration::WaitForPosition => wait_for_position(session, arguments).await,

@@ -169,7 +169,8 @@ fn recovered_meta_follower_waits_for_all_mirrors_unless_confirmed() -> Result<()
         cluster.restart(Node::MetaFollower(1))?;
         await_value(client, "SELECT count(*) FROM cortex.replicas WHERE shard_id = 0", "1")?;
         expect_error(client, "CREATE ROLE early", &["58000"])?;
-        insist(client, "SELECT cortex.confirm_recovery()", PATIENCE)?;
+        expect_error(client, "SELECT cortex.confirm_recovery()", &["58000"])?;
+        insist(client, "SELECT cortex.confirm_recovery(force => true)", PATIENCE)?;
         client.simple("CREATE ROLE confirmed")?;
         cluster.restart(Node::Shard(1))
     })
