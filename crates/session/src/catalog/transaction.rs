@@ -131,6 +131,8 @@ pub struct CatalogTransaction {
     /// Written by `fence`.
     intent: Option<Intent>,
     dependencies: Dependencies,
+    /// True if rows commit before the publication.
+    has_rows: bool,
     /// Set by `tie_to_rows`, with the shards that have writes.
     pending: Option<(Box<PendingCommit>, Vec<ShardId>)>,
     /// Progress entries, visible to other sessions until the transaction ends.
@@ -163,6 +165,7 @@ impl CatalogTransaction {
             shards: BTreeSet::new(),
             intent: None,
             pending: None,
+            has_rows: false,
             dependencies: Dependencies::default(),
             progress: Vec::new(),
             store,
@@ -429,7 +432,8 @@ impl CatalogTransaction {
         touched: &BTreeSet<ShardId>,
         written: Vec<ShardId>,
     ) -> Result<(), PgError> {
-        if self.is_changed() && !written.is_empty() {
+        self.has_rows = !written.is_empty();
+        if self.is_changed() && self.has_rows {
             let shards = touched.iter().copied().filter(|it| *it != ShardId::TEMPORARY).collect();
             let (change, intent) = ((&*self.base, &*self.current), self.intent.as_ref());
             let pending =
@@ -463,7 +467,13 @@ impl CatalogTransaction {
         if let Some((pending, _)) = &self.pending {
             return pending.publish(&self.store, &self.dependencies).await;
         }
-        self.dependencies.secure(&self.store).await?;
+        match self.dependencies.secure(&self.store).await {
+            // A rolling upgrade has no pending commits, and the rows cannot be undone.
+            Err(error) if self.has_rows => {
+                tracing::warn!(%error, "could not protect a schema change from a promotion");
+            }
+            secured => secured?,
+        }
         self.store.publish_view(&self.base, &self.current, self.intent.as_slice()).await
     }
 
