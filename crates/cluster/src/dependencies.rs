@@ -55,6 +55,11 @@ impl Dependencies {
         Dependencies(shards.map(|shard| (shard, connection(shard))).collect())
     }
 
+    /// Returns the dependencies on these shards.
+    pub fn among(&self, shards: &[ShardId]) -> Dependencies {
+        Dependencies(self.0.iter().copied().filter(|(shard, _)| shards.contains(shard)).collect())
+    }
+
     /// Protects all entries that the shards have committed. Fails if a leader may have changed.
     pub async fn secure(&self, store: &CatalogStore) -> Result<(), PgError> {
         let secured = self.0.iter().map(|(shard, connection)| secure(store, *shard, *connection));

@@ -444,6 +444,15 @@ impl CatalogTransaction {
         Ok(())
     }
 
+    /// Protects the commit markers of shards without rows from a promotion, before rows commit.
+    pub(crate) async fn secure_markers(&self, shards: &[ShardId]) -> Result<(), PgError> {
+        if self.pending.is_none() {
+            return Ok(());
+        }
+        let dependencies = self.dependencies.among(shards);
+        dependencies.secure(&self.store).await
+    }
+
     /// Handles an error of the commit on the shards. Succeeds if all have committed nevertheless.
     pub(crate) async fn resolve(&self, mut error: PgError) -> Result<(), PgError> {
         let Some((pending, written)) = &self.pending else { return Err(error) };

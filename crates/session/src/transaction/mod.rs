@@ -405,7 +405,7 @@ impl Transaction {
             self.rollback(shards).await;
             return Err(error);
         }
-        match self.commit(shards, timeout, true).await {
+        match self.commit(shards, timeout, Some(&*ddl)).await {
             Ok(()) => Ok(()),
             Err(error) => ddl.resolve(error).await,
         }
@@ -416,8 +416,9 @@ impl Transaction {
         self,
         shards: &Shards,
         timeout: Option<Duration>,
-        has_ddl: bool,
+        ddl: Option<&CatalogTransaction>,
     ) -> Result<(), PgError> {
+        let has_ddl = ddl.is_some();
         let clients = self.clients(shards)?;
         if let [client] = &clients[..] {
             return match client.commit(self.id).await {
@@ -460,7 +461,7 @@ impl Transaction {
             self.rollback(shards).await;
             return Err(error);
         }
-        let outcomes = self.commit_in_stages(clients, has_ddl).await;
+        let outcomes = self.commit_in_stages(clients, ddl).await;
         let Some(error) = outcomes.iter().find_map(|(_, it)| it.clone().err()) else {
             return Ok(());
         };
@@ -487,8 +488,9 @@ impl Transaction {
     async fn commit_in_stages(
         &self,
         mut clients: Vec<Arc<dyn ShardClient>>,
-        has_ddl: bool,
+        ddl: Option<&CatalogTransaction>,
     ) -> Vec<(ShardId, Result<(), ShardError>)> {
+        let has_ddl = ddl.is_some();
         let validator = self.footprint.as_ref().and_then(|it| it.written());
         let stage = |client: &Arc<dyn ShardClient>| {
             let shard = Some(client.id());
@@ -511,6 +513,17 @@ impl Transaction {
             }
             let shards: Vec<_> = shards.collect();
             let results = join_all(clients.iter().map(|client| client.commit(self.id))).await;
+            if let Some(ddl) = ddl
+                && results.iter().all(Result::is_ok)
+                && !shards.iter().any(|shard| self.has_writes_on(*shard))
+                && let Err(error) = Box::pin(ddl.secure_markers(&shards)).await
+            {
+                tracing::debug!(%error, "could not protect commit markers from a promotion");
+                for shard in shards {
+                    outcomes.push((shard, Err(ShardError::TransactionLost { shard })));
+                }
+                continue;
+            }
             outcomes.extend(shards.into_iter().zip(results.into_iter().map(|it| it.map(drop))));
         }
         outcomes
