@@ -26,6 +26,9 @@ use crate::{Cluster, catalog::CatalogStore, meta_keys};
 /// A follower whose log does not grow for this long counts as unreachable.
 const STALL_MAX: Duration = Duration::from_secs(3);
 
+/// Time limit for a follower that lags but makes progress. The caller may hold the DDL lock.
+const FOLLOWER_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// Duration of one poll for a follower's confirmation.
 const CONFIRM_WAIT: Duration = Duration::from_millis(50);
 
@@ -92,20 +95,21 @@ async fn secure(store: &CatalogStore, shard: ShardId, connection: u64) -> Result
     .await
 }
 
-/// Waits until a follower has an entry. Returns false if all followers are down or stalled.
+/// Waits until a follower has an entry. Returns false if all followers are down or too slow.
 async fn await_follower(
     cluster: &Cluster,
     leader: &dyn ShardClient,
     index: LogIndex,
 ) -> Result<bool, ShardError> {
-    let (mut reached, mut since) = (None, Instant::now());
+    let begun = Instant::now();
+    let (mut reached, mut since) = (None, begun);
     let is_any_up = || {
         cluster
             .members()
             .replicas_of(leader.id())
             .any(|it| !it.leads && it.state != MemberState::Down)
     };
-    while is_any_up() && since.elapsed() < STALL_MAX {
+    while is_any_up() && since.elapsed() < STALL_MAX && begun.elapsed() < FOLLOWER_WAIT_MAX {
         let any =
             ConfirmRequest { count: 1, by: Confirmers::Any, is_applied: false, wait: CONFIRM_WAIT };
         if leader.confirm(any).await? {

@@ -3,6 +3,8 @@
 //! `block` runs the SQL statements. The parent module determines the outcome of a multi-shard
 //! commit.
 
+use std::time::Duration;
+
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{ShardId, client::RequestContext};
 
@@ -13,6 +15,10 @@ use crate::{
     read::cursor::hold_cursors,
     session::{Session, scope::Unconfirmed},
 };
+
+/// How long a publication waits for synchronous followers. It holds the DDL lock, which blocks
+/// backups and the ALTER SYSTEM that would remove a failed follower.
+const PUBLICATION_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Session {
     pub(crate) fn begin(&mut self, block: Block) {
@@ -165,8 +171,11 @@ impl Session {
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
         if committed.is_ok() && ddl.is_some() && !unconfirmed.is_empty() {
             // The publication replaces confirmed rows, so it follows the confirmation. After an
-            // error, `Dependencies` checks the leaders, and the wait is repeated for the client.
-            if Box::pin(await_confirmations(self, unconfirmed.clone())).await.is_ok() {
+            // error or a timeout, `Dependencies` checks the leaders, and the client waits again.
+            let confirmed = await_confirmations(self, unconfirmed.clone());
+            let waited = Box::pin(tokio::time::timeout(PUBLICATION_WAIT_MAX, confirmed)).await;
+            self.show(|activity| activity.awaits_followers = false);
+            if matches!(waited, Ok(Ok(()))) {
                 unconfirmed.clear();
             }
         }
