@@ -168,6 +168,18 @@ impl Sequences {
         self.counters.lock().by_storage.remove(&storage);
     }
 
+    /// Returns an entry that covers all values that a sequence has issued.
+    pub(crate) async fn last_reservation(
+        &self,
+        shard: &Shard,
+        tenure: u64,
+        storage: StorageId,
+    ) -> Result<LogIndex, ShardError> {
+        let counter = self.counter(shard, tenure, storage)?;
+        let counter = counter.lock().await;
+        Ok(counter.index)
+    }
+
     /// Reserves between one and `count` values. Returns fewer if the sequence ends or wraps around
     /// first. Also returns an entry that covers the values.
     pub(crate) async fn next(

@@ -768,6 +768,11 @@ impl Admitted<'_> {
     ) -> Result<Option<SequenceValues>, ShardError> {
         self.check_open()?;
         self.core.check_writable()?;
+        // Unconfirmed values are discarded, so retries must not take more of them.
+        let previous = self.sequences.last_reservation(self, self.tenure, spec.storage).await?;
+        if !source::confirm_entry(&self.core, previous, confirm.clone()).await? {
+            return Ok(None);
+        }
         let (values, reserved_by) = self.sequences.next(self, self.tenure, &spec, count).await?;
         Ok(source::confirm_entry(&self.core, reserved_by, confirm).await?.then_some(values))
     }

@@ -106,7 +106,9 @@ fn sequence_value_waits_for_the_synchronous_follower() -> Result<()> {
         client.simple("ROLLBACK")?;
         expect_error(client, "SELECT nextval('s_id_seq')", &["58000"])?;
         cluster.restart(FOLLOWER)?;
-        Ok(client.simple("INSERT INTO s VALUES (DEFAULT)").map(drop)?)
+        client.simple("INSERT INTO s VALUES (DEFAULT)")?;
+        ensure!(value(client, "SELECT id FROM s")? == "1", "failed attempts have used values");
+        Ok(())
     })
 }
 
