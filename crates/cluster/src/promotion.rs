@@ -205,13 +205,17 @@ pub async fn promote_with(
     }
     let mut has_required = true;
     if let Some(status) = chosen.status.as_ref().filter(|_| may_lose && !is_handed_over) {
-        has_required = dependencies::admit_leader(meta_shard, shard, status, is_forced).await?;
+        has_required = dependencies::admit_leader(meta_shard, shard, status, false).await?;
         if !has_required && !is_forced {
             return Err(lacks_required(shard, node));
         }
         // Under Raft no position is recorded, so any lost entry may be a dependency.
         if !has_required || is_elected && given_up.is_some() {
             StorageHold::begin(meta_shard).await?;
+        }
+        if !has_required {
+            // After the hold: once the position is lowered, a retry does not detect the loss.
+            dependencies::admit_leader(meta_shard, shard, status, true).await?;
         }
     }
     if shard == ShardId::META {
