@@ -22,3 +22,7 @@ create database limited connection limit 3;
 create database closed allow_connections false;
 create role worker;
 alter role worker in database limited set statement_timeout = '77s';
+-- A staged transaction with large values, in a table whose row keys omit the slot.
+create table large (tenant int, id int, n int, body text, primary key (tenant, id)) with (shard_by = 'hash(tenant)');
+insert into large select 1, i, 0, repeat(i::text, 1000000) from generate_series(1, 9) i;
+update large set n = id where id > 4;
