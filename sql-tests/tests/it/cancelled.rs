@@ -16,11 +16,11 @@ use cortex_sql_tests::{
     client::{CancelKey, Client, ClientError},
 };
 
-/// Its commit keeps the shard busy for a second or more.
-const LARGE_ROWS: u32 = 400_000;
+/// Just too few to be staged, so their commit keeps the shard busy.
+const LARGE_ROWS: u32 = 30_000;
 
 /// Client timeout of an insert, far shorter than the large commit.
-const PATIENCE: Duration = Duration::from_millis(30);
+const PATIENCE: Duration = Duration::from_millis(10);
 
 /// How a client abandons its statement.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +69,9 @@ fn what_was_cancelled_is_not_there(connect: &(dyn Fn() -> Result<Client> + Sync)
     large.simple(&format!(
         "INSERT INTO large SELECT g, repeat('x', 200) FROM generate_series(1, {LARGE_ROWS}) g"
     ))?;
+    // The first inserts wait for a lock, so that one is cancelled even if the commit is quick.
+    let (mut blocker, has_failed) = (connect()?, &AtomicBool::new(false));
+    blocker.simple("BEGIN; LOCK TABLE small")?;
     let (is_over, next) = (AtomicBool::new(false), AtomicI64::new(1));
     let outcomes = thread::scope(|scope| {
         let _end = SetAtEnd(&is_over);
@@ -93,12 +96,16 @@ fn what_was_cancelled_is_not_there(connect: &(dyn Fn() -> Result<Client> + Sync)
                             continue;
                         }
                         outcomes.insert(id, insert(&mut client, id, end)?);
+                        has_failed.store(true, Ordering::SeqCst);
                     }
                     Ok(outcomes)
                 })
             })
             .collect();
-        thread::sleep(PATIENCE * 3);
+        while !has_failed.load(Ordering::SeqCst) && !clients.iter().any(|it| it.is_finished()) {
+            thread::sleep(PATIENCE);
+        }
+        blocker.simple("ROLLBACK")?;
         let committed = large.simple("COMMIT");
         is_over.store(true, Ordering::SeqCst);
         let mut outcomes = BTreeMap::new();
