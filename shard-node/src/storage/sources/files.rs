@@ -202,7 +202,12 @@ impl FileCursor {
     #[cold]
     fn naming(&self, error: StorageError) -> StorageError {
         let extent = &self.extents[self.current];
-        extent.file.naming(error, (&extent.first, &extent.last))
+        // The path ends at the index entry of the block. A file can span many intact tables.
+        let path = || self.path.iter().rev().filter(|(page, at)| *at < page.len());
+        let first = path().find(|(_, at)| *at > 0).map_or(&[][..], |(page, at)| page.key(at - 1));
+        let last = path().next().map_or(&extent.last[..], |(page, at)| page.key(*at));
+        let [first, last] = [first, last].map(|key| key.max(&extent.first).min(&extent.last));
+        extent.file.naming(error, (first, last))
     }
 
     /// Completes the path to an entry. Returns false after the last file.
