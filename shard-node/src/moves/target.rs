@@ -169,7 +169,8 @@ struct Build<'a> {
     txn: &'a Txn,
     view: &'a ReadView,
     removed: Vec<IndexEntry>,
-    added: BTreeMap<Bytes, Bytes>,
+    /// The value of each entry, and whether its key may already be stored.
+    added: BTreeMap<Bytes, (Bytes, bool)>,
     eval: EvalContext,
 }
 
@@ -197,7 +198,7 @@ impl Build<'_> {
                 && let Some(value) = old_row
             {
                 let row = row::decode(table, value)?;
-                self.index(table, &key, None, Some(row))?;
+                self.index(table, &key, Some(row.clone()), Some(row))?;
             }
             return Ok(());
         }
@@ -233,9 +234,12 @@ impl Build<'_> {
             Some(row) => entries(table, &row, key, is_new, &self.eval),
             None => Ok(Vec::new()),
         };
+        let is_stored = old.is_some();
         let (removed, added) = (entries(old, false)?, entries(new, true)?);
         for entry in &added {
-            let other = self.added.insert(entry.key.clone(), entry.value.clone());
+            // Any other key contains the row key. Looking it up would read a random block in vain.
+            let may_exist = is_stored || entry.claim.is_some();
+            let other = self.added.insert(entry.key.clone(), (entry.value.clone(), may_exist));
             if other.is_some() {
                 let name = table.indexes.get(entry.index).map_or("", |index| &index.name);
                 let what = format!("two moving rows have the same key in unique index {name}");
@@ -262,8 +266,9 @@ impl Build<'_> {
                 writes.put(Keyspace::Index, &entry.key, None, 0, committed);
             }
         }
-        for (key, value) in std::mem::take(&mut self.added) {
-            let stored = self.view.committed().get(Keyspace::Index, &key);
+        for (key, (value, may_exist)) in std::mem::take(&mut self.added) {
+            let stored =
+                if may_exist { self.view.committed().get(Keyspace::Index, &key) } else { Ok(None) };
             let stored = stored.map_err(|error| self.failed(error))?;
             if stored.as_ref() == Some(&value) {
                 continue;
