@@ -117,7 +117,7 @@ fn consequence(keyspace: Keyspace) -> &'static str {
              return; index entries and foreign keys may refer to lost rows"
         }
         Keyspace::Index => {
-            "after a salvage, such an index misses rows or has older entries, and does not enforce \
+            "after a salvage, an affected index misses rows or has older entries, and does not enforce \
              uniqueness for them; a lost large value of a table fails with XX001 until it is replaced"
         }
         Keyspace::Kv => {
