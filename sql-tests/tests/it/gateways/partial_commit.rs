@@ -14,6 +14,33 @@ fn interrupted_migration_with_ddl_on_other_shards_is_atomic() -> Result<()> {
     interrupt_at_each_request(2, "CREATE UNIQUE INDEX u ON spread (v, id)")
 }
 
+#[test]
+fn catalog_failure_after_only_locks_is_no_partial_commit() -> Result<()> {
+    let queries = runtime()?;
+    let checked = runtime()?.block_on(async {
+        let backend = Backend::new(1).await?;
+        let survivor = Running::start(&backend, &queries).await?;
+        let observer = survivor.client().await?;
+        run(&observer, "CREATE TABLE t (id int PRIMARY KEY)").await?;
+        run(&observer, "INSERT INTO t VALUES (0)").await?;
+        for at in 1..STEPS_MAX {
+            let victim = Running::start(&backend, &queries).await?;
+            let client = victim.client().await?;
+            run(&client, &format!("BEGIN; SELECT * FROM t FOR UPDATE; CREATE TABLE u{at} ()"))
+                .await?;
+            victim.life.arm(Death { at, after_request: false });
+            let outcome = run(&client, "COMMIT").await;
+            victim.life.bury().await;
+            let Err(error) = outcome else { return Ok(()) };
+            let code = error.downcast_ref().and_then(tokio_postgres::Error::code);
+            ensure!(code.is_none_or(|code| code.code() != "CX001"), "request {at}: {error:#}");
+        }
+        bail!("the commit never succeeded")
+    });
+    queries.shutdown_background();
+    checked
+}
+
 /// Interrupts a transaction that runs `ddl` and deletes a row.
 fn interrupt_at_each_request(n_shards: u32, ddl: &str) -> Result<()> {
     let queries = runtime()?;
