@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::storage::{KeyRange, Keyspace, StorageError, StorageSnapshot};
+use crate::storage::{KeyRange, Keyspace, StorageError, StorageSnapshot, key_word::shared_len};
 
 /// Levels at most. A trillion evenly spaced keys need 40.
 const LEVELS_MAX: usize = 128;
@@ -70,7 +70,7 @@ fn middle(
 
 /// Returns a key above `low` and at most `high`, halfway between them.
 fn between(low: &[u8], high: &Bytes) -> Bytes {
-    let n_equal = low.iter().zip(high).take_while(|(low, high)| low == high).count();
+    let n_equal = shared_len(low, high);
     let number = |key: &[u8]| {
         u64::from_be_bytes(std::array::from_fn(|at| key.get(n_equal + at).copied().unwrap_or(0)))
     };

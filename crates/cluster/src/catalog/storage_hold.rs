@@ -7,6 +7,7 @@ use cortex_errors::PgError;
 use cortex_shard_api::client::{MetaWrite, ShardClient};
 use serde::{Deserialize, Serialize};
 
+use super::head::Head;
 use crate::meta_keys::{self, STORAGE_HOLD};
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -26,8 +27,7 @@ impl StorageHold {
 
     /// Begins a hold at the current catalog version.
     pub async fn begin(meta: &dyn ShardClient) -> Result<(), PgError> {
-        let head = meta_keys::read(meta, &format::head(0).0).await?;
-        let version = head.as_deref().map_or(Ok(0), format::read_head)?;
+        let version = Head::read(meta).await?.version;
         meta_keys::update(meta, &STORAGE_HOLD, |_| Ok(StorageHold { version }.write()?.value)).await
     }
 }

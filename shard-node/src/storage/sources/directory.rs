@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::storage::key_word::word_at;
+use crate::storage::key_word::{shared_len, word_at};
 
 /// Words for each entry of the top level, which is small enough to stay in the processor's cache.
 const GROUP_WORDS: usize = 16;
@@ -25,7 +25,7 @@ impl Directory {
         keys: impl DoubleEndedIterator<Item = &'k [u8]> + Clone,
     ) -> Option<Directory> {
         let (first, last) = (keys.clone().next()?, keys.clone().next_back()?);
-        let n_common = first.iter().zip(last).take_while(|(left, right)| left == right).count();
+        let n_common = shared_len(first, last);
         let words: Box<[u64]> = keys.map(|key| word_at(key, n_common)).collect();
         let top = words.chunks_exact(GROUP_WORDS).map(|group| group[GROUP_WORDS - 1]).collect();
         Some(Directory { prefix: first[..n_common].into(), words, top })
