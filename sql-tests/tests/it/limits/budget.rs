@@ -50,12 +50,18 @@ fn caches_shrink_before_a_statement_fails() -> Result<()> {
 }
 
 #[test]
-fn scan_and_filter_of_wide_rows_stay_within_the_limit() -> Result<()> {
+fn scan_filter_and_sort_of_wide_rows_stay_within_the_limit() -> Result<()> {
     let server = CortexServer::start_with(4, &["--memory", "256MB"])?;
     let mut client = server.connect()?;
     fill(&mut client, 6_000, 1)?;
     client.simple("ALTER TABLE t ADD wide text DEFAULT repeat('x', 100000)")?;
     assert_eq!(value(&mut client, "SELECT count(wide) FROM t WHERE id % 3 > 0")?, "4000");
+    for order in ["id", "n - id"] {
+        let sql = format!(
+            "SELECT count(wide) FROM (SELECT * FROM t WHERE id < 2500 ORDER BY {order} OFFSET 1) s"
+        );
+        assert_eq!(value(&mut client, &sql)?, "2499");
+    }
     check_peak(&server, 256)
 }
 

@@ -2,24 +2,23 @@
 
 use std::sync::Arc;
 
-use arrow::{compute::concat_batches, datatypes::DataType, record_batch::RecordBatch};
+use arrow::{compute::concat_batches, record_batch::RecordBatch};
 use datafusion::{
     error::Result,
     physical_plan::{ExecutionPlan, filter::FilterExec},
 };
 use futures::{StreamExt, stream};
 
-use super::{batch_bytes, plan::Plan, source::Batches};
+use super::{
+    batch_bytes,
+    plan::{Plan, has_narrow_rows},
+    source::Batches,
+};
 
 /// Returns a filter that passes on the rows of each input batch at once. Returns `None` if its rows
 /// cannot be wide.
 pub(super) fn without_gathering(filter: &FilterExec) -> Result<Option<Plan>> {
-    let is_narrow = |ty: &DataType| {
-        ty.is_primitive() || matches!(ty, DataType::Boolean | DataType::FixedSizeBinary(_))
-    };
-    if filter.batch_size() == 1
-        || filter.schema().fields().iter().all(|it| is_narrow(it.data_type()))
-    {
+    if filter.batch_size() == 1 || has_narrow_rows(&filter.schema()) {
         return Ok(None);
     }
     // A batch that is larger than the batch size is not split.

@@ -12,6 +12,7 @@ mod operator;
 mod plan;
 mod runtime;
 mod slices;
+mod sort;
 mod source;
 mod spool;
 mod window;

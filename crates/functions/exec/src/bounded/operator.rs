@@ -5,17 +5,15 @@ use std::{fmt, sync::Arc};
 use datafusion::{
     common::tree_node::TreeNodeRecursion,
     error::Result,
-    execution::{SendableRecordBatchStream, TaskContext, memory_pool::MemoryLimit},
+    execution::{SendableRecordBatchStream, TaskContext},
     physical_expr::PhysicalExpr,
     physical_plan::{
         DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
         aggregates::AggregateExec,
         filter::FilterExec,
         joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec},
-        limit::LocalLimitExec,
         metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricValue, MetricsSet},
         projection::ProjectionExec,
-        sorts::sort::SortExec,
         stream::RecordBatchStreamAdapter,
         unnest::UnnestExec,
         windows::{BoundedWindowAggExec, WindowAggExec},
@@ -27,17 +25,11 @@ use super::{
     check, checked, filter,
     join::HashJoin,
     plan::{Demand, Plan, with_children},
-    slices,
+    slices, sort,
     source::Batches,
     window,
 };
 use crate::series;
-
-/// A sort with a limit of so many rows always runs in memory.
-const SMALL_TOP_ROWS: usize = 1_000;
-
-/// The assumed memory for each row of such a sort, which also keeps the batches of its rows.
-const TOP_ROW_BYTES: usize = 4 << 10;
 
 /// Returns the operator in a wrapper, or unchanged if it needs none.
 pub(super) fn wrap(inner: Plan, demand: Demand) -> Result<Plan> {
@@ -56,8 +48,8 @@ pub(super) fn wrap(inner: Plan, demand: Demand) -> Result<Plan> {
         Kind::Checked(series::in_batches(&inner).unwrap_or_else(|| inner.clone()))
     } else if inner.is::<WindowAggExec>() || inner.is::<BoundedWindowAggExec>() {
         Kind::Window
-    } else if inner.is::<SortExec>() && inner.fetch().is_some_and(|it| it > SMALL_TOP_ROWS) {
-        Kind::Top
+    } else if sort::is_sized(&inner) {
+        Kind::Sort
     } else if (inner.is::<ProjectionExec>() || inner.is::<AggregateExec>())
         && let Some(sliced) = slices::for_constants(&inner)?
     {
@@ -89,20 +81,7 @@ enum Kind {
     },
     HashJoin(Arc<HashJoin>),
     Window,
-    /// A sort with a limit, which keeps its rows in memory.
-    Top,
-}
-
-/// Returns a full sort below a limit if the rows of the limit might not fit the budget.
-fn spillable_top(top: &Plan, context: &TaskContext) -> Plan {
-    match (top.downcast_ref::<SortExec>(), top.fetch(), context.memory_pool().memory_limit()) {
-        (Some(sort), Some(n_rows), MemoryLimit::Finite(budget))
-            if n_rows > budget / TOP_ROW_BYTES =>
-        {
-            Arc::new(LocalLimitExec::new(Arc::new(sort.with_fetch(None)), n_rows))
-        }
-        _ => top.clone(),
-    }
+    Sort,
 }
 
 /// Runs a partition of a plan that was made for a wrapper, and counts its time as the wrapper's.
@@ -191,10 +170,7 @@ impl ExecutionPlan for Wrapper {
                 filter::gather(plan.execute(partition, context)?.boxed(), *rows_max)
             }
             Kind::HashJoin(join) => join.execute(partition, context)?,
-            Kind::Top => {
-                let plan = spillable_top(&self.inner, &context);
-                execute_for(&self.metrics, &*plan, partition, context)?
-            }
+            Kind::Sort => sort::execute(&self.inner, partition, context, &self.metrics)?,
             Kind::Window => window::execute(&self.inner, partition, context, &self.metrics)?,
         };
         let batches = batches.map(move |batch| {
@@ -209,7 +185,7 @@ impl ExecutionPlan for Wrapper {
     fn metrics(&self) -> Option<MetricsSet> {
         match &self.kind {
             Kind::Checked(plan) | Kind::Filter { plan, .. } => plan.metrics(),
-            Kind::HashJoin(_) | Kind::Window | Kind::Top => Some(self.metrics.clone_inner()),
+            Kind::HashJoin(_) | Kind::Window | Kind::Sort => Some(self.metrics.clone_inner()),
         }
     }
 }

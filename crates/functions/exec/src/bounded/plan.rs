@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::{DataType, Schema};
 use datafusion::{
     error::Result,
     physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions},
@@ -23,4 +24,12 @@ pub(super) enum Demand {
 pub(super) fn with_children(node: &Plan, children: Vec<Plan>) -> Result<Plan> {
     let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
     node.clone().replace_children(children, options)
+}
+
+/// True if all columns have a fixed width.
+pub(super) fn has_narrow_rows(schema: &Schema) -> bool {
+    let mut types = schema.fields().iter().map(|field| field.data_type());
+    types.all(|ty| {
+        ty.is_primitive() || matches!(ty, DataType::Boolean | DataType::FixedSizeBinary(_))
+    })
 }

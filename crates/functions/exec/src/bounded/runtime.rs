@@ -103,9 +103,18 @@ pub fn limit_merge_reserve(config: &mut SessionConfig, budget: usize) {
 /// Returns a context for a join whose memory its wrapper has reserved. The join may copy a build
 /// row of `row_bytes` into every row of a batch.
 pub(super) fn unlimited(context: &TaskContext, row_bytes: usize) -> Arc<TaskContext> {
+    with_batch_rows(context, rows_for(row_bytes), UNLIMITED.clone())
+}
+
+/// Returns a context whose batches have at most `n_rows` rows.
+pub(super) fn with_batch_rows(
+    context: &TaskContext,
+    n_rows: usize,
+    runtime: Arc<RuntimeEnv>,
+) -> Arc<TaskContext> {
     let mut config = context.session_config().clone();
-    if rows_for(row_bytes) < config.batch_size() {
-        config = config.with_batch_size(rows_for(row_bytes));
+    if n_rows < config.batch_size() {
+        config = config.with_batch_size(n_rows);
     }
     Arc::new(TaskContext::new(
         None,
@@ -115,7 +124,7 @@ pub(super) fn unlimited(context: &TaskContext, row_bytes: usize) -> Arc<TaskCont
         Default::default(),
         Default::default(),
         Default::default(),
-        UNLIMITED.clone(),
+        runtime,
     ))
 }
 
