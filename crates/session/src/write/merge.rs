@@ -1,7 +1,5 @@
 //! MERGE: sorts each batch of its query by action, and passes the rows to DELETE, UPDATE and INSERT.
 
-use std::collections::HashSet;
-
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
     bind::write::merge::{ACTION_COLUMN, BoundMerge, MergeAction, MergeChange},
@@ -10,12 +8,13 @@ use cortex_planner::{
 use cortex_row_executor::identity;
 use cortex_shard_api::{
     Datum,
-    client::{Key, OnConflict, Row},
+    client::{OnConflict, Row},
 };
 
 use super::{
     defaults::RowMaker,
     insert::{InsertSender, push_rows},
+    key_set::KeySet,
     request::{Attempt, WriteRun, Written},
     source::{Source, source},
     update::{delete_found, update_found},
@@ -29,7 +28,7 @@ pub(super) async fn attempt_merge(
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
     let mut found = source(session, plan.read()?, run, true).await?;
-    let (mut changed, mut affected) = (HashSet::new(), 0);
+    let (mut changed, mut affected) = (KeySet::default(), 0);
     while let Some(rows) = found.next_rows(session).await? {
         let mut by_action = vec![Vec::new(); merge.actions.len()];
         for row in rows {
@@ -56,7 +55,7 @@ pub(super) async fn attempt_merge(
 pub(super) fn checked_action(
     merge: &BoundMerge,
     row: &Row,
-    changed: &mut HashSet<Key>,
+    changed: &mut KeySet,
 ) -> Result<usize, PgError> {
     let Datum::Int4(number) = row[ACTION_COLUMN] else {
         return Err(PgError::internal("a row of MERGE has no action"));
@@ -67,7 +66,7 @@ pub(super) fn checked_action(
     if let Some((_, message)) = action.required.iter().find(is_violated) {
         return Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
     }
-    if !matches!(action.change, MergeChange::Insert(_)) && !changed.insert(identity(row)?.0) {
+    if !matches!(action.change, MergeChange::Insert(_)) && !changed.insert(&identity(row)?.0)? {
         let message = "MERGE command cannot affect row a second time";
         return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, message)
             .with_hint("Ensure that not more than one source row matches any one target row."));

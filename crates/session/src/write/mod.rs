@@ -16,6 +16,8 @@ pub(crate) mod current_of;
 
 mod insert;
 
+mod key_set;
+
 mod merge;
 
 pub(crate) mod parts;

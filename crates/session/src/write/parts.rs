@@ -8,7 +8,7 @@
 //! - Foreign keys are checked, and their actions run, after the last part.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -34,7 +34,9 @@ use futures::{TryStreamExt, future::BoxFuture, stream};
 use parking_lot::Mutex;
 
 use super::{
-    attempt, new_run, related,
+    attempt,
+    key_set::KeySet,
+    new_run, related,
     request::{Attempt, Part, WriteRun},
     returning::{answer, open_returning},
     row_wise::statement_events,
@@ -100,7 +102,7 @@ impl PartPlan {
 #[derive(Debug)]
 pub(crate) struct Parts {
     /// The rows that UPDATE and DELETE have changed. `None` for a statement of one part.
-    changed: Option<Mutex<HashSet<Key>>>,
+    changed: Option<Mutex<KeySet>>,
     /// The shards that hold back foreign keys, each with a table that was written there. `None` if
     /// no written table has a foreign key in either direction.
     held: Option<Mutex<BTreeMap<ShardId, Oid>>>,
@@ -113,8 +115,8 @@ impl Parts {
     }
 
     /// Returns false if an earlier part has changed the row.
-    pub fn claim(&self, key: &Key) -> bool {
-        self.changed.as_ref().is_none_or(|changed| changed.lock().insert(key.clone()))
+    pub fn claim(&self, key: &Key) -> Result<bool, PgError> {
+        self.changed.as_ref().map_or(Ok(true), |changed| changed.lock().insert(key))
     }
 
     /// Registers a write request, and returns its place in the statement.

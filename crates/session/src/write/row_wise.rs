@@ -30,6 +30,7 @@ use cortex_shard_api::{
 
 use super::{
     defaults::RowMaker,
+    key_set::KeySet,
     merge::checked_action,
     policy::check_rows,
     request::{Attempt, WriteRun},
@@ -141,7 +142,7 @@ pub(super) async fn attempt_row_wise(
     } else {
         let source = source(session, plan.read()?, run, true).await?;
         let mut found =
-            Changes { plan, run, source, is_view: writer.is_view, seen: HashSet::new() };
+            Changes { plan, run, source, is_view: writer.is_view, seen: KeySet::default() };
         // The calls for the next row must see the write of this one.
         let n_rows = if plan.read()?.has_effects() { 1 } else { ROWS_PER_ROUND };
         while let Some(mut changes) = found.next(session, n_rows).await? {
@@ -209,7 +210,7 @@ struct Changes<'p> {
     run: &'p WriteRun,
     source: Source,
     is_view: bool,
-    seen: HashSet<Key>,
+    seen: KeySet,
 }
 
 impl<'p> Changes<'p> {
@@ -241,7 +242,7 @@ impl<'p> Changes<'p> {
     ) -> Result<Option<Change<'p>>, PgError> {
         let (target, joined) =
             (identity(&values)?, values.split_off(values.len() - self.run.joined));
-        if !self.is_view && !self.seen.insert(target.0.clone()) {
+        if !self.is_view && !self.seen.insert(&target.0)? {
             return Ok(None);
         }
         let update = match &self.plan.bound {
@@ -264,7 +265,7 @@ impl<'p> Changes<'p> {
 fn merge_change<'p>(
     merge: &'p BoundMerge,
     row: Row,
-    seen: &mut HashSet<Key>,
+    seen: &mut KeySet,
 ) -> Result<Change<'p>, PgError> {
     let action = &merge.actions[checked_action(merge, &row, seen)?];
     let event = |kind, assigned: &[usize]| Event::of_statement(&merge.table, kind, assigned);
@@ -304,7 +305,7 @@ async fn lock_targets(
     let mut by_shard: BTreeMap<(ShardId, TriggerEvent), Vec<_>> = BTreeMap::new();
     for (place, change) in changes.iter().enumerate().filter(|_| !writer.is_view) {
         let Some(target) = change.target.clone() else { continue };
-        if writer.claims.as_ref().is_none_or(|parts| parts.claim(&target.0)) {
+        if writer.claims.as_ref().map_or(Ok(true), |parts| parts.claim(&target.0))? {
             let group = (key::shard_of_key(&table, &target.0), change.event.kind);
             by_shard.entry(group).or_default().push((target, place));
         }

@@ -17,6 +17,7 @@ use cortex_shard_api::{
 };
 
 use super::{
+    key_set::KeySet,
     outgoing::{Item, Outgoing},
     request::{Attempt, Part, WriteRun, Written},
     source::Source,
@@ -122,7 +123,7 @@ async fn write_found<T: Item>(
     to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
 ) -> Result<Attempt, PgError> {
     let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
-    let mut seen_keys = std::collections::HashSet::new();
+    let mut seen_keys = KeySet::default();
     let mut written = Written::default();
     while let Some(rows) = match first.is_empty() {
         true => source.next_rows(session).await?,
@@ -136,8 +137,8 @@ async fn write_found<T: Item>(
             let (key, version) = identity(&values)?;
             values.drain(..IDENTITY_COLUMNS);
             // Shards skip repeated rows, but joined values need one answer for each row sent.
-            if run.joined > 0 && !seen_keys.insert(key.clone())
-                || run.parts.as_ref().is_some_and(|parts| !parts.claim(&key))
+            if run.joined > 0 && !seen_keys.insert(&key)?
+                || !run.parts.as_ref().map_or(Ok(true), |parts| parts.claim(&key))?
             {
                 continue;
             }
