@@ -54,6 +54,9 @@ pub(crate) const WRITE_SET_BYTES_MAX: usize = 48 << 20;
 const FILE_BYTES_MIN: u64 = 64 << 20;
 const FILE_PART: u64 = 4;
 
+/// A larger spill would delay the other connections of its thread.
+const LONG_SPILL_BYTES: usize = 1 << 20;
+
 /// The writes to one table or index. It is never empty.
 struct Part {
     id: u64,
@@ -199,6 +202,9 @@ impl WriteSet {
         let is_chosen = |part: &Part| is_chosen(part) && !part.buffer.is_empty();
         if !self.parts.iter().any(is_chosen) {
             return Ok(());
+        }
+        if self.bytes >= LONG_SPILL_BYTES {
+            cortex_limits::threads::hand_over();
         }
         let file_bytes = (self.log_bytes() / FILE_PART).max(FILE_BYTES_MIN);
         let file = self.file.upgrade().filter(|file| file.len() < file_bytes);
