@@ -14,7 +14,23 @@ const SCHEMA: &str = "DROP SCHEMA IF EXISTS large CASCADE; CREATE SCHEMA large; 
     CREATE TABLE parts (tenant int, id int, c text, a text,
       FOREIGN KEY (tenant, id) REFERENCES docs ON UPDATE CASCADE ON DELETE CASCADE,
       FOREIGN KEY (tenant, c) REFERENCES docs (tenant, c) DEFERRABLE INITIALLY DEFERRED) @;
-    CREATE FUNCTION same(int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN $1; END'";
+    CREATE FUNCTION same(int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN $1; END';
+    CREATE TABLE audit (entry text);
+    CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.n = least(NEW.n, 7); RETURN NEW; END';
+    CREATE FUNCTION undo() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN OLD; END';
+    CREATE FUNCTION field() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO audit VALUES (md5(OLD.a) || NEW.id); RETURN NEW; END';
+    CREATE FUNCTION whole() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO audit VALUES (md5(concat(OLD, NEW))); RETURN NULL; END'";
+
+/// Each round has one of these triggers. The first never fires.
+const TRIGGERS: [&str; 7] = [
+    "AFTER TRUNCATE ON docs EXECUTE FUNCTION undo()",
+    "BEFORE UPDATE ON docs FOR EACH ROW EXECUTE FUNCTION touch()",
+    "BEFORE UPDATE OR DELETE ON docs FOR EACH ROW WHEN (OLD.n = 1) EXECUTE FUNCTION undo()",
+    "BEFORE UPDATE ON docs FOR EACH ROW WHEN (NEW.a LIKE '1%') EXECUTE FUNCTION undo()",
+    "BEFORE UPDATE ON docs FOR EACH ROW EXECUTE FUNCTION field()",
+    "AFTER UPDATE OR DELETE ON docs FOR EACH ROW EXECUTE FUNCTION undo()",
+    "AFTER UPDATE OR DELETE ON docs FOR EACH ROW EXECUTE FUNCTION whole()",
+];
 
 /// `#` stands for a small number, `~` for a text, and `?` for a condition.
 const STATEMENTS: [&str; 24] = [
@@ -53,7 +69,8 @@ const CONDITIONS: [&str; 6] = [
     "n > 2 AND md5(a) = md5(~)",
 ];
 
-const CONTENTS: &str = "SELECT md5(d::text) FROM docs d UNION ALL SELECT md5(p::text) FROM parts p";
+const CONTENTS: &str = "SELECT md5(d::text) FROM docs d UNION ALL SELECT md5(p::text) FROM parts p
+    UNION ALL SELECT entry FROM audit";
 
 fn expand(template: &str, random: &mut StdRng) -> String {
     let part = |it| match it {
@@ -88,8 +105,21 @@ fn generated_statements_match_postgresql() -> Result<()> {
         let begin = ["BEGIN", "BEGIN ISOLATION LEVEL REPEATABLE READ"][round as usize % 2];
         let [a, b, c, d] =
             [(); 4].map(|()| STATEMENTS.choose(&mut random).copied().unwrap_or_default());
-        let script =
-            [STATEMENTS[0], begin, a, b, "SAVEPOINT s", c, "ROLLBACK TO s", d, "END", CONTENTS];
+        let trigger = TRIGGERS.get(round as usize % 11).unwrap_or(&TRIGGERS[0]);
+        let prepare = format!("DELETE FROM audit; CREATE OR REPLACE TRIGGER t {trigger}");
+        let script = [
+            &prepare,
+            STATEMENTS[0],
+            begin,
+            a,
+            b,
+            "SAVEPOINT s",
+            c,
+            "ROLLBACK TO s",
+            d,
+            "END",
+            CONTENTS,
+        ];
         let script = script.map(|it| expand(it, &mut random));
         for sql in &script {
             assert_eq!(outcome(&mut ours, sql), outcome(&mut theirs, sql), "{sql} in {script:#?}");
@@ -139,6 +169,12 @@ fn statements_on_other_columns_neither_read_nor_log_large_values() -> Result<()>
         "INSERT INTO t VALUES (7, 0, '', '') ON CONFLICT (id) DO UPDATE SET n = 5",
         "INSERT INTO child VALUES (8)",
         "CREATE INDEX ON t (tag); ANALYZE t",
+        "MERGE INTO t USING generate_series(1, 20) i ON id = i WHEN MATCHED THEN UPDATE SET n = i",
+        "CREATE ROLE r; GRANT ALL ON t TO r; CREATE POLICY p ON t USING (tag = 'b');
+         ALTER TABLE t ENABLE ROW LEVEL SECURITY; SET ROLE r; UPDATE t SET n = 1; RESET ROLE",
+        "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.tag = OLD.n; RETURN NEW; END';
+         CREATE TRIGGER b BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION f();
+         CREATE TRIGGER a AFTER UPDATE ON t FOR EACH ROW EXECUTE FUNCTION f(); UPDATE t SET n = 2",
     ] {
         let bytes = bytes_of(sql)?;
         ensure!(bytes.iter().all(|it| *it < VALUE_BYTES / 2), "{sql} read and logged {bytes:?}");
@@ -166,7 +202,27 @@ fn embeddings_are_searched_after_updates_of_other_columns() -> Result<()> {
                 "SELECT n, length(body) FROM t WHERE body LIKE '%7' ORDER BY {column} <-> '[{zero}]' LIMIT 2"
             );
             assert_eq!(value(&mut client, &search)?, "17 4000 7 2000");
+            assert_eq!(
+                value(&mut client, &format!("SELECT sum(length) FROM ({search}) s"))?,
+                "6000"
+            );
         }
     }
+    Ok(())
+}
+
+#[test]
+fn replaced_trigger_function_never_sees_an_unread_value() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TABLE t AS SELECT generate_series(1, 2) n, repeat('x', 5000) body;
+         CREATE FUNCTION swap() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+           CREATE OR REPLACE FUNCTION f() RETURNS trigger LANGUAGE plpgsql
+           AS 'BEGIN NEW.n = length(NEW.body); RETURN NEW; END'; END $$;
+         CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM swap(); RETURN NEW; END';
+         CREATE TRIGGER b BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION f()",
+    )?;
+    assert_eq!(outcome(&mut client, "UPDATE t SET n = 0"), Err("40001".to_owned()));
     Ok(())
 }

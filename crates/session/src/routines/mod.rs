@@ -14,6 +14,7 @@ pub(crate) mod nested;
 mod reports;
 pub(crate) mod served;
 mod statements;
+pub(crate) mod trigger_columns;
 pub(crate) mod triggers;
 mod values;
 

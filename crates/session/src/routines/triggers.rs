@@ -21,6 +21,7 @@ use cortex_shard_api::{
     Datum, Oid, SqlType,
     client::Row,
     expr::columns_of,
+    row::apart::{UNREAD, is_unread},
     value::{ArrayValue, record, row_type::RowTypeId},
 };
 use datafusion::{
@@ -36,6 +37,7 @@ use super::{
     call::{Entry, enter, routine_of},
     evaluate,
     frame::Frame,
+    trigger_columns::used_columns,
     values::{self, text},
 };
 use crate::{
@@ -46,7 +48,8 @@ use crate::{
     write::cascade::{Cascade, lacks_parent, leaves_children},
 };
 
-/// A change of a row, or a whole statement if it has no rows. Rows have the table's layout.
+/// A change of a row, or a whole statement if it has no rows. Rows have the table's layout, and
+/// values that no trigger uses can be `UNREAD`.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
     pub table: Arc<Table>,
@@ -173,12 +176,29 @@ impl Event {
 
     fn record(&self, row: &Option<Row>) -> Result<Datum, PgError> {
         let Some(row) = row else { return Ok(Datum::Null) };
-        Ok(record::build(
-            self.table
-                .descriptor
-                .live_columns()
-                .map(|(at, it)| (it.name.as_str(), it.ty.ty, &row[at])),
-        )?)
+        Ok(record::build(self.table.descriptor.live_columns().map(|(at, it)| {
+            (
+                it.name.as_str(),
+                it.ty.ty,
+                if is_unread(&self.table.descriptor, row, at) { &Datum::Null } else { &row[at] },
+            )
+        }))?)
+    }
+
+    /// Fails if a trigger uses a value that was not read, because its function has been replaced.
+    fn check_read(&self, session: &Session, trigger: &Trigger) -> Result<(), PgError> {
+        let table = &self.table.descriptor;
+        let is_read = |at| !self.old.iter().chain(&self.new).any(|row| is_unread(table, row, at));
+        if (0..table.columns.len()).all(is_read)
+            || used_columns(&session.catalog(), &self.table, trigger)
+                .is_some_and(|used| used.into_iter().all(is_read))
+        {
+            return Ok(());
+        }
+        let message =
+            format!("the function of trigger \"{}\" changed during the statement", trigger.name);
+        Err(PgError::new(SqlState::SERIALIZATION_FAILURE, message)
+            .with_hint("Retry the transaction."))
     }
 
     /// Calls a trigger's function, and returns the row that it returns.
@@ -190,6 +210,7 @@ impl Event {
     ) -> Result<Option<Row>, PgError> {
         let (table, routine) =
             (&self.table.descriptor, routine_of(&session.catalog(), trigger.function)?);
+        self.check_read(session, trigger)?;
         let row_type = VariableType::from(RowTypeId::Relation(table.oid).value_type());
         let arguments = ArrayValue {
             lower_bound: 0,
@@ -261,9 +282,14 @@ impl Event {
             if !self.satisfies(session, trigger).await? {
                 continue;
             }
-            let Some(row) = self.call(session, trigger, Vec::new()).await? else {
+            let Some(mut row) = self.call(session, trigger, Vec::new()).await? else {
                 return Ok(false);
             };
+            for (at, value) in row.iter_mut().enumerate() {
+                if self.old.as_ref().is_some_and(|old| is_unread(&self.table.descriptor, old, at)) {
+                    *value = UNREAD;
+                }
+            }
             self.new = self.new.is_some().then_some(row);
         }
         Ok(true)

@@ -40,6 +40,8 @@ pub(crate) mod source;
 
 pub(crate) mod table_lock;
 
+mod unused_columns;
+
 mod update;
 
 mod upsert;

@@ -36,6 +36,7 @@ use super::{
     request::{Attempt, WriteRun},
     row_writer::{RowWriter, already_modified},
     source::{Source, source},
+    unused_columns::unused_columns,
     upsert::Upsert,
 };
 use crate::{
@@ -55,6 +56,10 @@ const LOCKS_PER_REQUEST: usize = 512;
 /// any concurrent change before it has used a sequence value, which a retry cannot undo.
 const ROWS_PER_ROUND: usize = 10_000;
 
+/// A round also ends at this size of its new rows. The large values of its old rows are read in
+/// groups of the same size.
+const BYTES_PER_ROUND: usize = 8 << 20;
+
 /// A change that a query has computed.
 struct Change<'p> {
     event: Event,
@@ -67,6 +72,14 @@ struct Change<'p> {
     inserted: Option<(&'p [ScalarExpr], Row)>,
     joined: Row,
     policy_check: Option<&'p Returning>,
+}
+
+impl Change<'_> {
+    /// Returns the size of the large values that the locked row lacks, without the skipped ones.
+    fn unread_bytes(&self, skipped: SkippedColumns) -> usize {
+        let unread = self.stored.iter().flat_map(|it| apart::references(&it.value));
+        unread.filter(|it| !skipped.contains(it.column.into())).map(|it| it.n_bytes as usize).sum()
+    }
 }
 
 /// Returns the events of a write's statement triggers, in the order of its BEFORE triggers.
@@ -146,22 +159,53 @@ pub(super) async fn attempt_row_wise(
         // The calls for the next row must see the write of this one.
         let n_rows = if plan.read()?.has_effects() { 1 } else { ROWS_PER_ROUND };
         while let Some(mut changes) = found.next(session, n_rows).await? {
-            if !lock_targets(session, &mut writer, &mut changes).await? {
+            if !lock_targets(session, &mut writer, &mut changes, SkippedColumns::ALL).await? {
                 // Under heavy contention, each attempt would only get a few rows further.
                 while (n_rows > 1 || writer.command.attempt >= RECHECKS_MAX)
                     && let Some(mut changes) = found.next(session, ROWS_PER_ROUND).await?
                 {
-                    lock_targets(session, &mut writer, &mut changes).await?;
+                    lock_targets(session, &mut writer, &mut changes, SkippedColumns::ALL).await?;
                 }
                 return Ok(Attempt::Retry);
             }
-            for change in changes {
-                apply(session, &mut writer, &plan.bound, change).await?;
+            if changes.iter().any(|it| it.unread_bytes(SkippedColumns::NONE) > 0) {
+                writer.run.unreturned = unused_columns(&session.catalog(), &plan.bound, run);
+            }
+            if !apply_round(session, &mut writer, &plan.bound, changes).await? {
+                return Ok(Attempt::Retry);
             }
         }
     }
     writer.flush(session).await?;
     Ok(Attempt::Done(writer.written))
+}
+
+/// Writes locked rows. Returns false if a row has changed concurrently.
+async fn apply_round(
+    session: &mut Session,
+    writer: &mut RowWriter,
+    write: &BoundWrite,
+    changes: Vec<Change<'_>>,
+) -> Result<bool, PgError> {
+    let skipped = writer.run.unreturned;
+    let lacks_values = changes.iter().any(|it| it.unread_bytes(skipped) > 0);
+    let mut changes = changes.into_iter();
+    while changes.len() > 0 {
+        let (mut group, mut n_bytes) = (Vec::new(), 0);
+        while n_bytes < BYTES_PER_ROUND
+            && let Some(change) = changes.next()
+        {
+            n_bytes += change.unread_bytes(skipped);
+            group.push(change);
+        }
+        if lacks_values && !lock_targets(session, writer, &mut group, skipped).await? {
+            return Ok(false);
+        }
+        for change in group {
+            apply(session, writer, write, change).await?;
+        }
+    }
+    Ok(true)
 }
 
 /// Makes the remaining calls for a locked row, and writes it.
@@ -176,7 +220,7 @@ async fn apply(
     // Another part of the statement, or a nested one, has written the row.
     let is_taken = stored.is_none() && target.is_some() && !writer.is_view;
     event.old = match (&stored, target) {
-        (Some(stored), _) => Some(row::decode(table, &stored.value)?),
+        (Some(stored), _) => Some(apart::decode(table, &stored.value, SkippedColumns::NONE)?),
         (None, Some((key, _))) if writer.is_view => {
             Some(table_row(&writer.table, &Datum::Text(String::from_utf8_lossy(&key).into())))
         }
@@ -185,8 +229,10 @@ async fn apply(
     if let Some((exprs, row)) = inserted {
         event.new = Some(evaluate_all(session, exprs, &row, parameters, eval).await?);
     }
+    if let (Some(old), Some(new)) = (&event.old, &mut event.new) {
+        apart::keep_unread(table, old, new);
+    }
     if let (BoundWrite::Update(update), Some(new)) = (write, &mut event.new) {
-        event.old.iter().for_each(|old| apart::keep_unread(table, old, new));
         for (at, value) in &update.deferred {
             new[*at] = evaluate(session, value, new, parameters, eval).await?;
         }
@@ -221,10 +267,13 @@ impl<'p> Changes<'p> {
         n_wanted: usize,
     ) -> Result<Option<Vec<Change<'p>>>, PgError> {
         let (mut changes, events) = (Vec::new(), statement_events(&self.plan.bound));
+        let mut n_bytes = 0;
         while changes.len() < n_wanted
+            && n_bytes < BYTES_PER_ROUND
             && let Some(rows) = self.source.next_rows(session).await?
         {
             for row in rows {
+                n_bytes += row::estimated_size(&row);
                 changes.extend(match &self.plan.bound {
                     BoundWrite::Merge(merge) => Some(merge_change(merge, row, &mut self.seen)?),
                     _ => self.change(row, &events[0])?,
@@ -300,12 +349,14 @@ async fn lock_targets(
     session: &mut Session,
     writer: &mut RowWriter,
     changes: &mut [Change<'_>],
+    skipped: SkippedColumns,
 ) -> Result<bool, PgError> {
     let (table, mut is_current) = (writer.run.table.clone(), true);
     let mut by_shard: BTreeMap<(ShardId, TriggerEvent), Vec<_>> = BTreeMap::new();
     for (place, change) in changes.iter().enumerate().filter(|_| !writer.is_view) {
         let Some(target) = change.target.clone() else { continue };
-        if writer.claims.as_ref().map_or(Ok(true), |parts| parts.claim(&target.0))? {
+        let claims = writer.claims.as_ref().filter(|_| change.stored.is_none());
+        if claims.map_or(Ok(true), |parts| parts.claim(&target.0))? {
             let group = (key::shard_of_key(&table, &target.0), change.event.kind);
             by_shard.entry(group).or_default().push((target, place));
         }
@@ -318,15 +369,11 @@ async fn lock_targets(
         };
         for targets in targets.chunks(LOCKS_PER_REQUEST) {
             let rows = targets.iter().map(|it| it.0.clone()).collect();
-            let locked = request_locks(
-                session,
-                shard,
-                (&table, SkippedColumns::NONE),
-                rows,
-                (strength, LockWait::Wait),
-            )
-            .await?;
+            let locked =
+                request_locks(session, shard, (&table, skipped), rows, (strength, LockWait::Wait))
+                    .await?;
             for ((_, place), row) in targets.iter().zip(locked) {
+                changes[*place].stored = None;
                 match row {
                     LockedRow::Same(row) => changes[*place].stored = Some(row),
                     LockedRow::Written(mark) if writer.command.owns(mark) => {}
@@ -447,10 +494,12 @@ pub(crate) async fn insert_copied(
     let batch_rows = if filter.is_some() { 1 } else { LOCKS_PER_REQUEST };
     let mut n_rows = 0;
     loop {
-        let mut batch = Vec::new();
+        let (mut batch, mut n_bytes) = (Vec::new(), 0);
         while batch.len() < batch_rows
+            && n_bytes < BYTES_PER_ROUND
             && let Some(row) = rows.next().await?
         {
+            n_bytes += row::estimated_size(&row);
             let Some(filter) = filter else {
                 batch.push((exprs, row));
                 continue;

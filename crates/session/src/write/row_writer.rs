@@ -25,7 +25,7 @@ use cortex_shard_api::{
     },
     expr::columns_of,
     key,
-    row::apart::{SkippedColumns, is_unread},
+    row::apart::{SkippedColumns, UNREAD, is_unread},
 };
 use cortex_sql_parser::plpgsql::Op;
 
@@ -270,8 +270,7 @@ impl RowWriter {
         let (table, rows) = (&self.run.table, vec![(stored.key.clone(), stored.version)]);
         let (shard, mode) =
             (key::shard_of_key(table, &stored.key), (LockStrength::NoKeyUpdate, LockWait::Wait));
-        match request_locks(session, shard, (table, SkippedColumns::NONE), rows, mode).await?.pop()
-        {
+        match request_locks(session, shard, (table, self.run.unreturned), rows, mode).await?.pop() {
             // A shard of version 0.3 does not report a second write of the transaction.
             Some(LockedRow::Same(now)) => Ok(now.value != stored.value),
             _ => Ok(true),
@@ -339,11 +338,14 @@ impl RowWriter {
             }
             places.into_iter().zip(rows).for_each(|(place, row)| results[place] = row);
         }
-        for (Pending { mut event, joined, .. }, row) in pending.drain(..).zip(results) {
+        for (Pending { mut event, joined, .. }, mut row) in pending.drain(..).zip(results) {
             // An empty row stands for one that ON CONFLICT has skipped.
             if row.is_empty() && !table.columns.is_empty() {
                 continue;
             }
+            let unreturned =
+                row.iter_mut().enumerate().filter(|it| self.run.unreturned.contains(it.0));
+            unreturned.for_each(|(_, value)| *value = UNREAD);
             event.new = event.new.is_some().then_some(row);
             self.done(session, event, joined).await?;
         }

@@ -91,6 +91,9 @@ fn table_larger_than_memory_stays_within_the_limit() -> Result<()> {
             "SELECT count(body) FROM t WHERE id % 3 > 0",
             "CREATE INDEX ON t (n)",
             "UPDATE t SET n = 2 WHERE id % 2 = 0",
+            "MERGE INTO t USING (SELECT id FROM t) s ON s.id = t.id WHEN MATCHED THEN UPDATE SET n = n",
+            "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN ASSERT OLD.body IS NOT NULL; RETURN OLD; END';
+             CREATE TRIGGER b BEFORE DELETE ON t FOR EACH ROW EXECUTE FUNCTION f()",
             "DELETE FROM t WHERE n = 1",
             "ALTER TABLE t ALTER n TYPE bigint",
         ] {

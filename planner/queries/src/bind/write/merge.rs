@@ -12,6 +12,7 @@ use super::{
     insert::default_row,
     split_name,
     target::{Verb, refuse_shard_key},
+    update::unread_value,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -127,6 +128,16 @@ impl Binder<'_> {
             let number = if action.is_some() { Datum::Int4(number) } else { Datum::Null };
             branches.push((applies, TypedExpr::literal(number, SqlType::Int4)));
             actions.extend(action);
+        }
+        let unread = self.unread_columns(
+            &target.table,
+            actions.iter().filter_map(|it| it.policy_check.as_deref()),
+        );
+        for ((position, _), column) in target.table.descriptor.live_columns().zip(outputs.unchanged)
+        {
+            if let Some(column) = column.filter(|_| unread.contains(position)) {
+                outputs.exprs[column - ACTION_COLUMN - 1] = unread_value();
+            }
         }
         let inserts = actions.iter().any(|it| matches!(it.change, MergeChange::Insert(_)));
         let action = TypedExpr::new(Kind::Case { branches, otherwise: None }, SqlType::Int4);

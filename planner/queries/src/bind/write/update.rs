@@ -92,9 +92,8 @@ impl Binder<'_> {
             from,
             selection: update.selection.as_ref(),
         };
-        let needs_whole_rows = fires
-            || self.is_under_policies(&table, self.target_role())?
-            || !is_spoken_by_all(apart::SINCE);
+        let policy_check = self.policy_check(&target, PolicyCommand::Update)?;
+        let unread = self.unread_columns(&table, policy_check.as_deref());
         let (mut returning, mut deferred) = (None, Vec::new());
         let query = self.bind_target_rows(rows, &target.views, |binder, scope, stored| {
             let mut values =
@@ -115,15 +114,20 @@ impl Binder<'_> {
             let mut outputs = new_row(&table, &stored.relation, &values);
             let items = update.returning.as_deref();
             returning = binder.returning_of_query(items, scope, stored, &target, &mut outputs)?;
-            if !needs_whole_rows && !binder.runs_code() && deferred.is_empty() {
-                let skipped =
-                    returning.as_ref().map_or(SkippedColumns::ALL, Returning::skipped_columns);
-                leave_unread(&table, &mut outputs, skipped.except(assigned.iter().copied()));
+            let unreturned =
+                returning.as_ref().map_or(SkippedColumns::ALL, Returning::skipped_columns);
+            for ((at, _), (_, value)) in table.descriptor.live_columns().zip(&mut outputs) {
+                if unread.contains(at)
+                    && unreturned.contains(at)
+                    && !assigned.contains(&at)
+                    && deferred.is_empty()
+                {
+                    *value = unread_value();
+                }
             }
             Ok(outputs)
         })?;
         let query = Box::new(query);
-        let policy_check = self.policy_check(&target, PolicyCommand::Update)?;
         Ok(BoundWrite::Update(BoundUpdate {
             table,
             assigned,
@@ -133,6 +137,30 @@ impl Binder<'_> {
             returning,
             deferred,
         }))
+    }
+
+    /// Returns the columns that an update can leave in their shard, unless it assigns or returns them.
+    pub(super) fn unread_columns<'c>(
+        &self,
+        table: &Table,
+        policy_checks: impl IntoIterator<Item = &'c Returning>,
+    ) -> SkippedColumns {
+        let table = &table.descriptor;
+        if !is_spoken_by_all(apart::SINCE)
+            || !self.namespace.catalog.tables.contains_key(&table.oid)
+        {
+            return SkippedColumns::NONE;
+        }
+        let small = table.live_columns().filter(|(_, it)| row::fixed_width(it.ty.ty).is_some());
+        // The gateway checks a row that another part of the statement has changed.
+        let skipped = SkippedColumns::ALL
+            .except_inputs(table.checks.iter().map(|it| &it.expr))
+            .except(small.map(|it| it.0).chain(table.shard_key().iter().copied()));
+        policy_checks.into_iter().fold(skipped, |skipped, check| {
+            skipped
+                .except_inputs(&check.exprs)
+                .except_inputs(table.generated.iter().map(|it| &it.expr))
+        })
     }
 
     /// The fast form, if the predicate fixes the primary key and nothing needs a query.
@@ -462,18 +490,9 @@ fn new_row(
         .collect()
 }
 
-/// Leaves the skipped values of variable width in their shard, because they can be large.
-fn leave_unread(table: &Table, new_row: &mut Outputs, skipped: SkippedColumns) {
-    let table = &table.descriptor;
-    // The gateway checks a row that another part of the statement has changed.
-    let skipped = skipped
-        .except_inputs(table.checks.iter().map(|it| &it.expr))
-        .except(table.shard_key().iter().copied());
-    for ((position, column), (_, value)) in table.live_columns().zip(new_row) {
-        if skipped.contains(position) && row::fixed_width(column.ty.ty).is_none() {
-            *value = TypedExpr::new(Kind::Literal(apart::UNREAD), TypeMod::plain(SqlType::Bool));
-        }
-    }
+/// Returns the new value of a column that stays in its shard, because it can be large.
+pub(super) fn unread_value() -> TypedExpr {
+    TypedExpr::new(Kind::Literal(apart::UNREAD), TypeMod::plain(SqlType::Bool))
 }
 
 /// Fails with 428C9 if a GENERATED ALWAYS column gets a value other than DEFAULT.

@@ -6,7 +6,7 @@ use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardError, ShardId, SqlType, ValueError,
     key::row_key_header,
-    row,
+    row::apart::{self, SkippedColumns},
     value::arrow::{RowBatchBuilder, array_from_datums, datum_at},
     vector::{NearestRequest, NearestSearch, Neighbor, VectorEngine},
 };
@@ -161,7 +161,8 @@ impl SearchExecution {
             key_header: row_key_header(&shape.table.descriptor),
         };
         let ask = |shard: ShardId, search: NearestSearch| async move {
-            let context = self.statement.context(shard).await?;
+            let mut context = self.statement.context(shard).await?;
+            context.skipped_columns = self.skipped_columns();
             let table = shape.table.descriptor.clone();
             let request = NearestRequest { context, table, search };
             self.statement.client(shard)?.nearest(request).await
@@ -170,6 +171,15 @@ impl SearchExecution {
         let effort = |shards: usize| self.statement.search_effort(engine, shards);
         let found = nearest::find::<ShardError, _>(nearest, wanted, &effort, ask, asked).await;
         found.map_err(external)
+    }
+
+    fn skipped_columns(&self) -> SkippedColumns {
+        let exprs = self.planned.outputs.iter().filter_map(|output| match output {
+            Output::Row(expr, _) => Some(expr),
+            Output::Query(_) | Output::Key | Output::Version => None,
+        });
+        let joined = self.planned.shape.parents.iter().flat_map(|it| parameters_of(&it.condition));
+        SkippedColumns::ALL.except_inputs(exprs).except(joined)
     }
 
     /// Whether a row found is near enough.
@@ -202,7 +212,7 @@ impl SearchExecution {
             Output::Query(place) => Ok(take(&carried[*place], &owners, None)?),
             Output::Row(expr, ty) if stored_column(output).is_none() => {
                 let values = hits.iter().map(|hit| {
-                    let row = row::decode(table, &hit.row.row.value)?;
+                    let row = apart::decode(table, &hit.row.row.value, SkippedColumns::NONE)?;
                     scalar::evaluate(expr, &row, &parameters[hit.query], &self.eval)
                 });
                 let values = values.collect::<Result<Vec<Datum>, ValueError>>();
@@ -246,4 +256,11 @@ fn stored_column(output: &Output) -> Option<usize> {
 
 fn value_error(error: ValueError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
+}
+
+fn parameters_of(expr: &ScalarExpr) -> Vec<usize> {
+    match expr {
+        ScalarExpr::Parameter { index, .. } => vec![*index],
+        _ => scalar::children(expr).into_iter().flat_map(parameters_of).collect(),
+    }
 }

@@ -9,7 +9,7 @@ use cortex_functions::scalar;
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardError, TableDescriptor,
     client::{Access, ScanRowsRequest, ScanSpec},
-    row,
+    row::apart::{self, SkippedColumns},
     vector::{NEAREST_ROWS_MAX, Neighbor},
 };
 use datafusion::error::Result;
@@ -94,7 +94,11 @@ impl SearchExecution {
         parent: &Parent,
     ) -> Result<Option<bool>, ShardError> {
         let Parent { table, condition } = parent;
-        let child = row::decode(&self.planned.shape.table.descriptor, &found.row.value)?;
+        let child = apart::decode(
+            &self.planned.shape.table.descriptor,
+            &found.row.value,
+            SkippedColumns::NONE,
+        )?;
         let mut route = route::for_scalar(table, Some(condition), &child, &self.eval);
         route.use_other_copy(|shard| self.statement.is_left_out(shard));
         route.scans.retain(|scan| !self.statement.is_left_out(scan.shard));
@@ -110,11 +114,12 @@ impl SearchExecution {
                 limit: Some(CANDIDATES_MAX),
                 batch_rows: CANDIDATES_MAX,
             };
-            let context = self.statement.context(scan.shard).await?;
+            let mut context = self.statement.context(scan.shard).await?;
+            context.skipped_columns = SkippedColumns::ALL.except_inputs([condition]);
             let request = ScanRowsRequest { context, spec, reverse: false };
             let candidates = self.statement.client(scan.shard)?.scan_rows(request).await?;
             for stored in &candidates {
-                let row = row::decode(table, &stored.value)?;
+                let row = apart::decode(table, &stored.value, SkippedColumns::NONE)?;
                 if matches!(
                     scalar::evaluate(condition, &row, &child, &self.eval)?,
                     Datum::Bool(true)
