@@ -58,13 +58,16 @@ fn limit_files(root: &Path, line: &str) -> Vec<PathBuf> {
     let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else {
         return Vec::new();
     };
-    let (mount, file) = match controllers {
-        "" => ("sys/fs/cgroup", "memory.max"),
+    let (mount, files): (_, &[_]) = match controllers {
+        // The kernel throttles a process above `memory.high`.
+        "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
         _ if controllers.split(',').any(|it| it == "memory") => {
-            ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
         }
         _ => return Vec::new(),
     };
     let groups = Path::new(group.trim_start_matches('/')).ancestors();
-    groups.map(|group| root.join(mount).join(group).join(file)).collect()
+    groups
+        .flat_map(|group| files.iter().map(move |file| root.join(mount).join(group).join(file)))
+        .collect()
 }

@@ -58,7 +58,12 @@ async fn long_poll_leaves_the_only_worker_to_other_tasks() {
 fn memory_is_the_lowest_limit_on_the_cgroup_path() {
     let v1 = "sys/fs/cgroup/memory/memory.limit_in_bytes";
     type Files<'a> = &'a [(&'a str, &'a str)];
-    let cases: [(&str, Files<'_>, usize); 4] = [
+    let cases: [(&str, Files<'_>, usize); 5] = [
+        (
+            "0::/\n",
+            &[("sys/fs/cgroup/memory.max", "9000\n"), ("sys/fs/cgroup/memory.high", "8000\n")],
+            8000,
+        ),
         ("0::/\n", &[("sys/fs/cgroup/memory.max", "max\n")], 1_024_000),
         (
             "0::/system.slice/db.service\n",
