@@ -135,8 +135,11 @@ impl<S: tracing::Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporter {
 }
 
 async fn send_all(mut collector: Collector, service: String, mut queue: mpsc::Receiver<Value>) {
+    // Processes in containers all have the same ID.
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let resource = json!({ "attributes": [
         { "key": "service.name", "value": { "stringValue": service } },
+        { "key": "host.name", "value": { "stringValue": host.trim() } },
         { "key": "process.pid", "value": { "intValue": std::process::id().to_string() } },
     ] });
     let (mut spans, mut has_failed) = (Vec::new(), false);

@@ -155,7 +155,7 @@ fn collect(listener: &TcpListener, spans: &mpsc::Sender<(Value, Value)>) -> Resu
         let batch = &body["resourceSpans"][0];
         for span in batch["scopeSpans"][0]["spans"].as_array().context("no spans")? {
             spans.send((
-                batch["resource"]["attributes"][1]["value"]["intValue"].clone(),
+                batch["resource"]["attributes"][2]["value"]["intValue"].clone(),
                 span.clone(),
             ))?;
         }
