@@ -13,10 +13,14 @@ ARG CORTEX_COMMIT
 WORKDIR /src
 COPY . .
 RUN cargo build --locked -p cortex-gateway --profile "$PROFILE" \
-    && mv "target/$(if [ "$PROFILE" = dev ]; then echo debug; else echo "$PROFILE"; fi)/cortexdb" /cortexdb \
+    && cp "${CARGO_TARGET_DIR:-target}/$(if [ "$PROFILE" = dev ]; then echo debug; else echo "$PROFILE"; fi)/cortexdb" /cortexdb \
     && rm -rf target
 
 FROM ${BASE_IMAGE}
+# `cortexdb import postgres://...` runs pg_dump.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends postgresql-client \
+    && rm -rf /var/lib/apt/lists/*
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/cortexdb --shell /usr/sbin/nologin cortexdb \
     && install -d -o cortexdb -g cortexdb -m 0700 /var/lib/cortexdb /etc/cortexdb-certs
 COPY --from=build /cortexdb /usr/local/bin/cortexdb

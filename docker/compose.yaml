@@ -1,32 +1,45 @@
-# A cluster on one machine: a meta shard, three shards, two gateways on ports 5432 and 5433.
+# Three replicated nodes on one machine. See README.md in this directory.
 #
 #   POSTGRES_PASSWORD=secret docker compose -f docker/compose.yaml up --build
 #   psql -h 127.0.0.1 -p 5432 -U postgres
-#
-# Every process answers to its service's name. The processes authenticate each other with a certificate that the service
-# `certs` creates at the first start (docker/README.md).
 name: cortexdb
 
 x-cortexdb: &cortexdb
   image: cortexdb
-  build:
-    context: ..
-    dockerfile: docker/Dockerfile
-    args:
-      PROFILE: ${PROFILE:-release}
-      CORTEX_COMMIT: ${CORTEX_COMMIT:-}
-  restart: unless-stopped
-  # A clean end finishes running statements first.
-  stop_grace_period: 30s
+  pull_policy: never
 
 x-certificates: &certificates
   CORTEX_CLUSTER_CA: /etc/cortexdb-certs/ca.crt
   CORTEX_CLUSTER_CERT: /etc/cortexdb-certs/node.crt
   CORTEX_CLUSTER_KEY: /etc/cortexdb-certs/node.key
 
+x-node: &node
+  <<: *cortexdb
+  restart: unless-stopped
+  # A stopping node finishes its transactions and hands over its shards.
+  stop_grace_period: 60s
+  depends_on: { certs: { condition: service_completed_successfully } }
+  environment:
+    <<: *certificates
+    CORTEX_CLUSTER_LISTEN: 0.0.0.0:7400
+    CORTEX_JOIN: node-1,node-2,node-3
+    CORTEX_HTTP: 0.0.0.0:8432
+    # The console accepts a password only over HTTPS.
+    CORTEX_TLS_CERT: /etc/cortexdb-certs/node.crt
+    CORTEX_TLS_KEY: /etc/cortexdb-certs/node.key
+    # Without a limit, each node would count on the whole machine.
+    CORTEX_MEMORY: ${NODE_MEMORY:-2GB}
+
 services:
   certs:
     <<: *cortexdb
+    # Several services that build one tag would conflict.
+    build:
+      context: ..
+      dockerfile: docker/Dockerfile
+      args:
+        PROFILE: ${PROFILE:-release}
+        CORTEX_COMMIT: ${CORTEX_COMMIT:-}
     restart: "no"
     healthcheck: { disable: true }
     entrypoint: [sh, -ec]
@@ -43,79 +56,37 @@ services:
         rmdir new
     volumes: [certs:/etc/cortexdb-certs]
 
-  meta:
+  node-1:
+    <<: *node
+    command: [node, --advertise, node-1]
+    volumes: [node-1:/var/lib/cortexdb, certs:/etc/cortexdb-certs:ro]
+    ports: ["127.0.0.1:5432:5432", "127.0.0.1:8432:8432"]
+
+  node-2:
+    <<: *node
+    command: [node, --advertise, node-2]
+    volumes: [node-2:/var/lib/cortexdb, certs:/etc/cortexdb-certs:ro]
+    ports: ["127.0.0.1:5433:5432", "127.0.0.1:8433:8432"]
+
+  node-3:
+    <<: *node
+    command: [node, --advertise, node-3]
+    volumes: [node-3:/var/lib/cortexdb, certs:/etc/cortexdb-certs:ro]
+    ports: ["127.0.0.1:5434:5432", "127.0.0.1:8434:8432"]
+
+  init:
     <<: *cortexdb
-    command: [meta]
+    command: [init, --connect, node-1, --replicas, "3", --wait, "600", --if-not-exists]
+    healthcheck: { disable: true }
     environment:
       <<: *certificates
-      CORTEX_LISTEN: 0.0.0.0:7400
-      CORTEX_ADVERTISE: meta:7400
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD}
-    depends_on: { certs: { condition: service_completed_successfully } }
-    volumes: [meta:/var/lib/cortexdb, certs:/etc/cortexdb-certs:ro]
-
-  shard-1:
-    <<: *cortexdb
-    command: [shard]
-    environment:
-      <<: *certificates
-      CORTEX_LISTEN: 0.0.0.0:7401
-      CORTEX_ADVERTISE: shard-1:7401
-      CORTEX_JOIN: meta:7400
-    depends_on: { meta: { condition: service_healthy } }
-    volumes: [shard-1:/var/lib/cortexdb, certs:/etc/cortexdb-certs:ro]
-
-  shard-2:
-    <<: *cortexdb
-    command: [shard]
-    environment:
-      <<: *certificates
-      CORTEX_LISTEN: 0.0.0.0:7401
-      CORTEX_ADVERTISE: shard-2:7401
-      CORTEX_JOIN: meta:7400
-    depends_on: { meta: { condition: service_healthy } }
-    volumes: [shard-2:/var/lib/cortexdb, certs:/etc/cortexdb-certs:ro]
-
-  shard-3:
-    <<: *cortexdb
-    command: [shard]
-    environment:
-      <<: *certificates
-      CORTEX_LISTEN: 0.0.0.0:7401
-      CORTEX_ADVERTISE: shard-3:7401
-      CORTEX_JOIN: meta:7400
-    depends_on: { meta: { condition: service_healthy } }
-    volumes: [shard-3:/var/lib/cortexdb, certs:/etc/cortexdb-certs:ro]
-
-  gateway-1: &gateway
-    <<: *cortexdb
-    command: [gateway]
-    environment:
-      <<: *certificates
-      CORTEX_LISTEN: 0.0.0.0:5432
-      CORTEX_ADVERTISE: gateway-1:5432
-      CORTEX_JOIN: meta:7400
-      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD}
-    depends_on:
-      shard-1: { condition: service_healthy }
-      shard-2: { condition: service_healthy }
-      shard-3: { condition: service_healthy }
+    # The nodes become healthy only after this service.
+    depends_on: [node-1, node-2, node-3]
     volumes: [certs:/etc/cortexdb-certs:ro]
-    ports: ["127.0.0.1:5432:5432"]
-
-  gateway-2:
-    <<: *gateway
-    environment:
-      <<: *certificates
-      CORTEX_LISTEN: 0.0.0.0:5432
-      CORTEX_ADVERTISE: gateway-2:5432
-      CORTEX_JOIN: meta:7400
-      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD}
-    ports: ["127.0.0.1:5433:5432"]
 
 volumes:
   certs:
-  meta:
-  shard-1:
-  shard-2:
-  shard-3:
+  node-1:
+  node-2:
+  node-3:

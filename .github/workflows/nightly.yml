@@ -28,7 +28,7 @@ jobs:
         shell: bash
         run: |
           .ci/nightly --jobs | cut -d: -f1 |
-            jq -Rnr '"jobs=\([inputs] - ["packaging"])"' >>"$GITHUB_OUTPUT"
+            jq -Rnr '"jobs=\([inputs] - ["packaging", "deployment"])"' >>"$GITHUB_OUTPUT"
 
   tests:
     needs: list
@@ -79,3 +79,13 @@ jobs:
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - uses: actions/checkout@v4
       - run: .ci/nightly --no-skips --job packaging
+
+  # These tests create namespaces, so they run as root outside of a container.
+  deployment:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    steps:
+      - name: Free disk space
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - uses: actions/checkout@v4
+      - run: sudo -E env "PATH=$PATH" .ci/nightly --no-skips --job deployment

@@ -22,6 +22,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const MADE_AT: u64 = 315_532_800;
 
 const SERVICE: &str = include_str!("../../packaging/cortexdb.service");
+const NODE_SERVICE: &str = include_str!("../../packaging/cortexdb-node.service");
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -98,7 +99,7 @@ fn link_with(sysroot: &Path) -> Result<Vec<String>> {
     Ok(arguments.map(|it| format!("-Clink-arg={it}")).to_vec())
 }
 
-/// `cortexdb-VERSION-MACHINE-linux.tar.gz`: the program, its unit for systemd, the licence.
+/// `cortexdb-VERSION-MACHINE-linux.tar.gz`: the program, its units for systemd, the licence.
 fn archive(program: &Program, out: &Path) -> Result<PathBuf> {
     let name = format!("cortexdb-{VERSION}-{}-linux", program.needs.machine);
     let path = out.join(format!("{name}.tar.gz"));
@@ -114,6 +115,7 @@ fn archive(program: &Program, out: &Path) -> Result<PathBuf> {
     };
     add("cortexdb", 0o755, &program.bytes)?;
     add("cortexdb.service", 0o644, SERVICE.as_bytes())?;
+    add("cortexdb-node.service", 0o644, NODE_SERVICE.as_bytes())?;
     if let Some(licence) = licence()? {
         add("LICENSE", 0o644, &licence)?;
     }
