@@ -202,7 +202,8 @@ impl Storage for DiskStorage {
                 op.and_then(|op| sink(&op.key, op.value.as_deref()))?;
             }
             Ok(())
-        })?)
+        })?)?;
+        self.trees[keyspace.position()].save().map(drop)
     }
 
     fn prepare(&self, keyspace: Keyspace, fill: Fill<'_>) -> Result<Prepared, StorageError> {

@@ -114,6 +114,7 @@ fn previous_release_and_this_one_take_turns_on_a_state() {
             storage.trees[0].link(files.expect("files")).expect("a run");
             model.extend(changes(turn));
         }
+        storage.trees[0].save().expect("a manifest");
         drop(storage);
         with_fjall(directory.path(), |rows| {
             for turn in round + 9..round + 12 {

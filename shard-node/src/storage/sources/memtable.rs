@@ -78,6 +78,12 @@ impl FilteredMemtable {
         self.memtable.iter()
     }
 
+    /// True if there is an entry between two stored keys, including them.
+    pub(in crate::storage) fn has_keys_in(&self, (first, last): (&[u8], &[u8])) -> bool {
+        let start = InternalValue::new_tombstone(first, SeqNo::MAX).key;
+        self.memtable.items.range(start..).next().is_some_and(|it| *it.key().user_key <= *last)
+    }
+
     /// One thread writes, and the next snapshot publishes the bits of the filter.
     pub(in crate::storage) fn insert(&self, entry: InternalValue) {
         let empty = || (0..FILTER_WORDS).map(|_| AtomicU64::new(0)).collect();

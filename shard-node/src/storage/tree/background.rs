@@ -66,7 +66,7 @@ impl Tree {
 
     /// Starts the work that is due, without waiting for it.
     pub(in crate::storage) fn wake(self: &Arc<Tree>) {
-        if self.n_sealed() > 0 {
+        if self.n_sealed() > 0 || self.is_unsaved() {
             self.request(Work::Flush);
         } else if self.height() > 0 {
             self.request(Work::Compaction);
@@ -91,7 +91,7 @@ impl Tree {
     fn step(self: &Arc<Tree>, work: Work) {
         self.progress(work).is_outdated = false;
         let run = || match work {
-            Work::Flush => self.flush_one(),
+            Work::Flush => Ok(self.flush_one()? || self.save()?),
             Work::Compaction => {
                 // A repair that fails must not block the compactions.
                 let repaired = self.repair_once();

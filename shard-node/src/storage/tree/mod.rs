@@ -79,6 +79,8 @@ struct Layout {
     files: Arc<Files>,
     /// True if the files have changed since the last snapshot.
     is_new: bool,
+    /// True if the manifest lacks some linked files.
+    is_unsaved: bool,
     /// Flushed memtables that a snapshot may still hold.
     retired: Vec<Weak<FilteredMemtable>>,
 }
@@ -117,6 +119,7 @@ impl Tree {
             files: Arc::new(Files::default().next(&runs)),
             runs: runs.into(),
             is_new: false,
+            is_unsaved: false,
             retired: Vec::new(),
         };
         Ok(Arc::new(Tree {
@@ -174,7 +177,12 @@ impl Tree {
     }
 
     pub(super) fn is_flushed_before(&self, memtable: u64) -> bool {
-        self.layout.lock().memtables.iter().all(|it| it.id() >= memtable)
+        let layout = self.layout.lock();
+        !layout.is_unsaved && layout.memtables.iter().all(|it| it.id() >= memtable)
+    }
+
+    fn is_unsaved(&self) -> bool {
+        self.layout.lock().is_unsaved
     }
 
     fn n_sealed(&self) -> usize {
@@ -234,9 +242,33 @@ impl Tree {
     }
 
     /// Adds prepared files as the newest. The active memtable must be empty until it ends.
+    ///
+    /// Commits wait for this call, so the next flush writes the manifest. Until then, the log has
+    /// the entries.
     pub(super) fn link(&self, added: Run) -> Result<(), StorageError> {
-        while self.flush_one()? {}
-        self.install(|files| files.extend(added), None)
+        let memtables = self.layout.lock().memtables.clone();
+        if memtables.iter().any(|it| added.iter().any(|file| it.has_keys_in(file.bounds()))) {
+            while self.flush_one()? {}
+        }
+        let _manifest = self.manifest.lock();
+        self.check_open()?;
+        self.set_runs(stack([self.runs().concat(), added].concat())).is_unsaved = true;
+        Ok(())
+    }
+
+    /// Makes the linked files durable. Returns false if they already are.
+    pub(super) fn save(&self) -> Result<bool, StorageError> {
+        let _flushing = self.flushing.lock();
+        if self.is_unsaved() { self.install(|_| {}, None).map(|()| true) } else { Ok(false) }
+    }
+
+    /// Shows new files to readers. The caller holds the lock of the manifest.
+    fn set_runs(&self, runs: Vec<Run>) -> parking_lot::MutexGuard<'_, Layout> {
+        let old_files = self.layout.lock().files.clone();
+        let files = Arc::new(old_files.next(&runs));
+        let mut layout = self.layout.lock();
+        (layout.runs, layout.files, layout.is_new) = (runs.into(), files, true);
+        layout
     }
 
     /// Runs the most urgent compaction. Returns false if none is due, or none fits on the disk.
@@ -302,7 +334,7 @@ impl Tree {
     ) -> Result<(), StorageError> {
         let mut manifest = self.manifest.lock();
         self.check_open()?;
-        let (old_runs, old_files) = (self.runs(), self.layout.lock().files.clone());
+        let old_runs = self.runs();
         if manifest.is_uncertain() {
             // Releases the files of a failed commit, so that retries do not fill the disk.
             manifest.write(&old_runs)?;
@@ -312,13 +344,12 @@ impl Tree {
         let runs = stack(listed);
         let ids: HashSet<_> = runs.iter().flatten().map(|file| file.id()).collect();
         // A memtable of a queue often has only tombstones that no file needs.
-        if ids != old_runs.iter().flatten().map(|file| file.id()).collect() {
+        if self.is_unsaved() || ids != old_runs.iter().flatten().map(|file| file.id()).collect() {
             manifest.write(&runs)?;
             old_runs.iter().flatten().for_each(|file| file.set_listed(ids.contains(&file.id())));
         }
-        let files = Arc::new(old_files.next(&runs));
-        let layout = &mut *self.layout.lock();
-        (layout.runs, layout.files, layout.is_new) = (runs.into(), files, true);
+        let layout = &mut *self.set_runs(runs);
+        layout.is_unsaved = false;
         if let Some(flushed) = flushed {
             layout.memtables = layout.memtables[..layout.memtables.len() - 1].into();
             layout.retired.retain(|it| it.strong_count() > 0);

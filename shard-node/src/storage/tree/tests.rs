@@ -78,6 +78,7 @@ impl Fixture {
             })
         });
         self.tree.link(files.expect("files")).expect("a run");
+        self.tree.save().expect("a manifest");
     }
 
     fn write(&mut self, changes: impl Iterator<Item = (Key, bool)>) {
@@ -387,4 +388,24 @@ fn vacuum_reclaims_only_the_garbage_of_its_table() {
     });
     assert_eq!(n_entries, [5_500, 4_500]);
     it.check();
+}
+
+#[test]
+fn link_writes_nothing_unless_a_memtable_would_hide_its_keys() {
+    let it = Fixture::new(0);
+    let (tree, version) = (&it.tree, it.tree.durable_version());
+    let link = |key| {
+        let files = tree.prepare(&mut |sink| sink(&bytes(key), Some(b"linked")));
+        tree.link(files.expect("files")).expect("a run");
+    };
+    tree.active().insert(lsm_tree::InternalValue::new_tombstone(bytes((2, 0)), 0));
+    tree.seal();
+    [(1, 0), (3, 0)].into_iter().for_each(link);
+    assert_eq!((tree.durable_version(), tree.n_sealed()), (version, 1));
+    link((2, 0));
+    assert_eq!((contents(&tree.sources(1)).len(), tree.n_sealed()), (3, 0));
+    assert!(!tree.is_flushed_before(1), "a checkpoint must wait for the manifest");
+    assert!(tree.save().expect("a manifest") && tree.is_flushed_before(1));
+    tree.close();
+    assert_eq!(contents(&open(&tree.directory).sources(1)).len(), 3);
 }
