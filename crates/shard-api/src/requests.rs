@@ -278,6 +278,9 @@ macro_rules! shard_requests {
 
                 /// Deletes the marker of a committed transaction.
                 ForgetCommit = long fn forget_commit(txn: $crate::TxnId) -> ();
+
+                /// On the leader, returns the last entry, and makes later commits wait for `time`.
+                DelayCommits = long fn delay_commits(time: Duration) -> LogIndex;
             }
         }
     };

@@ -65,6 +65,9 @@ const META_CONFIRM_WAIT: Duration = Duration::from_secs(5);
 /// A paused leader resumes if it is not replaced within this time.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
+/// A longer delay of commits would outlast their validations.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+
 impl Admitted<'_> {
     pub(super) async fn status(&self) -> Result<ShardStatus, ShardError> {
         let counters = self.core.counters.lock();
@@ -229,6 +232,10 @@ impl Admitted<'_> {
         drop(drain);
         self.ask(|reply| Request::Barrier { reply }).await?;
         Ok(source::status(&self.core))
+    }
+
+    pub(super) async fn delay_commits(&self, time: Duration) -> Result<LogIndex, ShardError> {
+        self.ask(|reply| Request::Delay { time: time.min(DELAY_MAX), reply }).await
     }
 
     pub(super) async fn confirm(&self, request: ConfirmRequest) -> Result<bool, ShardError> {

@@ -1,6 +1,6 @@
 //! Requests to the sequencer.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use cortex_shard_api::{
@@ -69,6 +69,11 @@ pub(crate) enum Request {
     },
     /// Writes nothing. Answered when all earlier requests are durable and visible.
     Barrier {
+        reply: Reply<LogIndex>,
+    },
+    /// Like `Barrier`. Later requests wait for this time.
+    Delay {
+        time: Duration,
         reply: Reply<LogIndex>,
     },
     /// A move has ended here: its position is forgotten, its ranges are deleted later.

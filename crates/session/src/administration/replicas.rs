@@ -32,6 +32,9 @@ use crate::session::{Session, shared::Gateway};
 const PIN_MAX: Duration = Duration::from_millis(500);
 const PIN_TRIES: usize = 5;
 
+/// First protocol version with `delay_commits`.
+const DELAYS_SINCE: u32 = 14;
+
 /// Time limit for a leader to adopt a new set of voters.
 const VOTERS_WAIT: Duration = Duration::from_secs(10);
 
@@ -231,7 +234,7 @@ pub(super) async fn verify_replicas(
     if let Some(away) = asked.iter().find(|it| it.status.is_none()) {
         return Err(not_now(format!("node {} does not answer", away.replica.node)));
     }
-    let sums = checksums(&asked).await?;
+    let sums = checksums(gateway, &asked).await?;
     let row = |(asked, sum): (&Asked, &StateChecksum)| {
         vec![
             Datum::Int4(asked.replica.node.0 as i32),
@@ -293,11 +296,14 @@ async fn await_settled(cluster: &Cluster, shard: ShardId) -> Result<(), PgError>
 
 /// Returns the checksums of all replicas at one log entry, the leader's first. Writers are blocked
 /// until every replica has pinned its state at that entry.
-async fn checksums(replicas: &[Asked]) -> Result<Vec<StateChecksum>, PgError> {
+async fn checksums(gateway: &Gateway, replicas: &[Asked]) -> Result<Vec<StateChecksum>, PgError> {
     let mut tries = 0;
     loop {
-        let paused = replicas[0].client.pause_writes(PIN_MAX).await?;
-        let at = paused.progress.applied.index;
+        let leader = &replicas[0].client;
+        let at = match gateway.supports(DELAYS_SINCE) {
+            true => leader.delay_commits(PIN_MAX).await?,
+            false => leader.pause_writes(PIN_MAX).await?.progress.applied.index,
+        };
         let sums = replicas.iter().map(|it| it.client.checksum_state(at, PIN_MAX));
         let sums = join_all(sums).await;
         let first_failed = sums.iter().take_while(|sum| sum.is_ok()).count();

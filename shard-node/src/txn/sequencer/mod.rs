@@ -229,6 +229,7 @@ impl Sequencer {
                 }
                 Request::Stop => goes_on = false,
                 other @ (Request::Clean { .. }
+                | Request::Delay { .. }
                 | Request::BeginCheckpoint { .. }
                 | Request::Purge { .. }
                 | Request::Lead { .. }
@@ -237,7 +238,7 @@ impl Sequencer {
         }
         self.finish(group).await;
         for request in afterwards {
-            self.serve_alone(request);
+            self.serve_alone(request).await;
         }
         goes_on
     }
@@ -603,7 +604,7 @@ impl Sequencer {
     }
 
     /// Requests that touch the state or the log but are no part of a group.
-    fn serve_alone(&mut self, request: Request) {
+    async fn serve_alone(&mut self, request: Request) {
         let core = self.core.clone();
         match request {
             Request::Clean { ops, reply } => {
@@ -616,6 +617,10 @@ impl Sequencer {
                     Ok(())
                 });
                 let _ = reply.send(result);
+            }
+            Request::Delay { time, reply } => {
+                let _ = reply.send(Ok(core.published.load().applied));
+                tokio::time::sleep(time).await;
             }
             Request::BeginCheckpoint { reply } => {
                 let token = core.storage.begin_flush();

@@ -128,6 +128,18 @@ fn cutover_waits_for_a_follower_of_the_target() -> Result<()> {
     })
 }
 
+#[test]
+fn verification_does_not_fail_an_open_transaction() -> Result<()> {
+    let _alone = super::alone();
+    let cluster = ClusterServer::start(1, 1)?;
+    let (mut client, mut operator) = (cluster.connect(1)?, cluster.connect(1)?);
+    client.simple(CREATE)?;
+    client.simple("BEGIN; DELETE FROM t WHERE id = 1")?;
+    operator.simple("SELECT * FROM cortex.verify_replicas(1)")?;
+    client.simple("DELETE FROM t WHERE id = 2; COMMIT")?;
+    Ok(())
+}
+
 /// Runs `take_over` for a meta follower that has missed a rewrite and a move.
 fn after_missed_versions(
     take_over: impl FnOnce(&mut ClusterServer, &mut Client) -> Result<()>,
