@@ -9,7 +9,7 @@ use crate::{
     apply::dropped_storage,
     core::Core,
     fences::{Raised, raised},
-    incarnations,
+    incarnations, missing,
     moves::{MoveChange, change_of},
     notifications,
     reference_copies::{Link, position_of},
@@ -20,6 +20,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Effects {
     fences: Vec<Raised>,
+    missing: Vec<(StorageId, bool)>,
     moves: Vec<MoveChange>,
     copies: Vec<(ShardId, LogIndex)>,
     /// The newest change of a reference table whose primary copy is here.
@@ -62,6 +63,8 @@ impl Effects {
             self.copies.push(position);
         } else if op.key.starts_with(incarnations::PREFIX) {
             self.incarnations.push(op.clone());
+        } else if let Some(storage) = missing::storage_of(&op.key) {
+            self.missing.push((storage, op.value.is_some()));
         } else if op.key == notifications::HEAD_KEY {
             self.has_notifications = true;
         }
@@ -76,6 +79,9 @@ impl Effects {
     /// Raises the fences. Called before the state is published, so that no read bypasses a fence.
     pub(crate) fn fence(&mut self, core: &Core) {
         self.fences.drain(..).for_each(|raised| core.fences.raise(raised));
+        for (storage, is_missing) in self.missing.drain(..) {
+            core.fences.missing().set(storage, is_missing);
+        }
         for (storage, index) in &self.dropped {
             core.dropped.insert(*storage, *index);
         }

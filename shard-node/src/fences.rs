@@ -28,7 +28,10 @@ use cortex_shard_api::{LogIndex, Oid, ShardError, ShardId, TableDescriptor, desc
 use hashbrown::HashMap;
 use parking_lot::RwLock;
 
-use crate::storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot};
+use crate::{
+    missing::MissingStorages,
+    storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot},
+};
 
 /// `Keyspace::Meta`: `[prefix][kind u8][oid u32 BE]` → the least version that is served, u64 BE.
 pub(crate) const FENCE_PREFIX: &[u8] = b"fence/";
@@ -217,6 +220,7 @@ struct Shared {
     /// True if any fence exists. Otherwise readers skip the lock.
     is_used: AtomicBool,
     histories: RwLock<HashMap<FenceKey, History>>,
+    missing: MissingStorages,
 }
 
 /// All fences of a shard. Clones share them.
@@ -231,7 +235,12 @@ impl Fences {
             let op = Op { keyspace: Keyspace::Meta, key, value: Some(value) };
             raised(&op, LogIndex(0))?.into_iter().for_each(|raised| fences.raise(raised));
         }
+        fences.missing().load(snapshot)?;
         Ok(fences)
+    }
+
+    pub(crate) fn missing(&self) -> &MissingStorages {
+        &self.0.missing
     }
 
     /// Raises a fence for views from its entry on, or removes it. Called before such a view is
@@ -259,7 +268,7 @@ impl Fences {
         table: &TableDescriptor,
     ) -> Result<(), ShardError> {
         if !self.0.is_used.load(Ordering::Acquire) {
-            return Ok(());
+            return self.0.missing.check(shard, table);
         }
         let histories = self.0.histories.read();
         for (key, version) in FenceKey::of_table(table) {
@@ -269,7 +278,7 @@ impl Fences {
                 return Err(ShardError::StaleEpoch { shard, current: history.current() });
             }
         }
-        Ok(())
+        self.0.missing.check(shard, table)
     }
 
     /// Refuses an older shape of a table.

@@ -103,6 +103,9 @@ mod txn;
 /// Which versions of tables and shard maps are served.
 mod fences;
 
+/// Tables and indexes that a forced promotion has lost.
+mod missing;
+
 /// Sequences and hidden row ids.
 mod sequences;
 

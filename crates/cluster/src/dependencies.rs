@@ -89,7 +89,7 @@ async fn secure(store: &CatalogStore, shard: ShardId, connection: u64) -> Result
         if old.term > new.term {
             return Err(ShardError::NotLeader { shard }.into());
         }
-        let is_covered = old.term == new.term && old.position.index >= new.position.index;
+        let is_covered = old.position.term == new.term && old.position.index >= new.position.index;
         encode(if is_covered { &old } else { &new }).map(Some)
     })
     .await
@@ -164,11 +164,27 @@ pub(crate) async fn admit_leader(
             if !is_forced {
                 return Ok(old.map(Vec::from));
             }
-            required.position = LogPosition::of(replica);
         }
         required.term = required.term.max(replica.term);
         encode(&required).map(Some)
     })
     .await?;
     Ok(has_all)
+}
+
+/// Lowers the required position to that of a leader whose forced promotion is recorded.
+pub(crate) async fn accept_loss(
+    meta: &dyn ShardClient,
+    shard: ShardId,
+    leader: &ReplicaStatus,
+) -> Result<(), PgError> {
+    meta_keys::update(meta, &meta_keys::required_position(shard), |old| {
+        let mut required = Required::of(old)?;
+        // A publication may already depend on an entry of the new leader.
+        if required.position.term < leader.term {
+            required.position = LogPosition::of(leader);
+        }
+        encode(&required).map(Some)
+    })
+    .await
 }

@@ -15,11 +15,16 @@ use cortex_shard_api::{
     ids::{NodeId, Term},
     position::{LogPosition, POSITIONS_SINCE},
     replica::{LeaderSeen, ReplicaRole, ReplicaStatus, SILENCE_MIN},
+    takeover::Takeover,
 };
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::{catalog::storage_hold::StorageHold, dependencies, metas::next_epoch};
+use super::{
+    catalog::{head::LOCKS_SINCE, missing, storage_hold::StorageHold},
+    dependencies,
+    metas::next_epoch,
+};
 
 /// A replica that does not answer within this time counts as unreachable.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(2);
@@ -205,18 +210,26 @@ pub async fn promote_with(
     }
     let mut has_required = true;
     if let Some(status) = chosen.status.as_ref().filter(|_| may_lose && !is_handed_over) {
-        has_required = dependencies::admit_leader(meta_shard, shard, status, false).await?;
+        has_required = dependencies::admit_leader(meta_shard, shard, status, is_forced).await?;
         if !has_required && !is_forced {
             return Err(lacks_required(shard, node));
         }
         // Under Raft no position is recorded, so any lost entry may be a dependency.
-        if !has_required || is_elected && given_up.is_some() {
+        let may_lack_storage = !has_required || is_elected && given_up.is_some();
+        let mut takeover = Takeover::default();
+        if may_lack_storage {
             StorageHold::begin(meta_shard).await?;
+            if members.version >= LOCKS_SINCE {
+                takeover.missing = missing::find(meta_shard, &*chosen.client).await?;
+            }
         }
-        if !has_required {
-            // After the hold: once the position is lowered, a retry does not detect the loss.
-            dependencies::admit_leader(meta_shard, shard, status, true).await?;
+        if takeover != Takeover::default() {
+            // Under Raft, any survivor with an equal log may win the election that follows.
+            for successor in promised.iter().filter(|it| it.rank() == chosen.rank()) {
+                successor.client.prepare_takeover(takeover.clone()).await?;
+            }
         }
+        has_required &= takeover.missing.is_empty();
     }
     if shard == ShardId::META {
         chosen.client.take_lead(term).await?;
@@ -231,6 +244,10 @@ pub async fn promote_with(
             demoted: given_up.as_ref().map(|it| it.nodes.clone()).unwrap_or_default(),
         };
         meta.change_replicas(shard, ReplicaChange::Promote(promotion)).await?;
+    }
+    if let Some(status) = chosen.status.as_ref().filter(|_| !has_required) {
+        // Only now, so that the retry of a failed promotion needs `force` again.
+        dependencies::accept_loss(meta_shard, shard, status).await?;
     }
     // In a failover, another survivor with an equal log may win the election that follows.
     let rivals = if wanted.is_none() && !is_led && is_elected { &promised[..] } else { &[] };

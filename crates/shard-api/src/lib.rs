@@ -49,6 +49,9 @@ pub mod replica;
 
 pub mod position;
 
+#[doc(hidden)]
+pub mod takeover;
+
 pub mod moves;
 
 pub mod isolation;

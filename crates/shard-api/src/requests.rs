@@ -281,6 +281,17 @@ macro_rules! shard_requests {
 
                 /// On the leader, returns the last entry, and makes later commits wait for `time`.
                 DelayCommits = long fn delay_commits(time: Duration) -> LogIndex;
+
+                /// Like `meta_scan`, on any replica.
+                ReplicaScan = long fn replica_scan(prefix: Vec<u8>) -> Vec<(bytes::Bytes, bytes::Bytes)>;
+
+                /// Stores changes that a follower logs first if it leads with its current log.
+                PrepareTakeover = long fn prepare_takeover(takeover: $crate::takeover::Takeover) -> ();
+
+                /// Makes requests for the tables of these storages fail, or succeed again.
+                SetMissing = long fn set_missing(storages: Vec<StorageId>, is_missing: bool) -> ();
+
+                MissingStorages = quick fn missing_storages() -> Vec<StorageId>;
             }
         }
     };

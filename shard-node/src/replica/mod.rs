@@ -44,6 +44,7 @@ pub(crate) mod source;
 
 pub(crate) mod campaign;
 pub(crate) mod tail;
+pub(crate) mod takeover;
 pub(crate) mod voters;
 
 use std::{

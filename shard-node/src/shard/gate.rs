@@ -122,6 +122,9 @@ macro_rules! access {
     (forget_commit $($_:ident)*) => {
         Access::LeaderEffect
     };
+    (set_missing $($_:ident)*) => {
+        Access::LeaderEffect
+    };
     (sequence_set $($_:ident)*) => {
         Access::LeaderEffect
     };
@@ -216,6 +219,12 @@ macro_rules! access {
         Access::AnyReplica
     };
     (confirm $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (replica_scan $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (prepare_takeover $($_:ident)*) => {
         Access::AnyReplica
     };
     (checksum_state $($_:ident)*) => {

@@ -15,6 +15,8 @@ mod reads;
 
 mod snapshots;
 
+mod takeover;
+
 mod tenure;
 
 use std::{

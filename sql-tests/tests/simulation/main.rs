@@ -12,6 +12,7 @@ mod client;
 mod cluster;
 mod directory_faults;
 mod faults;
+mod forced_promotions;
 mod partial_partitions;
 mod promotions;
 mod runner;
@@ -79,6 +80,16 @@ fn check(scenario: impl runner::Scenario, seeds: &[u64]) -> Result<()> {
 #[test]
 fn shard_fails_over_while_voters_cannot_reach_the_meta_leader() -> Result<()> {
     check(partial_partitions::run, &seeds(0..1)?)
+}
+
+#[test]
+fn forced_promotion_fails_reads_of_lost_slots() -> Result<()> {
+    check(forced_promotions::after_missed_move, &seeds(0..1)?)
+}
+
+#[test]
+fn interrupted_forced_promotion_needs_force_again() -> Result<()> {
+    check(forced_promotions::with_killed_gateway, &seeds(0..2)?)
 }
 
 #[test]

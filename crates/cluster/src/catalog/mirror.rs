@@ -3,7 +3,11 @@
 //! A mirror has the same keys as the meta shard. A shard's mirror is updated before the shard
 //! deletes storage, so the shard never keeps rows without the definition that reads them.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use cortex_catalog::{
@@ -38,6 +42,9 @@ const PUBLISH_WAIT: Duration = Duration::from_millis(200);
 
 /// Time limit of a background update, so that a frozen shard does not collect tasks.
 const UPDATE_WAIT: Duration = Duration::from_secs(30);
+
+/// Pause between two searches for shards without a mirror.
+const CREATE_PAUSE: Duration = Duration::from_secs(10);
 
 /// The catalog entries of one shard.
 struct Entries {
@@ -99,6 +106,28 @@ pub(super) async fn publish(store: &CatalogStore, version: u64, mut writes: Vec<
     }
     // The next publication or deletion repairs a mirror that misses this version.
     let _ = timeout(PUBLISH_WAIT, join_all(updates)).await;
+}
+
+/// Creates the mirrors of upgraded and restored shards, which may see no publication for a long
+/// time. A forced promotion would report all tables of such a shard as missing.
+pub(super) fn create_absent(store: &Arc<CatalogStore>) {
+    let (store, mut created) = (Arc::downgrade(store), BTreeSet::new());
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(CREATE_PAUSE).await;
+            let Some(store) = store.upgrade() else { return };
+            for (id, shard) in store.cluster().shards.all().iter() {
+                if has_mirror(&**shard)
+                    && !created.contains(id)
+                    && !store.cluster().is_standby()
+                    && let Ok(Ok(())) =
+                        timeout(UPDATE_WAIT, catch_up(&**store.meta(), &**shard, 1)).await
+                {
+                    created.insert(*id);
+                }
+            }
+        }
+    });
 }
 
 /// Ensures that a shard's mirror has at least this version.

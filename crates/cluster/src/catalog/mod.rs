@@ -26,5 +26,7 @@ pub mod pending;
 
 pub(crate) mod mirror;
 
+pub(crate) mod missing;
+
 pub use locks::TableLocks;
 pub use store::{CatalogGuard, CatalogStore};

@@ -7,7 +7,7 @@ use cortex_errors::PgError;
 use cortex_shard_api::client::{MetaWrite, ShardClient};
 use serde::{Deserialize, Serialize};
 
-use super::head::Head;
+use super::{CatalogStore, head::Head};
 use crate::meta_keys::{self, STORAGE_HOLD};
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -29,5 +29,13 @@ impl StorageHold {
     pub async fn begin(meta: &dyn ShardClient) -> Result<(), PgError> {
         let version = Head::read(meta).await?.version;
         meta_keys::update(meta, &STORAGE_HOLD, |_| Ok(StorageHold { version }.write()?.value)).await
+    }
+}
+
+impl CatalogStore {
+    /// Returns true while unreferenced storage is kept.
+    #[doc(hidden)]
+    pub async fn has_storage_hold(&self) -> Result<bool, PgError> {
+        Ok(StorageHold::read(&**self.meta()).await?.is_some())
     }
 }

@@ -165,6 +165,7 @@ impl CatalogStore {
         follow(&store);
         report(&store);
         unlock_abandoned(&store);
+        mirror::create_absent(&store);
         expiring::tell(&store);
         if store.cluster.is_standby() {
             store.cluster.await_leaders().await;
@@ -559,6 +560,7 @@ impl CatalogStore {
     pub async fn confirm_recovery(&self, is_forced: bool) -> Result<(), PgError> {
         let _guard = self.acquire_ddl(DDL_WAIT_MAX).await?;
         self.unlock_head(is_forced).await?;
+        self.accept_missing(is_forced).await?;
         Ok(meta_keys::delete(&*self.meta, &meta_keys::STORAGE_HOLD).await?)
     }
 

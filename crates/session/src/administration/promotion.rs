@@ -58,13 +58,18 @@ pub(super) async fn promote_replica(
         )]);
     }
     if !has_required {
+        if let Err(error) = session.gateway.store.mark_missing_copies(shard).await {
+            let message =
+                format!("could not mark the copies of lost reference tables: {}", error.message);
+            session.notices.warning(SqlState::WARNING.0, message);
+        }
         session.notices.extend([Notice {
             severity: "WARNING",
             code: SqlState::WARNING.0,
             message: format!("shard {shard} continues without a schema change or shard move"),
             detail: Some("Rewritten tables, new indexes and moved rows may lack data.".to_owned()),
             hint: Some(
-                "Reload the rows, recreate the indexes, and call cortex.confirm_recovery()."
+                "Repair the objects in cortex.problems, and call cortex.confirm_recovery()."
                     .to_owned(),
             ),
         }]);

@@ -74,6 +74,9 @@ travel_as_they_are!(
     Term,
     TxnId,
     VoteRequest,
+    cortex_shard_api::takeover::Takeover,
+    bool,
+    u8,
     u32
 );
 

@@ -4,6 +4,7 @@
 
 pub mod activity;
 pub(crate) mod cluster;
+mod losses;
 pub mod metrics;
 pub(crate) mod problems;
 pub(crate) mod samples;

@@ -54,7 +54,6 @@ pub(crate) struct Problem {
     pub fix: Option<String>,
 }
 
-#[derive(Default)]
 struct Problems(Vec<Problem>);
 
 impl Problems {
@@ -83,16 +82,17 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
         Ok((shard.status().await?, shard.usage().await.ok(), shard.storage_health().await.ok()))
     });
     let moves = async { Records(store.shard(ShardId::META).ok()?).all().await.ok() };
-    let (members, mut leaders, serving, status, moves, activity) = tokio::join!(
+    let (members, mut leaders, serving, status, moves, activity, losses) = tokio::join!(
         members(store),
         leaders(store),
         serving(store),
         status,
         tokio::time::timeout(ANSWER_WAIT, moves),
         ClusterActivity::collect(monitoring, Gateways::All),
+        super::losses::find(store),
     );
     leaders.retain(|shard, _| serving.contains(shard));
-    let mut found = Problems::default();
+    let mut found = Problems(losses);
     found.of_replicas(&members, &leaders, store);
     for (shard, (status, usage, health)) in &status {
         found.of_shard(*shard, status, usage.as_ref());

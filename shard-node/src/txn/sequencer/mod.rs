@@ -79,6 +79,8 @@ pub(crate) struct Sequencer {
     tenure: u64,
     /// True once this leader has logged the start of its incarnation.
     has_opened: bool,
+    /// The operations that this leader logs with the start of its incarnation.
+    takeover: Vec<Op>,
     /// The ID for the next transaction with several entries.
     next_chunks: ChunksId,
     linked: Linked,
@@ -127,6 +129,7 @@ impl Sequencer {
             term: core.replica_state.term(),
             tenure: core.replica_state.tenure(),
             has_opened: false,
+            takeover: Vec::new(),
             // Each incarnation draws a random ID, so it does not collide with chunks left in the
             // log.
             next_chunks: LogId::random().0 as ChunksId,
@@ -577,6 +580,7 @@ impl Sequencer {
             self.has_opened = true;
             let mut writer = OpWriter::batch(&[]);
             self.core.incarnations.write(&mut writer);
+            self.takeover.drain(..).for_each(|op| writer.put(&op));
             self.push(group, writer.finish());
         }
     }

@@ -8,8 +8,11 @@ use cortex_shard_api::{
 
 use super::{Group, Sequencer};
 use crate::{
-    apply::dropping, checkpoint::Checkpoint, maintenance::Task, reference_copies::Linked,
-    replica::tail::term_of,
+    apply::dropping,
+    checkpoint::Checkpoint,
+    maintenance::Task,
+    reference_copies::Linked,
+    replica::{tail::term_of, takeover},
 };
 
 impl Sequencer {
@@ -39,8 +42,14 @@ impl Sequencer {
             let end = log.end();
             (self.next, self.end) = (LogIndex(end.index.0 + 1), end.lsn);
             (self.term, self.has_opened) = (term, false);
-            if core.quorum.request().is_none() {
+            let commits_alone = core.quorum.request().is_none();
+            if commits_alone {
                 log.commit(end.index);
+                while self.apply_committed()? {}
+            }
+            self.takeover = takeover::ops(&core)?;
+            // Otherwise the shard serves only after `commit_earlier_terms`.
+            if commits_alone && self.takeover.is_empty() {
                 self.catch_up()?;
             }
         }

@@ -58,6 +58,34 @@ fn follower_without_a_new_index_is_promoted_only_by_force() -> Result<()> {
 }
 
 #[test]
+fn forced_promotion_fails_lost_objects_until_they_are_repaired_or_accepted() -> Result<()> {
+    const PROBLEMS: &str = "SELECT coalesce(string_agg(subject, ', ' ORDER BY subject), '') \
+                            FROM cortex.problems WHERE kind IN ('missing_data', 'storage_hold')";
+    without_follower(2, |cluster, client| {
+        client.simple("CREATE UNIQUE INDEX i ON t (v); CREATE TABLE u AS TABLE t")?;
+        client.simple("CREATE TABLE r WITH (shard_by = 'reference') AS TABLE t")?;
+        lose_leader(cluster, client)?;
+        client.simple("SELECT cortex.promote(1, force => true)")?;
+        for sql in
+            ["SELECT * FROM t WHERE v = 7", "INSERT INTO t VALUES (0, 7)", "TABLE u", "TABLE r"]
+        {
+            expect_error(client, sql, &["XX001"])?;
+        }
+        let all = "index public.i, table public.r, table public.r, table public.u, the cluster";
+        await_value(client, PROBLEMS, all)?;
+        expect_error(client, "SELECT cortex.confirm_recovery()", &["55000"])?;
+        client.simple("DROP INDEX i; TRUNCATE r; TABLE r")?;
+        cluster.stop(FOLLOWER)?;
+        cluster.restart(FOLLOWER)?;
+        await_value(client, COUNT, "100")?;
+        expect_error(client, "TABLE u", &["XX001"])?;
+        client.simple("SELECT cortex.confirm_recovery()")?;
+        ensure!(value(client, "SELECT count(*) FROM u")? == "0");
+        await_value(client, PROBLEMS, "")
+    })
+}
+
+#[test]
 fn forced_promotion_keeps_unreferenced_storage_until_it_is_confirmed() -> Result<()> {
     without_follower(1, |cluster, client| {
         client.simple(REWRITE)?;

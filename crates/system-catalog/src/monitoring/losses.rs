@@ -1,0 +1,67 @@
+//! Finds the problems that remain after a failure until the operator resolves them.
+
+use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
+use cortex_planner::catalog::deparse::quote;
+use tokio::time::timeout;
+
+use super::{
+    cluster::ask_shards,
+    problems::{Problem, Severity},
+};
+
+pub(super) async fn find(store: &CatalogStore) -> Vec<Problem> {
+    let (mut found, hold) = tokio::join!(missing_data(store), storage_hold(store));
+    found.extend(hold);
+    found
+}
+
+async fn missing_data(store: &CatalogStore) -> Vec<Problem> {
+    let missing =
+        ask_shards(store, store.data_shards(), |it| async move { it.missing_storages().await });
+    let (missing, catalog, mut found) = (missing.await, store.current(), Vec::new());
+    for (shard, storages) in missing.iter().filter(|it| !it.1.is_empty()) {
+        for table in catalog.tables.values().map(|table| &table.descriptor) {
+            let mut add = |noun: &str, name: &str, hint| {
+                let subject = format!("{noun} {}.{}", quote(&table.schema), quote(name));
+                let message = format!("{subject} lost data on shard {shard} in a forced promotion");
+                let (severity, kind) = (Severity::Critical, "missing_data");
+                found.push(Problem { severity, kind, subject, message, hint, fix: None });
+            };
+            if storages.contains(&table.storage) {
+                let hint = "Truncate and reload the table, or accept the loss with \
+                            cortex.confirm_recovery().";
+                add("table", &table.name, hint);
+            }
+            for index in table.indexes.iter().filter(|it| storages.contains(&it.storage)) {
+                add("index", &index.name, "Drop the index, and create it again.");
+            }
+        }
+    }
+    found
+}
+
+async fn storage_hold(store: &CatalogStore) -> Option<Problem> {
+    if !timeout(ANSWER_WAIT, store.has_storage_hold()).await.ok()?.ok()? {
+        return None;
+    }
+    let referenced = &store.current().storages();
+    let sizes = ask_shards(store, store.data_shards(), |shard| async move {
+        let (mut storages, mut n_bytes) = (shard.storages().await?, 0);
+        storages.retain(|storage| !referenced.contains(storage));
+        for storage in storages {
+            n_bytes += shard.storage_stats(storage).await?.bytes;
+        }
+        Ok(n_bytes)
+    });
+    let megabytes = sizes.await.values().sum::<u64>().div_ceil(1 << 20);
+    Some(Problem {
+        severity: Severity::Warning,
+        kind: "storage_hold",
+        subject: "the cluster".to_owned(),
+        message: format!(
+            "the cluster keeps {megabytes} MB of unreferenced storage after a recovery"
+        ),
+        hint: "Check your tables first: that storage may be the only copy of lost rows.",
+        fix: Some("SELECT cortex.confirm_recovery()".to_owned()),
+    })
+}
