@@ -5,7 +5,8 @@
 //! only after a committed entry covers them.
 //!
 //! Rows on other shards keep their sequence values if a promotion loses the reservation. So without
-//! Raft, a reservation also waits for a follower, unless none keeps up (docs/adr/0038).
+//! Raft, a reservation also waits for a follower, unless none keeps up. The gateway then stores it
+//! in the meta shard (docs/adr/0038).
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -13,6 +14,8 @@ use bytes::{Buf, BufMut, Bytes};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, StorageId,
     client::{SequenceSpec, SequenceState, SequenceValues},
+    position::LogPosition,
+    takeover::Reservation,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -64,7 +67,7 @@ struct Counter {
     logged: Option<SequenceState>,
     /// The entry that stored `logged`, or a later one.
     index: LogIndex,
-    /// The end and the size of the last reservation, if it waited for a follower.
+    /// The end and the size of the last reservation, if it waited for another process.
     waited: Option<(Instant, i128)>,
 }
 
@@ -112,9 +115,9 @@ fn sequence_op(storage: StorageId, state: SequenceState) -> Op {
 }
 
 /// Reads a sequence from the published state.
-fn stored_state(shard: &Shard, storage: StorageId) -> Result<Option<SequenceState>, ShardError> {
-    let stored = shard.core.published.load().snapshot.get(Keyspace::Meta, &sequence_key(storage));
-    let stored = stored.map_err(|error| shard.core.storage_error(error))?;
+fn stored_state(core: &Core, storage: StorageId) -> Result<Option<SequenceState>, ShardError> {
+    let stored = core.published.load().snapshot.get(Keyspace::Meta, &sequence_key(storage));
+    let stored = stored.map_err(|error| core.storage_error(error))?;
     Ok(stored.and_then(|mut bytes| {
         let last_value = bytes.try_get_i64().ok()?;
         let flags = bytes.try_get_u8().ok()?;
@@ -122,6 +125,18 @@ fn stored_state(shard: &Shard, storage: StorageId) -> Result<Option<SequenceStat
         let turn = bytes.try_get_u64().unwrap_or_default();
         Some(SequenceState { last_value, is_called, is_gone, turn })
     }))
+}
+
+/// Returns the operation that skips the values of a lost reservation, unless they are used up.
+pub(crate) fn skip_op(core: &Core, lost: &Reservation) -> Result<Option<Op>, ShardError> {
+    let state = stored_state(core, lost.storage)?;
+    let is_past = |it: SequenceState| match lost.is_ascending {
+        true => it.last_value > lost.last,
+        false => it.last_value < lost.last,
+    };
+    let skipped =
+        SequenceState { last_value: lost.last, is_called: true, ..state.unwrap_or_default() };
+    Ok((!state.is_some_and(is_past)).then(|| sequence_op(lost.storage, skipped)))
 }
 
 impl Sequences {
@@ -140,13 +155,14 @@ impl Sequences {
         if let Some(counter) = counters.by_storage.get(&storage) {
             return Ok(counter.clone());
         }
-        let state = stored_state(shard, storage)?;
+        let state = stored_state(&shard.core, storage)?;
         let counter = Arc::new(AsyncMutex::new(Counter::applied(&shard.core, state)));
         counters.by_storage.insert(storage, counter.clone());
         Ok(counter)
     }
 
-    /// Waits until an asynchronous follower has an entry. Returns false if none keeps up.
+    /// Waits until an asynchronous follower has an entry. Returns false if no reservation waits,
+    /// either for a follower or for the meta shard.
     async fn replicate(&self, core: &Core, index: LogIndex) -> Result<bool, ShardError> {
         if core.quorum.is_on() || Protection::ReplicatedDependencies.is_off() {
             return Ok(false);
@@ -154,13 +170,13 @@ impl Sequences {
         let overdue = self.counters.lock().overdue;
         let request = core.followers.any_near(FOLLOWER_WAIT);
         let Some(request) = request.filter(|it| core.followers.have(overdue, it)) else {
-            return Ok(false);
+            return Ok(core.followers.has_replicas());
         };
         let is_confirmed = confirm_entry(core, index, request).await?;
         if !is_confirmed {
             self.counters.lock().overdue = index;
         }
-        Ok(is_confirmed)
+        Ok(true)
     }
 
     /// Forgets a sequence that was dropped; its entry goes with `Dropped`.
@@ -188,7 +204,7 @@ impl Sequences {
         tenure: u64,
         spec: &SequenceSpec,
         count: u32,
-    ) -> Result<(SequenceValues, LogIndex), ShardError> {
+    ) -> Result<(SequenceValues, Reservation), ShardError> {
         let counter = self.counter(shard, tenure, spec.storage)?;
         let (core, shard, requests) = (&shard.core, shard.core.id, &shard.requests);
         let mut counter = counter.lock().await;
@@ -225,7 +241,14 @@ impl Sequences {
             (counter.logged, counter.index) = (Some(logged), index);
         }
         counter.state = Some(state);
-        Ok((SequenceValues { first: step.first, count: step.count }, counter.index))
+        let (term, index) = (core.replica_state.term(), counter.index);
+        let reservation = Reservation {
+            storage: spec.storage,
+            last: counter.logged.unwrap_or(state).last_value,
+            is_ascending: spec.increment > 0,
+            position: LogPosition { term, index, opening: core.incarnations.of(index) },
+        };
+        Ok((SequenceValues { first: step.first, count: step.count }, reservation))
     }
 
     pub(crate) async fn set(
@@ -289,7 +312,7 @@ impl Sequences {
         };
         match cached {
             Some(counter) => Ok(counter.lock().await.state),
-            None => stored_state(shard, storage),
+            None => stored_state(&shard.core, storage),
         }
     }
 

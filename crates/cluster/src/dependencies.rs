@@ -15,6 +15,7 @@ use cortex_shard_api::{
     ids::Term,
     position::LogPosition,
     replica::{ConfirmRequest, Confirmers, ReplicaRole, ReplicaStatus},
+    takeover::Reservation,
 };
 use cortex_shard_node::simulation::Protection;
 use futures::future::try_join_all;
@@ -33,11 +34,14 @@ const FOLLOWER_WAIT_MAX: Duration = Duration::from_secs(5);
 const CONFIRM_WAIT: Duration = Duration::from_millis(50);
 
 /// The position that every later leader of a shard must have.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Required {
     /// Leaders of earlier terms have been replaced, and cannot set the position.
     term: Term,
     position: LogPosition,
+    /// For each sequence, the last reservation that was used before a follower had it.
+    #[serde(default)]
+    reservations: Vec<Reservation>,
 }
 
 impl Required {
@@ -70,7 +74,7 @@ impl Dependencies {
     }
 }
 
-fn is_asynchronous(cluster: &Cluster, shard: ShardId) -> bool {
+pub(crate) fn is_asynchronous(cluster: &Cluster, shard: ShardId) -> bool {
     cluster.is_replicated(shard)
         && !cluster.elects(shard)
         && !Protection::ReplicatedDependencies.is_off()
@@ -82,17 +86,62 @@ async fn secure(store: &CatalogStore, shard: ShardId, connection: u64) -> Result
     if status.role == ReplicaRole::Follower || client.connection() != connection {
         return Err(ShardError::NotLeader { shard }.into());
     }
-    let new = Required { term: status.term, position: LogPosition::of(&status) };
-    await_follower(store.cluster(), &*client, new.position.index).await?;
-    meta_keys::update(&**store.meta(), &meta_keys::required_position(shard), |old| {
-        let old = Required::of(old)?;
-        if old.term > new.term {
-            return Err(ShardError::NotLeader { shard }.into());
+    let position = LogPosition::of(&status);
+    await_follower(store.cluster(), &*client, position.index).await?;
+    update_as_leader(&**store.meta(), shard, status.term, |required| {
+        if required.position.term != status.term || required.position.index < position.index {
+            required.position = position;
         }
-        let is_covered = old.position.term == new.term && old.position.index >= new.position.index;
-        encode(if is_covered { &old } else { &new }).map(Some)
     })
     .await
+}
+
+/// Changes a shard's entry, unless the leader of `term` has been replaced.
+async fn update_as_leader(
+    meta: &dyn ShardClient,
+    shard: ShardId,
+    term: Term,
+    change: impl Fn(&mut Required),
+) -> Result<(), PgError> {
+    meta_keys::update(meta, &meta_keys::required_position(shard), |old| {
+        let mut required = Required::of(old)?;
+        if required.term > term {
+            return Err(ShardError::NotLeader { shard }.into());
+        }
+        required.term = term;
+        change(&mut required);
+        encode(&required).map(Some)
+    })
+    .await
+}
+
+/// Makes every later leader of a shard skip the values of a reservation.
+pub(crate) async fn store_reservation(
+    meta: &dyn ShardClient,
+    shard: ShardId,
+    new: Reservation,
+) -> Result<(), PgError> {
+    let age = |it: &Reservation| (it.position.term, it.position.index);
+    update_as_leader(meta, shard, new.position.term, |required| {
+        match required.reservations.iter_mut().find(|it| it.storage == new.storage) {
+            Some(old) if age(old) >= age(&new) => {}
+            Some(old) => *old = new,
+            None => required.reservations.push(new),
+        }
+    })
+    .await
+}
+
+/// Returns the stored reservations that a replica lacks. They are final after `admit_leader`.
+pub(crate) async fn lost_reservations(
+    meta: &dyn ShardClient,
+    shard: ShardId,
+    replica: &ReplicaStatus,
+) -> Result<Vec<Reservation>, PgError> {
+    let stored = meta_keys::read(meta, &meta_keys::required_position(shard)).await?;
+    let mut reservations = Required::of(stored.as_deref())?.reservations;
+    reservations.retain(|it| !it.position.is_in(replica));
+    Ok(reservations)
 }
 
 /// Waits until a follower has an entry. Returns false if all followers are down or too slow.

@@ -56,6 +56,7 @@ pub struct Cluster {
     number: u32,
     members: ArcSwap<Members>,
     pub(super) contact: MetaContact,
+    pub(super) reservations: crate::sequences::StoredReservations,
     /// Connects to individual replicas; unset if all shards are in this process.
     reach: OnceLock<Reach>,
     /// A standby gateway reads from followers and never writes.
@@ -150,6 +151,7 @@ impl Cluster {
         contact.note_answer(&members);
         Ok(Arc::new(Cluster {
             contact,
+            reservations: Default::default(),
             shards,
             meta,
             identity: joined.cluster,

@@ -223,6 +223,10 @@ pub async fn promote_with(
                 takeover.missing = missing::find(meta_shard, &*chosen.client).await?;
             }
         }
+        if !is_elected {
+            takeover.reservations =
+                dependencies::lost_reservations(meta_shard, shard, status).await?;
+        }
         if takeover != Takeover::default() {
             // Under Raft, any survivor with an equal log may win the election that follows.
             for successor in promised.iter().filter(|it| it.rank() == chosen.rank()) {

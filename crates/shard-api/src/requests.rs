@@ -292,6 +292,9 @@ macro_rules! shard_requests {
                 SetMissing = long fn set_missing(storages: Vec<StorageId>, is_missing: bool) -> ();
 
                 MissingStorages = quick fn missing_storages() -> Vec<StorageId>;
+
+                /// Like `sequence_next`. Also returns the reservation if no follower has it.
+                SequenceNextReserved = quick fn sequence_next_reserved(spec: $crate::client::SequenceSpec, count: u32) -> (SequenceValues, Option<$crate::takeover::Reservation>);
             }
         }
     };

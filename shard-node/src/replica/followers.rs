@@ -195,6 +195,11 @@ impl Followers {
         self.known.lock().have(index, request)
     }
 
+    /// Returns true if the shard has other replicas, reachable or not.
+    pub(crate) fn has_replicas(&self) -> bool {
+        !self.known.lock().replicas.is_empty()
+    }
+
     /// Makes waiters check their condition again.
     pub(crate) fn wake(&self) {
         self.heard.send_modify(|heard| *heard += 1);

@@ -5,7 +5,7 @@
 
 use cortex_shard_api::{LogIndex, ShardError, ids::Term, takeover::Takeover};
 
-use crate::{core::Core, missing, storage::Op};
+use crate::{core::Core, missing, sequences, storage::Op};
 
 const METADATA_KEY: &str = "takeover";
 
@@ -34,6 +34,9 @@ pub(crate) fn ops(core: &Core) -> Result<Vec<Op>, ShardError> {
     let mut ops = Vec::new();
     if end == end_of_log(core) {
         ops.extend(takeover.missing.iter().map(|storage| missing::op(*storage, true)));
+        for reservation in &takeover.reservations {
+            ops.extend(sequences::skip_op(core, reservation)?);
+        }
     }
     Ok(ops)
 }

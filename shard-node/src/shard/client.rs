@@ -781,7 +781,9 @@ impl Admitted<'_> {
             return Ok(None);
         }
         let (values, reserved_by) = self.sequences.next(self, self.tenure, &spec, count).await?;
-        Ok(source::confirm_entry(&self.core, reserved_by, confirm).await?.then_some(values))
+        Ok(source::confirm_entry(&self.core, reserved_by.position.index, confirm)
+            .await?
+            .then_some(values))
     }
 
     pub(super) async fn sequence_set(

@@ -1,7 +1,14 @@
 //! Handlers of the requests that limit the damage of a promotion or a recovery (docs/adr/0038).
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use cortex_shard_api::{ShardError, StorageId, takeover::Takeover};
+use cortex_shard_api::{
+    ShardError, StorageId,
+    client::{SequenceSpec, SequenceValues},
+    replica::{ConfirmRequest, Confirmers},
+    takeover::{Reservation, Takeover},
+};
 
 use super::gate::Admitted;
 use crate::{missing, replica::takeover, txn::request::Request};
@@ -20,6 +27,24 @@ impl Admitted<'_> {
         crate::blocking(move || takeover::store(&core, &changes))
             .await
             .map_err(|_| self.stopped())?
+    }
+
+    pub(super) async fn sequence_next_reserved(
+        &self,
+        spec: SequenceSpec,
+        count: u32,
+    ) -> Result<(SequenceValues, Option<Reservation>), ShardError> {
+        self.check_open()?;
+        self.core.check_writable()?;
+        let (values, reservation) = self.sequences.next(self, self.tenure, &spec, count).await?;
+        let any = ConfirmRequest {
+            count: 1,
+            by: Confirmers::Any,
+            is_applied: false,
+            wait: Duration::ZERO,
+        };
+        let is_replicated = self.core.followers.have(reservation.position.index, &any);
+        Ok((values, (!is_replicated).then_some(reservation)))
     }
 
     pub(super) async fn set_missing(

@@ -141,6 +141,18 @@ fn sequence_value_waits_for_the_synchronous_follower() -> Result<()> {
 }
 
 #[test]
+fn promotion_skips_sequence_values_that_no_follower_has() -> Result<()> {
+    without_follower(1, |cluster, client| {
+        client.simple("CREATE SEQUENCE up; CREATE SEQUENCE down INCREMENT -2")?;
+        client.simple("SELECT nextval('up'), nextval('down') FROM generate_series(1, 100)")?;
+        lose_leader(cluster, client)?;
+        insist(client, "SELECT cortex.promote(1)", PATIENCE)?;
+        ensure!(value(client, "SELECT nextval('up') > 100 AND nextval('down') < -200")? == "t");
+        Ok(())
+    })
+}
+
+#[test]
 fn cutover_waits_for_a_follower_of_the_target() -> Result<()> {
     without_follower(2, |cluster, client| {
         client.simple(SPREAD)?;
