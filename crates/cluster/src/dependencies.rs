@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use cortex_catalog::format::encode;
-use cortex_errors::PgError;
+use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
-    LogIndex, ShardError, ShardId,
+    LogIndex, ShardError, ShardId, TxnId,
     client::ShardClient,
     cluster::MemberState,
     ids::Term,
@@ -22,13 +22,16 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{Cluster, catalog::CatalogStore, meta_keys};
+use crate::{Cluster, catalog::CatalogStore, meta_keys, standby_names::Standbys};
 
 /// A follower whose log does not grow for this long counts as unreachable.
 const STALL_MAX: Duration = Duration::from_secs(3);
 
 /// Time limit for a follower that lags but makes progress. The caller may hold the DDL lock.
 const FOLLOWER_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// A publication fails if its synchronous followers store nothing for this long.
+const SYNCHRONOUS_STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Duration of one poll for a follower's confirmation.
 const CONFIRM_WAIT: Duration = Duration::from_millis(50);
@@ -50,28 +53,90 @@ impl Required {
     }
 }
 
-/// The asynchronously replicated shards that a publication depends on, each with its connection.
+/// The synchronous followers that must store the entries of each shard.
+pub(crate) type Confirmations = Vec<(ShardId, ConfirmRequest)>;
+
+/// The asynchronously replicated shards that a publication depends on.
 #[derive(Debug, Default)]
-pub struct Dependencies(Vec<(ShardId, u64)>);
+pub struct Dependencies {
+    /// Each shard with the connection to its leader.
+    shards: Vec<(ShardId, u64)>,
+    pub(crate) confirmations: Confirmations,
+}
 
 impl Dependencies {
     /// Notes the current leaders. Call this before the shards write or report the entries.
     pub fn on(cluster: &Cluster, shards: impl IntoIterator<Item = ShardId>) -> Dependencies {
         let connection = |shard| cluster.shards.client(shard).map_or(0, |it| it.connection());
         let shards = shards.into_iter().filter(|shard| is_asynchronous(cluster, *shard));
-        Dependencies(shards.map(|shard| (shard, connection(shard))).collect())
+        let shards = shards.map(|shard| (shard, connection(shard))).collect();
+        Dependencies { shards, confirmations: Vec::new() }
+    }
+
+    /// Also requires the followers of `synchronous_standby_names`.
+    pub fn with_standbys(self, cluster: &Cluster, standbys: Option<&Standbys>) -> Dependencies {
+        let confirmation =
+            |it: &(ShardId, u64)| Some((it.0, cluster.confirmation(it.0, standbys?)?));
+        Dependencies {
+            confirmations: self.shards.iter().filter_map(confirmation).collect(),
+            ..self
+        }
     }
 
     /// Returns the dependencies on these shards.
     pub fn among(&self, shards: &[ShardId]) -> Dependencies {
-        Dependencies(self.0.iter().copied().filter(|(shard, _)| shards.contains(shard)).collect())
+        let shards = self.shards.iter().copied().filter(|it| shards.contains(&it.0)).collect();
+        Dependencies { shards, confirmations: self.confirmations.clone() }
     }
 
-    /// Protects all entries that the shards have committed. Fails if a leader may have changed.
+    /// Waits without a time limit until the synchronous followers store new entries. Call this
+    /// before `txn` takes the DDL lock, which would block the removal of a failed follower.
+    pub async fn await_standbys(&self, store: &CatalogStore, txn: TxnId) -> Result<(), PgError> {
+        for (shard, request) in &self.confirmations {
+            let leader = store.shard(*shard)?;
+            // A dead follower has the whole log of an idle shard, so log an entry without effect.
+            leader.forget_commit(txn).await.map_err(|error| match error {
+                ShardError::OutcomeUnknown { shard } => ShardError::TransactionLost { shard },
+                error => error,
+            })?;
+            while !leader.confirm(request.clone()).await? {}
+        }
+        Ok(())
+    }
+
+    /// Protects all entries that the shards have committed. Fails if a leader may have changed, or
+    /// if the synchronous followers do not store the entries.
     pub async fn secure(&self, store: &CatalogStore) -> Result<(), PgError> {
-        let secured = self.0.iter().map(|(shard, connection)| secure(store, *shard, *connection));
+        let secured = self.shards.iter().map(|&(shard, connection)| async move {
+            if let Some((_, request)) = self.confirmations.iter().find(|it| it.0 == shard) {
+                await_synchronous(&*store.shard(shard)?, request).await?;
+            }
+            secure(store, shard, connection).await
+        });
         try_join_all(secured).await.map(drop)
     }
+}
+
+/// Waits for the synchronous followers for as long as they make progress.
+async fn await_synchronous(
+    leader: &dyn ShardClient,
+    request: &ConfirmRequest,
+) -> Result<(), PgError> {
+    let end = leader.status().await?.applied;
+    let (mut reached, mut since) = (None, Instant::now());
+    while !leader.confirm(request.clone()).await? {
+        let followers = leader.replica_status().await?.followers;
+        let stored: u64 = followers.iter().map(|it| it.progress.flushed.index.min(end).0).sum();
+        if reached.replace(stored).is_some_and(|before| stored > before) {
+            since = Instant::now();
+        } else if since.elapsed() >= SYNCHRONOUS_STALL_MAX {
+            let message =
+                format!("the synchronous followers of shard {} do not respond", leader.id());
+            return Err(PgError::new(SqlState::SYSTEM_ERROR, message)
+                .with_hint("Start the followers, or change synchronous_standby_names."));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn is_asynchronous(cluster: &Cluster, shard: ShardId) -> bool {

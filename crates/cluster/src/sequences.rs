@@ -76,7 +76,11 @@ impl Cluster {
     }
 
     /// Returns `None` under Raft, and if the setting names too few followers of this shard.
-    fn confirmation(&self, shard: ShardId, standbys: &Standbys) -> Option<ConfirmRequest> {
+    pub(crate) fn confirmation(
+        &self,
+        shard: ShardId,
+        standbys: &Standbys,
+    ) -> Option<ConfirmRequest> {
         let (members, request) = (self.members(), standbys.request(shard));
         let named = members.replicas_of(shard).filter(|it| match &request.by {
             Confirmers::Any => !it.leads,

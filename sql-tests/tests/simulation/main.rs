@@ -93,6 +93,11 @@ fn interrupted_forced_promotion_needs_force_again() -> Result<()> {
 }
 
 #[test]
+fn migration_is_published_only_with_its_synchronous_followers() -> Result<()> {
+    check(promotions::with_lost_synchronous_followers, &seeds(0..1)?)
+}
+
+#[test]
 fn same_seed_repeats_its_history() -> Result<()> {
     let first = runner::run(scenario::run, &[1, 2], true)?;
     let again = runner::run(scenario::run, &[2], true)?;

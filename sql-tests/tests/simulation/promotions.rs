@@ -5,13 +5,14 @@
 use std::cell::Cell;
 
 use anyhow::{Result, ensure};
+use cortex_shard_api::ShardId;
 use futures::future::join;
 
 use crate::{
     client::Client,
     cluster::{self, check_converged, eventually},
     faults,
-    scripts::{HOME, UNTIL_HEALED, clients, leader_of, read},
+    scripts::{HOME, SETTLE, UNTIL_HEALED, at_next_entry, clients, leader_of, read},
     workloads::migrations,
     world::{clock::millis, history, random, tasks::sleep},
 };
@@ -62,6 +63,23 @@ pub async fn run() -> Result<()> {
         ensure!(found == [id], "the search for the old row {id} finds {found:?}");
     }
     cluster::check_serving().await
+}
+
+/// The synchronous followers fail after a migration has begun to commit.
+pub async fn with_lost_synchronous_followers() -> Result<()> {
+    let [mut client, mut other] = clients();
+    end_raft(&mut client).await?;
+    client.run("SET synchronous_standby_names = 'ANY 1 (*)'").await?;
+    migrations::prepare(&mut client, 0).await?;
+    sleep(SETTLE).await;
+    let leader = leader_of(HOME)?;
+    let cut = at_next_entry(ShardId::META, || faults::cut_replica(leader, HOME, UNTIL_HEALED));
+    join(cut, client.run("COMMIT")).await.0?;
+    sleep(8 * SETTLE).await;
+    ensure!(other.run("TABLE migrated0").await.is_err(), "the table is published unconfirmed");
+    faults::heal();
+    ensure!(read(&mut other, "SELECT id FROM migrated0").await? == [1]);
+    Ok(())
 }
 
 async fn change(client: &mut Client, step: i64) -> Result<()> {

@@ -25,7 +25,7 @@ use super::{
     storage_hold::StorageHold,
 };
 use crate::{
-    dependencies::Dependencies,
+    dependencies::{Confirmations, Dependencies},
     meta_keys::{self, PENDING_COMMIT, TRIES_MAX},
 };
 
@@ -42,6 +42,8 @@ struct Stored {
     shards: Vec<ShardId>,
     /// The number of shards with rows. More than one can commit partly.
     n_written: usize,
+    #[serde(default)]
+    confirmations: Confirmations,
     /// The entries of the publication, without the head.
     writes: Vec<(Bytes, Option<Bytes>)>,
 }
@@ -64,6 +66,7 @@ impl PendingCommit {
         txn: TxnId,
         shards: Vec<ShardId>,
         n_written: usize,
+        dependencies: &Dependencies,
     ) -> Result<Option<PendingCommit>, PgError> {
         if !is_spoken_by_all(LOCKS_SINCE) || Protection::PendingCommits.is_off() {
             return Ok(None);
@@ -79,7 +82,8 @@ impl PendingCommit {
         try_join_all(clients.iter().map(|client| client.mark_commit(txn))).await?;
 
         let writes = writes.into_iter().map(|it| (it.key.into(), it.value.map(Bytes::from)));
-        let stored = Stored { txn, shards, n_written, writes: writes.collect() };
+        let confirmations = dependencies.confirmations.clone();
+        let stored = Stored { txn, shards, n_written, confirmations, writes: writes.collect() };
         let write =
             MetaWrite { key: PENDING_COMMIT.to_vec(), value: Some(format::encode(&stored)?) };
         let head = Head::unlocked(base.version);
@@ -170,7 +174,8 @@ impl Stored {
     }
 
     async fn ask_shards(&self, store: &CatalogStore) -> Result<bool, PgError> {
-        let dependencies = Dependencies::on(store.cluster(), self.shards.clone());
+        let mut dependencies = Dependencies::on(store.cluster(), self.shards.clone());
+        dependencies.confirmations.clone_from(&self.confirmations);
         let mut answers: FuturesUnordered<_> =
             self.shards.iter().map(|shard| self.ask(store, *shard)).collect();
         let mut failure = Ok(());
@@ -248,7 +253,10 @@ pub(super) async fn finish_any(store: &CatalogStore, is_forced: bool) -> Result<
     let Some(stored) = meta_keys::read(&**store.meta(), &PENDING_COMMIT).await? else {
         return Ok(());
     };
-    let stored: Stored = meta_keys::decode(&stored)?;
+    let mut stored: Stored = meta_keys::decode(&stored)?;
+    if is_forced {
+        stored.confirmations.clear();
+    }
     let is_committed = match stored.resolve(store).await {
         Ok(is_committed) => is_committed,
         Err(_) if is_forced => false,
@@ -262,7 +270,7 @@ pub(super) async fn finish_any(store: &CatalogStore, is_forced: bool) -> Result<
 pub(super) fn blocked(operation: &str, cause: &PgError) -> PgError {
     PgError::new(SqlState::SYSTEM_ERROR, format!("could not {operation}: {}", cause.message))
         .with_hint(
-            "Start the shard. If it is permanently lost, call \
+            "Start the shard's processes. If they are permanently lost, call \
              cortex.confirm_recovery(force => true).",
         )
 }

@@ -37,6 +37,7 @@ use cortex_cluster::{
     },
     clock::now_micros,
     dependencies::Dependencies,
+    standby_names::Standbys,
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
@@ -421,8 +422,15 @@ impl CatalogTransaction {
     }
 
     /// Notes the leaders of the shards that are about to commit.
-    pub(crate) fn depend_on(&mut self, shards: &BTreeSet<ShardId>) {
-        self.dependencies = Dependencies::on(self.store.cluster(), shards.iter().copied());
+    pub(crate) fn depend_on(&mut self, shards: &BTreeSet<ShardId>, standbys: Option<&Standbys>) {
+        let cluster = self.store.cluster();
+        self.dependencies =
+            Dependencies::on(cluster, shards.iter().copied()).with_standbys(cluster, standbys);
+    }
+
+    /// Returns the shards on which `fence` will raise fences.
+    pub(crate) fn fenced_shards(&self) -> BTreeSet<ShardId> {
+        changed_tables(&self.base, &self.current).iter().flat_map(|it| it.0.shards()).collect()
     }
 
     /// Makes the commit on the `touched` shards decide the schema changes, if any is `written`.
@@ -436,9 +444,16 @@ impl CatalogTransaction {
         if self.is_changed() && self.has_rows {
             let shards = touched.iter().copied().filter(|it| *it != ShardId::TEMPORARY).collect();
             let (change, intent) = ((&*self.base, &*self.current), self.intent.as_ref());
-            let pending =
-                PendingCommit::begin(&self.store, change, intent, txn, shards, written.len())
-                    .await?;
+            let pending = PendingCommit::begin(
+                &self.store,
+                change,
+                intent,
+                txn,
+                shards,
+                written.len(),
+                &self.dependencies,
+            )
+            .await?;
             self.pending = pending.map(|pending| (Box::new(pending), written));
         }
         Ok(())

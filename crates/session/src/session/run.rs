@@ -276,6 +276,7 @@ impl SqlSession for Session {
     async fn failed(&mut self) {
         self.reclaim();
         routines::abandon(self);
+        self.show(|activity| activity.awaits_followers = false);
         self.note_changed_shards();
         // The error also undoes the statement's calls of `set_config`.
         if !self.functions.take_changes().is_empty() {

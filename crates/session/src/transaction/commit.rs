@@ -3,22 +3,14 @@
 //! `block` runs the SQL statements. The parent module determines the outcome of a multi-shard
 //! commit.
 
-use std::time::Duration;
-
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{ShardId, client::RequestContext};
 
-use super::{Block, Transaction, constraints::check_deferred, standbys::await_confirmations};
+use super::{Block, Transaction, constraints::check_deferred, standbys::await_before_publication};
 use crate::{
-    catalog::CatalogTransaction,
-    notifications::Committing,
-    read::cursor::hold_cursors,
-    session::{Session, scope::Unconfirmed},
+    catalog::CatalogTransaction, notifications::Committing, read::cursor::hold_cursors,
+    session::Session,
 };
-
-/// How long a publication waits for synchronous followers. It holds the DDL lock, which blocks
-/// backups and the ALTER SYSTEM that would remove a failed follower.
-const PUBLICATION_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Session {
     pub(crate) fn begin(&mut self, block: Block) {
@@ -49,6 +41,12 @@ impl Session {
                 self.rollback().await;
                 return Err(error);
             }
+        }
+        if self.ddl.is_some()
+            && let Err(error) = Box::pin(await_before_publication(self)).await
+        {
+            self.rollback().await;
+            return Err(error);
         }
         let Some(mut transaction) = self.transaction.take() else { return Ok(()) };
         self.names().close_unheld();
@@ -83,8 +81,8 @@ impl Session {
         }
         let has_written = !transaction.touched().is_empty();
         // Before SET LOCAL ends.
-        let mut unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
-        let result = self.commit_everywhere(transaction, ddl, &mut unconfirmed).await;
+        let unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
+        let result = self.commit_everywhere(transaction, ddl).await;
         self.names().end_transaction(result.is_ok());
         self.recorder.end_transaction(result.is_ok());
         if has_written && result.is_ok() {
@@ -148,6 +146,7 @@ impl Session {
         let request = RequestContext { txn: Some(transaction.id), mark, ..self.request_base() };
         let fenced = ddl.fence(&request, || self.advisory().check()).await;
         ddl.shards().for_each(|shard| transaction.touch(shard));
+        ddl.depend_on(transaction.touched(), self.settings.standbys().as_deref());
         fenced
     }
 
@@ -156,7 +155,6 @@ impl Session {
         &mut self,
         transaction: Transaction,
         mut ddl: Option<CatalogTransaction>,
-        unconfirmed: &mut Vec<Unconfirmed>,
     ) -> Result<(), PgError> {
         let (txn, has_row_writes) = (transaction.id, transaction.has_row_writes());
         // A schema change may have filled reference table storage on any shard that it touched.
@@ -169,16 +167,6 @@ impl Session {
         };
         // Record this for any outcome: a reader of a copy must see the changes if they committed.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
-        if committed.is_ok() && ddl.is_some() && !unconfirmed.is_empty() {
-            // The publication replaces confirmed rows, so it follows the confirmation. After an
-            // error or a timeout, `Dependencies` checks the leaders, and the client waits again.
-            let confirmed = await_confirmations(self, unconfirmed.clone());
-            let waited = Box::pin(tokio::time::timeout(PUBLICATION_WAIT_MAX, confirmed)).await;
-            self.show(|activity| activity.awaits_followers = false);
-            if matches!(waited, Ok(Ok(()))) {
-                unconfirmed.clear();
-            }
-        }
         let result = match (committed, ddl) {
             (Ok(()), Some(ddl)) => match Box::pin(ddl.commit()).await {
                 Err(error) if has_row_writes => Err(only_rows_committed(error)),

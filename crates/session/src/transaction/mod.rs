@@ -400,7 +400,6 @@ impl Transaction {
     ) -> Result<(), PgError> {
         let is_written = |it: &ShardId| *it != ShardId::TEMPORARY && self.has_writes_on(*it);
         let written = self.touched.iter().copied().filter(is_written).collect();
-        ddl.depend_on(&self.touched);
         if let Err(error) = ddl.tie_to_rows(self.id, &self.touched, written).await {
             self.rollback(shards).await;
             return Err(error);

@@ -4,11 +4,13 @@
 //! response once the configured number of followers have the commit. `shard_node::replica` tracks
 //! the followers' progress.
 
+use cortex_cluster::dependencies::Dependencies;
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Notice;
 use cortex_shard_api::{ShardError, ShardId};
 use futures::future::try_join_all;
 
+use super::Block;
 use crate::session::{
     Session,
     scope::{Scope, Unconfirmed},
@@ -28,20 +30,33 @@ impl Scope<'_> {
     }
 }
 
+/// Waits until the synchronous followers of a schema change respond. Nothing is committed yet, so
+/// a cancellation rolls the transaction back.
+pub(super) async fn await_before_publication(session: &mut Session) -> Result<(), PgError> {
+    let transaction = session.transaction.as_mut().filter(|it| !it.failed);
+    let ddl = session.ddl.as_ref().filter(|it| it.is_changed());
+    let (Some(transaction), Some(ddl), Some(standbys)) =
+        (transaction, ddl, session.settings.standbys())
+    else {
+        return Ok(());
+    };
+    transaction.block = Block::Implicit;
+    let (store, txn) = (session.gateway.store.clone(), transaction.id);
+    let dependencies =
+        Dependencies::on(store.cluster(), transaction.touched() | &ddl.fenced_shards());
+    let dependencies = dependencies.with_standbys(store.cluster(), Some(&standbys));
+    session.show(|activity| activity.awaits_followers = true);
+    let waited = dependencies.await_standbys(&store, txn).await;
+    session.show(|activity| activity.awaits_followers = false);
+    waited
+}
+
 /// Waits until the followers have confirmed the commits. A cancelled wait sends a warning.
 pub(crate) async fn await_followers(session: &mut Session) -> Result<(), PgError> {
     if session.unconfirmed.is_empty() {
         return Ok(());
     }
     let unconfirmed = std::mem::take(&mut session.unconfirmed);
-    await_confirmations(session, unconfirmed).await
-}
-
-/// Like `await_followers`, for the given commits.
-pub(super) async fn await_confirmations(
-    session: &mut Session,
-    unconfirmed: Vec<Unconfirmed>,
-) -> Result<(), PgError> {
     let gateway = session.gateway.clone();
     let waits = unconfirmed.into_iter().map(async |commit: Unconfirmed| {
         let client = gateway.shards.client(commit.shard)?;

@@ -125,6 +125,23 @@ fn unconfirmed_synchronous_rewrite_leaves_the_old_rows() -> Result<()> {
 }
 
 #[test]
+fn schema_change_without_its_synchronous_follower_blocks_no_other_and_can_be_canceled() -> Result<()>
+{
+    const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    without_follower(1, |cluster, client| {
+        let mut waiting = cluster.connect(1)?;
+        waiting.simple(SYNCHRONOUS)?;
+        let rewrite = thread::spawn(move || expect_error(&mut waiting, REWRITE, &["57014"]));
+        await_value(client, &format!("SELECT count(*) {WAITING}"), "1")?;
+        client.simple("ALTER SYSTEM SET synchronous_standby_names = ''")?;
+        client.simple(&format!("SELECT pg_cancel_backend(pid) {WAITING}"))?;
+        rewrite.join().expect("the thread does not panic")?;
+        ensure!(value(client, "SELECT pg_typeof(v) FROM t LIMIT 1")? == "integer");
+        Ok(())
+    })
+}
+
+#[test]
 fn sequence_value_waits_for_the_synchronous_follower() -> Result<()> {
     without_follower(1, |cluster, client| {
         client.simple("CREATE TABLE s (id serial PRIMARY KEY)")?;
