@@ -24,6 +24,8 @@ pub(crate) mod head;
 
 pub mod pending;
 
+mod rescue;
+
 pub(crate) mod mirror;
 
 pub(crate) mod missing;

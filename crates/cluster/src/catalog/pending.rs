@@ -21,8 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     CatalogStore,
     head::{Head, LOCKS_SINCE},
-    mirror,
-    storage_hold::StorageHold,
+    mirror, rescue,
 };
 use crate::{
     dependencies::{Confirmations, Dependencies},
@@ -40,12 +39,22 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 struct Stored {
     txn: TxnId,
     shards: Vec<ShardId>,
-    /// The number of shards with rows. More than one can commit partly.
-    n_written: usize,
+    /// The shards that remove old values, if the transaction may have copied them to new tables.
+    #[serde(default)]
+    removers: Vec<ShardId>,
     #[serde(default)]
     confirmations: Confirmations,
     /// The entries of the publication, without the head.
     writes: Vec<(Bytes, Option<Bytes>)>,
+}
+
+/// The outcome of a pending commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Committed,
+    /// One shard has removed old values, and another has failed. Only the new tables are kept.
+    Rescued,
+    Aborted,
 }
 
 /// A session's handle to its pending commit.
@@ -65,7 +74,7 @@ impl PendingCommit {
         intent: Option<&Intent>,
         txn: TxnId,
         shards: Vec<ShardId>,
-        n_written: usize,
+        removers: Vec<ShardId>,
         dependencies: &Dependencies,
     ) -> Result<Option<PendingCommit>, PgError> {
         if !is_spoken_by_all(LOCKS_SINCE) || Protection::PendingCommits.is_off() {
@@ -83,7 +92,7 @@ impl PendingCommit {
 
         let writes = writes.into_iter().map(|it| (it.key.into(), it.value.map(Bytes::from)));
         let confirmations = dependencies.confirmations.clone();
-        let stored = Stored { txn, shards, n_written, confirmations, writes: writes.collect() };
+        let stored = Stored { txn, shards, removers, confirmations, writes: writes.collect() };
         let write =
             MetaWrite { key: PENDING_COMMIT.to_vec(), value: Some(format::encode(&stored)?) };
         let head = Head::unlocked(base.version);
@@ -98,14 +107,19 @@ impl PendingCommit {
         }
     }
 
-    /// Asks the shards whether all of them have committed.
-    pub async fn is_committed(&self, store: &CatalogStore) -> Result<bool, PgError> {
+    /// Asks the shards for their outcomes.
+    pub async fn outcome(&self, store: &CatalogStore) -> Result<Outcome, PgError> {
         self.stored.resolve(store).await
     }
 
+    /// Returns the schema of the tables that `Outcome::Rescued` keeps, if that outcome is possible.
+    pub fn rescue_schema(&self) -> Option<String> {
+        (!self.stored.removers.is_empty()).then(|| rescue::schema_name(self.stored.txn))
+    }
+
     /// Unlocks the catalog. The caller knows that a shard has not committed and never will.
-    pub async fn abort(&self, store: &CatalogStore) {
-        if let Err(error) = self.stored.finish(store, false, None).await {
+    pub async fn abort(&self, store: &CatalogStore, outcome: Outcome) {
+        if let Err(error) = self.stored.finish(store, outcome, None).await {
             tracing::debug!(%error, "could not unlock the catalog; the next schema change will");
         }
     }
@@ -135,10 +149,12 @@ impl PendingCommit {
         store: &CatalogStore,
         dependencies: &Dependencies,
     ) -> Result<bool, PgError> {
-        let is_committed =
-            dependencies.secure(store).await.is_ok() || self.stored.resolve(store).await?;
-        if self.stored.finish(store, is_committed, Some(&self.next)).await? {
-            return Ok(is_committed);
+        let outcome = match dependencies.secure(store).await {
+            Ok(()) => Outcome::Committed,
+            Err(_) => self.stored.resolve(store).await?,
+        };
+        if self.stored.finish(store, outcome, Some(&self.next)).await? {
+            return Ok(outcome == Outcome::Committed);
         }
         store.refresh().await?;
         let receipt =
@@ -160,8 +176,8 @@ impl PendingCommit {
 }
 
 impl Stored {
-    /// Returns whether all shards have committed, and secures their entries if so.
-    async fn resolve(&self, store: &CatalogStore) -> Result<bool, PgError> {
+    /// Returns the outcome, and secures the entries that its publication depends on.
+    async fn resolve(&self, store: &CatalogStore) -> Result<Outcome, PgError> {
         for _ in 1..TRIES_MAX {
             match self.ask_shards(store).await {
                 Err(error) if error.code.0.starts_with("40") => {
@@ -173,27 +189,25 @@ impl Stored {
         self.ask_shards(store).await
     }
 
-    async fn ask_shards(&self, store: &CatalogStore) -> Result<bool, PgError> {
+    async fn ask_shards(&self, store: &CatalogStore) -> Result<Outcome, PgError> {
         let mut dependencies = Dependencies::on(store.cluster(), self.shards.clone());
         dependencies.confirmations.clone_from(&self.confirmations);
-        let mut answers: FuturesUnordered<_> =
-            self.shards.iter().map(|shard| self.ask(store, *shard)).collect();
-        let mut failure = Ok(());
-        while let Some(answer) = answers.next().await {
+        let ask = |shard| async move { (shard, self.ask(store, shard).await) };
+        let mut answers: FuturesUnordered<_> = self.shards.iter().copied().map(ask).collect();
+        let (mut committed, mut aborted, mut failure) = (Vec::new(), Vec::new(), Ok(()));
+        while let Some((shard, answer)) = answers.next().await {
             match answer {
-                Ok(true) => {}
-                Ok(false) => {
-                    if self.n_written > 1 {
-                        // A discarded table may have the only copy of rows that a shard deleted.
-                        StorageHold::begin(&**store.meta()).await?;
-                    }
-                    return Ok(false);
-                }
+                Ok(true) => committed.push(shard),
+                Ok(false) => aborted.push(shard),
                 Err(error) => failure = Err(error),
+            }
+            if !aborted.is_empty() && self.removers.iter().all(|it| aborted.contains(it)) {
+                return Ok(Outcome::Aborted);
             }
         }
         failure?;
-        dependencies.secure(store).await.map(|()| true)
+        dependencies.among(&committed).secure(store).await?;
+        Ok(if aborted.is_empty() { Outcome::Committed } else { Outcome::Rescued })
     }
 
     async fn ask(&self, store: &CatalogStore, shard: ShardId) -> Result<bool, PgError> {
@@ -214,32 +228,37 @@ impl Stored {
     async fn finish(
         &self,
         store: &CatalogStore,
-        is_committed: bool,
+        outcome: Outcome,
         next: Option<&Catalog>,
     ) -> Result<bool, PgError> {
         let write = |(key, value): &(Bytes, Option<Bytes>)| MetaWrite {
             key: key.to_vec(),
             value: value.as_deref().map(Vec::from),
         };
-        let mut writes: Vec<_> = self.writes.iter().filter(|_| is_committed).map(write).collect();
-        writes.push(MetaWrite { key: PENDING_COMMIT.to_vec(), value: None });
+        let publishes = outcome != Outcome::Aborted;
         for _ in 0..TRIES_MAX {
             // A new meta leader changes the version, but not the contents or the lock.
             let head = mirror::restore(store, false).await?;
             if head.pending != Some(self.txn) {
                 return Ok(false);
             }
-            let version = head.version + u64::from(is_committed);
+            let mut writes = match outcome {
+                Outcome::Committed => self.writes.iter().map(write).collect(),
+                Outcome::Rescued => Box::pin(rescue::writes(store, self.txn, &self.writes)).await?,
+                Outcome::Aborted => Vec::new(),
+            };
+            writes.push(MetaWrite { key: PENDING_COMMIT.to_vec(), value: None });
+            let version = head.version + u64::from(publishes);
             let loading = store.loading.lock().await;
             match head.replace(&**store.meta(), Head::unlocked(version), writes.clone()).await {
                 Err(ShardError::MetaConflict | ShardError::OutcomeUnknown { .. }) => continue,
                 written => written?,
             }
-            if let Some(next) = next.filter(|_| is_committed) {
+            if let Some(next) = next.filter(|_| outcome == Outcome::Committed) {
                 store.adopt(Catalog { version, ..next.clone() });
             }
             drop(loading);
-            if is_committed {
+            if publishes {
                 mirror::publish(store, version, writes).await;
             }
             return Ok(true);
@@ -257,13 +276,14 @@ pub(super) async fn finish_any(store: &CatalogStore, is_forced: bool) -> Result<
     if is_forced {
         stored.confirmations.clear();
     }
-    let is_committed = match stored.resolve(store).await {
-        Ok(is_committed) => is_committed,
-        Err(_) if is_forced => false,
+    let outcome = match stored.resolve(store).await {
+        Ok(outcome) => outcome,
+        Err(_) if is_forced && stored.removers.is_empty() => Outcome::Aborted,
+        Err(_) if is_forced => Outcome::Rescued,
         Err(error) => return Err(blocked("finish an interrupted schema change", &error)),
     };
-    tracing::info!(txn = stored.txn.0, is_committed, "finishing an interrupted schema change");
-    stored.finish(store, is_committed, None).await.map(drop)
+    tracing::info!(txn = stored.txn.0, ?outcome, "finishing an interrupted schema change");
+    stored.finish(store, outcome, None).await.map(drop)
 }
 
 /// Returns the error for a locked head that needs an unreachable shard.

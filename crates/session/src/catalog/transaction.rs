@@ -32,7 +32,10 @@ use cortex_catalog::{format::Intent, merge::merge};
 use cortex_cluster::{
     ClusterGuard,
     catalog::{
-        CatalogStore, changes::ChangeHandle, objects, pending::PendingCommit,
+        CatalogStore,
+        changes::ChangeHandle,
+        objects,
+        pending::{Outcome, PendingCommit},
         store::FENCES_PER_REQUEST,
     },
     clock::now_micros,
@@ -439,6 +442,7 @@ impl CatalogTransaction {
         txn: TxnId,
         touched: &BTreeSet<ShardId>,
         written: Vec<ShardId>,
+        removals: &BTreeSet<(ShardId, StorageId)>,
     ) -> Result<(), PgError> {
         self.has_rows = !written.is_empty();
         if self.is_changed() && self.has_rows {
@@ -450,13 +454,28 @@ impl CatalogTransaction {
                 intent,
                 txn,
                 shards,
-                written.len(),
+                self.removers(&written, removals),
                 &self.dependencies,
             )
             .await?;
             self.pending = pending.map(|pending| (Box::new(pending), written));
         }
         Ok(())
+    }
+
+    /// Returns the shards that remove values whose only copy a partial commit could discard.
+    fn removers(
+        &self,
+        written: &[ShardId],
+        removals: &BTreeSet<(ShardId, StorageId)>,
+    ) -> Vec<ShardId> {
+        let is_new = |storage: &StorageId| self.fresh.contains(storage);
+        let mut tables = self.base.tables.changes(&self.current.tables).filter_map(|it| it.2);
+        if written.len() < 2 || !tables.any(|table| is_new(&table.descriptor.storage)) {
+            return Vec::new();
+        }
+        let removes = |shard: &ShardId| removals.iter().any(|it| it.0 == *shard && !is_new(&it.1));
+        written.iter().copied().filter(removes).collect()
     }
 
     /// Protects the commit markers of shards without rows from a promotion, before rows commit.
@@ -472,18 +491,28 @@ impl CatalogTransaction {
     pub(crate) async fn resolve(&self, mut error: PgError) -> Result<(), PgError> {
         let Some((pending, written)) = &self.pending else { return Err(error) };
         let is_unknown = error.code == SqlState::STATEMENT_COMPLETION_UNKNOWN;
-        if is_unknown || error.code == SqlState::PARTIAL_COMMIT {
-            match (pending.is_committed(&self.store).await, &written[..]) {
-                (Ok(true), _) if is_unknown => return Ok(()),
-                // The next holder of the DDL lock finishes the commit.
-                (Ok(true) | Err(_), _) => return Err(error),
-                (Ok(false), &[shard]) if is_unknown => {
-                    error = ShardError::TransactionLost { shard }.into()
-                }
-                (Ok(false), _) => {}
+        let outcome = match is_unknown || error.code == SqlState::PARTIAL_COMMIT {
+            true => pending.outcome(&self.store).await.ok(),
+            false => Some(Outcome::Aborted),
+        };
+        match (outcome, &written[..]) {
+            (Some(Outcome::Committed), _) if is_unknown => return Ok(()),
+            (Some(Outcome::Aborted), &[shard]) if is_unknown => {
+                error = ShardError::TransactionLost { shard }.into()
             }
+            (Some(Outcome::Rescued) | None, _) => {
+                if let Some(schema) = pending.rescue_schema() {
+                    error.hint = Some(format!(
+                        "Look for the transaction's new tables in schema {schema} before you retry."
+                    ));
+                }
+            }
+            _ => {}
         }
-        pending.abort(&self.store).await;
+        // Otherwise the next holder of the DDL lock finishes the commit.
+        if let Some(outcome @ (Outcome::Rescued | Outcome::Aborted)) = outcome {
+            pending.abort(&self.store, outcome).await;
+        }
         Err(error)
     }
 

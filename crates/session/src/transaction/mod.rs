@@ -30,8 +30,8 @@ use cortex_cluster::Shards;
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::Deferral;
 use cortex_shard_api::{
-    Oid, ShardError, ShardId, TxnId,
-    client::{ShardClient, WriteOp},
+    Oid, ShardError, ShardId, StorageId, TxnId,
+    client::{OnConflict, ShardClient, WriteOp},
     isolation::Base,
 };
 use futures::future::join_all;
@@ -95,10 +95,10 @@ pub(crate) struct Transaction {
     pub footprint: Option<Arc<Footprint>>,
     /// The last shard on which it wrote rows, other than temporary ones.
     last_written: Option<ShardId>,
-    /// The shards on which it updated rows.
-    updated_on: BTreeSet<ShardId>,
-    /// The shards on which it deleted rows.
-    deleted_on: BTreeSet<ShardId>,
+    /// The shards and tables in which it updated rows.
+    updated_on: BTreeSet<(ShardId, StorageId)>,
+    /// The shards and tables in which it deleted rows.
+    deleted_on: BTreeSet<(ShardId, StorageId)>,
     /// The shard that logs its notifications.
     carrier: Option<ShardId>,
     /// A vector index that the transaction created. The shards build it after the commit.
@@ -209,8 +209,11 @@ impl Transaction {
     }
 
     /// Records whether a write removes old values, for the order of `commit_in_stages`.
-    pub(crate) fn note_removal(&mut self, shard: ShardId, op: &WriteOp) {
+    pub(crate) fn note_removal(&mut self, shard: ShardId, table: StorageId, op: &WriteOp) {
         let shards = match op {
+            WriteOp::Insert { on_conflict: OnConflict::DoUpdate { .. }, .. } => {
+                &mut self.updated_on
+            }
             WriteOp::Insert { .. } | WriteOp::FillIndexes { .. } => return,
             WriteOp::Update { .. } | WriteOp::UpdateByKey { .. } => &mut self.updated_on,
             WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. } | WriteOp::DeleteRanges { .. } => {
@@ -218,7 +221,7 @@ impl Transaction {
             }
         };
         if shard != ShardId::TEMPORARY {
-            shards.insert(shard);
+            shards.insert((shard, table));
         }
     }
 
@@ -400,7 +403,8 @@ impl Transaction {
     ) -> Result<(), PgError> {
         let is_written = |it: &ShardId| *it != ShardId::TEMPORARY && self.has_writes_on(*it);
         let written = self.touched.iter().copied().filter(is_written).collect();
-        if let Err(error) = ddl.tie_to_rows(self.id, &self.touched, written).await {
+        let removals = &self.updated_on | &self.deleted_on;
+        if let Err(error) = ddl.tie_to_rows(self.id, &self.touched, written, &removals).await {
             self.rollback(shards).await;
             return Err(error);
         }
@@ -496,7 +500,7 @@ impl Transaction {
             let has_rows = has_ddl && self.has_writes_on(client.id());
             let is_last = has_rows && shard == self.last_written;
             let removes = [&self.deleted_on, &self.updated_on]
-                .map(|it| has_rows && it.contains(&client.id()));
+                .map(|it| has_rows && it.iter().any(|it| it.0 == client.id()));
             (has_rows, shard != validator, removes, is_last, shard == self.carrier)
         };
         clients.sort_by_key(stage);

@@ -151,7 +151,7 @@ impl Scope<'_> {
         if !commit {
             let transaction = self.ensure_transaction();
             transaction.write_on(shard)?;
-            transaction.note_removal(shard, &op);
+            transaction.note_removal(shard, run.table.storage, &op);
         }
         let mut context = match commit {
             true => RequestContext { process_id: self.activity.process_id, ..self.request_base() },

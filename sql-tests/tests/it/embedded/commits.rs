@@ -178,6 +178,32 @@ fn a_commit_whose_answer_is_lost_is_an_unknown_outcome() -> Result<()> {
 }
 
 #[test]
+fn partly_committed_migration_keeps_the_rows_that_it_moved() -> Result<()> {
+    const SCHEMAS: &str = "SELECT nspname FROM pg_namespace WHERE nspname LIKE 'partial_commit%'";
+    const CREATE: &str = "CREATE TYPE mood AS ENUM ('ok'); \
+        CREATE TABLE u (id int8 PRIMARY KEY, n serial, m mood DEFAULT 'ok') \
+        WITH (shard_by = 'hash(id)')";
+    const COPY: &str = "INSERT INTO u SELECT id FROM t";
+    let mut case = Case::start()?;
+    case.fails(&["BEGIN", CREATE, COPY, "UPDATE u SET n = 0", "COMMIT"], [(4, Refuse)])?;
+    ensure!(case.client.simple(SCHEMAS)?.text().is_empty(), "no old row has changed");
+    for prepare in [CREATE, "TRUNCATE u"] {
+        let migration = ["BEGIN", prepare, COPY, "DELETE FROM t", "DROP INDEX t_v", "COMMIT"];
+        let error = case.fails(&migration, [(4, Refuse)])?;
+        ensure!(error.code == "CX001", "{error:?}");
+        case.client.simple("COMMENT ON INDEX t_v IS 'not dropped'")?;
+        let schema = case.client.simple(SCHEMAS)?.text().concat().pop().flatten();
+        let schema = schema.context("the moved rows are lost")?;
+        ensure!(error.hint.is_some_and(|hint| hint.contains(&schema)));
+        case.client
+            .simple(&format!("INSERT INTO t SELECT id, 0 FROM {schema}.u WHERE m = 'ok'"))?;
+        ensure!(case.values()?.len() == ROWS as usize);
+        case.client.simple(&format!("DROP SCHEMA {schema} CASCADE; {prepare}"))?;
+    }
+    Ok(())
+}
+
+#[test]
 fn failed_commit_without_writes_allows_a_retry() -> Result<()> {
     let mut case = Case::start()?;
     for work in [

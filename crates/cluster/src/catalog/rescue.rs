@@ -1,0 +1,136 @@
+//! Keeps the new tables of a partly committed migration (docs/adr/0038).
+//!
+//! They may have the only copy of rows that a shard has deleted. The migration's other changes
+//! assume that all rows have committed, so the tables get their own schema, and keep only their
+//! columns, primary key and placement.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use cortex_catalog::{
+    Catalog, Group, Schema, Table, TypeDefinition, UserType,
+    edit::{Grouped, SUPERUSER},
+    format,
+    new_table::empty_table,
+};
+use cortex_errors::PgError;
+use cortex_shard_api::{Oid, TableDescriptor, TxnId, client::MetaWrite, descriptor::Placement};
+
+use super::CatalogStore;
+
+/// Returns the name of the schema that keeps a transaction's new tables.
+pub(super) fn schema_name(txn: TxnId) -> String {
+    format!("partial_commit_{}", txn.0)
+}
+
+/// Returns the writes that publish the new tables of a pending commit, instead of its `changes`.
+pub(super) async fn writes(
+    store: &CatalogStore,
+    txn: TxnId,
+    changes: &[(Bytes, Option<Bytes>)],
+) -> Result<Vec<MetaWrite>, PgError> {
+    let entries = store.meta().meta_scan(&[format::PREFIX]).await?;
+    let base = format::load(&entries)?.unwrap_or_default();
+    let mut entries = BTreeMap::from_iter(entries);
+    for (key, value) in changes.iter().filter(|it| it.0.first() == Some(&format::PREFIX)) {
+        match value {
+            Some(value) => entries.insert(key.clone(), value.clone()),
+            None => entries.remove(key),
+        };
+    }
+    let next = format::load(&Vec::from_iter(entries))?.unwrap_or_default();
+    let kept = Catalog { ids: store.current().ids.clone(), ..base.clone() };
+    store.reserve_ids(&kept.ids).await?;
+    let mut rescue = Rescue { txn, next: &next, kept, schemas: BTreeMap::new() };
+    let storages = base.storages();
+    for table in next.tables.values().filter(|it| !storages.contains(&it.descriptor.storage)) {
+        rescue.keep_table(table)?;
+    }
+    for ty in next.types.values().filter(|it| !base.types.contains_key(&it.oid)) {
+        rescue.keep_type(ty)?;
+    }
+    format::difference(&base, &rescue.kept)
+}
+
+struct Rescue<'a> {
+    txn: TxnId,
+    next: &'a Catalog,
+    kept: Catalog,
+    /// The replacement of each schema. Separate schemas keep equal names apart.
+    schemas: BTreeMap<Oid, Schema>,
+}
+
+impl Rescue<'_> {
+    /// Replaces a role that the transaction has created.
+    fn owner(&self, role: Oid) -> Oid {
+        if self.kept.roles.contains_key(&role) { role } else { SUPERUSER }
+    }
+
+    fn schema(&mut self, original: Oid, owner: Oid) -> Result<Schema, PgError> {
+        if let Some(schema) = self.schemas.get(&original) {
+            return Ok(schema.clone());
+        }
+        let old = self.next.schemas.get(&original);
+        let old = old.ok_or_else(|| PgError::internal("a pending commit lacks a schema"))?;
+        let mut name = schema_name(self.txn);
+        while self.kept.schemas.values().any(|it| it.name == name) {
+            name.push('_');
+        }
+        let (oid, grants) = (self.kept.ids.oid()?, Default::default());
+        let schema = Schema { oid, name, owner, grants, ..Schema::clone(old) };
+        self.kept.put_schema(schema.clone());
+        self.schemas.insert(original, schema.clone());
+        Ok(schema)
+    }
+
+    fn keep_table(&mut self, table: &Table) -> Result<(), PgError> {
+        let (old, owner, ids) = (&table.descriptor, self.owner(table.owner), self.kept.ids.clone());
+        // A truncated or rewritten table also continues with its old storage.
+        let oid = if self.kept.tables.contains_key(&old.oid) { ids.oid()? } else { old.oid };
+        let mut kept =
+            empty_table(oid, &self.schema(table.schema, owner)?, &old.name, old.storage, owner);
+        let mut placement = old.placement.clone();
+        if let Placement::Range { map, .. } = &mut placement {
+            Arc::make_mut(map).group = oid;
+        }
+        kept.descriptor = Arc::new(TableDescriptor {
+            oid,
+            schema: kept.descriptor.schema.clone(),
+            placement,
+            indexes: Vec::new(),
+            checks: Vec::new(),
+            foreign_keys: Vec::new(),
+            referenced_by: Vec::new(),
+            ttl: None,
+            generated: Vec::new(),
+            ..TableDescriptor::clone(old)
+        });
+        kept.columns.resize(table.columns.len(), Default::default());
+        if table.primary_key_oids.is_some() {
+            kept.primary_key_oids = Some((ids.oid()?, ids.oid()?));
+        }
+        if let Some(id) = old.group().filter(|id| !self.kept.groups.contains_key(id))
+            && let Some(group) = self.next.groups.get(&id)
+        {
+            self.kept.groups.insert(id, Arc::new(Group { default: false, ..Group::clone(group) }));
+        }
+        self.kept.put_table(kept);
+        Ok(())
+    }
+
+    /// Keeps a type that stored values may need. Columns of a domain keep only its base type.
+    fn keep_type(&mut self, ty: &UserType) -> Result<(), PgError> {
+        let mut ty =
+            UserType { owner: self.owner(ty.owner), grants: Default::default(), ..ty.clone() };
+        match &mut ty.definition {
+            TypeDefinition::Domain(_) => return Ok(()),
+            TypeDefinition::Composite(row) => {
+                row.attributes.iter_mut().for_each(|it| it.domain = None)
+            }
+            TypeDefinition::Enum(_) => {}
+        }
+        ty.schema = self.schema(ty.schema, ty.owner)?.oid;
+        self.kept.put_type(ty);
+        Ok(())
+    }
+}
