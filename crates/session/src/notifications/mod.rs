@@ -139,6 +139,7 @@ impl Committing {
         &mut self,
         session: &mut Session,
         transaction: &mut Transaction,
+        has_ddl: bool,
     ) -> Result<(), PgError> {
         let (hub, process_id) = (session.gateway.listeners.clone(), session.functions.process_id);
         let mut notifications = Vec::new();
@@ -174,7 +175,7 @@ impl Committing {
         }
         let shards = &session.gateway.shards;
         let first = || shards.data().first().copied().unwrap_or(ShardId::HOME);
-        let shard = transaction.choose_carrier(first);
+        let shard = transaction.choose_carrier(has_ddl, first);
         self.awaited = hub.is_awaited(&notifications).then_some(shard);
         let context = RequestContext { txn: Some(transaction.id), ..session.request_base() };
         Ok(shards.get(shard)?.notify(&context, notifications).await?)

@@ -70,7 +70,8 @@ impl Session {
         }
         let mut notifications = Committing::default();
         if transaction.footprint.is_some() || !self.functions.outbox.is_empty() {
-            let finished = self.finish_requests(&mut transaction, &mut notifications);
+            let finished =
+                self.finish_requests(&mut transaction, &mut notifications, ddl.is_some());
             if let Err(error) = Box::pin(finished).await {
                 self.abandon(transaction).await;
                 notifications
@@ -114,11 +115,12 @@ impl Session {
         &mut self,
         transaction: &mut Transaction,
         notifications: &mut Committing,
+        has_ddl: bool,
     ) -> Result<(), PgError> {
         if let (Some(footprint), Some(snapshot)) = (&transaction.footprint, &transaction.snapshot) {
             footprint.transfer_reads(&self.gateway.shards, snapshot).await?;
         }
-        notifications.prepare(self, transaction).await
+        notifications.prepare(self, transaction, has_ddl).await
     }
 
     /// Closes the snapshots of a transaction that has ended. Shards keep old versions for them.

@@ -257,12 +257,29 @@ impl Transaction {
     }
 
     /// Chooses and registers the shard that logs the notifications. On a shard that the transaction
-    /// wrote, they commit atomically with those rows.
-    pub fn choose_carrier(&mut self, otherwise: impl FnOnce() -> ShardId) -> ShardId {
+    /// wrote, they commit atomically with those rows. That shard must be able to commit last.
+    pub fn choose_carrier(
+        &mut self,
+        has_ddl: bool,
+        otherwise: impl FnOnce() -> ShardId,
+    ) -> ShardId {
         let touched = self.touched.iter().copied().find(|it| *it != ShardId::TEMPORARY);
-        let shard = self.last_written.or(touched).unwrap_or_else(otherwise);
+        let written = self
+            .touched
+            .iter()
+            .copied()
+            .filter(|it| has_ddl && *it != ShardId::TEMPORARY && self.has_writes_on(*it));
+        let last = written.max_by_key(|shard| self.migration_stage(*shard));
+        let shard = last.or(self.last_written).or(touched).unwrap_or_else(otherwise);
         self.touch(shard);
         *self.carrier.insert(shard)
+    }
+
+    /// Returns the sort key of a shard with rows in a commit with schema changes.
+    fn migration_stage(&self, shard: ShardId) -> ([bool; 2], bool) {
+        let removes =
+            [&self.deleted_on, &self.updated_on].map(|it| it.iter().any(|it| it.0 == shard));
+        (removes, Some(shard) == self.last_written)
     }
 
     /// Registers the primary copy's shard. Called before a write to a reference table.
@@ -498,10 +515,8 @@ impl Transaction {
         let stage = |client: &Arc<dyn ShardClient>| {
             let shard = Some(client.id());
             let has_rows = has_ddl && self.has_writes_on(client.id());
-            let is_last = has_rows && shard == self.last_written;
-            let removes = [&self.deleted_on, &self.updated_on]
-                .map(|it| has_rows && it.iter().any(|it| it.0 == client.id()));
-            (has_rows, shard != validator, removes, is_last, shard == self.carrier)
+            let in_migration = has_rows.then(|| self.migration_stage(client.id()));
+            (has_rows, shard != validator, in_migration, shard == self.carrier)
         };
         clients.sort_by_key(stage);
         let stages: Vec<_> = clients.chunk_by(|left, right| stage(left) == stage(right)).collect();

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
+use cortex_shard_api::client::ShardClient;
 use cortex_sql_tests::client::{Client, ClientError, DbError};
 
 use super::{
@@ -199,6 +200,23 @@ fn partly_committed_migration_keeps_the_rows_that_it_moved() -> Result<()> {
             .simple(&format!("INSERT INTO t SELECT id, 0 FROM {schema}.u WHERE m = 'ok'"))?;
         ensure!(case.values()?.len() == ROWS as usize);
         case.client.simple(&format!("DROP SCHEMA {schema} CASCADE; {prepare}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn notification_of_a_migration_commits_after_its_deletes() -> Result<()> {
+    let mut case = Case::start()?;
+    let id = case.shard_of.iter().find(|it| *it.1 != 1).context("one shard")?.0;
+    let delete = format!("DELETE FROM t WHERE id = {id}");
+    case.fails(
+        &["BEGIN", &delete, "CREATE TABLE u AS SELECT 1; NOTIFY done", "COMMIT"],
+        [(2, Refuse)],
+    )?;
+    for shard in &case.database.shards {
+        let queue =
+            futures::executor::block_on(shard.read_notifications(None, Default::default()))?;
+        ensure!(queue.next.offset == 0, "shard {} has the notification", shard.id());
     }
     Ok(())
 }
