@@ -13,6 +13,9 @@ const PREFIX: u8 = 6;
 pub(crate) const STORAGE_HOLD: [u8; 2] = [PREFIX, 1];
 pub(crate) const PENDING_COMMIT: [u8; 2] = [PREFIX, 2];
 
+/// The catalog version that the last switchover of the meta shard has handed over.
+pub(crate) const HANDED_OVER: [u8; 2] = [PREFIX, 4];
+
 /// Limit on the attempts of a guarded write. Each conflict is another process's success.
 pub(crate) const TRIES_MAX: usize = 10;
 

@@ -21,8 +21,12 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{
-    catalog::{head::LOCKS_SINCE, missing, storage_hold::StorageHold},
-    dependencies,
+    catalog::{
+        head::{Head, LOCKS_SINCE},
+        missing,
+        storage_hold::StorageHold,
+    },
+    dependencies, meta_keys,
     metas::next_epoch,
 };
 
@@ -176,8 +180,12 @@ pub async fn promote_with(
     }
     check(answering(&asked, node)?, &asked, is_led)?;
     let may_lose = shard != ShardId::META && !needs_quorum;
+    let mut old_head = None;
     if is_led {
         hand_over(leader, answering(&asked, node)?).await?;
+        if shard == ShardId::META && !is_elected && members.version >= LOCKS_SINCE {
+            old_head = Head::read(&*leader.client).await.ok();
+        }
     } else if may_lose
         && !is_forced
         && let Some(status) = &answering(&asked, node)?.status
@@ -256,6 +264,15 @@ pub async fn promote_with(
     // In a failover, another survivor with an equal log may win the election that follows.
     let rivals = if wanted.is_none() && !is_led && is_elected { &promised[..] } else { &[] };
     let node = await_lead(chosen, rivals, term).await?;
+    if let Some(head) = old_head.filter(|_| is_handed_over) {
+        let version =
+            |_: Option<&[u8]>| Ok::<_, ShardError>(Some(head.version.to_be_bytes().to_vec()));
+        if let Err(error) =
+            meta_keys::update(&*chosen.client, &meta_keys::HANDED_OVER, version).await
+        {
+            tracing::debug!(%error, "could not record the switchover; all mirrors must answer");
+        }
+    }
     Ok((Promoted { node, given_up }, has_required))
 }
 

@@ -31,7 +31,7 @@ use super::{
     store::VERSIONS_SKIPPED,
 };
 use crate::{
-    meta_keys::{PENDING_COMMIT, TRIES_MAX},
+    meta_keys::{self, HANDED_OVER, PENDING_COMMIT, TRIES_MAX},
     moves::record::{Phase, Record, Records},
     promotion::ANSWER_WAIT,
     recovery::OBJECT_IDS_SKIPPED,
@@ -161,18 +161,19 @@ pub(super) async fn restore(store: &CatalogStore, is_forced: bool) -> Result<Hea
     for _ in 0..TRIES_MAX {
         let head = Head::read(meta).await?;
         let Some(survived) = head.survived else { return Ok(head) };
-        // `cortexdb recover` has begun a hold. A promotion must not wait for unrelated shards.
-        let is_recovery = StorageHold::read(meta).await?.is_some_and(|it| it.version > survived);
+        // Any shard may have the only newer mirror, unless the old leader has handed over.
+        let handed_over = meta_keys::read(meta, &HANDED_OVER).await?;
+        let is_complete = handed_over.is_some_and(|it| it[..] == survived.to_be_bytes());
         let (mut newest, mut has_skipped) = ((survived, None), false);
         let members = store.cluster().fresh_members().await?;
-        let shards: Vec<_> = members.shards().map(|it| ShardId(it.id)).collect();
+        let shards: Vec<_> =
+            members.shards().filter(|_| !is_complete).map(|it| ShardId(it.id)).collect();
         let mirrors = join_all(shards.into_iter().map(|it| find(store, it))).await;
-        let may_skip = is_forced || (!is_recovery && mirrors.iter().any(Result::is_ok));
         for found in mirrors {
             match found {
                 Ok((version, shard)) if version > newest.0 => newest = (version, Some(shard)),
                 Ok(_) => {}
-                Err(error) if may_skip => {
+                Err(error) if is_forced => {
                     tracing::warn!(%error, "skipping the catalog mirror of an unreachable shard");
                     has_skipped = true;
                 }

@@ -224,10 +224,13 @@ fn after_missed_versions(
 }
 
 #[test]
-fn promoted_meta_follower_restores_missed_versions() -> Result<()> {
+fn promoted_meta_follower_restores_missed_versions_once_all_mirrors_answer() -> Result<()> {
     after_missed_versions(|cluster, client| {
+        cluster.kill(Node::Shard(1))?;
         cluster.restart(Node::MetaFollower(1))?;
-        insist(client, "SELECT cortex.promote(0)", PATIENCE)
+        insist(client, "SELECT cortex.promote(0)", PATIENCE)?;
+        expect_error(client, "CREATE ROLE early", &["58000"])?;
+        cluster.restart(Node::Shard(1))
     })
 }
 
@@ -245,4 +248,16 @@ fn recovered_meta_follower_waits_for_all_mirrors_unless_confirmed() -> Result<()
         client.simple("CREATE ROLE confirmed")?;
         cluster.restart(Node::Shard(1))
     })
+}
+
+#[test]
+fn meta_switchover_needs_no_mirror() -> Result<()> {
+    let _alone = super::alone();
+    let mut cluster =
+        ClusterServer::start_with(ClusterOptions { n_metas: 2, ..ClusterOptions::new(1, 1)? })?;
+    let mut client = cluster.connect(1)?;
+    replicate(&mut client, 0, &[], "async")?;
+    cluster.kill(Node::Shard(1))?;
+    insist(&mut client, "SELECT cortex.promote(0)", PATIENCE)?;
+    insist(&mut client, "CREATE ROLE unblocked", PATIENCE)
 }
