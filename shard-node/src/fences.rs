@@ -255,6 +255,14 @@ impl Fences {
         self.0.is_used.store(true, Ordering::Release);
     }
 
+    pub(crate) fn all(&self) -> Vec<Fence> {
+        let fence = |(key, history): (&FenceKey, &History)| match *key {
+            FenceKey::Placement(id) => Fence::Placement { id, epoch: history.current() },
+            FenceKey::Shape(table) => Fence::Shape { table, version: history.current() as u32 },
+        };
+        self.0.histories.read().iter().map(fence).collect()
+    }
+
     /// The least version that new views serve.
     pub(crate) fn current(&self, key: FenceKey) -> u64 {
         self.0.histories.read().get(&key).map_or(0, History::current)

@@ -295,6 +295,9 @@ macro_rules! shard_requests {
 
                 /// Like `sequence_next`. Also returns the reservation if no follower has it.
                 SequenceNextReserved = quick fn sequence_next_reserved(spec: $crate::client::SequenceSpec, count: u32) -> (SequenceValues, Option<$crate::takeover::Reservation>);
+
+                /// Returns the current fences.
+                Fences = long fn fences() -> Vec<$crate::descriptor::Fence>;
             }
         }
     };

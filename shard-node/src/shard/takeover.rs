@@ -6,6 +6,7 @@ use bytes::Bytes;
 use cortex_shard_api::{
     ShardError, StorageId,
     client::{SequenceSpec, SequenceValues},
+    descriptor::Fence,
     replica::{ConfirmRequest, Confirmers},
     takeover::{Reservation, Takeover},
 };
@@ -55,6 +56,10 @@ impl Admitted<'_> {
         let ops = storages.into_iter().map(|storage| missing::op(storage, is_missing)).collect();
         let tenure = self.tenure;
         self.ask(|reply| Request::Write { tenure, guard: None, ops, reply }).await.map(drop)
+    }
+
+    pub(super) async fn fences(&self) -> Result<Vec<Fence>, ShardError> {
+        Ok(self.core.fences.all())
     }
 
     pub(super) async fn missing_storages(&self) -> Result<Vec<StorageId>, ShardError> {

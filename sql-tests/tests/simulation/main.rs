@@ -13,6 +13,7 @@ mod cluster;
 mod directory_faults;
 mod faults;
 mod forced_promotions;
+mod lost_meta_entries;
 mod partial_partitions;
 mod promotions;
 mod runner;
@@ -95,6 +96,14 @@ fn interrupted_forced_promotion_needs_force_again() -> Result<()> {
 #[test]
 fn migration_is_published_only_with_its_synchronous_followers() -> Result<()> {
     check(promotions::with_lost_synchronous_followers, &seeds(0..1)?)
+}
+
+#[test]
+fn tables_stay_readable_after_lost_meta_entries() -> Result<()> {
+    let seeds = seeds(0..1)?;
+    check(lost_meta_entries::during_rewrite, &seeds)?;
+    check(lost_meta_entries::during_cutover, &seeds)?;
+    check(lost_meta_entries::during_migration, &seeds)
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use anyhow::{Result, ensure};
 use cortex_shard_api::ShardId;
+use cortex_shard_node::simulation::Protection;
 use futures::{
     FutureExt,
     future::{join, join_all},
@@ -13,13 +14,18 @@ use crate::{
     client::{Client, integers},
     cluster::eventually,
     faults, promotions,
-    scripts::{DAMAGE, HOME, SETTLE, UNTIL_HEALED, at_next_entry, clients, leader_of, read},
+    scripts::{DAMAGE, HOME, SETTLE, UNTIL_HEALED, at_entry, clients, leader_of, read},
     workloads::{
         administration::{transfer, verify_replicas},
         migrations,
     },
     world::{clock::millis, disk, history::violation, random, tasks::sleep},
 };
+
+/// Counts a shard's entries up to the commit, which follows its copy of the pending commit.
+fn commit_entry() -> u32 {
+    if Protection::PendingCommits.is_off() { 1 } else { 2 }
+}
 
 /// The gateway dies while the shard commits the rows. No later statement triggers the recovery.
 pub async fn migration_with_killed_gateway() -> Result<()> {
@@ -28,7 +34,9 @@ pub async fn migration_with_killed_gateway() -> Result<()> {
     disk::end_slow_syncs();
     migrations::prepare(&mut client, 0).await?;
     sleep(SETTLE).await;
-    join(at_next_entry(HOME, || gateway.kill(UNTIL_HEALED)), client.run("COMMIT")).await.0?;
+    join(at_entry(HOME, commit_entry(), || gateway.kill(UNTIL_HEALED)), client.run("COMMIT"))
+        .await
+        .0?;
     sleep(SETTLE).await;
     ensure!(read(&mut other, "SELECT id FROM versions").await? == [0], "the fault was too early");
     let rows = other.run("SELECT id FROM migrated0").await;
@@ -43,7 +51,8 @@ pub async fn migration_with_new_meta_leader() -> Result<()> {
     migrations::prepare(&mut client, 0).await?;
     sleep(SETTLE).await;
     let (killed, committed) =
-        join(at_next_entry(HOME, || leader.kill(UNTIL_HEALED)), client.run("COMMIT")).await;
+        join(at_entry(HOME, commit_entry(), || leader.kill(UNTIL_HEALED)), client.run("COMMIT"))
+            .await;
     killed?;
     let [recorded, tables] =
         eventually("read", async || migrations::read(&mut other).await).await?;

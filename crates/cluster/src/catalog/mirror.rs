@@ -26,7 +26,8 @@ use tokio::time::timeout;
 use super::{
     CatalogStore,
     head::{Head, LOCKS_SINCE},
-    pending::blocked,
+    lost_intents,
+    pending::{self, blocked},
     storage_hold::StorageHold,
     store::VERSIONS_SKIPPED,
 };
@@ -154,6 +155,20 @@ pub(crate) async fn catch_up(
     Err(ShardError::MetaConflict)
 }
 
+/// Stores a copy of a pending commit beside the mirror of its base version.
+pub(super) async fn attach(
+    meta: &dyn ShardClient,
+    shard: &dyn ShardClient,
+    base: Head,
+    pending: MetaWrite,
+) -> Result<(), ShardError> {
+    if !has_mirror(shard) {
+        return Ok(());
+    }
+    catch_up(meta, shard, base.version).await?;
+    base.replace(shard, base, vec![pending]).await
+}
+
 /// After a loss of meta replicas, restores the newest mirror if the meta shard lacks its version.
 /// Returns the head afterwards. `is_forced` gives up on unreachable shards.
 pub(super) async fn restore(store: &CatalogStore, is_forced: bool) -> Result<Head, PgError> {
@@ -169,6 +184,7 @@ pub(super) async fn restore(store: &CatalogStore, is_forced: bool) -> Result<Hea
         let shards: Vec<_> =
             members.shards().filter(|_| !is_complete).map(|it| ShardId(it.id)).collect();
         let mirrors = join_all(shards.into_iter().map(|it| find(store, it))).await;
+        let reached: Vec<_> = mirrors.iter().flatten().map(|it| it.1.clone()).collect();
         for found in mirrors {
             match found {
                 Ok((version, shard)) if version > newest.0 => newest = (version, Some(shard)),
@@ -180,14 +196,30 @@ pub(super) async fn restore(store: &CatalogStore, is_forced: bool) -> Result<Hea
                 Err(error) => return Err(blocked("finish the recovery of the catalog", &error)),
             }
         }
-        let (next, mut writes) = match newest.1 {
-            Some(shard) => restoration(store, head, &*shard).await?,
-            None => (Head { survived: None, ..head }, Vec::new()),
+        let mut moves = Records(store.meta().clone()).all().await?;
+        moves.retain(Record::is_open);
+        let (mut next, catalog, mut writes) = match newest.1 {
+            Some(shard) => restoration(store, head, &*shard, &mut moves).await?,
+            None => {
+                let catalog = format::load(&meta.meta_scan(&[format::PREFIX]).await?)?;
+                (Head { survived: None, ..head }, catalog.unwrap_or_default(), Vec::new())
+            }
         };
+        let mut fences = Vec::new();
+        for shard in reached {
+            fences.extend(shard.fences().await?);
+            if let Some((txn, write)) = pending::find_copy(store, &*shard, newest.0).await? {
+                next.pending = Some(txn);
+                writes.push(write);
+            }
+        }
+        writes.extend(lost_intents::writes(&catalog, &fences, &moves)?);
         if has_skipped {
             writes.push(StorageHold { version: next.version }.write()?);
         }
-        match head.replace(meta, next, writes).await {
+        // The last write of each key counts.
+        let writes = BTreeMap::from_iter(writes.into_iter().map(|it| (it.key.clone(), it)));
+        match head.replace(meta, next, writes.into_values().collect()).await {
             Err(ShardError::MetaConflict | ShardError::OutcomeUnknown { .. }) => {}
             written => return Ok(written.map(|()| next)?),
         }
@@ -206,12 +238,13 @@ async fn find(
     Ok((head.version, client))
 }
 
-/// Returns the head and the writes that replace the catalog with a shard's mirror.
+/// Returns the head and the catalog of a shard's mirror, and the writes that restore them.
 async fn restoration(
     store: &CatalogStore,
     head: Head,
     shard: &dyn ShardClient,
-) -> Result<(Head, Vec<MetaWrite>), PgError> {
+    open_moves: &mut [Record],
+) -> Result<(Head, Catalog, Vec<MetaWrite>), PgError> {
     let (old, mut new) = (Entries::read(&**store.meta()).await?, Entries::read(shard).await?);
     tracing::warn!(shard = %shard.id(), version = new.head.version, "restoring a newer catalog");
     // Mirrors miss most reservations of IDs, and gateways may be reserving more right now.
@@ -226,10 +259,11 @@ async fn restoration(
     let (key, value) = format::head(version);
     new.others.insert(key.into(), value.into());
     let catalog = format::load(&Vec::from_iter(new.others))?.unwrap_or_default();
-    for record in Records(store.meta().clone()).all().await?.into_iter().filter(Record::is_open) {
-        writes.push(reconcile(record, &catalog).write()?);
+    for record in open_moves {
+        *record = reconcile(record.clone(), &catalog);
+        writes.push(record.write()?);
     }
-    Ok((Head::unlocked(version), writes))
+    Ok((Head::unlocked(version), catalog, writes))
 }
 
 /// Ends an open move according to the owners in a catalog that is newer than its record.

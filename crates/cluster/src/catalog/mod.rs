@@ -28,6 +28,8 @@ mod rescue;
 
 pub(crate) mod mirror;
 
+mod lost_intents;
+
 pub(crate) mod missing;
 
 pub use locks::TableLocks;

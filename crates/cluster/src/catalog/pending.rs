@@ -13,7 +13,11 @@ use cortex_catalog::{
     format::{self, Intent},
 };
 use cortex_errors::{PgError, SqlState};
-use cortex_shard_api::{ShardError, ShardId, TxnId, client::MetaWrite, version::is_spoken_by_all};
+use cortex_shard_api::{
+    ShardError, ShardId, TxnId,
+    client::{MetaWrite, ShardClient},
+    version::is_spoken_by_all,
+};
 use cortex_shard_node::simulation::Protection;
 use futures::{StreamExt, future::try_join_all, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
@@ -38,6 +42,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, Serialize, Deserialize)]
 struct Stored {
     txn: TxnId,
+    #[serde(default)]
+    base_version: u64,
     shards: Vec<ShardId>,
     /// The shards that remove old values, if the transaction may have copied them to new tables.
     #[serde(default)]
@@ -61,7 +67,6 @@ pub enum Outcome {
 #[derive(Debug)]
 pub struct PendingCommit {
     stored: Stored,
-    base_version: u64,
     next: Catalog,
 }
 
@@ -92,13 +97,25 @@ impl PendingCommit {
 
         let writes = writes.into_iter().map(|it| (it.key.into(), it.value.map(Bytes::from)));
         let confirmations = dependencies.confirmations.clone();
-        let stored = Stored { txn, shards, removers, confirmations, writes: writes.collect() };
+        let stored = Stored {
+            txn,
+            base_version: base.version,
+            shards,
+            removers,
+            confirmations,
+            writes: writes.collect(),
+        };
         let write =
             MetaWrite { key: PENDING_COMMIT.to_vec(), value: Some(format::encode(&stored)?) };
         let head = Head::unlocked(base.version);
-        match head.replace(&**store.meta(), Head { pending: Some(txn), ..head }, vec![write]).await
-        {
-            Ok(()) => Ok(Some(PendingCommit { stored, base_version: base.version, next })),
+        let locked = async {
+            if let Some(shard) = clients.first() {
+                mirror::attach(&**store.meta(), &**shard, head, write.clone()).await?;
+            }
+            head.replace(&**store.meta(), Head { pending: Some(txn), ..head }, vec![write]).await
+        };
+        match locked.await {
+            Ok(()) => Ok(Some(PendingCommit { stored, next })),
             // No shard will commit, so the client can retry.
             Err(ShardError::OutcomeUnknown { shard }) => {
                 Err(ShardError::TransactionLost { shard }.into())
@@ -158,7 +175,7 @@ impl PendingCommit {
         }
         store.refresh().await?;
         let receipt =
-            meta_keys::read(&**store.meta(), &meta_keys::receipt(self.base_version)).await?;
+            meta_keys::read(&**store.meta(), &meta_keys::receipt(self.stored.base_version)).await?;
         Ok(receipt.is_some_and(|it| it[..] == self.stored.txn.0.to_be_bytes()))
     }
 
@@ -265,6 +282,22 @@ impl Stored {
         }
         Err(ShardError::MetaConflict.into())
     }
+}
+
+/// Returns the pending commit on top of `version` that a shard has a copy of, unless it is aborted.
+pub(super) async fn find_copy(
+    store: &CatalogStore,
+    shard: &dyn ShardClient,
+    version: u64,
+) -> Result<Option<(TxnId, MetaWrite)>, PgError> {
+    let Some(value) = meta_keys::read(shard, &PENDING_COMMIT).await? else { return Ok(None) };
+    let stored: Stored = meta_keys::decode(&value)?;
+    // `finish_any` handles an unknown outcome.
+    if stored.base_version != version || matches!(stored.resolve(store).await, Ok(Outcome::Aborted))
+    {
+        return Ok(None);
+    }
+    Ok(Some((stored.txn, MetaWrite { key: PENDING_COMMIT.to_vec(), value: Some(value.into()) })))
 }
 
 /// Finishes the pending commit of any session. With `is_forced`, an unknown outcome is an abort.
