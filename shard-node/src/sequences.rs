@@ -235,7 +235,8 @@ impl Sequences {
                 i64::try_from(ahead).unwrap_or(step.last)
             };
             let logged = used(ahead);
-            log(shard, tenure, requests, vec![sequence_op(spec.storage, logged)]).await?;
+            let ops = vec![sequence_op(spec.storage, logged)];
+            log(shard, tenure, requests, ops).await.map_err(|it| unused_reservation(core, it))?;
             let index = core.published.load().applied;
             counter.waited = self.replicate(core, index).await?.then(|| (Instant::now(), n_ahead));
             (counter.logged, counter.index) = (Some(logged), index);
@@ -396,6 +397,16 @@ pub(crate) async fn log(
         .map(|_index| ())
 }
 
+/// Allows a retry after a reservation with an unknown outcome, which at most wastes its values.
+fn unused_reservation(core: &Core, error: ShardError) -> ShardError {
+    match error {
+        ShardError::OutcomeUnknown { shard } => {
+            core.check_healthy().err().unwrap_or(ShardError::NotLeader { shard })
+        }
+        other => other,
+    }
+}
+
 fn next_row_id(shard: ShardId, snapshot: &dyn StorageSnapshot) -> Result<u64, ShardError> {
     let stored = snapshot.get(Keyspace::Meta, ROW_ID_KEY);
     let stored = stored.map_err(|error| storage_error(shard, error))?;
@@ -434,13 +445,9 @@ impl RowIds {
             if Protection::RowIdReservation.is_off() {
                 range.end = end;
             }
-            // An unknown outcome only wastes ids: the statement has written nothing with them.
-            log(id, tenure, &shard.requests, ops).await.map_err(|error| match error {
-                ShardError::OutcomeUnknown { shard } => {
-                    core.check_healthy().err().unwrap_or(ShardError::NotLeader { shard })
-                }
-                other => other,
-            })?;
+            log(id, tenure, &shard.requests, ops)
+                .await
+                .map_err(|it| unused_reservation(core, it))?;
             range.end = end;
         }
         let first = range.start;

@@ -199,8 +199,8 @@ pub trait SqlSession: Send {
     /// Reports that the client has received the result of `execute`, or a part of its rows.
     fn completed(&mut self, _prepared: &Prepared, _rows: u64) {}
 
-    /// Returns an error about damaged data with the names of the affected tables.
-    fn explain_damage(&mut self, _error: &PgError) -> Option<PgError> {
+    /// Returns a better error: with the names of damaged tables, or 40001 in a failover.
+    fn explain_error(&mut self, _error: &PgError) -> Option<PgError> {
         None
     }
 

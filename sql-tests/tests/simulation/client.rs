@@ -172,6 +172,7 @@ async fn serve(service: Arc<dyn SqlService>, mut requests: mpsc::UnboundedReceiv
     {
         shield.begin_statement();
         let answer = execute(&mut *session, &sql).await;
+        let answer = answer.map_err(|error| session.explain_error(&error).unwrap_or(error));
         if answer.is_err() {
             session.failed().await;
             // Ends the failed implicit transaction. The client gets the first error.

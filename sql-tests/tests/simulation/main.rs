@@ -11,6 +11,7 @@
 mod client;
 mod cluster;
 mod directory_faults;
+mod failovers;
 mod faults;
 mod forced_promotions;
 mod lost_meta_entries;
@@ -104,6 +105,11 @@ fn tables_stay_readable_after_lost_meta_entries() -> Result<()> {
     check(lost_meta_entries::during_rewrite, &seeds)?;
     check(lost_meta_entries::during_cutover, &seeds)?;
     check(lost_meta_entries::during_migration, &seeds)
+}
+
+#[test]
+fn open_transaction_gets_40001_in_a_failover() -> Result<()> {
+    check(failovers::with_open_transactions, &seeds(0..1)?)
 }
 
 #[test]

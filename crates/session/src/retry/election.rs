@@ -15,7 +15,10 @@ use cortex_session_api::statement::{Execution, Prepared};
 use cortex_shard_api::{Datum, ShardId, replica::ReplicaRole};
 use tokio::time::timeout;
 
-use crate::session::{Session, shared::Gateway};
+use crate::{
+    session::{Session, shared::Gateway},
+    transaction::Transaction,
+};
 
 /// Within this time a switchover has completed, or the old leader has resumed.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
@@ -55,9 +58,10 @@ pub(crate) async fn run_when_led(
                 return Err(lost);
             }
             if may_be_dead {
+                error.down = None;
                 break;
             }
-            error.code = SqlState::SYSTEM_ERROR;
+            (error.code, error.down) = (SqlState::SYSTEM_ERROR, None);
             error.hint = Some("Promote a replica: SELECT cortex.promote(shard).".to_owned());
             break;
         }
@@ -78,6 +82,28 @@ pub(crate) async fn run_when_led(
 pub(crate) fn awaited_leader(gateway: &Arc<Gateway>, error: &PgError) -> Option<ShardId> {
     let has_others = |shard: &ShardId| gateway.store.cluster().is_replicated(*shard);
     error.leaderless.or_else(|| error.down.filter(has_others))
+}
+
+/// Returns the 40001 error for an open transaction that met an unreachable leader, if another
+/// replica can serve its retry. Without Raft, that is assumed only for a shard that it wrote.
+pub(crate) fn failover_error(
+    gateway: &Gateway,
+    transaction: Option<&Transaction>,
+    error: &PgError,
+) -> Option<PgError> {
+    let shard =
+        error.down.filter(|it| *it != ShardId::META && error.code == SqlState::SYSTEM_ERROR)?;
+    let (cluster, is_touched) = (gateway.store.cluster(), transaction?.touched().contains(&shard));
+    let has_successor = match cluster.elects(shard) {
+        true => cluster.missing_voters(shard).is_none(),
+        false => is_touched,
+    };
+    (has_successor && cluster.is_replicated(shard)).then(|| {
+        let message = format!("could not serialize access due to a failover of shard {shard}");
+        PgError::new(SqlState::SERIALIZATION_FAILURE, message)
+            .with_detail(error.message.clone())
+            .with_hint("Retry the transaction.")
+    })
 }
 
 /// Returns the 58000 error if the shard cannot elect a leader.

@@ -72,7 +72,7 @@ use crate::{
     },
     retry::{
         conflict::{is_conflict, run_after_conflict},
-        election::{Rerun, awaited_leader, run_when_led, take_back},
+        election::{Rerun, awaited_leader, failover_error, run_when_led, take_back},
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
     routines,
@@ -203,13 +203,14 @@ impl SqlSession for Session {
         }
     }
 
-    fn explain_damage(&mut self, error: &PgError) -> Option<PgError> {
-        (error.code == SqlState::DATA_CORRUPTED).then(|| {
-            self.reclaim();
-            let mut explained = error.clone();
-            explained.message = self.catalog().name_storages(&error.message);
-            explained
-        })
+    fn explain_error(&mut self, error: &PgError) -> Option<PgError> {
+        self.reclaim();
+        if error.code != SqlState::DATA_CORRUPTED {
+            return failover_error(&self.gateway, self.transaction.as_ref(), error);
+        }
+        let mut explained = error.clone();
+        explained.message = self.catalog().name_storages(&error.message);
+        Some(explained)
     }
 
     fn count_error(&mut self, error: &PgError) {

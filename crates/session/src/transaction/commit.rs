@@ -9,7 +9,7 @@ use cortex_shard_api::{ShardId, client::RequestContext};
 use super::{Block, Transaction, constraints::check_deferred, standbys::await_before_publication};
 use crate::{
     catalog::CatalogTransaction, notifications::Committing, read::cursor::hold_cursors,
-    session::Session,
+    retry::election::failover_error, session::Session,
 };
 
 impl Session {
@@ -38,6 +38,7 @@ impl Session {
             // A COMMIT that is cancelled meanwhile ends the transaction, too.
             transaction.block = Block::Implicit;
             if let Err(error) = Box::pin(self.finish_statements(&holdable)).await {
+                let error = self.retryable(self.transaction.as_ref(), error);
                 self.rollback().await;
                 return Err(error);
             }
@@ -45,6 +46,7 @@ impl Session {
         if self.ddl.is_some()
             && let Err(error) = Box::pin(await_before_publication(self)).await
         {
+            let error = self.retryable(self.transaction.as_ref(), error);
             self.rollback().await;
             return Err(error);
         }
@@ -65,6 +67,7 @@ impl Session {
         if let Some(ddl) = &mut ddl
             && let Err(error) = Box::pin(self.fence_changed_tables(ddl, &mut transaction)).await
         {
+            let error = self.retryable(Some(&transaction), error);
             self.abandon(transaction).await;
             return Err(error);
         }
@@ -73,6 +76,7 @@ impl Session {
             let finished =
                 self.finish_requests(&mut transaction, &mut notifications, ddl.is_some());
             if let Err(error) = Box::pin(finished).await {
+                let error = self.retryable(Some(&transaction), error);
                 self.abandon(transaction).await;
                 notifications
                     .finish(&self.gateway, &self.functions, &mut self.subscription, false)
@@ -83,7 +87,9 @@ impl Session {
         let has_written = !transaction.touched().is_empty();
         // Before SET LOCAL ends.
         let unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
-        let result = self.commit_everywhere(transaction, ddl).await;
+        let result = self.commit_everywhere(&transaction, ddl).await;
+        let result = result.map_err(|error| self.retryable(Some(&transaction), error));
+        drop(transaction);
         self.names().end_transaction(result.is_ok());
         self.recorder.end_transaction(result.is_ok());
         if has_written && result.is_ok() {
@@ -108,6 +114,18 @@ impl Session {
             .await;
         }
         result
+    }
+
+    /// Applies `failover_error` before the transaction ends.
+    fn retryable(&self, transaction: Option<&Transaction>, error: PgError) -> PgError {
+        match failover_error(&self.gateway, transaction, &error) {
+            Some(mut replaced) => {
+                // The gateway still retries a single statement.
+                replaced.down = error.down;
+                replaced
+            }
+            None => error,
+        }
     }
 
     /// Sends what the shards must know before they commit.
@@ -155,7 +173,7 @@ impl Session {
     /// Commits the rows on every shard, then the catalog.
     async fn commit_everywhere(
         &mut self,
-        transaction: Transaction,
+        transaction: &Transaction,
         mut ddl: Option<CatalogTransaction>,
     ) -> Result<(), PgError> {
         let (txn, has_row_writes) = (transaction.id, transaction.has_row_writes());

@@ -413,7 +413,7 @@ impl Transaction {
 
     /// Like `commit`, for a transaction whose schema changes are published next.
     async fn commit_with(
-        self,
+        &self,
         shards: &Shards,
         timeout: Option<Duration>,
         ddl: &mut CatalogTransaction,
@@ -433,7 +433,7 @@ impl Transaction {
 
     /// Commits on every shard that it touched. `timeout` is the session's `statement_timeout`.
     pub async fn commit(
-        self,
+        &self,
         shards: &Shards,
         timeout: Option<Duration>,
         ddl: Option<&CatalogTransaction>,

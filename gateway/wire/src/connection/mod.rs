@@ -382,7 +382,7 @@ impl Connection {
 
     /// Sends an error and tells the SQL side that its transaction has failed.
     async fn report(&mut self, error: &PgError) {
-        let explained = self.sql.explain_damage(error);
+        let explained = self.sql.explain_error(error);
         let error = explained.as_ref().unwrap_or(error);
         self.log.failed(self.sql.log_settings(), error);
         self.guard.end();
