@@ -101,6 +101,9 @@ pub struct RequestContext {
     /// The columns that the caller does not read from the rows that the shard returns.
     #[serde(default, with = "Since::<14>")]
     pub skipped_columns: SkippedColumns,
+    /// The receipt of an autocommit write.
+    #[serde(default, with = "Since::<14>")]
+    pub receipt: Option<crate::commits::Receipt>,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.

@@ -29,6 +29,9 @@ mod table_mode;
 
 pub mod client;
 
+#[doc(hidden)]
+pub mod commits;
+
 mod requests;
 
 mod shard;

@@ -72,6 +72,9 @@ macro_rules! shard_requests {
             /// have been checked.
             fn commit(txn: TxnId) -> LogIndex;
 
+            /// Like `commit`, and logs the note in the same entry.
+            fn commit_noted(txn: TxnId, note: $crate::commits::CommitNote) -> LogIndex;
+
             fn rollback(txn: TxnId) -> ();
 
             /// Permanently rejects requests with an older version of a table or shard map
@@ -298,6 +301,9 @@ macro_rules! shard_requests {
 
                 /// Returns the current fences.
                 Fences = long fn fences() -> Vec<$crate::descriptor::Fence>;
+
+                /// Returns the outcome of a commit. A commit that has not arrived is aborted.
+                ResolveReceipt = long fn resolve_receipt(receipt: $crate::commits::Receipt) -> $crate::commits::Resolution;
             }
         }
     };

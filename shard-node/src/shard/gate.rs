@@ -107,6 +107,9 @@ macro_rules! access {
     (commit $txn:ident) => {
         Access::Commit($txn)
     };
+    (commit_noted $txn:ident $_note:ident) => {
+        Access::Commit($txn)
+    };
     (write $request:ident) => {
         if $request.commit { Access::LeaderEffect } else { Access::Leader }
     };
@@ -123,6 +126,9 @@ macro_rules! access {
         Access::LeaderEffect
     };
     (set_missing $($_:ident)*) => {
+        Access::LeaderEffect
+    };
+    (resolve_receipt $($_:ident)*) => {
         Access::LeaderEffect
     };
     (sequence_set $($_:ident)*) => {

@@ -9,6 +9,8 @@ mod gate;
 
 mod markers;
 
+mod outcomes;
+
 mod program;
 
 mod reads;

@@ -50,6 +50,8 @@ mod moves;
 
 mod moving;
 
+mod receipts;
+
 mod replicas;
 
 mod speed;

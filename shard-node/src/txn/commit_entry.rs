@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_shard_api::{StorageId, notifications::Notification};
+use cortex_shard_api::{StorageId, commits::CommitNote, notifications::Notification};
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
@@ -40,6 +40,8 @@ pub(super) struct CommitMetadata {
     pub moving: Option<Step>,
     pub notifications: Vec<Notification>,
     pub has_marker: bool,
+    pub note: CommitNote,
+    pub response: Vec<u8>,
     staged: Option<Staged>,
 }
 
@@ -64,6 +66,8 @@ impl CommitMetadata {
             moving: state.moving.take(),
             notifications: std::mem::take(&mut state.notifications),
             has_marker: state.has_marker,
+            note: std::mem::take(&mut state.note),
+            response: std::mem::take(&mut state.response),
             staged: state.staged.take(),
         }
     }
@@ -80,7 +84,7 @@ impl CommitMetadata {
 pub(super) struct CommitEntry<'l> {
     linked: &'l Linked,
     left: &'l CommitMetadata,
-    /// The position of a move after this step, a commit marker, or queued notifications.
+    /// The position of a move after this step, a commit marker, queued notifications, or a note.
     others: Vec<Op>,
 }
 

@@ -22,6 +22,8 @@ pub(crate) mod marker;
 
 pub(crate) mod read_set;
 
+pub(crate) mod receipts;
+
 pub(crate) mod request;
 
 pub(crate) mod sequencer;
@@ -42,8 +44,8 @@ use std::{
 
 use self::{locks::LockMode, read_set::ReadSet, snapshot::ReadView, write_set::WriteSet};
 use cortex_shard_api::{
-    LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId, descriptor::Fence,
-    notifications::Notification,
+    LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId, commits::CommitNote,
+    descriptor::Fence, notifications::Notification,
 };
 use hashbrown::HashSet;
 use parking_lot::{Mutex, RwLock};
@@ -108,6 +110,9 @@ pub(crate) struct TxnState {
     pub notifications: Vec<Notification>,
     /// True if the commit stores a `marker`.
     pub has_marker: bool,
+    pub note: CommitNote,
+    /// The response that the receipt stores.
+    pub response: Vec<u8>,
     /// True after commit or rollback. A request that is still running must not write.
     pub is_over: bool,
     pub staged: Option<staging::Staged>,

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, MoveId, ShardError, StorageId,
+    commits::Receipt,
     ids::{NodeId, Term},
     moves::TableRanges,
     replica::CopyStart,
@@ -45,6 +46,12 @@ pub(crate) async fn await_reply<T>(
 pub(crate) enum Request {
     Commit {
         txn: Arc<Txn>,
+        reply: Reply<LogIndex>,
+    },
+    /// Aborts the commit with this receipt, unless it is logged.
+    Abort {
+        tenure: u64,
+        receipt: Receipt,
         reply: Reply<LogIndex>,
     },
     /// Logs chunks of a stage, or with `owner` its start.

@@ -54,7 +54,10 @@ pub(crate) use self::{
     old_values::key_columns,
     statement::{Deferred, eval_context},
 };
-use crate::{shard::Shard, txn::Txn};
+use crate::{
+    shard::Shard,
+    txn::{Txn, receipts},
+};
 
 /// Approximate limit on the rows that a request returns. The answer is sent whole, and must be sent
 /// once the request has committed.
@@ -74,6 +77,11 @@ pub(crate) async fn run(
         changed.map_err(|error| isolation::explain_violation(shard, &context, error))?
     };
     if let Some(Commit { txn, is_all }) = commit {
+        if context.receipt.is_some() {
+            let mut state = txn.state.lock();
+            state.note.receipt = context.receipt;
+            state.response = receipts::encode_response(&outcome, context.skipped_columns);
+        }
         let committed = shard.commit_txn(txn, &context).await;
         committed.map_err(|error| match error {
             // The request was the whole transaction, so it can be retried with the current

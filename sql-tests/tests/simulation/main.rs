@@ -113,6 +113,11 @@ fn open_transaction_gets_40001_in_a_failover() -> Result<()> {
 }
 
 #[test]
+fn commit_in_a_failover_gets_its_outcome() -> Result<()> {
+    check(failovers::with_commits_in_flight, &seeds(0..2)?)
+}
+
+#[test]
 fn same_seed_repeats_its_history() -> Result<()> {
     let first = runner::run(scenario::run, &[1, 2], true)?;
     let again = runner::run(scenario::run, &[2], true)?;

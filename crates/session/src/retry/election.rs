@@ -21,11 +21,11 @@ use crate::{
 };
 
 /// Within this time a switchover has completed, or the old leader has resumed.
-const LEADER_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(10);
 
 /// Without elections, a leader switches over before its process exits. If there is no leader after
 /// this time, it has crashed, and the operator must choose the new leader.
-const SUCCESSOR_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(1);
 
 const POLL: Duration = Duration::from_millis(5);
 

@@ -132,6 +132,7 @@ pub(crate) fn request_base(
         skipped_columns: Default::default(),
         part: None,
         command: None,
+        receipt: None,
         cancel: None,
     }
 }

@@ -27,8 +27,11 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::{
-    catalog::MadeRows, notifications::hub::Hub, plans::counters::Counters, read::copies::Copies,
-    transaction::exported::Exported,
+    catalog::MadeRows,
+    notifications::hub::Hub,
+    plans::counters::Counters,
+    read::copies::Copies,
+    transaction::{exported::Exported, receipts::Receipts},
 };
 
 /// Returns the error for a statement that needs a newer version than `Gateway::supports`.
@@ -56,6 +59,7 @@ pub struct Gateway {
     pub(crate) started_micros: i64,
     pub monitoring: Arc<Monitoring>,
     next_txn: AtomicU64,
+    pub(crate) receipts: Receipts,
     /// Cached rows of system relations for the published catalog version, by database.
     made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
     /// The snapshots that transactions have exported.
@@ -96,6 +100,7 @@ impl Gateway {
             statistics: StatisticsCache::new(cluster.shards.clone()),
             // These IDs are unique across gateways and restarts.
             next_txn: AtomicU64::new(cluster.first_txn()),
+            receipts: Receipts::new(cluster.first_txn()),
             store,
             activities,
             queries,

@@ -182,8 +182,8 @@ impl Session {
         let changed = changed.clone();
         let limit = self.settings.statement_timeout();
         let committed = match &mut ddl {
-            Some(ddl) => Box::pin(transaction.commit_with(&self.gateway.shards, limit, ddl)).await,
-            None => transaction.commit(&self.gateway.shards, limit, None).await,
+            Some(ddl) => Box::pin(transaction.commit_with(&self.gateway, limit, ddl)).await,
+            None => transaction.commit(&self.gateway, limit, None).await,
         };
         // Record this for any outcome: a reader of a copy must see the changes if they committed.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));

@@ -11,6 +11,8 @@ pub(crate) mod commit;
 
 pub(crate) mod constraints;
 
+pub(crate) mod receipts;
+
 pub(crate) mod serializable;
 
 pub(crate) mod snapshots;
@@ -38,7 +40,7 @@ use futures::future::join_all;
 use tokio::task::JoinHandle;
 
 use self::{exported::Snapshot, serializable::Footprint};
-use super::settings::Mark;
+use super::{session::shared::Gateway, settings::Mark};
 use crate::catalog::{CatalogSavepoint, CatalogTransaction, temporary::TemporarySavepoint};
 
 /// How long a shard may be silent while it validates a multi-shard commit. Then no shard commits.
@@ -414,7 +416,7 @@ impl Transaction {
     /// Like `commit`, for a transaction whose schema changes are published next.
     async fn commit_with(
         &self,
-        shards: &Shards,
+        gateway: &Gateway,
         timeout: Option<Duration>,
         ddl: &mut CatalogTransaction,
     ) -> Result<(), PgError> {
@@ -422,10 +424,10 @@ impl Transaction {
         let written = self.touched.iter().copied().filter(is_written).collect();
         let removals = &self.updated_on | &self.deleted_on;
         if let Err(error) = ddl.tie_to_rows(self.id, &self.touched, written, &removals).await {
-            self.rollback(shards).await;
+            self.rollback(&gateway.shards).await;
             return Err(error);
         }
-        match self.commit(shards, timeout, Some(&*ddl)).await {
+        match self.commit(gateway, timeout, Some(&*ddl)).await {
             Ok(()) => Ok(()),
             Err(error) => ddl.resolve(error).await,
         }
@@ -434,15 +436,15 @@ impl Transaction {
     /// Commits on every shard that it touched. `timeout` is the session's `statement_timeout`.
     pub async fn commit(
         &self,
-        shards: &Shards,
+        gateway: &Gateway,
         timeout: Option<Duration>,
         ddl: Option<&CatalogTransaction>,
     ) -> Result<(), PgError> {
-        let has_ddl = ddl.is_some();
+        let (shards, has_ddl) = (&gateway.shards, ddl.is_some());
         let clients = self.clients(shards)?;
         if let [client] = &clients[..] {
-            return match client.commit(self.id).await {
-                Ok(_) => Ok(()),
+            return match self.commit_on(gateway, &**client, has_ddl).await {
+                Ok(()) => Ok(()),
                 Err(error) => {
                     // Best effort. The shard has already rolled back, is unreachable, or never
                     // received the commit and would keep the locks forever. A rollback does not
@@ -481,7 +483,7 @@ impl Transaction {
             self.rollback(shards).await;
             return Err(error);
         }
-        let outcomes = self.commit_in_stages(clients, ddl).await;
+        let outcomes = self.commit_in_stages(gateway, clients, ddl).await;
         let Some(error) = outcomes.iter().find_map(|(_, it)| it.clone().err()) else {
             return Ok(());
         };
@@ -499,6 +501,18 @@ impl Transaction {
         if is_complete { Ok(()) } else { report(&outcomes) }
     }
 
+    async fn commit_on(
+        &self,
+        gateway: &Gateway,
+        client: &dyn ShardClient,
+        has_ddl: bool,
+    ) -> Result<(), ShardError> {
+        match self.depends_on(client.id(), has_ddl) {
+            true => receipts::commit(gateway, client, self.id).await,
+            false => client.commit(self.id).await.map(drop),
+        }
+    }
+
     /// Commits on all shards in parallel, with two exceptions. The shard that validates reads may
     /// still refuse, so it goes first. Notifications announce the other shards' rows, so they go
     /// last. After a failure, later stages do not commit.
@@ -507,6 +521,7 @@ impl Transaction {
     /// Shards with updates and then deletes go last: a new table may have the rows' only copy.
     async fn commit_in_stages(
         &self,
+        gateway: &Gateway,
         mut clients: Vec<Arc<dyn ShardClient>>,
         ddl: Option<&CatalogTransaction>,
     ) -> Vec<(ShardId, Result<(), ShardError>)> {
@@ -530,7 +545,8 @@ impl Transaction {
                 continue;
             }
             let shards: Vec<_> = shards.collect();
-            let results = join_all(clients.iter().map(|client| client.commit(self.id))).await;
+            let commits = clients.iter().map(|it| self.commit_on(gateway, &**it, has_ddl));
+            let results = join_all(commits).await;
             if let Some(ddl) = ddl
                 && results.iter().all(Result::is_ok)
                 && !shards.iter().any(|shard| self.has_writes_on(*shard))
@@ -542,7 +558,7 @@ impl Transaction {
                 }
                 continue;
             }
-            outcomes.extend(shards.into_iter().zip(results.into_iter().map(|it| it.map(drop))));
+            outcomes.extend(shards.into_iter().zip(results));
         }
         outcomes
     }

@@ -8,13 +8,15 @@ use cortex_cluster::statement_reads::StatementReads;
 use cortex_errors::PgError;
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
-    Datum, ScalarExpr, ShardId, SqlType, TableDescriptor,
+    Datum, ScalarExpr, ShardError, ShardId, SqlType, TableDescriptor,
     client::{RequestContext, Row, WriteOp, WriteOutcome, WriteRequest},
     row::apart::SkippedColumns,
 };
 
 use crate::{
-    notifications::outbox::Outbox, session::scope::Scope, transaction::constraints::Deferred,
+    notifications::outbox::Outbox,
+    session::scope::Scope,
+    transaction::{constraints::Deferred, receipts::HeldReceipt},
 };
 
 /// The state that all requests of one write statement share.
@@ -109,7 +111,7 @@ impl Scope<'_> {
         part: Part,
     ) -> Result<WriteOutcome, PgError> {
         let mut request = self.write_request(run, shard, op, part).await?;
-        let (context, commit) = (request.context.clone(), request.commit);
+        let commit = request.commit;
         let client = self.gateway.shards.get(shard)?;
         let _shield = commit.then(|| {
             let (shield, cancel) = self.shield.raise_cancellable();
@@ -117,7 +119,13 @@ impl Scope<'_> {
             shield
         });
         let unconfirmed = if commit { self.to_confirm([shard]) } else { Vec::new() };
-        let result = client.write(request).await;
+        let receipt = if commit { HeldReceipt::new(self.gateway, &*client) } else { None };
+        request.context.receipt = receipt.as_ref().map(|it| it.receipt);
+        let context = request.context.clone();
+        let mut result = client.write(request).await;
+        if let (Err(ShardError::OutcomeUnknown { .. }), Some(receipt)) = (&result, receipt) {
+            result = Ok(Box::pin(receipt.resolve_write(&*client, &context)).await?);
+        }
         if let (true, Ok(WriteOutcome::Done { .. })) = (commit, &result) {
             self.shield.settle();
             self.unconfirmed.extend(unconfirmed);

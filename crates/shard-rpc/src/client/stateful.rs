@@ -13,6 +13,7 @@ use cortex_shard_api::{
         MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
         SequenceState, SequenceValues, StoredRow, TableLock, WriteOp, WriteOutcome, WriteRequest,
     },
+    commits::CommitNote,
     copies::{Changes, ChangesRequest},
     descriptor::Fence,
     moves::{ApplyMoving, MovingFrom, MovingRequest, MovingRows, RangeChecksum, TableRanges},
@@ -263,6 +264,15 @@ pub async fn validate(shared: &Arc<Shared>, txn: TxnId) -> Result<(), ShardError
 
 pub async fn commit(shared: &Arc<Shared>, txn: TxnId) -> Result<LogIndex, ShardError> {
     let committed = shared.plain(Call::Commit(txn)).await;
+    committed.map_err(|error| shared.explain(txn, error))
+}
+
+pub async fn commit_noted(
+    shared: &Arc<Shared>,
+    txn: TxnId,
+    note: CommitNote,
+) -> Result<LogIndex, ShardError> {
+    let committed = shared.plain(Call::CommitNoted(txn, note)).await;
     committed.map_err(|error| shared.explain(txn, error))
 }
 

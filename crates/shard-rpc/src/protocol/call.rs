@@ -10,6 +10,7 @@ use cortex_shard_api::{
         Access, Key, MetaWrite, ProgramCall, RequestContext, RowLock, SequenceSpec, SequenceState,
         TableLock, WaitPolicy, WriteOp,
     },
+    commits::CommitNote,
     copies::ChangesRequest,
     descriptor::Fence,
     moves::{MovePosition, MovedRow, MovingFrom},
@@ -174,6 +175,8 @@ pub(crate) enum Call {
         context: RequestContext,
         notifications: Vec<Notification>,
     },
+    /// From version 14 on.
+    CommitNoted(TxnId, CommitNote),
 }
 
 /// The effect of a request on its transaction.
@@ -210,6 +213,7 @@ impl Call {
             Call::RollbackTo { .. }
             | Call::Validate(_)
             | Call::Commit(_)
+            | Call::CommitNoted(..)
             | Call::Rollback(_)
             | Call::ReadChanges(_)
             | Call::ReadMoving { .. }
@@ -227,7 +231,7 @@ impl Call {
     pub fn txn(&self) -> Option<TxnUse> {
         match self {
             Call::RollbackTo { txn, .. } | Call::Validate(txn) => Some(TxnUse::Existing(*txn)),
-            Call::Commit(txn) => Some(TxnUse::Commit(*txn)),
+            Call::Commit(txn) | Call::CommitNoted(txn, _) => Some(TxnUse::Commit(*txn)),
             Call::Rollback(txn) => Some(TxnUse::Rollback(*txn)),
             other => other.context()?.txn.map(TxnUse::Statement),
         }
@@ -236,7 +240,7 @@ impl Call {
     /// Returns true if the request may have committed even though no answer arrived.
     pub fn commits(&self) -> bool {
         match self {
-            Call::Commit(_) | Call::MetaWrite { .. } => true,
+            Call::Commit(_) | Call::CommitNoted(..) | Call::MetaWrite { .. } => true,
             Call::Write { commit, .. } => *commit,
             Call::Fence { context, .. } => context.txn.is_none(),
             _ => false,
@@ -245,7 +249,10 @@ impl Call {
 
     /// Returns true if the request runs to completion once received, even if cancelled.
     pub fn is_uncancellable(&self) -> bool {
-        matches!(self, Call::Commit(_) | Call::MetaWrite { .. } | Call::Rollback(_))
+        matches!(
+            self,
+            Call::Commit(_) | Call::CommitNoted(..) | Call::MetaWrite { .. } | Call::Rollback(_)
+        )
     }
 
     /// Returns true if the request evaluates expressions, whose cost no size predicts.
@@ -278,6 +285,7 @@ impl Call {
             | Call::RollbackTo { .. }
             | Call::Validate(_)
             | Call::Commit(_)
+            | Call::CommitNoted(..)
             | Call::Rollback(_)
             | Call::SequenceNext { .. }
             | Call::SequenceSet { .. }

@@ -77,6 +77,7 @@ travel_as_they_are!(
     cortex_shard_api::takeover::Takeover,
     bool,
     u8,
+    cortex_shard_api::commits::Receipt,
     u32
 );
 

@@ -152,6 +152,7 @@ pub(super) fn work(
         Call::RollbackTo { txn, mark } => shard!(rollback_to(txn, mark)),
         Call::Validate(txn) => shard!(validate(txn)),
         Call::Commit(txn) => shard!(commit(txn)),
+        Call::CommitNoted(txn, note) => shard!(commit_noted(txn, note)),
         Call::Rollback(txn) => shard!(rollback(txn)),
         Call::Fence { context, fences } => shard!(fence(&context, fences)),
         Call::Notify { context, notifications } => shard!(notify(&context, notifications)),

@@ -50,6 +50,7 @@ fn context() -> RequestContext {
         skipped_columns: Default::default(),
         part: None,
         command: None,
+        receipt: None,
         cancel: None,
     }
 }

@@ -24,6 +24,8 @@ mod commit;
 
 mod publish;
 
+mod receipts;
+
 mod replicas;
 
 mod staging;
@@ -33,6 +35,7 @@ use super::{
     commit_entry::{CommitEntry, CommitMetadata, CommitRows},
     history::{self, Changes},
     marker,
+    receipts::Slots,
     request::{CheckpointStart, Guard, Reply, Request},
     snapshot::Published,
     staging::stages::Stages,
@@ -83,6 +86,7 @@ pub(crate) struct Sequencer {
     takeover: Vec<Op>,
     /// The ID for the next transaction with several entries.
     next_chunks: ChunksId,
+    slots: Option<Slots>,
     linked: Linked,
     stages: Stages,
 }
@@ -133,6 +137,7 @@ impl Sequencer {
             // Each incarnation draws a random ID, so it does not collide with chunks left in the
             // log.
             next_chunks: LogId::random().0 as ChunksId,
+            slots: None,
             linked,
             stages,
             core,
@@ -198,6 +203,9 @@ impl Sequencer {
                     self.take_write(&mut group, tenure, guard, ops, reply);
                 }
                 Request::Fence { fences, reply } => self.take_fences(&mut group, fences, reply),
+                Request::Abort { tenure, receipt, reply } => {
+                    self.take_abort(&mut group, tenure, receipt, reply)
+                }
                 Request::Barrier { reply } => self.take_barrier(&mut group, reply),
                 Request::Open { reply } => {
                     if self.core.replica_state.role() == ReplicaRole::Follower {
@@ -240,6 +248,7 @@ impl Sequencer {
             }
         }
         self.finish(group).await;
+        self.evict_receipts().await;
         for request in afterwards {
             self.serve_alone(request).await;
         }
@@ -278,6 +287,9 @@ impl Sequencer {
         if let Some(follows) = &left.follows {
             self.check_position(follows)?;
         }
+        if let Some(receipt) = left.note.receipt {
+            others.push(self.receipt_op(receipt, &left.response)?);
+        }
         self.open(group);
         let linked = std::mem::take(&mut self.linked);
         let logged = self.log_writes(group, &CommitEntry::new(&linked, &left, others), txn);
@@ -285,6 +297,9 @@ impl Sequencer {
         let index = logged?;
         // It will be in the log with this group.
         self.linked.logged(&left.copied);
+        if let Some((slots, receipt)) = self.slots.as_mut().zip(left.note.receipt) {
+            slots.note(receipt, index);
+        }
         group.queue = queue;
         group.kv.extend(marker.map(|op| (op.key, op.value)));
         group.moves.extend(left.moving.take().map(|step| MoveChange::Reached(step.id, step.to)));
@@ -659,6 +674,7 @@ impl Sequencer {
             | Request::Stage { .. }
             | Request::Write { .. }
             | Request::Fence { .. }
+            | Request::Abort { .. }
             | Request::Barrier { .. }
             | Request::Open { .. }
             | Request::EndMove { .. }

@@ -41,7 +41,7 @@ impl Sequencer {
             self.stages.owners.clear();
             let end = log.end();
             (self.next, self.end) = (LogIndex(end.index.0 + 1), end.lsn);
-            (self.term, self.has_opened) = (term, false);
+            (self.term, self.has_opened, self.slots) = (term, false, None);
             let commits_alone = core.quorum.request().is_none();
             if commits_alone {
                 log.commit(end.index);

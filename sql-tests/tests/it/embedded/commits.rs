@@ -8,7 +8,7 @@ use cortex_shard_api::client::ShardClient;
 use cortex_sql_tests::client::{Client, ClientError, DbError};
 
 use super::{
-    Database,
+    Database, Way,
     faulty::Fault::{self, LoseAnswer, LoseRequest, Refuse},
 };
 
@@ -25,7 +25,11 @@ struct Case {
 impl Case {
     /// A hashed table with an index, `v` = 0 in every row.
     fn start() -> Result<Case> {
-        let database = Database::start(SHARDS)?;
+        Case::start_with(Way::Embedded)
+    }
+
+    fn start_with(way: Way) -> Result<Case> {
+        let database = Database::start_with(SHARDS, way)?;
         let mut client = database.connect()?;
         client
             .simple("CREATE TABLE t (id int8 PRIMARY KEY, v int8) WITH (shard_by = 'hash(id)')")?;
@@ -176,6 +180,29 @@ fn a_commit_whose_answer_is_lost_is_an_unknown_outcome() -> Result<()> {
     ensure!(told.values().filter(|what| what.starts_with("not committed")).count() == 1);
     case.rows_agree(&error, 50, 60)?;
     case.goes_on(70)
+}
+
+#[test]
+fn commit_over_a_connection_is_resolved_after_a_lost_message() -> Result<()> {
+    const INCREMENT: &str = "UPDATE t SET v = v + 1 WHERE id = 1 RETURNING v";
+    let mut case = Case::start_with(Way::Served)?;
+    for (fault, v) in [(LoseAnswer, "1"), (LoseRequest, "2")] {
+        case.database.faults.plan([(1, fault)]);
+        let reply = case.client.simple(INCREMENT)?;
+        ensure!(reply.tag == "UPDATE 1" && reply.text() == [[Some(v.to_owned())]], "{fault:?}");
+    }
+    ensure!(case.fails(&["BEGIN", INCREMENT, "COMMIT"], [(1, LoseRequest)])?.code == "40001");
+    case.database.faults.plan([(1, LoseAnswer), (3, LoseAnswer)]);
+    case.client.simple(&format!("BEGIN; {INCREMENT}; COMMIT; UPDATE t SET v = v + 1"))?;
+    ensure!(case.values()?[&1] == 4);
+    ensure!(case.fails(&["UPDATE t SET v = 0"], [(2, LoseRequest)])?.code == "CX001");
+
+    case.client.simple("CREATE TABLE wide (id serial PRIMARY KEY, body text)")?;
+    let insert = format!("INSERT INTO wide (body) VALUES ('{}') RETURNING id", "x".repeat(5000));
+    let error =
+        case.fails(&[&insert, &format!("{insert}, body")], [(1, LoseAnswer), (2, LoseAnswer)])?;
+    ensure!(error.code == "40003" && error.message.contains("was committed"), "{error:?}");
+    case.goes_on(0)
 }
 
 #[test]

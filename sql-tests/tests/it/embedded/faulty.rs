@@ -20,6 +20,7 @@ use cortex_shard_api::{
         SequenceState, SequenceValues, ShardClient, ShardStatus, StorageStats, StoredRow,
         TableLock, WriteOutcome, WriteRequest,
     },
+    commits::CommitNote,
     copies::{Changes, ChangesRequest},
     descriptor::Fence,
     expiry::ExpiryStatus,
@@ -330,6 +331,11 @@ impl ShardClient for Faulty {
     async fn commit(&self, txn: TxnId) -> Result<LogIndex, ShardError> {
         self.arrive_in(Some(txn)).await?;
         self.committing(self.shard.commit(txn)).await
+    }
+
+    async fn commit_noted(&self, txn: TxnId, note: CommitNote) -> Result<LogIndex, ShardError> {
+        self.arrive_in(Some(txn)).await?;
+        self.committing(self.shard.commit_noted(txn, note)).await
     }
 
     async fn open_snapshot(

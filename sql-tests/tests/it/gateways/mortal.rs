@@ -15,6 +15,7 @@ use cortex_shard_api::{
         ShardClient, ShardStatus, StorageStats, StoredRow, TableLock, WriteOutcome, WriteRequest,
     },
     cluster::{ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, Report},
+    commits::CommitNote,
     copies::{Changes, ChangesRequest},
     descriptor::Fence,
     expiry::ExpiryStatus,
@@ -170,6 +171,7 @@ mortal! {
     fn rollback_to(txn: TxnId, mark: u32) -> (), txn Some(txn);
     fn validate(txn: TxnId) -> (), txn Some(txn);
     fn commit(txn: TxnId) -> LogIndex, txn Some(txn);
+    fn commit_noted(txn: TxnId, note: CommitNote) -> LogIndex, txn Some(txn);
     fn rollback(txn: TxnId) -> (), txn Some(txn);
     fn fence(context: &RequestContext, fences: Vec<Fence>) -> LogIndex, txn context.txn;
     fn build_index(context: &RequestContext, table: Arc<TableDescriptor>, index: usize) -> (), txn context.txn;
