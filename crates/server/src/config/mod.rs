@@ -112,6 +112,7 @@ struct File {
     health: Option<String>,
     http: Option<String>,
     drain_delay: Option<u64>,
+    peer_timeout: Option<u64>,
     drain_timeout: Option<u64>,
     reserved_slots: Option<usize>,
     hba_file: Option<PathBuf>,

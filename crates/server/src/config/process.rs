@@ -31,6 +31,9 @@ pub struct ProcessFlags {
     /// Pause between SIGTERM and draining [default: 0; with --http 3]
     #[arg(long, env = "CORTEX_DRAIN_DELAY", value_name = "SECS", value_parser = number::<u64>)]
     pub drain_delay: Option<u64>,
+    /// Time until a frozen gateway loses its row locks [default: 20]
+    #[arg(long, env = "CORTEX_PEER_TIMEOUT", value_name = "SECS", value_parser = number::<u64>)]
+    pub peer_timeout: Option<u64>,
 }
 
 /// The health check flag. `GatewayFlags` declares its own.
@@ -132,6 +135,7 @@ pub struct ProcessConfig {
     pub http: Option<String>,
     pub drain_delay: Duration,
     pub drain_timeout: Option<Duration>,
+    pub peer_timeout: Option<Duration>,
     pub reserved_slots: Option<usize>,
     pub hba_file: Option<PathBuf>,
     pub unix_socket_dir: Option<PathBuf>,
@@ -152,6 +156,10 @@ impl ProcessConfig {
         let is_checked = health.is_some() || http.as_deref().is_some_and(|it| !is_off(it));
         let delay = seconds("drain_delay", flags.drain_delay.or(file.drain_delay))?;
         let timeout = sessions.drain_timeout.or(file.drain_timeout);
+        let peer_timeout = seconds("peer_timeout", flags.peer_timeout.or(file.peer_timeout))?;
+        if peer_timeout == Some(Duration::ZERO) {
+            bail!("peer_timeout must be at least 1 second");
+        }
         Ok(ProcessConfig {
             memory: flags.memory.or(file.memory).as_deref().map(memory).transpose()?,
             temp_dir: flags.temp_dir.or(file.temp_dir),
@@ -162,6 +170,7 @@ impl ProcessConfig {
             reserved_slots: sessions.reserved_slots.or(file.reserved_slots),
             hba_file: sessions.hba_file.or(file.hba_file),
             unix_socket_dir: sessions.unix_socket_dir.or(file.unix_socket_dir),
+            peer_timeout,
             health,
             http,
         })

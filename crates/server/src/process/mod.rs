@@ -43,9 +43,7 @@ use cortex_shard_api::{
         ClusterError, Identity, Join, Joined, Member, MemberState, Members, MetaClient, Replica,
     },
 };
-use cortex_shard_rpc::{
-    ClientConfig, Endpoint, RemoteShard, Server, ServerConfig, client::refused,
-};
+use cortex_shard_rpc::{ClientConfig, Endpoint, RemoteShard, Server, client::refused};
 use cortex_telemetry::say;
 use parking_lot::Mutex;
 
@@ -87,7 +85,7 @@ pub fn advertised(advertise: Option<&str>, listening: SocketAddr) -> Result<Stri
 async fn bind(config: &NodeConfig) -> Result<(Server, String)> {
     let listen = resolve(&config.listen).await?;
     open_port::check(config, listen)?;
-    let server = ServerConfig::new(String::new(), config.tls.clone());
+    let server = control::server_config(config.tls.clone());
     let server = Server::bind(listen, server).await?;
     let address = advertised(config.advertise.as_deref(), server.address())?;
     Ok((server, address))

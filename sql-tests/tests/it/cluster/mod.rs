@@ -12,6 +12,7 @@ mod drain;
 mod failover;
 mod faults;
 mod fencing;
+mod frozen_gateway;
 mod gateways;
 mod growth;
 mod isolation;

@@ -17,6 +17,7 @@ use cortex_cluster::clock::now_micros;
 pub use cortex_http::health::Subject;
 use cortex_http::{demo::Demo, port::Site};
 use cortex_session::reload::{CONFIGURATION, Configuration};
+use cortex_shard_rpc::ServerConfig;
 use cortex_system_catalog::monitoring::metrics::STARTED_MICROS;
 use cortex_telemetry::say;
 use cortex_wire::{
@@ -125,6 +126,7 @@ impl Settings {
             ("health", format!("{health:?}")),
             ("http", format!("{http:?}")),
             ("unix_socket_dir", format!("{unix_socket_dir:?}")),
+            ("peer_timeout", format!("{:?}", self.process.peer_timeout)),
             ("insecure", self.is_insecure.to_string()),
             ("cluster_ca", self.cluster_tls.is_some().to_string()),
         ];
@@ -257,6 +259,13 @@ pub fn offer_demo(demo: Arc<dyn Demo>) {
     PROCESS.get().inspect(|process| {
         process.site.demo.get_or_init(|| demo);
     });
+}
+
+/// Returns the configuration of a cluster port, with `--peer-timeout`.
+pub(crate) fn server_config(tls: Option<NodeTls>) -> ServerConfig {
+    let default = ServerConfig::new(String::new(), tls);
+    let timeout = PROCESS.get().and_then(|it| it.started_with.process.peer_timeout);
+    ServerConfig { keep_alive_timeout: timeout.unwrap_or(default.keep_alive_timeout), ..default }
 }
 
 /// Returns the directory of `--temp-dir`.

@@ -36,7 +36,7 @@ use cortex_shard_api::{
     version::Versions,
 };
 use cortex_shard_node::{Shard, ShardConfig, copy_shard, put_in_place};
-use cortex_shard_rpc::{Server, ServerConfig, server::Shards};
+use cortex_shard_rpc::{Server, server::Shards};
 use cortex_telemetry::say;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -119,7 +119,7 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
             }
         };
         peers.extend(config.join.clone());
-        server = Server::bind(listen, ServerConfig::new(String::new(), config.tls.clone())).await?;
+        server = Server::bind(listen, super::control::server_config(config.tls.clone())).await?;
     }
     if is_new && !peers.is_empty() {
         let request = follower((directory.identity.node, run), None, &address, Term(0));
