@@ -12,6 +12,7 @@
 //! - `dependencies`, `sequences`: waiting for asynchronous followers before entries are relied on.
 //! - `followers`, `quorum_reads`, `snapshot_reads`, `statement_reads`, `observed_reads`: shard
 //!   clients for the read modes.
+//! - `partial_commits`: finding the transactions that only some of their shards committed.
 //! - `catalog`: loading, locking and publishing catalog versions.
 //! - `advisory_client`, `shield`: the locks of sessions, and ending a session that lost them.
 //! - `moves`: moving rows between shards.
@@ -91,6 +92,9 @@ pub mod standby_names;
 mod sequences;
 
 pub mod dependencies;
+
+#[doc(hidden)]
+pub mod partial_commits;
 
 mod meta_keys;
 

@@ -16,6 +16,9 @@ pub(crate) const PENDING_COMMIT: [u8; 2] = [PREFIX, 2];
 /// The catalog version that the last switchover of the meta shard has handed over.
 pub(crate) const HANDED_OVER: [u8; 2] = [PREFIX, 4];
 
+/// The prefix of the partial commits, which the transaction ID follows.
+pub(crate) const PARTIAL_COMMITS: [u8; 2] = [PREFIX, 5];
+
 /// Limit on the attempts of a guarded write. Each conflict is another process's success.
 pub(crate) const TRIES_MAX: usize = 10;
 

@@ -1,8 +1,13 @@
 //! Data that a commit logs so that its outcome can be found later (docs/adr/0042).
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
-use crate::client::WriteOutcome;
+use crate::{
+    ShardId, StorageId, TxnId,
+    client::{Key, WriteOutcome},
+};
 
 /// First protocol version with the requests that use these types.
 pub const SINCE: u32 = 14;
@@ -30,4 +35,48 @@ pub enum Resolution {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CommitNote {
     pub receipt: Option<Receipt>,
+    pub record: Option<Arc<ParticipantRecord>>,
 }
+
+/// The description of a multi-shard commit, which each of its shards logs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ParticipantRecord {
+    /// The start of the commit by the gateway's clock, in microseconds since 1970.
+    pub micros: i64,
+    pub has_ddl: bool,
+    /// The shards with writes, in the order in which they commit.
+    pub participants: Vec<(ShardId, Vec<TableWrites>)>,
+}
+
+/// A transaction's writes to one table on one shard.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TableWrites {
+    pub storage: StorageId,
+    /// A row that was changed twice can count twice.
+    pub n_writes: u64,
+    pub keys: Vec<Key>,
+    pub has_all_keys: bool,
+}
+
+/// The state of a multi-shard commit on one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecordState {
+    /// The transaction may still commit.
+    Open,
+    Committed,
+    /// Committed, and compared with the other shards.
+    Audited,
+    /// The transaction has aborted, or its audited record is deleted.
+    Absent,
+}
+
+/// A participant record without its keys.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RecordHead {
+    pub txn: TxnId,
+    pub shards: Vec<ShardId>,
+    pub state: RecordState,
+}
+
+/// Maximum number of records in one response.
+pub const RECORDS_PER_PAGE: usize = 4096;

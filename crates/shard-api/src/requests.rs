@@ -304,6 +304,18 @@ macro_rules! shard_requests {
 
                 /// Returns the outcome of a commit. A commit that has not arrived is aborted.
                 ResolveReceipt = long fn resolve_receipt(receipt: $crate::commits::Receipt) -> $crate::commits::Resolution;
+
+                /// Summarizes an open transaction's writes, with at most so many bytes of keys.
+                DescribeWrites = quick fn describe_writes(txn: $crate::TxnId, key_bytes: u32) -> Vec<$crate::commits::TableWrites>;
+
+                /// Returns a page of participant records, from this transaction on.
+                ListRecords = long fn list_records(first: $crate::TxnId) -> Vec<$crate::commits::RecordHead>;
+
+                /// Returns the state of a validated transaction, and its unaudited record.
+                ReadRecord = long fn read_record(txn: $crate::TxnId) -> ($crate::commits::RecordState, Option<$crate::commits::ParticipantRecord>);
+
+                /// Marks the records whose state is `Audited`, and deletes the others.
+                UpdateRecords = long fn update_records(heads: Vec<$crate::commits::RecordHead>) -> ();
             }
         }
     };

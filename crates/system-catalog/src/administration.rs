@@ -46,6 +46,7 @@ pub enum Administration {
     BackupBegin,
     BackupRead,
     ConfirmRecovery,
+    ClearPartialCommit,
 }
 
 /// An administration function, which must be called as its own statement.
@@ -478,6 +479,18 @@ pub static FUNCTIONS: &[Function] = &[
         reads_only: false,
         description: "accept the losses of a recovery or forced promotion, and allow the deletion \
             of unreferenced storage",
+    },
+    Function {
+        id: Administration::ClearPartialCommit,
+        oid: 9243,
+        schema: "cortex",
+        name: "clear_partial_commit",
+        arguments: &[argument("transaction_id", SqlType::Int8)],
+        columns: &[("clear_partial_commit", SqlType::Void)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "remove a repaired transaction from cortex.partial_commits",
     },
     // Functions that PostgreSQL also has.
     Function {

@@ -131,6 +131,9 @@ macro_rules! access {
     (resolve_receipt $($_:ident)*) => {
         Access::LeaderEffect
     };
+    (update_records $($_:ident)*) => {
+        Access::LeaderEffect
+    };
     (sequence_set $($_:ident)*) => {
         Access::LeaderEffect
     };

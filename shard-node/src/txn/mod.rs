@@ -24,6 +24,8 @@ pub(crate) mod read_set;
 
 pub(crate) mod receipts;
 
+pub(crate) mod records;
+
 pub(crate) mod request;
 
 pub(crate) mod sequencer;

@@ -129,6 +129,11 @@ impl Validated {
         drain
     }
 
+    /// Returns true from a transaction's validation until its commit or rollback has ended.
+    pub(crate) fn contains(&self, txn: TxnId) -> bool {
+        self.0.lock().txns.contains_key(&txn)
+    }
+
     /// Drains all transactions, and rejects all later validations.
     pub(crate) async fn close(&self) {
         self.0.lock().is_closed = true;

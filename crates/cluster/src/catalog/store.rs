@@ -166,6 +166,7 @@ impl CatalogStore {
         report(&store);
         unlock_abandoned(&store);
         mirror::create_absent(&store);
+        crate::partial_commits::audit_periodically(&store);
         expiring::tell(&store);
         if store.cluster.is_standby() {
             store.cluster.await_leaders().await;

@@ -29,6 +29,7 @@ mod recall;
 
 mod backup;
 
+use cortex_cluster::partial_commits;
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::scalar;
 use cortex_session_api::statement::Execution;
@@ -151,6 +152,11 @@ async fn call_administration(
         Administration::EndStandby => end_standby(&session.gateway, arguments).await,
         Administration::ConfirmRecovery => {
             session.gateway.store.confirm_recovery(arguments.boolean(0)?).await.map(|()| void())
+        }
+        Administration::ClearPartialCommit => {
+            partial_commits::clear(&session.gateway.store, arguments.int8(0)?)
+                .await
+                .map(|()| void())
         }
         Administration::Position => position(&session.gateway).await,
         Administration::WaitForPosition => wait_for_position(session, arguments).await,

@@ -11,6 +11,8 @@ pub(crate) mod commit;
 
 pub(crate) mod constraints;
 
+mod participants;
+
 pub(crate) mod receipts;
 
 pub(crate) mod serializable;
@@ -34,6 +36,7 @@ use cortex_planner::catalog::Deferral;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, StorageId, TxnId,
     client::{OnConflict, ShardClient, WriteOp},
+    commits::ParticipantRecord,
     isolation::Base,
 };
 use futures::future::join_all;
@@ -443,7 +446,7 @@ impl Transaction {
         let (shards, has_ddl) = (&gateway.shards, ddl.is_some());
         let clients = self.clients(shards)?;
         if let [client] = &clients[..] {
-            return match self.commit_on(gateway, &**client, has_ddl).await {
+            return match self.commit_on(gateway, &**client, None, has_ddl).await {
                 Ok(()) => Ok(()),
                 Err(error) => {
                     // Best effort. The shard has already rolled back, is unreachable, or never
@@ -462,15 +465,12 @@ impl Transaction {
         // committed.
         let timeout = timeout.filter(|timeout| *timeout < VALIDATE_WAIT_MAX);
         let validate = || {
-            join_all(clients.iter().map(|client| {
-                let txn = self.id;
-                async move {
-                    let limit = timeout.unwrap_or(VALIDATE_WAIT_MAX);
-                    tokio::select! {
-                        biased;
-                        validated = client.validate(txn) => Ok(validated?),
-                        () = silence(&**client, limit) => Err(no_answer(client.id(), timeout)),
-                    }
+            join_all(clients.iter().map(|client| async move {
+                let limit = timeout.unwrap_or(VALIDATE_WAIT_MAX);
+                tokio::select! {
+                    biased;
+                    validated = self.validate_on(gateway, &**client) => Ok(validated?),
+                    () = silence(&**client, limit) => Err(no_answer(client.id(), timeout)),
                 }
             }))
         };
@@ -479,11 +479,14 @@ impl Transaction {
         if begun.elapsed() > VALIDATION_AGE_MAX && validated.iter().all(Result::is_ok) {
             validated = validate().await;
         }
-        if let Some(error) = validated.into_iter().find_map(Result::err) {
-            self.rollback(shards).await;
-            return Err(error);
-        }
-        let outcomes = self.commit_in_stages(gateway, clients, ddl).await;
+        let record = match validated.into_iter().filter_map(Result::transpose).collect() {
+            Ok(participants) => self.record(participants, has_ddl),
+            Err(error) => {
+                self.rollback(shards).await;
+                return Err(error);
+            }
+        };
+        let outcomes = self.commit_in_stages(gateway, clients, record, ddl).await;
         let Some(error) = outcomes.iter().find_map(|(_, it)| it.clone().err()) else {
             return Ok(());
         };
@@ -505,12 +508,22 @@ impl Transaction {
         &self,
         gateway: &Gateway,
         client: &dyn ShardClient,
+        record: Option<&Arc<ParticipantRecord>>,
         has_ddl: bool,
     ) -> Result<(), ShardError> {
+        let record = record.filter(|it| it.participants.iter().any(|it| it.0 == client.id()));
         match self.depends_on(client.id(), has_ddl) {
-            true => receipts::commit(gateway, client, self.id).await,
+            true => receipts::commit(gateway, client, self.id, record.cloned()).await,
             false => client.commit(self.id).await.map(drop),
         }
+    }
+
+    /// Returns a shard's sort key for `commit_in_stages`.
+    fn stage(&self, shard: ShardId, has_ddl: bool) -> impl Ord + use<> {
+        let validator = self.footprint.as_ref().and_then(|it| it.written());
+        let has_rows = has_ddl && self.has_writes_on(shard);
+        let in_migration = has_rows.then(|| self.migration_stage(shard));
+        (has_rows, Some(shard) != validator, in_migration, Some(shard) == self.carrier)
     }
 
     /// Commits on all shards in parallel, with two exceptions. The shard that validates reads may
@@ -523,16 +536,11 @@ impl Transaction {
         &self,
         gateway: &Gateway,
         mut clients: Vec<Arc<dyn ShardClient>>,
+        record: Option<Arc<ParticipantRecord>>,
         ddl: Option<&CatalogTransaction>,
     ) -> Vec<(ShardId, Result<(), ShardError>)> {
         let has_ddl = ddl.is_some();
-        let validator = self.footprint.as_ref().and_then(|it| it.written());
-        let stage = |client: &Arc<dyn ShardClient>| {
-            let shard = Some(client.id());
-            let has_rows = has_ddl && self.has_writes_on(client.id());
-            let in_migration = has_rows.then(|| self.migration_stage(client.id()));
-            (has_rows, shard != validator, in_migration, shard == self.carrier)
-        };
+        let stage = |client: &Arc<dyn ShardClient>| self.stage(client.id(), has_ddl);
         clients.sort_by_key(stage);
         let stages: Vec<_> = clients.chunk_by(|left, right| stage(left) == stage(right)).collect();
         let mut outcomes: Vec<(ShardId, Result<(), ShardError>)> = Vec::new();
@@ -545,7 +553,8 @@ impl Transaction {
                 continue;
             }
             let shards: Vec<_> = shards.collect();
-            let commits = clients.iter().map(|it| self.commit_on(gateway, &**it, has_ddl));
+            let commits =
+                clients.iter().map(|it| self.commit_on(gateway, &**it, record.as_ref(), has_ddl));
             let results = join_all(commits).await;
             if let Some(ddl) = ddl
                 && results.iter().all(Result::is_ok)
@@ -652,7 +661,7 @@ pub(crate) fn report(outcomes: &[(ShardId, Result<(), ShardError>)]) -> Result<(
         (
             SqlState::PARTIAL_COMMIT,
             "the transaction was committed on some shards and failed on others",
-            "There are no distributed transactions: repair or repeat the failed shards' writes. \
+            "Repair or repeat the failed shards' writes, which cortex.partial_commits lists. \
              SET cortex.multi_shard_writes = 'strict' refuses such transactions beforehand.",
         )
     };

@@ -2,6 +2,7 @@
 
 use std::{
     hash::{BuildHasher, RandomState},
+    sync::Arc,
     time::Duration,
 };
 
@@ -9,7 +10,7 @@ use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
     ShardError, TxnId,
     client::{RequestContext, ShardClient, WriteOutcome},
-    commits::{self, CommitNote, Receipt, Resolution},
+    commits::{self, CommitNote, ParticipantRecord, Receipt, Resolution},
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -115,11 +116,12 @@ pub(super) async fn commit(
     gateway: &Gateway,
     client: &dyn ShardClient,
     txn: TxnId,
+    record: Option<Arc<ParticipantRecord>>,
 ) -> Result<(), ShardError> {
     let held = HeldReceipt::new(gateway, client);
     let committed = match held.as_ref().map(|it| it.receipt) {
-        None => client.commit(txn).await,
-        receipt => client.commit_noted(txn, CommitNote { receipt }).await,
+        None if record.is_none() => client.commit(txn).await,
+        receipt => client.commit_noted(txn, CommitNote { receipt, record }).await,
     };
     let (&Err(ShardError::OutcomeUnknown { shard }), Some(held)) = (&committed, held) else {
         return committed.map(drop);

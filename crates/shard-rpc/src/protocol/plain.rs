@@ -78,6 +78,7 @@ travel_as_they_are!(
     bool,
     u8,
     cortex_shard_api::commits::Receipt,
+    cortex_shard_api::commits::RecordHead,
     u32
 );
 

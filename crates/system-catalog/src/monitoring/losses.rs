@@ -1,6 +1,6 @@
 //! Finds the problems that remain after a failure until the operator resolves them.
 
-use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
+use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT, partial_commits};
 use cortex_planner::catalog::deparse::quote;
 use tokio::time::timeout;
 
@@ -10,9 +10,23 @@ use super::{
 };
 
 pub(super) async fn find(store: &CatalogStore) -> Vec<Problem> {
-    let (mut found, hold) = tokio::join!(missing_data(store), storage_hold(store));
+    let (mut found, hold, n_partial) =
+        tokio::join!(missing_data(store), storage_hold(store), n_partial_commits(store));
     found.extend(hold);
+    found.extend(n_partial.filter(|n| *n > 0).map(|n| Problem {
+        severity: Severity::Warning,
+        kind: "partial_commit",
+        subject: "the cluster".to_owned(),
+        message: format!("the cluster has {n} partial commit{}", if n == 1 { "" } else { "s" }),
+        hint: "Repair the rows in cortex.partial_commits, then call cortex.clear_partial_commit.",
+        fix: None,
+    }));
     found
+}
+
+/// Returns `None` if the meta shard does not answer.
+pub(super) async fn n_partial_commits(store: &CatalogStore) -> Option<usize> {
+    Some(timeout(ANSWER_WAIT, partial_commits::list(store)).await.ok()?.ok()?.len())
 }
 
 async fn missing_data(store: &CatalogStore) -> Vec<Problem> {

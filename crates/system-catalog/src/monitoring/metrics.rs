@@ -86,14 +86,19 @@ pub async fn of_gateway(monitoring: &Monitoring, shards: Shards) -> Samples {
     add_statements(&mut out, monitoring);
     let clients = store.data_shards().into_iter().filter_map(|id| store.shard(id).ok());
     let clients: Vec<_> = clients.filter(|it| shards == Shards::All || !it.is_remote()).collect();
-    let (members, leaders, serving, problems, of_shards) = tokio::join!(
+    let (members, leaders, serving, problems, n_partial, of_shards) = tokio::join!(
         members(store),
         leaders(store),
         serving(store),
         problems::find(monitoring),
+        super::losses::n_partial_commits(store),
         of_shards(clients)
     );
     out.0.extend(of_shards.0);
+    if let Some(n) = n_partial {
+        let partial = gauge("cortexdb_partial_commits", "Transactions in cortex.partial_commits.");
+        out.add(partial, &[], n as f64);
+    }
     for (level, name) in Severity::NAMES.iter().enumerate() {
         let n = problems.iter().filter(|it| it.severity as usize == level).count();
         out.add(

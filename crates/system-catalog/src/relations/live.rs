@@ -70,6 +70,9 @@ pub(super) const VIEWS: &[LiveView] = &[
     view("cortex", "lock_waits", Unused, |it, rows| {
         activity::lock_waits(it.source, rows).map(Ok).boxed()
     }),
+    view("cortex", "partial_commits", Unused, |it, rows| {
+        super::partial_commits::partial_commits(it.source, rows).boxed()
+    }),
     view("cortex", "problems", Unused, |it, rows| statistics::problems(it.source, rows).boxed()),
     view("cortex", "metrics", Unused, |it, rows| statistics::metrics(it.source, rows).boxed()),
     view("pg_catalog", "pg_stats", TableName, |it, rows| {

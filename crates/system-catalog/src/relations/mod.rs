@@ -66,6 +66,8 @@ mod activity;
 
 mod statistics;
 
+mod partial_commits;
+
 pub(crate) mod privileges;
 
 mod visibility;

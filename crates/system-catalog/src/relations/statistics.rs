@@ -178,7 +178,7 @@ pub async fn metrics(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueEr
     Ok(())
 }
 
-fn require_monitor(source: &Source<'_>, view: &str) -> Result<(), ValueError> {
+pub(super) fn require_monitor(source: &Source<'_>, view: &str) -> Result<(), ValueError> {
     if source.authority().acts_as(predefined::READ_ALL_STATS) {
         return Ok(());
     }

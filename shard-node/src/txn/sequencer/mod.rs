@@ -36,6 +36,7 @@ use super::{
     history::{self, Changes},
     marker,
     receipts::Slots,
+    records,
     request::{CheckpointStart, Guard, Reply, Request},
     snapshot::Published,
     staging::stages::Stages,
@@ -289,6 +290,10 @@ impl Sequencer {
         }
         if let Some(receipt) = left.note.receipt {
             others.push(self.receipt_op(receipt, &left.response)?);
+        }
+        if let Some(record) = &left.note.record {
+            let op = records::commit_op(txn.id, record);
+            others.push(op.map_err(|error| self.core.storage_error(error))?);
         }
         self.open(group);
         let linked = std::mem::take(&mut self.linked);

@@ -17,6 +17,7 @@ mod locator;
 mod merge;
 mod run;
 mod spilled;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod version;

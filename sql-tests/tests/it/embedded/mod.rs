@@ -16,6 +16,7 @@ mod introspection;
 mod leftovers;
 mod moves;
 mod no_socket;
+mod partial_commits;
 mod reference;
 mod repeated;
 mod requests;

@@ -41,6 +41,36 @@ fn catalog_failure_after_only_locks_is_no_partial_commit() -> Result<()> {
     checked
 }
 
+#[test]
+fn partial_commit_of_a_dead_gateway_is_listed() -> Result<()> {
+    let queries = runtime()?;
+    let checked = runtime()?.block_on(async {
+        let backend = Backend::new(2).await?;
+        let survivor = Running::start(&backend, &queries).await?;
+        let observer = survivor.client().await?;
+        run(&observer, "CREATE TABLE t (id int, step int) WITH (shard_by = 'hash(id)')").await?;
+        for at in 1..STEPS_MAX {
+            let victim = Running::start(&backend, &queries).await?;
+            let client = victim.client().await?;
+            run(&client, &format!("BEGIN; INSERT INTO t SELECT generate_series(1, 10), {at}"))
+                .await?;
+            victim.life.arm(Death { at, after_request: false });
+            let outcome = run(&client, "COMMIT").await;
+            victim.life.bury().await;
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        let halves = "SELECT count(*) FROM (SELECT FROM t GROUP BY step HAVING count(*) < 10) s";
+        let listed = "SELECT count(DISTINCT transaction_id) FROM cortex.partial_commits";
+        let (halves, listed) = (value(&observer, halves).await?, value(&observer, listed).await?);
+        ensure!(halves != "0" && listed == halves, "{listed} of {halves} are listed");
+        Ok(())
+    });
+    queries.shutdown_background();
+    checked
+}
+
 /// Interrupts a transaction that runs `ddl` and deletes a row.
 fn interrupt_at_each_request(n_shards: u32, ddl: &str) -> Result<()> {
     let queries = runtime()?;

@@ -1,0 +1,142 @@
+//! The list of transactions that only some of their shards committed (docs/adr/0042).
+//!
+//! `audit` finds them. The meta shard stores each with names and keys as text, so an entry stays
+//! readable after its table has changed.
+
+mod audit;
+
+use cortex_catalog::{Catalog, format::encode};
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{
+    Datum, Oid, ShardId, TableDescriptor, TxnId,
+    commits::{ParticipantRecord, RecordState, TableWrites},
+    key,
+    value::{ValueSettings, text},
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::audit::audit_now;
+pub(crate) use self::audit::audit_periodically;
+use crate::{
+    catalog::{CatalogStore, head::Head},
+    meta_keys::{self, PARTIAL_COMMITS},
+};
+
+/// A partly committed transaction.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PartialCommit {
+    pub txn: TxnId,
+    pub micros: i64,
+    pub parts: Vec<Part>,
+}
+
+/// The writes of a partial commit to one table on one shard.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Part {
+    pub shard: ShardId,
+    pub is_committed: bool,
+    /// `None` for notifications, and for storage that the catalog no longer had.
+    pub table: Option<TableName>,
+    pub n_writes: u64,
+    pub keys: Vec<String>,
+    pub has_all_keys: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TableName {
+    pub oid: Oid,
+    pub database: String,
+    pub schema: String,
+    pub name: String,
+}
+
+fn key_of(txn: TxnId) -> Vec<u8> {
+    [&PARTIAL_COMMITS[..], &txn.0.to_be_bytes()].concat()
+}
+
+/// Returns the partial commits that have been found and not cleared.
+pub async fn list(store: &CatalogStore) -> Result<Vec<PartialCommit>, PgError> {
+    let entries = store.meta().meta_scan(&PARTIAL_COMMITS).await?;
+    entries.iter().map(|(_, value)| meta_keys::decode(value)).collect()
+}
+
+/// Removes a partial commit from the list. Fails with 42704 if it is not listed.
+pub async fn clear(store: &CatalogStore, id: i64) -> Result<(), PgError> {
+    let key = key_of(TxnId(id.cast_unsigned()));
+    if meta_keys::read(&**store.meta(), &key).await?.is_none() {
+        return Err(PgError::new(
+            SqlState::UNDEFINED_OBJECT,
+            format!("partial commit {id} does not exist"),
+        )
+        .with_hint("Query cortex.partial_commits for the transaction IDs."));
+    }
+    Ok(meta_keys::delete(&**store.meta(), &key).await?)
+}
+
+/// Adds a partial commit. Returns false if its schema changes have no outcome yet.
+async fn add(
+    store: &CatalogStore,
+    txn: TxnId,
+    record: &ParticipantRecord,
+    states: &[(ShardId, RecordState)],
+) -> Result<bool, PgError> {
+    if Head::read(&**store.meta()).await?.pending == Some(txn) {
+        return Ok(false);
+    }
+    let (catalog, mut parts) = (store.refresh().await?, Vec::new());
+    for (shard, tables) in &record.participants {
+        let (shard, is_committed) = (*shard, !states.contains(&(*shard, RecordState::Absent)));
+        let empty = || Part {
+            shard,
+            is_committed,
+            table: None,
+            n_writes: 0,
+            keys: Vec::new(),
+            has_all_keys: true,
+        };
+        parts.extend(tables.iter().map(|writes| describe(&catalog, writes, empty())));
+        parts.extend(tables.is_empty().then(empty));
+    }
+    // The committed rows were discarded with their new tables.
+    if record.has_ddl && !parts.iter().any(|part| part.is_committed && part.table.is_some()) {
+        return Ok(true);
+    }
+    tracing::warn!(txn = txn.0, "found a partial commit; see cortex.partial_commits");
+    let value = encode(&PartialCommit { txn, micros: record.micros, parts })?;
+    meta_keys::update(&**store.meta(), &key_of(txn), |_| Ok(Some(value.clone())))
+        .await
+        .map(|()| true)
+}
+
+fn describe(catalog: &Catalog, writes: &TableWrites, mut part: Part) -> Part {
+    if let Some(table) = catalog.tables.values().find(|it| it.descriptor.storage == writes.storage)
+    {
+        let database =
+            catalog.schemas.get(&table.schema).and_then(|it| catalog.database_name(it.database));
+        let (table, database) = (&table.descriptor, database.unwrap_or_default().to_owned());
+        let settings = ValueSettings { enums: catalog.enums.clone(), ..ValueSettings::default() };
+        part.keys = writes.keys.iter().filter_map(|key| key_text(table, key, &settings)).collect();
+        part.table = Some(TableName {
+            oid: table.oid,
+            database,
+            schema: table.schema.clone(),
+            name: table.name.clone(),
+        });
+    }
+    let has_all_keys = writes.has_all_keys && part.keys.len() == writes.keys.len();
+    Part { n_writes: writes.n_writes, has_all_keys, ..part }
+}
+
+/// Returns a key such as `(tenant, id)=(7, 1)`, or `None` for a table without a primary key.
+fn key_text(table: &TableDescriptor, key: &[u8], settings: &ValueSettings) -> Option<String> {
+    let mut row = vec![Datum::Null; table.columns.len()];
+    key::decode_row_key(table, key, &key::row_key_columns(table), |_| true, &mut row).ok()?;
+    let (mut names, mut values) = (Vec::new(), Vec::new());
+    for at in &table.primary_key {
+        let (column, mut value) = (&table.columns[*at], String::new());
+        text::format(&row[*at], column.ty.ty, settings, &mut value);
+        names.push(column.name.as_str());
+        values.push(value);
+    }
+    (!names.is_empty()).then(|| format!("({})=({})", names.join(", "), values.join(", ")))
+}

@@ -1,0 +1,79 @@
+//! Tests `cortex.partial_commits`.
+
+use anyhow::{Result, ensure};
+use cortex_sql_tests::{Client, patience::await_value};
+
+use super::{
+    Database,
+    faulty::Fault::{LoseAnswer, Refuse},
+};
+
+const KEYS: &str = "SELECT count(keys) FROM cortex.partial_commits";
+const METRIC: &str =
+    "SELECT sum(value) FROM cortex.metrics WHERE name = 'cortexdb_partial_commits'";
+
+fn expect_error(client: &mut Client, sql: &str, code: &str) -> Result<()> {
+    let result = client.simple(sql);
+    ensure!(result.as_ref().err().and_then(|it| it.code()) == Some(code), "{sql}: {result:?}");
+    Ok(())
+}
+
+/// Creates a table with 100 rows on two shards.
+fn start() -> Result<(Database, Client)> {
+    let database = Database::start(2)?;
+    let mut client = database.connect()?;
+    client.simple(
+        "CREATE TABLE t (id int, tag text, v int, PRIMARY KEY (id, tag)) \
+         WITH (shard_by = 'hash(id)'); \
+         INSERT INTO t SELECT g, 'a', 0 FROM generate_series(1, 100) g",
+    )?;
+    Ok((database, client))
+}
+
+#[test]
+fn partial_commit_is_listed_with_the_keys_of_all_shards_until_it_is_cleared() -> Result<()> {
+    let (database, mut client) = start()?;
+    database.faults.plan([(1, LoseAnswer), (4, Refuse), (6, Refuse)]);
+    expect_error(&mut client, "UPDATE t SET v = 0", "40003")?;
+    expect_error(&mut client, "CREATE TABLE u WITH (shard_by = 'hash(id)') AS TABLE t", "CX001")?;
+    expect_error(&mut client, "UPDATE t SET v = 1 WHERE id <= 10", "CX001")?;
+    // The background audit finds it.
+    await_value(&mut client, METRIC, "1")?;
+    let matching = "SELECT count(*) FROM t, cortex.partial_commits \
+        WHERE format('(id, tag)=(%s, a)', id) = ANY (keys) AND is_committed = (v = 1) \
+        AND has_all_keys AND table_name = 't' AND database_name = current_database()";
+    await_value(&mut client, matching, "10")?;
+    await_value(
+        &mut client,
+        "SELECT count(*) FROM cortex.problems WHERE kind = 'partial_commit'",
+        "1",
+    )?;
+    client.simple("DROP TABLE t")?;
+    let ids = client.simple("SELECT transaction_id FROM cortex.partial_commits LIMIT 1")?.text();
+    let id: String = ids.into_iter().flatten().flatten().collect();
+    let clear = format!("SELECT cortex.clear_partial_commit({id})");
+    client.simple(&clear)?;
+    expect_error(&mut client, &clear, "42704")?;
+    await_value(&mut client, KEYS, "0")
+}
+
+#[test]
+fn keys_of_a_partial_commit_are_limited_and_need_select() -> Result<()> {
+    let (database, mut client) = start()?;
+    database.faults.plan([(2, Refuse)]);
+    expect_error(&mut client, "DELETE FROM t", "CX001")?;
+    let sizes = "SELECT concat_ws(' ', sum(writes), sum(cardinality(keys)), bool_or(has_all_keys)) \
+                 FROM cortex.partial_commits";
+    await_value(&mut client, sizes, "100 32 f")?;
+    client.simple("CREATE ROLE watcher; SET ROLE watcher")?;
+    expect_error(&mut client, KEYS, "42501")?;
+    for (change, n_shown) in [
+        ("GRANT pg_monitor TO watcher", "0"),
+        ("GRANT SELECT ON t TO watcher", "2"),
+        ("ALTER TABLE t ENABLE ROW LEVEL SECURITY", "0"),
+    ] {
+        client.simple(&format!("RESET ROLE; {change}; SET ROLE watcher"))?;
+        await_value(&mut client, KEYS, n_shown)?;
+    }
+    expect_error(&mut client, "SELECT cortex.clear_partial_commit(1)", "42501")
+}
