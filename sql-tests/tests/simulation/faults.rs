@@ -178,6 +178,18 @@ pub async fn inject_until(end: Duration, targets: &[ShardId]) {
     }
 }
 
+/// In one run of three, sets the wall clocks of processes forward and back. They stay wrong.
+pub async fn jump_clocks_until(end: Duration) {
+    let has_jumps = random::one_in(3);
+    while has_jumps && clock::now() < end {
+        let victim = random::pick(&process::all().iter().collect::<Vec<_>>());
+        let seconds = random::pick(&[-1, 1]) * random::pick(&[0, 2, 30, 3600, 40_000_000]);
+        history::note(format_args!("FAULT the clock of {victim} is off by {seconds} s"));
+        victim.clock_error_seconds.set(seconds);
+        sleep(random::millis(100..1000)).await;
+    }
+}
+
 /// Injects a fault when a replica has written one of the next log entries but not yet synced it.
 async fn inject_during_commit(shard: ShardId, time: Duration) {
     let leader = process::leader_of(shard).map(|leader| leader.index);
@@ -192,7 +204,12 @@ async fn inject_during_commit(shard: ShardId, time: Duration) {
             n_skipped -= 1;
             return false;
         }
-        Fault::random(Some(shard)).inject(writer, time);
+        if random::one_in(6) {
+            let fault = random::pick(&[Fault::Kill, Fault::PowerLoss, Fault::Pause]);
+            fault.inject(random::pick(&process::of_kind(Kind::Gateway)), time);
+        } else {
+            Fault::random(Some(shard)).inject(writer, time);
+        }
         fired.set(true);
         true
     })));

@@ -6,14 +6,14 @@ use std::cell::Cell;
 
 use anyhow::{Result, ensure};
 use cortex_shard_api::ShardId;
-use futures::future::join;
+use futures::future::{join, join3};
 
 use crate::{
     client::Client,
     cluster::{self, check_converged, eventually},
     faults,
     scripts::{HOME, SETTLE, UNTIL_HEALED, at_next_entry, clients, leader_of, read},
-    workloads::migrations,
+    workloads::{Workload, migrations, partial_commits::PartialCommits, sequences::Sequences},
     world::{clock::millis, history, random, tasks::sleep},
 };
 
@@ -53,7 +53,18 @@ pub async fn run() -> Result<()> {
         drop(operator.run(format!("SELECT cortex.promote({HOME})")).await);
         faults::heal();
     };
-    join(changes, failover).await;
+    let workloads: [&dyn Workload; 2] = [&PartialCommits::without_raft(), &Sequences::default()];
+    let writes = async {
+        let mut writer = Client::of_any_gateway("writer");
+        while !is_lost.get() {
+            drop(random::pick(&workloads).step(&mut writer).await);
+            sleep(random::millis(0..200)).await;
+        }
+    };
+    join3(changes, writes, failover).await;
+    for workload in workloads {
+        eventually("check the data", async || workload.check(&mut operator).await).await?;
+    }
 
     let [recorded, tables] =
         eventually("read", async || migrations::read(&mut operator).await).await?;

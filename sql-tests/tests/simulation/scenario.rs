@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::{join, join_all, join3};
+use futures::future::{join_all, join3};
 
 use crate::{
     client::Client,
@@ -24,8 +24,9 @@ pub async fn run() -> Result<()> {
     let end = clock::now() + duration.unwrap_or_default();
     let targets: Vec<_> = workloads.iter().flat_map(|it| it.critical_shards()).copied().collect();
 
-    let has_damage = random::one_in(4);
     let names: Vec<_> = workloads.iter().map(|workload| workload.name()).collect();
+    // Two voters do not tolerate a lost disk.
+    let has_damage = random::one_in(4) && !names.contains(&workloads::membership::NAME);
     history::note(format_args!(
         "workloads: [{}]; damaged directory: {has_damage}",
         names.join(", ")
@@ -37,7 +38,7 @@ pub async fn run() -> Result<()> {
     let faults = async {
         let n_sources = random::pick(&[1, 1, 2]);
         let sources = (0..n_sources).map(|_| faults::inject_until(end, &targets));
-        join(join_all(sources), sleep(end - clock::now())).await;
+        join3(join_all(sources), faults::jump_clocks_until(end), sleep(end - clock::now())).await;
         faults::heal();
     };
     let damage =

@@ -3,12 +3,14 @@
 pub mod administration;
 mod advisory_locks;
 mod ledger;
+pub mod membership;
 pub mod migrations;
 mod moves;
+pub mod partial_commits;
 mod references;
 mod row_ids;
 mod schema_changes;
-mod sequences;
+pub mod sequences;
 mod transactions;
 
 use std::time::Duration;
@@ -53,8 +55,10 @@ pub fn all() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(administration::Administration),
         Box::<advisory_locks::AdvisoryLocks>::default(),
+        Box::new(membership::Membership),
         Box::<migrations::Migrations>::default(),
         Box::<moves::Moves>::default(),
+        Box::<partial_commits::PartialCommits>::default(),
         Box::<references::References>::default(),
         Box::<row_ids::RowIds>::default(),
         Box::<schema_changes::SchemaChanges>::default(),

@@ -9,7 +9,7 @@ use std::{
 
 /// What `CLOCK_MONOTONIC` and `CLOCK_REALTIME` return when the simulation begins.
 const UPTIME_AT_START: Duration = Duration::from_secs(1_000_000);
-const UNIX_TIME_AT_START: Duration = Duration::from_secs(1_800_000_000);
+const UNIX_SECONDS_AT_START: u64 = 1_800_000_000;
 
 thread_local! {
     /// Time since the simulation began; `None` on threads that run no simulation.
@@ -44,7 +44,10 @@ pub(super) fn follow_runtime() {
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, out: *mut libc::timespec) -> i32 {
     let time = match (NOW.get(), clock) {
         (Some(now), libc::CLOCK_MONOTONIC) => UPTIME_AT_START + now,
-        (Some(now), libc::CLOCK_REALTIME) => UNIX_TIME_AT_START + now,
+        (Some(now), libc::CLOCK_REALTIME) => {
+            let error = super::process::current().map_or(0, |it| it.clock_error_seconds.get());
+            Duration::from_secs(UNIX_SECONDS_AT_START.saturating_add_signed(error)) + now
+        }
         // SAFETY: the system call has the same contract as this function.
         _ => return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, out) } as i32,
     };

@@ -53,6 +53,8 @@ pub struct Process {
     pub replica_of: Cell<Option<u32>>,
     /// True while a damaged directory is a reason to exit with an error.
     pub may_fail: Cell<bool>,
+    /// The error of the wall clock. The monotonic clock has none.
+    pub clock_error_seconds: Cell<i64>,
     pub(super) disk: Disk,
     is_up: Cell<bool>,
     has_power: Cell<bool>,
@@ -82,6 +84,7 @@ pub(super) fn topology() -> Vec<Process> {
         number,
         replica_of: Cell::new(None),
         may_fail: Cell::new(false),
+        clock_error_seconds: Cell::new(0),
         disk: Disk::default(),
         is_up: Cell::new(false),
         has_power: Cell::new(true),
