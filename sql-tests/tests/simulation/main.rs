@@ -84,37 +84,23 @@ fn shard_fails_over_while_voters_cannot_reach_the_meta_leader() -> Result<()> {
     check(partial_partitions::run, &seeds(0..1)?)
 }
 
+/// The seed also selects the scenario, so that all share one setup of the cluster.
 #[test]
-fn forced_promotion_fails_reads_of_lost_slots() -> Result<()> {
-    check(forced_promotions::after_missed_move, &seeds(0..1)?)
-}
-
-#[test]
-fn interrupted_forced_promotion_needs_force_again() -> Result<()> {
-    check(forced_promotions::with_killed_gateway, &seeds(0..2)?)
-}
-
-#[test]
-fn migration_is_published_only_with_its_synchronous_followers() -> Result<()> {
-    check(promotions::with_lost_synchronous_followers, &seeds(0..1)?)
-}
-
-#[test]
-fn tables_stay_readable_after_lost_meta_entries() -> Result<()> {
-    let seeds = seeds(0..1)?;
-    check(lost_meta_entries::during_rewrite, &seeds)?;
-    check(lost_meta_entries::during_cutover, &seeds)?;
-    check(lost_meta_entries::during_migration, &seeds)
-}
-
-#[test]
-fn open_transaction_gets_40001_in_a_failover() -> Result<()> {
-    check(failovers::with_open_transactions, &seeds(0..1)?)
-}
-
-#[test]
-fn commit_in_a_failover_gets_its_outcome() -> Result<()> {
-    check(failovers::with_commits_in_flight, &seeds(0..2)?)
+fn lost_leaders_leave_known_outcomes() -> Result<()> {
+    const N_SCENARIOS: u64 = 8;
+    async fn selected() -> Result<()> {
+        match runner::SEED.get() % N_SCENARIOS {
+            0 => failovers::with_open_transactions().await,
+            1 => failovers::with_commits_in_flight().await,
+            2 => forced_promotions::after_missed_move().await,
+            3 => forced_promotions::with_killed_gateway().await,
+            4 => promotions::with_lost_synchronous_followers().await,
+            5 => lost_meta_entries::during_rewrite().await,
+            6 => lost_meta_entries::during_cutover().await,
+            _ => lost_meta_entries::during_migration().await,
+        }
+    }
+    check(selected, &seeds(0..N_SCENARIOS)?)
 }
 
 #[test]

@@ -7,6 +7,7 @@
 #![allow(unsafe_code)]
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     env,
     fs::{self, OpenOptions},
@@ -39,6 +40,11 @@ const FAILURES_MAX: usize = 50;
 
 /// Directory of the cluster that all seeds begin with.
 const TEMPLATE: &str = "template";
+
+thread_local! {
+    /// The seed that this process runs.
+    pub static SEED: Cell<u64> = const { Cell::new(0) };
+}
 
 /// The faults, statements and checks of one run.
 pub trait Scenario: AsyncFn() -> Result<()> + Copy + Send + Sync + 'static {}
@@ -128,6 +134,7 @@ fn run_seed(root: &Path, scenario: impl Scenario, seed: u64) -> Result<()> {
     copy_tree(Path::new("."), &directory)?;
     env::set_current_dir(directory)?;
     history::begin()?;
+    SEED.set(seed);
     world::random::reseed(seed)?;
     world::get().run(async move { scenario().await });
     ensure!(!history::has_violation(), "the seed has failed");
