@@ -6,6 +6,8 @@
 //!
 //! Shards have table locks too, but release them at the shard's commit, which precedes the
 //! catalog's. This module detects deadlocks among its own locks (40P01).
+//!
+//! Conflicting requests are served in arrival order, unless that order alone causes a deadlock.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -16,13 +18,17 @@ use std::{
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{Oid, TableMode, TxnId, client::TableLock};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::changes::TableChanges;
 
 /// Longest wait without `lock_timeout`, because deadlocks that involve a shard's row lock are not
 /// detected. It does not apply to a table whose rows are being copied: the copy waits for no lock.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Time for a waiter to reach the shards after its grant, before conflicting requests follow it.
+/// They cannot wait here for longer, because the shards would not detect their deadlocks.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 const READER: TableLock = TableLock::Mode(TableMode::AccessShare);
 const EXCLUDES_READERS: TableLock = TableLock::Mode(TableMode::AccessExclusive);
@@ -40,7 +46,29 @@ struct State {
     tables: HashMap<Oid, BTreeMap<TxnId, TableLock>>,
     /// The grants of each transaction, oldest first, each with the lock that it replaced.
     held: HashMap<TxnId, Vec<(Oid, Option<TableLock>)>>,
-    waiting: HashMap<TxnId, (Oid, TableLock)>,
+    waiting: HashMap<TxnId, Request>,
+    /// The waiters that were granted their locks, each with the end of its `HEAD_START`.
+    served: Vec<(TxnId, Request, Instant)>,
+    next_ticket: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    table: Oid,
+    lock: TableLock,
+    /// The arrival order.
+    ticket: u64,
+    /// True if waiting for earlier requests would be a deadlock.
+    skips_queue: bool,
+}
+
+/// Returns the mode that a lock has on the shards.
+fn mode_of(lock: TableLock) -> TableMode {
+    match lock {
+        TableLock::Shared => TableMode::RowExclusive,
+        TableLock::Exclusive => TableMode::AccessExclusive,
+        TableLock::Mode(mode) => mode,
+    }
 }
 
 /// Returns the lock of a transaction that took both. The modes of LOCK TABLE act like `Shared`
@@ -58,30 +86,80 @@ fn stronger(held: TableLock, lock: TableLock) -> TableLock {
 }
 
 impl State {
-    /// Returns the transactions that block this request: holders of a conflicting lock and, for a
-    /// new holder, waiters for an exclusive lock, which would otherwise starve.
-    fn blockers(&self, txn: TxnId, table: Oid, lock: TableLock) -> Vec<TxnId> {
-        let holders = self.tables.get(&table);
+    fn request(&mut self, table: Oid, lock: TableLock) -> Request {
+        self.next_ticket += 1;
+        Request { table, lock, ticket: self.next_ticket, skips_queue: false }
+    }
+
+    fn lock_of(&self, txn: TxnId, table: Oid) -> Option<TableLock> {
+        self.tables.get(&table)?.get(&txn).copied()
+    }
+
+    fn conflicting_holders(&self, txn: TxnId, Request { table, lock, .. }: Request) -> Vec<TxnId> {
         // Readers hold no lock in the shards, so LOCK TABLE must wait for them here.
-        let own = holders.and_then(|holders| holders.get(&txn));
-        let awaits_readers = lock == EXCLUDES_READERS && own != Some(&EXCLUDES_READERS);
+        let awaits_readers =
+            lock == EXCLUDES_READERS && self.lock_of(txn, table) != Some(EXCLUDES_READERS);
         let conflicts = |held: TableLock| {
             [lock, held].contains(&TableLock::Exclusive) || awaits_readers && held == READER
         };
-        let mut blockers: Vec<TxnId> = holders
-            .into_iter()
-            .flatten()
+        let holders = self.tables.get(&table).into_iter().flatten();
+        holders
             .filter(|(holder, held)| **holder != txn && conflicts(**held))
-            .map(|(holder, _)| *holder)
-            .collect();
-        if lock != TableLock::Exclusive && own.is_none() && !self.waiting.is_empty() {
-            blockers.extend(self.waiting.iter().filter_map(|(waiter, wanted)| {
-                let is_ahead = *wanted == (table, TableLock::Exclusive)
-                    || lock == READER && *wanted == (table, EXCLUDES_READERS);
-                (*waiter != txn && is_ahead).then_some(*waiter)
-            }));
+            .map(|it| *it.0)
+            .collect()
+    }
+
+    /// Returns the transactions that block a request: the holders of a conflicting lock and, for a
+    /// new holder, the earlier requests that it must not overtake.
+    fn blockers(&self, txn: TxnId, request: Request) -> Vec<TxnId> {
+        let Request { table, lock, ticket, skips_queue } = request;
+        let mut blockers = self.conflicting_holders(txn, request);
+        let has_queue = !self.waiting.is_empty() || !self.served.is_empty();
+        if !has_queue || skips_queue || self.lock_of(txn, table).is_some() {
+            return blockers;
+        }
+        let is_ahead = |other: &Request| {
+            other.table == table
+                && other.ticket < ticket
+                && mode_of(other.lock).conflicts_with(mode_of(lock))
+        };
+        for (waiter, other) in self.waiting.iter().filter(|it| is_ahead(it.1)) {
+            // A blocked LOCK TABLE may wait for a reader that waits for `txn` on a shard.
+            if other.lock == TableLock::Exclusive
+                || lock == READER
+                || self.conflicting_holders(*waiter, *other).is_empty()
+            {
+                blockers.push(*waiter);
+            }
+        }
+        for (holder, other, until) in &self.served {
+            if lock != READER
+                && is_ahead(other)
+                && Instant::now() < *until
+                && !blockers.contains(holder)
+            {
+                blockers.push(*holder);
+            }
         }
         blockers
+    }
+
+    fn is_deadlocked(&self, txn: TxnId) -> bool {
+        self.awaited(txn).contains(&txn)
+    }
+
+    /// Lets the oldest queued requests in a cycle overtake others, until `txn` is in no cycle.
+    /// Returns false if a cycle remains.
+    fn reorder(&mut self, txn: TxnId) -> bool {
+        while self.is_deadlocked(txn) {
+            let queued = self.waiting.iter().filter(|&(&waiter, &request)| {
+                self.blockers(waiter, request) != self.conflicting_holders(waiter, request)
+                    && self.is_deadlocked(waiter)
+            });
+            let Some((&oldest, _)) = queued.min_by_key(|it| it.1.ticket) else { return false };
+            self.waiting.entry(oldest).and_modify(|it| it.skips_queue = true);
+        }
+        true
     }
 
     fn grant(&mut self, txn: TxnId, table: Oid, lock: TableLock) {
@@ -100,8 +178,8 @@ impl State {
         let mut seen = HashSet::new();
         let mut queue = vec![txn];
         while let Some(waiter) = queue.pop() {
-            let Some((table, lock)) = self.waiting.get(&waiter) else { continue };
-            for blocker in self.blockers(waiter, *table, *lock) {
+            let Some(request) = self.waiting.get(&waiter) else { continue };
+            for blocker in self.blockers(waiter, *request) {
                 if seen.insert(blocker) {
                     queue.push(blocker);
                 }
@@ -129,7 +207,8 @@ impl TableLocks {
     /// Acquires a lock if it is free. This is the path of almost every statement.
     pub fn try_lock(&self, txn: TxnId, table: Oid, lock: TableLock) -> bool {
         let mut state = self.state.lock();
-        if !state.blockers(txn, table, lock).is_empty() {
+        let request = state.request(table, lock);
+        if !state.blockers(txn, request).is_empty() {
             return false;
         }
         state.grant(txn, table, lock);
@@ -138,14 +217,14 @@ impl TableLocks {
 
     /// Returns true if the transaction holds any lock on the table.
     pub fn is_held(&self, txn: TxnId, table: Oid) -> bool {
-        self.state.lock().tables.get(&table).is_some_and(|holders| holders.contains_key(&txn))
+        self.state.lock().lock_of(txn, table).is_some()
     }
 
     /// Returns each waiting transaction with the transactions that block it.
     pub fn waits(&self) -> Vec<(TxnId, Vec<TxnId>)> {
         let state = self.state.lock();
         let waiting = state.waiting.iter();
-        waiting.map(|(txn, (table, lock))| (*txn, state.blockers(*txn, *table, *lock))).collect()
+        waiting.map(|(txn, request)| (*txn, state.blockers(*txn, *request))).collect()
     }
 
     /// Acquires a lock, waiting if needed. Fails with 55P03 after `timeout`, and with 40P01 in a
@@ -167,18 +246,33 @@ impl TableLocks {
                 let released = self.released.notified();
                 {
                     let mut state = self.state.lock();
-                    if state.blockers(txn, table, lock).is_empty() {
+                    let request = state
+                        .waiting
+                        .get(&txn)
+                        .copied()
+                        .unwrap_or_else(|| state.request(table, lock));
+                    if state.blockers(txn, request).is_empty() {
                         state.grant(txn, table, lock);
+                        state.served.push((txn, request, Instant::now() + HEAD_START));
                         return Ok(());
                     }
-                    state.waiting.insert(txn, (table, lock));
-                    if state.awaited(txn).contains(&txn) {
-                        return Err(PgError::new(SqlState::DEADLOCK_DETECTED, "deadlock detected")
+                    state.waiting.insert(txn, request);
+                    if state.is_deadlocked(txn) {
+                        self.released.notify_waiters();
+                        if !state.reorder(txn) {
+                            // Otherwise a second member of the cycle could become a victim.
+                            state.waiting.remove(&txn);
+                            return Err(PgError::new(
+                                SqlState::DEADLOCK_DETECTED,
+                                "deadlock detected",
+                            )
                             .with_detail("Transactions wait for each other's table locks.")
                             .with_hint("The transaction was chosen as the victim. Retry it."));
+                        }
                     }
                 }
-                released.await;
+                // The end of a head start sends no notification.
+                let _ = tokio::time::timeout(HEAD_START, released).await;
             }
         };
         let limit = timeout.unwrap_or(WAIT_MAX);
@@ -240,6 +334,7 @@ impl TableLocks {
                 }
             }
         }
+        state.served.retain(|it| it.0 != txn);
         let anyone = !state.waiting.is_empty();
         drop(state);
         if anyone {
@@ -253,14 +348,16 @@ impl TableLocks {
         let held = state.tables.iter().flat_map(|(table, holders)| {
             holders.iter().map(|(txn, lock)| (*table, *txn, *lock, true))
         });
-        let waiting = state.waiting.iter().map(|(txn, (table, lock))| (*table, *txn, *lock, false));
+        let waiting = state.waiting.iter().map(|(txn, it)| (it.table, *txn, it.lock, false));
         held.chain(waiting).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{pin::pin, sync::Arc};
+
+    use futures::poll;
 
     use super::*;
 
@@ -285,6 +382,42 @@ mod tests {
         waiter.await.expect("joins").expect("granted");
         locks.release(TxnId(2));
         assert!(locks.snapshot().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn conflicting_waiters_are_served_in_arrival_order() {
+        use TableLock::{Exclusive, Shared};
+        for (held, first, second) in [
+            (READER, EXCLUDES_READERS, EXCLUDES_READERS),
+            (Shared, Exclusive, Exclusive),
+            (Exclusive, Shared, Exclusive),
+            (Exclusive, TableLock::Mode(TableMode::Share), Shared),
+        ] {
+            let locks = TableLocks::default();
+            assert!(locks.try_lock(TxnId(1), Oid(1), held));
+            let mut first = pin!(locks.lock(TxnId(2), Oid(1), first, None));
+            let mut second = pin!(locks.lock(TxnId(3), Oid(1), second, None));
+            assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
+            locks.release(TxnId(1));
+            assert!(poll!(&mut second).is_pending());
+            first.await.expect("granted");
+            assert!(poll!(&mut second).is_pending());
+            locks.release(TxnId(2));
+            second.await.expect("granted");
+        }
+    }
+
+    #[tokio::test]
+    async fn request_overtakes_a_waiter_to_avoid_a_deadlock() {
+        let (locks, a, b) = (TableLocks::default(), Oid(1), Oid(2));
+        assert!(locks.try_lock(TxnId(1), a, TableLock::Shared));
+        assert!(locks.try_lock(TxnId(2), b, TableLock::Shared));
+        let mut change = pin!(locks.lock(TxnId(3), a, TableLock::Exclusive, None));
+        let mut queued = pin!(locks.lock(TxnId(2), a, TableLock::Shared, None));
+        let mut last = pin!(locks.lock(TxnId(1), b, TableLock::Exclusive, None));
+        assert!(poll!(&mut change).is_pending() && poll!(&mut queued).is_pending());
+        assert!(poll!(&mut last).is_pending());
+        queued.await.expect("granted");
     }
 
     #[tokio::test]
