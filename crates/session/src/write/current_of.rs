@@ -59,6 +59,15 @@ pub(super) async fn find_current_row(
     env.functions.names.return_portal(name, portal);
     let mut current = None;
     if let Some(key) = key? {
+        if !key.starts_with(&key::storage_prefix(table.storage)) {
+            let message = format!(
+                "cannot use cursor \"{name}\": table \"{}\" was truncated or rewritten",
+                table.name
+            );
+            return Err(PgError::new(SqlState::OBJECT_IN_USE, message).with_hint(
+                "Close the cursor before the schema change, and declare it again afterwards.",
+            ));
+        }
         let shard = env.reads.readers().get(key::shard_of_key(table, &key))?;
         let (context, keys) = (env.reads.read_base(), vec![key.clone()]);
         let found = shard.get(GetRequest { context, table: table.clone(), keys }).await?;
