@@ -22,6 +22,11 @@ pub(crate) const PARTIAL_COMMITS: [u8; 2] = [PREFIX, 5];
 /// Limit on the attempts of a guarded write. Each conflict is another process's success.
 pub(crate) const TRIES_MAX: usize = 10;
 
+/// Returns the key that lists the tables which a version dropped. The keys form a ring of 16,384.
+pub(crate) fn dropped_fences(version: u64) -> Vec<u8> {
+    [&[PREFIX, 24][..], &((version % (1 << 14)) as u16).to_be_bytes()].concat()
+}
+
 pub(crate) fn required_position(shard: ShardId) -> Vec<u8> {
     [&[PREFIX, 0][..], &shard.0.to_be_bytes()].concat()
 }

@@ -10,6 +10,8 @@ pub mod hold;
 
 pub mod expiring;
 
+mod dropped_fences;
+
 pub mod vector_indexes;
 
 pub mod objects;

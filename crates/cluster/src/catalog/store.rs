@@ -25,14 +25,13 @@ use cortex_shard_api::{
     LogIndex, Oid, ShardError, ShardId, StorageId,
     client::{MetaWrite, RequestContext, ShardClient},
     cluster::{ClusterLock, Report},
-    descriptor::Fence,
 };
 use parking_lot::{Mutex as SyncMutex, MutexGuard};
 use tokio::sync::{Mutex, watch};
 
 use super::{
     databases::Views,
-    expiring,
+    dropped_fences, expiring,
     head::{Head, LOCKS_SINCE},
     mirror, objects, pending,
     storage_hold::StorageHold,
@@ -549,7 +548,7 @@ impl CatalogStore {
         }
     }
 
-    /// Like `drop_storages`, and also removes the fences of dropped tables.
+    /// Like `drop_storages`, and also updates the fences of dropped tables.
     pub fn drop_with_fences(&self, storages: Vec<StorageId>, tables: Vec<Oid>) {
         if !storages.is_empty() || !tables.is_empty() {
             drop_later(self, storages, tables, DROP_DELAY);
@@ -651,8 +650,7 @@ async fn drop_on(
     shard.drop_storage(storages).await
 }
 
-/// Deletes storage on every data shard after a delay, then the fences of dropped tables. Shards
-/// reject the deleted storages if an outdated gateway still uses them.
+/// Deletes storage on every data shard after a delay, then updates the fences of dropped tables.
 fn drop_later(store: &CatalogStore, storages: Vec<StorageId>, tables: Vec<Oid>, delay: Duration) {
     let (cluster, version) = (Arc::downgrade(&store.cluster), store.version());
     tokio::spawn(async move {
@@ -664,15 +662,15 @@ fn drop_later(store: &CatalogStore, storages: Vec<StorageId>, tables: Vec<Oid>, 
             tracing::info!("postponed the deletion of dropped storage to the next start");
             return;
         }
+        let fences = dropped_fences::rotate(&cluster, &*meta, version, &tables).await;
         for (id, shard) in cluster.shards.all().iter().filter(|(id, _)| **id != ShardId::META) {
             if let Err(error) = drop_on(&*meta, &**shard, version, storages.clone()).await {
                 tracing::warn!(shard = %id, %error, "could not delete dropped storage until the next start");
                 continue;
             }
-            for tables in tables.chunks(FENCES_PER_REQUEST) {
-                let gone = tables.iter().map(|table| Fence::Shape { table: *table, version: 0 });
-                if let Err(error) = shard.fence(&RequestContext::default(), gone.collect()).await {
-                    tracing::debug!(shard = %id, %error, "could not remove the fences of dropped tables");
+            for fences in fences.chunks(FENCES_PER_REQUEST) {
+                if let Err(error) = shard.fence(&RequestContext::default(), fences.to_vec()).await {
+                    tracing::debug!(shard = %id, %error, "could not update the fences of dropped tables");
                 }
             }
         }

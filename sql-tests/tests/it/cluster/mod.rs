@@ -20,6 +20,7 @@ mod joining;
 mod kills;
 mod lagging;
 mod late_joins;
+mod late_readers;
 mod leases;
 mod led_moves;
 mod limits;
