@@ -192,10 +192,12 @@ impl History {
     }
 
     /// Whether a view that shows the log up to `at` may serve a request of this version.
-    fn serves(&self, at: LogIndex, version: u64) -> bool {
+    fn serves(&self, key: FenceKey, at: LogIndex, version: u64) -> bool {
         let position = self.entries.partition_point(|entry| entry.index <= at);
         let least = position.checked_sub(1).and_then(|before| self.entries.get(before));
-        let next = self.entries.get(position);
+        // A change of privileges brings no data that an earlier view would lack.
+        let is_placement = matches!(key, FenceKey::Placement(_));
+        let next = self.entries[position..].iter().find(|it| is_placement || it.excused.is_none());
         at >= self.known_from
             && least.is_none_or(|least| version >= least.version)
             && next.is_none_or(|next| version < next.version)
@@ -281,7 +283,7 @@ impl Fences {
         let histories = self.0.histories.read();
         for (key, version) in FenceKey::of_table(table) {
             if let Some(history) = histories.get(&key)
-                && !history.serves(at, version)
+                && !history.serves(key, at, version)
             {
                 return Err(ShardError::StaleEpoch { shard, current: history.current() });
             }
@@ -326,14 +328,17 @@ impl Fences {
 mod tests {
     use super::*;
 
+    const KEY: FenceKey = FenceKey::Shape(Oid(1));
+
     #[test]
     fn a_view_is_judged_by_its_own_time() {
         let mut history = History::default();
-        assert!(history.serves(LogIndex(5), 0) && history.serves(NOW, 7));
+        assert!(history.serves(KEY, LogIndex(5), 0) && history.serves(KEY, NOW, 7));
         history.raise(3, LogIndex(40), None);
         history.raise(2, LogIndex(50), None);
         history.raise(4, LogIndex(70), None);
-        let serves = |at| (0..6).filter(|v| history.serves(LogIndex(at), *v)).collect::<Vec<_>>();
+        let serves =
+            |at| (0..6).filter(|v| history.serves(KEY, LogIndex(at), *v)).collect::<Vec<_>>();
         assert_eq!(serves(39), [0, 1, 2]);
         assert_eq!(serves(40), [3]);
         assert_eq!(serves(69), [3]);
@@ -346,8 +351,8 @@ mod tests {
         for n in 1..=HISTORY_MAX as u64 + 2 {
             history.raise(n, LogIndex(n * 10), None);
         }
-        assert!(!(0..30).any(|version| history.serves(LogIndex(25), version)));
-        assert!(history.serves(LogIndex(30), 3) && history.serves(LogIndex(45), 4));
+        assert!(!(0..30).any(|version| history.serves(KEY, LogIndex(25), version)));
+        assert!(history.serves(KEY, LogIndex(30), 3) && history.serves(KEY, LogIndex(45), 4));
     }
 
     #[test]

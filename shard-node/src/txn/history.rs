@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     core::Core,
-    fences::{FenceKey, Raised},
+    fences::{FenceKey, Raised, Used},
     stats::storage_of,
 };
 
@@ -189,11 +189,22 @@ pub(super) fn validate(
 ) -> Result<(), ShardError> {
     set.inspect(|reads| {
         // After a move or a rewrite, the rows change under other keys or on another shard.
-        let is_fenced = |(key, version): (FenceKey, u64)| {
-            core.fences.current(key) > version
-                || fences.iter().any(|raised| raised.key == key && raised.version > version)
+        let is_fenced = |used: Used| match used.key {
+            FenceKey::Shape(_) => {
+                core.fences.check_used(&[used]).is_err()
+                    || fences.iter().any(|it| it.forbids(&used))
+            }
+            // A move excuses writers outside of its ranges, but their reads may lie inside.
+            FenceKey::Placement(_) => {
+                core.fences.current(used.key) > used.version
+                    || fences.iter().any(|it| it.key == used.key && it.version > used.version)
+            }
         };
-        let is_replaced = |it: &&TableDescriptor| FenceKey::of_table(it).into_iter().any(is_fenced);
+        let is_replaced = |it: &&TableDescriptor| {
+            FenceKey::of_table(it)
+                .into_iter()
+                .any(|(key, version)| is_fenced(Used { table: it.oid, key, version }))
+        };
         if let Some(table) = reads.tables().find(is_replaced) {
             return Err(ShardError::ReadConflict { table: Some(table.qualified_name()) });
         }

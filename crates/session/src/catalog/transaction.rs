@@ -152,7 +152,7 @@ pub struct CatalogTransaction {
 const PLANS_MAX: usize = 100;
 
 /// The protocol version that introduced `Fence::Privileges`.
-const PRIVILEGE_FENCES_SINCE: u32 = 14;
+pub(crate) const PRIVILEGE_FENCES_SINCE: u32 = 14;
 
 impl CatalogTransaction {
     /// Begins a catalog transaction on the newest version.

@@ -18,6 +18,8 @@ pub(crate) struct Snapshot {
     pub held: Held,
     /// False while a process of an earlier release runs.
     pub allows_writes: bool,
+    /// True if tables take the versions that REVOKE has given them, which writes need.
+    pub follows_revocations: bool,
     /// The last result of `catalog_under`.
     pub governed: Mutex<Option<Arc<Catalog>>>,
 }
@@ -32,7 +34,18 @@ impl Snapshot {
         cached.take_if(|it| it.authoritative().version < newest.version);
         cached
             .get_or_insert_with(|| {
-                Arc::new(Catalog { newest: Some(newest), ..Catalog::clone(&self.catalog) })
+                let mut catalog = Catalog::clone(&self.catalog);
+                if self.follows_revocations {
+                    for (oid, old, new) in self.catalog.tables.changes(&newest.tables) {
+                        if let Some((old, new)) = old.zip(new)
+                            && old.descriptor.version < new.descriptor.version
+                            && newest.changes_only_grants(&self.catalog, *oid)
+                        {
+                            catalog.tables.insert(*oid, new.clone());
+                        }
+                    }
+                }
+                Arc::new(Catalog { newest: Some(newest), ..catalog })
             })
             .clone()
     }

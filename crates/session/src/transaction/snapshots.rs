@@ -12,6 +12,7 @@ use cortex_shard_api::{
 
 use super::{exported::Snapshot, serializable::Footprint};
 use crate::{
+    catalog::transaction::PRIVILEGE_FENCES_SINCE,
     session::{Session, functions::SessionHandle},
     settings::Settings,
     transaction::Transaction,
@@ -55,6 +56,8 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
                     catalog,
                     held,
                     allows_writes,
+                    follows_revocations: !modes.read_only
+                        && session.gateway.supports(PRIVILEGE_FENCES_SINCE),
                     governed: Default::default(),
                 });
                 keep_snapshot(session, snapshot, tracks_reads.then(Footprint::default));

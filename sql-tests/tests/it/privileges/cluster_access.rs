@@ -205,6 +205,28 @@ fn snapshot_transaction_does_not_outlive_a_change_of_its_policies() -> Result<()
 }
 
 #[test]
+fn snapshot_transaction_commits_after_the_revocation_of_another_role() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let (mut admin, mut writer) = (server.connect()?, server.connect()?);
+    run(&mut admin, "CREATE ROLE other\nCREATE TABLE t (id int)\nCREATE TABLE u (id int)")?;
+    for level in ["REPEATABLE READ", "SERIALIZABLE"] {
+        for written in ["t", "u"] {
+            run(&mut admin, "GRANT ALL ON t TO other")?;
+            run(&mut writer, &format!("BEGIN ISOLATION LEVEL {level}\nTABLE t"))?;
+            run(&mut admin, "REVOKE ALL ON t FROM other")?;
+            run(&mut writer, &format!("INSERT INTO {written} VALUES (1)\nTABLE t\nCOMMIT"))?;
+        }
+    }
+    // A conflict is still found across the two versions of the table.
+    run(&mut admin, "GRANT ALL ON t TO other")?;
+    run(&mut writer, "BEGIN ISOLATION LEVEL SERIALIZABLE\nTABLE t")?;
+    run(&mut admin, "REVOKE ALL ON t FROM other\nINSERT INTO t VALUES (2)")?;
+    assert_eq!(value(&mut writer, "SELECT count(*) FROM t")?, "2");
+    assert_eq!(failure(writer.simple("INSERT INTO u VALUES (1); COMMIT"))?.code, "40001");
+    Ok(())
+}
+
+#[test]
 fn estimates_do_not_depend_on_hidden_values() -> Result<()> {
     let server = CortexServer::start(1)?;
     let mut client = server.connect()?;
