@@ -13,7 +13,7 @@ use std::{collections::HashMap, fmt, mem, sync::Arc};
 use cortex_catalog::OutputColumn;
 use cortex_cluster::clock::now_micros;
 use cortex_errors::{PgError, SqlState};
-use cortex_shard_api::Datum;
+use cortex_shard_api::{Datum, Oid};
 use parking_lot::Mutex;
 
 use crate::{
@@ -39,11 +39,20 @@ pub struct Statement {
     pub prepared_micros: i64,
     /// Number of times it was bound. The plan does not depend on the parameters.
     pub runs: i64,
+    /// The domains that PREPARE declared, by parameter. The plan has their base types.
+    pub domains: Vec<Option<Oid>>,
 }
 
 impl Statement {
     pub fn new(prepared: Option<Arc<Prepared>>, sql: Arc<str>, is_from_sql: bool) -> Statement {
-        Statement { prepared, sql, is_from_sql, prepared_micros: now_micros(), runs: 0 }
+        Statement {
+            prepared,
+            sql,
+            is_from_sql,
+            prepared_micros: now_micros(),
+            runs: 0,
+            domains: Vec::new(),
+        }
     }
 }
 

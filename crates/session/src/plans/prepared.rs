@@ -2,24 +2,28 @@
 //!
 //! `session::run` runs the statement, and `cortex_session_api::names` stores the names.
 
-use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
+use std::{collections::BTreeMap, convert::Infallible, ops::ControlFlow, sync::Arc};
 
 use cortex_errors::{PgError, SqlState};
-use cortex_planner::bind::{
-    Binder, Clause, Scope,
-    ddl::DdlCommand,
-    types::{Target, data_type},
-};
+use cortex_functions::registry::CastContext;
+use cortex_planner::bind::{Binder, Clause, Scope, ddl::DdlCommand, types::Target};
+use cortex_planner::catalog::{Catalog, dependencies::type_object};
 use cortex_session_api::{
     names::{Names, Statement, no_statement},
     parse::{Ast, Parsed, ParsedText, parse_type},
     statement::{Execution, Prepared},
 };
-use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, value::text};
+use cortex_shard_api::{
+    Datum, Oid, ScalarExpr, SqlType, TypeMod,
+    value::{row_type::RowTypeId, text},
+};
 use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal, walk};
 use sqlparser::ast::{self, Expr, Value};
 
-use super::{plan::PreparedPlan, prepare::prepare_now};
+use super::{
+    plan::PreparedPlan,
+    prepare::{prepare_now, with_row_parameters},
+};
 use crate::{
     routines::evaluate_all,
     session::{Session, environment::Environment},
@@ -33,15 +37,28 @@ pub(crate) fn run_prepare(
     prepare: &Parsed,
 ) -> Result<Execution, PgError> {
     env.functions.names.check_new_statement(name)?;
-    let types = types
-        .iter()
-        .map(|text| Ok(Some(data_type(&parse_type(text)?)?.ty)))
-        .collect::<Result<Vec<Option<SqlType>>, PgError>>()?;
+    let (namespace, settings) = (env.namespace(), env.eval_context().settings);
+    let binder = Binder::for_principal(
+        env.settings.principal(),
+        &namespace,
+        &settings,
+        prepare.sql.clone(),
+        Vec::new(),
+    );
+    let (mut parameters, mut domains, mut rows) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for (index, text) in types.iter().enumerate() {
+        let (ty, domain) = binder.named_type(&parse_type(text)?)?;
+        let is_row = RowTypeId::of(ty).is_some();
+        rows.extend(is_row.then_some((index, ty)));
+        parameters.push(Some(if is_row { SqlType::Text } else { ty.ty }));
+        domains.push(domain);
+    }
     let parsed =
         Parsed { sql: statement.sql.clone(), offset: 0, ast: Arc::new(statement.ast.clone()) };
-    let prepared = prepare_now(env, &parsed, types)?;
+    let prepared =
+        with_row_parameters(env.routines, &rows, || prepare_now(env, &parsed, parameters))?;
     let statement = Statement::new(Some(Arc::new(prepared)), prepare.sql.clone(), true);
-    env.functions.names.keep_statement(name, statement)?;
+    env.functions.names.keep_statement(name, Statement { domains, ..statement })?;
     Ok(Execution::command("PREPARE"))
 }
 
@@ -76,8 +93,10 @@ pub(crate) async fn executed(
             arguments.len()
         )));
     }
-    let (arguments, eval) =
-        (bind_arguments(&session.environment(), &prepared, arguments)?, session.eval_context());
+    let (arguments, eval) = (
+        bind_arguments(&session.environment(), &prepared, &statement.domains, arguments)?,
+        session.eval_context(),
+    );
     let values = evaluate_all(session, &arguments, &[], &[], &eval).await?;
     Ok((prepared, values))
 }
@@ -104,12 +123,14 @@ pub(crate) async fn with_prepared_query(
     })?;
     let eval = session.eval_context();
     let mut constants = Vec::with_capacity(values.len());
-    for (value, ty) in values.iter().zip(&prepared.parameters) {
+    let catalog = session.catalog();
+    for (index, (value, ty)) in values.iter().zip(&prepared.parameters).enumerate() {
         let mut written = String::new();
         text::format(value, *ty, &eval.settings, &mut written);
         let is_null = matches!(value, Datum::Null);
         let literal = if is_null { "NULL".to_owned() } else { quote_literal(&written) };
-        constants.push(parse_expr(&format!("{literal}::{}", in_quotes(ty.catalog_name())))?);
+        let ty = prepared.rows.get(&index).copied().unwrap_or(TypeMod::plain(*ty));
+        constants.push(parse_expr(&format!("{literal}::{}", cast_name(&catalog, ty)))?);
     }
     let ControlFlow::Continue(()) = walk::expressions_mut(&mut query, |expr| {
         if let Expr::Value(value) = expr
@@ -128,10 +149,22 @@ pub(crate) async fn with_prepared_query(
     Ok(Some(DdlCommand::CreateTable(table)))
 }
 
+/// Returns the name of a type in a cast.
+fn cast_name(catalog: &Catalog, ty: TypeMod) -> String {
+    let defined = || {
+        let object = catalog.securable(type_object(ty, None)?.owner())?;
+        let schema = in_quotes(&catalog.schemas.get(&object.schema?)?.name);
+        let brackets = if ty.ty.element().is_some() { "[]" } else { "" };
+        Some(format!("{schema}.{}{brackets}", in_quotes(object.name)))
+    };
+    defined().unwrap_or_else(|| in_quotes(ty.ty.catalog_name()))
+}
+
 /// Binds the arguments of EXECUTE, cast to the parameters' types.
 fn bind_arguments(
     env: &Environment<'_>,
     prepared: &Prepared,
+    domains: &[Option<Oid>],
     arguments: &[Expr],
 ) -> Result<Vec<ScalarExpr>, PgError> {
     let namespace = env.namespace();
@@ -145,9 +178,15 @@ fn bind_arguments(
         Vec::new(),
     );
     let mut values = Vec::with_capacity(arguments.len());
-    for (argument, ty) in arguments.iter().zip(&prepared.parameters) {
-        let target = Target { column: "parameter", ty: TypeMod::plain(*ty) };
+    for (index, (argument, ty)) in arguments.iter().zip(&prepared.parameters).enumerate() {
+        let (ty, row) = (TypeMod::plain(*ty), prepared.rows.get(&index).copied());
+        let domain = domains.get(index).copied().flatten();
+        let base = domain.and_then(|it| namespace.catalog.types.get(&it)).map(|it| it.sql_type());
+        let target = Target { column: "parameter", ty: row.or(base).unwrap_or(ty) };
         let bound = binder.bind_assignment(argument, &Scope::empty(), Clause::Values, target)?;
+        let bound = binder.as_domain(bound, domain, Clause::Values)?;
+        // A statement receives a value of a named row type as text.
+        let bound = binder.coerce(bound, ty, CastContext::Explicit)?;
         binder.check_requirements()?;
         let Some(scalar) = bound.to_row_scalar() else {
             return Err(PgError::unsupported(

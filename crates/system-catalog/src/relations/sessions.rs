@@ -49,8 +49,18 @@ fn pg_settings(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 
 fn pg_prepared_statements(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for (name, statement) in source.session.names().statements() {
-        let types = statement.prepared.iter().flat_map(|prepared| &prepared.parameters);
-        let types = types.map(|ty| Datum::Oid(visible_type(*ty).oid())).collect();
+        let mut types = Vec::new();
+        if let Some(prepared) = &statement.prepared {
+            for (index, ty) in prepared.parameters.iter().enumerate() {
+                let domain = statement.domains.get(index).copied().flatten().map(|it| it.0);
+                let row = prepared
+                    .rows
+                    .get(&index)
+                    .copied()
+                    .map(cortex_shard_api::value::row_type::type_oid);
+                types.push(Datum::Oid(domain.or(row).unwrap_or_else(|| visible_type(*ty).oid())));
+            }
+        }
         rows.push([
             ("name", text(name)),
             ("statement", text(&statement.sql)),

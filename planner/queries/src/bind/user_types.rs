@@ -27,7 +27,7 @@ use crate::{
 
 impl Binder<'_> {
     /// A type as a statement names it, and its OID if it is a domain or an array of one.
-    pub(crate) fn named_type(&self, ty: &DataType) -> Result<(TypeMod, Option<Oid>), PlanError> {
+    pub fn named_type(&self, ty: &DataType) -> Result<(TypeMod, Option<Oid>), PlanError> {
         let stored = self.definition().and_then(|it| it.qualified_type(self.namespace, ty));
         let ty = stored.as_ref().unwrap_or(ty);
         let error = match data_type(ty) {
@@ -48,7 +48,7 @@ impl Binder<'_> {
     }
 
     /// Returns the value, checked against a domain or an array of a domain.
-    pub(crate) fn as_domain(
+    pub fn as_domain(
         &mut self,
         value: TypedExpr,
         domain: Option<Oid>,
