@@ -8,6 +8,7 @@
 mod claims;
 mod discovery;
 mod failover;
+mod lock_handover;
 mod relay;
 
 use std::{
@@ -41,6 +42,7 @@ use self::failover::{Search, keep};
 pub use self::{
     claims::Claims,
     discovery::{Contacts, serve_contacts},
+    lock_handover::LockHandover,
     relay::serve_relay,
 };
 use super::{

@@ -8,10 +8,11 @@
 //! locks from the previous process, and reports them (docs/adr/0013). The network layer is
 //! `remote`, and the gateway side is `advisory_client`.
 
+pub(crate) mod handover;
 mod table;
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
@@ -21,7 +22,11 @@ use cortex_shard_api::{
     cluster::LockId,
 };
 use parking_lot::Mutex;
-use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::{
+    Notify,
+    oneshot::{self, error::TryRecvError},
+    watch,
+};
 
 use self::table::{LOCKS_MAX, RequestOutcome, Table};
 use super::catalog::objects::is_guarded;
@@ -99,6 +104,14 @@ impl State {
         self.leases.get(&gateway).is_some_and(|lease| lease.number == number)
     }
 
+    /// Releases the locks that a gateway does not list. Returns the listed locks that are unknown.
+    fn keep_only(&mut self, gateway: u32, held: &[AdvisoryRequest]) -> Vec<AdvisoryRequest> {
+        let listed: HashSet<LockId> = held.iter().map(|it| it.id).collect();
+        let own = self.table.of_gateway(gateway).into_iter();
+        own.filter(|id| !listed.contains(id)).for_each(|id| self.leave(id));
+        held.iter().filter(|it| !self.table.is_known(it.id)).copied().collect()
+    }
+
     /// Restores the locks that a gateway held under the previous process. Returns false if another
     /// gateway holds one of them.
     fn reclaim(&mut self, gateway: u32, held: &[AdvisoryRequest]) -> bool {
@@ -114,11 +127,19 @@ impl State {
 pub(super) struct Advisory {
     state: Mutex<State>,
     pub lease: Duration,
+    /// True after `hand_over`. No later answer may reach a gateway.
+    pub is_closed: watch::Sender<bool>,
+    inherited: Notify,
 }
 
 impl Advisory {
     pub fn new(lease: Duration) -> Advisory {
-        Advisory { state: Mutex::default(), lease }
+        Advisory {
+            state: Mutex::default(),
+            lease,
+            is_closed: watch::Sender::new(false),
+            inherited: Notify::new(),
+        }
     }
 
     /// Delays grants, because gateways may still hold locks from a previous process.
@@ -159,21 +180,26 @@ impl Advisory {
             (lease.until, lease.session) = (until, caller.session);
             return LeaseAnswer::Kept { lease: renewal.lease, lasts };
         }
-        // Release the locks of an earlier lease that the gateway no longer lists.
-        state.end_lease(caller.gateway);
+        // The gateway has an earlier lease here if the handover overtook its list.
+        let unknown = state.keep_only(caller.gateway, &renewal.held);
         let is_quiet = state.quiet_until.is_some_and(|until| now < until);
         let number = rand::random::<u64>().max(1);
         let lease = Lease { number, until, session: caller.session };
         state.leases.insert(caller.gateway, lease);
-        if !(renewal.held.is_empty() || is_quiet && state.reclaim(caller.gateway, &renewal.held)) {
+        if !(unknown.is_empty() || is_quiet && state.reclaim(caller.gateway, &unknown)) {
             state.end_lease(caller.gateway);
             return LeaseAnswer::Lost;
         }
-        if caller.is_remote && !state.is_swept {
-            state.is_swept = true;
-            tokio::spawn(sweep(Arc::downgrade(self)));
+        if caller.is_remote {
+            self.start_sweeping(&mut state);
         }
         LeaseAnswer::Kept { lease: number, lasts }
+    }
+
+    fn start_sweeping(self: &Arc<Advisory>, state: &mut State) {
+        if !std::mem::replace(&mut state.is_swept, true) {
+            tokio::spawn(sweep(Arc::downgrade(self)));
+        }
     }
 
     pub async fn lock(
@@ -224,14 +250,19 @@ impl Advisory {
 
     /// Waits until locks may be granted, or until the deadline.
     async fn quiet(&self, until: Option<Instant>) -> bool {
-        let Some(quiet_until) = self.state.lock().quiet_until else { return true };
-        let end = until.map_or(quiet_until, |until| until.min(quiet_until));
-        tokio::time::sleep_until(end.into()).await;
-        if end < quiet_until {
-            return false;
+        loop {
+            let inherited = self.inherited.notified();
+            let Some(quiet_until) = self.state.lock().quiet_until else { return true };
+            let end = until.map_or(quiet_until, |until| until.min(quiet_until));
+            if tokio::time::timeout_at(end.into(), inherited).await.is_ok() {
+                continue;
+            }
+            if end < quiet_until {
+                return false;
+            }
+            self.state.lock().quiet_until = None;
+            return true;
         }
-        self.state.lock().quiet_until = None;
-        true
     }
 
     /// Releases the locks of a closed connection, unless a lease covers them.

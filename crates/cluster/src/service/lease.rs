@@ -3,13 +3,19 @@
 //! The service answers from memory. A leader that was frozen or cut off would otherwise grant
 //! locks that its successor has granted, too.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use cortex_shard_api::{cluster::ClusterError, replica::ReplicaRole};
+use cortex_shard_api::{cluster::ClusterError, ids::Term, replica::ReplicaRole};
 
 use super::{MetaService, MetaSession};
+use crate::advisory::Advisory;
 
 impl MetaService {
+    /// Returns the advisory locks with the term in which this service grants them.
+    pub(crate) fn lock_table(&self) -> Option<(Term, Arc<Advisory>)> {
+        Some((self.state.lock().own_replica.as_ref()?.term, self.advisory.clone()))
+    }
+
     /// Fails unless the meta shard has its lease, in the term in which this service was opened.
     pub(crate) async fn check_lease(&self) -> Result<(), ClusterError> {
         let term = self.state.lock().own_replica.as_ref().map(|own_replica| own_replica.term);
@@ -19,6 +25,7 @@ impl MetaService {
             && let Ok(status) = self.meta.replica_status().await
             && status.role != ReplicaRole::Follower
             && status.term == term
+            && !*self.advisory.is_closed.borrow()
         {
             return Ok(());
         }

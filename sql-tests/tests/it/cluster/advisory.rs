@@ -11,7 +11,8 @@ use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{
     ClusterServer, SetAtEnd,
     client::{Client, Target},
-    cluster::{Node, SHORT_LEASE},
+    cluster::{ClusterOptions, Host, Node, SHORT_LEASE},
+    patience::await_value,
 };
 
 /// Longer than a lease.
@@ -228,5 +229,41 @@ fn lock_table_holds_over_gateways() -> Result<()> {
     cluster.kill(Node::Gateway(1))?;
     second.simple("SET lock_timeout = 0")?;
     ensure!(second.simple("INSERT INTO t VALUES (1)")?.n_rows() == 1);
+    Ok(())
+}
+
+#[test]
+fn switchover_of_the_meta_leader_passes_the_locks_on() -> Result<()> {
+    let _alone = super::alone();
+    let prefix = ["env", "RUST_LOG=cortex_cluster=info"].map(String::from);
+    let host = Box::new(move |_| Host { prefix: prefix.to_vec(), ..Host::loopback() });
+    let options = ClusterOptions { n_metas: 3, host, ..ClusterOptions::new(1, 2)? };
+    let mut cluster = ClusterServer::start_with(options)?;
+    let (mut holder, mut other) = (cluster.connect(1)?, cluster.connect(2)?);
+    holder.simple("SELECT pg_advisory_lock(1)")?;
+    let metas = "FROM cortex.replicas WHERE shard_id = 0 AND state = 'up'";
+    for (n, step) in ["async", "raft", "shutdown"].into_iter().enumerate() {
+        await_value(&mut other, &format!("SELECT count(*) {metas}"), "3")?;
+        if step == "raft" {
+            other.simple("SELECT cortex.set_replication(0, 'raft')")?;
+            await_value(&mut other, &format!("SELECT count(*) {metas} AND votes"), "3")?;
+        }
+        let begun = Instant::now();
+        if step == "shutdown" {
+            let address = one(&mut other, &format!("SELECT address {metas} AND role = 'leader'"))?;
+            let leader =
+                cluster.nodes().find(|it| cluster.address(*it).is_ok_and(|it| it == address));
+            cluster.stop(leader.context("no leader")?)?;
+        } else {
+            other.simple("SELECT cortex.promote(0)")?;
+        }
+        assert_eq!(one(&mut other, "SELECT pg_try_advisory_lock(1)")?, "f");
+        assert_eq!(one(&mut other, "SELECT pg_try_advisory_xact_lock(2)")?, "t");
+        println!("{step}: {:?}", begun.elapsed());
+        let logs: String = cluster.nodes().map(|it| cluster.log(it)).collect();
+        ensure!(logs.matches("received the advisory locks").count() > n, "{step}: {logs}");
+    }
+    assert_eq!(one(&mut holder, "SELECT pg_advisory_unlock(1)")?, "t");
+    other.simple("SELECT pg_advisory_lock(1)")?;
     Ok(())
 }

@@ -165,7 +165,9 @@ impl MetaProcess {
             skip_versions(&**shard).await?;
         }
         let service = MetaService::open_at(shard.clone(), here, is_new).await.map_err(failed)?;
-        self.leader_slot.take(service);
+        let addresses = MetaProcesses::logged(shard)?.all.into_iter().map(|it| it.1);
+        self.leader_slot.take(service.clone());
+        self.locks.fetch(&service, addresses.filter(|it| is_new && *it != self.address).collect());
         if is_new {
             say(format_args!("this process leads the cluster in term {term}"));
         }

@@ -86,6 +86,7 @@ struct MetaProcess {
     shard: Mutex<Option<Arc<Shard>>>,
     server: Shards,
     leader_slot: LeaderSlot,
+    locks: Arc<remote::LockHandover>,
 }
 
 /// Error that ends the process: its data directory is older than the cluster knows it.
@@ -176,8 +177,10 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
         shard: Mutex::new(Some(shard)),
         server: server.shards(),
         leader_slot,
+        locks: remote::LockHandover::new(cluster, client_config(config.tls.as_ref())),
     });
     process.begin().await?;
+    let server = server.add_service(process.locks.clone().serve());
     let asked = process.clone();
     let server = server.add_service(remote::serve_contacts(move || asked.contacts()));
     let relay = process.clone();
@@ -412,6 +415,7 @@ impl MetaProcess {
         };
         let promoted = promote(&reach, &*session, &members, ShardId::META, None, false);
         let promoted = tokio::time::timeout(HAND_OVER_MAX, promoted).await?.map_err(failed)?;
+        self.locks.await_successor().await;
         say(format_args!("node {} leads the cluster now", promoted.node));
         Ok(())
     }
