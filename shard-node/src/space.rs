@@ -90,6 +90,12 @@ impl Space {
         self.volumes.iter().all(|it| it.volume.accepts_rows())
     }
 
+    /// Returns `StorageHealth::shortage_bytes`.
+    pub(crate) fn shortage(&self, storage: &dyn Storage) -> u64 {
+        self.update_claims(storage);
+        self.volumes.iter().map(|it| it.volume.shortage()).max().unwrap_or(0)
+    }
+
     /// Rejects a statement that adds or changes rows, if the disk cannot take them.
     pub(crate) fn check(&self, storage: &dyn Storage) -> Result<(), ShardError> {
         let shard = self.shard;

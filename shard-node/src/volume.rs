@@ -23,6 +23,12 @@ const FOR_DELETES: u64 = 64 << 20;
 /// Space for the segments that one log starts or preallocates.
 const FOR_LOG: u64 = 48 << 20;
 
+/// Retained tables are deleted once less than this part of the volume is left for new rows, within
+/// these limits. The margin must last for the seconds that the deletion takes.
+const MARGIN_PART: u64 = 20;
+const MARGIN_MIN: u64 = 512 << 20;
+const MARGIN_MAX: u64 = 4 << 30;
+
 /// On a small volume, each reserve is limited to this part of it.
 const PART_MAX: u64 = 8;
 const COMPACTION_PART_MAX: u64 = 4;
@@ -151,6 +157,15 @@ impl Volume {
 
     pub(crate) fn accepts_rows(&self) -> bool {
         self.fits(&mut self.account.lock(), Purpose::Rows, 0, 0)
+    }
+
+    /// Returns the bytes that are missing from the margin for new rows.
+    pub(crate) fn shortage(&self) -> u64 {
+        let mut account = self.account.lock();
+        self.measure().inspect(|it| account.note(*it));
+        let margin =
+            (account.size / MARGIN_PART).clamp(MARGIN_MIN, MARGIN_MAX).min(account.size / 4);
+        margin.saturating_sub(account.spare(Purpose::Rows, 0).unwrap_or(0))
     }
 
     /// Returns the size of the largest compaction that fits.

@@ -184,6 +184,12 @@ impl Catalog {
                 next.groups.insert(oid, group.clone());
             }
         }
+        for (id, _, record) in before.dropped.changes(&after.dropped) {
+            match record {
+                Some(record) => next.dropped.insert(*id, record.clone()),
+                None => next.dropped.remove(id),
+            };
+        }
         for (key, _, text) in before.comments.changes(&after.comments) {
             match text {
                 Some(text) => next.comments.insert(*key, text.clone()),
@@ -282,6 +288,7 @@ impl Catalog {
         self.databases.remove(&oid);
         self.database_access.remove(&oid);
         self.session_defaults.remove(&oid);
+        self.dropped.retain(|_, it| it.database != oid);
         self.schemas.retain(|_, schema| schema.database != oid);
         let schemas = &self.schemas;
         let is_left = |schema: Oid| schemas.contains_key(&schema);

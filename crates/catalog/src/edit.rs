@@ -284,9 +284,10 @@ impl Catalog {
         self.know_types();
     }
 
-    /// Every storage id that a table, an index or a sequence of this version refers to.
+    /// Every storage id that a table, dropped table, index or sequence of this version refers to.
     pub fn storages(&self) -> BTreeSet<StorageId> {
         let tables = self.tables.values().flat_map(|table| table.storages());
+        let tables = tables.chain(self.dropped.values().flat_map(|it| it.storages.iter().copied()));
         tables.chain(self.sequences.values().map(|sequence| sequence.spec.storage)).collect()
     }
 
@@ -295,6 +296,7 @@ impl Catalog {
         let descriptors = self.tables.values().map(|table| &table.descriptor);
         let tables =
             descriptors.flat_map(|it| it.indexes.iter().map(|it| it.storage).chain([it.storage]));
+        let tables = tables.chain(self.dropped.values().flat_map(|it| it.storages.iter().copied()));
         for used in tables.chain(self.sequences.values().map(|sequence| sequence.spec.storage)) {
             storages.remove(&used);
         }
@@ -310,6 +312,10 @@ impl Catalog {
         for (_, before, after) in self.sequences.changes(&after.sequences) {
             old.extend(before.map(|sequence| sequence.spec.storage));
             new.extend(after.map(|sequence| sequence.spec.storage));
+        }
+        for (_, before, after) in self.dropped.changes(&after.dropped) {
+            old.extend(before.into_iter().flat_map(|it| it.storages.iter().copied()));
+            new.extend(after.into_iter().flat_map(|it| it.storages.iter().copied()));
         }
         [&old - &new, &new - &old]
     }

@@ -51,15 +51,17 @@ enum Kind {
     /// An empty entry that exists if `Catalog::restricts_new_roles` is set.
     RestrictedRoles = 15,
     Routine = 16,
+    DroppedTable = 37,
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 17] = [
+        const KINDS: [Kind; 18] = [
             Kind::Head,
             Kind::Ids,
             Kind::Schema,
             Kind::Table,
+            Kind::DroppedTable,
             Kind::View,
             Kind::Sequence,
             Kind::Role,
@@ -175,6 +177,7 @@ pub fn difference(old: &Catalog, new: &Catalog) -> Result<Vec<MetaWrite>, PgErro
     let mut writes = Vec::new();
     map_difference(&mut writes, Kind::Schema, &old.schemas, &new.schemas, encode)?;
     map_difference(&mut writes, Kind::Table, &old.tables, &new.tables, encode_table)?;
+    map_difference(&mut writes, Kind::DroppedTable, &old.dropped, &new.dropped, encode)?;
     map_difference(&mut writes, Kind::View, &old.views, &new.views, encode)?;
     map_difference(&mut writes, Kind::Sequence, &old.sequences, &new.sequences, encode)?;
     map_difference(&mut writes, Kind::Role, &old.roles, &new.roles, encode)?;
@@ -249,6 +252,9 @@ pub fn load(entries: &[(Bytes, Bytes)]) -> Result<Option<Catalog>, PgError> {
             }
             Kind::Table => {
                 catalog.tables.insert(oid, Arc::new(decode::<Table>(value)?));
+            }
+            Kind::DroppedTable => {
+                catalog.dropped.insert(oid, Arc::new(decode(value)?));
             }
             Kind::View => {
                 catalog.views.insert(oid, Arc::new(decode::<View>(value)?));

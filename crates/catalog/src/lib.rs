@@ -35,6 +35,10 @@
 //!   `pg_depend`.
 //!   - `crates/catalog/src/dependencies.rs`
 //!   - `planner/ddl/src/cascade.rs`
+//! - **Undrop**: dropped and truncated tables keep their storage for a time (docs/adr/0043).
+//!   - `crates/catalog/src/dropped.rs`
+//!   - `planner/ddl/src/undrop/`
+//!   - `crates/cluster/src/catalog/retention.rs`
 //! - **Definitions of earlier releases**: adapted in memory when the catalog is loaded.
 //!   - `crates/catalog/src/earlier_releases.rs`
 
@@ -63,6 +67,8 @@ pub use shared_map::{Objects, Shared, SharedMap};
 pub use users::Users;
 
 pub mod domain_casts;
+
+pub mod dropped;
 
 pub mod earlier_releases;
 
@@ -140,6 +146,8 @@ pub struct Catalog {
     pub restricts_new_roles: bool,
     pub schemas: Objects<Schema>,
     pub tables: Objects<Table>,
+    /// The retained tables of all databases, also in the view of one database.
+    pub dropped: Objects<dropped::DroppedTable>,
     pub views: Objects<View>,
     pub sequences: Objects<Sequence>,
     pub roles: Objects<Role>,

@@ -17,6 +17,7 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
     let mut merged = newest.clone();
     take(&base.schemas, &ours.schemas, &mut merged.schemas, encode)?;
     take(&base.tables, &ours.tables, &mut merged.tables, encode_table)?;
+    take(&base.dropped, &ours.dropped, &mut merged.dropped, encode)?;
     take(&base.views, &ours.views, &mut merged.views, encode)?;
     take(&base.sequences, &ours.sequences, &mut merged.sequences, encode)?;
     take(&base.roles, &ours.roles, &mut merged.roles, encode)?;

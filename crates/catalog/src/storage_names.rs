@@ -26,6 +26,11 @@ impl Catalog {
                 ));
             }
         }
+        let dropped =
+            self.dropped.values().filter(|it| it.storages.iter().any(|it| storages.contains(it)));
+        names.extend(
+            dropped.map(|it| format!("dropped table \"{}.{}\"", it.schema_name(self), it.name)),
+        );
         match names.len() {
             0 => text.to_owned(),
             1..=NAMES_MAX => format!("{message} ({})", names.join(", ")),

@@ -20,6 +20,8 @@ pub enum Administration {
     CreateDistributedTable,
     CreateReferenceTable,
     UndistributeTable,
+    Undrop,
+    PurgeDropped,
     MoveSlots,
     MoveRange,
     MoveSchema,
@@ -157,6 +159,38 @@ pub static FUNCTIONS: &[Function] = &[
         reads_only: false,
         description: "merge the two ranges of a range table that meet at a split point; both must \
             be on one shard",
+    },
+    Function {
+        id: Administration::Undrop,
+        oid: 9263,
+        schema: "cortex",
+        name: "undrop",
+        arguments: &[
+            argument("table_name", SqlType::Text),
+            Argument { name: "new_name", ty: SqlType::Text, default: DefaultValue::Null },
+            Argument { name: "id", ty: SqlType::Int8, default: DefaultValue::Null },
+            defaulted("validate", SqlType::Bool, "true"),
+        ],
+        columns: &[("undrop", SqlType::Text)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "restore a dropped table, or the rows of a truncated table",
+    },
+    Function {
+        id: Administration::PurgeDropped,
+        oid: 9264,
+        schema: "cortex",
+        name: "purge_dropped",
+        arguments: &[
+            argument("table_name", SqlType::Text),
+            Argument { name: "id", ty: SqlType::Int8, default: DefaultValue::Null },
+        ],
+        columns: &[("purge_dropped", SqlType::Int8)],
+        returns_table: false,
+        in_block: true,
+        reads_only: false,
+        description: "delete the retained rows of a dropped or truncated table; '*' names all",
     },
     Function {
         id: Administration::MoveSlots,
@@ -683,6 +717,8 @@ impl Administration {
             Administration::CreateDistributedTable
             | Administration::CreateReferenceTable
             | Administration::UndistributeTable
+            | Administration::Undrop
+            | Administration::PurgeDropped
             | Administration::MeasureRecall => true,
             Administration::BackupBegin | Administration::BackupRead => {
                 authority.has_attribute(|it| it.replication)

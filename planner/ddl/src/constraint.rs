@@ -408,7 +408,10 @@ impl Ddl<'_> {
 }
 
 /// Fails if a referential action would set a generated column or a shard key.
-fn check_actions(table: &TableDescriptor, key: &ForeignKeyDescriptor) -> Result<(), PlanError> {
+pub(crate) fn check_actions(
+    table: &TableDescriptor,
+    key: &ForeignKeyDescriptor,
+) -> Result<(), PlanError> {
     for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
         let is_delete = event == "DELETE";
         let resets = matches!(action, ReferentialAction::SetNull | ReferentialAction::SetDefault);
@@ -450,7 +453,10 @@ pub(crate) fn check_key_defaults(table: &Table) -> Result<(), PlanError> {
 }
 
 /// Positions of the parent's columns: those named, which must be a key, or its primary key.
-fn referenced_columns(parent: &TableDescriptor, names: &[String]) -> Result<Vec<usize>, PlanError> {
+pub(crate) fn referenced_columns(
+    parent: &TableDescriptor,
+    names: &[String],
+) -> Result<Vec<usize>, PlanError> {
     if names.is_empty() {
         if parent.primary_key.is_empty() {
             return Err(PlanError::new(

@@ -205,7 +205,7 @@ impl Ddl<'_> {
 }
 
 /// Returns the objects whose name, schema name, column names or labels differ between the versions.
-fn changed_objects(before: &Catalog, after: &Catalog) -> BTreeSet<Oid> {
+pub(crate) fn changed_objects(before: &Catalog, after: &Catalog) -> BTreeSet<Oid> {
     let mut changed = BTreeSet::new();
     for (oid, old) in &before.schemas {
         if after.schemas.get(oid).is_some_and(|new| new.name != old.name) {

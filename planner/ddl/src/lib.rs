@@ -84,6 +84,9 @@ mod storage_hints;
 /// TRUNCATE.
 mod truncate;
 
+/// `cortex.undrop`.
+mod undrop;
+
 /// ALTER TYPE ... RENAME VALUE.
 mod rename_value;
 
@@ -359,6 +362,11 @@ pub fn plan(
     let mut ddl = Ddl::new(env, Catalog::clone(catalog));
     ddl.command(command)?;
     ddl.drop_obsolete_indexes(catalog);
+    // A restored table has followed all changes, and keeps its own privileges.
+    if matches!(command, DdlCommand::Undrop(_)) {
+        ddl.authorize_result(command, catalog)?;
+        return Ok(ddl.into_plan(command.tag()));
+    }
     ddl.follow_row_types(catalog)?;
     ddl.follow_field_numbers(catalog)?;
     ddl.follow_changes(catalog)?;
@@ -398,6 +406,7 @@ impl<'a> Ddl<'a> {
                 self.refresh(name, *with_data, *concurrently)
             }
             DdlCommand::ConvertIndexes { name, step } => self.convert_indexes(name, step),
+            DdlCommand::Undrop(command) => self.undrop(command),
             DdlCommand::CreateView(view) => self.create_view(view),
             DdlCommand::CreateSequence { name, if_not_exists, options } => {
                 self.create_sequence(name, *if_not_exists, options)

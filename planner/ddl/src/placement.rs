@@ -570,7 +570,7 @@ fn must_contain(table: &TableDescriptor, what: &str, name: &str, column: usize) 
 }
 
 /// Equal shares of consecutive slots.
-fn spread_slots(shards: &[ShardId]) -> Vec<ShardId> {
+pub(crate) fn spread_slots(shards: &[ShardId]) -> Vec<ShardId> {
     let slots = SLOTS as usize;
     (0..slots).map(|slot| shards[slot * shards.len() / slots]).collect()
 }

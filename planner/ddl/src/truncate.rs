@@ -1,4 +1,4 @@
-//! Plans TRUNCATE: the table switches to new storage, and the old storage is deleted after commit.
+//! Plans TRUNCATE: the table switches to new storage, and the old one is deleted or retained.
 
 use std::collections::BTreeSet;
 

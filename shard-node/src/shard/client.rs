@@ -288,6 +288,7 @@ impl Admitted<'_> {
 
     pub(super) async fn storage_health(&self) -> Result<StorageHealth, ShardError> {
         let mut health = self.core.storage.health();
+        health.shortage_bytes = self.core.space.shortage(&*self.core.storage);
         if let Some(damage) = self.core.log.damage() {
             health.n_damaged_files += 1;
             health.damage.get_or_insert(damage);

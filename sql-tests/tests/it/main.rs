@@ -57,5 +57,6 @@ mod sessions;
 mod soak;
 mod tpch;
 mod ttl;
+mod undrop;
 mod vector_moves;
 mod vectors;

@@ -153,8 +153,7 @@ impl CatalogStore {
         }
         let published = self.publish(&base, &next, &[]).await?;
         let unused = base.storages().difference(&published.storages()).copied().collect();
-        let is_gone = |table: &&Oid| !published.tables.contains_key(table);
-        self.drop_with_fences(unused, base.tables.keys().filter(is_gone).copied().collect());
+        self.drop_with_fences(unused, base.vanished_tables(&published));
         self.await_gateways(published.version).await;
         Ok(())
     }

@@ -12,6 +12,8 @@ pub mod expiring;
 
 mod dropped_fences;
 
+mod retention;
+
 pub mod vector_indexes;
 
 pub mod objects;

@@ -234,6 +234,10 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
             locks.own.insert(name(Oid(0), &format!("default group {:?}", group.key_types)));
         }
     }
+    // Two restores could otherwise create one co-location group with different maps.
+    if changed(&before.dropped, &after.dropped).any(|(_, new)| new.is_none()) {
+        locks.own.insert(name(Oid(0), "dropped tables"));
+    }
     for (old, new) in changed(&before.views, &after.views) {
         locks.relation([old, new].map(|it| it.map(|view| (view.oid, view.schema, view.owner))));
         locks.names([old, new].map(|it| it.map(|view| vec![(view.schema, view.name.clone())])));

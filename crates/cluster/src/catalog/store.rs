@@ -63,7 +63,7 @@ const RESERVE_TRIES_MAX: usize = 100;
 
 /// Delay before unreferenced storage is deleted, because a plan of the old version may be about to
 /// open its snapshot. A restart in between collects the storage.
-const DROP_DELAY: Duration = Duration::from_secs(10);
+pub(super) const DROP_DELAY: Duration = Duration::from_secs(10);
 
 /// How long the commit of a schema change waits for other such commits, whose shards may be writing
 /// large new tables.
@@ -167,6 +167,7 @@ impl CatalogStore {
         mirror::create_absent(&store);
         crate::partial_commits::audit_periodically(&store);
         expiring::tell(&store);
+        super::retention::start(&store);
         if store.cluster.is_standby() {
             store.cluster.await_leaders().await;
             return Ok(store);
@@ -651,7 +652,12 @@ async fn drop_on(
 }
 
 /// Deletes storage on every data shard after a delay, then updates the fences of dropped tables.
-fn drop_later(store: &CatalogStore, storages: Vec<StorageId>, tables: Vec<Oid>, delay: Duration) {
+pub(super) fn drop_later(
+    store: &CatalogStore,
+    storages: Vec<StorageId>,
+    tables: Vec<Oid>,
+    delay: Duration,
+) {
     let (cluster, version) = (Arc::downgrade(&store.cluster), store.version());
     tokio::spawn(async move {
         tokio::time::sleep(delay).await;

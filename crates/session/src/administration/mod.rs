@@ -13,6 +13,8 @@ mod ranges;
 
 mod kinds;
 
+mod undrop;
+
 mod moves;
 
 mod rebalance;
@@ -119,6 +121,8 @@ async fn call_administration(
         Administration::UndistributeTable => {
             undistribute_table(session, arguments).await.map(|()| void())
         }
+        Administration::Undrop => Box::pin(undrop::undrop(session, arguments)).await,
+        Administration::PurgeDropped => undrop::purge_dropped(session, arguments).await,
         Administration::MoveSlots => move_slots(&session.gateway, arguments).await,
         Administration::MoveRange => move_range(&session.environment(), arguments).await,
         Administration::MoveSchema => {

@@ -12,6 +12,8 @@ mod temporary_uses;
 
 mod in_use;
 
+mod retain;
+
 mod work;
 
 pub use cortex_cluster::catalog::{

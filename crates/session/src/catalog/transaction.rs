@@ -25,6 +25,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -64,6 +65,7 @@ use futures::future::try_join_all;
 
 use super::{
     in_use::refuse_in_use,
+    retain::retain_tables,
     temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work},
     work,
 };
@@ -82,6 +84,11 @@ pub trait DdlHost: Send + Sync {
     /// Returns the tables of the running statements whose functions or triggers issue the command.
     fn active_tables(&self) -> BTreeSet<Oid> {
         BTreeSet::new()
+    }
+
+    /// Returns `cortex.undrop_retention`.
+    fn undrop_retention(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Locks a catalog object until the transaction ends. Without `waits`, takes the lock only if
@@ -280,7 +287,7 @@ impl CatalogTransaction {
         mut context: DdlContext<'_>,
     ) -> Result<DdlOutcome, PgError> {
         self.store.reserve_ids(&self.current.ids).await?;
-        let (plan, shared, objects) = self.plan(command, temporary, &context).await?;
+        let (mut plan, mut shared, objects) = self.plan(command, temporary, &context).await?;
         refuse_in_use(command, &temporary.over(self.current.clone()), &plan, &context)?;
         super::temporary_uses::refuse_used(&self.store, &self.current, &plan, &context).await?;
         let [_, added] = self.current.changed_storages(&shared);
@@ -303,6 +310,10 @@ impl CatalogTransaction {
                 context.request.statement_micros = now_micros();
             }
         }
+        let retention = context.host.undrop_retention();
+        plan.notices.extend(
+            retain_tables(&self.store, command, &self.current, &mut shared, retention).await?,
+        );
         self.progress.extend(progress.drain(..).flatten());
         self.note_new_values(&shared);
         self.current = shared;
@@ -353,7 +364,7 @@ impl CatalogTransaction {
         Err(PgError::schema_changed("Other objects that the command needs keep changing."))
     }
 
-    /// Edits shard maps, which needs no work on shards. After an error nothing is changed.
+    /// Applies an edit that needs no work on shards. After an error nothing is changed.
     pub fn edit(
         &mut self,
         edit: impl FnOnce(&mut Catalog) -> Result<(), PlanError>,
@@ -381,6 +392,10 @@ impl CatalogTransaction {
         self.publishing = Some(self.store.lock_ddl(None).await?);
         self.put_on(self.store.current())?;
         check()?;
+        // Under the DDL lock, no other transaction can remove the same records.
+        if !self.base.dropped.is_same(&self.current.dropped) {
+            Arc::make_mut(&mut self.current).trim_dropped();
+        }
         let changed = changed_tables(&self.base, &self.current);
         if changed.is_empty() {
             return Ok(());
@@ -555,8 +570,7 @@ impl CatalogTransaction {
                 return Err(error);
             }
         };
-        let changes = self.base.tables.changes(&self.current.tables);
-        let gone = changes.filter(|(_, _, new)| new.is_none()).map(|(oid, ..)| *oid).collect();
+        let gone = self.base.vanished_tables(&self.current);
         store.drop_with_fences(unused.into_iter().collect(), gone);
         drop(self.publishing);
         store.await_gateways(published.version).await;

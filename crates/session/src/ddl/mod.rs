@@ -555,6 +555,10 @@ impl DdlHost for Host {
         self.active_tables.clone()
     }
 
+    fn undrop_retention(&self) -> std::time::Duration {
+        self.settings.undrop_retention()
+    }
+
     async fn lock_object(&self, lock: AdvisoryLock, waits: bool) -> Result<(), PgError> {
         let locks = self.functions.advisory();
         match waits {

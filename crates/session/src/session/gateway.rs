@@ -77,7 +77,8 @@ impl SqlService for Service {
         };
         let catalog = self.0.catalog_of(database);
         let role = admitted_role(&catalog, user)?;
-        let mut settings = Settings::for_login(&catalog, role, options)?;
+        let mut settings =
+            Settings::for_login(&catalog, role, options, self.0.store.retains_tables_by_default())?;
         let (collate, ctype) = whole.database_locale(database);
         settings.tell("lc_collate", collate.to_owned());
         settings.tell("lc_ctype", ctype.to_owned());

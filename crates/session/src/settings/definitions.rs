@@ -132,6 +132,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("cortex.read_from", "leader", Kind::Enum(&["leader", "replica"]), "Sets whether followers may serve reads."),
     setting("cortex.schema_placement", "home", Kind::Enum(&["home", "round_robin"]), "Sets how the home shard of a new schema is chosen."),
     setting("cortex.traceparent", "", Kind::Text, "Sets the span that the traces of statements continue."),
+    setting("cortex.undrop_retention", "0", TIMEOUT, "Sets how long dropped and truncated tables can be restored."),
     setting("cortex.vector_exact_below", "5000", Kind::Integer(0, i32::MAX as i64), "Sets the row count per shard below which a vector search is exact."),
     reported("DateStyle", "ISO, MDY", Kind::DateStyle, "Sets the display format for date and time values."),
     setting("default_table_access_method", "heap", Kind::Only(&["heap"], "Tables have one access method."), "Sets the default table access method for new tables."),

@@ -578,6 +578,10 @@ impl Settings {
         parse_milliseconds(&value).and_then(|ms| u64::try_from(ms).ok()).unwrap_or_default()
     }
 
+    pub(crate) fn undrop_retention(&self) -> Duration {
+        Duration::from_millis(self.milliseconds("cortex.undrop_retention"))
+    }
+
     /// `cortex.query_memory` in bytes.
     pub fn query_memory(&self) -> usize {
         self.cached.query_memory

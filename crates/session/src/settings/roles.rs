@@ -24,9 +24,10 @@ pub(super) const KEPT_BY_RESET: [&str; 6] =
     [DEFINER, "role", "session_authorization", "is_superuser", SESSION_OID, CURRENT_OID];
 
 /// The settings that affect other sessions, the logs or the integrity of data.
-const FOR_SUPERUSERS: [&str; 10] = [
+const FOR_SUPERUSERS: [&str; 11] = [
     "cortex.column_memory",
     "cortex.create_superusers",
+    "cortex.undrop_retention",
     "lc_messages",
     "log_connections",
     "log_disconnections",
@@ -51,14 +52,22 @@ impl Settings {
         catalog: &Catalog,
         role: &Role,
         options: &[(String, String)],
+        retains_tables: bool,
     ) -> Result<Settings, PgError> {
         let is_role = |name: &str| name.eq_ignore_ascii_case("role");
         let upgraded = (!catalog.restricts_new_roles).then(|| SessionDefaults {
             of: CLUSTER,
             values: vec![("cortex.create_superusers".to_owned(), "on".to_owned())],
         });
-        let mut defaults: Vec<SessionDefaults> =
-            upgraded.into_iter().chain(catalog.defaults_of(role.oid).cloned()).collect();
+        let retention = retains_tables.then(|| SessionDefaults {
+            of: CLUSTER,
+            values: vec![("cortex.undrop_retention".to_owned(), "1d".to_owned())],
+        });
+        let mut defaults: Vec<SessionDefaults> = upgraded
+            .into_iter()
+            .chain(retention)
+            .chain(catalog.defaults_of(role.oid).cloned())
+            .collect();
         let default_role =
             defaults.iter_mut().flat_map(|it| it.values.extract_if(.., |it| is_role(&it.0))).last();
         let (given_roles, options): (Vec<_>, Vec<_>) =

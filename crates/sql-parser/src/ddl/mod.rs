@@ -103,6 +103,18 @@ pub enum ConversionStep {
     AbandonIndex,
 }
 
+/// See `DdlCommand::Undrop`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Undrop {
+    /// The record of the dropped table.
+    pub id: cortex_shard_api::Oid,
+    pub new_name: Option<String>,
+    /// True if the rows are checked against foreign keys and changed domains.
+    pub validates: bool,
+    /// True if an interrupted shard move may have left rows on a shard that does not own them.
+    pub must_copy: bool,
+}
+
 /// A statement that changes the catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DdlCommand {
@@ -171,6 +183,8 @@ pub enum DdlCommand {
         name: QualifiedName,
         step: ConversionStep,
     },
+    /// A call of `cortex.undrop`. No text parses to it.
+    Undrop(Undrop),
     AlterTable(AlterTable),
     RenameSchema {
         name: String,
@@ -843,6 +857,7 @@ impl DdlCommand {
         match self {
             DdlCommand::InDatabase { command, .. } => command.tag(),
             DdlCommand::CreateTable(table) if table.materialized => "CREATE MATERIALIZED VIEW",
+            DdlCommand::Undrop(_) => "cortex.undrop()",
             DdlCommand::ConvertIndexes { .. } => "REINDEX",
             DdlCommand::Refresh { .. } => "REFRESH MATERIALIZED VIEW",
             DdlCommand::CreateTable(table) if table.as_query.is_some() => "CREATE TABLE AS",

@@ -15,8 +15,8 @@ use futures::{FutureExt, future::BoxFuture};
 
 use self::Filters::{TableName, TableOid, Unused};
 use super::{
-    Source, activity, cluster, collections, column_statistics, columns, locks, placement, progress,
-    replicas, rows::Rows, statistics, ttl,
+    Source, activity, cluster, collections, column_statistics, columns, dropped_tables, locks,
+    placement, progress, replicas, rows::Rows, statistics, ttl,
 };
 
 pub(super) const VIEWS: &[LiveView] = &[
@@ -38,6 +38,9 @@ pub(super) const VIEWS: &[LiveView] = &[
     view("cortex", "gateways", Unused, |it, rows| cluster::gateways(it.store(), rows).boxed()),
     view("cortex", "nodes", Unused, |it, rows| cluster::nodes(it.store(), rows).boxed()),
     view("cortex", "ttl", Unused, |it, rows| ttl::ttl(it.catalog(), it.store(), rows).boxed()),
+    view("cortex", "dropped_tables", Unused, |it, rows| {
+        dropped_tables::dropped_tables(it.source, rows).map(Ok).boxed()
+    }),
     view("cortex", "column_copies", Unused, |it, rows| {
         columns::column_copies(it.catalog(), it.store(), rows).boxed()
     }),

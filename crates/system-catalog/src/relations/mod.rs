@@ -82,6 +82,8 @@ mod placement;
 
 mod table_sizes;
 
+mod dropped_tables;
+
 mod cluster;
 
 pub mod replicas;

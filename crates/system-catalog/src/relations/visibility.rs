@@ -131,6 +131,8 @@ pub(super) fn visible_rows(
         ("information_schema", _) => {
             filter_record_batch(&batch, &rows_where(&|row| row.is_accessible()))
         }
+        // The view selects its own rows, because other tables may have their names now.
+        ("cortex", "dropped_tables") => Ok(batch),
         ("cortex", _) if !monitors => {
             filter_record_batch(&batch, &rows_where(&|row| row.is_accessible()))
         }

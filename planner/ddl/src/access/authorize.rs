@@ -128,6 +128,7 @@ impl Ddl<'_> {
             | DdlCommand::RenameRole { .. }
             | DdlCommand::Grant(_)
             | DdlCommand::Routine(_)
+            | DdlCommand::Undrop(_)
             | DdlCommand::Access(_)
             | DdlCommand::Database(_)
             | DdlCommand::InDatabase { .. }

@@ -91,6 +91,8 @@ impl Ddl<'_> {
             .filter(|it| roles.contains(&it.owner))
             .map(|it| it.oid)
             .collect();
+        let before = self.catalog.clone();
+        self.catalog.reassign_dropped(|it| roles.contains(&it.owner(&before)), owner);
         owned.into_iter().for_each(|oid| self.catalog.set_owner(oid, owner));
         Ok(())
     }

@@ -219,7 +219,7 @@ impl Ddl<'_> {
     }
 
     /// Removes roles from the policies of a table, and drops the policies that have no role left.
-    pub(super) fn remove_from_policies(
+    pub(crate) fn remove_from_policies(
         &mut self,
         oid: Oid,
         roles: &[Oid],
