@@ -151,6 +151,18 @@ const tests = {
     await inspect("overview");
   },
 
+  async "history covers the time before the page was opened"() {
+    const stored = "SELECT count(*) FROM cortex.load_history WHERE statements > 0";
+    for (const n of [1, 2]) await until(`sample ${n}`, async () => (await scalar(stored)) >= n);
+    await page.goto(base);
+    await button("Pause updates").click();
+    await page.getByLabel("Period").selectOption("Last 6 hours");
+    const line = region("Statements per second").locator(".series-0 .line");
+    await until("a line is drawn", async () => /L/.test(await line.getAttribute("d")));
+    await inspect("history");
+    await button("Resume updates").click();
+  },
+
   async "fix of a problem is copied and opened, but not run"() {
     // A healthy server has no problem with a fix, so this test supplies the view's row.
     const fix = "DELETE FROM console_items;";

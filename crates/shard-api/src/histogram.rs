@@ -51,6 +51,13 @@ impl Histogram {
         self.sum_nanos = self.sum_nanos.wrapping_add(nanos(duration));
     }
 
+    /// Returns the durations that were added after an earlier state of this histogram.
+    pub fn since(&self, earlier: &Histogram) -> Histogram {
+        let mut counts = self.counts.clone();
+        counts.iter_mut().zip(&earlier.counts).for_each(|(n, old)| *n = n.saturating_sub(*old));
+        Histogram { counts, sum_nanos: self.sum_nanos.wrapping_sub(earlier.sum_nanos) }
+    }
+
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }

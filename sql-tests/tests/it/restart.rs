@@ -80,6 +80,7 @@ const OF_THE_MOMENT: &[&str] = &[
     "cortex.activity",
     "cortex.column_copies",
     "cortex.gateways",
+    "cortex.load_history",
     "cortex.nodes",
     "cortex.replicas",
     "cortex.shards",

@@ -114,7 +114,9 @@ impl Gateway {
 
     /// Registers the connections of the server. A gateway has only one server.
     pub(crate) fn attach(&self, connections: Arc<dyn Connections>) {
-        let _ = self.monitoring.connections.set(connections);
+        if self.monitoring.connections.set(connections).is_ok() {
+            self.monitoring.record_history();
+        }
     }
 
     /// Returns the server's connections, or `None` if no server is attached.

@@ -4,6 +4,7 @@
 
 pub mod activity;
 pub(crate) mod cluster;
+mod history;
 mod losses;
 pub mod metrics;
 pub(crate) mod problems;

@@ -1,11 +1,15 @@
 //! The statistics and the sessions of one gateway.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+};
 
 use cortex_cluster::catalog::CatalogStore;
 use cortex_session_api::statement::Connections;
+use parking_lot::Mutex;
 
-use super::{sessions::ActivityRow, statements::Statements, totals::Totals};
+use super::{history::Load, sessions::ActivityRow, statements::Statements, totals::Totals};
 use crate::monitoring::activity::{Activities, Activity};
 
 /// The state that a gateway reports about itself.
@@ -15,6 +19,7 @@ pub struct Monitoring {
     pub statements: Statements,
     pub totals: Totals,
     pub connections: OnceLock<Arc<dyn Connections>>,
+    pub(crate) history: Mutex<VecDeque<Load>>,
     activities: Arc<Activities>,
 }
 
@@ -23,6 +28,7 @@ impl Monitoring {
         Monitoring {
             store,
             activities,
+            history: Mutex::default(),
             statements: Statements::default(),
             totals: Totals::default(),
             connections: OnceLock::new(),

@@ -78,6 +78,9 @@ pub(super) const VIEWS: &[LiveView] = &[
     }),
     view("cortex", "problems", Unused, |it, rows| statistics::problems(it.source, rows).boxed()),
     view("cortex", "metrics", Unused, |it, rows| statistics::metrics(it.source, rows).boxed()),
+    view("cortex", "load_history", Unused, |it, rows| {
+        statistics::load_history(it.source, rows).boxed()
+    }),
     view("pg_catalog", "pg_stats", TableName, |it, rows| {
         column_statistics::pg_stats(it.source, it.filters, rows).map(Ok).boxed()
     }),

@@ -178,6 +178,28 @@ pub async fn metrics(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueEr
     Ok(())
 }
 
+/// Builds cortex.load_history.
+pub async fn load_history(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    require_monitor(source, "load_history")?;
+    let Some(monitoring) = source.session.monitoring() else { return Ok(()) };
+    for load in monitoring.history.lock().iter() {
+        let [median, p99] = [load.median, load.p99]
+            .map(|it| it.map_or(Datum::Null, |it| Datum::Float8(it.as_secs_f64())));
+        rows.push([
+            ("sampled_at", Datum::Timestamptz(load.micros)),
+            ("statements", Datum::Float8(load.statements)),
+            ("errors", Datum::Float8(load.errors)),
+            ("median_seconds", median),
+            ("p99_seconds", p99),
+            ("rows_read", Datum::Float8(load.rows_read)),
+            ("rows_written", Datum::Float8(load.rows_written)),
+            ("sessions", count(load.n_sessions)),
+            ("active_sessions", count(load.n_active)),
+        ]);
+    }
+    Ok(())
+}
+
 pub(super) fn require_monitor(source: &Source<'_>, view: &str) -> Result<(), ValueError> {
     if source.authority().acts_as(predefined::READ_ALL_STATS) {
         return Ok(());

@@ -21,7 +21,9 @@ function ceiling(value) {
  */
 export function chart(names, format) {
   /** @type {Point[]} */
-  let points = [];
+  let live = [];
+  /** Replaces the live points. @type {Point[] | null} */
+  let history = null;
   /** The pointer's position in the plot, from 0 to 1. @type {number | null} */
   let pointer = null;
   const element = h("div", "chart");
@@ -32,6 +34,7 @@ export function chart(names, format) {
   };
 
   function draw() {
+    const points = history ?? live;
     const end = points.at(-1)?.time ?? Date.now();
     const span = Math.max(SPAN_MIN_MS, end - (points[0]?.time ?? end));
     const top = ceiling(Math.max(0, ...points.flatMap((it) => it.values.map(Number))) || 1);
@@ -99,8 +102,13 @@ export function chart(names, format) {
     element,
     /** @param {number} time @param {(number | null)[]} values */
     add(time, values) {
-      points = points.filter((it) => time - it.time <= SPAN_MAX_MS);
-      if (points.length || values.some((it) => it !== null)) points.push({ time, values });
+      live = live.filter((it) => time - it.time <= SPAN_MAX_MS);
+      if (live.length || values.some((it) => it !== null)) live.push({ time, values });
+      draw();
+    },
+    /** Shows stored points, or the live points again for `null`. @param {Point[] | null} points */
+    show(points) {
+      history = points;
       draw();
     },
   };

@@ -7,11 +7,14 @@ import { h, replace } from "./dom.js";
 import { bytes, count, plural, rate, seconds } from "./format.js";
 import { sampler } from "./metrics.js";
 import { panel } from "./poll.js";
-import { badge, card, heading, icon, note, snippet, stat } from "./widgets.js";
+import { badge, card, empty, field, heading, icon, note, snippet, stat } from "./widgets.js";
 
 /** @import { Page } from "./poll.js" */
 
 const SEVERITIES = ["critical", "warning", "info"];
+/** The periods of the charts, in hours. */
+const PERIODS = { Live: 0, "Last hour": 1, "Last 6 hours": 6 };
+const HISTORY_INTERVAL_MS = 15_000;
 
 async function renderProblems() {
   const rows = await sql("SELECT severity, kind, subject, message, hint, fix FROM cortex.problems");
@@ -56,6 +59,33 @@ export function overviewPage() {
     card("Rows per second", rows.element),
     card("Sessions", sessions.element),
   );
+
+  const period = h(
+    "select",
+    { onchange: () => history.refresh() },
+    Object.entries(PERIODS).map(([title, value]) => h("option", { value }, title)),
+  );
+  const history = panel(async () => {
+    const hours = Number(period.value);
+    const samples = hours
+      ? await sql(
+          `SELECT date_part('epoch', sampled_at) * 1000 AS time, * FROM cortex.load_history
+           WHERE sampled_at > now() - $1::int * interval '1 hour' ORDER BY sampled_at`,
+          [hours],
+        )
+      : null;
+    if (hours !== Number(period.value)) return null;
+    const points = (/** @type {string[]} */ ...columns) =>
+      samples?.map((row) => ({
+        time: row.time,
+        values: columns.map((it) => (row[it] === null ? null : Number(row[it]))),
+      })) ?? null;
+    throughput.show(points("statements", "errors"));
+    latency.show(points("median_seconds", "p99_seconds"));
+    rows.show(points("rows_read", "rows_written"));
+    sessions.show(points("sessions", "active_sessions"));
+    return samples?.length === 0 && empty("The gateway has just started, and has no history yet.");
+  }, HISTORY_INTERVAL_MS);
 
   const problems = panel(renderProblems);
   const figures = panel(async () => {
@@ -112,8 +142,9 @@ export function overviewPage() {
       heading("Overview", "Problems in the cluster, and the load on this gateway.", demo),
       figures.element,
       h("section", { "aria-label": "Problems" }, problems.element),
+      h("div", "actions", field("Period", period), history.element),
       charts,
     ),
-    panels: [problems, figures],
+    panels: [problems, figures, history],
   };
 }

@@ -18,15 +18,15 @@ const DENIED_INTERVAL_MS = 30_000;
 
 /**
  * Creates an element that shows the result of `render`, or the reason for its failure.
- * @param {() => Promise<Child>} render @returns {Panel}
+ * @param {() => Promise<Child>} render @param {number} intervalMs @returns {Panel}
  */
-export function panel(render) {
+export function panel(render, intervalMs = INTERVAL_MS) {
   const [message, content] = [h("div", "message"), h("div", "stack", empty("Loading…"))];
   let [latest, hasData] = [0, false];
   const self = { element: h("div", "panel", message, content), due: 0, isBusy: false, refresh };
   async function refresh() {
     const request = ++latest;
-    Object.assign(self, { isBusy: true, due: performance.now() + INTERVAL_MS });
+    Object.assign(self, { isBusy: true, due: performance.now() + intervalMs });
     try {
       const children = await render();
       if (request !== latest) return;
