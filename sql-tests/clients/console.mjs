@@ -197,6 +197,7 @@ const tests = {
       "Statements",
       "Activity",
       "Vectors",
+      "Tables",
     ].entries()) {
       await page.keyboard.press(String(n + 1));
       await page.getByRole("heading", { name, level: 1 }).waitFor();
@@ -227,6 +228,29 @@ const tests = {
     }
     await see("100% copied", region("Moves").getByRole("row", { name: "console_logs" }));
     await inspect("cluster");
+  },
+
+  async "skewed table is marked, has a plan, and is restored after a drop"() {
+    await sql(`CREATE TABLE console_skewed (id int PRIMARY KEY, filler text)
+                 WITH (shard_by = 'hash(id)', colocate_with = 'none');
+               INSERT INTO console_skewed SELECT i, repeat('x', 2999) FROM generate_series(1, 3000) i`);
+    await sql("SELECT cortex.move_slots('console_skewed', 1, 2, '0-250')");
+    await open("Cluster");
+    await button("Refresh", region("Rebalancing plan")).click();
+    await see("From shard", region("Rebalancing plan"));
+    await inspect("rebalancing");
+    await sql("SET cortex.undrop_retention = '1d'; DROP TABLE console_skewed");
+    await open("Tables");
+    await see("3,000", region("Dropped tables"));
+    await inspect("dropped");
+    await button("Restore in editor").click();
+    await run(await editor.inputValue());
+    await open("Tables");
+    await page.getByLabel("Sort by").selectOption("Skew");
+    const row = region("Sizes").getByRole("row", { name: "console_skewed" });
+    await see("3,000", row);
+    await see("×", row.locator(".warning"));
+    await inspect("tables");
   },
 
   async "polling is limited to the visible page and tab"() {

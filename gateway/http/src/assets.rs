@@ -37,6 +37,7 @@ const CONSOLE: &[(&str, &str)] = console![
     "storage.js",
     "style.css",
     "syntax.js",
+    "tables.js",
     "vectors.js",
     "widgets.js",
 ];

@@ -6,18 +6,7 @@ import { h } from "./dom.js";
 import { bytes, count, percent, plural, rate, seconds } from "./format.js";
 import { sampler } from "./metrics.js";
 import { panel } from "./poll.js";
-import {
-  badge,
-  bar,
-  button,
-  card,
-  empty,
-  heading,
-  icon,
-  openInEditor,
-  snippet,
-  table,
-} from "./widgets.js";
+import { badge, bar, button, card, empty, heading, icon, snippet, table } from "./widgets.js";
 
 /** @import { Row } from "./api.js" */
 /** @import { Sample } from "./metrics.js" */
@@ -34,6 +23,8 @@ const TONES = {
   planned: "neutral",
 };
 const ENDED_MOVES_SHOWN = 10;
+/** A plan reads the size of every table on every shard. */
+const PLAN_INTERVAL_MS = 30_000;
 
 /** @param {string} name */
 const state = (name) => badge(name, TONES[name] ?? "warning");
@@ -210,6 +201,22 @@ async function renderMoves() {
   );
 }
 
+async function renderPlan() {
+  const steps = await sql("SELECT * FROM cortex.rebalance_plan()");
+  if (!steps.length) return empty("The cluster is balanced.");
+  /** @type {Parameters<typeof table>[0]} */
+  const columns = Object.keys(steps[0]).map((name) => {
+    const title = name[0].toUpperCase() + name.slice(1).replaceAll("_", " ");
+    return name.endsWith("bytes")
+      ? [title, (it) => bytes(it[name]), "number"]
+      : [title, (it) => String(it[name] ?? "–")];
+  });
+  return [
+    table(columns, steps, (it) => steps.indexOf(it)),
+    snippet("SELECT cortex.rebalance_start();"),
+  ];
+}
+
 /** @returns {Page} */
 export function clusterPage() {
   const sample = sampler();
@@ -226,12 +233,8 @@ export function clusterPage() {
     return [shardCards(shards, replicas, now), card("Processes", processTable(nodes, replicas))];
   });
   const moves = panel(renderMoves);
-  const plan = button(
-    "Plan a rebalance",
-    () => openInEditor("SELECT * FROM cortex.rebalance_plan();"),
-    { class: "small" },
-  );
-  const panels = [map, moves];
+  const plan = panel(renderPlan, PLAN_INTERVAL_MS);
+  const panels = [map, moves, plan];
   isDemo().then((yes) => {
     if (!yes) return;
     const demo = demoCard();
@@ -244,7 +247,8 @@ export function clusterPage() {
       "stack",
       heading("Cluster", "Shards, their replicas, and the processes that hold them."),
       map.element,
-      card("Moves", moves.element, plan),
+      card("Rebalancing plan", plan.element, button("Refresh", plan.refresh, { class: "small" })),
+      card("Moves", moves.element),
     ),
     panels,
   };

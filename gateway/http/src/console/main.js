@@ -10,6 +10,7 @@ import { poll } from "./poll.js";
 import { queryPage } from "./query.js";
 import { statementsPage } from "./statements.js";
 import { load, save } from "./storage.js";
+import { tablesPage } from "./tables.js";
 import { vectorsPage } from "./vectors.js";
 import { button, dialog, icon, note, table } from "./widgets.js";
 
@@ -23,10 +24,11 @@ const PAGES = /** @type {const} */ ([
   { id: "statements", title: "Statements", create: statementsPage },
   { id: "activity", title: "Activity", create: activityPage },
   { id: "vectors", title: "Vectors", create: vectorsPage },
+  { id: "tables", title: "Tables", create: tablesPage },
 ]);
 
 const SHORTCUTS = [
-  ["1 to 6", "Open a page"],
+  ["1 to 7", "Open a page"],
   ["T", "Switch between light and dark mode"],
   ["P", "Pause or resume updates"],
   ["?", "Show this list"],

@@ -16,6 +16,7 @@ const ICONS = {
   statements: "M4 6h16M4 12h11M4 18h6",
   activity: "M3 12h4l3-8 4 16 3-8h4",
   vectors: "M4 20 19 5M13 5h6v6M4 20V9M4 20h11",
+  tables: "M3 5h18v14H3zM3 10h18M3 14.5h18M9 10v9",
   good: `${CIRCLE}M8 12.5l3 3 5-6`,
   info: `${CIRCLE}M12 11v5M12 8v.01`,
   neutral: `${CIRCLE}M12 11v5M12 8v.01`,
