@@ -82,8 +82,17 @@ fn answer_alike(cortex: Client, postgres: &Postgres, seed: u64, n_statements: us
     let mut generator = Generator::new(seed);
     pair.prepare(&mut generator)?;
     let mut differences = Vec::new();
+    // A separate generator keeps the statements of a seed independent of the removals.
+    let mut removals = Generator::new(seed);
     let mut n_errors = 0;
     for n in 0..n_statements {
+        if n % 50 == 25 {
+            for sql in removals.undone_removal() {
+                pair.cortex
+                    .simple(&sql)
+                    .map_err(|error| anyhow::anyhow!("seed {seed}: {sql}: {error}"))?;
+            }
+        }
         let statement = generator.statement();
         let how = match n % 3 {
             0 => How::Simple,

@@ -2,7 +2,7 @@
 
 use rand::Rng;
 
-use super::{Generator, KEYS, Statement, Type};
+use super::{Generator, KEYS, Statement, Type, VIEWS};
 
 impl Generator {
     pub(super) fn insert(&mut self) -> Statement {
@@ -74,6 +74,23 @@ impl Generator {
         let filter = format!("id % 7 = {} AND {}", self.below(7), self.condition("", 1));
         let returning = if self.one_in(3) { " RETURNING id" } else { "" };
         Statement::whole(format!("DELETE FROM {table} WHERE {filter}{returning}"))
+    }
+
+    /// Returns statements that remove rows and restore them, which must change no later result.
+    pub fn undone_removal(&mut self) -> Vec<String> {
+        let (table, key) = (self.table(), self.below(KEYS as usize));
+        let removal = match self.below(3) {
+            0 => format!("DROP TABLE {table} CASCADE"),
+            1 => format!("TRUNCATE {table}"),
+            _ => format!(
+                "CREATE TEMP TABLE later ON COMMIT DROP AS SELECT * FROM {table} WHERE id < {key};
+                 DELETE FROM {table} WHERE id < {key}; TRUNCATE {table};
+                 INSERT INTO {table} TABLE later"
+            ),
+        };
+        let views = VIEWS.map(|(view, query)| format!("CREATE OR REPLACE VIEW {view} AS {query}"));
+        let retain = "SET cortex.undrop_retention = '1h'".to_owned();
+        vec![retain, removal, format!("SELECT cortex.undrop('{table}')"), views.join(";")]
     }
 
     /// Returns a DELETE that selects its rows with another generated query.
