@@ -10,7 +10,7 @@ use cortex_cluster::clock::ANSWER_WAIT;
 use cortex_functions::session::Stop;
 use cortex_limits::in_place;
 use cortex_shard_api::{
-    Datum, ShardId, SqlType, TxnId, ValueError, ValueErrorKind,
+    Datum, SqlType, TxnId, ValueError, ValueErrorKind,
     backend::{BackendSignal, SignalKind},
     value::{ArrayValue, inet::Inet},
 };
@@ -122,7 +122,8 @@ impl SessionHandle {
             }
             _ => {}
         }
-        let home = store.shard(ShardId::HOME).ok();
+        // The first shard is the home shard, unless that was removed.
+        let home = store.data_shards().first().and_then(|it| store.shard(*it).ok());
         let status = async move { home?.replica_status().await.ok() };
         let status = wait_for(status, Some(ANSWER_WAIT), &Stop::default()).flatten();
         let Some(status) = status else { return Ok(Datum::Null) };

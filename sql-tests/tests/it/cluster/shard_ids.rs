@@ -24,6 +24,8 @@ fn cluster_with_gaps_and_without_shard_1_restarts_and_restores() -> Result<()> {
         client.simple("SELECT cortex.remove_replica(1, 4)")?;
         client.simple("SELECT cortex.drain_shard(1)")?;
         await_value(&mut client, "SELECT cortex.remove_shard(1)", "")?;
+        await_value(&mut client, "SELECT min(shard_id) > 1 FROM cortex.shards", "t")?;
+        await_value(&mut client, "SELECT pg_current_wal_lsn() IS NULL", "f")?;
         cluster.kill(replica)?;
         cluster.restart(replica)?;
         back_up(&cluster.target(1)?, &backup)
