@@ -10,7 +10,7 @@ use std::{
     ops::Deref,
     pin::{Pin, pin},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
@@ -18,7 +18,7 @@ use std::{
 
 use bytes::{BufMut, Bytes};
 use cortex_shard_api::{ShardError, ShardId, SnapshotId, TableDescriptor};
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::{
@@ -26,16 +26,17 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use tonic::Streaming;
 
 use super::flight_channels::FlightChannels;
 use super::{Entered, Shared};
 use crate::protocol::{
     TABLES_MAX,
     call::{Call, TableNumber, TxnUse},
+    codec::Messages,
     frame::{self, FrameBuffer, FrameError, Kind, next_frame},
     plain::Numbers,
 };
+use crate::server::local::LocalSession;
 
 /// Bytes that wait to be sent before new requests wait, too: the peer or the network does not keep up.
 const OUT_BYTES_MAX: usize = 64 << 20;
@@ -72,6 +73,8 @@ pub(super) struct Connection {
     pub session: AtomicU64,
     /// Separate connections for batches, so that they do not delay answers.
     pub flight: FlightChannels,
+    /// Replaces `flight` if the server is in this process.
+    pub local: OnceLock<LocalSession>,
     /// Cancelled by `close`. Ends the streams of batches, which a frozen shard would not end.
     pub closed: CancellationToken,
     out: Mutex<Out>,
@@ -200,6 +203,7 @@ impl Connection {
             version,
             session: AtomicU64::new(0),
             flight,
+            local: OnceLock::new(),
             closed: CancellationToken::new(),
             out: Mutex::new(out),
             drained: Notify::new(),
@@ -337,9 +341,9 @@ impl Connection {
     }
 
     /// Dispatches answers until the connection ends, and returns the reason.
-    pub async fn read(&self, mut inbound: Streaming<Bytes>) -> String {
+    pub async fn read(&self, mut inbound: Messages) -> String {
         loop {
-            let mut message = match inbound.message().await {
+            let mut message = match inbound.next().await.transpose() {
                 Ok(Some(message)) => message,
                 Ok(None) => return "the shard ended the connection".to_owned(),
                 Err(status) => return reason_of(&status),
@@ -353,6 +357,8 @@ impl Connection {
                     }
                 }
             }
+            // A local session has no socket that would make this task yield.
+            tokio::task::coop::consume_budget().await;
         }
     }
 

@@ -47,7 +47,8 @@ pub(super) async fn execute(
     let query_memory = Monitor::current().map(|monitor| monitor.budget() as u64);
     let connection = shared.connection().await?;
     connection.room().await;
-    let channel = connection.flight.for_stream();
+    let channel =
+        connection.local.get().is_none().then(|| connection.flight.for_stream()).transpose();
     let channel = channel.map_err(|reason| ShardError::Unavailable { shard, reason })?;
     let sent = connection.send(shared, |tables| {
         let context = shared.reading(&request.context, tables.epoch)?;
@@ -58,9 +59,17 @@ pub(super) async fn execute(
         return Err(ShardError::Internal { shard, what: "a fragment without a shard".to_owned() });
     };
     let (session, speaks) = (connection.session.load(Ordering::Acquire), connection.version);
-    let batches = do_get(Channel::clone(&channel), Ticket { session, request: sent.id });
-    let mut guard = Guard { connection, id: sent.id, is_wanted: true, _channel: channel };
-    let mut opening: BoxFuture<'static, Opened> = Box::pin(batches);
+    let closed = Box::pin(connection.closed.clone().cancelled_owned());
+    let mut guard = Guard { connection, id: sent.id, is_wanted: true, channel };
+    let Some(channel) = guard.channel.as_deref().cloned() else {
+        sent.answer::<()>().await?;
+        let local = guard.connection.local.get().ok_or_else(|| disconnected(shard))?;
+        let batches = local.batches(guard.id, report).await.ok_or_else(|| disconnected(shard))?;
+        let source = Source::Local(batches);
+        return Ok(Box::pin(Batches { shard, source, guard, report: None, closed }));
+    };
+    let mut opening: BoxFuture<'static, Opened> =
+        Box::pin(do_get(channel, Ticket { session, request: sent.id }));
     let mut opened = None;
     let answer = {
         let answer = sent.answer::<()>();
@@ -82,7 +91,6 @@ pub(super) async fn execute(
         Some(Err(status)) => return Err(lost(shard, &status)),
         None => Source::Opening(opening),
     };
-    let closed = Box::pin(guard.connection.closed.clone().cancelled_owned());
     Ok(Box::pin(Batches { shard, source, guard, report, closed }))
 }
 
@@ -94,6 +102,10 @@ async fn do_get(channel: Channel, ticket: Ticket) -> Opened {
         .map_err(|error| tonic::Status::internal(error.to_string()))?
         .freeze();
     Ok(client.do_get(FlightTicket { ticket }).await?.into_inner())
+}
+
+fn disconnected(shard: ShardId) -> ShardError {
+    ShardError::Unavailable { shard, reason: "the connection of this request was lost".to_owned() }
 }
 
 fn lost(shard: ShardId, status: &tonic::Status) -> ShardError {
@@ -133,6 +145,7 @@ fn decoder(
 enum Source {
     Opening(BoxFuture<'static, Opened>),
     Open(FlightRecordBatchStream),
+    Local(BatchStream),
     Over,
 }
 
@@ -141,7 +154,8 @@ struct Guard {
     connection: InUse,
     id: u64,
     is_wanted: bool,
-    _channel: Arc<Channel>,
+    /// `None` for a local session.
+    channel: Option<Arc<Channel>>,
 }
 
 impl Drop for Guard {
@@ -168,8 +182,7 @@ impl Stream for Batches {
         let next = this.poll_source(context);
         if next.is_pending() && this.closed.as_mut().poll(context).is_ready() {
             this.over();
-            let reason = "the connection of this request was lost".to_owned();
-            return Poll::Ready(Some(Err(ShardError::Unavailable { shard: this.shard, reason })));
+            return Poll::Ready(Some(Err(disconnected(this.shard))));
         }
         next
     }
@@ -198,6 +211,13 @@ impl Batches {
                         return Poll::Ready(Some(Err(lost(self.shard, &status))));
                     }
                 },
+                Source::Local(batches) => {
+                    let next = ready!(batches.poll_next_unpin(context));
+                    if !matches!(next, Some(Ok(_))) {
+                        self.over();
+                    }
+                    return Poll::Ready(next);
+                }
                 Source::Open(batches) => {
                     let next = ready!(batches.poll_next_unpin(context));
                     return Poll::Ready(match next {

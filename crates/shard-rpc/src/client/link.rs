@@ -5,10 +5,9 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::{sync::watch, time::Instant};
-use tonic::{Streaming, client::Grpc, transport::Channel};
+use tonic::{client::Grpc, transport::Channel};
 
 use super::{
     ClientConfig, Shared, State,
@@ -20,8 +19,10 @@ use crate::{
     network::Connector,
     protocol::{
         BEFORE_VERSIONS, CONNECT_PATH, Hello, MESSAGE_BYTES_MAX, Refusal, Welcome,
-        codec::BytesCodec, frame, no_common_version,
+        codec::{BytesCodec, Messages},
+        frame, no_common_version,
     },
+    server::local::LocalServer,
 };
 
 /// Flow control window of one stream: a second of batches on a slow link, or a large answer.
@@ -116,7 +117,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 async fn serve(
     shared: &Shared,
     connection: &Arc<Connection>,
-    inbound: Streaming<Bytes>,
+    inbound: Messages,
     address: &mut watch::Receiver<String>,
 ) -> Option<String> {
     shared.state.send_replace(State::Up(connection.clone()));
@@ -175,12 +176,38 @@ pub(crate) fn connector() -> Connector {
     Connector::new(connector)
 }
 
+/// Returns a connection whose first message is the handshake.
+fn unopened(
+    shared: &Shared,
+    address: &str,
+    epoch: u64,
+    version: u32,
+) -> Result<Arc<Connection>, String> {
+    let hello = Hello {
+        protocol: version,
+        cluster: shared.endpoint.cluster.clone(),
+        shard: shared.endpoint.shard,
+        caller: shared.endpoint.caller.clone(),
+    };
+    let hello = frame::encode(BEFORE_VERSIONS, &hello).map_err(|error| error.to_string())?;
+    let flight = FlightChannels::new(address, &shared.config);
+    let shard = shared.endpoint.shard;
+    let connection = Connection::new(shard, epoch, version, flight, hello.freeze());
+    Ok(Arc::new(connection))
+}
+
 /// One attempt, handshake included.
 async fn connect(
     shared: &Shared,
     address: &str,
     epoch: u64,
-) -> Result<(Arc<Connection>, Streaming<Bytes>), String> {
+) -> Result<(Arc<Connection>, Messages), String> {
+    if let Some(server) = LocalServer::at(address) {
+        let connection = unopened(shared, address, epoch, shared.config.versions.newest)?;
+        let (session, answers) = server.connect(Outgoing::new(connection.clone())).await?;
+        connection.local.get_or_init(|| session);
+        return Ok((connection, answers));
+    }
     let endpoint = endpoint(address, &shared.config)?;
     let channel = match endpoint.connect_with_connector(connector()).await {
         Ok(channel) => channel,
@@ -189,17 +216,7 @@ async fn connect(
     let versions = shared.config.versions;
     let mut version = versions.newest;
     loop {
-        let hello = Hello {
-            protocol: version,
-            cluster: shared.endpoint.cluster.clone(),
-            shard: shared.endpoint.shard,
-            caller: shared.endpoint.caller.clone(),
-        };
-        let hello = frame::encode(BEFORE_VERSIONS, &hello).map_err(|error| error.to_string())?;
-        let flight = FlightChannels::new(address, &shared.config);
-        let shard = shared.endpoint.shard;
-        let connection = Connection::new(shard, epoch, version, flight, hello.freeze());
-        let connection = Arc::new(connection);
+        let connection = unopened(shared, address, epoch, version)?;
         let reason = match open(channel.clone(), &connection).await {
             Ok(inbound) => return Ok((connection, inbound)),
             Err(NotOpened::Refused(Refusal::Protocol { ours }))
@@ -231,10 +248,7 @@ impl From<String> for NotOpened {
     }
 }
 
-async fn open(
-    channel: Channel,
-    connection: &Arc<Connection>,
-) -> Result<Streaming<Bytes>, NotOpened> {
+async fn open(channel: Channel, connection: &Arc<Connection>) -> Result<Messages, NotOpened> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     grpc.ready().await.map_err(|error| chain(&error))?;
     let request = tonic::Request::new(Outgoing::new(connection.clone()));
@@ -246,7 +260,7 @@ async fn open(
     match frame::decode(BEFORE_VERSIONS, &first) {
         Ok(Welcome::Accepted { session }) => {
             connection.session.store(session, Ordering::Release);
-            Ok(inbound)
+            Ok(Box::pin(inbound))
         }
         Ok(Welcome::Refused(refusal)) => Err(NotOpened::Refused(refusal)),
         Err(_) => Err("could not decode its handshake: it runs another release".to_owned().into()),

@@ -24,7 +24,7 @@ use tokio::{
     task::AbortHandle,
 };
 
-use crate::{KEEP_ALIVE_TIMEOUT, protocol::call::TxnUse, tls::TlsConfig};
+use crate::{KEEP_ALIVE_TIMEOUT, protocol::call::TxnUse, server::local, tls::TlsConfig};
 
 mod calls;
 mod connection;
@@ -215,7 +215,8 @@ impl Shared {
             State::Down(before) => **before != *reason,
             State::Connecting | State::Up(_) => true,
         };
-        if is_news {
+        // A process logs the start and the stop of its own replicas.
+        if is_news && !local::is_own(address) {
             tracing::warn!(shard = %self.endpoint.shard, reason, "shard cannot be reached");
         }
         self.state.send_replace(State::Down(reason.into()));

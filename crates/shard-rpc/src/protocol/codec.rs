@@ -6,6 +6,9 @@ use tonic::{
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
+/// The messages that one side of a session receives.
+pub(crate) type Messages = futures::stream::BoxStream<'static, Result<Bytes, Status>>;
+
 /// The pass-through codec.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BytesCodec;

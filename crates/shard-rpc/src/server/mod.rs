@@ -39,6 +39,7 @@ mod flight;
 mod fragments;
 mod handshake;
 mod lanes;
+pub(crate) mod local;
 mod requests;
 mod response;
 mod session;

@@ -44,6 +44,7 @@ use super::{
 use crate::protocol::{
     BEFORE_VERSIONS, Hello, Refusal, Welcome,
     call::Call,
+    codec::Messages,
     frame::{self, FrameBuffer, FrameError, Kind, next_frame},
 };
 
@@ -356,13 +357,15 @@ impl StreamingService<Bytes> for Connect {
             let hello = hello.map_err(|_| Status::deadline_exceeded("no handshake"))??;
             let hello = hello.ok_or_else(|| Status::invalid_argument("no handshake"))?;
             let answers = match accept(&shared, &hello) {
-                Ok(session) => {
-                    Answers::Session(Box::new(SessionStream::new(shared, session, inbound)))
-                }
+                Ok(session) => Answers::Session(Box::new(SessionStream::new(
+                    shared,
+                    session,
+                    Box::pin(inbound),
+                ))),
                 Err(refusal) => {
                     // A client of a newer release retries with another version, and reports the
-                    // error if it cannot.
-                    if !matches!(refusal, Refusal::Protocol { .. }) {
+                    // error if it cannot. Clients also poll for a replica that is being opened.
+                    if !matches!(refusal, Refusal::Protocol { .. } | Refusal::Shard { .. }) {
                         tracing::warn!(%refusal, "refused a client");
                     }
                     let welcome = frame::encode(BEFORE_VERSIONS, &Welcome::Refused(refusal));
@@ -375,7 +378,7 @@ impl StreamingService<Bytes> for Connect {
     }
 }
 
-fn accept(shared: &Shared, hello: &[u8]) -> Result<Arc<Session>, Refusal> {
+pub(super) fn accept(shared: &Shared, hello: &[u8]) -> Result<Arc<Session>, Refusal> {
     let (version, _) = postcard::take_from_bytes::<u32>(hello).map_err(|_| Refusal::Malformed)?;
     if !shared.versions.has(version) {
         return Err(Refusal::Protocol { ours: shared.versions.newest });
@@ -433,7 +436,7 @@ impl Stream for Answers {
 /// Reads and starts requests, and sends their answers.
 pub(super) struct SessionStream {
     session: Arc<Session>,
-    inbound: Streaming<Bytes>,
+    inbound: Messages,
     /// The unread rest of a message.
     message: Bytes,
     tables: Tables,
@@ -446,7 +449,7 @@ pub(super) struct SessionStream {
 }
 
 impl SessionStream {
-    fn new(shared: Arc<Shared>, session: Arc<Session>, inbound: Streaming<Bytes>) -> SessionStream {
+    pub fn new(shared: Arc<Shared>, session: Arc<Session>, inbound: Messages) -> SessionStream {
         // The server's stop is the session's end.
         let mut stopping = shared.is_stopping.subscribe();
         let ended = session.ended.clone();
