@@ -7,7 +7,10 @@ use std::{
     fmt, io,
     net::SocketAddr,
     path::Path,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -71,6 +74,7 @@ pub struct Shared {
     pub throttle: Throttle,
     /// Cancelled at shutdown, after which no new client is admitted.
     pub(crate) stopping: CancellationToken,
+    awaits_transactions: AtomicBool,
     /// Passes the sessions of the HTTP API to `Server::serve`, which waits for them at shutdown.
     pub local: mpsc::Sender<(Stream, Peer, Parameters)>,
 }
@@ -99,6 +103,11 @@ pub struct Gate(pub Arc<Shared>);
 impl Gate {
     pub fn configure(&self, settings: PortSettings) {
         self.0.registry.configure(settings);
+    }
+
+    /// Gives open transactions the grace period at shutdown, like running statements.
+    pub fn await_transactions(&self) {
+        self.0.awaits_transactions.store(true, Ordering::Relaxed);
     }
 
     /// Installs the SQL service and starts admitting connections.
@@ -148,6 +157,7 @@ impl Server {
             registry: Arc::new(Registry::new(settings)),
             throttle: Throttle::default(),
             stopping: CancellationToken::new(),
+            awaits_transactions: AtomicBool::new(false),
         });
         Ok(Server { listeners, socket: None, local, shared })
     }
@@ -203,7 +213,7 @@ impl Server {
         }
         drop((listeners, socket, local));
         shared.stopping.cancel();
-        shared.registry.drain();
+        shared.registry.drain(shared.awaits_transactions.load(Ordering::Relaxed));
         let grace = shared.registry.settings().grace;
         let all_ended = async { while connections.join_next().await.is_some() {} };
         if tokio::time::timeout(grace, all_ended).await.is_err() {

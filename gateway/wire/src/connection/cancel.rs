@@ -28,6 +28,8 @@ pub(super) const CANCEL: u8 = 1;
 pub(super) const DRAIN: u8 = 2;
 /// Shutdown: close the connection now.
 pub(super) const TERMINATE: u8 = 4;
+/// Shutdown: close the connection once it is idle outside a transaction.
+pub(super) const FINISH: u8 = 8;
 
 /// The cancel and shutdown flags of a session.
 #[derive(Debug, Default)]
@@ -83,8 +85,8 @@ impl Signal {
     }
 
     /// Ready when an idle connection must end.
-    pub(crate) fn poll_idle_stop(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.poll_bits(DRAIN | TERMINATE, cx)
+    pub(crate) fn poll_idle_stop(&self, is_in_transaction: bool, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_bits(DRAIN | TERMINATE | if is_in_transaction { 0 } else { FINISH }, cx)
     }
 
     /// Ready when even a busy connection must end.

@@ -16,7 +16,7 @@ use cortex_errors::{PgError, SqlState};
 use cortex_session_api::{
     encode,
     names::Names,
-    statement::{Connections, SqlSession},
+    statement::{Connections, SqlSession, TransactionStatus},
 };
 use cortex_shard_api::encoding::Encoding;
 use futures::FutureExt;
@@ -308,8 +308,10 @@ impl Connection {
                 self.log.forget();
             }
             self.wire.shrink();
+            let is_in_transaction = self.implicit_open
+                || !matches!(self.sql.transaction_status(), TransactionStatus::Idle);
             std::future::poll_fn(|cx| {
-                if self.signal.poll_idle_stop(cx).is_ready() {
+                if self.signal.poll_idle_stop(is_in_transaction, cx).is_ready() {
                     return std::task::Poll::Ready(Err(self.signal.reason()));
                 }
                 if let Some((limit, error)) = &mut silence

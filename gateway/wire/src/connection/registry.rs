@@ -7,7 +7,7 @@ use cortex_session_api::statement::{Connections, Encryption};
 use cortex_shard_api::backend::SESSION_BITS;
 use parking_lot::Mutex;
 
-use super::cancel::{CANCEL, DRAIN, Signal, TERMINATE};
+use super::cancel::{CANCEL, DRAIN, FINISH, Signal, TERMINATE};
 use crate::{listener::PortSettings, login::Peer};
 
 /// A client that has logged in.
@@ -103,8 +103,9 @@ impl Registry {
     }
 
     /// Ends idle connections now, and busy ones when they become idle.
-    pub(crate) fn drain(&self) {
-        self.sessions.lock().by_id.values().for_each(|entry| entry.signal.raise(DRAIN));
+    pub(crate) fn drain(&self, awaits_transactions: bool) {
+        let bit = if awaits_transactions { FINISH } else { DRAIN };
+        self.sessions.lock().by_id.values().for_each(|entry| entry.signal.raise(bit));
     }
 
     /// Ends all connections now.
