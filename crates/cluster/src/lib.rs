@@ -30,6 +30,9 @@
 //!   network.
 //!   - `crates/cluster/src/`
 //!   - `crates/shard-api/src/cluster.rs`
+//! - **Placement**: the names and zones of nodes, replica moves and leader balance
+//!   (docs/adr/0041).
+//!   - `crates/cluster/src/{topology/,voters.rs}`
 //! - **Failover of clients**: waiting through an election; leaving a frozen meta leader.
 //!   - `crates/cluster/src/{elections.rs,remote/failover.rs}`
 //! - **Shard moves**: a pure state machine (`machine.rs`), its driver (`driver.rs`) and durable
@@ -44,6 +47,10 @@ mod records;
 mod replica_set;
 
 pub mod redundancy;
+
+pub mod voters;
+
+pub mod topology;
 
 pub mod renewed;
 

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use cortex_catalog::{Catalog, links::Link};
 use cortex_errors::PgError;
 use cortex_shard_api::{
@@ -29,7 +29,7 @@ use cortex_shard_api::{
 };
 use futures::future::try_join;
 
-use super::{MetaService, Shards, elections::MetaContact};
+use super::{MetaService, Shards, elections::MetaContact, topology::Topology};
 
 /// Low bits of a transaction ID, which count the transactions of one gateway start. The other bits,
 /// except bit 63, hold the gateway's ID. At 100,000 transactions per second the counter lasts a
@@ -57,6 +57,8 @@ pub struct Cluster {
     members: ArcSwap<Members>,
     pub(super) contact: MetaContact,
     pub(super) reservations: crate::sequences::StoredReservations,
+    /// Cache of the last read; `None` unless the cluster consists of nodes.
+    pub(super) topology: ArcSwapOption<Topology>,
     /// Connects to individual replicas; unset if all shards are in this process.
     reach: OnceLock<Reach>,
     /// A standby gateway reads from followers and never writes.
@@ -152,6 +154,7 @@ impl Cluster {
         Ok(Arc::new(Cluster {
             contact,
             reservations: Default::default(),
+            topology: ArcSwapOption::empty(),
             shards,
             meta,
             identity: joined.cluster,

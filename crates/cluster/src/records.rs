@@ -48,6 +48,9 @@ pub(super) struct Head {
     /// leader must wait for the leases of all its predecessors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_seconds: Option<u64>,
+    /// True in a cluster of `cortexdb node` processes, where a shard ID names no process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_nodes: bool,
 }
 
 /// Returns the version of clusters that stored none.
@@ -172,6 +175,7 @@ impl Records {
                 meta_voters: BTreeSet::new(),
                 version: VERSION,
                 lease_seconds,
+                has_nodes: false,
             };
             let stored = encode(&head)?;
             let write = MetaWrite { key: head_key(), value: Some(stored.clone()) };
@@ -209,6 +213,19 @@ impl Records {
             )));
         }
         Ok(Records { head, stored, shards, nodes })
+    }
+
+    /// Reads the IDs of the meta replicas, without the frequently changing records of shards.
+    pub async fn meta_ids(
+        meta: &dyn ShardClient,
+    ) -> Result<BTreeMap<Identity, NodeId>, ShardError> {
+        let mut ids = BTreeMap::new();
+        for (key, value) in meta.meta_scan(&[PREFIX, NODE]).await? {
+            let id = key.last_chunk().ok_or_else(|| corrupt("a member's key"))?;
+            let record: NodeRecord = decode(&value)?;
+            ids.extend(record.is_meta.then_some((record.node, NodeId(u32::from_be_bytes(*id)))));
+        }
+        Ok(ids)
     }
 
     /// True if the stored head is the cached one. It is not after a write whose caller went away.
@@ -265,7 +282,7 @@ fn head_key() -> Vec<u8> {
 }
 
 #[inline(never)] // Shares the instances with the crates that poll the callers.
-fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, ShardError> {
+pub(super) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, ShardError> {
     let mut bytes = Vec::new();
     ciborium::into_writer(value, &mut bytes).map_err(|error| ShardError::Internal {
         shard: ShardId::META,

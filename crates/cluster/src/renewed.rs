@@ -31,6 +31,8 @@ pub async fn renew(meta: Arc<dyn ShardClient>, to: &Renewed) -> Result<(), Shard
     // No lock of the old cluster is held in the new one.
     head.is_unlocked = true;
     head.meta_voters.clear();
+    head.has_nodes = false;
+    meta_keys::delete(&*meta, &meta_keys::TOPOLOGY).await?;
     let last = to.shards.keys().last().map_or(0, |shard| shard.0);
     head.next_shard = head.next_shard.max(last + 1);
     records.change(&*meta, head.clone(), None).await?;

@@ -209,6 +209,7 @@ mod tests {
     fn records() -> Records {
         let head = Head {
             lease_seconds: None,
+            has_nodes: false,
             format: 1,
             cluster: Identity([1; 16]),
             next_shard: 4,

@@ -73,7 +73,7 @@ impl Shared {
     }
 }
 
-/// Asks processes concurrently, until all have answered or one belongs to `cluster`.
+/// Asks processes concurrently, until all have answered or one names metas of `cluster`.
 async fn ask(
     places: Vec<ServiceClient>,
     cluster: Option<Identity>,
@@ -86,7 +86,7 @@ async fn ask(
     }
     let mut answers = Vec::new();
     while let Some(answer) = asked.next().await {
-        if answer.as_ref().is_ok_and(|it| Some(it.cluster) == cluster) {
+        if answer.as_ref().is_ok_and(|it| Some(it.cluster) == cluster && !it.metas.is_empty()) {
             return vec![answer];
         }
         answers.push(answer);

@@ -27,6 +27,22 @@ const HOME: u32 = ShardId::HOME.0;
 const REPLACEMENTS_SINCE: u32 = 14;
 
 impl MetaSession {
+    /// Keeps `cortexdb meta` and `cortexdb shard`, and removed meta replicas, out of a cluster of
+    /// nodes. A registered member needs no read, which could wait for that member's vote.
+    pub(super) async fn check_process_type(&self, join: &Join) -> Result<(), ClusterError> {
+        let records = self.service.records.lock().await;
+        if !records.head.has_nodes
+            || matches!(join.role, Role::Gateway | Role::Node)
+            || records.nodes.values().any(|it| it.node == join.node)
+            || self.service.is_assigned(join.node).await?
+        {
+            return Ok(());
+        }
+        Err(refused(
+            "could not join: the cluster consists of nodes. Use \"cortexdb node\"".to_owned(),
+        ))
+    }
+
     /// Returns the type under which a process joins. A new shard process at the address of a
     /// replica has lost that replica's disk, and creates no shard.
     pub(super) async fn role_of(&self, join: &Join) -> Role {
@@ -123,7 +139,7 @@ impl MetaSession {
         let is_free = |id: &u32| {
             *id < records.head.next_shard
                 && !records.nodes.contains_key(&NodeId(*id))
-                && !records.shards.contains_key(&ShardId(*id))
+                && (records.head.has_nodes || !records.shards.contains_key(&ShardId(*id)))
         };
         let id = match found {
             Some((id, record)) if record.address == join.address => return Ok(id.0),

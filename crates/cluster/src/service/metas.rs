@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cortex_shard_api::{
-    cluster::{ClusterError, ReplicaChange, Role},
+    cluster::{ClusterError, Identity, ReplicaChange, Role},
     ids::NodeId,
 };
 
@@ -11,9 +11,19 @@ use super::{MetaService, MetaSession, state::MemberEntry};
 use crate::{
     records::Change,
     replica_set::{admit, refused},
+    topology::Topology,
 };
 
 impl MetaService {
+    /// True if the topology assigns the meta replica with this identity to a node.
+    pub(super) async fn is_assigned(&self, replica: Identity) -> Result<bool, ClusterError> {
+        let topology = Topology::read(&*self.meta).await;
+        let topology =
+            topology.map_err(|it| ClusterError::Unavailable { reason: it.to_string() })?;
+        Ok(topology
+            .is_some_and(|it| it.nodes.values().any(|it| it.assigned_meta() == Some(replica))))
+    }
+
     /// True if the cached records lack a write. The service then fails every change of them.
     pub async fn is_stale(&self) -> bool {
         matches!(self.records.lock().await.is_current(&*self.meta).await, Ok(false))
@@ -72,12 +82,17 @@ impl MetaSession {
             let state = self.service.state.lock();
             state.members.get(&(Role::Meta, node.0)).map(MemberEntry::is_live)
         };
+        // A running replica would join again, unless its node has been told to give it up.
+        let is_withdrawn = match records.nodes.get(&node) {
+            Some(it) if records.head.has_nodes => !self.service.is_assigned(it.node).await?,
+            _ => false,
+        };
         match known {
             None => return Err(refused(format!("node {node} is not a meta follower"))),
-            Some(true) => {
+            Some(true) if !is_withdrawn => {
                 return Err(refused(format!("node {node} is up: stop its process first")));
             }
-            Some(false) => {}
+            Some(_) => {}
         }
         let mut head = records.head.clone();
         head.meta_voters.remove(&node);

@@ -160,7 +160,8 @@ impl MetaService {
         let meta_voters = records.head.meta_voters.clone();
         // A single process need not agree on a version.
         let version = if own_replica.is_some() { records.head.version } else { VERSION };
-        let mut state = State { own_replica, meta_voters, version, ..State::default() };
+        let has_nodes = records.head.has_nodes;
+        let mut state = State { own_replica, meta_voters, version, has_nodes, ..State::default() };
         let away = |node: Identity, address: &str, is_draining: bool| MemberEntry {
             node: Some(node),
             run: 0,
@@ -470,6 +471,7 @@ impl MetaClient for MetaSession {
             )));
         }
         self.service.check_release(&join).await?;
+        self.check_process_type(&join).await?;
         let join = Join { role: self.role_of(&join).await, ..join };
         let member = loop {
             self.refuse_twins(&join).await?;
@@ -685,7 +687,9 @@ impl MetaClient for MetaSession {
                     && !other.is_removed
                     && ReplicaSet::of(**id, other).nodes().any(|it| it == node)
             };
-            if let Some((other, _)) = records.shards.iter().find(holds) {
+            if let Some((other, _)) = records.shards.iter().find(holds)
+                && !records.head.has_nodes
+            {
                 return Err(refused(format!(
                     "node {node} holds a replica of shard {other}: remove that replica first"
                 )));

@@ -34,6 +34,8 @@ pub(super) struct State {
     pub(super) stopped: BTreeMap<NodeId, BTreeSet<ShardId>>,
     /// `Members::version`
     pub(super) version: u32,
+    /// `Head::has_nodes`
+    pub(super) has_nodes: bool,
     pub(super) locks: BTreeMap<ClusterLock, Holder>,
     pub(super) queues: BTreeMap<ClusterLock, VecDeque<u64>>,
     pub(super) next: u64,
@@ -101,7 +103,7 @@ impl State {
     /// Returns the process with this node ID.
     pub(super) fn process(&self, node: NodeId) -> Option<&MemberEntry> {
         let of = |role| self.members.get(&(role, node.0));
-        of(Role::Shard).or_else(|| of(Role::Node))
+        of(Role::Node).or_else(|| of(Role::Shard))
     }
 
     /// Returns the state of a replica: that of its process, unless it is stopped.
@@ -121,7 +123,9 @@ impl State {
 
     /// Returns the members without retired processes.
     fn current_members(&self) -> impl Iterator<Item = (&(Role, u32), &MemberEntry)> {
-        self.members.iter().filter(|((role, id), known)| !self.is_retired(*role, *id, known))
+        let processes =
+            self.members.iter().filter(|((role, _), _)| !self.has_nodes || *role != Role::Shard);
+        processes.filter(|((role, id), known)| !self.is_retired(*role, *id, known))
     }
 
     /// Returns a member for display. A shard is shown at its leader's address.

@@ -23,7 +23,7 @@ mod shards;
 
 mod replicas;
 
-mod quorum;
+mod nodes;
 
 mod promotion;
 
@@ -139,6 +139,9 @@ async fn call_administration(
         Administration::DrainShard => drain_shard(&session.gateway, arguments).await,
         Administration::RemoveShard => {
             remove_shard(&session.gateway, arguments).await.map(|()| void())
+        }
+        Administration::Decommission => {
+            nodes::decommission(&session.gateway, arguments).await.map(|()| void())
         }
         Administration::AddReplica => add_replica(&session.gateway, arguments).await,
         Administration::RemoveReplica => remove_replica(session, arguments).await.map(|()| void()),

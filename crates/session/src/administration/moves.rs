@@ -24,7 +24,7 @@ use cortex_shard_api::{
     key::range_of,
 };
 
-use super::{Arguments, no_move, ranges::range_bound};
+use super::{Arguments, no_move, nodes::status_rows, ranges::range_bound};
 use crate::session::{environment::Environment, notices::Notices, shared::Gateway};
 
 /// Polling interval while a statement waits for a move.
@@ -295,8 +295,9 @@ pub(super) async fn verify_move(
 
 pub(super) async fn rebalance_status(env: &Environment<'_>) -> Result<Vec<Row>, PgError> {
     let records = env.gateway.moves.records.all().await?;
-    let now = now_micros();
-    Ok(records.iter().map(|record| status_row(&env.catalog(), record, now)).collect())
+    let (mut rows, now) = (status_rows(env.gateway).await?, now_micros());
+    rows.extend(records.iter().map(|record| status_row(&env.catalog(), record, now)));
+    Ok(rows)
 }
 
 fn status_row(catalog: &Catalog, record: &Record, now: i64) -> Row {

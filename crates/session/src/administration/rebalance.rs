@@ -8,6 +8,7 @@ use cortex_cluster::{
         plan::{PlannedMove, Situation, Sizes, Strategy, plan},
         record::{Phase, Record},
     },
+    topology::{start_moves, stop_moves},
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::Catalog;
@@ -16,6 +17,7 @@ use cortex_shard_api::{Datum, ShardId, client::Row};
 use super::{
     Arguments,
     moves::{add_moves, subject_text},
+    nodes::{node_cluster, plan_rows},
 };
 use crate::session::{environment::Environment, shared::Gateway};
 
@@ -24,6 +26,7 @@ pub(super) async fn rebalance_plan(
     arguments: &Arguments,
 ) -> Result<Vec<Row>, PgError> {
     let moves = planned_moves(env.gateway, strategy(arguments.text(0)?)?).await?;
+    let of_replicas = plan_rows(env.gateway).await?;
     let shard = |shard: ShardId| Datum::Int4(shard.0 as i32);
     let rows = moves.iter().map(|planned| {
         vec![
@@ -34,7 +37,7 @@ pub(super) async fn rebalance_plan(
             Datum::Text(planned.reason.as_str().into()),
         ]
     });
-    Ok(rows.collect())
+    Ok(of_replicas.into_iter().chain(rows).collect())
 }
 
 pub(super) async fn rebalance_start(
@@ -42,7 +45,10 @@ pub(super) async fn rebalance_start(
     arguments: &Arguments,
 ) -> Result<Vec<Row>, PgError> {
     let moves = planned_moves(gateway, strategy(arguments.text(0)?)?).await?;
-    let added = add_planned(gateway, moves).await?;
+    let mut added = add_planned(gateway, moves).await?;
+    if let Some(cluster) = node_cluster(gateway) {
+        added += start_moves(cluster).await?;
+    }
     Ok(vec![vec![Datum::Int8(added as i64)]])
 }
 
@@ -80,6 +86,9 @@ pub(super) async fn rebalance_stop(gateway: &Arc<Gateway>) -> Result<Vec<Row>, P
             Err(cortex_shard_api::ShardError::MetaConflict) => {}
             Err(error) => return Err(error.into()),
         }
+    }
+    if let Some(cluster) = node_cluster(gateway) {
+        stopped += stop_moves(cluster).await? as i64;
     }
     Ok(vec![vec![Datum::Int8(stopped)]])
 }

@@ -3,16 +3,13 @@
 //! The meta shard records the replicas and the leader of each shard. The processes apply that
 //! assignment automatically (`cortex_server::process::replicas`). `promotion` changes the leader.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use cortex_cluster::{
     Cluster,
     promotion::{Asked, POLL, ask, not_now},
-    redundancy::{Redundancy, defers_admission},
+    redundancy::Redundancy,
+    voters::{await_voters, check_quorum, checked_removal},
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Notice;
@@ -21,11 +18,11 @@ use cortex_shard_api::{
     client::Row,
     cluster::{MemberState, Members, ReplicaChange},
     ids::NodeId,
-    replica::{ConfirmRequest, StateChecksum},
+    replica::StateChecksum,
 };
 use futures::future::join_all;
 
-use super::{Arguments, quorum::check_quorum};
+use super::Arguments;
 use crate::session::{Session, shared::Gateway};
 
 /// Maximum time that a comparison blocks writers, and the number of attempts.
@@ -34,9 +31,6 @@ const PIN_TRIES: usize = 5;
 
 /// First protocol version with `delay_commits`.
 const DELAYS_SINCE: u32 = 14;
-
-/// Time limit for a leader to adopt a new set of voters.
-const VOTERS_WAIT: Duration = Duration::from_secs(10);
 
 /// Chooses the node for a new replica. It must be up and have no replica of the shard. Nodes on
 /// another host and with few replicas are preferred.
@@ -61,8 +55,7 @@ pub(super) fn check_has_processes(members: &Members) -> Result<(), PgError> {
     }
     Err(PgError::unsupported(
         "the shards of this database are in one process, and have no replicas",
-        "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb \
-         gateway --join.",
+        "Restart it with \"cortexdb node\", start more nodes, and run \"cortexdb init\".",
     ))
 }
 
@@ -170,29 +163,6 @@ pub(super) async fn remove_replica(
     await_voters(&cluster, shard).await
 }
 
-/// Returns the change that removes a replica, if the shard keeps its commits and its quorum.
-async fn checked_removal(
-    cluster: &Cluster,
-    members: &Members,
-    shard: ShardId,
-    node: NodeId,
-) -> Result<ReplicaChange, PgError> {
-    let (change, voters) = (ReplicaChange::Remove(node), members.voters_of(shard));
-    let follows = members.replicas_of(shard).any(|it| it.node == node && !it.leads);
-    if shard == ShardId::META || !follows {
-        // The meta service checks these cases.
-        return Ok(change);
-    }
-    // Under Raft, no commit depends on a replica without a vote.
-    if voters.is_empty() || voters.contains(&node) {
-        check_quorum(cluster, members, shard, Some(node), "remove a replica").await?;
-    }
-    if voters.len() > 2 && voters.contains(&node) {
-        await_settled(cluster, shard).await?;
-    }
-    Ok(change.only_while(voters))
-}
-
 pub(super) async fn set_replication(
     gateway: &Arc<Gateway>,
     arguments: &Arguments,
@@ -244,54 +214,6 @@ pub(super) async fn verify_replicas(
         ]
     };
     Ok(asked.iter().zip(&sums).map(row).collect())
-}
-
-/// Waits until all live replicas are voters and the leader has adopted that set, or until the shard
-/// has no voters. Returns early if the shard has no quorum.
-async fn await_voters(cluster: &Cluster, shard: ShardId) -> Result<(), PgError> {
-    let begun = Instant::now();
-    while begun.elapsed() < VOTERS_WAIT {
-        let members = cluster.fresh_members().await?;
-        let votes = !members.voters_of(shard).is_empty();
-        let are_in = members.replicas_of(shard).all(|it| it.votes || it.state != MemberState::Up)
-            || defers_admission(&members.replicas, shard);
-        let wanted = votes.then(|| others_voting(&members, shard));
-        let is_done = (are_in || !votes) && counts_on(cluster, shard).await == wanted;
-        if is_done || cluster.missing_voters(shard).is_some() {
-            break;
-        }
-        tokio::time::sleep(10 * POLL).await;
-    }
-    Ok(())
-}
-
-fn others_voting(members: &Members, shard: ShardId) -> BTreeSet<NodeId> {
-    let voting = members.replicas_of(shard).filter(|it| it.votes && !it.leads);
-    voting.map(|it| it.node).collect()
-}
-
-/// Returns the other voters in the leader's current configuration.
-async fn counts_on(cluster: &Cluster, shard: ShardId) -> Option<BTreeSet<NodeId>> {
-    cluster.shards.get(shard).ok()?.replica_status().await.ok()?.voters
-}
-
-/// Waits until the leader has adopted the voters and a majority has all committed entries. Voters
-/// change one at a time, so that consecutive majorities overlap.
-async fn await_settled(cluster: &Cluster, shard: ShardId) -> Result<(), PgError> {
-    let begun = Instant::now();
-    while begun.elapsed() < VOTERS_WAIT {
-        let members = cluster.fresh_members().await?;
-        let others = others_voting(&members, shard);
-        if counts_on(cluster, shard).await.as_ref() == Some(&others) {
-            let confirm = ConfirmRequest::quorum(others.into_iter().collect(), PIN_MAX);
-            if cluster.shards.get(shard)?.confirm(confirm).await? {
-                return Ok(());
-            }
-        }
-        tokio::time::sleep(10 * POLL).await;
-    }
-    Err(not_now(format!("shard {shard} has an unfinished change of its replicas"))
-        .with_hint("Look for unreachable replicas in cortex.replicas."))
 }
 
 /// Returns the checksums of all replicas at one log entry, the leader's first. Writers are blocked

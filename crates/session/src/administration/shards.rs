@@ -42,7 +42,17 @@ pub(super) async fn add_shard(
     // A shard is listed at the address of its leader, which need not be the process that added it.
     let process =
         members.processes().find(|it| it.address == address && it.state != MemberState::Down);
-    let added = process.and_then(|process| members.shards().find(|it| it.id == process.node.0));
+    let added = if cluster.topology().is_some() {
+        let drained = members.shards().find(|it| it.is_draining && it.address == address);
+        Some(drained.ok_or_else(|| {
+            PgError::unsupported(
+                "a cluster of nodes cannot add shards",
+                "Run cortex.rebalance_start() to move replicas to a new node.",
+            )
+        })?)
+    } else {
+        process.and_then(|process| members.shards().find(|it| it.id == process.node.0))
+    };
     let Some(shard) = added.or_else(|| members.shards().find(|shard| shard.address == address))
     else {
         return Err(PgError::new(

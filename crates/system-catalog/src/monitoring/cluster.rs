@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
+use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT, topology::Topology};
 use cortex_shard_api::{
     ShardError, ShardId, StorageId, TableDescriptor,
     client::ShardClient,
@@ -27,6 +27,13 @@ pub(crate) async fn members(store: &CatalogStore) -> Arc<Members> {
         // The meta process is unreachable, so use the cached membership.
         Ok(Err(_)) | Err(_) => cluster.members(),
     }
+}
+
+/// Returns the topology of a cluster of nodes: the cached one if the meta leader is unreachable.
+pub(crate) async fn topology(store: &CatalogStore) -> Option<Arc<Topology>> {
+    let cached = store.cluster().topology()?;
+    let fresh = timeout(ANSWER_WAIT, store.cluster().fresh_topology()).await;
+    Some(fresh.ok().and_then(Result::ok).unwrap_or(cached))
 }
 
 /// Sends a request to some shards at once, and returns the answers.

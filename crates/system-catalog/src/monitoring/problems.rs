@@ -1,5 +1,7 @@
 //! Finds the current problems of the cluster, each with its remedy.
 
+mod nodes;
+
 use cortex_cluster::{
     catalog::store::CatalogStore,
     clock::{ANSWER_WAIT, now_micros},
@@ -16,7 +18,7 @@ use cortex_shard_api::{
 use futures::future::join_all;
 
 use super::{
-    cluster::{Leaders, ask_shards, leaders, members, serving},
+    cluster::{Leaders, ask_shards, leaders, members, serving, topology},
     state::Monitoring,
     waits::{ClusterActivity, Gateways},
 };
@@ -82,8 +84,9 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
         Ok((shard.status().await?, shard.usage().await.ok(), shard.storage_health().await.ok()))
     });
     let moves = async { Records(store.shard(ShardId::META).ok()?).all().await.ok() };
-    let (members, mut leaders, serving, status, moves, activity, losses) = tokio::join!(
+    let (members, topology, mut leaders, serving, status, moves, activity, losses) = tokio::join!(
         members(store),
+        topology(store),
         leaders(store),
         serving(store),
         status,
@@ -94,6 +97,9 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
     leaders.retain(|shard, _| serving.contains(shard));
     let mut found = Problems(losses);
     found.of_replicas(&members, &leaders, store);
+    if let Some(topology) = &topology {
+        found.of_nodes(topology, &members);
+    }
     for (shard, (status, usage, health)) in &status {
         found.of_shard(*shard, status, usage.as_ref());
         health.iter().for_each(|health| found.of_storage(*shard, health));
@@ -150,7 +156,9 @@ impl Problems {
                 );
                 continue;
             };
-            let has_other_node = members.shards().filter(|it| !it.address.is_empty()).count() > 1;
+            let has_nodes = store.cluster().topology().is_some();
+            let has_other_node =
+                !has_nodes && members.shards().filter(|it| !it.address.is_empty()).count() > 1;
             let idle = members.shards().find(|it| it.id == shard.0 && it.is_draining);
             if let Some(joining) = idle.filter(|it| it.state == MemberState::Joining) {
                 let process = members.processes().find(|it| it.node.0 == shard.0);
@@ -180,6 +188,13 @@ impl Problems {
                 let subject = format!("the replica of {subject} on node {}", follower.node);
                 let status = leader.followers.iter().find(|it| it.node == follower.node);
                 let lag = status.map_or(0, |it| it.lag.as_secs());
+                let is_running = members
+                    .processes()
+                    .any(|it| it.node == follower.node && it.state != MemberState::Down);
+                if follower.state == MemberState::Down && has_nodes && !is_running {
+                    // `of_nodes` reports the node once, instead of each of its replicas.
+                    continue;
+                }
                 if follower.state == MemberState::Down {
                     let fix =
                         Some(format!("SELECT cortex.remove_replica({shard}, {})", follower.node));

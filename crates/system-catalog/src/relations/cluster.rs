@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
-use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
+use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT, topology::NodeState};
 use cortex_planner::catalog::{Catalog, Table};
 use cortex_shard_api::{
     Datum, ShardId, ValueError,
-    cluster::{Member, MemberState},
+    cluster::{Member, MemberState, Role},
     descriptor::Placement,
+    ids::NodeId,
 };
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ use super::{
     rows::{Rows, count, maybe_text, oid, text},
     table_sizes::{TableSizes, rows_and_bytes},
 };
-use crate::monitoring::cluster::{lag_bytes, leaders, members, serving};
+use crate::monitoring::cluster::{lag_bytes, leaders, members, serving, topology};
 
 fn seen(member: Option<&Member>) -> Datum {
     let micros = member.map(|member| member.seen_micros).filter(|micros| *micros != 0);
@@ -171,18 +172,27 @@ pub async fn gateways(store: &CatalogStore, rows: &mut Rows) -> Result<(), Value
 /// Builds cortex.nodes: every process with its supported internal protocol versions. The view is
 /// empty if the meta process runs a release that does not report them.
 pub async fn nodes(store: &CatalogStore, rows: &mut Rows) -> Result<(), ValueError> {
-    let members = members(store).await;
+    let (members, topology) = tokio::join!(members(store), topology(store));
     let number = |version: u32| Datum::Int4(version as i32);
     for speaker in &members.speakers {
         let speaks = speaker.speaks;
+        let topology = topology.as_ref().filter(|_| speaker.role != Role::Gateway);
+        let node = topology.and_then(|it| it.node_of(NodeId(speaker.id))).map(|(_, it)| it);
+        let state = match node.map(|it| it.state).filter(|_| speaker.state == MemberState::Up) {
+            Some(NodeState::Decommissioning) => "decommissioning".to_owned(),
+            Some(NodeState::Decommissioned) => "decommissioned".to_owned(),
+            _ => speaker.state.to_string(),
+        };
         rows.push([
             ("role", text(speaker.role.to_string())),
             ("node_id", Datum::Int4(speaker.id as i32)),
             ("address", text(&speaker.address)),
-            ("state", text(speaker.state.to_string())),
+            ("state", text(state)),
             ("oldest_protocol", speaks.map_or(Datum::Null, |it| number(it.oldest))),
             ("newest_protocol", speaks.map_or(Datum::Null, |it| number(it.newest))),
             ("cluster_protocol", number(members.version)),
+            ("name", maybe_text(node.map(|it| &it.name))),
+            ("zone", maybe_text(node.and_then(|it| it.zone.as_ref()))),
         ]);
     }
     Ok(())

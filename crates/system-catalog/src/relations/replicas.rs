@@ -16,7 +16,7 @@ use cortex_shard_api::{
 
 use super::rows::{Rows, address, count, maybe_text, text};
 use crate::{
-    monitoring::cluster::{Leaders, lag_bytes, leaders, members},
+    monitoring::cluster::{Leaders, lag_bytes, leaders, members, topology},
     session_info::SessionInfo,
 };
 
@@ -32,7 +32,8 @@ fn follower<'a>(leaders: &'a Leaders, replica: &Replica) -> Option<&'a FollowerS
 
 /// Builds the rows of cortex.replicas.
 pub async fn replicas(store: &CatalogStore, rows: &mut Rows) -> Result<(), ValueError> {
-    let (members, leaders) = tokio::join!(members(store), leaders(store));
+    let (members, leaders, topology) =
+        tokio::join!(members(store), leaders(store), topology(store));
     for replica in &members.replicas {
         let leader = leaders.get(&replica.shard);
         let follower = follower(&leaders, replica);
@@ -61,6 +62,7 @@ pub async fn replicas(store: &CatalogStore, rows: &mut Rows) -> Result<(), Value
             ("lag_seconds", seconds.unwrap_or(Datum::Null)),
             ("last_seen", follower.map_or(Datum::Null, |it| Datum::Timestamptz(it.seen_micros))),
             ("votes", Datum::Bool(replica.votes)),
+            ("node_name", topology.as_ref().map_or(Datum::Null, |it| text(it.name(replica.node)))),
         ]);
     }
     Ok(())
