@@ -8,10 +8,11 @@ use cortex_functions::version;
 use cortex_server::{
     backup,
     config::{
-        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, CheckFlags, Config, DemoFlags,
-        GatewayConfig, MetaFlags, NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags,
-        RecoverFlags, RestoreConfig, RestoreFlags, SessionFlags, ShardFlags, StartFlags,
-        reject_url_arguments, with_short_help, without_empty_variables, wrong_variable,
+        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, CheckFlags, ClusterNodeConfig,
+        ClusterNodeFlags, Config, DemoFlags, GatewayConfig, InitConfig, InitFlags, MetaFlags,
+        NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags, RecoverFlags, RestoreConfig,
+        RestoreFlags, SessionFlags, ShardFlags, StartFlags, reject_url_arguments, with_short_help,
+        without_empty_variables, wrong_variable,
     },
     process,
     process::{control, control::Settings},
@@ -40,6 +41,10 @@ struct Cli {
 enum Command {
     /// Starts a gateway with embedded shards (the default command)
     Start(StartFlags),
+    /// Starts a node of a cluster, which accepts clients and stores replicas
+    Node(Box<ClusterNodeFlags>),
+    /// Creates a replicated cluster from running nodes
+    Init(InitFlags),
     /// Starts a meta process, which stores the membership, catalog and shard maps
     Meta(NodeFlags<MetaFlags>),
     /// Starts a shard process, which stores rows
@@ -108,6 +113,8 @@ fn run_command(command: Command) -> Result<ExitCode> {
         Command::Start(flags) => {
             serve(controlled(flags, load_start, |config| run::run(config, embedded::open)))?
         }
+        Command::Node(flags) => serve(controlled(*flags, load_node, crate::process::node::run))?,
+        Command::Init(flags) => serve(process::init::run(InitConfig::load(flags)?))?,
         Command::Meta(flags) => serve(controlled(flags, load_meta, process::meta::run))?,
         Command::Shard(flags) => serve(controlled(flags, load_shard, process::shard::run))?,
         Command::Gateway(flags) => {
@@ -145,6 +152,11 @@ fn load_start(flags: StartFlags) -> Result<(Config, Settings)> {
     let process = ProcessConfig::load(flags.process, flags.health.health, flags.sessions, file)?;
     let config = Config::load(flags.own)?;
     Ok((config.clone(), Settings::of_start(&config, process)))
+}
+
+fn load_node(flags: ClusterNodeFlags) -> Result<(ClusterNodeConfig, Settings)> {
+    let config = ClusterNodeConfig::load(flags)?;
+    Ok((config.clone(), Settings::of_cluster_node(&config)))
 }
 
 fn load_gateway(flags: AllGatewayFlags) -> Result<(GatewayConfig, Settings)> {

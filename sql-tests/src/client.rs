@@ -26,6 +26,10 @@ use pgwire::{
         startup::{Authentication, SecretKey, Startup},
     },
 };
+use postgres_protocol::{
+    authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256},
+    message::frontend::{sasl_initial_response, sasl_response},
+};
 
 /// Read timeout, which turns a hang into a test failure with a message.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
@@ -223,6 +227,11 @@ pub struct Client {
 
 impl Client {
     pub fn connect(target: &Target) -> Result<Self> {
+        Self::log_in(target, None)
+    }
+
+    /// Connects. With a password, the server must ask for it by SCRAM.
+    pub fn log_in(target: &Target, password: Option<&str>) -> Result<Self> {
         let stream = TcpStream::connect((target.host.as_str(), target.port))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(READ_TIMEOUT))?;
@@ -242,8 +251,34 @@ impl Client {
         }
         client.put(startup)?;
         client.flush()?;
+        if let Some(password) = password {
+            client.authenticate(password)?;
+        }
         client.until_ready()?;
         Ok(client)
+    }
+
+    fn authenticate(&mut self, password: &str) -> Result<()> {
+        let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
+        loop {
+            match self.receive()? {
+                Answer::Authentication(Authentication::SASL(_)) => {
+                    sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut self.unsent)?;
+                }
+                Answer::Authentication(Authentication::SASLContinue(challenge)) => {
+                    scram.update(&challenge)?;
+                    sasl_response(scram.message(), &mut self.unsent)?;
+                }
+                Answer::Authentication(Authentication::SASLFinal(proof)) => {
+                    return Ok(scram.finish(&proof)?);
+                }
+                Answer::ErrorResponse(found) => {
+                    return Err(ClientError::Db(db_error(found.fields)));
+                }
+                other => return Err(broken(format!("unexpected message {other:?}"))),
+            }
+            self.flush()?;
+        }
     }
 
     /// Sets the read timeout, for statements that run longer than usual in a test.

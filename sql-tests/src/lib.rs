@@ -20,6 +20,8 @@ pub mod server;
 
 pub mod cluster;
 
+pub mod nodes;
+
 pub mod postgres;
 
 pub mod kill9;

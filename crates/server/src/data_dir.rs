@@ -3,6 +3,8 @@
 //! This module owns the top-level files: the lock file, the format file, marker files and the
 //! identity of a cluster process. Shards version the contents of their own directories.
 
+pub(crate) mod node;
+
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
     io::{self, ErrorKind, Write},
@@ -58,6 +60,8 @@ pub enum Owner {
     Meta,
     /// `cortexdb shard`
     Shard,
+    /// `cortexdb node`
+    Node,
 }
 
 impl Owner {
@@ -65,7 +69,7 @@ impl Owner {
     /// first version, so that a process can be rolled back until the upgrade is complete.
     fn format_version(self) -> u32 {
         match self {
-            Owner::Embedded => FORMAT_VERSION,
+            Owner::Embedded | Owner::Node => FORMAT_VERSION,
             Owner::Meta | Owner::Shard => FORMAT_VERSION_MIN,
         }
     }
@@ -75,6 +79,7 @@ impl Owner {
             Owner::Embedded => "cortexdb start",
             Owner::Meta => "cortexdb meta",
             Owner::Shard => "cortexdb shard",
+            Owner::Node => "cortexdb node",
         }
     }
 }
@@ -85,7 +90,7 @@ struct Format {
     version: u32,
     #[serde(default)]
     owner: Owner,
-    /// Data shards of an embedded database.
+    /// Data shards of an embedded database, also after a node has adopted it.
     shards: u32,
     /// Their IDs, unless these count from 1. The shard IDs of a restored cluster can have gaps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -126,6 +131,12 @@ pub struct NodeIdentity {
     pub has_own: Option<bool>,
 }
 
+impl NodeIdentity {
+    fn random() -> NodeIdentity {
+        NodeIdentity { node: Identity(rand::random()), cluster: None, shard: None, has_own: None }
+    }
+}
+
 /// The identity file.
 #[derive(Debug, Serialize, Deserialize)]
 struct StoredIdentity {
@@ -140,17 +151,16 @@ impl NodeDir {
     /// Opens or creates the data directory of a meta or shard process.
     pub fn open(path: &Path, owner: Owner) -> Result<NodeDir> {
         let (format, is_new, lock) = claim(path, owner, 0)?;
+        NodeDir::claimed(path, &format, is_new, lock)
+    }
+
+    fn claimed(path: &Path, format: &Format, is_new: bool, lock: File) -> Result<NodeDir> {
         let identity_path = path.join(IDENTITY_FILE);
         let identity = match fs::read_to_string(&identity_path) {
             Ok(text) => read_identity(&text)
                 .with_context(|| format!("could not read {}", identity_path.display()))?,
             // Nothing else has been written yet: the format file follows the identity file.
-            Err(error) if error.kind() == ErrorKind::NotFound && is_new => NodeIdentity {
-                node: Identity(rand::random()),
-                cluster: None,
-                shard: None,
-                has_own: None,
-            },
+            Err(error) if error.kind() == ErrorKind::NotFound && is_new => NodeIdentity::random(),
             Err(error) => {
                 let context = format!("could not read {}", identity_path.display());
                 return Err(error).context(context);
@@ -160,7 +170,7 @@ impl NodeDir {
         if is_new {
             dir.write_identity()?;
             write_protected(path)?;
-            write_format(path, &format)?;
+            write_format(path, format)?;
         }
         Ok(dir)
     }
@@ -218,7 +228,20 @@ pub(crate) fn may_have_run_open(path: &Path) -> Result<bool> {
     let exists = |name| {
         path.join(name).try_exists().with_context(|| format!("could not read {}", path.display()))
     };
-    Ok(exists(FORMAT_FILE)? && !exists(PROTECTED_FILE)?)
+    Ok(exists(FORMAT_FILE)? && !exists(PROTECTED_FILE)? && owner_of(path) != Some(Owner::Embedded))
+}
+
+/// Returns `None` if the format file is unreadable, which `claim` reports.
+fn owner_of(path: &Path) -> Option<Owner> {
+    Some(read_format(&fs::read_to_string(path.join(FORMAT_FILE)).ok()?, path).ok()?.owner)
+}
+
+/// Returns the name of a shard's directory under `cortexdb start` and `cortexdb node`.
+pub(crate) fn shard_name(shard: ShardId) -> String {
+    match shard {
+        ShardId::META => "meta".to_owned(),
+        shard => format!("shard-{shard}"),
+    }
 }
 
 /// Must precede the format file, or a crash would leave what looks like an earlier release's
@@ -351,6 +374,11 @@ impl StoppedDir {
         let failed = |name| format!("could not read {}", path.join(name).display());
         let read = |name| fs::read_to_string(path.join(name)).with_context(|| failed(name));
         let (format, lock) = (read_format(&read(FORMAT_FILE)?, path)?, lock(path)?);
+        if format.owner == Owner::Node {
+            let shards =
+                node::stored_shards(path)?.into_iter().map(|id| (id, shard_name(id).into()));
+            return Ok(StoppedDir { shards: shards.collect(), format, _lock: lock });
+        }
         let mut shards =
             Vec::from_iter((format.owner != Owner::Shard).then(|| (ShardId::META, "meta".into())));
         shards
@@ -405,7 +433,7 @@ fn claim(path: &Path, owner: Owner, shards: u32) -> Result<(Format, bool, File)>
             return Err(error).context(context);
         }
     };
-    if format.owner != owner {
+    if format.owner != owner && (format.owner, owner) != (Owner::Embedded, Owner::Node) {
         bail!(
             "data directory {shown} was created by `{}`: use another --data-dir for `{}`",
             format.owner.command(),

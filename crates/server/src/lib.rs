@@ -12,6 +12,9 @@
 //!   processes.
 //!   - `crates/server/src/process/meta/`
 //!   - `crates/cluster/src/{service/,remote.rs,metas.rs}`
+//! - **Nodes**: `cortexdb node` and `cortexdb init` (docs/adr/0040).
+//!   - `crates/server/src/process/{node/,init.rs,member.rs}`
+//!   - `crates/server/src/data_dir/node.rs`
 //! - **Process controls**: reload, health checks and shutdown; cancel and terminate across
 //!   gateways.
 //!   - `crates/server/src/process/`

@@ -3,7 +3,13 @@
 //! The answer is 200 or 503 with one line of JSON. While the process starts or stops, only
 //! `/liveness` and `/patroni` answer 200.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use cortex_cluster::{catalog::CatalogStore, clock::now_micros};
 use cortex_session::settings::parse_bytes;
@@ -31,13 +37,25 @@ pub enum Subject {
     Node(Arc<Replicas>),
 }
 
+/// The replicas of a gateway's process, under `cortexdb node`.
+pub struct NodeHealth {
+    pub replicas: Arc<Replicas>,
+    /// True once they vote and have caught up, until the node is decommissioned.
+    pub is_ready: Arc<AtomicBool>,
+}
+
 #[derive(Default)]
-pub struct Health(Mutex<Option<Subject>>);
+pub struct Health {
+    subject: Mutex<Option<Subject>>,
+    pub node: OnceLock<NodeHealth>,
+}
 
 #[derive(Default)]
 struct Status {
     /// It can serve some requests.
     is_running: bool,
+    /// A node whose replicas are not ready, or which cannot reach the meta leader.
+    is_unready: bool,
     /// A gateway takes writes for every shard and the catalog; another process leads a shard.
     is_primary: bool,
     /// Like `is_primary`, without the catalog.
@@ -51,11 +69,11 @@ struct Status {
 
 impl Health {
     pub fn set(&self, subject: Option<Subject>) {
-        *self.0.lock() = subject;
+        *self.subject.lock() = subject;
     }
 
     pub fn subject(&self) -> Option<Subject> {
-        self.0.lock().clone()
+        self.subject.lock().clone()
     }
 
     pub(crate) async fn answer(&self, request: Request<Incoming>) -> Reply {
@@ -65,7 +83,9 @@ impl Health {
             Some(Subject::Gateway(gateway)) if path == "/liveness" => {
                 Status { is_standby: gateway.store.cluster().is_standby(), ..Status::default() }
             }
-            Some(Subject::Gateway(gateway)) => gateway_status(&gateway.store).await,
+            Some(Subject::Gateway(gateway)) => {
+                gateway_status(&gateway.store, self.node.get()).await
+            }
             Some(Subject::Node(replicas)) => node_status(replicas()).await,
             None => Status::default(),
         };
@@ -92,7 +112,8 @@ impl Status {
             "/read-only-sync" | "/read-only-quorum" => is_primary || self.serves_rows,
             // No standby is guaranteed to have every commit, and no cluster follows another.
             "/sync" | "/synchronous" | "/quorum" | "/standby-leader" => false,
-            "/health" | "/readiness" => self.is_running,
+            "/health" => self.is_running,
+            "/readiness" => self.is_running && !self.is_unready,
             "/liveness" | "/patroni" => true,
             _ => return StatusCode::NOT_FOUND,
         };
@@ -100,7 +121,7 @@ impl Status {
     }
 }
 
-async fn gateway_status(store: &CatalogStore) -> Status {
+async fn gateway_status(store: &CatalogStore, node: Option<&NodeHealth>) -> Status {
     let is_standby = store.cluster().is_standby();
     let probes = store.data_shards().into_iter().map(|id| async move {
         let Ok(shard) = store.shard(id) else { return (id, None) };
@@ -114,6 +135,7 @@ async fn gateway_status(store: &CatalogStore) -> Status {
     let mut lags = shards.iter().map(|(_, probe)| probe.as_ref()?.lag);
     Status {
         is_running: shards.iter().any(|(_, probe)| leads(probe) || is_standby && probe.is_some()),
+        is_unready: node.is_some_and(|it| !it.is_ready.load(Ordering::Relaxed) || !leads(&meta)),
         is_primary: serves_rows && leads(&meta),
         serves_rows,
         is_partly_primary: shards.first().is_some_and(|(_, probe)| leads(probe)),
@@ -128,6 +150,7 @@ async fn node_status(replicas: Vec<Arc<dyn ShardClient>>) -> Status {
     let lag = probes.iter().try_fold(0, |most, probe| Some(most.max(probe.as_ref()?.lag?)));
     Status {
         is_running: probes.iter().all(Option::is_some),
+        is_unready: false,
         is_primary,
         serves_rows: is_primary,
         is_partly_primary: is_primary,

@@ -239,7 +239,10 @@ impl Site {
         let mut samples = metrics::of_process(self.process);
         match self.health.subject() {
             Some(Subject::Gateway(gateway)) => {
-                samples = metrics::of_gateway(&gateway, Shards::Embedded).await
+                samples = metrics::of_gateway(&gateway, Shards::Embedded).await;
+                if let Some(node) = self.health.node.get() {
+                    samples.0.extend(metrics::of_shards((node.replicas)()).await.0);
+                }
             }
             Some(Subject::Node(replicas)) => {
                 samples.0.extend(metrics::of_shards(replicas()).await.0)

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use anyhow::Result;
-use cortex_cluster::{catalog::CatalogStore, elections::retry_at_start, new_gateway};
+use cortex_cluster::{Cluster, catalog::CatalogStore, elections::retry_at_start, new_gateway};
 use cortex_server::{
     config::GatewayConfig,
     open_files::tables_of_each_shard,
@@ -11,7 +11,7 @@ use cortex_server::{
         RemoteShards, advertised, control, control::Subject, join, temporary,
         visitor::follow_cluster,
     },
-    query_runtime::query_runtime,
+    query_runtime::{Queries, query_runtime},
     run,
     run::{Opened, SqlPort},
 };
@@ -40,11 +40,28 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
     let caller = format!("gateway {}", joined.member);
     let remote = RemoteShards::new(joined.cluster, caller, config.node_tls.as_ref());
     let cluster = follow_cluster(remote, meta, joined, config.read_only).await?;
+    open_sessions(cluster, query_runtime()?, config.initial_password.as_deref()).await
+}
+
+/// Opens the catalog and the SQL service of a gateway that has joined its cluster.
+pub(super) async fn open_sessions(
+    cluster: Arc<Cluster>,
+    queries: Queries,
+    initial_password: Option<&str>,
+) -> Result<Opened> {
+    control::await_transactions();
     cluster.shards.set_temporary(temporary::below(cortex_limits::spill::directory()));
     let store = retry_at_start(|| CatalogStore::open(cluster.clone())).await?;
-    let queries = query_runtime()?;
     let service = Service(Arc::new(Gateway::new(store, queries.handle.clone())));
-    if let Some(password) = config.initial_password.as_deref() {
+    // Nodes open at the same moment, and must not all replace the password of `cortexdb init`.
+    let is_set = cluster.topology().is_some()
+        && service
+            .0
+            .store
+            .current()
+            .role_by_name("postgres")
+            .is_some_and(|it| it.password.is_some());
+    if let Some(password) = initial_password.filter(|_| !is_set) {
         set_initial_password(&service, &cortex_session_api::auth::scram_verifier(password)).await?;
     }
     let signals = AbortOnDropHandle::new(tokio::spawn(service.0.clone().receive_signals()));

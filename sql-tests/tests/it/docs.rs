@@ -28,8 +28,8 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use cortex_gateway::config::{
-    AllGatewayFlags, BackupFlags, CertsFlags, CheckFlags, DemoFlags, MetaFlags, NodeFlags,
-    ReadyFlags, RecoverFlags, RestoreFlags, ShardFlags, StartFlags,
+    AllGatewayFlags, BackupFlags, CertsFlags, CheckFlags, ClusterNodeFlags, DemoFlags, InitFlags,
+    MetaFlags, NodeFlags, ReadyFlags, RecoverFlags, RestoreFlags, ShardFlags, StartFlags,
 };
 use cortex_sql_tests::{Client, ClientError, CortexServer, KillAtEnd, client::Target};
 
@@ -45,8 +45,10 @@ const EXAMPLES_TIMEOUT: Duration = Duration::from_secs(300);
 type GivesFlags = fn(clap::Command) -> clap::Command;
 
 /// The program's subcommands, each with the function that adds its flags.
-pub(crate) const COMMANDS: [(&str, GivesFlags); 11] = [
+pub(crate) const COMMANDS: [(&str, GivesFlags); 13] = [
     ("start", StartFlags::augment_args),
+    ("node", ClusterNodeFlags::augment_args),
+    ("init", InitFlags::augment_args),
     ("meta", NodeFlags::<MetaFlags>::augment_args),
     ("shard", NodeFlags::<ShardFlags>::augment_args),
     ("gateway", AllGatewayFlags::augment_args),
@@ -81,7 +83,7 @@ pub(crate) fn blocks<'a>(text: &'a str, language: &str) -> Vec<&'a str> {
 }
 
 /// Returns the lines of all `sh` blocks, without comments and with continuation lines joined.
-fn shell_lines(text: &str) -> Vec<String> {
+pub(crate) fn shell_lines(text: &str) -> Vec<String> {
     let text = blocks(text, "sh").concat().replace("\\\n", " ");
     let without_comment = |line: &str| line.split(" #").next().unwrap_or(line).trim().to_owned();
     text.lines().map(without_comment).collect()
@@ -451,7 +453,11 @@ fn the_settings_page_has_each_flag_with_its_variable_and_default() -> Result<()>
     for (flag, said) in flags.values().flatten() {
         let cells = written.get(flag).with_context(|| format!("{flag} is not on the page"))?;
         let [variable, default, _] = cells.as_slice() else { bail!("{flag}: {cells:?}") };
-        ensure!(codes(variable).first() == said.variable.as_ref(), "{flag}: {variable}");
+        let listed = codes(variable);
+        ensure!(
+            said.variable.as_ref().map_or(listed.is_empty(), |it| listed.contains(it)),
+            "{flag}: {variable}"
+        );
         // The default can differ between subcommands. The page lists all of them.
         let default = default.replace('`', "");
         let is_told = said.default.as_ref().is_none_or(|said| default.contains(said.as_str()));
@@ -475,6 +481,7 @@ fn commands_have_flags_that_exist() -> Result<()> {
     let pages = [
         "COMPAT.md",
         "CHANGELOG.md",
+        "docs/cluster.md",
         "docs/operations.md",
         "docs/logins.md",
         "docs/privileges.md",

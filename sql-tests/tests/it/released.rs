@@ -21,6 +21,7 @@ use cortex_sql_tests::{
     Client, ClusterServer, CortexServer,
     client::Target,
     cluster::{ClusterOptions, Node, free_port},
+    nodes::Nodes,
     server,
     slt::{self, Case, Protocol},
 };
@@ -178,6 +179,35 @@ fn a_released_data_directory_opens_whole() -> Result<()> {
         ensure!(counts(&mut server.connect()?)? == before, "rows changed over a clean stop");
     }
     Ok(())
+}
+
+#[test]
+fn node_adopts_the_directory_of_the_previous_release() -> Result<()> {
+    let format = formats("embedded.tar.gz")?.into_iter().find(|it| it.ends_with(WITH_PRIVILEGES));
+    adopt(&format.context(WITH_PRIVILEGES)?, ask_as_restricted_role)
+}
+
+#[test]
+#[ignore = "slow: .ci/nightly adoptions"]
+fn node_adopts_every_released_directory() -> Result<()> {
+    for format in formats("embedded.tar.gz")? {
+        adopt(&format, |target| ask(&format, target, &["embedded", "killed"]))?;
+    }
+    Ok(())
+}
+
+fn adopt(format: &Path, check: impl FnOnce(&Target) -> Result<()>) -> Result<()> {
+    Nodes::test(|nodes| {
+        unpack(&format.join("embedded.tar.gz"), &nodes.data_dir("a"))?;
+        for after in &KILLED_AFTER[..3] {
+            nodes.start("a")?;
+            thread::sleep(*after);
+            nodes.kill("a");
+        }
+        nodes.start("a")?;
+        nodes.await_ready("a")?;
+        check(&nodes.target("a"))
+    })
 }
 
 /// Returns true if a query of `hashed` reads this index.

@@ -24,7 +24,7 @@ use cortex_telemetry::say;
 use super::manifest::{Manifest, ShardFile};
 use crate::{
     config::{RestoreConfig, SHARDS_MAX},
-    data_dir::{NodeIdentity, Owner, Restoring, refuse_full},
+    data_dir::{NodeIdentity, Owner, Restoring, refuse_full, shard_name},
 };
 
 /// Creates the data directories and prints the commands that start them.
@@ -50,7 +50,7 @@ pub async fn run(config: RestoreConfig) -> Result<()> {
     let mut renewed = Renewed { cluster: Identity(rand::random()), shards: BTreeMap::new() };
     for file in &manifest.shards {
         let shard = file.shard;
-        let home = target.join(name_of(shard));
+        let home = target.join(shard_name(shard));
         let (owner, inner) = match shard {
             ShardId::META => (Owner::Meta, "meta"),
             _ => (Owner::Shard, "shard"),
@@ -95,18 +95,11 @@ pub async fn run(config: RestoreConfig) -> Result<()> {
     }
     say(format_args!("  cortexdb meta --data-dir {shown}/meta"));
     for file in manifest.shards.iter().filter(|file| file.shard != ShardId::META) {
-        let name = name_of(file.shard);
+        let name = shard_name(file.shard);
         say(format_args!("  cortexdb shard --data-dir {shown}/{name} --join META"));
     }
     say("  cortexdb gateway --join META\n");
     Ok(())
-}
-
-fn name_of(shard: ShardId) -> String {
-    match shard {
-        ShardId::META => "meta".to_owned(),
-        shard => format!("shard-{shard}"),
-    }
 }
 
 /// Validates the list of shards, which is in ascending order with the meta shard last.

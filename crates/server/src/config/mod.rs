@@ -5,6 +5,8 @@
 
 mod node;
 
+mod cluster_node;
+
 mod backup;
 
 mod local_paths;
@@ -23,6 +25,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail};
 pub use backup::{BackupConfig, BackupFlags, Login, Reached, RestoreConfig, RestoreFlags};
 use clap::error::{ContextKind, ContextValue};
+pub use cluster_node::{ClusterNodeConfig, ClusterNodeFlags, InitConfig, InitFlags};
 pub use cortex_wire::tls::TlsFiles;
 pub use local_paths::reject_url_arguments;
 pub use node::{
@@ -104,6 +107,9 @@ struct File {
     tls_key: Option<PathBuf>,
     join: Option<String>,
     advertise: Option<String>,
+    cluster_listen: Option<String>,
+    name: Option<String>,
+    zone: Option<String>,
     cluster_ca: Option<PathBuf>,
     cluster_cert: Option<PathBuf>,
     cluster_key: Option<PathBuf>,

@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Default ports of meta and shard processes.
-const META_PORT_DEFAULT: u16 = 7400;
+pub(super) const META_PORT_DEFAULT: u16 = 7400;
 const SHARD_PORT_DEFAULT: u16 = 7401;
 
 /// How long `cortexdb ready` waits for an answer.
@@ -225,7 +225,7 @@ pub(super) fn maybe_join(flag: Option<String>, file: &File) -> Option<String> {
     Some(places.collect::<Vec<_>>().join(","))
 }
 
-fn advertise(flags: &ClusterFlags, file: &File) -> Option<String> {
+pub(super) fn advertise(flags: &ClusterFlags, file: &File) -> Option<String> {
     flags.advertise.clone().or_else(|| file.advertise.clone())
 }
 

@@ -1,4 +1,4 @@
-//! The process types of a cluster (meta, shard and gateway) and the related commands.
+//! The process types of a cluster (node, meta, shard and gateway) and the related commands.
 //!
 //! Each process binds its port, locks its data directory, joins the cluster and serves until it is
 //! stopped. This module holds that sequence and the shared code. The services are in `cluster`,
@@ -7,6 +7,12 @@
 pub mod meta;
 
 pub mod shard;
+
+pub mod node;
+
+pub mod init;
+
+mod member;
 
 mod replicas;
 

@@ -6,10 +6,7 @@ use cortex_shard_api::ShardId;
 use cortex_shard_node::{Shard, ShardConfig, blocking, put_in_place};
 use cortex_telemetry::say;
 
-use crate::{
-    config::RecoverFlags,
-    data_dir::{NodeDir, Owner},
-};
+use crate::{config::RecoverFlags, data_dir::NodeDir};
 
 /// Recovers the data directory and reports what may be lost.
 pub async fn run(flags: RecoverFlags) -> Result<()> {
@@ -19,7 +16,7 @@ pub async fn run(flags: RecoverFlags) -> Result<()> {
     if !path.exists() && !path.with_extension("new").exists() {
         bail!("could not recover \"{shown}\": it is not the data directory of a meta process");
     }
-    let directory = NodeDir::open(&flags.data_dir, Owner::Meta)?;
+    let directory = NodeDir::open_meta(&flags.data_dir)?;
     let Some(cluster) = directory.identity.cluster else {
         bail!("could not recover \"{shown}\": it belongs to no cluster");
     };

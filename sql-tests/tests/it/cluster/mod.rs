@@ -29,6 +29,8 @@ mod manual;
 mod meta_elections;
 mod monitoring;
 mod network;
+mod node_manual;
+mod nodes;
 mod open_ports;
 mod promotions;
 mod recovery;

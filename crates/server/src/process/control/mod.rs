@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail};
 use cortex_cluster::clock::now_micros;
 pub use cortex_http::health::Subject;
-use cortex_http::{demo::Demo, port::Site};
+use cortex_http::{demo::Demo, health::NodeHealth, port::Site};
 use cortex_session::reload::{CONFIGURATION, Configuration};
 use cortex_shard_rpc::ServerConfig;
 use cortex_system_catalog::monitoring::metrics::STARTED_MICROS;
@@ -29,11 +29,11 @@ use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    config::{Config, GatewayConfig, NodeConfig, NodeTls, ProcessConfig},
+    config::{ClusterNodeConfig, Config, GatewayConfig, NodeConfig, NodeTls, ProcessConfig},
     run::SqlPort,
 };
 
-/// The HTTP address of `cortexdb start` and `cortexdb demo`.
+/// The HTTP address of `cortexdb start`, `node` and `demo`.
 pub const HTTP_DEFAULT: &str = "127.0.0.1:8432";
 
 /// The configuration of a process, as far as this module applies or compares it.
@@ -104,6 +104,24 @@ impl Settings {
             kind: "shard",
             http_default: None,
             fixed,
+        }
+    }
+
+    pub fn of_cluster_node(config: &ClusterNodeConfig) -> Settings {
+        let mut settings = Settings::of_node(&config.cluster, config.process.clone());
+        settings.fixed.retain(|(name, _)| *name != "listen");
+        settings.fixed.extend([
+            ("listen", config.sql.listen.clone()),
+            ("cluster_listen", config.cluster.listen.clone()),
+            ("name", format!("{:?}", config.name)),
+            ("zone", format!("{:?}", config.zone)),
+        ]);
+        Settings {
+            port: Some(config.sql.clone()),
+            is_insecure: config.is_insecure,
+            kind: "gateway",
+            http_default: Some(HTTP_DEFAULT),
+            ..settings
         }
     }
 
@@ -291,6 +309,21 @@ pub(crate) fn control_port(gate: &Gate) -> Result<()> {
         process.site.gate.get_or_init(|| gate.clone()).configure(port);
     }
     Ok(())
+}
+
+/// Lets open transactions finish at shutdown. Under `cortexdb start` that would prolong an outage.
+pub fn await_transactions() {
+    PROCESS
+        .get()
+        .and_then(|process| process.site.gate.get())
+        .inspect(|gate| gate.await_transactions());
+}
+
+/// Adds the replicas of a node to the health checks and metrics of its gateway.
+pub(crate) fn report_node_health(node: NodeHealth) {
+    PROCESS.get().inspect(|process| {
+        process.site.health.node.get_or_init(|| node);
+    });
 }
 
 /// Makes the health checks describe a process that has finished starting.

@@ -9,6 +9,7 @@ mod creation;
 mod follow;
 mod lead;
 mod peers;
+mod replica;
 
 use std::{
     collections::BTreeSet,
@@ -43,6 +44,7 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::peers::Peers;
+pub(super) use self::replica::{MetaReplica, MetaSetup};
 use super::{
     RemoteShards, bind, client_config,
     control::{Subject, report_health},
@@ -124,7 +126,12 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
     }
     if is_new && !peers.is_empty() {
         let request = follower((directory.identity.node, run), None, &address, Term(0));
-        let copying = copy(&config, request, &shard_config);
+        let copying = copy(
+            config.join.as_deref().unwrap_or_default(),
+            config.tls.as_ref(),
+            request,
+            &shard_config,
+        );
         let cluster = tokio::select! {
             copied = copying => copied?,
             () = signals.next() => {
@@ -134,11 +141,7 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
         };
         directory.joined(cluster, None, false)?;
     }
-    let to_open = shard_config.clone();
-    let (shard, _) = cortex_shard_node::blocking(move || Shard::open_follower(to_open))
-        .await
-        .context("could not open the meta shard")?
-        .context("could not open the meta shard")?;
+    let shard = open_shard(&shard_config).await?;
     let is_first = directory.identity.has_own.unwrap_or(true);
     let cluster = match directory.identity.cluster {
         Some(cluster) => cluster,
@@ -147,10 +150,7 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
             // The cluster's identity is created with the shard's first entry.
             let cluster = MetaService::create(&*shard, lease_seconds).await.map_err(failed)?;
             let verifier = config.initial_password.as_deref().map(scram_verifier);
-            match bootstrap(&*shard, ShardId::HOME, verifier).await {
-                Ok(()) | Err(ShardError::MetaConflict) => {}
-                Err(error) => return Err(anyhow!("could not create the catalog: {error}")),
-            }
+            create_catalog(&shard, verifier).await?;
             directory.joined(cluster, None, true)?;
             cluster
         }
@@ -159,27 +159,20 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
     let server = server
         .with_cluster(cluster.to_string())
         .add_service(remote::serve_leader_slot(leader_slot.clone()))
-        .add_service(ready::serve())
-        .add_shard(shard.clone());
-    let caller = format!("meta process at {address}");
-    let process = Arc::new(MetaProcess {
-        identity: directory.identity.node,
-        run,
+        .add_service(ready::serve());
+    let setup = MetaSetup {
         cluster,
-        is_first,
+        run,
         address: address.clone(),
         join_addresses: peers,
-        peers: Peers::new(RemoteShards::new(cluster, caller, config.tls.as_ref())),
-        joined_as: Mutex::default(),
-        has_followed: AtomicBool::new(false),
         tls: config.tls.clone(),
         config: shard_config,
-        shard: Mutex::new(Some(shard)),
         server: server.shards(),
         leader_slot,
         locks: remote::LockHandover::new(cluster, client_config(config.tls.as_ref())),
-    });
-    process.begin().await?;
+    };
+    let mut replica = MetaReplica::start(setup, directory.identity.node, is_first, shard).await?;
+    let process = replica.process.clone();
     let server = server.add_service(process.locks.clone().serve());
     let asked = process.clone();
     let server = server.add_service(remote::serve_contacts(move || asked.contacts()));
@@ -195,32 +188,20 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
     let reported = process.clone();
     let replicas = move || reported.shard.lock().iter().map(|it| it.clone() as _).collect();
     report_health(Subject::Node(Arc::new(replicas)));
-    let mut holding = AbortOnDropHandle::new(tokio::spawn(process.clone().hold()));
-    let watching = AbortOnDropHandle::new(tokio::spawn(process.clone().watch_damage()));
-    let claiming = AbortOnDropHandle::new(tokio::spawn(process.clone().claim_addresses()));
+    let claiming = AbortOnDropHandle::new(tokio::spawn(process.claim_addresses()));
     let mut failure = None;
     let stopping = async {
         tokio::select! {
-            ended = &mut holding => failure = Some(ended.unwrap_or_else(anyhow::Error::from)),
+            error = replica.failure() => failure = Some(error),
             () = signals.shutdown() => {
                 say("stopping");
-                if let Err(error) = process.hand_over().await {
-                    tracing::warn!(error = format!("{error:#}"), "could not switch over before shutdown");
-                }
+                replica.hand_over().await;
             }
         }
     };
     let served = server.serve(stopping).await;
-    drop((holding, watching, claiming));
-    if let Some(service) = process.leader_slot.service()
-        && let Err(error) = service.end().await
-    {
-        tracing::debug!(%error, "the next start waits for advisory locks");
-    }
-    let shard = process.shard.lock().take();
-    if let Some(shard) = shard {
-        shard.shutdown().await?;
-    }
+    drop(claiming);
+    replica.close().await?;
     drop(directory);
     if let Some(failure) = failure {
         return Err(failure);
@@ -228,6 +209,24 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
     served?;
     say("stopped");
     Ok(())
+}
+
+/// Opens or creates the meta shard as a follower.
+pub(super) async fn open_shard(config: &ShardConfig) -> Result<Arc<Shard>> {
+    let config = config.clone();
+    let open = move || {
+        put_in_place(&config.directory)?;
+        anyhow::Ok(Shard::open_follower(config)?.0)
+    };
+    cortex_shard_node::blocking(open).await?.context("could not open the meta shard")
+}
+
+/// Creates the catalog, unless the meta shard has one.
+pub(super) async fn create_catalog(shard: &Shard, verifier: Option<String>) -> Result<()> {
+    match bootstrap(shard, ShardId::HOME, verifier).await {
+        Ok(()) | Err(ShardError::MetaConflict) => Ok(()),
+        Err(error) => Err(anyhow!("could not create the catalog: {error}")),
+    }
 }
 
 /// True if the shard has applied, and so committed, its whole log.
@@ -241,11 +240,15 @@ fn failed(error: impl std::fmt::Display) -> anyhow::Error {
 }
 
 /// Copies the meta shard into a new process. Returns the cluster's identity.
-async fn copy(config: &NodeConfig, request: Join, shard: &ShardConfig) -> Result<Identity> {
-    let join_address = config.join.as_deref().unwrap_or_default();
-    let (meta, joined) = join(join_address, config.tls.as_ref(), request).await?;
+async fn copy(
+    join_address: &str,
+    tls: Option<&NodeTls>,
+    request: Join,
+    shard: &ShardConfig,
+) -> Result<Identity> {
+    let (meta, joined) = join(join_address, tls, request).await?;
     let caller = format!("meta process {}", joined.member);
-    let shards = RemoteShards::new(joined.cluster, caller, config.tls.as_ref());
+    let shards = RemoteShards::new(joined.cluster, caller, tls);
     let leader = meta.address();
     copy_shard(shard, NodeId(joined.member), &*shards.client(ShardId::META, &leader)).await?;
     put_in_place(&shard.directory)?;
@@ -271,13 +274,7 @@ impl MetaProcess {
         if let Some(shard) = &*self.shard.lock() {
             return Ok(shard.clone());
         }
-        let config = self.config.clone();
-        let open = move || {
-            put_in_place(&config.directory)?;
-            anyhow::Ok(Shard::open_follower(config)?)
-        };
-        let opened = cortex_shard_node::blocking(open).await?;
-        let (shard, _) = opened.context("could not open the meta shard")?;
+        let shard = open_shard(&self.config).await?;
         self.server.add(shard.clone());
         *self.shard.lock() = Some(shard.clone());
         Ok(shard)

@@ -17,10 +17,16 @@ use cortex_telemetry::say;
 use futures::future::join_all;
 
 use super::Host;
-use crate::open_files::tables_of_each_shard;
+use crate::data_dir::shard_name;
 
-/// Shards of one process among which open files are divided.
-const SHARDS_EXPECTED: u32 = 4;
+/// The names of the replicas' directories.
+#[derive(Clone, Copy)]
+pub(in crate::process) enum Layout {
+    /// `has_own`: the process has created the shard that has its ID.
+    Process { has_own: bool },
+    /// The names of `cortexdb start`.
+    Node,
+}
 
 /// Reason why a replica is stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,12 +60,14 @@ pub(in crate::process) enum Prepared {
 
 impl Host {
     pub(super) fn config(&self, shard: ShardId) -> ShardConfig {
-        let directory = if self.has_own && shard.0 == self.node.0 {
-            self.data_dir.join("shard")
-        } else {
-            self.data_dir.join("replicas").join(shard.to_string())
+        let directory = match self.layout {
+            Layout::Process { has_own: true } if shard.0 == self.node.0 => {
+                self.data_dir.join("shard")
+            }
+            Layout::Process { .. } => self.data_dir.join("replicas").join(shard.to_string()),
+            Layout::Node => self.data_dir.join(shard_name(shard)),
         };
-        let open_tables_max = tables_of_each_shard(0, SHARDS_EXPECTED);
+        let open_tables_max = self.open_tables_max;
         ShardConfig { open_tables_max, ..ShardConfig::new(shard, directory) }
     }
 

@@ -38,7 +38,7 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 pub(super) use self::{
-    directory::{Fault, Prepared},
+    directory::{Fault, Layout, Prepared},
     positions::Reporter,
 };
 use super::{RemoteShards, elections};
@@ -108,8 +108,9 @@ pub(super) type MembersWatch = watch::Receiver<Arc<Members>>;
 /// The replicas of one shard process.
 pub(super) struct Host {
     pub node: NodeId,
-    /// True if the process has created the shard that has its ID.
-    pub has_own: bool,
+    pub layout: Layout,
+    /// Table files that each replica may keep open.
+    pub open_tables_max: usize,
     pub data_dir: PathBuf,
     pub cluster: Identity,
     pub tls: Option<NodeTls>,
@@ -128,6 +129,10 @@ pub(super) struct Host {
 impl Host {
     fn peers(&self) -> RemoteShards {
         RemoteShards::new(self.cluster, format!("node {}", self.node), self.tls.as_ref())
+    }
+
+    pub fn open_shards(&self) -> Vec<Arc<dyn ShardClient>> {
+        self.open.lock().values().map(|it| it.clone() as _).collect()
     }
 
     /// Maintains all replicas assigned to this process, until the future is dropped.
@@ -166,6 +171,10 @@ impl Host {
                 // Keep the data: the membership that lacks the shard may be wrong.
                 Assignment::Unknown => members.changed().await.map_err(anyhow::Error::from),
             };
+            // The updates stop when the process shuts down.
+            if members.has_changed().is_err() {
+                return;
+            }
             if let Err(error) = done {
                 let error = format!("{error:#}");
                 tracing::warn!(%shard, error, "could not apply the assigned replica state; retrying");
@@ -433,19 +442,23 @@ impl Host {
         let reach = |shard, address: &str| -> Result<Arc<dyn ShardClient>, PgError> {
             Ok(shards.client(shard, address))
         };
-        let led = others.replicas.iter().filter(|it| it.leads && it.node == self.node);
-        let handed = led.filter(|it| others.replicas_of(it.shard).count() > 1).map(async |it| {
-            let promoted = promote(&reach, &*self.meta, &others, it.shard, None, false);
-            match tokio::time::timeout(HAND_OVER_MAX, promoted).await {
-                Ok(Ok(promoted)) => {
-                    say(format_args!("node {} leads shard {} now", promoted.node, it.shard));
-                }
-                Ok(Err(error)) => {
-                    tracing::warn!(shard = %it.shard, %error, "could not switch over");
-                }
-                Err(_) => tracing::warn!(shard = %it.shard, "the switchover timed out"),
+        let (reach, others, mut handed) = (&reach, &others, Vec::new());
+        for it in &others.replicas {
+            let shard = it.shard;
+            if !it.leads || it.node != self.node || others.replicas_of(shard).count() < 2 {
+                continue;
             }
-        });
+            handed.push(async move {
+                let promoted = promote(reach, &*self.meta, others, shard, None, false);
+                match timeout(HAND_OVER_MAX, promoted).await {
+                    Ok(Ok(promoted)) => {
+                        say(format_args!("node {} leads shard {shard} now", promoted.node))
+                    }
+                    Ok(Err(error)) => tracing::warn!(%shard, %error, "could not switch over"),
+                    Err(_) => tracing::warn!(%shard, "the switchover timed out"),
+                }
+            });
+        }
         if !join_all(handed).await.is_empty() {
             // Wait until the gateways have learned of the new leaders.
             tokio::time::sleep(NEWS_WAIT).await;
