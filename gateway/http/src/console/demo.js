@@ -6,7 +6,7 @@ import { h, replace } from "./dom.js";
 import { count, rate, seconds } from "./format.js";
 import { GAP_MS } from "./metrics.js";
 import { panel } from "./poll.js";
-import { button, card, failure, icon, stat } from "./widgets.js";
+import { button, card, failure, icon, openInEditor, stat } from "./widgets.js";
 
 /** @import { Row } from "./api.js" */
 
@@ -58,6 +58,7 @@ function timeline(killed) {
 export function demoCard() {
   const writes = chart(["Acknowledged writes per second"], rate);
   const problem = h("div", { role: "alert" });
+  const queries = h("div", "chips");
   let previous = { time: 0, acknowledged: 0 };
   // The `disabled` attribute would drop the keyboard focus.
   const kill = button(
@@ -73,7 +74,10 @@ export function demoCard() {
   );
 
   const status = panel(async () => {
-    const { acknowledged, verified, lost, retried, killed } = await call("/v1/demo");
+    const { acknowledged, verified, lost, retried, killed, examples } = await call("/v1/demo");
+    if (!queries.hasChildNodes()) {
+      for (const { title, sql } of examples) queries.append(button(title, () => openInEditor(sql)));
+    }
     const time = Date.now();
     const elapsed = time - previous.time;
     if (elapsed > 1000) {
@@ -104,7 +108,7 @@ export function demoCard() {
   );
   const element = card(
     "Failover demo",
-    h("div", "demo", h("div", "stack", summary, status.element, problem), writes.element),
+    h("div", "demo", h("div", "stack", summary, status.element, problem, queries), writes.element),
     kill,
   );
   return { element, status };

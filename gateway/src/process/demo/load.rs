@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
-use super::nodes::{N_SHARDS, Nodes};
+use super::nodes::Nodes;
 
 const SET_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(40);
@@ -23,6 +23,11 @@ const RESTART_AFTER: Duration = Duration::from_secs(10);
 
 /// The IDs of new orders begin above those of `shop.sql`.
 const FIRST_ORDER: u64 = 100_000;
+
+/// Returns the titles and statements of the example queries.
+pub(super) fn examples() -> impl Iterator<Item = (&'static str, &'static str)> {
+    include_str!("examples.sql").split("-- ").filter_map(|it| it.trim().split_once('\n'))
+}
 
 #[derive(Default)]
 struct State {
@@ -94,20 +99,13 @@ impl Load {
         Session { gateway: self.gateway, name, client: None }
     }
 
-    /// Waits for the shards, replicates them and loads the data.
+    /// Creates the cluster and loads the data.
     pub async fn set_up(&self) -> Result<()> {
         let mut session = self.session("demo setup");
         let work = async {
-            while session.count("SELECT count(*) FROM cortex.shards WHERE state = 'up'").await
-                != Some(N_SHARDS as u64)
-            {
+            self.nodes.init().await?;
+            while session.count("SELECT 1").await.is_none() {
                 sleep(PAUSE * 5).await;
-            }
-            for shard in 1..=N_SHARDS {
-                for _ in 1..N_SHARDS {
-                    session.query(&format!("SELECT cortex.add_replica({shard})")).await?;
-                }
-                session.query(&format!("SELECT cortex.set_replication({shard}, 'raft')")).await?;
             }
             for sql in include_str!("shop.sql").split_terminator(";\n") {
                 session.query(sql).await?;
@@ -215,11 +213,14 @@ impl Demo for Load {
                 "is_restarted": it.is_restarted,
             })
         });
-        json!({ "acknowledged": acknowledged, "verified": verified, "lost": lost, "retried": retried, "killed": killed })
+        let examples =
+            Vec::from_iter(examples().map(|(title, sql)| json!({ "title": title, "sql": sql })));
+        json!({ "examples": examples, "acknowledged": acknowledged, "verified": verified, "lost": lost, "retried": retried, "killed": killed })
     }
 
     async fn kill_leader(&self, shard: Option<i32>) -> Result<()> {
         let shard = shard.unwrap_or(1);
+        ensure!(shard > 0, "{shard} is no data shard with a leader");
         let mut session = self.session("demo setup");
         let n_down =
             session.count("SELECT count(*) FROM cortex.replicas WHERE state <> 'up'").await;

@@ -1,6 +1,7 @@
 //! `cortexdb demo`: a temporary Raft cluster with sample data, a light load and a leader to kill.
 //!
-//! This process is the gateway. The meta process and three shard processes are its children.
+//! Three nodes are children of this process. It is a further gateway, so that the console survives
+//! the loss of any node.
 
 mod load;
 mod nodes;
@@ -41,7 +42,7 @@ pub async fn run(flags: DemoFlags) -> Result<()> {
     let config = GatewayConfig {
         listen,
         advertise: None,
-        join: nodes.meta_address().to_owned(),
+        join: nodes.join_list(),
         read_only: false,
         health: None,
         connections_max: CONNECTIONS_MAX,
@@ -62,6 +63,9 @@ pub async fn run(flags: DemoFlags) -> Result<()> {
         load.set_up().await.context("could not load the sample data")?;
         let console =
             control::http_address().map(|it| format!(": open {}", console_url(it, false)));
+        for (title, sql) in load::examples() {
+            say(format_args!("-- {title}\n{sql}\n"));
+        }
         say(format_args!("the demo is ready{}", console.unwrap_or_default()));
         load.run().await;
         Ok(())

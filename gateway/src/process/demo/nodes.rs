@@ -11,10 +11,11 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use cortex_server::{config::InitConfig, process::init};
 use cortex_telemetry::say;
 use parking_lot::Mutex;
 
-pub(super) const N_SHARDS: usize = 3;
+const N_NODES: usize = 3;
 
 enum Order {
     Start(usize),
@@ -22,7 +23,7 @@ enum Order {
     StopAll,
 }
 
-/// The meta process, which has position 0, and the shard processes.
+/// The nodes, by position.
 pub(super) struct Nodes {
     directory: PathBuf,
     addresses: Vec<String>,
@@ -40,7 +41,7 @@ impl Nodes {
             .prefix("cortexdb-demo-")
             .tempdir()
             .context("could not create a temporary directory")?;
-        let addresses = (0..=N_SHARDS).map(|_| free_address()).collect::<Result<Vec<_>>>()?;
+        let addresses = (0..N_NODES).map(|_| free_address()).collect::<Result<Vec<_>>>()?;
         let (directory, known) = (files.path().to_owned(), addresses.clone());
         let (orders, received) = mpsc::channel();
         // A child is killed when the thread that started it ends, so one thread starts them all.
@@ -69,13 +70,18 @@ impl Nodes {
         &self.directory
     }
 
-    pub fn meta_address(&self) -> &str {
-        &self.addresses[0]
+    pub fn join_list(&self) -> String {
+        self.addresses.join(",")
     }
 
-    /// Returns the position of the shard process at an address.
+    /// Creates the cluster, with one shard for each node.
+    pub async fn init(&self) -> Result<()> {
+        init::run(InitConfig::local(self.addresses[0].clone(), N_NODES as u32)).await
+    }
+
+    /// Returns the position of the node at an address.
     pub fn find(&self, address: &str) -> Option<usize> {
-        self.addresses.iter().position(|it| it == address).filter(|it| *it > 0)
+        self.addresses.iter().position(|it| it == address)
     }
 
     pub fn kill(&self, node: usize) {
@@ -107,21 +113,19 @@ fn kill(child: &mut Option<Child>) {
 }
 
 fn spawn(directory: &Path, addresses: &[String], node: usize) -> Result<Child> {
-    let name = if node == 0 { "meta".to_owned() } else { format!("shard-{node}") };
+    let name = format!("node-{}", node + 1);
     let log =
         File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
     let mut command = Command::new(std::env::current_exe()?);
-    match node {
-        0 => command.arg("meta"),
-        _ => command.args(["shard", "--join", &addresses[0]]),
-    };
-    command.args(["--listen", &addresses[node], "--data-dir", &name]).current_dir(directory);
+    command.args(["node", "--join", &addresses.join(","), "--cluster-listen", &addresses[node]]);
+    command.args(["--name", &name, "--zone", &format!("zone-{}", node + 1), "--data-dir", &name]);
+    command.args(["--listen", "127.0.0.1:0", "--http", "off"]).current_dir(directory);
     for (name, _) in
         std::env::vars_os().filter(|it| it.0.as_encoded_bytes().starts_with(b"CORTEX_"))
     {
         command.env_remove(name);
     }
-    command.env("CORTEX_CREATE_WAIT_SECONDS", "0");
+    command.env_remove("POSTGRES_PASSWORD");
     // In a group of its own, a child does not receive the Ctrl-C of the terminal.
     command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     end_with_parent(&mut command);

@@ -234,6 +234,11 @@ fn demo_loses_no_write_when_its_leader_is_killed_and_leaves_no_files() -> Result
     let kill = |options: &[&str]| {
         curl(&format!("http://{http}/v1/demo/kill-leader"), &[&JSON, options].concat(), Some(b"{}"))
     };
+    for example in status()?["examples"].as_array().expect("a list of examples") {
+        let request = serde_json::json!({ "query": example["sql"] }).to_string();
+        let reply = curl(&format!("http://{http}/v1/sql"), &JSON, Some(request.as_bytes()))?;
+        assert_eq!(reply.status, 200, "{}", reply.text());
+    }
     eventually("it has written", || Ok(status()?["verified"].as_u64() > Some(5)))?;
     assert_eq!(kill(&["--header", "Origin: http://other.example"])?.status, 403);
     let killed = kill(&[])?;
