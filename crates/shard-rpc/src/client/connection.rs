@@ -11,7 +11,7 @@ use std::{
     pin::{Pin, pin},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
 };
@@ -77,6 +77,8 @@ pub(super) struct Connection {
     pub local: OnceLock<LocalSession>,
     /// Cancelled by `close`. Ends the streams of batches, which a frozen shard would not end.
     pub closed: CancellationToken,
+    /// True once the shard has another address.
+    pub is_superseded: AtomicBool,
     out: Mutex<Out>,
     /// Something was sent while callers waited for room.
     drained: Notify,
@@ -205,6 +207,7 @@ impl Connection {
             flight,
             local: OnceLock::new(),
             closed: CancellationToken::new(),
+            is_superseded: AtomicBool::new(false),
             out: Mutex::new(out),
             drained: Notify::new(),
             pending: Mutex::default(),

@@ -179,12 +179,19 @@ impl Stream for Batches {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        let next = this.poll_source(context);
+        let mut next = this.poll_source(context);
         if next.is_pending() && this.closed.as_mut().poll(context).is_ready() {
             this.over();
-            return Poll::Ready(Some(Err(disconnected(this.shard))));
+            next = Poll::Ready(Some(Err(disconnected(this.shard))));
         }
-        next
+        let is_superseded = this.guard.connection.is_superseded.load(Ordering::Acquire);
+        next.map_err(|error| match error {
+            // The shard has a new leader, so a retry can succeed.
+            ShardError::Unavailable { shard, .. } if is_superseded && shard == this.shard => {
+                ShardError::NotLeader { shard }
+            }
+            other => other,
+        })
     }
 }
 

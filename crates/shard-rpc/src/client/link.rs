@@ -127,6 +127,7 @@ async fn serve(
         reason = &mut reading => return Some(reason),
         _ = address.changed() => {}
     }
+    connection.is_superseded.store(true, Ordering::Release);
     shared.state.send_replace(State::Connecting);
     let old = connection.clone();
     tokio::spawn(async move {

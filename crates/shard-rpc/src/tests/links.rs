@@ -165,6 +165,17 @@ async fn the_wrong_cluster_and_the_wrong_shard_refuse() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stream_that_a_switchover_ends_is_retryable() {
+    let (one, two) = (Served::start().await, Served::start().await);
+    let shard = one.client().await;
+    let mut batches = shard.execute(fragment("hang 1")).await.expect("batches");
+    batches.next().await.expect("one").expect("a batch");
+    shard.set_address(&two.address.to_string());
+    let error = batches.next().await.expect("more").expect_err("not the end of the rows");
+    assert!(matches!(error, ShardError::NotLeader { .. }), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_moves_to_another_address() {
     let (one, two) = (Served::start().await, Served::start().await);
     let shard = one.client().await;
