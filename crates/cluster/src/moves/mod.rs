@@ -16,6 +16,8 @@ pub mod subject;
 
 pub mod copies;
 
+mod lost;
+
 pub mod driver;
 
 pub mod plan;

@@ -137,9 +137,7 @@ async fn call_administration(
         Administration::Verify => verify_move(&session.gateway, arguments).await,
         Administration::AddShard => add_shard(&session.gateway, arguments).await,
         Administration::DrainShard => drain_shard(&session.gateway, arguments).await,
-        Administration::RemoveShard => {
-            remove_shard(&session.gateway, arguments).await.map(|()| void())
-        }
+        Administration::RemoveShard => remove_shard(session, arguments).await.map(|()| void()),
         Administration::Decommission => {
             nodes::decommission(&session.gateway, arguments).await.map(|()| void())
         }

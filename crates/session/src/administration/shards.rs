@@ -4,14 +4,19 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_cluster::moves::{copies::held_by, plan::Strategy};
 use cortex_errors::{PgError, SqlState};
-use cortex_shard_api::{Datum, ShardId, client::Row, cluster::MemberState};
+use cortex_session_api::statement::Notice;
+use cortex_shard_api::{
+    Datum, ShardId,
+    client::Row,
+    cluster::{MemberState, ReplicaChange},
+};
 
 use super::{
     Arguments,
     rebalance::{add_planned, planned_moves},
     replicas::replicate_like_others,
 };
-use crate::session::shared::Gateway;
+use crate::session::{Session, shared::Gateway};
 
 fn not_now(message: String) -> PgError {
     PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
@@ -103,10 +108,11 @@ pub(super) async fn drain_shard(
 }
 
 pub(super) async fn remove_shard(
-    gateway: &Arc<Gateway>,
+    session: &mut Session,
     arguments: &Arguments,
 ) -> Result<(), PgError> {
-    let shard = arguments.shard(0)?;
+    let (gateway, shard, is_forced) =
+        (&session.gateway, arguments.shard(0)?, arguments.boolean(1)?);
     check_is_shard(gateway, shard)?;
     let cluster = gateway.store.cluster().clone();
     let members = cluster.fresh_members().await?;
@@ -115,6 +121,16 @@ pub(super) async fn remove_shard(
             "the shards of this database are in one process; none can be removed",
             "cortex.drain_shard() empties one.",
         ));
+    }
+    if is_forced && held_by(&*gateway.store.refresh().await?, shard).is_some() {
+        let affected = gateway.moves.abandon(shard).await?;
+        session.notices.extend([Notice {
+            severity: "WARNING",
+            code: SqlState::WARNING.0,
+            message: format!("the data of shard {shard} is lost"),
+            detail: (!affected.is_empty()).then(|| format!("Affected: {}.", affected.join(", "))),
+            hint: Some("Reload the rows, and call setval for the sequences.".to_owned()),
+        }]);
     }
     let catalog = gateway.store.refresh().await?;
     if let Some(what) = held_by(&catalog, shard) {
@@ -135,6 +151,11 @@ pub(super) async fn remove_shard(
     // A gateway may have placed data there before it learned of the change.
     if let Some(what) = held_by(&*gateway.store.refresh().await?, shard) {
         return Err(not_now(format!("shard {shard} holds {what}")));
+    }
+    for it in &members.replicas {
+        if is_forced && it.shard == shard && !it.leads {
+            cluster.meta().change_replicas(shard, ReplicaChange::Remove(it.node)).await?;
+        }
     }
     cluster.meta().remove_shard(shard).await?;
     Ok(())

@@ -25,6 +25,7 @@ mod leases;
 mod led_moves;
 mod limits;
 mod lost_quorum;
+mod lost_shard;
 mod manual;
 mod meta_elections;
 mod monitoring;
