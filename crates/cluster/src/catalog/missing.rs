@@ -3,6 +3,8 @@
 //! A shard's catalog mirror follows the data of its version in the log. So a replica can lack only
 //! storage and key ranges that the catalog has given its shard since that version.
 
+use std::{collections::BTreeMap, sync::Arc};
+
 use cortex_catalog::{Catalog, format};
 use cortex_errors::PgError;
 use cortex_shard_api::{
@@ -25,15 +27,25 @@ pub(crate) async fn find(
 ) -> Result<Vec<StorageId>, PgError> {
     let mirror = format::load(&replica.replica_scan(vec![format::PREFIX]).await?)?;
     let catalog = format::load(&meta.meta_scan(&[format::PREFIX]).await?)?;
-    Ok(added_since(&mirror.unwrap_or_default(), &catalog.unwrap_or_default(), replica.id()))
+    let (mirror, catalog) = (mirror.unwrap_or_default(), catalog.unwrap_or_default());
+    Ok(added_since(&stored_tables(&mirror)?, &stored_tables(&catalog)?, replica.id()))
 }
 
-fn added_since(mirror: &Catalog, catalog: &Catalog, shard: ShardId) -> Vec<StorageId> {
+type Tables = BTreeMap<StorageId, Arc<TableDescriptor>>;
+
+/// Includes the tables that `cortex.undrop` can restore.
+fn stored_tables(catalog: &Catalog) -> Result<Tables, PgError> {
+    let mut tables = Vec::from_iter(catalog.tables.values().cloned());
+    for record in catalog.dropped.values() {
+        tables.extend(record.definitions()?.tables.get(&record.table).cloned());
+    }
+    Ok(tables.iter().map(|it| (it.descriptor.storage, it.descriptor.clone())).collect())
+}
+
+fn added_since(mirror: &Tables, tables: &Tables, shard: ShardId) -> Vec<StorageId> {
     let mut added = Vec::new();
-    let tables = catalog.tables.values().map(|table| &table.descriptor);
-    for new in tables.filter(|table| table.written_shards().contains(&shard)) {
-        let old = mirror.tables.get(&new.oid).map(|table| &table.descriptor);
-        let Some(old) = old.filter(|old| old.storage == new.storage) else {
+    for new in tables.values().filter(|table| table.written_shards().contains(&shard)) {
+        let Some(old) = mirror.get(&new.storage) else {
             added.push(new.storage);
             continue;
         };
@@ -97,7 +109,7 @@ impl CatalogStore {
     pub(super) async fn accept_missing(&self, is_forced: bool) -> Result<(), PgError> {
         let mut found = Vec::new();
         for shard in self.data_shards() {
-            let missing = match self.missing_on(shard).await {
+            let mut missing = match self.missing_on(shard).await {
                 Ok(missing) => missing,
                 Err(_) if is_forced => continue,
                 Err(error) => return Err(blocked("confirm the recovery", &error)),
@@ -105,6 +117,10 @@ impl CatalogStore {
             if !is_forced {
                 check_no_index(&self.current(), &missing)?;
             }
+            // The operator has not seen these losses. They show after `cortex.undrop`.
+            let catalog = self.current();
+            missing
+                .retain(|it| catalog.dropped.values().all(|record| !record.storages.contains(it)));
             found.push((shard, missing));
         }
         for (shard, missing) in found.into_iter().filter(|it| !it.1.is_empty()) {

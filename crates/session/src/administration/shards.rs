@@ -137,7 +137,9 @@ pub(super) async fn remove_shard(
         return Err(not_now(format!("shard {shard} holds {what}"))
             .with_hint(format!("SELECT cortex.drain_shard({shard}) moves everything off it.")));
     }
-    super::undrop::refuse_retained(&catalog, shard)?;
+    if !is_forced {
+        super::undrop::refuse_retained(&catalog, shard)?;
+    }
     let records = gateway.moves.records.all().await?;
     let concerns = |from: ShardId, to: ShardId| from == shard || to == shard;
     if let Some(open) = records.iter().find(|it| it.is_open() && concerns(it.from, it.to)) {

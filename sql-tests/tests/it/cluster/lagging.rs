@@ -64,6 +64,8 @@ fn forced_promotion_fails_lost_objects_until_they_are_repaired_or_accepted() -> 
     without_follower(2, |cluster, client| {
         client.simple("CREATE UNIQUE INDEX i ON t (v); CREATE TABLE u AS TABLE t")?;
         client.simple("CREATE TABLE r WITH (shard_by = 'reference') AS TABLE t")?;
+        client.simple("CREATE TABLE dropped AS TABLE t")?;
+        client.simple("SET cortex.undrop_retention = '1h'; DROP TABLE dropped")?;
         lose_leader(cluster, client)?;
         client.simple("SELECT cortex.promote(1, force => true)")?;
         for sql in
@@ -81,7 +83,10 @@ fn forced_promotion_fails_lost_objects_until_they_are_repaired_or_accepted() -> 
         expect_error(client, "TABLE u", &["XX001"])?;
         client.simple("SELECT cortex.confirm_recovery()")?;
         ensure!(value(client, "SELECT count(*) FROM u")? == "0");
-        await_value(client, PROBLEMS, "")
+        await_value(client, PROBLEMS, "")?;
+        client.simple("SELECT cortex.undrop('dropped')")?;
+        expect_error(client, "TABLE dropped", &["XX001"])?;
+        Ok(())
     })
 }
 
@@ -125,8 +130,7 @@ fn unconfirmed_synchronous_rewrite_leaves_the_old_rows() -> Result<()> {
 }
 
 #[test]
-fn schema_change_without_its_synchronous_follower_blocks_no_other_and_can_be_canceled() -> Result<()>
-{
+fn schema_change_without_its_synchronous_follower_waits_and_blocks_no_other() -> Result<()> {
     const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     without_follower(1, |cluster, client| {
         let mut waiting = cluster.connect(1)?;

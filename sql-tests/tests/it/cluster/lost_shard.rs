@@ -33,7 +33,7 @@ fn forced_removal_keeps_the_other_rows_and_repeats_no_sequence_value() -> Result
         fails(&mut client, REMOVE, "55000")?;
         cluster.restart(Node::Shard(1))?;
         await_value(&mut client, COUNT, "201")?;
-        client.simple("DROP TABLE copied")?;
+        client.simple("SET cortex.undrop_retention = '1h'; DROP TABLE copied")?;
         fails(&mut client, REMOVE, "55000")?;
 
         cluster.kill(Node::Shard(1))?;
@@ -41,6 +41,7 @@ fn forced_removal_keeps_the_other_rows_and_repeats_no_sequence_value() -> Result
         client.simple(REMOVE)?;
         ensure!(client.notices.iter().any(|it| it == "the data of shard 1 is lost"));
         assert_eq!(value(&mut client, COUNT)?, n_kept);
+        fails(&mut client, "SELECT cortex.undrop('copied')", "55000")?;
         fails(&mut client, "SELECT nextval('home_id_seq') FROM generate_series(1, 1000)", "2200H")?;
         client.simple("SELECT setval('home_id_seq', 5000)")?;
         assert_eq!(value(&mut client, "INSERT INTO home DEFAULT VALUES RETURNING id")?, "5001");
