@@ -29,7 +29,7 @@ type Replicas = BTreeMap<(ShardId, String), Arc<dyn ShardClient>>;
 impl CatalogStore {
     /// Returns true if `cortex.undrop_retention` is one day by default, and false if it is off.
     pub fn retains_tables_by_default(&self) -> bool {
-        false
+        self.cluster().replication_factor().is_some()
     }
 }
 

@@ -113,6 +113,10 @@ fn init_needs_all_nodes_can_be_repeated_and_succeeds_once() -> Result<()> {
         let mut client = nodes.connect("b")?;
         await_healthy(&mut client, "a b c")?;
         await_value(&mut client, "SELECT count(DISTINCT leader) FROM cortex.shards", "3")?;
+        fill(&mut client)?;
+        insist(&mut client, "DROP TABLE t", PATIENCE)?;
+        insist(&mut client, "SELECT cortex.undrop('t')", PATIENCE)?;
+        assert_eq!(value(&mut client, COUNT)?, "100");
         let follower =
             "SELECT min(node_id) FROM cortex.replicas WHERE shard_id = 1 AND role = 'follower'";
         let follower = value(&mut client, follower)?;
