@@ -96,6 +96,7 @@ impl Member {
             stopped: Mutex::default(),
             parked: Mutex::default(),
             used_terms: Mutex::default(),
+            is_leaving: false.into(),
         })
     }
 

@@ -16,7 +16,10 @@ mod terms;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -124,6 +127,8 @@ pub(super) struct Host {
     pub parked: Mutex<BTreeSet<ShardId>>,
     /// Last term of each open replica in which it must not begin to lead.
     pub used_terms: Mutex<BTreeMap<ShardId, Term>>,
+    /// True once the process shuts down. Its replicas then vote, but do not campaign.
+    pub is_leaving: AtomicBool,
 }
 
 impl Host {
@@ -431,6 +436,7 @@ impl Host {
     /// Switches over the shards that this process leads, before shutdown. Statements wait for the
     /// new leaders and then continue.
     pub async fn hand_over(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
         let known = self.members.borrow().clone();
         if !known.gateways().any(|it| it.state == MemberState::Up) {
             // The whole cluster is shutting down, so no statement is waiting.

@@ -3,7 +3,12 @@
 //! A replica leads only in a term that the meta shard has recorded for it since the replica was
 //! opened. It never resumes the term in which it led before a restart.
 
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    convert::Infallible,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use anyhow::Result;
 use cortex_shard_api::{
@@ -156,7 +161,7 @@ impl Host {
     async fn campaign(&self, shard: &Shard, peers: &RemoteShards) -> Result<()> {
         let (id, members) = (shard.id(), self.members.borrow().clone());
         let voters = members.voters_of(id);
-        if !voters.contains(&self.node) {
+        if !voters.contains(&self.node) || self.is_leaving.load(Ordering::Relaxed) {
             return Ok(());
         }
         let mut others: Vec<(NodeId, Arc<dyn ShardClient>)> = Vec::new();
