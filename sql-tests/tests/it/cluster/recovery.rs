@@ -166,7 +166,10 @@ fn meta_process_on_a_new_disk_at_its_old_address_votes() -> Result<()> {
         cluster.kill(Node::MetaFollower(1))?;
         insist(&mut client, "COMMENT ON TABLE t IS 'two of three machines'", PATIENCE)?;
         cluster.restart(Node::MetaFollower(1))?;
+        // The removal waits only for the admission of replicas that have rejoined.
+        await_value(&mut client, "SELECT state FROM cortex.replicas WHERE node_id = 4", "up")?;
         client.simple("SELECT cortex.remove_replica(0, 2)")?;
+        await_voters(&mut client, 0, "0 3 4")?;
         cluster.kill(Node::Meta)?;
         insist(&mut client, "CREATE TABLE IF NOT EXISTS u (id int PRIMARY KEY)", PATIENCE)?;
         await_voters(&mut client, 0, "0 3 4")
