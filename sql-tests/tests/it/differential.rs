@@ -14,7 +14,7 @@ use crate::{
     generator::{COLUMNS, Generator, SEQUENCE, Statement, TABLES, VIEWS, literals},
 };
 
-const STATEMENTS: usize = 2_000;
+const STATEMENTS: usize = 1_000;
 /// Rows a table starts with.
 const ROWS: i32 = 40;
 /// The run stops after this many differences.

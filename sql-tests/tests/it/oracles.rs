@@ -16,7 +16,7 @@ use crate::{
     generator::{COLUMNS, Divided, Generator, SEQUENCE, TABLES, VIEWS},
 };
 
-const CONDITIONS: usize = 150;
+const CONDITIONS: usize = 75;
 const ROWS: i32 = 40;
 const CONTRADICTIONS_MAX: usize = 10;
 

@@ -157,6 +157,7 @@ fn follow_page(nodes: &mut Nodes, text: &str, load: &Load) -> Result<()> {
 }
 
 #[test]
+#[ignore = "nightly: runs five nodes under load for minutes"]
 fn one_process_grows_to_five_nodes_and_shrinks_without_loss() -> Result<()> {
     let _alone = super::alone();
     let text = page("docs/cluster.md")?;
