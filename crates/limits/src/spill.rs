@@ -26,6 +26,9 @@ const BLOCKS_PER_CHECK: u64 = 64;
 const KEPT_BYTES: u64 = 1 << 30;
 const KEPT_PART: u64 = 4;
 
+/// A smaller file is usually deleted before the kernel writes it.
+const UNWRITTEN_BYTES_MAX: u64 = 256 << 20;
+
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
 /// Charges the growth of a file to the volume of a directory, given the old and the added bytes.
@@ -53,6 +56,20 @@ pub fn prepare_directory(path: &Path) -> io::Result<()> {
 /// Returns the directory of temporary files, which is the system's unless another was set.
 pub fn directory() -> PathBuf {
     DIRECTORY.get().cloned().unwrap_or_else(std::env::temp_dir)
+}
+
+/// Starts to write a growing file to disk, after each step that `written` completes.
+///
+/// Linux would write gigabytes at once some seconds later, and the syncs of commits would wait.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn write_behind(file: &File, written: Range<u64>) {
+    const STEP_BYTES: u64 = 8 << 20;
+    let [start, end] = [written.start, written.end].map(|it| it - it % STEP_BYTES);
+    #[cfg(target_os = "linux")]
+    if let Some(len) = std::num::NonZero::new(end - start) {
+        // This advice neither waits nor drops dirty pages. A failure only leaves them for later.
+        let _ = rustix::fs::fadvise(file, start, Some(len), rustix::fs::Advice::DontNeed);
+    }
 }
 
 /// The disk space of one query. Nothing is created before the first write.
@@ -125,6 +142,9 @@ impl TempFile {
             }
             let (at, n) = self.locate(self.size, bytes.len());
             self.space.file()?.write_all_at(&bytes[..n], at)?;
+            if at >= UNWRITTEN_BYTES_MAX {
+                write_behind(self.space.file()?, at..at + n as u64);
+            }
             self.extend_checksums(&bytes[..n]);
             bytes = &bytes[n..];
         }

@@ -95,6 +95,10 @@ impl ChecksumWriter {
 
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.file.write_all(bytes)?;
+        cortex_limits::spill::write_behind(
+            &self.file,
+            self.n_bytes..self.n_bytes + bytes.len() as u64,
+        );
         self.checksum.update(bytes);
         self.n_bytes += bytes.len() as u64;
         Ok(())

@@ -12,6 +12,8 @@ use std::{
     },
 };
 
+use cortex_limits::spill::write_behind;
+
 use crate::{
     release::{STEP_BYTES, release},
     storage::StorageError,
@@ -125,7 +127,9 @@ impl Appender<'_> {
     fn flush(&mut self) -> Result<(), StorageError> {
         let written = self.file.with(|file| {
             charge_spill(&self.file.path, self.offset, self.buffer.len() as u64)?;
-            file.write_all_at(&self.buffer, self.offset)
+            file.write_all_at(&self.buffer, self.offset)?;
+            write_behind(file, self.offset..self.offset + self.buffer.len() as u64);
+            Ok(())
         });
         if let Err(error) = written {
             // The disk may be full. If this fails too, the space returns with the file.
