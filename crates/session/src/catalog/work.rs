@@ -34,8 +34,8 @@ use super::DdlContext;
 /// Rows in the first read from a shard, when the row size is still unknown.
 const FIRST_READ_ROWS: usize = 64;
 
-/// Bytes of rows in one read. During a rewrite the gateway holds a small multiple of this.
-const READ_BYTES: usize = 4 << 20;
+/// Bytes of rows in one read. Their decoded values should stay in the processor's cache.
+const READ_BYTES: usize = 256 << 10;
 
 /// Returns the table with the checks that rewritten rows must pass. Rows may be older than a
 /// constraint that is NOT VALID, or come from a session with another time zone. So an existing
