@@ -129,8 +129,12 @@ impl QueryRun {
     ) -> Result<Batches, PgError> {
         let mut batches = self.stream(physical);
         match batches.next().await {
+            // A function reports such a cause as an internal error (`SessionHandle::shard_error`).
             Some(Err(error))
-                if error.is_stale || error.leaderless.is_some() || error.down.is_some() =>
+                if error.is_stale
+                    || error.leaderless.is_some()
+                    || error.down.is_some()
+                    || error.code == SqlState::INTERNAL_ERROR =>
             {
                 Err(error)
             }

@@ -400,6 +400,9 @@ impl ShardClient for Faulty {
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
         self.arrive_in(request.context.txn).await?;
+        if self.faults.is_stale() {
+            return Err(ShardError::StaleEpoch { shard: self.id(), current: 0 });
+        }
         self.answer(self.shard.nearest(request).await)
     }
 

@@ -61,6 +61,23 @@ fn a_query_runs_again_before_its_first_row() -> Result<()> {
 }
 
 #[test]
+fn text_search_runs_again_if_its_statistics_meet_a_schema_change() -> Result<()> {
+    let (database, mut client) = start()?;
+    client.simple("ALTER TABLE t ADD body text DEFAULT 'word'")?;
+    client.simple("CREATE INDEX ON t USING bm25 (body) WITH (text_config = 'simple')")?;
+    let all = "SELECT id FROM t WHERE id < 9 ORDER BY body <@> 'word', id";
+    for sql in
+        [all.to_owned(), format!("{all} LIMIT 3"), format!("SELECT min(id) FROM ({all} LIMIT 3) s")]
+    {
+        for n_stale in 1..=6 {
+            database.faults.make_stale(0, n_stale);
+            ensure!(numbers(&mut client, &sql)? == [1], "{sql}: {n_stale}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn endless_schema_changes_are_reported_to_the_client() -> Result<()> {
     let (database, mut client) = start()?;
     client.simple("SET statement_timeout = '2s'")?;
