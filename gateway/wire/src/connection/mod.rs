@@ -164,6 +164,10 @@ async fn serve(
         () = shared.stopping.cancelled() => return Err(cancel::admin_shutdown()),
     };
     let Some(Started { sql, registration, log }) = started else { return Ok(()) };
+    // The session may have been registered after the others were told to drain.
+    if shared.stopping.is_cancelled() {
+        return Err(cancel::admin_shutdown());
+    }
     let signal = registration.signal.clone();
     let (ended, monitor) = (signal.clone(), sql.shield().monitor().clone());
     sql.shield().on_end(move |reason| ended.end(reason));
