@@ -55,48 +55,46 @@ fn of_table(
     let failed = |error: StorageError| storage_error(core.id, error);
     let mut sum = RangeChecksum::default();
     let eval = EvalContext::default();
-    let mut expected = vec![0_u64; table.indexes.len()];
+    let mut expected = vec![RangeChecksum::default(); table.indexes.len()];
     for span in ranges.spans() {
         span.visit_all(view.committed(), span.keys(), |key, stored| {
             let stored = split(key, stored).and_then(|it| view.with_values(it)).map_err(failed)?;
-            sum.rows += 1;
             // A reference table has another storage on each side.
             let key = stored.key.get(STORAGE_LEN..).unwrap_or_default();
-            sum.checksum = sum.checksum.wrapping_add(hash(key, &stored.value));
+            add(&mut sum, key, &stored.value);
             if table.indexes.is_empty() {
                 return Ok(());
             }
             let row = row::decode(table, &stored.value)?;
             for entry in entries(table, &row, &stored.key, true, &eval)? {
-                // An index that is being filled may lack entries.
-                if table.indexes[entry.index].state == IndexState::Public
-                    && view.index_entry(&entry.key).map_err(failed)?.as_ref() != Some(&entry.value)
-                {
-                    return Err(differs(core, table, entry.index, "lacks an entry of a row"));
-                }
-                expected[entry.index] += 1;
+                add(&mut expected[entry.index], &entry.key, &entry.value);
             }
             Ok(())
         })?;
     }
     for (position, index) in table.indexes.iter().enumerate() {
-        // Keys are distinct and every required entry exists, so equal counts prove that there are
-        // no extra entries.
-        if index.state == IndexState::Public
-            && count(core, view, table, index, ranges)? != expected[position]
-        {
+        // An index that is being filled may lack entries.
+        if index.state != IndexState::Public {
+            continue;
+        }
+        let found = of_index(core, view, table, index, ranges)?;
+        if found.rows > expected[position].rows {
             return Err(differs(core, table, position, "has an entry without a row"));
+        } else if found != expected[position] {
+            return Err(differs(core, table, position, "lacks an entry of a row"));
         }
     }
     Ok(sum)
 }
 
-fn hash(key: &[u8], value: &[u8]) -> u64 {
+/// The sum does not depend on the order, so rows and indexes are both read sequentially.
+fn add(sum: &mut RangeChecksum, key: &[u8], value: &[u8]) {
     let mut hash = Xxh3::new();
     hash.update(&(key.len() as u64).to_be_bytes());
     hash.update(key);
     hash.update(value);
-    hash.digest()
+    sum.rows += 1;
+    sum.checksum = sum.checksum.wrapping_add(hash.digest());
 }
 
 fn differs(core: &Core, table: &TableDescriptor, index: usize, what: &str) -> ShardError {
@@ -105,14 +103,14 @@ fn differs(core: &Core, table: &TableDescriptor, index: usize, what: &str) -> Sh
     ShardError::Corrupt { shard: core.id, what }
 }
 
-/// Entries whose rows are in the ranges.
-fn count(
+/// Sums the entries whose rows are in the ranges.
+fn of_index(
     core: &Core,
     view: &ReadView,
     table: &TableDescriptor,
     index: &IndexDescriptor,
     ranges: &Ranges,
-) -> Result<u64, ShardError> {
+) -> Result<RangeChecksum, ShardError> {
     let storage = key::storage_prefix(index.storage);
     let all = || vec![KeyRange::prefix(&storage)];
     let searched = match table.placement {
@@ -139,13 +137,15 @@ fn count(
         }
         _ => all(),
     };
-    let mut n_entries = 0;
+    let mut sum = RangeChecksum::default();
     for range in searched {
         for entry in view.index_entries(range, false) {
             let entry = entry.map_err(|error| storage_error(core.id, error))?;
             let row_key = key::row_key_of_entry(table, index, &entry.key, &entry.value)?;
-            n_entries += u64::from(ranges.contains(&row_key));
+            if ranges.contains(&row_key) {
+                add(&mut sum, &entry.key, &entry.value);
+            }
         }
     }
-    Ok(n_entries)
+    Ok(sum)
 }

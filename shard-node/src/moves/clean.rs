@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use cortex_functions::session::EvalContext;
 use cortex_shard_api::{
-    MoveId, ShardError, StorageId,
+    MoveId, ShardError, StorageId, TableDescriptor,
     descriptor::Placement,
     key::is_owned,
     moves::TableRanges,
@@ -23,6 +23,7 @@ use cortex_shard_api::{
 use super::{Ranges, Span};
 use crate::{
     apply::dropping,
+    core::Core,
     entry::CHUNK_BYTES,
     large_values::stored_value,
     maintenance::{Maintenance, Task},
@@ -125,7 +126,7 @@ impl Maintenance {
             return Ok(Piece { deletes: Vec::new(), next: None });
         }
         let (mut deletes, mut n_rows, mut n_bytes) = (Vec::new(), 0, 0);
-        let eval = EvalContext::default();
+        let (eval, complete) = (EvalContext::default(), complete_indexes(core, table));
         let range = KeyRange { start, end: Some(span.end.clone()) };
         let next = span.visit(snapshot, range, |key, stored| {
             let is_sharded =
@@ -148,11 +149,12 @@ impl Maintenance {
                     view.skipped(),
                 )?;
                 for entry in entries(table, &row, &key, false, &eval)? {
-                    let other = snapshot.get(Keyspace::Index, &entry.key).map_err(failed)?;
-                    // A unique entry may have become another row's while they moved.
-                    if other.as_ref() == Some(&entry.value)
-                        && !gone.contains(&storage_of(&entry.key))
-                    {
+                    // An index that was built during the move lacks the entry, and a unique entry may
+                    // have become another row's.
+                    let is_stored = complete[entry.index]
+                        || snapshot.get(Keyspace::Index, &entry.key).map_err(failed)?.as_ref()
+                            == Some(&entry.value);
+                    if is_stored && !gone.contains(&storage_of(&entry.key)) {
                         n_bytes += entry.key.len();
                         let base = Some((entry.key.len() + entry.value.len()) as u64);
                         let (keyspace, key) = (Keyspace::Index, entry.key);
@@ -169,6 +171,18 @@ impl Maintenance {
         })?;
         Ok(Piece { deletes, next })
     }
+}
+
+/// Returns for each index whether its count proves that every stored row has an entry. Looking such
+/// entries up would read a random block for each row.
+fn complete_indexes(core: &Core, table: &TableDescriptor) -> Vec<bool> {
+    let counters = core.counters.lock();
+    let n_rows = counters.get(table.storage).rows;
+    table
+        .indexes
+        .iter()
+        .map(|it| !it.is_inverted() && counters.get(it.storage).rows == n_rows)
+        .collect()
 }
 
 struct Piece {

@@ -185,6 +185,19 @@ async fn a_range_leaves_its_neighbours_and_their_index_entries() {
 }
 
 #[tokio::test]
+async fn cleanup_keeps_the_count_of_an_index_that_lacks_the_moved_rows() {
+    let source = Node::new(SOURCE);
+    fill(&source.shard, &ranged(SOURCE), 0..100).await;
+    let unindexed = TableDescriptor { indexes: Vec::new(), ..ranged(SOURCE) };
+    fill(&source.shard, &unindexed, 100..150).await;
+    clean(&source.shard, upper(&ranged(TARGET))).await;
+    for storage in 100..103 {
+        let stats = source.shard.storage_stats(StorageId(storage)).await.expect("counts");
+        assert_eq!((stats.rows, n_stored(&source.shard, storage)), (100, 100), "storage {storage}");
+    }
+}
+
+#[tokio::test]
 async fn log_is_retained_for_a_reader_and_a_late_reader_is_notified() {
     let node = Node::new(SOURCE);
     let shard = &node.shard;
