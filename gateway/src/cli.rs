@@ -1,6 +1,6 @@
 //! Parses the flags, loads the configuration and runs a command.
 
-use std::{process::ExitCode, time::Duration};
+use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Result;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -167,19 +167,27 @@ fn load_gateway(flags: AllGatewayFlags) -> Result<(GatewayConfig, Settings)> {
 }
 
 fn load_meta(flags: NodeFlags<MetaFlags>) -> Result<(NodeConfig, Settings)> {
-    let (health, file) = (flags.health.health, flags.own.cluster.config.as_deref());
-    let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
-    let is_insecure = flags.insecure.load(file)?;
-    let config = NodeConfig::meta(flags.own)?;
-    Ok((config.clone(), Settings::of_node(&config, process).of_meta().with_insecure(is_insecure)))
+    let (config, settings) =
+        load_member(flags.own.cluster.config.clone(), flags, NodeConfig::meta)?;
+    Ok((config, settings.of_meta()))
 }
 
 fn load_shard(flags: NodeFlags<ShardFlags>) -> Result<(NodeConfig, Settings)> {
-    let (health, file) = (flags.health.health, flags.own.cluster.config.as_deref());
+    load_member(flags.own.cluster.config.clone(), flags, NodeConfig::shard)
+}
+
+fn load_member<Own: clap::Args>(
+    file: Option<PathBuf>,
+    flags: NodeFlags<Own>,
+    load: fn(Own) -> Result<NodeConfig>,
+) -> Result<(NodeConfig, Settings)> {
+    let (health, file) = (flags.health.health, file.as_deref());
     let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
-    let is_insecure = flags.insecure.load(file)?;
-    let config = NodeConfig::shard(flags.own)?;
-    Ok((config.clone(), Settings::of_node(&config, process).with_insecure(is_insecure)))
+    let config = load(flags.own)?;
+    let settings = Settings::of_node(&config, process)
+        .with_insecure(flags.insecure.load(file)?)
+        .with_peer_timeout(flags.peer_timeout.load(file)?);
+    Ok((config, settings))
 }
 
 /// Runs a process from start to stop.

@@ -5,12 +5,9 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::{Result, ensure};
 
 use super::{
-    File, GRACE, HealthFlag, InsecureFlag, LISTEN_HOST_DEFAULT, NodeConfig, NodeTls, ProcessConfig,
-    ProcessFlags, SHARDS_MAX, SessionFlags, connections, data_dir,
-    node::{
-        CertificateFlags, ClusterFlags, META_PORT_DEFAULT, advertise, certificates, maybe_join,
-        reachable,
-    },
+    File, GRACE, HealthFlag, InsecureFlag, LISTEN_HOST_DEFAULT, NodeConfig, NodeTls,
+    PeerTimeoutFlag, ProcessConfig, ProcessFlags, SHARDS_MAX, SessionFlags, connections,
+    node::{CertificateFlags, ClusterFlags, META_PORT_DEFAULT, certificates, reachable},
     number, read_file, sql_listen, tls_files, variable, with_port,
 };
 use crate::run::SqlPort;
@@ -58,6 +55,8 @@ pub struct ClusterNodeFlags {
     #[command(flatten)]
     insecure: InsecureFlag,
     #[command(flatten)]
+    peer_timeout: PeerTimeoutFlag,
+    #[command(flatten)]
     sessions: SessionFlags,
     #[command(flatten)]
     health: HealthFlag,
@@ -97,6 +96,7 @@ pub struct ClusterNodeConfig {
     pub(crate) zone: Option<String>,
     pub(crate) process: ProcessConfig,
     pub(crate) is_insecure: bool,
+    pub(crate) peer_timeout: Option<Duration>,
 }
 
 /// Configuration of `cortexdb init`.
@@ -128,6 +128,7 @@ impl ClusterNodeConfig {
     pub fn load(flags: ClusterNodeFlags) -> Result<ClusterNodeConfig> {
         let path = flags.cluster.config.as_deref();
         let file = read_file(path)?;
+        let listen = cluster_address(flags.cluster_listen.or_else(|| file.cluster_listen.clone()));
         Ok(ClusterNodeConfig {
             sql: SqlPort {
                 listen: sql_listen(flags.listen, variable, &file)?,
@@ -135,22 +136,18 @@ impl ClusterNodeConfig {
                 shutdown_grace: GRACE,
                 tls: tls_files(flags.tls_cert, flags.tls_key, &file)?,
             },
-            cluster: NodeConfig {
-                listen: cluster_address(
-                    flags.cluster_listen.or_else(|| file.cluster_listen.clone()),
-                ),
-                advertise: advertise(&flags.cluster, &file),
-                data_dir: data_dir(flags.data_dir, &file),
-                join: maybe_join(flags.join, &file),
-                replica_of: None,
-                tls: certificates(&flags.cluster.certificates, &file)?,
-                shutdown_grace: GRACE,
-                initial_password: variable("POSTGRES_PASSWORD"),
-            },
+            cluster: NodeConfig::with_meta_replica(
+                listen,
+                flags.data_dir,
+                flags.join,
+                &flags.cluster,
+                &file,
+            )?,
             name: label("--name", flags.name.or(file.name))?,
             zone: label("--zone", flags.zone.or(file.zone))?,
             process: ProcessConfig::load(flags.process, flags.health.health, flags.sessions, path)?,
             is_insecure: flags.insecure.load(path)?,
+            peer_timeout: flags.peer_timeout.load(path)?,
         })
     }
 

@@ -33,8 +33,8 @@ pub use node::{
     ReadyConfig, ReadyFlags, RecoverFlags, ShardFlags, addresses,
 };
 pub use process::{
-    AllGatewayFlags, DemoFlags, HealthFlag, InsecureFlag, NodeFlags, ProcessConfig, ProcessFlags,
-    SessionFlags, StartFlags,
+    AllGatewayFlags, DemoFlags, HealthFlag, InsecureFlag, NodeFlags, PeerTimeoutFlag,
+    ProcessConfig, ProcessFlags, SessionFlags, StartFlags,
 };
 use serde::Deserialize;
 
@@ -142,11 +142,7 @@ pub fn with_short_help(command: clap::Command) -> clap::Command {
     let example = command
         .get_arguments()
         .find_map(|arg| Some(format!("{} for --{}", arg.get_env()?.display(), arg.get_long()?)));
-    let has_cluster_port = command.get_arguments().any(|arg| arg.get_id() == "insecure");
-    let command = command.mut_args(|arg| {
-        let is_hidden = arg.is_hide_set() || arg.get_id() == "peer_timeout" && !has_cluster_port;
-        arg.hide_env(true).hide(is_hidden)
-    });
+    let command = command.mut_args(|arg| arg.hide_env(true));
     let template =
         |line: &str| format!("{{about}}\n{{usage-heading}} {{usage}}\n{line}\n{{all-args}}");
     let Some(example) = example else { return command.help_template(template("")) };

@@ -237,13 +237,25 @@ fn node_listen(flag: Option<String>, file: &File, port: u16) -> String {
 impl NodeConfig {
     pub fn meta(flags: MetaFlags) -> Result<NodeConfig> {
         let file = read_file(flags.cluster.config.as_deref())?;
+        let listen = node_listen(flags.listen, &file, META_PORT_DEFAULT);
+        NodeConfig::with_meta_replica(listen, flags.data_dir, flags.join, &flags.cluster, &file)
+    }
+
+    /// Completes the flags of a meta process or a node from the configuration file.
+    pub(super) fn with_meta_replica(
+        listen: String,
+        directory: Option<PathBuf>,
+        join: Option<String>,
+        cluster: &ClusterFlags,
+        file: &File,
+    ) -> Result<NodeConfig> {
         Ok(NodeConfig {
-            listen: node_listen(flags.listen, &file, META_PORT_DEFAULT),
-            advertise: advertise(&flags.cluster, &file),
-            data_dir: data_dir(flags.data_dir, &file),
-            join: maybe_join(flags.join, &file),
+            listen,
+            advertise: advertise(cluster, file),
+            data_dir: data_dir(directory, file),
+            join: maybe_join(join, file),
             replica_of: None,
-            tls: certificates(&flags.cluster.certificates, &file)?,
+            tls: certificates(&cluster.certificates, file)?,
             shutdown_grace: GRACE,
             initial_password: variable("POSTGRES_PASSWORD"),
         })

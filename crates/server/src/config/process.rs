@@ -31,9 +31,25 @@ pub struct ProcessFlags {
     /// Pause between SIGTERM and draining [default: 0; with --http 3]
     #[arg(long, env = "CORTEX_DRAIN_DELAY", value_name = "SECS", value_parser = number::<u64>)]
     pub drain_delay: Option<u64>,
+}
+
+/// The flag of the processes that have a cluster port.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct PeerTimeoutFlag {
     /// Time until a frozen gateway loses its row locks [default: 20]
     #[arg(long, env = "CORTEX_PEER_TIMEOUT", value_name = "SECS", value_parser = number::<u64>)]
-    pub peer_timeout: Option<u64>,
+    peer_timeout: Option<u64>,
+}
+
+impl PeerTimeoutFlag {
+    /// Returns the flag's value, or else that of the configuration file.
+    pub fn load(&self, file: Option<&Path>) -> Result<Option<Duration>> {
+        let timeout = seconds("peer_timeout", self.peer_timeout.or(read_file(file)?.peer_timeout))?;
+        if timeout == Some(Duration::ZERO) {
+            bail!("peer_timeout must be at least 1 second");
+        }
+        Ok(timeout)
+    }
 }
 
 /// The health check flag. `GatewayFlags` declares its own.
@@ -98,6 +114,8 @@ pub struct NodeFlags<Own: clap::Args> {
     #[command(flatten)]
     pub insecure: InsecureFlag,
     #[command(flatten)]
+    pub peer_timeout: PeerTimeoutFlag,
+    #[command(flatten)]
     pub health: HealthFlag,
     #[command(flatten)]
     pub process: ProcessFlags,
@@ -135,7 +153,6 @@ pub struct ProcessConfig {
     pub http: Option<String>,
     pub drain_delay: Duration,
     pub drain_timeout: Option<Duration>,
-    pub peer_timeout: Option<Duration>,
     pub reserved_slots: Option<usize>,
     pub hba_file: Option<PathBuf>,
     pub unix_socket_dir: Option<PathBuf>,
@@ -156,10 +173,6 @@ impl ProcessConfig {
         let is_checked = health.is_some() || http.as_deref().is_some_and(|it| !is_off(it));
         let delay = seconds("drain_delay", flags.drain_delay.or(file.drain_delay))?;
         let timeout = sessions.drain_timeout.or(file.drain_timeout);
-        let peer_timeout = seconds("peer_timeout", flags.peer_timeout.or(file.peer_timeout))?;
-        if peer_timeout == Some(Duration::ZERO) {
-            bail!("peer_timeout must be at least 1 second");
-        }
         Ok(ProcessConfig {
             memory: flags.memory.or(file.memory).as_deref().map(memory).transpose()?,
             temp_dir: flags.temp_dir.or(file.temp_dir),
@@ -170,7 +183,6 @@ impl ProcessConfig {
             reserved_slots: sessions.reserved_slots.or(file.reserved_slots),
             hba_file: sessions.hba_file.or(file.hba_file),
             unix_socket_dir: sessions.unix_socket_dir.or(file.unix_socket_dir),
-            peer_timeout,
             health,
             http,
         })

@@ -10,6 +10,7 @@ use std::{
         Arc, LazyLock, OnceLock,
         atomic::{AtomicI64, Ordering},
     },
+    time::Duration,
 };
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -43,6 +44,7 @@ pub struct Settings {
     port: Option<SqlPort>,
     cluster_tls: Option<NodeTls>,
     is_insecure: bool,
+    peer_timeout: Option<Duration>,
     /// The type of the process, as the metrics name it.
     kind: &'static str,
     /// The HTTP address without `--http`.
@@ -63,6 +65,7 @@ impl Settings {
             port,
             cluster_tls: None,
             is_insecure: false,
+            peer_timeout: None,
             kind,
             http_default,
             fixed,
@@ -82,6 +85,7 @@ impl Settings {
             port,
             cluster_tls,
             is_insecure: false,
+            peer_timeout: None,
             kind: "gateway",
             http_default: None,
             fixed,
@@ -101,6 +105,7 @@ impl Settings {
             port: None,
             cluster_tls,
             is_insecure: false,
+            peer_timeout: None,
             kind: "shard",
             http_default: None,
             fixed,
@@ -119,6 +124,7 @@ impl Settings {
         Settings {
             port: Some(config.sql.clone()),
             is_insecure: config.is_insecure,
+            peer_timeout: config.peer_timeout,
             kind: "gateway",
             http_default: Some(HTTP_DEFAULT),
             ..settings
@@ -128,6 +134,11 @@ impl Settings {
     /// Sets `--insecure`, for a meta or shard process.
     pub fn with_insecure(self, is_insecure: bool) -> Settings {
         Settings { is_insecure, ..self }
+    }
+
+    /// Sets `--peer-timeout`, for a meta or shard process.
+    pub fn with_peer_timeout(self, peer_timeout: Option<Duration>) -> Settings {
+        Settings { peer_timeout, ..self }
     }
 
     /// Marks the settings as those of a meta process.
@@ -144,7 +155,7 @@ impl Settings {
             ("health", format!("{health:?}")),
             ("http", format!("{http:?}")),
             ("unix_socket_dir", format!("{unix_socket_dir:?}")),
-            ("peer_timeout", format!("{:?}", self.process.peer_timeout)),
+            ("peer_timeout", format!("{:?}", self.peer_timeout)),
             ("insecure", self.is_insecure.to_string()),
             ("cluster_ca", self.cluster_tls.is_some().to_string()),
         ];
@@ -282,7 +293,7 @@ pub fn offer_demo(demo: Arc<dyn Demo>) {
 /// Returns the configuration of a cluster port, with `--peer-timeout`.
 pub(crate) fn server_config(tls: Option<NodeTls>) -> ServerConfig {
     let default = ServerConfig::new(String::new(), tls);
-    let timeout = PROCESS.get().and_then(|it| it.started_with.process.peer_timeout);
+    let timeout = PROCESS.get().and_then(|it| it.started_with.peer_timeout);
     ServerConfig { keep_alive_timeout: timeout.unwrap_or(default.keep_alive_timeout), ..default }
 }
 
