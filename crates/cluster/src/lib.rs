@@ -9,6 +9,7 @@
 //!
 //! - `membership`, `shards`: the gateway's view of the members, and its shard clients.
 //! - `elections`, `promotion`: waiting for a leader, and choosing a new one.
+//! - `leaders`: the leaders that shards have elected without the meta service.
 //! - `dependencies`, `sequences`: waiting for asynchronous followers before entries are relied on.
 //! - `followers`, `quorum_reads`, `snapshot_reads`, `statement_reads`, `observed_reads`: shard
 //!   clients for the read modes.
@@ -79,6 +80,8 @@ pub mod statement_reads;
 pub mod promotion;
 
 pub mod elections;
+
+pub mod leaders;
 
 pub mod membership;
 

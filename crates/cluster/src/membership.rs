@@ -29,7 +29,10 @@ use cortex_shard_api::{
 };
 use futures::future::try_join;
 
-use super::{MetaService, Shards, elections::MetaContact, topology::Topology};
+use super::{
+    MetaService, Shards, elections::MetaContact, leaders::UnrecordedLeaders, remote::RemoteMeta,
+    topology::Topology,
+};
 
 /// Low bits of a transaction ID, which count the transactions of one gateway start. The other bits,
 /// except bit 63, hold the gateway's ID. At 100,000 transactions per second the counter lasts a
@@ -55,6 +58,7 @@ pub struct Cluster {
     identity: Identity,
     number: u32,
     members: ArcSwap<Members>,
+    unrecorded: Arc<UnrecordedLeaders>,
     pub(super) contact: MetaContact,
     pub(super) reservations: crate::sequences::StoredReservations,
     /// Cache of the last read; `None` unless the cluster consists of nodes.
@@ -160,6 +164,7 @@ impl Cluster {
             identity: joined.cluster,
             number: joined.member,
             members: ArcSwap::from_pointee(members),
+            unrecorded: Arc::default(),
             reach: OnceLock::new(),
             is_standby: AtomicBool::new(false),
         }))
@@ -218,16 +223,26 @@ impl Cluster {
 
     /// Polls the members and calls `changed` with them, until the cluster is dropped.
     pub fn follow(self: &Arc<Cluster>, changed: impl Fn(&Cluster, &Members) + Send + 'static) {
-        let meta = self.meta.clone();
+        let (meta, unrecorded) = (self.meta.clone(), self.unrecorded.clone());
         let cluster: Weak<Cluster> = Arc::downgrade(self);
         let mut known = self.members().revision;
         let mut stands_by = self.is_standby();
         tokio::spawn(async move {
             loop {
-                let answer = meta.members(known, QUESTION_WAIT).await;
+                let answer = tokio::select! {
+                    biased;
+                    () = unrecorded.added() => None,
+                    answer = meta.members(known, QUESTION_WAIT) => Some(answer),
+                };
                 let Some(cluster) = cluster.upgrade() else { return };
                 match answer {
-                    Ok(members) => {
+                    None => {
+                        let members = unrecorded.apply(Members::clone(&cluster.members()));
+                        changed(&cluster, &members);
+                        cluster.members.store(Arc::new(members));
+                    }
+                    Some(Ok(members)) => {
+                        let members = unrecorded.reconcile(members);
                         let now_stands_by = cluster.is_standby();
                         if members.revision != known || now_stands_by != stands_by {
                             changed(&cluster, &members);
@@ -237,7 +252,7 @@ impl Cluster {
                         cluster.contact.note_answer(&members);
                         cluster.members.store(Arc::new(members));
                     }
-                    Err(error) => {
+                    Some(Err(error)) => {
                         tracing::debug!(%error, "could not refresh the cluster members");
                         cluster.contact.note_failure();
                         drop(cluster);
@@ -246,6 +261,13 @@ impl Cluster {
                 }
             }
         });
+    }
+
+    /// Lets `follow` also find the leaders that `meta` does not provide.
+    pub fn search_leaders(self: &Arc<Cluster>, meta: &RemoteMeta) {
+        let cluster = Arc::downgrade(self);
+        let members = move || Some(cluster.upgrade()?.members());
+        tokio::spawn(meta.search_leaders(self.identity, members, self.unrecorded.clone()));
     }
 
     /// Returns the cached members.
@@ -304,7 +326,7 @@ impl Cluster {
     pub async fn fresh_members(&self) -> Result<Arc<Members>, PgError> {
         let members = self.ask_meta_service(|| self.meta.members(0, Duration::ZERO)).await?;
         self.contact.note_answer(&members);
-        let members = Arc::new(members);
+        let members = Arc::new(self.unrecorded.reconcile(members));
         self.members.store(members.clone());
         Ok(members)
     }

@@ -39,6 +39,9 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 /// How long a promoted replica may take to start serving.
 pub const LEAD_MAX: Duration = Duration::from_secs(10);
 
+/// Terms that a forced promotion leaves to the unreachable majority, which may have elected leaders.
+const TERMS_SKIPPED: u64 = 1000;
+
 pub const POLL: Duration = Duration::from_millis(5);
 
 /// Finds the replica of a shard in the process at an address.
@@ -194,7 +197,7 @@ pub async fn promote_with(
         // Checked before the promises, which would depose the old leader.
         return Err(lacks_required(shard, node));
     }
-    let (term, promised) = collect_promises(&asked, shard == ShardId::META && !is_elected).await;
+    let (term, promised) = collect_promises(shard, &asked).await;
     let (leader, _) = split(&promised)?;
     let node = match wanted {
         None if !is_led => most_advanced(&promised).unwrap_or(node),
@@ -211,10 +214,12 @@ pub async fn promote_with(
     let mut given_up = None;
     if !is_handed_over {
         given_up = lost(chosen, &promised).filter(|_| is_forced && !needs_quorum);
-        if leader.replica.votes {
-            // The old leader serves reads for as long as it has recently heard from its followers.
-            tokio::time::sleep(SILENCE_MIN).await;
-        }
+    }
+    // The leader that handed over may have had a successor already.
+    let led_last = asked[0].status.as_ref().is_some_and(|it| it.term.0 + 1 == term.0);
+    if leader.replica.votes && !(is_handed_over && led_last) {
+        // The old leader serves reads for as long as it has recently heard from its followers.
+        tokio::time::sleep(SILENCE_MIN).await;
     }
     let mut has_required = true;
     if let Some(status) = chosen.status.as_ref().filter(|_| may_lose && !is_handed_over) {
@@ -379,10 +384,14 @@ fn choose(
 
 /// Makes all replicas reject the old leader. Only the positions returned with this promise are
 /// final: the old leader may still reach the replicas and may have sent more entries.
-async fn collect_promises(asked: &[Asked], begins_epoch: bool) -> (Term, Vec<Asked>) {
+async fn collect_promises(shard: ShardId, asked: &[Asked]) -> (Term, Vec<Asked>) {
     let said = asked.iter().filter_map(|it| it.status.as_ref()).map(|status| status.term);
     let known = said.chain(asked.iter().map(|it| it.replica.term)).max().unwrap_or_default();
-    let term = if begins_epoch { next_epoch(known) } else { Term(known.0 + 1) };
+    let term = match asked.iter().any(|it| it.replica.votes) {
+        false if shard == ShardId::META => next_epoch(known),
+        true if check_quorum(shard, asked).is_err() => Term(known.0 + TERMS_SKIPPED),
+        _ => Term(known.0 + 1),
+    };
     (term, join_all(asked.iter().map(|it| it.promise_term(term))).await)
 }
 

@@ -8,6 +8,7 @@
 mod claims;
 mod discovery;
 mod failover;
+mod leaders;
 mod lock_handover;
 mod relay;
 
@@ -15,7 +16,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -42,6 +43,7 @@ use self::failover::{Search, keep};
 pub use self::{
     claims::Claims,
     discovery::{Contacts, serve_contacts},
+    leaders::{confirm_leader, serve_leaders},
     lock_handover::LockHandover,
     relay::serve_relay,
 };
@@ -314,6 +316,8 @@ struct Shared {
     term: AtomicU64,
     /// The session, while there is one.
     session: watch::Sender<Option<Open>>,
+    /// True from a missed heartbeat or the end of a session until a meta leader answers again.
+    is_silent: AtomicBool,
     /// Reports that are repeated on a new connection.
     said: Mutex<LastReports>,
 }
@@ -345,6 +349,7 @@ impl RemoteMeta {
             replicas: Mutex::default(),
             term: AtomicU64::new(0),
             session: watch::Sender::new(None),
+            is_silent: AtomicBool::new(false),
             said: Mutex::default(),
         };
         Ok(RemoteMeta { shared: Arc::new(shared), keeping: Mutex::default() })

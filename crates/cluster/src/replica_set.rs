@@ -147,7 +147,7 @@ impl ReplicaSet {
                     self.lossless_since = Some(self.lossless_since());
                 }
             }
-            ReplicaChange::Elect(true) => {}
+            ReplicaChange::Elect(true) | ReplicaChange::Acknowledge { .. } => {}
             ReplicaChange::Admit(node) => admit(&mut self.voters, node),
             ReplicaChange::While(voters, _) if voters != self.voters => {
                 return Err(refused(format!("the voters of shard {shard} have changed")));

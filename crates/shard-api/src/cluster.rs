@@ -182,6 +182,9 @@ pub struct Members {
     pub version: u32,
     #[serde(with = "Since::<10>")]
     pub speakers: Vec<Speaker>,
+    /// The shards whose voters are about to change, each with the ID of that hold.
+    #[serde(with = "Since::<14>")]
+    pub holds: Vec<(ShardId, u64)>,
 }
 
 /// A process of any type, with the shard protocol versions that it supports.
@@ -257,6 +260,12 @@ pub enum ReplicaChange {
     Promote(Promotion),
     /// Forgets a replica's stored position, so that its outdated directory opens. Since version 11.
     AcceptOutdated(NodeId),
+    /// Reports a replica's term after it has seen one of `Members::holds`. Since version 14.
+    Acknowledge {
+        hold: u64,
+        node: NodeId,
+        term: Term,
+    },
 }
 
 /// A change of leader that an operator or a stopping process asked for.

@@ -81,7 +81,14 @@ fn check(scenario: impl runner::Scenario, seeds: &[u64]) -> Result<()> {
 
 #[test]
 fn shard_fails_over_while_voters_cannot_reach_the_meta_leader() -> Result<()> {
-    check(partial_partitions::run, &seeds(0..1)?)
+    async fn selected() -> Result<()> {
+        match runner::SEED.get() % 4 {
+            0 => partial_partitions::with_relays().await,
+            1 => partial_partitions::with_change_of_voters().await,
+            _ => partial_partitions::without_meta_service().await,
+        }
+    }
+    check(selected, &seeds(0..4)?)
 }
 
 /// The seed also selects the scenario, so that all share one setup of the cluster.

@@ -140,9 +140,11 @@ impl Shared {
         loop {
             sleep(HEARTBEAT).await;
             let has_others = self.places.lock().len() > 1 || !self.relays(join).is_empty();
-            if !has_others || open.heartbeat().await {
+            let has_elections = self.replicas.lock().iter().any(|it| it.votes);
+            if !has_others && !has_elections || open.heartbeat().await {
                 continue;
             }
+            self.is_silent.store(true, Ordering::Relaxed);
             let recovered = async {
                 while !open.heartbeat().await {
                     sleep(RETRY_PAUSE).await;
@@ -151,7 +153,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 session = self.rejoin(join, Some(open.calls.address())) => return session,
-                () = recovered => {}
+                () = recovered => self.is_silent.store(false, Ordering::Relaxed),
             }
         }
     }
@@ -220,6 +222,7 @@ pub(super) async fn keep(shared: Arc<Shared>, mut join: Join, mut session: Sessi
         };
         // Fails the calls that are in flight.
         shared.session.send_replace(None);
+        shared.is_silent.store(true, Ordering::Relaxed);
         drop(stream);
         session = match successor {
             Some(successor) => successor,
@@ -229,6 +232,7 @@ pub(super) async fn keep(shared: Arc<Shared>, mut join: Join, mut session: Sessi
             }
         };
         tracing::info!(address = session.open.calls.address(), "rejoined at the meta leader");
+        shared.is_silent.store(false, Ordering::Relaxed);
         has_reported = shared.repeat_reports(&session.open).await;
         shared.session.send_replace(Some(session.open.clone()));
     }

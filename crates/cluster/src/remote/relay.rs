@@ -1,8 +1,8 @@
 //! Carries the session of a shard process that cannot reach the meta leader.
 //!
-//! A replica follows only the leader that the meta shard names, so one broken link could stop a
-//! failover. Meta followers and shard processes therefore forward requests, over one hop. Gateways
-//! use no relay, because they also read the meta shard itself.
+//! Otherwise one broken link would show the process as down, and hide changes of the replicas from
+//! it. Meta followers and shard processes forward its requests, over one hop. Gateways use no relay,
+//! because they also read the meta shard itself.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

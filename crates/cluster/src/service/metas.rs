@@ -71,6 +71,7 @@ impl MetaSession {
             | ReplicaChange::Admit(_)
             | ReplicaChange::Renew(..)
             | ReplicaChange::Promote(_)
+            | ReplicaChange::Acknowledge { .. }
             | ReplicaChange::AcceptOutdated(_) => {
                 return Err(refused(
                     "to add a meta process, run: cortexdb meta --join META".to_owned(),

@@ -35,6 +35,8 @@ mod ids;
 
 mod positions;
 
+mod replicas;
+
 mod signals;
 
 mod state;
@@ -564,6 +566,7 @@ impl MetaClient for MetaSession {
             processes: state.show_processes(),
             version: state.version,
             speakers: state.show_speakers(),
+            holds: state.holds.keys().copied().collect(),
         })
     }
 
@@ -653,20 +656,10 @@ impl MetaClient for MetaSession {
                 "shard {shard} has an unreachable voter: remove it first"
             )));
         }
-        if shard == ShardId::META {
-            return self.change_meta_replicas(change).await;
+        match shard {
+            ShardId::META => self.change_meta_replicas(change).await,
+            _ => self.change_data_replicas(shard, change).await,
         }
-        self.change_shard(shard, |record, records| {
-            let mut held = ReplicaSet::of(shard, record);
-            held.change(shard, change, records)?;
-            held.store(record);
-            // Only a voter has certainly caught up. Otherwise `cortex.add_shard` ends the wait.
-            if record.is_joining && !record.voters.is_empty() {
-                record.update_joining(records);
-            }
-            Ok(())
-        })
-        .await
     }
 
     async fn record_positions(

@@ -36,6 +36,8 @@ pub(super) struct State {
     pub(super) version: u32,
     /// `Head::has_nodes`
     pub(super) has_nodes: bool,
+    /// The terms that replicas have acknowledged, for each of `Members::holds`.
+    pub(super) holds: BTreeMap<(ShardId, u64), BTreeMap<NodeId, Term>>,
     pub(super) locks: BTreeMap<ClusterLock, Holder>,
     pub(super) queues: BTreeMap<ClusterLock, VecDeque<u64>>,
     pub(super) next: u64,

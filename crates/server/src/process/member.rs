@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow};
-use cortex_cluster::remote::{Contacts, RemoteMeta, serve_contacts, serve_relay};
+use cortex_cluster::{
+    leaders::UnrecordedLeaders,
+    remote::{Contacts, RemoteMeta, serve_contacts, serve_leaders, serve_relay},
+};
 use cortex_shard_api::{
     ShardId,
     cluster::{ClusterError, Identity, Join, Joined, Members, MetaClient, Report, Role},
@@ -37,6 +40,7 @@ const LAST_REPORT_WAIT: Duration = Duration::from_secs(1);
 pub(super) struct Member {
     pub joined: Joined,
     pub members: MembersWatch,
+    unrecorded: Arc<UnrecordedLeaders>,
     meta: Arc<RemoteMeta>,
     reporter: Arc<AsyncMutex<Reporter>>,
     reporting: Option<AbortOnDropHandle<()>>,
@@ -69,10 +73,13 @@ impl Member {
         let members = retry(|| meta.members(0, Duration::ZERO)).await?;
         let (news, members) = watch::channel(Arc::new(members));
         let mut tasks = JoinSet::new();
-        tasks.spawn(hear(meta.clone(), news));
+        let (unrecorded, known) = (Arc::<UnrecordedLeaders>::default(), members.clone());
+        let known = move || Some(known.borrow().clone());
+        tasks.spawn(meta.search_leaders(joined.cluster, known, unrecorded.clone()));
+        tasks.spawn(hear(meta.clone(), unrecorded.clone(), news));
         tasks.spawn(meta_addresses::maintain(config.data_dir.clone(), stored, members.clone()));
         let reporter = Arc::new(AsyncMutex::new(reporter));
-        Ok(Member { joined, members, meta, reporter, reporting: None, tasks })
+        Ok(Member { joined, members, unrecorded, meta, reporter, reporting: None, tasks })
     }
 
     pub fn host(
@@ -91,6 +98,7 @@ impl Member {
             tls: config.tls.clone(),
             meta: self.meta.clone(),
             members: self.members.clone(),
+            unrecorded: self.unrecorded.clone(),
             server,
             open: Mutex::default(),
             stopped: Mutex::default(),
@@ -139,14 +147,16 @@ pub(super) async fn report_leaving(meta: &dyn MetaClient) {
     }
 }
 
-/// Adds the services through which other processes check this process and find the meta leader.
+/// Adds the services through which other processes check this process and find leaders.
 pub(super) fn add_services(
     server: Server,
     config: &NodeConfig,
     cluster: Identity,
     address: &str,
-    members: impl Fn() -> Arc<Members> + Clone + Send + Sync + 'static,
+    watch: impl Fn() -> Option<MembersWatch> + Clone + Send + Sync + 'static,
 ) -> Server {
+    let server = server.add_service(serve_leaders(cluster, watch.clone()));
+    let members = move || watch().map(|it| it.borrow().clone()).unwrap_or_default();
     let (known, address) = (members.clone(), address.to_owned());
     let contacts = move || {
         let members = known();
@@ -184,10 +194,21 @@ async fn up(meta: Arc<RemoteMeta>) {
 }
 
 /// Keeps the members up to date.
-async fn hear(meta: Arc<RemoteMeta>, news: watch::Sender<Arc<Members>>) {
+async fn hear(
+    meta: Arc<RemoteMeta>,
+    unrecorded: Arc<UnrecordedLeaders>,
+    news: watch::Sender<Arc<Members>>,
+) {
     loop {
-        let known = news.borrow().revision;
-        match meta.members(known, QUESTION_WAIT).await {
+        let known = news.borrow().clone();
+        let answer = tokio::select! {
+            biased;
+            () = unrecorded.added() => Ok(unrecorded.apply(Members::clone(&known))),
+            answer = meta.members(known.revision, QUESTION_WAIT) => {
+                answer.map(|members| unrecorded.reconcile(members))
+            }
+        };
+        match answer {
             Ok(members) => drop(news.send_replace(Arc::new(members))),
             Err(error) => {
                 tracing::debug!(%error, "could not refresh the membership");

@@ -58,7 +58,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     warn_of_predecessor(&members, NodeId(joined.member), &address);
     let known = member.members.clone();
     let server =
-        add_services(server, &config, joined.cluster, &address, move || known.borrow().clone());
+        add_services(server, &config, joined.cluster, &address, move || Some(known.clone()));
     let (layout, tables_max) =
         (Layout::Process { has_own }, tables_of_each_shard(0, SHARDS_EXPECTED));
     let host = member.host(&config, layout, tables_max, server.shards());

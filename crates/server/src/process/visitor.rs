@@ -41,6 +41,7 @@ pub async fn follow_cluster(
         cluster.stand_by();
     }
     cluster.follow(move |cluster, members| remote.follow_from(members, cluster.is_standby()));
+    cluster.search_leaders(&meta);
     retry_at_start(|| cluster.load_topology()).await?;
     Ok(cluster)
 }

@@ -16,10 +16,7 @@ use cortex_cluster::{
     Cluster,
     topology::{self, Stage},
 };
-use cortex_shard_api::{
-    cluster::{Identity, Members},
-    ids::NodeId,
-};
+use cortex_shard_api::{cluster::Identity, ids::NodeId};
 use cortex_shard_rpc::{CallError, Service, ServiceClient, client::refused};
 use cortex_telemetry::say;
 use futures::future::join_all;
@@ -126,11 +123,6 @@ impl Formation {
                     this.init(request).await.unwrap_or_else(|it| Progress::Waiting(it.to_string()))
                 }
             })
-    }
-
-    /// Returns the members; none before the node has joined.
-    pub fn known_members(&self) -> Arc<Members> {
-        self.members.get().map(|it| it.borrow().clone()).unwrap_or_default()
     }
 
     fn status(&self) -> Status {

@@ -116,10 +116,11 @@ impl Node {
         let (leader_slot, known) = (LeaderSlot::default(), formation.clone());
         let server = server.with_cluster(id.to_string()).with_queries(queries);
         let locks = LockHandover::new(id, client_config(config.tls.as_ref()));
-        let server = add_services(server, config, id, &address, move || known.known_members())
-            .add_service(serve_leader_slot(leader_slot.clone()))
-            .add_service(locks.clone().serve())
-            .add_service(formation.service());
+        let server =
+            add_services(server, config, id, &address, move || known.members.get().cloned())
+                .add_service(serve_leader_slot(leader_slot.clone()))
+                .add_service(locks.clone().serve())
+                .add_service(formation.service());
         server.serve_locally(&address);
         let (shards, listen) = (server.shards(), server.address());
         let server = Task::spawn(|stop| server.serve(stop.cancelled_owned()).boxed());
@@ -146,7 +147,7 @@ impl Node {
         let metas = possible_metas(config, &address);
         let mut member = Member::join(config, &metas, &identity, Role::Node, &address).await?;
         formation.members.get_or_init(|| member.members.clone());
-        let n_shards = formation.known_members().shards().count() as u32;
+        let n_shards = member.members.borrow().shards().count() as u32;
         let tables_max = tables_of_each_shard(settings.sql.connections_max, n_shards + 1);
         let host = member.host(config, Layout::Node, tables_max, shards);
         member.check_meta_shard(&host).await;

@@ -7,6 +7,7 @@
 //! `cortex_session::administration::replicas` chooses leaders, and `cortex_shard_node` replicates
 //! the log.
 
+mod campaigns;
 mod damaged;
 mod directory;
 mod positions;
@@ -24,7 +25,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow};
-use cortex_cluster::promotion::{ANSWER_WAIT, promote};
+use cortex_cluster::{
+    leaders::UnrecordedLeaders,
+    promotion::{ANSWER_WAIT, promote},
+};
 use cortex_errors::PgError;
 use cortex_shard_api::{
     ShardId,
@@ -119,6 +123,7 @@ pub(super) struct Host {
     pub tls: Option<NodeTls>,
     pub meta: Arc<dyn MetaClient>,
     pub members: MembersWatch,
+    pub unrecorded: Arc<UnrecordedLeaders>,
     pub server: Shards,
     /// Shards that are open, to be closed with the process.
     pub open: Mutex<BTreeMap<ShardId, Arc<Shard>>>,
@@ -144,6 +149,7 @@ impl Host {
     pub async fn run(self: Arc<Host>) {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.clone().watch_leaders());
+        tasks.spawn(self.clone().report_elections());
         let mut held: BTreeMap<ShardId, tokio::task::AbortHandle> = BTreeMap::new();
         let mut members = self.members.clone();
         loop {
@@ -240,7 +246,7 @@ impl Host {
         shard.set_voters((!voters.is_empty()).then_some(&others));
     }
 
-    /// Leads, or tries to get a new term, for as long as the meta shard names this leader.
+    /// Leads, or tries to get a new term, for as long as the members name this leader.
     async fn lead(&self, shard: &Arc<Shard>, members: &mut MembersWatch) -> Result<()> {
         let id = shard.id();
         let others = RemoteShards::new(self.cluster, format!("shard {id}"), self.tls.as_ref());

@@ -1,14 +1,9 @@
-//! Obtains a new term for a replica: by election under Raft, otherwise from the meta service.
+//! Begins the terms of a leader. Without Raft, it obtains them from the meta service.
 //!
-//! A replica leads only in a term that the meta shard has recorded for it since the replica was
-//! opened. It never resumes the term in which it led before a restart.
+//! A replica leads only in a term that the members have assigned to it since the replica was opened.
+//! It never resumes the term in which it led before a restart.
 
-use std::{
-    collections::BTreeSet,
-    convert::Infallible,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{convert::Infallible, time::Duration};
 
 use anyhow::Result;
 use cortex_shard_api::{
@@ -23,17 +18,14 @@ use cortex_telemetry::say;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{Assignment, Host, RemoteShards};
-use crate::process::{
-    elections,
-    elections::{FOLLOWER_WAIT, is_ahead},
-};
+use super::{Assignment, Host};
+use crate::process::elections::{FOLLOWER_WAIT, is_ahead};
 
 /// Time for a recorded term to come back with the members.
-const NEWS_WAIT: Duration = Duration::from_secs(1);
+pub(super) const NEWS_WAIT: Duration = Duration::from_secs(1);
 
 /// Pause before a request to an unavailable process is retried.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A leader that has stepped down for a promotion leads again if none is recorded by then.
 const PROMOTION_WAIT: Duration = Duration::from_secs(5);
@@ -142,48 +134,5 @@ impl Host {
             }
         }
         Ok(None)
-    }
-
-    /// Campaigns whenever the leader is silent. The caller drops this when the record changes.
-    pub(super) async fn stand_for_election(&self, shard: &Shard) -> Infallible {
-        let peers = self.peers();
-        loop {
-            elections::await_timeout(shard).await;
-            if let Err(error) = self.campaign(shard, &peers).await {
-                tracing::debug!(shard = %shard.id(), %error, "could not campaign");
-            }
-            elections::back_off().await;
-        }
-    }
-
-    /// Holds one election among the cached voters, so that it needs no meta service. The meta
-    /// service rejects the winner if the voters have changed.
-    async fn campaign(&self, shard: &Shard, peers: &RemoteShards) -> Result<()> {
-        let (id, members) = (shard.id(), self.members.borrow().clone());
-        let voters = members.voters_of(id);
-        if !voters.contains(&self.node) || self.is_leaving.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let mut others: Vec<(NodeId, Arc<dyn ShardClient>)> = Vec::new();
-        for other in members.replicas_of(id).filter(|it| it.votes && it.node != self.node) {
-            others.push((other.node, peers.client(id, &other.address)));
-        }
-        if let Some(term) = shard.campaign_among(&others, others.len()).await? {
-            self.announce(shard, term, voters).await;
-        }
-        Ok(())
-    }
-
-    /// Records a won election. Retries through a failover of the meta service, until this replica
-    /// votes for another candidate.
-    async fn announce(&self, shard: &Shard, term: Term, voters: BTreeSet<NodeId>) {
-        let lead = ReplicaChange::Lead(self.node, term).only_while(voters);
-        while shard.term() == term {
-            match self.meta.change_replicas(shard.id(), lead.clone()).await {
-                // A refusal may mean that an earlier attempt has succeeded.
-                Ok(()) | Err(ClusterError::Refused { .. }) => return sleep(NEWS_WAIT).await,
-                Err(_) => sleep(RETRY_PAUSE).await,
-            }
-        }
     }
 }
