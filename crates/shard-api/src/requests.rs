@@ -316,6 +316,9 @@ macro_rules! shard_requests {
 
                 /// Marks the records whose state is `Audited`, and deletes the others.
                 UpdateRecords = long fn update_records(heads: Vec<$crate::commits::RecordHead>) -> ();
+
+                /// Returns the age of the oldest open transaction, snapshot or fragment.
+                LongestActivity = quick fn longest_activity() -> Duration;
             }
         }
     };

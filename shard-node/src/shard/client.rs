@@ -419,13 +419,10 @@ impl Admitted<'_> {
         exec::each_scan(&plan, &mut |spec| source.check(spec))?;
         let batches = self.fragments.serve(self.core.id, plan, source, request.report).await?;
         // The span of the request ends here, but the fragment runs while its batches are read.
-        let Some(span) =
-            request_span("shard", "fragment", self.core.id, request.context.sent_trace())
-        else {
-            return Ok(batches);
-        };
+        let span = request_span("shard", "fragment", self.core.id, request.context.sent_trace());
+        let reader = self.readers.begin();
         Ok(Box::pin(batches.inspect(move |_| {
-            let _ = &span;
+            let _ = (&span, &reader);
         })))
     }
 

@@ -3,6 +3,7 @@
 //! This module opens and shuts down the shard, resolves a request's transaction and snapshot, and
 //! dispatches to `scan`, `write`, `exec` and the sequencer. It contains no SQL rules.
 
+mod activity;
 mod client;
 
 mod gate;
@@ -108,6 +109,7 @@ pub struct Shard {
     sequences: Sequences,
     transactions: Mutex<HashMap<TxnId, Arc<Txn>>>,
     leases: Mutex<HashMap<SnapshotId, snapshots::Lease>>,
+    readers: activity::Readers,
     next_id: AtomicU64,
     /// The state of all tenures before this one has been released.
     released_before: AtomicU64,
@@ -274,6 +276,7 @@ impl Shard {
             sequences: Sequences::default(),
             transactions: Mutex::default(),
             leases: Mutex::default(),
+            readers: Default::default(),
             next_id: AtomicU64::new(1),
             released_before: AtomicU64::new(0),
             spill_directory: config.directory.join("spill"),

@@ -1,6 +1,9 @@
 //! Open snapshots, and the view that each request reads.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
 
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SnapshotId, TableDescriptor,
@@ -20,6 +23,7 @@ pub(super) struct Lease {
     view: ReadView,
     /// The tenure in which it was opened.
     tenure: u64,
+    _reader: Arc<Instant>,
 }
 
 impl Shard {
@@ -43,7 +47,7 @@ impl Shard {
             return Err(Shard::limit("number of open snapshots", SNAPSHOTS_MAX));
         }
         let id = SnapshotId(self.next_id.fetch_add(1, Ordering::Relaxed));
-        leases.insert(id, Lease { view, tenure });
+        leases.insert(id, Lease { view, tenure, _reader: self.readers.begin() });
         Ok(id)
     }
 

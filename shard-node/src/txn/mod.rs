@@ -42,6 +42,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{Arc, OnceLock},
+    time::Instant,
 };
 
 use self::{locks::LockMode, read_set::ReadSet, snapshot::ReadView, write_set::WriteSet};
@@ -66,6 +67,7 @@ pub(crate) struct Txn {
     pub id: TxnId,
     /// The tenure in which the transaction began. Its locks are invalid in any other tenure.
     pub tenure: u64,
+    pub begun: Instant,
     pub writes: Arc<RwLock<WriteSet>>,
     pub state: Mutex<TxnState>,
     /// Set above READ COMMITTED.
@@ -199,6 +201,7 @@ impl Txn {
         Txn {
             id,
             tenure,
+            begun: Instant::now(),
             writes: Arc::new(RwLock::new(writes)),
             state: Mutex::default(),
             base: OnceLock::new(),

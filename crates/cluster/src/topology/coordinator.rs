@@ -36,6 +36,9 @@ const IDLE_PAUSE: Duration = Duration::from_millis(500);
 /// Leaders move only after an imbalance has lasted this long, so not to a node that keeps failing.
 const IMBALANCE_MIN: Duration = Duration::from_secs(3);
 
+/// The balancer aborts no older transaction or read, because its retry would be expensive.
+const ABORTED_AGE_MAX: Duration = Duration::from_secs(2);
+
 /// Pause after a failed switchover, which may have delayed writers for seconds.
 const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(15);
 
@@ -277,9 +280,18 @@ impl Coordinator {
         topology: &Topology,
         members: &Members,
     ) -> Result<bool, PgError> {
-        let Some(successor) = next_leader(topology, members) else {
-            self.unbalanced_since = None;
-            return Ok(true);
+        let mut busy = BTreeSet::new();
+        let successor = loop {
+            let Some(successor) = next_leader(topology, members, &busy) else {
+                self.unbalanced_since = None;
+                return Ok(true);
+            };
+            let leader = self.cluster.shards.get(successor.shard)?;
+            let activity = timeout(ANSWER_WAIT, leader.longest_activity()).await;
+            if matches!(activity, Ok(Ok(age)) if age < ABORTED_AGE_MAX) {
+                break successor;
+            }
+            busy.insert(successor.shard);
         };
         let since = *self.unbalanced_since.get_or_insert_with(Instant::now);
         let is_due = topology.stage != Stage::Initialized || since.elapsed() >= IMBALANCE_MIN;
@@ -293,8 +305,12 @@ impl Coordinator {
     }
 }
 
-/// Returns a follower whose promotion evens out the leaders.
-fn next_leader<'a>(topology: &Topology, members: &'a Members) -> Option<&'a Replica> {
+/// Returns a follower whose promotion evens out the leaders. The `busy` shards keep theirs.
+fn next_leader<'a>(
+    topology: &Topology,
+    members: &'a Members,
+    busy: &BTreeSet<ShardId>,
+) -> Option<&'a Replica> {
     // A stopping node runs its own switchovers.
     if members.processes().any(|it| it.state == MemberState::Leaving) {
         return None;
@@ -303,7 +319,9 @@ fn next_leader<'a>(topology: &Topology, members: &'a Members) -> Option<&'a Repl
     let shards = voters().filter(|it| it.leads && it.shard != ShardId::META).map(|leader| {
         let followers =
             voters().filter(|it| it.shard == leader.shard && !it.leads).map(|it| it.node);
-        let followers = followers.filter(|it| !topology.is_leaving(members, *it)).collect();
+        let followers = followers
+            .filter(|it| !busy.contains(&leader.shard) && !topology.is_leaving(members, *it))
+            .collect();
         Leadership { shard: leader.shard, leader: leader.node, followers }
     });
     let (shard, node) = next_switchover(&Vec::from_iter(shards))?;

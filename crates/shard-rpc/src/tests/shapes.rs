@@ -5,7 +5,7 @@
 //! parts of a type in byte order, and a deserializer without input records these requests. A shape
 //! does not show the meaning of numbers and strings, including type OIDs.
 
-use std::{collections::BTreeMap, fmt::Write, path::Path, sync::Arc};
+use std::{collections::BTreeMap, fmt::Write, path::Path, sync::Arc, time::Duration};
 
 use cortex_shard_api::{
     LogIndex, Oid, ShardError, SnapshotId, StorageId, TableDescriptor,
