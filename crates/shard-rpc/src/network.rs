@@ -37,6 +37,11 @@ pub trait Network: Send + Sync {
 
     /// Opens a port.
     fn listen(&self, address: SocketAddr) -> io::Result<Incoming>;
+
+    /// True if the simulated process that is running has this address.
+    fn is_own(&self, _address: &str) -> bool {
+        false
+    }
 }
 
 thread_local! {

@@ -2,7 +2,8 @@
 
 pub mod gateway;
 
-pub(crate) mod node;
+#[doc(hidden)]
+pub mod node;
 
 pub mod demo;
 

@@ -11,7 +11,7 @@ use crate::{
     workloads,
     world::{
         clock::{self, millis},
-        process::{self, Kind},
+        process::{self, Kind, Layout},
         tasks::sleep,
     },
 };
@@ -26,8 +26,8 @@ const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 const RETRY_PAUSE: Duration = millis(300);
 
-/// Starts the processes, makes all shards use Raft, and creates the tables.
-pub async fn set_up() -> Result<()> {
+/// Starts the processes, and makes all shards use Raft.
+async fn start_processes() -> Result<()> {
     process::of_kind(Kind::Shard)[2].replica_of.set(Some(1));
     // The first shard gets ID 1 in any order. The second gets 2 only if it joins next.
     let (founder, followers) = process::all()[..3].split_at(1);
@@ -43,16 +43,26 @@ pub async fn set_up() -> Result<()> {
     for shard in ALL_SHARDS {
         client.run(format!("SELECT cortex.set_replication({shard}, 'raft')")).await?;
     }
+    Ok(())
+}
+
+/// Creates the cluster and its tables.
+pub async fn set_up(layout: Layout) -> Result<()> {
+    match layout {
+        Layout::Processes => start_processes().await?,
+        Layout::Nodes => crate::nodes::start().await?,
+    }
+    let mut client = Client::of_any_gateway("setup");
     client.run("CREATE TABLE probes (id int PRIMARY KEY, n int)").await?;
     client.run("SELECT create_distributed_table('probes', 'id', colocate_with => 'none')").await?;
     client.run("INSERT INTO probes SELECT id, 0 FROM generate_series(1, 8) AS id").await?;
-    for workload in workloads::all() {
+    for workload in workloads::of(layout) {
         for statement in workload.schema() {
             client.run(*statement).await?;
         }
     }
     // Every seed then finds caches and lazily built tables ready.
-    for workload in workloads::all() {
+    for workload in workloads::of(layout) {
         workload.check(&mut client).await?;
     }
     check_serving().await
@@ -71,13 +81,11 @@ pub async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<
 
 /// Succeeds if a shard has one leader and all three replicas have the same log at this moment.
 pub fn check_converged(shard: ShardId) -> Result<()> {
-    let kind = if shard == ShardId::META { Kind::Meta } else { Kind::Shard };
     let mut statuses = Vec::new();
-    for process in process::of_kind(kind) {
-        let replica = process.replica(shard);
-        let replica = replica.with_context(|| format!("{process} does not serve shard {shard}"))?;
+    for replica in process::all().iter().filter_map(|process| process.replica(shard)) {
         statuses.push(replica.replica_status().now_or_never().context("the status is late")??);
     }
+    ensure!(statuses.len() == 3, "shard {shard} has {} open replicas", statuses.len());
     let n_leaders = statuses.iter().filter(|it| it.role != ReplicaRole::Follower).count();
     ensure!(n_leaders == 1, "shard {shard} has {n_leaders} leaders");
     let logs: Vec<_> = statuses.iter().map(|status| (status.term, status.rank())).collect();

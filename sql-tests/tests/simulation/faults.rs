@@ -121,8 +121,8 @@ impl Fault {
 
 /// Blocks the packets between one replica of a shard and the other replicas.
 pub fn cut_replica(process: &Process, shard: ShardId, time: Duration) {
-    match process.kind {
-        Kind::Meta => cut(process, process.peers(), Direction::Both, time),
+    match shard {
+        ShardId::META => cut(process, process.peers(), Direction::Both, time),
         _ => network::block_raft(process, shard, time),
     }
 }

@@ -1,5 +1,5 @@
 //! Deterministic simulation of a cluster: three meta processes, three shard processes with two Raft
-//! shards, and two gateways, all running their production code on one thread.
+//! shards, and two gateways; or four nodes. All run their production code on one thread.
 //!
 //! `world` replaces the operating system. `scenario` turns a seed into `workloads` and `faults`,
 //! heals the cluster and checks the invariants. `scripts` has fixed sequences of faults. `runner`
@@ -15,6 +15,7 @@ mod failovers;
 mod faults;
 mod forced_promotions;
 mod lost_meta_entries;
+mod nodes;
 mod partial_partitions;
 mod promotions;
 mod runner;
@@ -28,6 +29,8 @@ mod world;
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
+
+use crate::world::process::Layout;
 
 /// Chooses other seeds: one seed, or a range such as `1000..21000`.
 const SEEDS_VARIABLE: &str = "CORTEX_CLUSTER_SEEDS";
@@ -51,6 +54,16 @@ fn cluster_under_faults_keeps_its_invariants() -> Result<()> {
 }
 
 #[test]
+fn nodes_are_replaced_under_faults() -> Result<()> {
+    check_on(Layout::Nodes, nodes::under_faults, &seeds(FIXED_SEEDS)?)
+}
+
+#[test]
+fn planned_switchovers_of_nodes_spare_locks_and_long_transactions() -> Result<()> {
+    check_on(Layout::Nodes, nodes::planned_switchovers, &seeds(0..1)?)
+}
+
+#[test]
 fn asynchronous_promotion_keeps_older_rows() -> Result<()> {
     check(promotions::run, &seeds(FIXED_SEEDS)?)
 }
@@ -61,7 +74,11 @@ fn gateway_loads_schema_changes_that_it_missed() -> Result<()> {
 }
 
 fn check(scenario: impl runner::Scenario, seeds: &[u64]) -> Result<()> {
-    let runs = runner::run(scenario, seeds, seeds.len() == 1)?;
+    check_on(Layout::Processes, scenario, seeds)
+}
+
+fn check_on(layout: Layout, scenario: impl runner::Scenario, seeds: &[u64]) -> Result<()> {
+    let runs = runner::run(layout, scenario, seeds, seeds.len() == 1)?;
     if let Some(shown) = runs.first() {
         println!("history of seed {}:\n{}", shown.seed, shown.history);
     }
@@ -112,8 +129,8 @@ fn lost_leaders_leave_known_outcomes() -> Result<()> {
 
 #[test]
 fn same_seed_repeats_its_history() -> Result<()> {
-    let first = runner::run(scenario::run, &[1, 2], true)?;
-    let again = runner::run(scenario::run, &[2], true)?;
+    let first = runner::run(Layout::Processes, scenario::run, &[1, 2], true)?;
+    let again = runner::run(Layout::Processes, scenario::run, &[2], true)?;
     ensure!(first[0].history != first[1].history, "two seeds have the same history");
     let (first, again) = (&first[1].history, &again[0].history);
     let difference = first.lines().zip(again.lines()).find(|(first, again)| first != again);

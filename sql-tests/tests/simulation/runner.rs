@@ -26,6 +26,7 @@ use crate::{
         self,
         disk::copy_tree,
         history::{self, VIOLATION},
+        process::Layout,
     },
 };
 
@@ -64,14 +65,19 @@ impl Run {
 }
 
 /// Runs the seeds on all cores. Returns the runs that failed, or all runs with `keeps_all`.
-pub fn run(scenario: impl Scenario, seeds: &[u64], keeps_all: bool) -> Result<Vec<Run>> {
+pub fn run(
+    layout: Layout,
+    scenario: impl Scenario,
+    seeds: &[u64],
+    keeps_all: bool,
+) -> Result<Vec<Run>> {
     let in_memory = tempfile::tempdir_in("/dev/shm");
     let root = in_memory.or_else(|_| tempfile::tempdir())?;
     let root = root.path();
     // A new thread has not drawn the keys of its hash maps yet.
     let status = thread::scope(|scope| {
         let forking = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || {
-            wait(fork(|| set_up_and_run(root, scenario, seeds, keeps_all))?)
+            wait(fork(|| set_up_and_run(layout, root, scenario, seeds, keeps_all))?)
         })?;
         forking.join().map_err(|_| anyhow!("the forking thread panicked"))?
     })?
@@ -86,6 +92,7 @@ pub fn run(scenario: impl Scenario, seeds: &[u64], keeps_all: bool) -> Result<Ve
 }
 
 fn set_up_and_run(
+    layout: Layout,
     root: &Path,
     scenario: impl Scenario,
     seeds: &[u64],
@@ -95,8 +102,8 @@ fn set_up_and_run(
     fs::create_dir(root.join(TEMPLATE))?;
     // All paths of the simulation are relative, so a seed's process can move to its own copy.
     env::set_current_dir(root.join(TEMPLATE))?;
-    let world = world::create()?;
-    world.run(cluster::set_up());
+    let world = world::create(layout)?;
+    world.run(cluster::set_up(layout));
     ensure!(!history::has_violation(), "could not set up the cluster");
     let (mut waiting, mut running) = (seeds.iter().copied(), BTreeMap::new());
     let mut n_failed = 0;

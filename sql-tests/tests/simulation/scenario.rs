@@ -10,12 +10,27 @@ use crate::{
     cluster::{self, eventually},
     directory_faults, faults,
     workloads::{self, Workload},
-    world::{clock, history, random, tasks::sleep},
+    world::{clock, history, process::Layout, random, tasks::sleep},
 };
 
 pub async fn run() -> Result<()> {
+    run_beside(Layout::Processes, async |workloads| {
+        // Two voters do not tolerate a lost disk.
+        if random::one_in(4) && !workloads.contains(&workloads::membership::NAME) {
+            directory_faults::damage_and_repair().await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// `operator` receives the names of the workloads, and runs beside them.
+pub async fn run_beside(
+    layout: Layout,
+    operator: impl AsyncFnOnce(&[&str]) -> Result<()>,
+) -> Result<()> {
     // Few workloads at a time leave room for the faults to hit each of them where it matters.
-    let mut workloads = workloads::all();
+    let mut workloads = workloads::of(layout);
     let n_kept = random::within(1..4) as usize;
     while workloads.len() > n_kept {
         workloads.remove(random::within(0..workloads.len() as u64) as usize);
@@ -25,12 +40,7 @@ pub async fn run() -> Result<()> {
     let targets: Vec<_> = workloads.iter().flat_map(|it| it.critical_shards()).copied().collect();
 
     let names: Vec<_> = workloads.iter().map(|workload| workload.name()).collect();
-    // Two voters do not tolerate a lost disk.
-    let has_damage = random::one_in(4) && !names.contains(&workloads::membership::NAME);
-    history::note(format_args!(
-        "workloads: [{}]; damaged directory: {has_damage}",
-        names.join(", ")
-    ));
+    history::note(format_args!("workloads: [{}]", names.join(", ")));
 
     let clients = workloads.iter().flat_map(|workload| {
         (0..workload.n_clients()).map(|number| run_client(&**workload, number, end))
@@ -41,9 +51,7 @@ pub async fn run() -> Result<()> {
         join3(join_all(sources), faults::jump_clocks_until(end), sleep(end - clock::now())).await;
         faults::heal();
     };
-    let damage =
-        async { if has_damage { directory_faults::damage_and_repair().await } else { Ok(()) } };
-    join3(join_all(clients), faults, damage).await.2?;
+    join3(join_all(clients), faults, operator(&names)).await.2?;
 
     history::note("checking");
     let mut client = Client::of_any_gateway("check");

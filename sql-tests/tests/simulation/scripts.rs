@@ -74,7 +74,7 @@ scripts! {
 }
 
 fn expect_damage(script: impl runner::Scenario) -> Result<()> {
-    for run in runner::run(script, &crate::seeds(0..3)?, true)? {
+    for run in runner::run(process::Layout::Processes, script, &crate::seeds(0..3)?, true)? {
         let damage = run.violation().filter(|violation| violation.contains(DAMAGE));
         let missed = || format!("seed {} found no damage:\n{}", run.seed, run.history);
         println!("seed {}: {}", run.seed, damage.with_context(missed)?);

@@ -14,7 +14,7 @@ use super::{
     Server, Shared,
     session::{Answers, Batches, Session, SessionStream, accept},
 };
-use crate::protocol::codec::Messages;
+use crate::{network::simulated, protocol::codec::Messages};
 
 /// The servers of this process that accept local sessions, by advertised address.
 static SERVERS: Mutex<Vec<(String, Weak<Shared>)>> = Mutex::new(Vec::new());
@@ -29,15 +29,21 @@ impl Server {
     }
 }
 
+fn find(address: &str) -> Option<Weak<Shared>> {
+    let server = SERVERS.lock().iter().find(|(known, _)| known == address)?.1.clone();
+    // Simulated processes share the list.
+    simulated().is_none_or(|network| network.is_own(address)).then_some(server)
+}
+
 pub(crate) fn is_own(address: &str) -> bool {
-    SERVERS.lock().iter().any(|(known, _)| known == address)
+    find(address).is_some()
 }
 
 pub(crate) struct LocalServer(Arc<Shared>);
 
 impl LocalServer {
     pub fn at(address: &str) -> Option<LocalServer> {
-        SERVERS.lock().iter().find(|(known, _)| known == address)?.1.upgrade().map(LocalServer)
+        find(address)?.upgrade().map(LocalServer)
     }
 
     /// Opens a session. Polling the returned answers runs its requests.

@@ -19,7 +19,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use cortex_shard_api::ShardId;
 
-use crate::client::Client;
+use crate::{client::Client, world::process::Layout};
 
 /// A workload reports a broken invariant with `history::violation`. An `Err` is only a statement
 /// that has failed.
@@ -51,8 +51,8 @@ pub trait Workload {
     async fn check(&self, client: &mut Client) -> Result<()>;
 }
 
-pub fn all() -> Vec<Box<dyn Workload>> {
-    vec![
+pub fn of(layout: Layout) -> Vec<Box<dyn Workload>> {
+    let mut all: Vec<Box<dyn Workload>> = vec![
         Box::new(administration::Administration),
         Box::<advisory_locks::AdvisoryLocks>::default(),
         Box::new(membership::Membership),
@@ -64,5 +64,8 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::<schema_changes::SchemaChanges>::default(),
         Box::<sequences::Sequences>::default(),
         Box::<transactions::Transactions>::default(),
-    ]
+    ];
+    // Nodes place their replicas by a plan.
+    all.retain(|it| layout == Layout::Processes || it.name() != membership::NAME);
+    all
 }

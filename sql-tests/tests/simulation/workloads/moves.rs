@@ -21,7 +21,7 @@ pub struct Moves {
 /// Returns the moves that are not finished, and whether each waits for the operator.
 async fn unfinished(client: &mut Client) -> Result<Vec<(i64, bool)>> {
     let sql = "SELECT move, phase = 'failed' FROM cortex.rebalance_status() \
-               WHERE phase NOT IN ('done', 'aborted', 'stopped')";
+               WHERE move IS NOT NULL AND phase NOT IN ('done', 'aborted', 'stopped')";
     let rows = client.run(sql).await?;
     let has_failed = rows.iter().map(|row| matches!(row[1], Datum::Bool(true)));
     Ok(integers(&rows, 0).into_iter().zip(has_failed).collect())

@@ -22,7 +22,11 @@ use std::{
 use anyhow::Result;
 use tokio::sync::Notify;
 
-use self::{network::Network, process::Process, tasks::Tasks};
+use self::{
+    network::Network,
+    process::{Layout, Process},
+    tasks::Tasks,
+};
 
 /// Lengths of a step in milliseconds: while packets are in flight, and while nothing happens.
 const BUSY_STEP: std::ops::Range<u64> = 1..5;
@@ -46,7 +50,7 @@ thread_local! {
 }
 
 /// Turns the current thread into a simulation. No process is started yet.
-pub fn create() -> Result<&'static World> {
+pub fn create(layout: Layout) -> Result<&'static World> {
     clock::set(Duration::ZERO);
     random::reseed(SETUP_SEED)?;
     history::begin()?;
@@ -55,7 +59,7 @@ pub fn create() -> Result<&'static World> {
     cortex_shard_node::simulation::enter(Rc::new(disk::Disks));
     cortex_gateway::simulation::enter(Rc::new(System));
     let world = World {
-        processes: process::topology(),
+        processes: process::topology(layout),
         network: RefCell::default(),
         tasks: Tasks::default(),
         is_over: Cell::new(false),

@@ -269,6 +269,10 @@ impl cortex_shard_rpc::network::Network for Sockets {
         connected.map(|result| result.map(|()| Box::new(stream) as Box<dyn ByteStream>)).boxed()
     }
 
+    fn is_own(&self, address: &str) -> bool {
+        address.parse() == Ok(process::running().address())
+    }
+
     fn listen(&self, _address: SocketAddr) -> io::Result<Incoming> {
         let (queue, accepted) = mpsc::unbounded();
         with_network(|network| network.listeners.insert(process::running().index, queue));

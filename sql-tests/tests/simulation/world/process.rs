@@ -16,8 +16,9 @@ use std::{
 };
 
 use anyhow::Result;
+use clap::{Args, FromArgMatches};
 use cortex_gateway::{
-    config::{GatewayConfig, NodeConfig},
+    config::{ClusterNodeConfig, ClusterNodeFlags, GatewayConfig, NodeConfig},
     process,
     statement::SqlService,
 };
@@ -41,6 +42,15 @@ pub enum Kind {
     Meta,
     Shard,
     Gateway,
+    /// Counts as each of the other kinds.
+    Node,
+}
+
+/// The processes of a simulated cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    Processes,
+    Nodes,
 }
 
 pub struct Process {
@@ -75,8 +85,11 @@ thread_local! {
     static CURRENT: Cell<Option<&'static Process>> = const { Cell::new(None) };
 }
 
-pub(super) fn topology() -> Vec<Process> {
-    let counts = [(Kind::Meta, 3), (Kind::Shard, 3), (Kind::Gateway, 2)];
+pub(super) fn topology(layout: Layout) -> Vec<Process> {
+    let counts = match layout {
+        Layout::Processes => vec![(Kind::Meta, 3), (Kind::Shard, 3), (Kind::Gateway, 2)],
+        Layout::Nodes => vec![(Kind::Node, 4)],
+    };
     let all = counts.into_iter().flat_map(|(kind, n)| (1..=n).map(move |number| (kind, number)));
     let process = |(index, (kind, number))| Process {
         index,
@@ -106,7 +119,7 @@ pub fn all() -> &'static [Process] {
 }
 
 pub fn of_kind(kind: Kind) -> Vec<&'static Process> {
-    all().iter().filter(|process| process.kind == kind).collect()
+    all().iter().filter(|process| [kind, Kind::Node].contains(&process.kind)).collect()
 }
 
 /// Returns the process that leads a shard in the latest term.
@@ -146,6 +159,7 @@ impl fmt::Display for Process {
             Kind::Meta => "meta",
             Kind::Shard => "shard",
             Kind::Gateway => "gateway",
+            Kind::Node => "node",
         };
         write!(f, "{kind}-{}", self.number)
     }
@@ -313,7 +327,27 @@ impl Process {
         self.kill(RESTART_DELAY);
     }
 
+    async fn run_node(&'static self) -> Result<()> {
+        let join = Vec::from_iter(all()[..3].iter().map(|it| it.address().to_string())).join(",");
+        let address = self.address();
+        let line = format!(
+            "node --join {join} --cluster-listen {address} --name {self} --data-dir {self}"
+        );
+        let command = ClusterNodeFlags::augment_args(clap::Command::new("node"));
+        let flags =
+            ClusterNodeFlags::from_arg_matches(&command.try_get_matches_from(line.split(' '))?)?;
+        let opened = process::node::open(ClusterNodeConfig::load(flags)?, address).await?;
+        self.service.replace(Some(opened.service));
+        self.terminate_signal().notified().await;
+        (opened.stopping)().await;
+        self.service.take();
+        (opened.close)().await
+    }
+
     async fn main(&'static self) -> Result<()> {
+        if self.kind == Kind::Node {
+            return self.run_node().await;
+        }
         let metas = of_kind(Kind::Meta).into_iter().filter(|meta| meta.index != self.index);
         let join = metas.map(|meta| meta.address().to_string()).collect::<Vec<_>>().join(",");
         let listen = self.address().to_string();

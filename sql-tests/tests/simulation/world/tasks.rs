@@ -90,6 +90,15 @@ impl Tasks {
     }
 }
 
+impl Drop for Task {
+    /// The last task of a killed node drops its runtime, and with it the node's replicas.
+    fn drop(&mut self) {
+        if let Some(Owner { process, runtime, .. }) = self.owner.take() {
+            process.inside(|| drop(runtime));
+        }
+    }
+}
+
 impl Task {
     fn is_killed(&self) -> bool {
         self.owner.as_ref().is_some_and(|owner| owner.process.incarnation() != owner.incarnation)
