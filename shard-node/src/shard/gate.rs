@@ -60,7 +60,8 @@ enum Access {
     /// A leader that has its lease before the request. A success is returned even if the lease has
     /// ended since, because the request has taken effect.
     LeaderEffect,
-    /// Like `LeaderEffect`. The transaction is rolled back if the gate refuses its commit.
+    /// Like `LeaderEffect`. The transaction is rolled back if the gate refuses its commit. A validated
+    /// writer needs no lease.
     Commit(TxnId),
     /// A follower, for read-only gateways, or else like `Leader`.
     FollowerOrLeader,
@@ -268,7 +269,10 @@ impl Shard {
             let is_follower = self.core.replica_state.role() == ReplicaRole::Follower;
             access = if is_follower { Access::AnyReplica } else { Access::Leader };
         }
+        // Another shard may have committed already, and the quorum of the commit proves the leadership.
+        let is_validated = matches!(access, Access::Commit(txn) if self.core.validated.contains(txn) && self.core.leads_in(tenure));
         if access != Access::AnyReplica
+            && !is_validated
             && let Err(error) = self.await_lease(tenure).await
         {
             if let Access::Commit(txn) = access

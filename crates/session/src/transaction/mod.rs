@@ -49,8 +49,16 @@ use crate::catalog::{CatalogSavepoint, CatalogTransaction, temporary::TemporaryS
 /// How long a shard may be silent while it validates a multi-shard commit. Then no shard commits.
 const VALIDATE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A slower validation is repeated: while one shard wrote its rows, another may have failed.
-const VALIDATION_AGE_MAX: Duration = Duration::from_millis(500);
+/// A slower validation is repeated: while one shard wrote its rows, another may have failed. The
+/// limits of the later rounds are below the 3 s for which a validation holds off a switchover.
+const VALIDATION_AGES_MAX: [Duration; 3] =
+    [RENEWAL_INTERVAL, Duration::from_secs(2), Duration::from_secs(2)];
+
+/// Interval between the validations of a shard that waits for an earlier stage of the commit.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Two commits with fences can wait for each other until a validation expires.
+const RENEWALS_MAX: usize = 30;
 
 /// Maximum time that a session waits for shards to acknowledge a rollback.
 const ROLLBACK_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -474,11 +482,18 @@ impl Transaction {
                 }
             }))
         };
-        let begun = tokio::time::Instant::now();
-        let mut validated = validate().await;
-        if begun.elapsed() > VALIDATION_AGE_MAX && validated.iter().all(Result::is_ok) {
-            validated = validate().await;
-        }
+        let mut age_limits = VALIDATION_AGES_MAX.into_iter();
+        let validated = loop {
+            let Some(age_max) = age_limits.next() else {
+                let reason = "a validation that expired before the commit".to_owned();
+                break vec![Err(ShardError::Conflict { reason }.into())];
+            };
+            let begun = tokio::time::Instant::now();
+            let validated = validate().await;
+            if begun.elapsed() <= age_max || validated.iter().any(Result::is_err) {
+                break validated;
+            }
+        };
         let record = match validated.into_iter().filter_map(Result::transpose).collect() {
             Ok(participants) => self.record(participants, has_ddl),
             Err(error) => {
@@ -544,7 +559,9 @@ impl Transaction {
         clients.sort_by_key(stage);
         let stages: Vec<_> = clients.chunk_by(|left, right| stage(left) == stage(right)).collect();
         let mut outcomes: Vec<(ShardId, Result<(), ShardError>)> = Vec::new();
+        let mut later = &clients[..];
         for clients in stages {
+            later = &later[clients.len()..];
             let shards = clients.iter().map(|client| client.id());
             if outcomes.iter().any(|(shard, it)| it.is_err() && self.depends_on(*shard, has_ddl)) {
                 outcomes.extend(
@@ -555,11 +572,12 @@ impl Transaction {
             let shards: Vec<_> = shards.collect();
             let commits =
                 clients.iter().map(|it| self.commit_on(gateway, &**it, record.as_ref(), has_ddl));
-            let results = join_all(commits).await;
+            let results = self.renewing(later, join_all(commits)).await;
             if let Some(ddl) = ddl
                 && results.iter().all(Result::is_ok)
                 && !shards.iter().any(|shard| self.has_writes_on(*shard))
-                && let Err(error) = Box::pin(ddl.secure_markers(&shards)).await
+                && let Err(error) =
+                    self.renewing(later, Box::pin(ddl.secure_markers(&shards))).await
             {
                 tracing::debug!(%error, "could not protect commit markers from a promotion");
                 for shard in shards {
@@ -570,6 +588,30 @@ impl Transaction {
             outcomes.extend(shards.into_iter().zip(results));
         }
         outcomes
+    }
+
+    /// Keeps the validations of the `waiting` shards from expiring during `work`.
+    async fn renewing<T>(
+        &self,
+        waiting: &[Arc<dyn ShardClient>],
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut renewals = Vec::new();
+        for client in waiting {
+            renewals.push(async move {
+                for _ in 0..RENEWALS_MAX {
+                    tokio::time::sleep(RENEWAL_INTERVAL).await;
+                    // The commit reports a failure.
+                    let _ = client.validate(self.id).await;
+                }
+            });
+        }
+        tokio::pin!(work);
+        tokio::select! {
+            biased;
+            done = &mut work => done,
+            _ = join_all(renewals) => work.await,
+        }
     }
 
     /// Rolls back on all shards. A shard that does not respond discards the transaction, because it
