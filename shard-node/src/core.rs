@@ -98,11 +98,6 @@ impl Core {
         LogIndex(self.purged_link.load(Ordering::Acquire))
     }
 
-    /// Rejects a write that would fill the disk.
-    pub(crate) fn check_room(&self) -> Result<(), ShardError> {
-        self.space.check(&*self.storage)
-    }
-
     pub(crate) fn progress(&self) -> Progress {
         let applied = self.published.load().place();
         Progress { flushed: self.tail.flushed().place, applied }

@@ -8,7 +8,7 @@
 use std::{
     path::Path,
     sync::atomic::{AtomicU64, AtomicUsize, Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use cortex_shard_api::{ShardError, ShardId};
@@ -26,6 +26,12 @@ const LARGE_BYTES: u64 = 1 << 20;
 /// Writers wait only for compactions that run. If those keep failing, new rows are rejected at this
 /// height, far below the 261 runs that a manifest can list.
 const HEIGHT_MAX: usize = 64;
+
+/// How long a write waits for retained tables to be deleted, and how long a gateway's offer lasts.
+const OFFER_WAIT: Duration = Duration::from_secs(8);
+
+/// After a wait in vain, writes fail at once for this time.
+const OFFER_PAUSE: Duration = Duration::from_secs(30);
 
 /// The space that a transaction holds on the volumes of its shard, until the value is dropped.
 #[derive(Default)]
@@ -45,6 +51,8 @@ pub(crate) struct Space {
     /// The time of the next update of the claims, in milliseconds since `begun`.
     claim_at: AtomicU64,
     height: AtomicUsize,
+    offered_at: Mutex<Option<Instant>>,
+    timed_out_at: Mutex<Option<Instant>>,
 }
 
 impl Space {
@@ -60,8 +68,8 @@ impl Space {
                 None => volumes.push(UsedVolume { volume, has_log, has_state }),
             }
         }
-        let (claim_at, height) = Default::default();
-        Space { shard, volumes, begun: Instant::now(), claim_at, height }
+        let (claim_at, height, offered_at, timed_out_at) = Default::default();
+        Space { shard, volumes, begun: Instant::now(), claim_at, height, offered_at, timed_out_at }
     }
 
     /// Returns the free and total bytes of the volume with the least free space.
@@ -90,18 +98,36 @@ impl Space {
         self.volumes.iter().all(|it| it.volume.accepts_rows())
     }
 
-    /// Returns `StorageHealth::shortage_bytes`.
-    pub(crate) fn shortage(&self, storage: &dyn Storage) -> u64 {
+    /// Retries `fits` for a while if a gateway has retained tables to delete.
+    async fn await_space(&self, fits: impl Fn() -> bool) -> Result<(), ShardError> {
+        let is_within =
+            |at: &Mutex<Option<Instant>>, time| at.lock().is_some_and(|it| it.elapsed() < time);
+        let mut begun = None;
+        while !fits() {
+            if begun.get_or_insert_with(Instant::now).elapsed() >= OFFER_WAIT {
+                *self.timed_out_at.lock() = Some(Instant::now());
+            }
+            if !is_within(&self.offered_at, OFFER_WAIT)
+                || is_within(&self.timed_out_at, OFFER_PAUSE)
+            {
+                return Err(ShardError::DiskFull { shard: self.shard });
+            }
+            tokio::time::sleep(MEASUREMENT_AGE_MAX).await;
+        }
+        Ok(())
+    }
+
+    /// Answers `offer_space`.
+    pub(crate) fn offer(&self, storage: &dyn Storage) -> u64 {
+        *self.offered_at.lock() = Some(Instant::now());
         self.update_claims(storage);
         self.volumes.iter().map(|it| it.volume.shortage()).max().unwrap_or(0)
     }
 
     /// Rejects a statement that adds or changes rows, if the disk cannot take them.
-    pub(crate) fn check(&self, storage: &dyn Storage) -> Result<(), ShardError> {
+    pub(crate) async fn check(&self, storage: &dyn Storage) -> Result<(), ShardError> {
         let shard = self.shard;
-        if !self.has_room(storage) {
-            return Err(ShardError::DiskFull { shard });
-        }
+        self.await_space(|| self.has_room(storage)).await?;
         match self.height.load(Ordering::Relaxed) {
             ..HEIGHT_MAX => Ok(()),
             height => Err(ShardError::Io {
@@ -113,36 +139,36 @@ impl Space {
     }
 
     /// Reserves the bytes of a commit once for the log and once for the files of the state.
-    pub(crate) fn reserve(
+    pub(crate) async fn reserve(
         &self,
         storage: &dyn Storage,
         held: &CommitSpace,
         bytes: u64,
     ) -> Result<(), ShardError> {
+        self.await_space(|| self.try_reserve(storage, held, bytes)).await
+    }
+
+    fn try_reserve(&self, storage: &dyn Storage, held: &CommitSpace, bytes: u64) -> bool {
         self.update_claims(storage);
-        for (used, held) in self.volumes.iter().zip(&mut *held.0.lock()) {
+        self.volumes.iter().zip(&mut *held.0.lock()).all(|(used, held)| {
             let bytes = bytes * (u64::from(used.has_log) + u64::from(used.has_state));
-            let fits = match held {
+            match held {
                 Some(reservation) => used.volume.resize(reservation, bytes),
                 None => {
                     *held = used.volume.reserve(Purpose::Commit, bytes);
                     held.is_some()
                 }
-            };
-            if !fits {
-                return Err(ShardError::DiskFull { shard: self.shard });
             }
-        }
-        Ok(())
+        })
     }
 
     /// Like `reserve`, for a transaction that is still writing.
-    pub(crate) fn reserve_if_large(
+    pub(crate) async fn reserve_if_large(
         &self,
         storage: &dyn Storage,
         held: &CommitSpace,
         bytes: u64,
     ) -> Result<(), ShardError> {
-        if bytes < LARGE_BYTES { Ok(()) } else { self.reserve(storage, held, bytes) }
+        if bytes < LARGE_BYTES { Ok(()) } else { self.reserve(storage, held, bytes).await }
     }
 }

@@ -75,6 +75,8 @@ struct Account {
     compacting: u64,
     compacted_at: Option<Instant>,
     claims: BTreeMap<u64, Claim>,
+    /// The last reservation of a transaction that did not fit, with its time.
+    refused: Option<(Instant, u64)>,
 }
 
 impl Account {
@@ -165,7 +167,10 @@ impl Volume {
         self.measure().inspect(|it| account.note(*it));
         let margin =
             (account.size / MARGIN_PART).clamp(MARGIN_MIN, MARGIN_MAX).min(account.size / 4);
-        margin.saturating_sub(account.spare(Purpose::Rows, 0).unwrap_or(0))
+        // A transaction that waits for space repeats its request.
+        let waiting = account.refused.filter(|it| it.0.elapsed() < 3 * MEASUREMENT_AGE_MAX);
+        (margin + waiting.map_or(0, |it| it.1))
+            .saturating_sub(account.spare(Purpose::Rows, 0).unwrap_or(0))
     }
 
     /// Returns the size of the largest compaction that fits.
@@ -185,6 +190,9 @@ impl Volume {
         let (mut account, added) = (self.account.lock(), bytes.saturating_sub(reservation.bytes));
         let is_granted = added == 0 && reservation.bytes > 0;
         if !is_granted && !self.fits(&mut account, reservation.purpose, added, bytes) {
+            if reservation.purpose == Purpose::Commit {
+                account.refused = Some((Instant::now(), added));
+            }
             return false;
         }
         account.available = account.available.saturating_sub(added);

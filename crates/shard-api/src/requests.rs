@@ -319,6 +319,10 @@ macro_rules! shard_requests {
 
                 /// Returns the age of the oldest open transaction, snapshot or fragment.
                 LongestActivity = quick fn longest_activity() -> Duration;
+
+                /// Returns the bytes to free for a safe distance from the disk space guard. For some
+                /// seconds afterwards, writes wait for the caller to free them instead of failing.
+                OfferSpace = quick fn offer_space() -> u64;
             }
         }
     };

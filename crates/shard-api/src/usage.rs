@@ -33,8 +33,6 @@ pub struct StorageHealth {
     pub n_runs: u64,
     /// The time that writes have waited for flushes and compactions.
     pub stalled_micros: u64,
-    /// The bytes that must be freed to keep a safe distance from the disk space guard.
-    pub shortage_bytes: u64,
     /// True while new writes would wait.
     pub is_stalled: bool,
     /// The error of a flush or compaction that is being retried.

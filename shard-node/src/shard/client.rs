@@ -286,9 +286,12 @@ impl Admitted<'_> {
         })
     }
 
+    pub(super) async fn offer_space(&self) -> Result<u64, ShardError> {
+        Ok(self.core.space.offer(&*self.core.storage))
+    }
+
     pub(super) async fn storage_health(&self) -> Result<StorageHealth, ShardError> {
         let mut health = self.core.storage.health();
-        health.shortage_bytes = self.core.space.shortage(&*self.core.storage);
         if let Some(damage) = self.core.log.damage() {
             health.n_damaged_files += 1;
             health.damage.get_or_insert(damage);
@@ -633,7 +636,7 @@ impl Admitted<'_> {
         }
         // The commits of all shards are then short, and unlikely to fail.
         let n_bytes = transaction.writes.read().log_bytes();
-        self.core.space.reserve(&*self.core.storage, &transaction.space, n_bytes)?;
+        self.core.space.reserve(&*self.core.storage, &transaction.space, n_bytes).await?;
         self.stage(&transaction).await?;
         self.core.validated.register(&transaction).await?;
         if transaction.state.lock().has_marker && marker::read(&self.core, txn)?.is_some() {

@@ -178,6 +178,9 @@ macro_rules! access {
     (usage) => {
         Access::AnyReplica
     };
+    (offer_space) => {
+        Access::AnyReplica
+    };
     (storage_health) => {
         Access::AnyReplica
     };

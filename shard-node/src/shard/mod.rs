@@ -566,10 +566,7 @@ impl Shard {
         let n_bytes = txn.writes.read().log_bytes();
         let checked = txn.check_tenure(&self.core).and(self.core.locks.check_doomed(txn.id));
         // A commit without changes confirms its reads, so the replica must still be the leader.
-        let may_end = || match is_writing {
-            true => self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes),
-            false => self.core.check_readable(),
-        };
+        let may_end = || if is_writing { Ok(()) } else { self.core.check_readable() };
         if let Err(error) = checked.and_then(|()| may_end()) {
             self.abandon(&txn);
             return Err(error);
@@ -587,6 +584,7 @@ impl Shard {
         // This is the last reference to the transaction. Release its locks if this future is
         // dropped before the commit is queued.
         let mut abandon = AbandonOnDrop { shard: self, txn: Some(txn.clone()) };
+        self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes).await?;
         context.until_canceled(self.stage(&txn)).await??;
         let _drain = match fences.is_empty() {
             true => None,

@@ -121,7 +121,7 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     );
     // A delete frees space, so it may use the reserve for deletes.
     if !deletes {
-        shard.core.check_room()?;
+        context.until_canceled(shard.core.space.check(&*shard.core.storage)).await??;
     }
     let (txn, is_own) = match context.txn {
         Some(id) => (shard.transaction(id)?, false),
@@ -129,7 +129,7 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
         None => return Err(internal(shard, "a write outside of a transaction must commit itself")),
     };
     let n_bytes = txn.writes.read().log_bytes();
-    shard.core.space.reserve_if_large(&*shard.core.storage, &txn.space, n_bytes)?;
+    shard.core.space.reserve_if_large(&*shard.core.storage, &txn.space, n_bytes).await?;
     shard.attach_base(&txn, context.base)?;
     let is_all = commit && txn.state.lock().used.is_empty();
     let mut undo = Undo::new(shard, &txn, context.mark, is_own);

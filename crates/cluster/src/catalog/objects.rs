@@ -113,6 +113,11 @@ pub fn table(oid: Oid) -> AdvisoryLock {
     object(class::RELATION, oid, false)
 }
 
+/// Returns the lock that keeps a retained table from being deleted during its restore.
+pub(super) fn dropped_table(id: Oid) -> AdvisoryLock {
+    name(Oid(0), &format!("dropped table {}", id.0))
+}
+
 /// The classes of the objects that have a `privileges` lock.
 const GRANTABLE: [Oid; 4] = [class::RELATION, class::SCHEMA, class::TYPE, class::PROC];
 
@@ -234,8 +239,11 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
             locks.own.insert(name(Oid(0), &format!("default group {:?}", group.key_types)));
         }
     }
-    // Two restores could otherwise create one co-location group with different maps.
-    if changed(&before.dropped, &after.dropped).any(|(_, new)| new.is_none()) {
+    for record in changed(&before.dropped, &after.dropped)
+        .filter_map(|(old, new)| old.filter(|_| new.is_none()))
+    {
+        locks.own.insert(dropped_table(record.id));
+        // Two restores could otherwise create one co-location group with different maps.
         locks.own.insert(name(Oid(0), "dropped tables"));
     }
     for (old, new) in changed(&before.views, &after.views) {

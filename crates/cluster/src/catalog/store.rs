@@ -51,6 +51,9 @@ use crate::{
 /// Maximum number of fences in one request to a shard.
 pub const FENCES_PER_REQUEST: usize = 1000;
 
+/// The pauses between attempts to delete storage double up to this limit, at which the attempts end.
+const DROP_PAUSE_MAX: Duration = Duration::from_secs(3600);
+
 /// Identifiers reserved at a time: more than any statement takes, few enough to waste at a restart.
 const IDS_RESERVED: u32 = 8192;
 
@@ -660,26 +663,44 @@ pub(super) fn drop_later(
 ) {
     let (cluster, version) = (Arc::downgrade(&store.cluster), store.version());
     tokio::spawn(async move {
-        tokio::time::sleep(delay).await;
-        let Some(cluster) = cluster.upgrade() else { return };
-        let Ok(meta) = RetryingMeta::client(&cluster) else { return };
-        let hold = StorageHold::read(&*meta).await;
-        if !hold.is_ok_and(|hold| hold.is_none_or(|hold| hold.version < version)) {
-            tracing::info!("postponed the deletion of dropped storage to the next start");
-            return;
-        }
-        let fences = dropped_fences::rotate(&cluster, &*meta, version, &tables).await;
-        for (id, shard) in cluster.shards.all().iter().filter(|(id, _)| **id != ShardId::META) {
-            if let Err(error) = drop_on(&*meta, &**shard, version, storages.clone()).await {
-                tracing::warn!(shard = %id, %error, "could not delete dropped storage until the next start");
-                continue;
+        let (mut pause, mut tables, mut done) =
+            (delay, Some(tables), BTreeSet::from([ShardId::META]));
+        while pause < DROP_PAUSE_MAX {
+            tokio::time::sleep(pause).await;
+            pause = Duration::from_secs(1).max(2 * pause);
+            let Some(cluster) = cluster.upgrade() else { return };
+            let Ok(meta) = RetryingMeta::client(&cluster) else { return };
+            let Ok(hold) = StorageHold::read(&*meta).await else { continue };
+            if hold.is_some_and(|hold| hold.version >= version) {
+                break;
             }
-            for fences in fences.chunks(FENCES_PER_REQUEST) {
-                if let Err(error) = shard.fence(&RequestContext::default(), fences.to_vec()).await {
-                    tracing::debug!(shard = %id, %error, "could not update the fences of dropped tables");
+            let fences = match tables.take() {
+                Some(tables) => dropped_fences::rotate(&cluster, &*meta, version, &tables).await,
+                None => Vec::new(),
+            };
+            let shards = cluster.shards.all();
+            for (id, shard) in shards.iter() {
+                if done.contains(id) {
+                    continue;
+                }
+                if let Err(error) = drop_on(&*meta, &**shard, version, storages.clone()).await {
+                    tracing::debug!(shard = %id, %error, "could not delete dropped storage; retrying");
+                    continue;
+                }
+                done.insert(*id);
+                for fences in fences.chunks(FENCES_PER_REQUEST) {
+                    if let Err(error) =
+                        shard.fence(&RequestContext::default(), fences.to_vec()).await
+                    {
+                        tracing::debug!(shard = %id, %error, "could not update the fences of dropped tables");
+                    }
                 }
             }
+            if shards.keys().all(|id| done.contains(id)) {
+                return;
+            }
         }
+        tracing::warn!("postponed the deletion of dropped storage to the next start");
     });
 }
 

@@ -269,8 +269,12 @@ fn lookups_of_oversized_keys_find_nothing() {
 fn new_rows_are_rejected_while_too_many_runs_are_not_compacted() {
     let directory = tempfile::tempdir().expect("a directory");
     let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
-    let check =
-        || crate::space::Space::new(cortex_shard_api::ShardId(1), directory.path()).check(&storage);
+    let check = || {
+        futures::executor::block_on(
+            crate::space::Space::new(cortex_shard_api::ShardId(1), directory.path())
+                .check(&storage),
+        )
+    };
     for _ in 0..64 {
         check().expect("few runs");
         let files = storage.trees[0].prepare(&mut |sink| sink(b"key", Some(b"row")));

@@ -102,7 +102,7 @@ impl Shard {
         if is_small || !self.core.is_upgraded() {
             return Ok(());
         }
-        self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes)?;
+        self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes).await?;
         let staging =
             Box::pin(self.core.during_tenure(txn.tenure, self.log_rows(txn, chunk_bytes)));
         let staged = staging.await.map_err(|error| match error {

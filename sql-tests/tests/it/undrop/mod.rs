@@ -1,6 +1,6 @@
 //! Tests `cortex.undrop`. A script line is SQL, optionally with ` -> ` and its rows or SQLSTATE.
 
-use std::process::Command;
+use std::{path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{
@@ -120,14 +120,14 @@ fn storage_is_deleted_by_expiry_purge_and_drop_database() -> Result<()> {
     run(&mut client, "SELECT cortex.undrop('expired') -> 42P01\nSELECT count(*) FROM kept -> 1")
 }
 
-#[test]
-fn follower_with_little_space_gives_up_retained_tables_and_writes_continue() -> Result<()> {
+/// Runs a test on two shards, of which the second has a volume of 256 MB at the given path.
+fn with_small_volume(test: impl FnOnce(&ClusterServer, &Path) -> Result<()>) -> Result<()> {
     if !Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|it| it.status.success()) {
         return cortex_sql_tests::skip("only root can mount a file system");
     }
     let directory = tempfile::tempdir()?;
     let path = directory.path().display().to_string();
-    // The volume exists only for the follower's process.
+    // The volume exists only for that process.
     let mount = format!("mount -t tmpfs -o size=256m tmpfs {path} && exec \"$@\"");
     let prefix = ["unshare", "-m", "sh", "-c", &mount, "sh"].map(String::from);
     let cluster = ClusterServer::start_with(ClusterOptions {
@@ -136,26 +136,80 @@ fn follower_with_little_space_gives_up_retained_tables_and_writes_continue() -> 
             Node::Shard(2) => Host { prefix: prefix.to_vec(), ..Host::loopback() },
             _ => Host::loopback(),
         }),
-        ..ClusterOptions::new(2, 1)?
+        ..ClusterOptions::new(2, 2)?
     })?;
-    let mut client = cluster.connect(1)?;
-    client.simple("SELECT cortex.add_replica(1, 2)")?;
-    await_value(&mut client, "SELECT lag_bytes FROM cortex.replicas WHERE role = 'follower'", "0")?;
-    run(
-        &mut client,
-        &format!(
-            "{RETAIN}; CREATE TABLE t AS SELECT repeat('x', 1000); TRUNCATE t
+    let process = cluster.process_id(Node::Shard(2))?.unwrap_or_default();
+    test(&cluster, Path::new(&format!("/proc/{process}/root{path}")))
+}
+
+#[test]
+fn write_waits_for_retained_space_and_a_restored_table_is_spared() -> Result<()> {
+    with_small_volume(|cluster, volume| {
+        let (mut client, mut restorer, mut blocker) =
+            (cluster.connect(1)?, cluster.connect(2)?, cluster.connect(2)?);
+        for table in ["restored", "deleted", "written"] {
+            client
+                .simple(&format!("CREATE TABLE {table} (id int PRIMARY KEY) SHARD BY HASH (id)"))?;
+            client.simple(&format!("INSERT INTO {table} SELECT generate_series(1, 20)"))?;
+        }
+        run(&mut client, &format!("{RETAIN}; TRUNCATE restored, deleted\nSELECT pg_sleep(1)"))?;
+        blocker.simple("BEGIN; INSERT INTO restored VALUES (0)")?;
+        let restore =
+            std::thread::spawn(move || run(&mut restorer, "SELECT cortex.undrop('restored')"));
+        await_value(
+            &mut client,
+            "SELECT count(*) > 0 FROM pg_locks WHERE locktype = 'object'",
+            "t",
+        )?;
+        std::fs::write(volume.join("filler"), vec![0; 200 << 20])?;
+        let mut writer = cluster.connect(1)?;
+        let write = std::thread::spawn(move || {
+            run(
+                &mut writer,
+                "SELECT pg_sleep(0.2); INSERT INTO written SELECT generate_series(21, 40)",
+            )
+        });
+        await_value(
+            &mut client,
+            "SELECT max(table_name) = min(table_name) FROM cortex.dropped_tables",
+            "t",
+        )?;
+        client.simple("SELECT pg_sleep(1)")?;
+        ensure!(!write.is_finished(), "the write has not waited");
+        // The filler stands for the files of the deleted table.
+        std::fs::remove_file(volume.join("filler"))?;
+        write.join().expect("the writer does not panic")?;
+        blocker.simple("ROLLBACK")?;
+        restore.join().expect("the restorer does not panic")?;
+        run(&mut client, "SELECT count(*) FROM restored -> 20")
+    })
+}
+
+#[test]
+fn follower_with_little_space_gives_up_retained_tables_and_writes_continue() -> Result<()> {
+    with_small_volume(|cluster, volume| {
+        let mut client = cluster.connect(1)?;
+        client.simple("SELECT cortex.add_replica(1, 2)")?;
+        await_value(
+            &mut client,
+            "SELECT lag_bytes FROM cortex.replicas WHERE role = 'follower'",
+            "0",
+        )?;
+        run(
+            &mut client,
+            &format!(
+                "{RETAIN}; CREATE TABLE t AS SELECT repeat('x', 1000); TRUNCATE t
         SELECT pg_sleep(1)
         SELECT rows FROM cortex.dropped_tables -> 1"
-        ),
-    )?;
-    let process = cluster.process_id(Node::Shard(2))?.unwrap_or_default();
-    std::fs::write(format!("/proc/{process}/root{path}/filler"), vec![0; 132 << 20])?;
-    await_value(&mut client, STORED_KB, "0")?;
-    run(
-        &mut client,
-        "SELECT cortex.undrop('t') -> 42P01
+            ),
+        )?;
+        std::fs::write(volume.join("filler"), vec![0; 132 << 20])?;
+        await_value(&mut client, STORED_KB, "0")?;
+        run(
+            &mut client,
+            "SELECT cortex.undrop('t') -> 42P01
         SELECT cortex.promote(1)
         INSERT INTO t VALUES (2)",
-    )
+        )
+    })
 }
