@@ -15,7 +15,7 @@ use cortex_query_planner::{
         security::{Privileges, denied},
     },
 };
-use cortex_shard_api::{Oid, TypeMod};
+use cortex_shard_api::{Oid, TypeMod, descriptor::ForeignKeyDescriptor};
 use cortex_sql_parser::ddl::{
     AlterAction, AlterDefaults, AlterTable, CommentTarget, DdlCommand, DefaultsOf, ObjectKind,
     QualifiedName, Triggers, TypeChange,
@@ -312,20 +312,22 @@ impl Ddl<'_> {
             .difference(&known_types)
             .try_for_each(|(_, ty)| self.require_type(*ty))?;
         let known_keys = old.map_or(&[][..], |it| &it.descriptor.foreign_keys);
-        let added = new
+        let mut added = new
             .descriptor
             .foreign_keys
             .iter()
             .filter(|key| known_keys.iter().all(|it| it.oid != key.oid));
-        for key in added {
-            let Some(parent) = self.catalog.securable(key.parent) else { continue };
-            self.authorize_uses([&Object::Relation(key.parent)], &[])?;
-            let may_reference = |it: &usize| {
-                self.authority().privileges(&parent, Some(*it)).contains(Privileges::REFERENCES)
-            };
-            if !key.parent_columns.iter().all(may_reference) {
-                return Err(parent.denied());
-            }
+        added.try_for_each(|key| self.authorize_reference(key))
+    }
+
+    pub(crate) fn authorize_reference(&self, key: &ForeignKeyDescriptor) -> Result<(), PlanError> {
+        let Some(parent) = self.catalog.securable(key.parent) else { return Ok(()) };
+        self.authorize_uses([&Object::Relation(key.parent)], &[])?;
+        let may_reference = |it: &usize| {
+            self.authority().privileges(&parent, Some(*it)).contains(Privileges::REFERENCES)
+        };
+        if !key.parent_columns.iter().all(may_reference) {
+            return Err(parent.denied());
         }
         Ok(())
     }

@@ -69,6 +69,7 @@ impl Ddl<'_> {
         if lacks(child, &key.columns) || lacks(parent, &key.parent_columns) {
             return refused("one of its columns was dropped");
         }
+        self.authorize_reference(key)?;
         if parent.ttl.is_some() {
             return refused("the referenced table has a TTL");
         }
