@@ -18,6 +18,13 @@ x-node: &node
   restart: unless-stopped
   # A stopping node finishes its transactions and hands over its shards.
   stop_grace_period: 60s
+  # Unlike the image's own check, this one fails without a quorum. The image has no HTTP client.
+  healthcheck:
+    test:
+      - CMD
+      - bash
+      - -c
+      - exec 3<>/dev/tcp/127.0.0.1/8432 && printf 'GET /readiness HTTP/1.0\r\n\r\n' >&3 && head -1 <&3 | grep -q ' 200 '
   depends_on: { certs: { condition: service_completed_successfully } }
   environment:
     <<: *certificates

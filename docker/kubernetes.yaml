@@ -39,6 +39,8 @@ spec:
   replicas: 3
   # A quorum must start together. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
+  # Other pods reach a new pod only once DNS caches have dropped its old address.
+  minReadySeconds: 35
   selector:
     matchLabels: { app.kubernetes.io/name: cortexdb }
   template:

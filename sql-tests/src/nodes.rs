@@ -94,6 +94,8 @@ impl Nodes {
         let Host { zone, http, .. } = self.hosts[host];
         let line = line.replace("$HOST", host).replace("$ZONE", &format!("z{zone}"));
         let words = line.split_whitespace().skip(1).map(|word| match word.split_once(':') {
+            Some(("0.0.0.0", "5432")) => format!("127.0.0.1:{}", self.hosts[host].sql),
+            Some(("0.0.0.0", "7400")) => self.address(host),
             Some((host, "5432")) => format!("127.0.0.1:{}", self.hosts[host].sql),
             Some((host, "7400")) => self.address(host),
             _ if word.contains(',') => {
@@ -134,6 +136,12 @@ impl Nodes {
 
     pub fn kill(&mut self, host: &str) {
         self.running.remove(host);
+    }
+
+    /// Gives a host another cluster address from its next start on.
+    pub fn renumber(&mut self, host: &str) -> Result<()> {
+        self.hosts.get_mut(host).context("there is no such host")?.cluster = free_port()?;
+        Ok(())
     }
 
     /// Sends SIGTERM.

@@ -286,3 +286,28 @@ fn single_node_bypasses_the_network_and_drains_open_transactions() -> Result<()>
         nodes.await_ready("b").map(drop)
     })
 }
+
+#[test]
+fn cluster_restarts_at_new_addresses_with_late_volumes() -> Result<()> {
+    let _alone = super::alone();
+    Nodes::test(|nodes| {
+        nodes.form(1)?;
+        fill(&mut nodes.connect("a")?)?;
+        let rename = |nodes: &Nodes, host, from, to| {
+            fs::rename(nodes.data_dir(host).join(from), nodes.data_dir(host).join(to))
+        };
+        for host in ["a", "b", "c"] {
+            nodes.kill(host);
+            nodes.renumber(host)?;
+            rename(nodes, host, "meta", "unmounted")?;
+        }
+        for host in ["a", "b", "c"] {
+            nodes.start(host)?;
+            nodes.await_log(host, "the meta replica is stopped")?;
+            rename(nodes, host, "unmounted", "meta")?;
+        }
+        let mut client = nodes.await_ready("a")?;
+        await_healthy(&mut client, "a b c")?;
+        await_value(&mut client, COUNT, "100")
+    })
+}

@@ -75,8 +75,10 @@ struct MetaProcess {
     /// True if this process created the meta shard.
     is_first: bool,
     address: String,
-    /// Addresses of `--join`.
+    /// Addresses of `--join` of a meta process.
     join_addresses: Vec<String>,
+    /// Addresses of `--join` of a node. They may have no meta replica, or one whose address changed.
+    seeds: Vec<String>,
     peers: Peers,
     /// ID that a leader gave this process. The log has an obsolete one if the process was removed.
     joined_as: Mutex<Option<NodeId>>,
@@ -165,6 +167,7 @@ pub async fn run(mut config: NodeConfig) -> Result<()> {
         run,
         address: address.clone(),
         join_addresses: peers,
+        seeds: Vec::new(),
         tls: config.tls.clone(),
         config: shard_config,
         server: server.shards(),
@@ -360,11 +363,12 @@ impl MetaProcess {
             // Turning elections off is no change of one voter: the old quorum must commit it.
             shard.set_voters(None);
         }
+        let follows = shard.role() == ReplicaRole::Follower;
+        let seeds = self.seeds.iter().filter(|_| follows && !voters.is_empty());
         let others = known.all.iter().filter(|(other, _)| is_other(other));
-        let addresses = others.map(|(_, address)| address).chain(&self.join_addresses);
+        let addresses = others.map(|(_, address)| address).chain(&self.join_addresses).chain(seeds);
         let addresses: BTreeSet<String> =
             addresses.filter(|address| **address != self.address).cloned().collect();
-        let follows = shard.role() == ReplicaRole::Follower;
         let is_silent = !known.voters.is_empty() && shard.leader_silence() > SILENCE_MIN / 2;
         self.peers.watch(addresses, follows && (is_silent || self.leader(shard).is_none()));
         Ok(known)

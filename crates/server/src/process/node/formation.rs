@@ -164,6 +164,27 @@ impl Formation {
         Ok(first.cluster)
     }
 
+    /// Fails if a seed runs but rejects this node. It may have a cluster.
+    pub async fn check_refusals(
+        &self,
+        answers: Vec<Result<Status, CallError>>,
+        checks_certificates: bool,
+    ) -> Result<()> {
+        for (seed, answer) in self.seeds.iter().zip(answers) {
+            let cause = match answer {
+                Err(CallError::Unavailable { .. }) if checks_certificates => {
+                    refused(seed.address(), self.tls.as_ref()).await
+                }
+                Ok(_) | Err(CallError::Unavailable { .. }) => None,
+                Err(error) => Some(describe(&error)),
+            };
+            if let Some(cause) = cause {
+                bail!("could not join {}: {cause}", seed.address());
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until a seed has a cluster, or until this node is chosen to create the cluster.
     pub async fn await_beginning(&self) -> Result<Beginning> {
         let mut is_first = true;
@@ -175,18 +196,7 @@ impl Formation {
             if let Some(request) = self.creation.borrow().clone() {
                 return Ok(Beginning::Create(request));
             }
-            for (seed, answer) in self.seeds.iter().zip(answers) {
-                let cause = match answer {
-                    Err(CallError::Unavailable { .. }) if is_first => {
-                        refused(seed.address(), self.tls.as_ref()).await
-                    }
-                    Ok(_) | Err(CallError::Unavailable { .. }) => None,
-                    Err(error) => Some(describe(&error)),
-                };
-                if let Some(cause) = cause {
-                    bail!("could not join {}: {cause}", seed.address());
-                }
-            }
+            self.check_refusals(answers, is_first).await?;
             if std::mem::take(&mut is_first) {
                 say(format_args!(
                     "waiting for a cluster. To create one, run: cortexdb init --connect {}",

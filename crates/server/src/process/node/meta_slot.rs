@@ -1,6 +1,9 @@
 //! Runs a meta replica for as long as the topology assigns one to the node.
 
-use std::path::PathBuf;
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Result, ensure};
 use cortex_cluster::topology::{Node, Topology};
@@ -20,6 +23,9 @@ use crate::{
     },
 };
 
+/// Pause before a replica that could not be opened is tried again.
+const REOPEN_PAUSE: Duration = Duration::from_secs(5);
+
 pub(super) struct MetaSlot {
     setup: MetaSetup,
     data_dir: PathBuf,
@@ -27,14 +33,21 @@ pub(super) struct MetaSlot {
     stored: Option<Identity>,
     /// `None` also while the stored replica is missing, unreadable or outdated.
     pub running: Option<MetaReplica>,
+    /// The time of the last start, if it failed.
+    failed_at: Option<Instant>,
 }
 
 impl MetaSlot {
     /// Starts the stored replica. The cluster may need its vote before the node can join.
     pub async fn open(setup: MetaSetup, data_dir: PathBuf) -> Result<MetaSlot> {
         let has_others = meta_addresses::read(&data_dir).contains(',');
-        let mut slot =
-            MetaSlot { setup, stored: meta_identity(&data_dir)?, data_dir, running: None };
+        let mut slot = MetaSlot {
+            setup,
+            stored: meta_identity(&data_dir)?,
+            data_dir,
+            running: None,
+            failed_at: None,
+        };
         match slot.start().await {
             Err(error) if has_others => log_stopped(&error),
             started => started?,
@@ -44,6 +57,7 @@ impl MetaSlot {
 
     async fn start(&mut self) -> Result<()> {
         let Some(identity) = self.stored else { return Ok(()) };
+        self.failed_at = Some(Instant::now());
         let directory = &self.setup.config.directory;
         put_in_place(directory)?;
         ensure!(
@@ -53,7 +67,17 @@ impl MetaSlot {
         );
         let shard = open_shard(&self.setup.config).await?;
         self.running = Some(MetaReplica::start(self.setup.clone(), identity, false, shard).await?);
+        self.failed_at = None;
         Ok(())
+    }
+
+    /// Repeats a failed start, whose cause may have ended. The cluster may need this vote.
+    pub async fn retry_start(&mut self) {
+        if self.failed_at.is_some_and(|it| it.elapsed() >= REOPEN_PAUSE)
+            && let Err(error) = self.start().await
+        {
+            tracing::debug!(%error, "could not open the meta replica; retrying");
+        }
     }
 
     /// Returns when the replica has failed. The caller must then call `close`.

@@ -129,6 +129,7 @@ impl Node {
             run: rand::random(),
             address: address.clone(),
             join_addresses: Vec::new(),
+            seeds: addresses(config.join.as_deref().unwrap_or_default()),
             tls: config.tls.clone(),
             config: ShardConfig {
                 open_tables_max: META_TABLES_MAX,
@@ -233,13 +234,15 @@ async fn find_cluster(
     }
     let verifier = || config.initial_password.as_deref().map(scram_verifier);
     if !adopted.is_empty() {
-        if let Some(cluster) = formation.cluster_of(&formation.survey().await)? {
+        let answers = formation.survey().await;
+        if let Some(cluster) = formation.cluster_of(&answers)? {
             bail!(
                 "could not join cluster {cluster}: {} holds another database. Use an empty \
                  --data-dir, or correct --join",
                 directory.path.display()
             );
         }
+        formation.check_refusals(answers, true).await?;
         return Ok((server, founding::adopt(directory, adopted, verifier()).await?));
     }
     let (listen, server) = (server.address(), server.add_service(formation.service()));

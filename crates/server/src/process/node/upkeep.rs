@@ -41,6 +41,7 @@ impl Upkeep {
     }
 
     async fn turn(&mut self) -> Result<()> {
+        self.meta.retry_start().await;
         let formation = &self.formation;
         let read = async {
             tokio::time::sleep(INTERVAL).await;
