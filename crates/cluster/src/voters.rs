@@ -66,6 +66,17 @@ pub async fn checked_removal(
     node: NodeId,
 ) -> Result<ReplicaChange, PgError> {
     let (change, voters) = (ReplicaChange::Remove(node), members.voters_of(shard));
+    if let Some(n_wanted) = cluster.topology().map(|it| it.n_wanted(members, shard))
+        && voters.len() <= n_wanted
+        && members
+            .replicas_of(shard)
+            .any(|it| it.node == node && it.votes && !it.leads && it.state != MemberState::Down)
+    {
+        return Err(not_now(format!(
+            "could not remove a replica of shard {shard}: the shard needs {n_wanted} voters"
+        ))
+        .with_hint("Add another replica first, or use cortex.decommission."));
+    }
     let follows = members.replicas_of(shard).any(|it| it.node == node && !it.leads);
     if shard == ShardId::META || !follows {
         // The meta service checks these cases.

@@ -379,7 +379,11 @@ pub static FUNCTIONS: &[Function] = &[
         oid: 9253,
         schema: "cortex",
         name: "decommission",
-        arguments: &[argument("node", SqlType::Text), defaulted("wait", SqlType::Bool, "true")],
+        arguments: &[
+            argument("node", SqlType::Text),
+            defaulted("wait", SqlType::Bool, "true"),
+            defaulted("force", SqlType::Bool, "false"),
+        ],
         columns: &[("decommission", SqlType::Void)],
         returns_table: false,
         in_block: false,

@@ -118,13 +118,14 @@ impl Coordinator {
                 }
             }
         }
-        if !shards.is_empty() {
-            return Ok(n_copies > 0);
+        if n_copies > 0 {
+            return Ok(true);
         }
-        let is_balanced = self.balance_leaders(&topology, &members).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "could not balance the leaders");
-            true
-        });
+        let is_balanced =
+            self.balance_leaders(&topology, &members, shards).await.unwrap_or_else(|error| {
+                tracing::debug!(%error, "could not balance the leaders");
+                true
+            });
         if topology.stage != Stage::Initialized
             || topology
                 .nodes
@@ -178,7 +179,15 @@ impl Coordinator {
             if members.voters_of(shard).is_empty() {
                 self.cluster.meta().change_replicas(shard, ReplicaChange::Elect(true)).await?;
             }
-            if !holders.contains(&to) {
+            // Two voters tolerate no failure, so a single voter gets all missing replicas at once.
+            let is_alone = shard != ShardId::META && members.voters_of(shard).len() < 2;
+            let missing = topology
+                .moves
+                .iter()
+                .filter(|it| is_alone && it.shard == shard && it.is_open() && it.from.is_none());
+            let mut targets = Vec::from_iter(missing.filter_map(|it| it.to).chain([to]));
+            targets.retain(|it| !holders.contains(it) && is_up(&members, *it));
+            if let Some(&to) = targets.first() {
                 match shard {
                     ShardId::META => self.assign_meta(to, true).await?,
                     _ => self.cluster.meta().change_replicas(shard, ReplicaChange::Add(to)).await?,
@@ -197,6 +206,12 @@ impl Coordinator {
             let Some(replica) = topology.replica(&members, shard, node) else { return Ok(false) };
             if replica.votes {
                 continue;
+            }
+            if replica.state == MemberState::Down && shard != ShardId::META {
+                let name = topology.name(node);
+                return Err(not_now(format!(
+                    "node \"{name}\" could not copy shard {shard}: see its log"
+                )));
             }
             if from.is_some() && !is_source_live {
                 // The successor of a lost voter is admitted only after the removal.
@@ -274,13 +289,13 @@ impl Coordinator {
         promoted.map(drop)
     }
 
-    /// Moves at most one leader. Returns true if no leader needs to move.
+    /// Moves at most one leader, of no `busy` shard. Returns true if no leader needs to move.
     async fn balance_leaders(
         &mut self,
         topology: &Topology,
         members: &Members,
+        mut busy: BTreeSet<ShardId>,
     ) -> Result<bool, PgError> {
-        let mut busy = BTreeSet::new();
         let successor = loop {
             let Some(successor) = next_leader(topology, members, &busy) else {
                 self.unbalanced_since = None;
@@ -333,7 +348,7 @@ fn finish_plan(topology: &mut Topology, members: &Members, are_leaders_balanced:
     if topology.moves.iter().any(ReplicaMove::is_open) {
         return;
     }
-    if are_leaders_balanced {
+    if are_leaders_balanced && topology.lacking_voters(members).is_none() {
         topology.stage = Stage::Initialized;
     }
     let holders = BTreeSet::from_iter(topology.holders(members).into_values().flatten());

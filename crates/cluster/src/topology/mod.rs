@@ -181,6 +181,17 @@ impl Topology {
         }
     }
 
+    /// Returns a shard that has fewer voters than it should have.
+    pub fn lacking_voters(&self, members: &Members) -> Option<ShardId> {
+        let mut shards = members.replicas.iter().filter(|it| it.leads).map(|it| it.shard);
+        shards.find(|it| members.voters_of(*it).len().max(1) < self.n_wanted(members, *it))
+    }
+
+    /// True if the node's replica votes or leads, and so has finished its copy.
+    fn counts(&self, members: &Members, shard: ShardId, node: NodeId) -> bool {
+        self.replica(members, shard, node).is_some_and(|it| it.votes || it.leads)
+    }
+
     /// True if the node has replaced a node whose replicas have not all been copied again.
     pub fn awaits_refill(&self, node: NodeId) -> bool {
         self.nodes.iter().any(|(id, it)| {

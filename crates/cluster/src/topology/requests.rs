@@ -1,6 +1,6 @@
 //! Changes of the topology that an operator or a starting node requests.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use cortex_errors::{PgError, SqlState, client::LOST_QUORUM_HINT};
 use cortex_shard_api::{
@@ -24,6 +24,10 @@ impl Topology {
             (*id, Candidate { zone: it.zone.as_deref(), is_up: is_up(members, *id) })
         });
         let mut layout = Layout { candidates: candidates.collect(), shards: self.holders(members) };
+        // An unfinished copy on a node that is down is no replica.
+        for (shard, nodes) in &mut layout.shards {
+            nodes.retain(|it| is_up(members, *it) || self.counts(members, *shard, *it));
+        }
         layout.repair(|shard| self.n_wanted(members, shard));
         if is_balancing {
             layout.balance();
@@ -43,7 +47,7 @@ impl Topology {
             let target = &layout.shards[&shard];
             let mut sources = Vec::from_iter(now.difference(target).copied());
             let mut targets = Vec::from_iter(target.difference(&now).copied());
-            sources.sort_by_key(|it| is_up(members, *it));
+            sources.sort_by_key(|it| (is_up(members, *it), self.counts(members, shard, *it)));
             // A replica without a successor stays.
             sources.truncate(
                 (now.len() + targets.len()).saturating_sub(self.n_wanted(members, shard)),
@@ -55,6 +59,7 @@ impl Topology {
                 let to = targets.pop();
                 let reason = match to {
                     _ if self.is_leaving(members, from) => "the node leaves the cluster",
+                    _ if !is_up(members, from) => "the node is down",
                     None => "the shard has too many replicas",
                     Some(to) if now.iter().all(|it| zone(it) != zone(&to)) => {
                         "the target zone has no replica"
@@ -85,8 +90,19 @@ impl Topology {
         self.is_balancing = is_balancing;
     }
 
+    /// Returns the zone that has most of these nodes.
+    fn majority_zone(&self, nodes: &BTreeSet<NodeId>) -> Option<&str> {
+        let zones = || nodes.iter().map(|it| self.nodes[it].zone.as_deref().unwrap_or_default());
+        zones().find(|zone| 2 * zones().filter(|it| it == zone).count() > nodes.len())
+    }
+
     /// Fails unless every replica of a leaving node can move.
-    fn check_can_leave(&self, members: &Members, node: NodeId) -> Result<(), PgError> {
+    fn check_can_leave(
+        &self,
+        members: &Members,
+        node: NodeId,
+        is_forced: bool,
+    ) -> Result<(), PgError> {
         let failed = |cause: String, hint: &str| {
             let message = format!("could not decommission node \"{}\": {cause}", self.name(node));
             Err(not_now(message).with_hint(hint))
@@ -104,6 +120,14 @@ impl Topology {
             if target.len() < n_wanted {
                 let cause = format!("no other node can take its replica of shard {shard}");
                 return failed(cause, "Start another node first.");
+            }
+            if let Some(zone) = self.majority_zone(target)
+                && self.majority_zone(&now).is_none()
+                && is_up(members, node)
+                && !is_forced
+            {
+                let cause = format!("zone \"{zone}\" would have most replicas of shard {shard}");
+                return failed(cause, "Start a node in another zone first, or pass force => true.");
             }
             let down = now.intersection(target).find(|it| !is_up(members, **it));
             if let Some(down) = down.filter(|_| is_up(members, node)) {
@@ -206,12 +230,30 @@ pub async fn start_moves(cluster: &Arc<Cluster>) -> Result<usize, PgError> {
     Ok(n_moves)
 }
 
-/// Cancels the moves that have not begun, and all decommissions. Returns the number of moves.
+/// Cancels the moves that have not begun or are failing, and all decommissions. Returns the number
+/// of moves.
 pub async fn stop_moves(cluster: &Arc<Cluster>) -> Result<usize, PgError> {
+    let members = cluster.fresh_members().await?;
     let (now, mut n_moves) = (Some(now_micros()), 0);
     let mut change = |topology: &mut Topology| {
-        for it in topology.moves.iter_mut().filter(|it| it.phase == Phase::Planned) {
-            (it.phase, it.ended_micros) = (Phase::Aborted, now);
+        for mut planned in std::mem::take(&mut topology.moves) {
+            let is_failing = planned.is_open() && planned.error.is_some();
+            if is_failing
+                && planned.to.is_some_and(|to| !topology.counts(&members, planned.shard, to))
+            {
+                let (from, reason) = (planned.to, "the copy was cancelled".to_owned());
+                topology.moves.push(ReplicaMove {
+                    from,
+                    to: None,
+                    reason,
+                    error: None,
+                    ..planned.clone()
+                });
+            }
+            if is_failing || planned.phase == Phase::Planned {
+                (planned.phase, planned.ended_micros) = (Phase::Aborted, now);
+            }
+            topology.moves.push(planned);
         }
         for it in topology.nodes.values_mut().filter(|it| it.state == NodeState::Decommissioning) {
             it.state = NodeState::Active;
@@ -225,7 +267,12 @@ pub async fn stop_moves(cluster: &Arc<Cluster>) -> Result<usize, PgError> {
 }
 
 /// Moves all replicas off a node and removes it. The moves continue if the future is dropped.
-pub async fn decommission(cluster: &Arc<Cluster>, name: &str, waits: bool) -> Result<(), PgError> {
+pub async fn decommission(
+    cluster: &Arc<Cluster>,
+    name: &str,
+    waits: bool,
+    is_forced: bool,
+) -> Result<(), PgError> {
     let known = cluster.fresh_topology().await?;
     let Some(id) = known.nodes.iter().find(|(_, it)| it.name == name).map(|(id, _)| *id) else {
         let message = format!("node \"{name}\" does not exist");
@@ -240,7 +287,7 @@ pub async fn decommission(cluster: &Arc<Cluster>, name: &str, waits: bool) -> Re
             }
             _ => return Ok(()),
         }
-        topology.check_can_leave(&members, id)?;
+        topology.check_can_leave(&members, id, is_forced)?;
         let is_running = topology.moves.iter().any(ReplicaMove::is_open);
         topology.replan(&members, is_running && topology.is_balancing);
         Ok(())

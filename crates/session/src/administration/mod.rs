@@ -129,7 +129,7 @@ async fn call_administration(
             move_schema(&session.gateway, &mut session.notices, arguments).await
         }
         Administration::RebalancePlan => rebalance_plan(&session.environment(), arguments).await,
-        Administration::RebalanceStart => rebalance_start(&session.gateway, arguments).await,
+        Administration::RebalanceStart => rebalance_start(session, arguments).await,
         Administration::RebalanceStop => rebalance_stop(&session.gateway).await,
         Administration::RebalanceStatus => rebalance_status(&session.environment()).await,
         Administration::Retry => retry_move(&session.gateway, arguments).await.map(|()| void()),

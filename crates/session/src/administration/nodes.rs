@@ -18,7 +18,13 @@ pub(super) fn node_cluster(gateway: &Gateway) -> Option<&Arc<Cluster>> {
 }
 
 pub(super) async fn decommission(gateway: &Gateway, arguments: &Arguments) -> Result<(), PgError> {
-    topology::decommission(gateway.store.cluster(), arguments.text(0)?, arguments.boolean(1)?).await
+    topology::decommission(
+        gateway.store.cluster(),
+        arguments.text(0)?,
+        arguments.boolean(1)?,
+        arguments.boolean(2)?,
+    )
+    .await
 }
 
 pub(super) async fn plan_rows(gateway: &Gateway) -> Result<Vec<Row>, PgError> {

@@ -12,6 +12,7 @@ use cortex_cluster::{
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::Catalog;
+use cortex_session_api::statement::Notice;
 use cortex_shard_api::{Datum, ShardId, client::Row};
 
 use super::{
@@ -19,7 +20,7 @@ use super::{
     moves::{add_moves, subject_text},
     nodes::{node_cluster, plan_rows},
 };
-use crate::session::{environment::Environment, shared::Gateway};
+use crate::session::{Session, environment::Environment, shared::Gateway};
 
 pub(super) async fn rebalance_plan(
     env: &Environment<'_>,
@@ -41,14 +42,31 @@ pub(super) async fn rebalance_plan(
 }
 
 pub(super) async fn rebalance_start(
-    gateway: &Arc<Gateway>,
+    session: &mut Session,
     arguments: &Arguments,
 ) -> Result<Vec<Row>, PgError> {
-    let moves = planned_moves(gateway, strategy(arguments.text(0)?)?).await?;
-    let mut added = add_planned(gateway, moves).await?;
-    if let Some(cluster) = node_cluster(gateway) {
-        added += start_moves(cluster).await?;
-    }
+    let (gateway, strategy) = (&session.gateway, strategy(arguments.text(0)?)?);
+    // The rows are planned first, because the moves of replicas cause switchovers.
+    let of_rows =
+        async { add_planned(gateway, planned_moves(gateway, strategy).await?).await }.await;
+    let of_replicas = match node_cluster(gateway) {
+        Some(cluster) => start_moves(cluster).await?,
+        None => 0,
+    };
+    let added = match of_rows {
+        // An open move or an unavailable shard must not delay the repair of replicas.
+        Err(error) if of_replicas > 0 => {
+            session.notices.extend([Notice {
+                severity: "WARNING",
+                code: SqlState::WARNING.0,
+                message: format!("only replicas are moved: {}", error.message),
+                detail: None,
+                hint: Some("Call cortex.rebalance_start again later to move rows.".to_owned()),
+            }]);
+            of_replicas
+        }
+        of_rows => of_rows? + of_replicas,
+    };
     Ok(vec![vec![Datum::Int8(added as i64)]])
 }
 

@@ -183,6 +183,12 @@ pub(super) async fn set_replication(
     let members = cluster.fresh_members().await?;
     check_has_processes(&members)?;
     check_shard(&members, shard)?;
+    if let Some(factor @ 2..) = cluster.replication_factor().filter(|_| !votes) {
+        return Err(not_now(format!(
+            "could not end the elections of shard {shard}: the cluster declares {factor} voters"
+        ))
+        .with_hint("Use separate meta and shard processes for asynchronous replicas."));
+    }
     // The meta shard commits its own change with its quorum.
     if !votes && shard != ShardId::META && cluster.elects(shard) {
         check_quorum(&cluster, &members, shard, None, "end the elections").await?;

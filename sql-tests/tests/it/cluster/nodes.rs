@@ -120,7 +120,7 @@ fn init_needs_all_nodes_can_be_repeated_and_succeeds_once() -> Result<()> {
         let follower =
             "SELECT min(node_id) FROM cortex.replicas WHERE shard_id = 1 AND role = 'follower'";
         let follower = value(&mut client, follower)?;
-        client.simple(&format!("SELECT cortex.remove_replica(1, {follower})"))?;
+        client.simple(&format!("SELECT cortex.remove_replica(1, {follower}, force => true)"))?;
         await_value(&mut client, PROBLEMS, "under_replicated")?;
         await_value(
             &mut client,
@@ -308,6 +308,45 @@ fn cluster_restarts_at_new_addresses_with_late_volumes() -> Result<()> {
         }
         let mut client = nodes.await_ready("a")?;
         await_healthy(&mut client, "a b c")?;
+        await_value(&mut client, COUNT, "100")
+    })
+}
+
+#[test]
+fn placement_keeps_the_fault_tolerance_and_leaves_a_failing_target() -> Result<()> {
+    let _alone = super::alone();
+    Nodes::test(|nodes| {
+        nodes.form(1)?;
+        nodes.start("d")?;
+        nodes.await_ready("d")?;
+        let mut client = nodes.connect("b")?;
+        fill(&mut client)?;
+        let follower =
+            "SELECT min(node_id) FROM cortex.replicas WHERE shard_id = 1 AND role = 'follower'";
+        let follower = value(&mut client, follower)?;
+        fails(&mut client, &format!("SELECT cortex.remove_replica(1, {follower})"), "55000")?;
+        fails(&mut client, "SELECT cortex.set_replication(1, 'async')", "55000")?;
+        fails(&mut client, "SELECT cortex.decommission('c')", "55000")?;
+
+        // A file blocks the directory of the copy.
+        fs::write(nodes.data_dir("d").join("shard-1.new"), "")?;
+        client.simple("SELECT cortex.decommission('c', wait => false, force => true)")?;
+        let failing =
+            "SELECT count(*) FROM cortex.rebalance_status() WHERE error LIKE '%could not copy%'";
+        await_value(&mut client, failing, "1")?;
+        nodes.kill("d");
+        nodes.start("f")?;
+        nodes.await_ready("f")?;
+        client.simple("SELECT cortex.rebalance_start()")?;
+        await_moves(&mut client, PATIENCE)?;
+        let voters = "SELECT string_agg(node_name || votes::int, ' ' ORDER BY node_name)
+            FROM cortex.replicas WHERE shard_id = 1";
+        await_value(&mut client, voters, "a1 b1 f1")?;
+        await_value(
+            &mut client,
+            "SELECT subject FROM cortex.problems WHERE kind = 'zone_shared'",
+            "shard 0",
+        )?;
         await_value(&mut client, COUNT, "100")
     })
 }

@@ -250,6 +250,12 @@ impl Formation {
             if let Some(error) = topology.moves.iter().find_map(|it| it.error.as_ref()) {
                 bail!("{error}");
             }
+            if let Some(shard) = topology.lacking_voters(&members) {
+                ensure!(
+                    topology.moves.iter().any(|it| it.is_open()),
+                    "shard {shard} has too few voters"
+                );
+            }
         } else if let Some(asked) = request.shards.filter(|it| *it as usize != n_shards) {
             let cause = format!("the database has {n_shards} shards, not {asked}: omit --shards");
             return Ok(Progress::Refused(cause));

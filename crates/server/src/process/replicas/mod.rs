@@ -21,7 +21,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, anyhow};
@@ -168,9 +168,13 @@ impl Host {
     }
 
     async fn hold(self: Arc<Host>, shard: ShardId) {
-        let mut members = self.members.clone();
+        let (mut members, mut failing_since, mut parked) = (self.members.clone(), None, None);
         loop {
             let duty = Assignment::of(&members.borrow_and_update(), shard, self.node);
+            // A directory that has become usable is opened by `perform`, which then runs for long.
+            if parked.is_some() && self.has_directory(shard).await.is_ok_and(|has| has) {
+                parked = None;
+            }
             let done = match duty {
                 Assignment::Lead { .. } | Assignment::Follow { .. } => {
                     self.perform(shard, duty, &mut members).await
@@ -185,6 +189,12 @@ impl Host {
             // The updates stop when the process shuts down.
             if members.has_changed().is_err() {
                 return;
+            }
+            // The cluster must not wait for a copy that keeps failing.
+            if done.is_ok() || self.open.lock().contains_key(&shard) {
+                (failing_since, parked) = (None, None);
+            } else if failing_since.get_or_insert_with(Instant::now).elapsed() >= RECHECK {
+                parked.get_or_insert_with(|| self.park(shard));
             }
             if let Err(error) = done {
                 let error = format!("{error:#}");
@@ -314,8 +324,18 @@ impl Host {
 
     /// Admits one follower that has caught up as a voter.
     async fn admit(&self, shard: &Shard, newcomers: &[NodeId], voters: BTreeSet<NodeId>) {
+        let is_up = |node: &&NodeId| {
+            self.members
+                .borrow()
+                .replicas_of(shard.id())
+                .any(|it| it.node == **node && it.state == MemberState::Up)
+        };
+        // Two voters tolerate no failure, so a node's second voter waits for the copy of the third.
+        let mut awaits_third = matches!(self.layout, Layout::Node)
+            && voters.len() == 1
+            && newcomers.iter().filter(is_up).count() > 1;
         for node in newcomers {
-            if shard.can_admit(*node).await {
+            if shard.can_admit(*node).await && !std::mem::take(&mut awaits_third) {
                 let change = ReplicaChange::Admit(*node).only_while(voters);
                 if let Err(error) = self.meta.change_replicas(shard.id(), change).await {
                     tracing::debug!(shard = %shard.id(), %node, %error, "could not admit a voter");
