@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use cortex_shard_api::{
-    ShardError, TableDescriptor,
+    ShardError, TableDescriptor, TxnId,
     client::{Access, RequestContext, ScanRowsRequest, ShardClient},
     ids::{NodeId, Term},
     replica::{LogAnswer, ReplicaRole, SILENCE_MIN},
@@ -12,7 +12,7 @@ use tokio::{task::JoinHandle, time::timeout};
 
 use super::{
     crash_replica::{CrashReplica, Disks, dump},
-    insert, int_row, scan_spec, table, write,
+    in_txn, insert, int_row, scan_spec, table, write,
 };
 use crate::{
     Replication, Shard,
@@ -132,6 +132,21 @@ async fn leader_without_a_quorum_applies_nothing() {
     group.time_out(writing).await;
     assert_eq!(group.shard(0).role(), ReplicaRole::Follower);
     assert_eq!(group.n_rows(0).await.expect("a read"), 10);
+}
+
+#[tokio::test]
+async fn validated_commit_outlasts_a_lapse_of_the_lease() -> Result<(), ShardError> {
+    let group = Group::new().await;
+    let leader = group.shard(0);
+    write(leader, in_txn(1, 1), &group.table, insert(vec![int_row(10, 0)])).await?;
+    leader.validate(TxnId(1)).await?;
+    group.clock.advance(SILENCE_MIN);
+    assert!(!leader.is_readable());
+    let (committed, _following) =
+        tokio::join!(leader.commit(TxnId(1)), async { group.follow(1, 0) });
+    committed?;
+    assert_eq!(group.n_rows(0).await?, 11);
+    Ok(())
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ use crate::{
     two_logs::{
         migration_with_killed_gateway, migration_with_new_meta_leader,
         planned_operations_under_commits, rewrite_before_promotion, sequence_before_promotion,
+        switchover_during_slow_stage,
     },
     world::{
         clock::millis,
@@ -69,6 +70,7 @@ scripts! {
     migration_with_killed_gateway: Protection::PendingCommits,
     migration_with_new_meta_leader: Protection::PendingCommits,
     planned_operations_under_commits: Protection::ValidatedCommits,
+    switchover_during_slow_stage: Protection::ValidatedCommits,
     rewrite_before_promotion: Protection::ReplicatedDependencies,
     sequence_before_promotion: Protection::ReplicatedDependencies,
 }

@@ -19,7 +19,7 @@ use crate::{
         administration::{transfer, verify_replicas},
         migrations,
     },
-    world::{clock::millis, disk, history::violation, random, tasks::sleep},
+    world::{clock::millis, disk, history::violation, network, random, tasks::sleep},
 };
 
 /// Counts a shard's entries up to the commit, which follows its copy of the pending commit.
@@ -127,4 +127,22 @@ async fn lag_without_raft() -> Result<Client> {
 async fn fail_over(client: &mut Client) -> Result<()> {
     leader_of(HOME)?.cut_power(UNTIL_HEALED);
     Ok(client.run("SELECT cortex.promote(1)").await.map(drop)?)
+}
+
+/// `HOME` carries the notification and commits last. The other shard answers after the first
+/// validation has expired, and a switchover of `HOME` waits meanwhile.
+pub async fn switchover_during_slow_stage() -> Result<()> {
+    let [mut client, mut operator] = clients();
+    let (slow, gateway) = (leader_of(ShardId(2))?, client.gateway);
+    sleep(3 * SETTLE).await;
+    for sql in ["BEGIN", "UPDATE probes SET n = -1", "NOTIFY probed"] {
+        client.run(sql).await?;
+    }
+    let operate = async {
+        at_entry(ShardId(2), 1, move || network::block(slow, gateway, millis(4500))).await?;
+        transfer(&mut operator, HOME).await
+    };
+    let (transferred, committed) = join(operate, client.run("COMMIT")).await;
+    ensure!(committed.is_ok(), "{DAMAGE}: {committed:?}");
+    transferred
 }
