@@ -79,7 +79,7 @@ impl MetaContact {
         self.0.lock().failed_over.is_some_and(|since| since.elapsed() < REJOIN_WAIT)
     }
 
-    fn is_answering(&self) -> bool {
+    pub(super) fn is_answering(&self) -> bool {
         self.0.lock().answered.is_some_and(|since| since.elapsed() < CONTACT_MAX)
     }
 }

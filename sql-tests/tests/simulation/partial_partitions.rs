@@ -49,13 +49,15 @@ pub async fn with_relays() -> Result<()> {
 
 /// Two leaders fail in turn, while the meta processes are dead, frozen or only reach the gateways.
 pub async fn without_meta_service() -> Result<()> {
+    let (mut client, mut ids) = (Client::of_any_gateway("client"), 100..);
+    client.run("CREATE SEQUENCE outage").await?;
     let metas = process::of_kind(Kind::Meta);
-    match random::within(0..3) {
+    let outage = random::within(0..3);
+    match outage {
         0 => metas.iter().for_each(|meta| meta.kill(UNTIL_HEALED)),
         1 => metas[1..].iter().for_each(|meta| meta.pause(UNTIL_HEALED)),
         _ => separate(&metas, &process::of_kind(Kind::Shard)),
     }
-    let (mut client, mut ids) = (Client::of_any_gateway("client"), 100..);
     for is_killed in [false, true] {
         let leader = process::leader_of(ShardId(1)).context("shard 1 has no leader")?;
         if is_killed {
@@ -64,11 +66,18 @@ pub async fn without_meta_service() -> Result<()> {
             leader.pause(UNTIL_HEALED)
         }
         let begun = clock::now();
+        // A meta leader that shows all voters as down makes statements fail at once.
+        if is_killed && outage < 2 {
+            client.call("nextval('outage')", "int8").await?;
+        }
         for id in ids.by_ref().take(8) {
             let sql = format!("INSERT INTO probes VALUES ({id}, 0) ON CONFLICT DO NOTHING");
             eventually("write", async || Ok(client.run(&sql).await?)).await?;
         }
         ensure!(clock::now() - begun < Duration::from_secs(15), "the failover is late");
+        for sql in ["BEGIN ISOLATION LEVEL REPEATABLE READ", "UPDATE probes SET n = 1", "COMMIT"] {
+            client.run(sql).await?;
+        }
         leader.pause(Duration::ZERO);
         sleep(Duration::from_secs(3)).await;
     }

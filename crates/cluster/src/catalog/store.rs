@@ -192,6 +192,18 @@ impl CatalogStore {
         Ok(store)
     }
 
+    /// Like `refresh`, but returns the cached version without a meta leader. Shards must reject the
+    /// caller's request if that version is outdated.
+    pub async fn refresh_if_reachable(&self) -> Result<Arc<Catalog>, PgError> {
+        if !self.cluster.contact.is_answering() {
+            return Ok(self.current());
+        }
+        match self.refresh().await {
+            Err(error) if is_failover(&error) => Ok(self.current()),
+            refreshed => refreshed,
+        }
+    }
+
     /// Reports the loaded version. After a failure, the report is repeated in the next session.
     async fn report_version(&self, version: u64) {
         if let Err(error) = self.cluster.report(Report::Catalog(version)).await {

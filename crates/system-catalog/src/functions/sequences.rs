@@ -95,7 +95,7 @@ impl Call<'_> {
                 shard: ShardId::META,
                 reason: error.message.clone(),
             };
-            store.refresh().await.map_err(unavailable)
+            store.refresh_if_reachable().await.map_err(unavailable)
         };
         let catalog = ask(ShardId::META, SEQUENCE_WAIT_MAX, refreshed).map_err(shard_error)?;
         Ok(catalog.sequences.get(&sequence.oid).map_or(sequence.home, |found| found.home))
