@@ -288,20 +288,34 @@ impl Cluster {
     /// Describes the lost quorum of a shard, if its replicas cannot elect a leader. The matching
     /// hint is `LOST_QUORUM_HINT`.
     pub fn lost_quorum(&self, shard: ShardId) -> Option<String> {
-        let away: Vec<String> =
-            self.missing_voters(shard)?.iter().map(ToString::to_string).collect();
-        Some(format!(
-            "shard {shard} has lost its quorum: nodes {} are unreachable",
-            away.join(", ")
-        ))
+        let away = self.missing_voters(shard)?;
+        Some(format!("shard {shard} {}", self.describe_lost_quorum(&away)))
+    }
+
+    /// Returns a predicate that lists unreachable voters by ID, and nodes also by name.
+    pub fn describe_lost_quorum(&self, away: &[NodeId]) -> String {
+        let topology = self.topology();
+        let shown = away.iter().map(|id| match topology.as_ref().and_then(|it| it.node_of(*id)) {
+            Some((_, node)) => format!("{id} ({})", node.name),
+            None => id.to_string(),
+        });
+        let (noun, verb) = if away.len() == 1 { ("node", "is") } else { ("nodes", "are") };
+        format!(
+            "has lost its quorum: {noun} {} {verb} unreachable",
+            Vec::from_iter(shown).join(", ")
+        )
     }
 
     /// Returns the unreachable voters of a shard that has lost its quorum.
     pub fn missing_voters(&self, shard: ShardId) -> Option<Vec<NodeId>> {
+        self.missing_voters_in(&self.members.load(), shard)
+    }
+
+    /// Like `missing_voters`, for the given members.
+    pub fn missing_voters_in(&self, members: &Members, shard: ShardId) -> Option<Vec<NodeId>> {
         if self.contact.are_members_rejoining() {
             return None;
         }
-        let members = self.members.load();
         let voters: Vec<&Replica> = members.replicas_of(shard).filter(|it| it.votes).collect();
         let away = voters.iter().filter(|it| it.state == MemberState::Down);
         let mut away: Vec<NodeId> = away.map(|it| it.node).collect();

@@ -135,10 +135,8 @@ impl Problems {
             };
             let followers: Vec<_> = members.replicas_of(shard).filter(|it| !it.leads).collect();
             let Some(leader) = leaders.get(&shard) else {
-                if let Some(nodes) = store.cluster().missing_voters(shard) {
-                    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-                    let predicate =
-                        format!("has lost its quorum: nodes {} are unreachable", nodes.join(", "));
+                if let Some(nodes) = store.cluster().missing_voters_in(members, shard) {
+                    let predicate = store.cluster().describe_lost_quorum(&nodes);
                     let kind = (Severity::Critical, "shard_down");
                     self.add(kind, &subject, &predicate, LOST_QUORUM_HINT, None);
                     continue;

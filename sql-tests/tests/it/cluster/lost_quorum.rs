@@ -38,7 +38,11 @@ fn lost_quorum_and_unreachable_meta_leader_are_critical() -> Result<()> {
         answers("/primary", "200")?;
         cluster.kill(Node::Meta)?;
         answers("/primary", "503")?;
-        answers("/primary?partial", "200")
+        answers("/primary?partial", "200")?;
+
+        cluster.kill(Node::Replica(1))?;
+        await_value(&mut client, &format!("{critical} AND subject = 'shard 1'"), lost)?;
+        await_value(&mut client, "SELECT count(*) FROM cortex.replicas WHERE state = 'up'", "1")
     };
     checked().with_context(|| cluster.logs())
 }
