@@ -43,6 +43,7 @@ use crate::{
         objects::{ObjectsHeld, READERS_KNOWN_AFTER},
     },
     catalog::TableLocks,
+    clock::ANSWER_WAIT,
     elections::{RetryingMeta, is_failover},
     meta_keys,
     moves::record::Records,
@@ -582,7 +583,10 @@ impl CatalogStore {
 
     /// Deletes what crashes left behind. False if a schema change was under way for all of `wait`.
     async fn tidy(&self, wait: Duration) -> Result<bool, PgError> {
-        let Some(_alone) = self.advisory.hold_objects([objects::catalog(false)], wait).await?
+        // After a failover even an attempt waits for the earlier leases, which must not delay a start.
+        let alone = self.advisory.hold_objects([objects::catalog(false)], wait);
+        let Some(_alone) =
+            tokio::time::timeout(wait + ANSWER_WAIT, alone).await.unwrap_or(Ok(None))?
         else {
             return Ok(false);
         };
