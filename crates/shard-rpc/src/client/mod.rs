@@ -203,6 +203,17 @@ impl RemoteShard {
     }
 }
 
+/// Limits a message to one in 10 seconds. Each campaign and each probe has new clients.
+fn is_unlogged(shard: ShardId, reason: &str) -> bool {
+    const PAUSE: Duration = Duration::from_secs(10);
+    static LOGGED: Mutex<Vec<(ShardId, String, std::time::Instant)>> = Mutex::new(Vec::new());
+    let mut logged = LOGGED.lock();
+    logged.retain(|it| it.2.elapsed() < PAUSE);
+    let is_new = !logged.iter().any(|it| it.0 == shard && it.1 == reason);
+    logged.extend(is_new.then(|| (shard, reason.to_owned(), std::time::Instant::now())));
+    is_new
+}
+
 impl Shared {
     fn unavailable(&self, reason: impl Into<String>) -> ShardError {
         ShardError::Unavailable { shard: self.endpoint.shard, reason: reason.into() }
@@ -216,7 +227,7 @@ impl Shared {
             State::Connecting | State::Up(_) => true,
         };
         // A process logs the start and the stop of its own replicas.
-        if is_news && !local::is_own(address) {
+        if is_news && !local::is_own(address) && is_unlogged(self.endpoint.shard, &reason) {
             tracing::warn!(shard = %self.endpoint.shard, reason, "shard cannot be reached");
         }
         self.state.send_replace(State::Down(reason.into()));

@@ -52,7 +52,11 @@ async fn look(address: &str, tls: Option<&TlsConfig>) -> Option<String> {
     let name = rustls::pki_types::ServerName::try_from(NODE_NAME).ok()?;
     let explained = |error: io::Error| {
         let speaks_tls = !matches!(rustls_error(&error), Some(rustls::Error::InvalidMessage(_)));
-        if speaks_tls { refusal(&error) } else { Some("it has no cluster certificate".to_owned()) }
+        if speaks_tls {
+            refusal(&error)
+        } else {
+            Some("it has no cluster certificate, or this is not its cluster port".to_owned())
+        }
     };
     match connector.connect(name, stream).await {
         // The server's first byte shows whether it accepts our certificate.

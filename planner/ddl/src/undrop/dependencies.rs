@@ -32,7 +32,8 @@ impl Ddl<'_> {
         self.authority().require(self.catalog.current_database(), Privileges::CREATE)?;
         self.catalog.put_schema(Schema { home: self.usable_shard(old.home), ..Schema::clone(old) });
         self.restore_privileges(oid, owner)?;
-        self.notice("00000", format!("schema \"{}\" is restored", old.name));
+        let omitted = "without comment and default privileges";
+        self.notice("00000", format!("schema \"{}\" is restored, {omitted}", old.name));
         self.schema(&old.name)
     }
 
@@ -112,7 +113,7 @@ impl Ddl<'_> {
         if is_taken(&ty.name) {
             ty.name = naming::choose(&ty.name, None, "restored", is_taken);
         }
-        self.notice("00000", format!("type \"{}\" is restored", ty.name));
+        self.notice("00000", format!("type \"{}\" is restored, without comment", ty.name));
         self.catalog.put_type(ty);
         self.restore_privileges(oid, owner)
     }
