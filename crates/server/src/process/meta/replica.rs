@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::AtomicBool};
 use anyhow::Result;
 use cortex_cluster::remote::{LeaderSlot, LockHandover};
 use cortex_shard_api::{ShardId, cluster::Identity, ids::Term};
-use cortex_shard_node::{Shard, ShardConfig};
+use cortex_shard_node::{Shard, ShardConfig, release_shard};
 use cortex_shard_rpc::server::Shards;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
@@ -99,6 +99,16 @@ impl MetaReplica {
         if let Err(error) = self.process.hand_over().await {
             tracing::warn!(error = format!("{error:#}"), "could not switch over before shutdown");
         }
+    }
+
+    /// Like `close`, and waits until the directory may be moved.
+    pub async fn release(self) -> Result<()> {
+        let shard = self.process.shard.lock().clone();
+        self.close().await?;
+        if let Some(shard) = shard {
+            release_shard(shard).await?;
+        }
+        Ok(())
     }
 
     pub async fn close(self) -> Result<()> {

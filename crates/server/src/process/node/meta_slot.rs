@@ -102,7 +102,9 @@ impl MetaSlot {
             {
                 return Ok(());
             }
-            self.close().await?;
+            if let Some(replica) = self.running.take() {
+                replica.release().await?;
+            }
             retire_meta(&self.data_dir)?;
             self.stored = None;
             say("the meta replica of this node is removed");
