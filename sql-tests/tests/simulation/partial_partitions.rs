@@ -19,7 +19,7 @@ use crate::{
 
 const UNTIL_HEALED: Duration = Duration::from_secs(600);
 
-fn separate(these: &[&Process], those: &[&Process]) {
+pub fn separate(these: &[&Process], those: &[&Process]) {
     for one in these {
         for other in those {
             network::block(one, other, UNTIL_HEALED);

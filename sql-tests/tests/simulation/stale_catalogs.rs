@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cortex_shard_api::ShardId;
+use cortex_shard_api::{Oid, ShardId, client::ShardClient, descriptor::Fence};
+use futures::channel::oneshot;
 
 use crate::{
-    client::Client,
+    client::{Client, integers},
+    cluster::{self, eventually},
+    faults,
+    partial_partitions::{UNTIL_HEALED, separate},
     world::{
         network,
         process::{self, Kind},
-        tasks::sleep,
+        tasks::{sleep, spawn_in},
     },
 };
 
@@ -19,7 +23,8 @@ pub async fn run() -> Result<()> {
     let mut stale = Client::new("stale", gateways[0]);
     let mut other = Client::new("other", gateways[1]);
     after_pause(&mut stale, &mut other).await?;
-    after_one_way_partition(&mut stale, &mut other).await
+    after_one_way_partition(&mut stale, &mut other).await?;
+    after_retried_deletion(&mut other).await
 }
 
 /// The first statement after a pause finds a table that was created meanwhile.
@@ -46,4 +51,21 @@ async fn after_one_way_partition(stale: &mut Client, other: &mut Client) -> Resu
     let rows = stale.run("SELECT 1 FROM pg_class WHERE relname = 'after_partition'").await?;
     ensure!(rows.len() == 1, "the gateway still has its old catalog");
     Ok(())
+}
+
+/// The shards are unreachable when the storage of a dropped table is due for deletion.
+async fn after_retried_deletion(client: &mut Client) -> Result<()> {
+    let oid = client.run("SELECT 'in_string'::regclass::oid::int8").await?;
+    let fence = Fence::Shape { table: Oid(integers(&oid, 0)[0] as u32), version: u32::MAX };
+    client.run("DROP TABLE in_string").await?;
+    process::of_kind(Kind::Shard).iter().for_each(|it| it.kill(Duration::from_secs(15)));
+    eventually("fence the dropped table", async || {
+        let leader = process::leader_of(ShardId(1)).context("shard 1 has no leader")?;
+        let shard = leader.replica(ShardId(1)).context("shard 1 is closed")?;
+        let (done, fences) = oneshot::channel();
+        spawn_in(leader, async move { drop(done.send(shard.fences().await)) });
+        ensure!(fences.await??.contains(&fence), "the fence is missing");
+        Ok(())
+    })
+    .await
 }

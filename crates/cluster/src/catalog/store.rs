@@ -52,7 +52,7 @@ use crate::{
 /// Maximum number of fences in one request to a shard.
 pub const FENCES_PER_REQUEST: usize = 1000;
 
-/// The pauses between attempts to delete storage double up to this limit, at which the attempts end.
+/// The pause between attempts to delete storage doubles. The attempts end at this limit.
 const DROP_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Identifiers reserved at a time: more than any statement takes, few enough to waste at a restart.
@@ -583,7 +583,7 @@ impl CatalogStore {
 
     /// Deletes what crashes left behind. False if a schema change was under way for all of `wait`.
     async fn tidy(&self, wait: Duration) -> Result<bool, PgError> {
-        // After a failover even an attempt waits for the earlier leases, which must not delay a start.
+        // After a failover, any attempt waits for the earlier leases. That must not delay a start.
         let alone = self.advisory.hold_objects([objects::catalog(false)], wait);
         let Some(_alone) =
             tokio::time::timeout(wait + ANSWER_WAIT, alone).await.unwrap_or(Ok(None))?
@@ -679,8 +679,7 @@ pub(super) fn drop_later(
 ) {
     let (cluster, version) = (Arc::downgrade(&store.cluster), store.version());
     tokio::spawn(async move {
-        let (mut pause, mut tables, mut done) =
-            (delay, Some(tables), BTreeSet::from([ShardId::META]));
+        let (mut pause, mut rotated, mut done) = (delay, None, BTreeSet::from([ShardId::META]));
         while pause < DROP_PAUSE_MAX {
             tokio::time::sleep(pause).await;
             pause = Duration::from_secs(1).max(2 * pause);
@@ -690,26 +689,24 @@ pub(super) fn drop_later(
             if hold.is_some_and(|hold| hold.version >= version) {
                 break;
             }
-            let fences = match tables.take() {
-                Some(tables) => dropped_fences::rotate(&cluster, &*meta, version, &tables).await,
-                None => Vec::new(),
-            };
-            let shards = cluster.shards.all();
+            if rotated.is_none() {
+                rotated = Some(dropped_fences::rotate(&cluster, &*meta, version, &tables).await);
+            }
+            let (shards, fences) = (cluster.shards.all(), rotated.as_deref().unwrap_or_default());
             for (id, shard) in shards.iter() {
                 if done.contains(id) {
                     continue;
                 }
-                if let Err(error) = drop_on(&*meta, &**shard, version, storages.clone()).await {
-                    tracing::debug!(shard = %id, %error, "could not delete dropped storage; retrying");
-                    continue;
-                }
-                done.insert(*id);
-                for fences in fences.chunks(FENCES_PER_REQUEST) {
-                    if let Err(error) =
-                        shard.fence(&RequestContext::default(), fences.to_vec()).await
-                    {
-                        tracing::debug!(shard = %id, %error, "could not update the fences of dropped tables");
+                let deleted = async {
+                    drop_on(&*meta, &**shard, version, storages.clone()).await?;
+                    for fences in fences.chunks(FENCES_PER_REQUEST) {
+                        shard.fence(&RequestContext::default(), fences.to_vec()).await?;
                     }
+                    Ok::<_, ShardError>(())
+                };
+                match deleted.await {
+                    Ok(()) => _ = done.insert(*id),
+                    Err(error) => tracing::debug!(shard = %id, %error, "could not delete storage"),
                 }
             }
             if shards.keys().all(|id| done.contains(id)) {
