@@ -10,7 +10,7 @@ use crate::{
     client::{Client, integers},
     cluster::{self, eventually},
     faults,
-    partial_partitions::{UNTIL_HEALED, separate},
+    partial_partitions::separate,
     world::{
         network,
         process::{self, Kind},
@@ -24,6 +24,7 @@ pub async fn run() -> Result<()> {
     let mut other = Client::new("other", gateways[1]);
     after_pause(&mut stale, &mut other).await?;
     after_one_way_partition(&mut stale, &mut other).await?;
+    without_meta_service(&mut stale, &mut other).await?;
     after_retried_deletion(&mut other).await
 }
 
@@ -51,6 +52,27 @@ async fn after_one_way_partition(stale: &mut Client, other: &mut Client) -> Resu
     let rows = stale.run("SELECT 1 FROM pg_class WHERE relname = 'after_partition'").await?;
     ensure!(rows.len() == 1, "the gateway still has its old catalog");
     Ok(())
+}
+
+/// A snapshot never omits a table, and a revoked privilege is not used.
+async fn without_meta_service(stale: &mut Client, other: &mut Client) -> Result<()> {
+    for sql in ["CREATE ROLE reader", "GRANT SELECT ON probes TO reader", "SET ROLE reader"] {
+        stale.run(sql).await?;
+    }
+    separate(&[stale.gateway], &process::of_kind(Kind::Meta));
+    sleep(Duration::from_secs(4)).await;
+    let read = async |client: &mut Client, level: &str| {
+        client.run(format!("BEGIN ISOLATION LEVEL {level}, READ ONLY")).await?;
+        let is_served = client.run("SELECT n FROM probes WHERE id = 1").await.is_ok();
+        client.run("ROLLBACK").await.map(|_| is_served)
+    };
+    ensure!(read(stale, "REPEATABLE READ").await?, "a current catalog is rejected");
+    other.run("CREATE TABLE unseen (id int PRIMARY KEY)").await?;
+    ensure!(!read(stale, "REPEATABLE READ").await?, "the snapshot lacks a table");
+    other.run("REVOKE SELECT ON probes FROM reader").await?;
+    ensure!(!read(stale, "READ COMMITTED").await?, "a revoked privilege is used");
+    faults::heal();
+    cluster::check_serving().await
 }
 
 /// The shards are unreachable when the storage of a dropped table is due for deletion.

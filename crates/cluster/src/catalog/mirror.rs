@@ -20,7 +20,7 @@ use cortex_shard_api::{
     client::{MetaWrite, ShardClient},
     version::is_spoken_by_all,
 };
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::timeout;
 
 use super::{
@@ -225,6 +225,16 @@ pub(super) async fn restore(store: &CatalogStore, is_forced: bool) -> Result<Hea
         }
     }
     Err(ShardError::MetaConflict.into())
+}
+
+/// Returns true if every data shard has a mirror, and none is newer than the cached catalog.
+pub(super) async fn confirms_cache(store: &CatalogStore) -> Result<bool, PgError> {
+    // Followers do not serve their mirrors.
+    if store.cluster().is_standby() {
+        return Ok(false);
+    }
+    let mirrors = try_join_all(store.data_shards().into_iter().map(|it| find(store, it))).await?;
+    Ok(mirrors.iter().all(|(version, shard)| has_mirror(&**shard) && *version <= store.version()))
 }
 
 /// Returns the version of a shard's mirror.

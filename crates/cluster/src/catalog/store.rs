@@ -205,6 +205,21 @@ impl CatalogStore {
         }
     }
 
+    /// Like `refresh`. Without a meta leader, returns the cached version unless a shard has a newer
+    /// one. No fence reports a new table, which a dump would silently omit.
+    pub async fn refresh_or_confirm(&self) -> Result<Arc<Catalog>, PgError> {
+        if self.cluster.contact.is_answering() {
+            match self.refresh().await {
+                Err(error) if is_failover(&error) => {}
+                refreshed => return refreshed,
+            }
+        }
+        if Box::pin(mirror::confirms_cache(self)).await? {
+            return Ok(self.current());
+        }
+        self.refresh().await
+    }
+
     /// Reports the loaded version. After a failure, the report is repeated in the next session.
     async fn report_version(&self, version: u64) {
         if let Err(error) = self.cluster.report(Report::Catalog(version)).await {

@@ -43,7 +43,7 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
         allows_writes && may_need_validation(&session.settings, session.transaction.as_ref());
     for _ in 0..ATTEMPTS {
         let store = &session.gateway.store;
-        let catalog = store.seen_from(session.database, store.refresh_if_reachable().await?);
+        let catalog = store.seen_from(session.database, store.refresh_or_confirm().await?);
         let tables: Vec<_> = catalog.tables.values().map(|it| it.descriptor.clone()).collect();
         // Rows that have expired by now stay invisible.
         let statement_micros = now_micros();
