@@ -21,7 +21,7 @@ use crate::{
 
 /// A transaction of this size reserves its space while it grows. Otherwise some shards could commit
 /// their part of a load, and others reject theirs.
-const LARGE_BYTES: u64 = 1 << 20;
+pub(crate) const LARGE_BYTES: u64 = 1 << 20;
 
 /// Writers wait only for compactions that run. If those keep failing, new rows are rejected at this
 /// height, far below the 261 runs that a manifest can list.
@@ -160,15 +160,5 @@ impl Space {
                 }
             }
         })
-    }
-
-    /// Like `reserve`, for a transaction that is still writing.
-    pub(crate) async fn reserve_if_large(
-        &self,
-        storage: &dyn Storage,
-        held: &CommitSpace,
-        bytes: u64,
-    ) -> Result<(), ShardError> {
-        if bytes < LARGE_BYTES { Ok(()) } else { self.reserve(storage, held, bytes).await }
     }
 }

@@ -190,7 +190,8 @@ impl Volume {
         let (mut account, added) = (self.account.lock(), bytes.saturating_sub(reservation.bytes));
         let is_granted = added == 0 && reservation.bytes > 0;
         if !is_granted && !self.fits(&mut account, reservation.purpose, added, bytes) {
-            if reservation.purpose == Purpose::Commit {
+            // No deletion makes room for more than the volume.
+            if reservation.purpose == Purpose::Commit && bytes < account.size {
                 account.refused = Some((Instant::now(), added));
             }
             return false;
@@ -262,5 +263,15 @@ mod tests {
         drop((held, one));
         set_free(5);
         assert!(other.reserve(Purpose::Commit, 5 * GB).is_some());
+    }
+
+    #[test]
+    fn reservation_larger_than_the_volume_is_no_shortage() {
+        let volume = Volume { id: 0, path: PathBuf::new(), account: Arc::default() };
+        volume.account.lock().note((10 * GB, 100 * GB));
+        assert!(volume.reserve(Purpose::Commit, 200 * GB).is_none());
+        assert_eq!(volume.shortage(), 0);
+        assert!(volume.reserve(Purpose::Commit, 20 * GB).is_none());
+        assert_eq!(volume.account.lock().refused.map(|it| it.1), Some(20 * GB));
     }
 }

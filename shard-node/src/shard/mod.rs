@@ -584,7 +584,8 @@ impl Shard {
         // This is the last reference to the transaction. Release its locks if this future is
         // dropped before the commit is queued.
         let mut abandon = AbandonOnDrop { shard: self, txn: Some(txn.clone()) };
-        self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes).await?;
+        let reserved = self.core.space.reserve(&*self.core.storage, &txn.space, n_bytes);
+        context.until_canceled(reserved).await??;
         context.until_canceled(self.stage(&txn)).await??;
         let _drain = match fences.is_empty() {
             true => None,

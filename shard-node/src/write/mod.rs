@@ -129,7 +129,10 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
         None => return Err(internal(shard, "a write outside of a transaction must commit itself")),
     };
     let n_bytes = txn.writes.read().log_bytes();
-    shard.core.space.reserve_if_large(&*shard.core.storage, &txn.space, n_bytes).await?;
+    if n_bytes >= crate::space::LARGE_BYTES {
+        let reserved = shard.core.space.reserve(&*shard.core.storage, &txn.space, n_bytes);
+        context.until_canceled(reserved).await??;
+    }
     shard.attach_base(&txn, context.base)?;
     let is_all = commit && txn.state.lock().used.is_empty();
     let mut undo = Undo::new(shard, &txn, context.mark, is_own);
