@@ -3,7 +3,10 @@
 //! Voters can confirm a leader without the meta service. Before the voters change, a *hold* takes
 //! that ability from half of them, so outdated voters never form a majority (docs/adr/0045).
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use cortex_shard_api::{
     ShardId,
@@ -24,7 +27,7 @@ const HOLD_WAIT: Duration = Duration::from_secs(3);
 struct Hold<'a> {
     service: &'a MetaService,
     key: (ShardId, u64),
-    /// After a write with an unknown outcome the cached voters may be outdated, so the hold stays.
+    /// After a write with an unknown outcome, the hold stays until `end_abandoned_holds`.
     is_writing: bool,
 }
 
@@ -39,6 +42,10 @@ impl Hold<'_> {
         Hold { service, key, is_writing: false }
     }
 
+    fn finish_write(&mut self) {
+        self.is_writing = false;
+    }
+
     /// A voter with a later term may have confirmed a leader that is not recorded yet.
     fn is_acknowledged(&self, Transition { old, new, .. }: &Transition) -> bool {
         let state = self.service.state.lock();
@@ -49,12 +56,28 @@ impl Hold<'_> {
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
-        if !self.is_writing {
-            let mut state = self.service.state.lock();
+        let mut state = self.service.state.lock();
+        if self.is_writing {
+            state.abandoned_holds.push(self.key);
+        } else {
             state.holds.remove(&self.key);
             state.revision += 1;
             drop(state);
             self.service.changed();
+        }
+    }
+}
+
+impl MetaService {
+    /// Stores the cached voters again after a write with an unknown outcome, and ends its hold.
+    pub async fn end_abandoned_holds(self: &Arc<MetaService>) -> Result<(), ClusterError> {
+        loop {
+            let Some(key) = self.state.lock().abandoned_holds.pop() else { return Ok(()) };
+            let mut hold = Hold { service: self, key, is_writing: true };
+            if self.state.lock().replicas.contains_key(&key.0) {
+                self.connect().change_shard(key.0, |_, _| Ok(())).await?;
+            }
+            hold.finish_write();
         }
     }
 }
@@ -119,7 +142,7 @@ impl MetaSession {
         })
         .await?;
         if let Some(hold) = &mut hold {
-            hold.is_writing = false;
+            hold.finish_write();
         }
         Ok(())
     }

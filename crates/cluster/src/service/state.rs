@@ -38,6 +38,8 @@ pub(super) struct State {
     pub(super) has_nodes: bool,
     /// The terms that replicas have acknowledged, for each of `Members::holds`.
     pub(super) holds: BTreeMap<(ShardId, u64), BTreeMap<NodeId, Term>>,
+    /// The holds whose change may or may not be stored.
+    pub(super) abandoned_holds: Vec<(ShardId, u64)>,
     pub(super) locks: BTreeMap<ClusterLock, Holder>,
     pub(super) queues: BTreeMap<ClusterLock, VecDeque<u64>>,
     pub(super) next: u64,

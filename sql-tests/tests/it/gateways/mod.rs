@@ -1,6 +1,7 @@
 //! Tests with several gateways on the same shards in one process: concurrent schema changes and
 //! writes, and gateway crashes.
 
+mod holds;
 mod joins;
 mod mortal;
 mod partial_commit;

@@ -24,7 +24,7 @@ const LATER: Versions = Versions { oldest: 13, newest: 14 };
 /// Key of the membership header record.
 const HEAD: [u8; 2] = [2, 0];
 
-async fn serve(meta: &Arc<dyn ShardClient>) -> Result<Arc<MetaService>> {
+pub(super) async fn serve(meta: &Arc<dyn ShardClient>) -> Result<Arc<MetaService>> {
     let here = Here { node: Identity([1; 16]), address: "meta:1".to_owned(), term: Term(1) };
     MetaService::open_at(meta.clone(), here, false).await.map_err(|error| anyhow!("{error}"))
 }
@@ -44,7 +44,7 @@ async fn make_before(meta: &Arc<dyn ShardClient>) -> Result<()> {
 }
 
 /// Joins a process, which stays a member until the result is dropped.
-async fn join(
+pub(super) async fn join(
     service: &Arc<MetaService>,
     role: Role,
     node: u8,

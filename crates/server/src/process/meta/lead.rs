@@ -180,6 +180,9 @@ async fn maintain(service: Arc<MetaService>, shard: Arc<Shard>, known: MetaProce
     if let Err(error) = service.record_meta_positions().await {
         tracing::debug!(%error, "could not store the positions of the meta processes");
     }
+    if let Err(error) = service.end_abandoned_holds().await {
+        tracing::debug!(%error, "could not undo an interrupted change of voters");
+    }
     let newcomers: Vec<_> = known.newcomers().collect();
     for node in newcomers {
         if !shard.can_admit(node).await {
