@@ -39,7 +39,8 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 /// How long a promoted replica may take to start serving.
 pub const LEAD_MAX: Duration = Duration::from_secs(10);
 
-/// Terms that a forced promotion leaves to the unreachable majority, which may have elected leaders.
+/// Terms that a forced promotion leaves to the unreachable majority, which may have elected
+/// leaders.
 const TERMS_SKIPPED: u64 = 1000;
 
 pub const POLL: Duration = Duration::from_millis(5);

@@ -149,8 +149,8 @@ impl Maintenance {
                     view.skipped(),
                 )?;
                 for entry in entries(table, &row, &key, false, &eval)? {
-                    // An index that was built during the move lacks the entry, and a unique entry may
-                    // have become another row's.
+                    // An index that was built during the move lacks the entry, and a unique entry
+                    // may have become another row's.
                     let is_stored = complete[entry.index]
                         || snapshot.get(Keyspace::Index, &entry.key).map_err(failed)?.as_ref()
                             == Some(&entry.value);

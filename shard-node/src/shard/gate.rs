@@ -60,8 +60,8 @@ enum Access {
     /// A leader that has its lease before the request. A success is returned even if the lease has
     /// ended since, because the request has taken effect.
     LeaderEffect,
-    /// Like `LeaderEffect`. The transaction is rolled back if the gate refuses its commit. A validated
-    /// writer needs no lease.
+    /// Like `LeaderEffect`. The transaction is rolled back if the gate refuses its commit. A
+    /// validated writer needs no lease.
     Commit(TxnId),
     /// A follower, for read-only gateways, or else like `Leader`.
     FollowerOrLeader,
@@ -272,10 +272,13 @@ impl Shard {
             let is_follower = self.core.replica_state.role() == ReplicaRole::Follower;
             access = if is_follower { Access::AnyReplica } else { Access::Leader };
         }
-        // Another shard may have committed already, and the quorum of the commit proves the leadership.
-        let is_validated = matches!(access, Access::Commit(txn) if self.core.validated.contains(txn) && self.core.leads_in(tenure));
+        // Another shard may have committed already. The commit's quorum proves the leadership.
+        let is_exempt = |txn| {
+            self.core.check_lease(tenure).is_ok()
+                || self.core.validated.contains(txn) && self.core.leads_in(tenure)
+        };
         if access != Access::AnyReplica
-            && !is_validated
+            && !matches!(access, Access::Commit(txn) if is_exempt(txn))
             && let Err(error) = self.await_lease(tenure).await
         {
             if let Access::Commit(txn) = access

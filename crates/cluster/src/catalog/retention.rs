@@ -215,8 +215,8 @@ impl Retention {
         }
         let _publishing = store.lock_ddl(None).await?;
         let base = store.current();
-        // A table that was restored and dropped again has the same ID. If another gateway has removed
-        // one of the records, it has handled the same shortage.
+        // A table that was restored and dropped again has the same ID. If another gateway has
+        // removed one of the records, it has handled the same shortage.
         let remains = |record: &Arc<DroppedTable>| {
             base.dropped.get(&record.id).is_some_and(|it| it.order() == record.order())
         };

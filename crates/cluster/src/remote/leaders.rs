@@ -91,12 +91,12 @@ impl RemoteMeta {
                 let is_silent = shared.is_silent.load(Ordering::Relaxed);
                 let limit = if is_silent { META_SILENCE_MIN } else { LEADERLESS_MIN };
                 let (earlier, mut addresses) = (std::mem::take(&mut since), BTreeSet::new());
-                for Leader { shard, node, .. } in Leader::all(&known) {
+                let down =
+                    known.replicas.iter().filter(|it| it.leads && it.state == MemberState::Down);
+                let leaderless = BTreeSet::from_iter(down.map(|it| it.shard));
+                for Leader { shard, .. } in Leader::all(&known) {
                     let voters = || known.replicas_of(shard).filter(|it| it.votes);
-                    if is_silent
-                        || found.contains(shard)
-                        || voters().any(|it| it.node == node && it.state == MemberState::Down)
-                    {
+                    if is_silent || found.contains(shard) || leaderless.contains(&shard) {
                         let begun = earlier.get(&shard).copied().unwrap_or_else(Instant::now);
                         since.insert(shard, begun);
                         if begun.elapsed() >= limit {

@@ -1,8 +1,8 @@
 //! Carries the session of a shard process that cannot reach the meta leader.
 //!
 //! Otherwise one broken link would show the process as down, and hide changes of the replicas from
-//! it. Meta followers and shard processes forward its requests, over one hop. Gateways use no relay,
-//! because they also read the meta shard itself.
+//! it. Meta followers and shard processes forward its requests, over one hop. Gateways use no
+//! relay, because they also read the meta shard itself.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -52,8 +52,9 @@ use crate::{
 
 const LOCKS_PER_REQUEST: usize = 512;
 
-/// So many rows are locked before the first of them is written, unless they are wide. A statement of
-/// one round meets any concurrent change before it uses a sequence value, which a retry cannot undo.
+/// So many rows are locked before the first of them is written, unless they are wide. A statement
+/// of one round meets any concurrent change before it uses a sequence value, which a retry cannot
+/// undo.
 const ROWS_PER_ROUND: usize = 10_000;
 
 /// A round also ends at this size of its new rows. The large values of its old rows are read in

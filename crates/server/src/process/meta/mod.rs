@@ -77,7 +77,8 @@ struct MetaProcess {
     address: String,
     /// Addresses of `--join` of a meta process.
     join_addresses: Vec<String>,
-    /// Addresses of `--join` of a node. They may have no meta replica, or one whose address changed.
+    /// Addresses of `--join` of a node. They may have no meta replica, or one whose address
+    /// changed.
     seeds: Vec<String>,
     peers: Peers,
     /// ID that a leader gave this process. The log has an obsolete one if the process was removed.

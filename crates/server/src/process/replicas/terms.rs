@@ -1,7 +1,7 @@
 //! Begins the terms of a leader. Without Raft, it obtains them from the meta service.
 //!
-//! A replica leads only in a term that the members have assigned to it since the replica was opened.
-//! It never resumes the term in which it led before a restart.
+//! A replica leads only in a term that the members have assigned to it since the replica was
+//! opened. It never resumes the term in which it led before a restart.
 
 use std::{convert::Infallible, time::Duration};
 
