@@ -30,6 +30,7 @@ use tempfile::TempDir;
 
 use crate::{
     backup::{done, program},
+    limits::value,
     passwords::ask_with_password,
 };
 
@@ -192,6 +193,25 @@ fn node_adopts_the_directory_of_the_previous_release() -> Result<()> {
 fn node_adopts_every_released_directory() -> Result<()> {
     for format in formats("embedded.tar.gz")? {
         adopt(&format, |target| ask(&format, target, &["embedded", "killed"]))?;
+    }
+    Ok(())
+}
+
+/// The archive holds a killed node with commit receipts and an expired retained table.
+#[test]
+fn released_node_opens_with_its_retained_tables() -> Result<()> {
+    for format in formats("node.tar.gz")? {
+        Nodes::test(|nodes| {
+            unpack(&format.join("node.tar.gz"), &nodes.data_dir("a"))?;
+            nodes.start("a")?;
+            let mut client = nodes.await_ready("a")?;
+            client.simple("SELECT pg_sleep(1)")?;
+            client.simple("SELECT cortex.undrop('dropped')")?;
+            let sql = "SELECT concat_ws(' ', count(*), sum(id),
+                (SELECT count(*) FROM cortex.partial_commits)) FROM kept JOIN dropped USING (id)";
+            assert_eq!(value(&mut client, sql)?, "100 5050 0");
+            Ok(())
+        })?;
     }
     Ok(())
 }

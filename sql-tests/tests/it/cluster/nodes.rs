@@ -334,6 +334,10 @@ fn placement_keeps_the_fault_tolerance_and_leaves_a_failing_target() -> Result<(
         let failing =
             "SELECT count(*) FROM cortex.rebalance_status() WHERE error LIKE '%could not copy%'";
         await_value(&mut client, failing, "1")?;
+        client.simple("SELECT cortex.rebalance_stop()")?;
+        await_value(&mut client, &format!("{failing} AND phase <> 'aborted'"), "0")?;
+        client.simple("SELECT cortex.decommission('c', wait => false, force => true)")?;
+        await_value(&mut client, failing, "1")?;
         nodes.kill("d");
         nodes.start("f")?;
         nodes.await_ready("f")?;
