@@ -127,7 +127,8 @@ fn invalid_name(text: &str, hint: &str) -> PgError {
 fn with_remedy(error: PgError, record: &DroppedTable) -> PgError {
     let hint = match error.code.0 {
         "23503" => "Restore the referenced rows first, or pass validate => false.",
-        "23502" | "23505" | "23514" if record.is_truncated => {
+        "23505" if record.is_truncated => "Restore the rows as a separate table with new_name.",
+        "23502" | "23514" if record.is_truncated => {
             "Restore the rows as a separate table with new_name and validate => false."
         }
         "23502" | "23514" => "Pass validate => false, and correct the rows afterwards.",

@@ -120,6 +120,26 @@ fn storage_is_deleted_by_expiry_purge_and_drop_database() -> Result<()> {
     run(&mut client, "SELECT cortex.undrop('expired') -> 42P01\nSELECT count(*) FROM kept -> 1")
 }
 
+#[test]
+fn documented_recipe_restores_only_the_last_version_of_each_table() -> Result<()> {
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/undrop.md"))?;
+    let recipe = page.split("```text").find_map(|it| it.split_once("\\gexec")).expect("a recipe").0;
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple(RETAIN)?;
+    run(
+        &mut client,
+        "CREATE SCHEMA shop; CREATE TABLE shop.a AS SELECT 0 AS id
+        DROP TABLE shop.a; CREATE TABLE shop.a AS SELECT 1 AS id
+        TRUNCATE shop.a; INSERT INTO shop.a VALUES (2)
+        DROP SCHEMA shop CASCADE",
+    )?;
+    for call in client.simple(recipe)?.text().into_iter().flatten().flatten() {
+        client.simple(&call)?;
+    }
+    run(&mut client, "TABLE shop.a -> 2")
+}
+
 /// Runs a test on two shards, of which the second has a volume of 256 MB at the given path.
 fn with_small_volume(test: impl FnOnce(&ClusterServer, &Path) -> Result<()>) -> Result<()> {
     if !Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|it| it.status.success()) {
