@@ -67,6 +67,9 @@ pub struct Node {
     pub name: String,
     pub zone: Option<String>,
     pub state: NodeState,
+    /// ID of the node's gateway since its last start.
+    #[serde(default)]
+    pub gateway: Option<u32>,
     /// Identity of the node's last meta replica. Each assignment has a new one, and so a new vote.
     meta: Option<Identity>,
     keeps_meta: bool,

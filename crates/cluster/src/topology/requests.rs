@@ -190,6 +190,7 @@ pub async fn register(
             NodeState::Active | NodeState::Decommissioning => {}
         }
         (node.name, node.zone) = (name.to_owned(), zone.map(str::to_owned));
+        node.gateway = Some(cluster.number());
         Ok(())
     };
     cluster.update_topology(&mut change).await

@@ -10,7 +10,7 @@ use cortex_cluster::{Cluster, catalog::CatalogStore, clock::ANSWER_WAIT, topolog
 use cortex_shard_api::{
     ShardError, ShardId, StorageId, TableDescriptor,
     client::ShardClient,
-    cluster::{MemberState, Members},
+    cluster::{MemberState, Members, Role},
     replica::{FollowerStatus, ReplicaStatus},
     usage::StorageUsage,
 };
@@ -46,6 +46,15 @@ async fn probe_members(cluster: &Cluster) -> Members {
         });
     }
     let down = BTreeSet::from_iter(join_all(probes).await.into_iter().flatten());
+    let nodes = members.processes.iter().filter(|it| down.contains(&it.address));
+    let gateways = nodes.filter_map(|it| cluster.topology()?.nodes.get(&it.node)?.gateway);
+    for id in gateways {
+        let listed = members.members.iter_mut().map(|it| (it.role, it.id, &mut it.state));
+        listed
+            .chain(members.speakers.iter_mut().map(|it| (it.role, it.id, &mut it.state)))
+            .filter(|it| (it.0, it.1) == (Role::Gateway, id))
+            .for_each(|it| *it.2 = MemberState::Down);
+    }
     let states = members
         .replicas
         .iter_mut()

@@ -176,8 +176,10 @@ pub async fn nodes(store: &CatalogStore, rows: &mut Rows) -> Result<(), ValueErr
     let number = |version: u32| Datum::Int4(version as i32);
     for speaker in &members.speakers {
         let speaks = speaker.speaks;
-        let topology = topology.as_ref().filter(|_| speaker.role != Role::Gateway);
-        let node = topology.and_then(|it| it.node_of(NodeId(speaker.id))).map(|(_, it)| it);
+        let node = topology.as_ref().and_then(|topology| match speaker.role {
+            Role::Gateway => topology.nodes.values().find(|it| it.gateway == Some(speaker.id)),
+            _ => topology.node_of(NodeId(speaker.id)).map(|(_, it)| it),
+        });
         let state = match node.map(|it| it.state).filter(|_| speaker.state == MemberState::Up) {
             Some(NodeState::Decommissioning) => "decommissioning".to_owned(),
             Some(NodeState::Decommissioned) => "decommissioned".to_owned(),

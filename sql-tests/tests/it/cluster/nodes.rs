@@ -170,6 +170,12 @@ fn node_with_a_wiped_disk_holds_nothing_until_it_is_refilled() -> Result<()> {
             nodes.kill(host);
         }
         nodes.await_status(wiped, "/readiness", "503")?;
+        let up = "SELECT string_agg(DISTINCT coalesce(name, role), ' ') FROM cortex.nodes
+            WHERE state = 'up'";
+        await_value(&mut client, up, wiped)?;
+        let fixes = "SELECT count(*) || ' ' || count(fix) FROM cortex.problems
+            WHERE kind = 'node_down'";
+        await_value(&mut client, fixes, "2 0")?;
         nodes.kill(wiped);
         ensure!(nodes.run(wiped, "cortexdb check data")?.contains("shard 1: intact"));
         nodes.run(wiped, "cortexdb recover data")?;

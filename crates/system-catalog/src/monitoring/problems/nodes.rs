@@ -18,6 +18,15 @@ fn rebalance() -> Option<String> {
     Some("SELECT cortex.rebalance_start()".to_owned())
 }
 
+/// Returns true if half of the voters of any shard are down.
+fn lacks_quorum(members: &Members) -> bool {
+    members.replicas.chunk_by(|one, other| one.shard == other.shard).any(|replicas| {
+        let voters = replicas.iter().filter(|it| it.votes);
+        let n_down = voters.clone().filter(|it| it.state == MemberState::Down).count();
+        n_down > 0 && 2 * n_down >= voters.count()
+    })
+}
+
 impl Problems {
     pub(super) fn of_nodes(&mut self, topology: &Topology, members: &Members) {
         if topology.replication_factor.is_none() {
@@ -74,6 +83,9 @@ impl Problems {
             let predicate = "was replaced by a node without its data";
             let hint = "Put its data directory back, or copy its replicas again.";
             self.add((Warning, "node_replaced"), &subject, predicate, hint, rebalance());
+        } else if lacks_quorum(members) {
+            let hint = "Restart the node. A decommission needs the quorum of each shard.";
+            self.add((Warning, "node_down"), &subject, "is down", hint, None);
         } else {
             let hint = "Restart the node. Decommission it only if it is permanently lost.";
             let fix =
