@@ -223,7 +223,9 @@ const tests = {
       ),
     ]);
     await open("Cluster");
-    for (const { shard_id, leader } of await sql("SELECT shard_id, leader FROM cortex.shards")) {
+    const leaders = `SELECT shard_id, coalesce(node_name, node_id::text) AS leader
+                     FROM cortex.replicas WHERE shard_id > 0 AND role <> 'follower'`;
+    for (const { shard_id, leader } of await sql(leaders)) {
       await see(`Node ${leader}`, region(`Shard ${shard_id}`).locator(".leader"));
     }
     await see("100% copied", region("Moves").getByRole("row", { name: "console_logs" }));
@@ -571,10 +573,10 @@ const tests = {
     const { killed, verified } = await (await demo()).json();
     await see("The failover took");
     await region(`Shard ${killed.shard}`)
-      .locator(".leader", { hasNotText: `Node ${killed.node}` })
+      .locator(".leader", { hasNotText: `Node ${killed.name}` })
       .waitFor();
     await inspect("failover");
-    await see(`Node ${killed.node} restarted`);
+    await see(`Node ${killed.name} restarted`);
     await until(
       "more writes are verified",
       async () => (await (await demo()).json()).verified > verified,

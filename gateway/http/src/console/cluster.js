@@ -50,7 +50,7 @@ function replicaRow(replica) {
       title,
     },
     icon(leads(replica) ? "leader" : "follower"),
-    h("b", {}, `Node ${replica.node_id}`),
+    h("b", {}, `Node ${replica.node_name ?? replica.node_id}`),
     h("span", {}, replica.role),
     replica.state === "up" ? h("small", {}, remark) : state(replica.state),
   );
@@ -125,11 +125,12 @@ function shardCards(shards, replicas, now) {
 /** @param {Row[]} nodes @param {Row[]} replicas */
 function processTable(nodes, replicas) {
   const held = (/** @type {Row} */ node) =>
-    replicas.filter(
-      (it) =>
-        node.role !== "gateway" &&
-        it.node_id === node.node_id &&
-        (it.shard_id === 0) === (node.role === "meta process"),
+    replicas.filter((it) =>
+      node.name
+        ? it.node_name === node.name
+        : node.role !== "gateway" &&
+          it.node_id === node.node_id &&
+          (it.shard_id === 0) === (node.role === "meta process"),
     );
   const chip = (/** @type {Row} */ it) =>
     h(
@@ -143,10 +144,10 @@ function processTable(nodes, replicas) {
     [
       [
         "Process",
-        (it) => h("b", {}, `${it.role === "gateway" ? "Gateway" : "Node"} ${it.node_id}`),
+        (it) => h("b", {}, `${it.role === "gateway" ? "Gateway" : "Node"} ${it.name ?? it.node_id}`),
         "nowrap",
       ],
-      ["Type", (it) => it.role, "nowrap"],
+      ["Type", (it) => (it.zone ? `${it.role} in ${it.zone}` : it.role), "nowrap"],
       [
         "Address",
         (it) => (it.address ? h("code", {}, it.address) : h("span", "muted", "in this process")),
@@ -166,7 +167,7 @@ function progress(move) {
   const share = isCopied ? 1 : Math.min(1, Number(move.bytes) / Number(move.bytes_total) || 0);
   const details = [
     `${percent(share)} copied`,
-    bytes(move.bytes),
+    move.bytes != null && bytes(move.bytes),
     !move.ended_at && Number(move.lag_bytes) > 0 && `lag ${bytes(move.lag_bytes)}`,
     move.remaining_seconds > 0 && `${seconds(move.remaining_seconds)} left`,
   ];
@@ -189,15 +190,15 @@ async function renderMoves() {
   if (!moves.length) return empty("No rows have moved between shards.");
   return table(
     [
-      ["Move", (it) => it.move],
+      ["Move", (it) => it.move ?? "–"],
       ["Subject", (it) => h("span", { title: it.reason }, it.subject)],
-      ["Shards", (it) => `${it.from_shard} → ${it.to_shard}`, "nowrap"],
+      ["Shards", (it) => [...new Set([it.from_shard, it.to_shard])].join(" → "), "nowrap"],
       ["Phase", (it) => state(it.phase)],
       ["Rows", (it) => count(it.rows), "number"],
       ["Progress", progress, "progress"],
     ],
     moves,
-    (it) => it.move,
+    (it) => it.move ?? it.subject,
   );
 }
 
@@ -223,9 +224,10 @@ export function clusterPage() {
   const map = panel(async () => {
     const [shards, replicas, nodes, now] = await Promise.all([
       sql("SELECT shard_id, state, tables, rows, bytes, term FROM cortex.shards ORDER BY shard_id"),
-      sql("SELECT * FROM cortex.replicas ORDER BY shard_id, node_id"),
+      sql("SELECT * FROM cortex.replicas ORDER BY shard_id, node_name, node_id"),
       sql(
-        "SELECT role, node_id, address, state FROM cortex.nodes ORDER BY role = 'gateway', node_id",
+        `SELECT * FROM cortex.nodes WHERE name IS NULL OR role = 'node'
+         ORDER BY role = 'gateway', name, node_id`,
       ),
       // The map is useful without the load.
       sample().catch(() => null),

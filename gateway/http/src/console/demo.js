@@ -31,7 +31,7 @@ function timeline(killed) {
     [
       killed,
       killed
-        ? `Killed node ${killed.node}, the leader of shard ${killed.shard}`
+        ? `Killed node ${killed.name}, the leader of shard ${killed.shard}`
         : "The leader's process is killed",
     ],
     [
@@ -42,7 +42,7 @@ function timeline(killed) {
     ],
     [
       killed?.is_restarted,
-      killed?.is_restarted ? `Node ${killed.node} restarted` : "The process restarts after 10 s",
+      killed?.is_restarted ? `Node ${killed.name} restarted` : "The process restarts after 10 s",
     ],
   ];
   const current = killed ? steps.findIndex(([isDone]) => !isDone) : -1;

@@ -14,6 +14,8 @@ const SHOWN = 100;
 const INTERVAL_MS = 15_000;
 /** A table is marked if its largest part exceeds the mean by this factor. */
 const SKEW_HIGH = 1.5;
+/** A few rows are always uneven. */
+const SKEW_BYTES_MIN = 1 << 16;
 
 // A sum without an unreachable shard would look like lost rows, so it is NULL.
 const TABLES = `
@@ -34,7 +36,8 @@ const nameOf = (row) => [h("span", "muted", `${row.schema_name}.`), h("b", {}, r
 /** @param {Row} row */
 function skew(row) {
   if (row.skew === null) return "–";
-  return badge(`${Number(row.skew).toFixed(2)}×`, row.skew > SKEW_HIGH ? "warning" : "neutral");
+  const isHigh = row.skew > SKEW_HIGH && row.size >= SKEW_BYTES_MIN;
+  return badge(`${Number(row.skew).toFixed(2)}×`, isHigh ? "warning" : "neutral");
 }
 
 /** @param {Row} row */

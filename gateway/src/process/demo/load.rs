@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
-use super::nodes::Nodes;
+use super::nodes::{NAMES, Nodes};
 
 const SET_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(40);
@@ -41,6 +41,7 @@ struct State {
 
 struct Killed {
     node: i32,
+    name: &'static str,
     shard: i32,
     at: Instant,
     failover: Option<Duration>,
@@ -207,6 +208,7 @@ impl Demo for Load {
         let killed = killed.as_ref().map(|it| {
             json!({
                 "node": it.node,
+                "name": it.name,
                 "shard": it.shard,
                 "seconds_ago": it.at.elapsed().as_secs_f64(),
                 "failover_seconds": it.failover.map(|it| it.as_secs_f64()),
@@ -237,8 +239,14 @@ impl Demo for Load {
             "a process is still down"
         );
         self.nodes.kill(process);
-        state.killed =
-            Some(Killed { node, shard, at: Instant::now(), failover: None, is_restarted: false });
+        state.killed = Some(Killed {
+            node,
+            name: NAMES[process],
+            shard,
+            at: Instant::now(),
+            failover: None,
+            is_restarted: false,
+        });
         tokio::spawn(self.clone().recover(process));
         Ok(())
     }

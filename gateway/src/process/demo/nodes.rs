@@ -17,6 +17,8 @@ use parking_lot::Mutex;
 
 const N_NODES: usize = 3;
 
+pub(super) const NAMES: [&str; N_NODES] = ["a", "b", "c"];
+
 enum Order {
     Start(usize),
     Kill(usize),
@@ -113,12 +115,12 @@ fn kill(child: &mut Option<Child>) {
 }
 
 fn spawn(directory: &Path, addresses: &[String], node: usize) -> Result<Child> {
-    let name = format!("node-{}", node + 1);
+    let name = NAMES[node];
     let log =
         File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["node", "--join", &addresses.join(","), "--cluster-listen", &addresses[node]]);
-    command.args(["--name", &name, "--zone", &format!("zone-{}", node + 1), "--data-dir", &name]);
+    command.args(["--name", name, "--zone", &format!("zone-{}", node + 1), "--data-dir", name]);
     command.args(["--listen", "127.0.0.1:0", "--http", "off"]).current_dir(directory);
     for (name, _) in
         std::env::vars_os().filter(|it| it.0.as_encoded_bytes().starts_with(b"CORTEX_"))
