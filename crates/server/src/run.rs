@@ -192,7 +192,7 @@ pub enum Signals {
 }
 
 impl Signals {
-    pub(crate) fn new() -> Result<Signals> {
+    pub fn new() -> Result<Signals> {
         if let Some(system) = simulation::system() {
             return Ok(Signals::Simulated(system.terminate_signal()));
         }
@@ -203,7 +203,7 @@ impl Signals {
         })
     }
 
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         self.next_is_terminate().await;
     }
 

@@ -100,11 +100,10 @@ impl Load {
         Session { gateway: self.gateway, name, client: None }
     }
 
-    /// Creates the cluster and loads the data.
+    /// Loads the data.
     pub async fn set_up(&self) -> Result<()> {
         let mut session = self.session("demo setup");
         let work = async {
-            self.nodes.init().await?;
             while session.count("SELECT 1").await.is_none() {
                 sleep(PAUSE * 5).await;
             }

@@ -15,7 +15,7 @@ use cortex_server::{
         control,
         control::{HTTP_DEFAULT, Settings},
     },
-    run::{console_url, reachable},
+    run::{Signals, console_url, reachable},
 };
 use cortex_telemetry::say;
 
@@ -34,11 +34,16 @@ pub async fn run(flags: DemoFlags) -> Result<()> {
     };
     let address = tokio::net::lookup_host(&listen).await.ok().and_then(|mut it| it.next());
     let address = address.with_context(|| format!("could not resolve {listen}"))?;
+    let mut signals = Signals::new()?;
     let nodes = Arc::new(Nodes::start()?);
     say(format_args!(
         "starting a demo cluster in {}; Ctrl-C deletes it",
         nodes.directory().display()
     ));
+    tokio::select! {
+        created = nodes.init() => created.context("could not create the cluster")?,
+        () = signals.next() => return Ok(()),
+    }
     let config = GatewayConfig {
         listen,
         advertise: None,

@@ -45,6 +45,8 @@ impl Nodes {
             .context("could not create a temporary directory")?;
         let addresses = (0..N_NODES).map(|_| free_address()).collect::<Result<Vec<_>>>()?;
         let (directory, known) = (files.path().to_owned(), addresses.clone());
+        // A restarted gateway replaces the member with its address.
+        let sql = (0..N_NODES).map(|_| free_address()).collect::<Result<Vec<_>>>()?;
         let (orders, received) = mpsc::channel();
         // A child is killed when the thread that started it ends, so one thread starts them all.
         let parent = thread::Builder::new().name("demo".to_owned()).spawn(move || {
@@ -52,7 +54,7 @@ impl Nodes {
             for order in (0..known.len()).map(Order::Start).chain(received) {
                 match order {
                     Order::Start(node) => {
-                        let started = spawn(files.path(), &known, node);
+                        let started = spawn(files.path(), &known, &sql[node], node);
                         children[node] = started
                             .inspect_err(|error| {
                                 say(format_args!("could not start a process: {error:#}"))
@@ -114,14 +116,14 @@ fn kill(child: &mut Option<Child>) {
     }
 }
 
-fn spawn(directory: &Path, addresses: &[String], node: usize) -> Result<Child> {
+fn spawn(directory: &Path, addresses: &[String], sql: &str, node: usize) -> Result<Child> {
     let name = NAMES[node];
     let log =
         File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["node", "--join", &addresses.join(","), "--cluster-listen", &addresses[node]]);
     command.args(["--name", name, "--zone", &format!("zone-{}", node + 1), "--data-dir", name]);
-    command.args(["--listen", "127.0.0.1:0", "--http", "off"]).current_dir(directory);
+    command.args(["--listen", sql, "--http", "off"]).current_dir(directory);
     for (name, _) in
         std::env::vars_os().filter(|it| it.0.as_encoded_bytes().starts_with(b"CORTEX_"))
     {

@@ -34,7 +34,8 @@ INSERT INTO products
 SELECT n,
     (ARRAY['Red', 'Blue', 'Green', 'Black', 'White', 'Yellow', 'Gray'])[1 + n % 7] || ' '
         || (ARRAY['steel', 'bamboo', 'canvas', 'ceramic', 'oak'])[1 + n % 5] || ' '
-        || (ARRAY['mug', 'lamp', 'chair', 'backpack', 'bottle', 'desk', 'bowl', 'tent', 'shelf'])[1 + n % 9],
+        || (ARRAY['mug', 'lamp', 'chair', 'backpack', 'bottle', 'desk', 'bowl', 'tent', 'shelf'])[1 + n % 9]
+        || ' ' || n,
     (ARRAY['kitchen', 'home', 'office', 'outdoor', 'outdoor', 'office', 'kitchen', 'outdoor', 'home'])[1 + n % 9],
     5 + n * 37 % 19500 / 100.0,
     array_agg(round((sin((1 + n % 9) * d * 1.7) + 0.4 * cos((1 + n % 5) * d * 2.3)
