@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use cortex_shard_api::{
     ShardError,
     client::ShardClient,
@@ -55,12 +56,30 @@ pub struct MetaProcesses {
     pub version: u32,
 }
 
+/// Cache of `MetaProcesses::logged`. A meta process reads the members many times per second.
+#[derive(Default)]
+pub struct LoggedMetas {
+    entries: Option<Vec<(Bytes, Bytes)>>,
+    decoded: MetaProcesses,
+}
+
+impl LoggedMetas {
+    pub fn read(&mut self, shard: &Shard) -> Result<MetaProcesses, ShardError> {
+        let entries = shard.logged_meta(&[PREFIX])?;
+        if self.entries.as_ref() != Some(&entries) {
+            self.decoded = MetaProcesses::of(Records::parse(&entries)?);
+            self.entries = Some(entries);
+        }
+        let mut known = self.decoded.clone();
+        known.positions.retain(|_, position| position.term >= epoch_of(shard.term()));
+        Ok(known)
+    }
+}
+
 impl MetaProcesses {
     /// Reads the members from a replica's log, including uncommitted changes, as Raft requires.
     pub fn logged(shard: &Shard) -> Result<MetaProcesses, ShardError> {
-        let mut known = MetaProcesses::of(Records::parse(&shard.logged_meta(&[PREFIX])?)?);
-        known.positions.retain(|_, position| position.term >= epoch_of(shard.term()));
-        Ok(known)
+        LoggedMetas::default().read(shard)
     }
 
     /// Reads the members from a replica's state, without uncommitted changes.

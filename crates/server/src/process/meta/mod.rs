@@ -21,7 +21,7 @@ use anyhow::{Context, Result, anyhow};
 use cortex_cluster::{
     MetaService,
     catalog::store::bootstrap,
-    metas::MetaProcesses,
+    metas::{LoggedMetas, MetaProcesses},
     promotion::promote,
     remote,
     remote::{Contacts, LeaderSlot},
@@ -81,6 +81,7 @@ struct MetaProcess {
     /// changed.
     seeds: Vec<String>,
     peers: Peers,
+    logged: Mutex<LoggedMetas>,
     /// ID that a leader gave this process. The log has an obsolete one if the process was removed.
     joined_as: Mutex<Option<NodeId>>,
     /// True once the process has fetched entries, which hide that its directory was outdated.
@@ -351,7 +352,7 @@ impl MetaProcess {
 
     /// Reads the members from the log, and passes them on to the shard and to `peers`.
     fn refresh(&self, shard: &Shard) -> Result<MetaProcesses> {
-        let known = MetaProcesses::logged(shard)?;
+        let known = self.logged.lock().read(shard)?;
         let node = self.node(&known);
         if let Some(node) = node {
             shard.set_node(node);
@@ -378,7 +379,7 @@ impl MetaProcess {
     /// Returns the registered meta processes; none during a full copy.
     fn contacts(&self) -> Contacts {
         let shard = self.shard.lock().clone();
-        let known = shard.and_then(|it| MetaProcesses::logged(&it).ok()).unwrap_or_default();
+        let known = shard.and_then(|it| self.logged.lock().read(&it).ok()).unwrap_or_default();
         let metas = known.all.into_iter().map(|(_, address)| address).collect();
         Contacts {
             cluster: self.cluster,

@@ -74,6 +74,7 @@ impl MetaReplica {
             peers: Peers::new(RemoteShards::new(cluster, caller, tls.as_ref())),
             joined_as: Mutex::default(),
             has_followed: AtomicBool::new(false),
+            logged: Mutex::default(),
             tls,
             config,
             shard: Mutex::new(Some(shard.clone())),
