@@ -162,16 +162,16 @@ states! {
     DATA_CORRUPTED = "XX001";
 }
 
-/// Hint for an unreachable meta process.
-const META_DOWN_HINT: &str = "Rows can still be read and written. Restart the meta process. If \
-    it is permanently lost, promote an asynchronous follower with SELECT cortex.promote(0), or, \
-    if Raft has lost its quorum, run \"cortexdb recover\" on a survivor.";
+/// Hint for an unreachable meta shard.
+const META_DOWN_HINT: &str = "Rows can still be read and written. Restart the nodes or meta \
+    processes that are down. If they are permanently lost, run \"cortexdb recover\" on a survivor. \
+    Without Raft, run SELECT cortex.promote(0) instead.";
 
 /// Hint for a shard that has lost the majority of its voters.
 pub const LOST_QUORUM_HINT: &str = "Restart one of these nodes. If they are permanently lost, \
     run cortex.promote(shard, force => true), which discards commits that only they had, and \
     remove them with cortex.remove_replica. \
-    For shard 0, run \"cortexdb recover\" on a survivor.";
+    For shard 0, run \"cortexdb recover\" on a survivor. If no replica is left, restore a backup.";
 
 /// Hint for a shard that is down.
 pub const SHARD_DOWN_HINT: &str = "Restart the shard and retry. Statements that do not need this \
