@@ -64,6 +64,11 @@ fn planned_switchovers_of_nodes_spare_locks_and_long_transactions() -> Result<()
 }
 
 #[test]
+fn returning_meta_replica_finds_a_leader_that_joined_meanwhile() -> Result<()> {
+    check_on(Layout::Nodes, nodes::new_meta_leader_during_outage, &seeds(0..1)?)
+}
+
+#[test]
 fn asynchronous_promotion_keeps_older_rows() -> Result<()> {
     check(promotions::run, &seeds(FIXED_SEEDS)?)
 }

@@ -1,9 +1,9 @@
 //! Finds the meta processes through any meta or shard process of the cluster.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use cortex_shard_api::cluster::{ClusterError, Identity, Join};
-use cortex_shard_rpc::{CallError, Service, ServiceClient};
+use cortex_shard_rpc::{CallError, ClientConfig, Service, ServiceClient};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,18 @@ pub struct Contacts {
 /// Returns the service that sends the contacts to starting processes.
 pub fn serve_contacts(contacts: impl Fn() -> Contacts + Send + Sync + 'static) -> Service {
     Service::new(SERVICE).unary("contacts", move |(): ()| std::future::ready(contacts()))
+}
+
+/// Returns all meta addresses of `cluster` that the processes at `addresses` know.
+pub async fn find_metas(
+    addresses: &BTreeSet<String>,
+    config: &ClientConfig,
+    cluster: Identity,
+) -> BTreeSet<String> {
+    let places = addresses.iter().filter_map(|it| ServiceClient::new(it, config).ok()).collect();
+    // The first answer may be outdated, so all processes get time to answer.
+    let found = ask(places, None).await.into_iter().flatten();
+    found.filter(|it| it.cluster == cluster).flat_map(|it| it.metas).collect()
 }
 
 impl Shared {

@@ -1,6 +1,7 @@
 //! A meta process that follows a leader, or campaigns while there is none.
 
 use std::{
+    convert::Infallible,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -9,7 +10,7 @@ use anyhow::{Context, Result};
 use cortex_cluster::{
     metas::{MetaProcesses, epoch_of},
     promotion::ANSWER_WAIT,
-    remote::RemoteMeta,
+    remote::{RemoteMeta, find_metas},
 };
 use cortex_shard_api::{
     ShardId,
@@ -24,13 +25,16 @@ use cortex_telemetry::say;
 use tokio::time::{sleep, timeout};
 
 use super::{MetaProcess, PAUSE, TICK, failed, follower, join, peers::Peer};
-use crate::process::{elections, repair};
+use crate::process::{client_config, elections, repair};
 
 /// Time for the first join after a start. The leader may need this follower for its lease.
 const FIRST_JOIN_WAIT: Duration = Duration::from_millis(700);
 
 /// Interval at which a process repeats a warning that needs an operator.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which a follower without a leader asks for the current meta processes.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl MetaProcess {
     /// Follows and campaigns until this process leads or its shard is replaced.
@@ -39,8 +43,28 @@ impl MetaProcess {
             elected = self.stand_for_election(&shard) => return elected,
             promoted = self.await_promotion(&shard) => return promoted,
             apart = self.replicate(&shard) => apart?,
+            never = self.discover(&shard) => match never {},
         };
         self.replace(shard, node, &leader).await
+    }
+
+    /// Finds a leader that joined after the last entry of this replica's log.
+    async fn discover(&self, shard: &Shard) -> Infallible {
+        let config = client_config(self.tls.as_ref());
+        loop {
+            sleep(DISCOVERY_INTERVAL).await;
+            if let Some(leader) = self.leader(shard) {
+                if self.contacts().metas.contains(&leader.address) {
+                    self.discovered.lock().clear();
+                }
+                continue;
+            }
+            let mut asked = self.peers.addresses();
+            // A node also receives the members without its meta replica.
+            asked.insert(self.address.clone());
+            let found = find_metas(&asked, &config, self.cluster).await;
+            self.discovered.lock().extend(found);
+        }
     }
 
     /// Keeps the voters current, and returns when the shard has begun to lead.

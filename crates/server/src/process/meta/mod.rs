@@ -80,6 +80,8 @@ struct MetaProcess {
     /// Addresses of `--join` of a node. They may have no meta replica, or one whose address
     /// changed.
     seeds: Vec<String>,
+    /// Meta addresses from other processes, until the log names the leader.
+    discovered: Mutex<BTreeSet<String>>,
     peers: Peers,
     logged: Mutex<LoggedMetas>,
     /// ID that a leader gave this process. The log has an obsolete one if the process was removed.
@@ -369,8 +371,9 @@ impl MetaProcess {
         let seeds = self.seeds.iter().filter(|_| follows && !voters.is_empty());
         let others = known.all.iter().filter(|(other, _)| is_other(other));
         let addresses = others.map(|(_, address)| address).chain(&self.join_addresses).chain(seeds);
-        let addresses: BTreeSet<String> =
-            addresses.filter(|address| **address != self.address).cloned().collect();
+        let mut addresses: BTreeSet<String> = addresses.cloned().collect();
+        addresses.extend(self.discovered.lock().iter().filter(|_| follows).cloned());
+        addresses.remove(&self.address);
         let is_silent = !known.voters.is_empty() && shard.leader_silence() > SILENCE_MIN / 2;
         self.peers.watch(addresses, follows && (is_silent || self.leader(shard).is_none()));
         Ok(known)

@@ -65,6 +65,11 @@ impl Peers {
         }
     }
 
+    /// Returns the polled addresses.
+    pub fn addresses(&self) -> BTreeSet<String> {
+        self.tasks.lock().keys().cloned().collect()
+    }
+
     /// Returns the processes that have answered lately.
     pub fn reachable(&self) -> Vec<Peer> {
         let answers = self.shared.answers.lock();

@@ -71,6 +71,7 @@ impl MetaReplica {
             address,
             join_addresses,
             seeds,
+            discovered: Mutex::default(),
             peers: Peers::new(RemoteShards::new(cluster, caller, tls.as_ref())),
             joined_as: Mutex::default(),
             has_followed: AtomicBool::new(false),
