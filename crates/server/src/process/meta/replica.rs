@@ -1,6 +1,9 @@
 //! Starts and stops a replica of the meta shard, in a meta process or in a node.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use anyhow::Result;
 use cortex_cluster::remote::{LeaderSlot, LockHandover};
@@ -8,10 +11,14 @@ use cortex_shard_api::{ShardId, cluster::Identity, ids::Term};
 use cortex_shard_node::{Shard, ShardConfig, release_shard};
 use cortex_shard_rpc::server::Shards;
 use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{MetaProcess, Peers, RemoteShards, copy, follower};
+use super::{MetaProcess, Peers, RemoteShards, TICK, copy, follower};
 use crate::config::NodeTls;
+
+/// A replacement of the shard has failed after this time, and the copy does not open.
+const REPLACEMENT_WAIT: Duration = Duration::from_secs(40);
 
 /// The parts of its process that a meta replica uses. `MetaProcess` describes the fields.
 #[derive(Clone)]
@@ -105,7 +112,15 @@ impl MetaReplica {
 
     /// Like `close`, and waits until the directory may be moved.
     pub async fn release(self) -> Result<()> {
-        let shard = self.process.shard.lock().clone();
+        // A copy that replaces the shard uses the directory while the process has no shard.
+        let begun = Instant::now();
+        let shard = loop {
+            let shard = self.process.shard.lock().clone();
+            if shard.is_some() || begun.elapsed() > REPLACEMENT_WAIT {
+                break shard;
+            }
+            sleep(TICK).await;
+        };
         self.close().await?;
         if let Some(shard) = shard {
             release_shard(shard).await?;
