@@ -64,8 +64,8 @@ fn planned_switchovers_of_nodes_spare_locks_and_long_transactions() -> Result<()
 }
 
 #[test]
-fn returning_meta_replica_finds_a_leader_that_joined_meanwhile() -> Result<()> {
-    check_on(Layout::Nodes, nodes::new_meta_leader_during_outage, &seeds(0..1)?)
+fn returning_node_finds_a_meta_leader_that_joined_meanwhile() -> Result<()> {
+    check_on(Layout::Nodes, nodes::new_meta_leader_during_outage, &seeds(0..2)?)
 }
 
 #[test]

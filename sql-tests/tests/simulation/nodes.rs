@@ -10,7 +10,9 @@ use futures::{channel::oneshot, future::join};
 use crate::{
     client::{Client, integers, is_true},
     cluster::{self, DATA_SHARDS, eventually},
-    faults, scenario,
+    faults,
+    partial_partitions::separate,
+    runner, scenario,
     workloads::administration::transfer,
     world::{
         clock::{self, millis},
@@ -79,20 +81,25 @@ pub async fn under_faults() -> Result<()> {
     .await
 }
 
-/// The new meta leader is neither in the log of the returning node nor in its `--join`.
+/// The new meta leader is neither in the log, the members nor `--join` of the returning node.
 pub async fn new_meta_leader_during_outage() -> Result<()> {
     let leader = process::leader_of(ShardId::META).context("there is no meta leader")?;
     let [absent, leaving, spare] = leader.peers()[..] else { unreachable!("there are four nodes") };
     let [mut operator, mut client] = ["operator", "client"].map(|it| Client::new(it, leader));
     let decommission = format!("SELECT cortex.decommission('{leaving}')");
     let voter = format!("shard_id = 0 AND votes AND node_name = '{spare}'");
-    // The moves start because the cluster notices a power loss only after some seconds.
-    absent.cut_power(Duration::MAX);
+    // The moves start because the cluster notices these faults only after some seconds.
+    match runner::SEED.get() % 2 {
+        0 => absent.cut_power(Duration::MAX),
+        _ => separate(&[absent], &absent.peers()),
+    }
     let transfer = eventually("transfer the meta leadership", async || {
         let node = *cluster::nodes(&mut client, &voter).await?.first().context("no new voter")?;
         Ok(client.run(format!("SELECT cortex.transfer(0, {node})")).await?)
     });
     join(operator.run(&decommission), transfer).await.1?;
+    // The open connections of the absent node time out, and lose their packets.
+    sleep(millis(10_000)).await;
     faults::heal();
     eventually("decommission", async || Ok(operator.run(&decommission).await?)).await?;
     cluster::check_serving().await

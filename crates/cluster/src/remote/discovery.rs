@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 use cortex_shard_api::cluster::{ClusterError, Identity, Join};
 use cortex_shard_rpc::{CallError, ClientConfig, Service, ServiceClient};
 use futures::{StreamExt, stream::FuturesUnordered};
+use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use super::Shared;
 use crate::replica_set::refused;
@@ -17,6 +19,9 @@ const SINCE: u32 = 14;
 
 /// Longest time by which a frozen process delays the start of another process.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
+
+/// Interval at which a process without a meta leader asks for the current meta processes.
+pub const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A process's knowledge of its cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,12 +47,31 @@ pub async fn find_metas(
     cluster: Identity,
 ) -> BTreeSet<String> {
     let places = addresses.iter().filter_map(|it| ServiceClient::new(it, config).ok()).collect();
+    metas_known_to(places, Some(cluster)).await
+}
+
+async fn metas_known_to(places: Vec<ServiceClient>, cluster: Option<Identity>) -> BTreeSet<String> {
     // The first answer may be outdated, so all processes get time to answer.
     let found = ask(places, None).await.into_iter().flatten();
-    found.filter(|it| it.cluster == cluster).flat_map(|it| it.metas).collect()
+    found.filter(|it| Some(it.cluster) == cluster).flat_map(|it| it.metas).collect()
 }
 
 impl Shared {
+    /// Returns once there are more than `n_known` places. The leader may have joined the cluster
+    /// while this member was unreachable.
+    pub(super) async fn await_new_place(&self, join: &Join, n_known: usize) {
+        while self.places.lock().len() == n_known {
+            sleep(DISCOVERY_INTERVAL).await;
+            let mut asked = self.places.lock().clone();
+            // All known meta processes may have been replaced.
+            let other = self.replicas.lock().choose(&mut rand::rng()).map(|it| it.address.clone());
+            asked.extend(other.and_then(|it| ServiceClient::new(&it, &self.config).ok()));
+            for address in metas_known_to(asked, join.cluster).await {
+                self.add_place(&address);
+            }
+        }
+    }
+
     /// Learns the addresses of the meta processes. Returns the cluster to join, if it is known.
     pub(super) async fn discover(&self, join: &Join) -> Result<Option<Identity>, ClusterError> {
         let places = self.places.lock().clone();

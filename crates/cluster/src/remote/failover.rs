@@ -127,7 +127,13 @@ impl Shared {
 
     async fn rejoin_directly(&self, join: &Join, except: Option<&str>) -> Session {
         loop {
-            match self.find_leader(join, Search::Persistent, except).await {
+            let n_places = self.places.lock().len();
+            let found = tokio::select! {
+                biased;
+                found = self.find_leader(join, Search::Persistent, except) => found,
+                () = self.await_new_place(join, n_places) => continue,
+            };
+            match found {
                 Ok(session) => return session,
                 Err(error) => tracing::error!(%error, "could not rejoin the cluster; retrying"),
             }

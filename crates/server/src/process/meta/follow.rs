@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use cortex_cluster::{
     metas::{MetaProcesses, epoch_of},
     promotion::ANSWER_WAIT,
-    remote::{RemoteMeta, find_metas},
+    remote::{DISCOVERY_INTERVAL, RemoteMeta, find_metas},
 };
 use cortex_shard_api::{
     ShardId,
@@ -32,9 +32,6 @@ const FIRST_JOIN_WAIT: Duration = Duration::from_millis(700);
 
 /// Interval at which a process repeats a warning that needs an operator.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Interval at which a follower without a leader asks for the current meta processes.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl MetaProcess {
     /// Follows and campaigns until this process leads or its shard is replaced.
