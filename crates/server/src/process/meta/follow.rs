@@ -250,9 +250,10 @@ impl MetaProcess {
 
     /// Campaigns whenever the leader is silent. Returns when this process is elected.
     async fn stand_for_election(&self, shard: &Shard) -> Result<()> {
-        let mut warned = None;
+        let (mut suspected, mut warned) = (None, None);
         loop {
             elections::await_timeout(shard).await;
+            let earlier = suspected.take();
             let (known, ours) = (self.refresh(shard)?, shard.replica_status().await?);
             if self.node(&known).is_some_and(|node| known.voters.contains(&node)) {
                 match self.electors(&known, &ours) {
@@ -264,7 +265,9 @@ impl MetaProcess {
                         }
                     }
                     Err(why) if warned.as_ref() == Some(&why) => {}
-                    Err(why) => say(warned.insert(why)),
+                    Err(why) if earlier.as_ref() == Some(&why) => say(warned.insert(why)),
+                    // Just after a switchover, a status can be older than the stored position.
+                    Err(why) => suspected = Some(why),
                 }
             }
             elections::back_off().await;
