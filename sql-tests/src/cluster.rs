@@ -420,6 +420,18 @@ impl ClusterServer {
         let process = self.process_id(node)?.with_context(|| format!("{node} is not running"))?;
         let sent = Command::new("kill").args(["-s", name, &process.to_string()]).status()?;
         ensure!(sent.success(), "kill -s {name} {node}");
+        // The other threads keep serving until the scheduler runs the one that receives SIGSTOP.
+        let is_running = || {
+            let stat = std::fs::read_to_string(format!("/proc/{process}/stat"));
+            stat.is_ok_and(|it| {
+                it.rsplit_once(") ").is_some_and(|it| !it.1.starts_with(['T', 'Z']))
+            })
+        };
+        let since = Instant::now();
+        while name == "STOP" && is_running() {
+            ensure!(since.elapsed() < STOP_TIMEOUT, "{node} was not suspended");
+            thread::sleep(Duration::from_millis(1));
+        }
         Ok(())
     }
 
