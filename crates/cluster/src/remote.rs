@@ -42,7 +42,7 @@ use tokio::{sync::watch, task::AbortHandle};
 use self::failover::{Search, keep};
 pub use self::{
     claims::Claims,
-    discovery::{Contacts, DISCOVERY_INTERVAL, find_metas, serve_contacts},
+    discovery::{Contacts, DISCOVERY_INTERVAL, announce_leader, find_metas, serve_contacts},
     leaders::{confirm_leader, serve_leaders},
     lock_handover::LockHandover,
     relay::serve_relay,

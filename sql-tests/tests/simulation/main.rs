@@ -69,6 +69,11 @@ fn returning_node_finds_a_meta_leader_that_joined_meanwhile() -> Result<()> {
 }
 
 #[test]
+fn returning_voter_and_new_voter_serve_as_a_majority() -> Result<()> {
+    check_on(Layout::Nodes, nodes::majority_of_returning_and_new_voter, &seeds(0..2)?)
+}
+
+#[test]
 fn asynchronous_promotion_keeps_older_rows() -> Result<()> {
     check(promotions::run, &seeds(FIXED_SEEDS)?)
 }

@@ -81,8 +81,11 @@ pub async fn under_faults() -> Result<()> {
     .await
 }
 
-/// The new meta leader is neither in the log, the members nor `--join` of the returning node.
-pub async fn new_meta_leader_during_outage() -> Result<()> {
+/// Makes the spare node a meta voter and the leader, while another voter is unreachable. The new
+/// leader is neither in the log, the members nor `--join` of the absent node.
+///
+/// Returns the old leader, the absent node and the node that is being decommissioned.
+async fn replace_meta_leader_during_outage() -> Result<[&'static Process; 3]> {
     let leader = process::leader_of(ShardId::META).context("there is no meta leader")?;
     let [absent, leaving, spare] = leader.peers()[..] else { unreachable!("there are four nodes") };
     let [mut operator, mut client] = ["operator", "client"].map(|it| Client::new(it, leader));
@@ -100,9 +103,41 @@ pub async fn new_meta_leader_during_outage() -> Result<()> {
     join(operator.run(&decommission), transfer).await.1?;
     // The open connections of the absent node time out, and lose their packets.
     sleep(millis(10_000)).await;
+    Ok([leader, absent, leaving])
+}
+
+pub async fn new_meta_leader_during_outage() -> Result<()> {
+    let [leader, _, leaving] = replace_meta_leader_during_outage().await?;
     faults::heal();
+    let mut operator = Client::new("operator", leader);
+    let decommission = format!("SELECT cortex.decommission('{leaving}')");
     eventually("decommission", async || Ok(operator.run(&decommission).await?)).await?;
     cluster::check_serving().await
+}
+
+/// The returning voter and the new voter are a majority. The first knows only dead processes.
+pub async fn majority_of_returning_and_new_voter() -> Result<()> {
+    let [leader, absent, leaving] = replace_meta_leader_during_outage().await?;
+    let mut operator = Client::new("operator", leader);
+    let of_leaving = format!("shard_id = 0 AND node_name = '{leaving}'");
+    for node in cluster::nodes(&mut operator, &of_leaving).await? {
+        operator.run(format!("SELECT cortex.remove_replica(0, {node}, force => true)")).await?;
+    }
+    faults::heal();
+    leaving.may_fail.set(true);
+    for dead in [leader, leaving] {
+        dead.kill(Duration::MAX);
+    }
+    await_service(absent).await?;
+    let mut client = Client::new("client", absent);
+    eventually("reach the meta leader", async || {
+        ensure!(is_true(&client.call("pg_try_advisory_lock(1)", "bool").await?));
+        Ok(())
+    })
+    .await?;
+    faults::heal();
+    let decommission = format!("SELECT cortex.decommission('{leaving}')");
+    eventually("decommission", async || Ok(operator.run(&decommission).await?)).await.map(drop)
 }
 
 pub async fn planned_switchovers() -> Result<()> {

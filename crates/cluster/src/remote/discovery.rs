@@ -1,13 +1,14 @@
 //! Finds the meta processes through any meta or shard process of the cluster.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, future::ready, sync::Arc, time::Duration};
 
 use cortex_shard_api::cluster::{ClusterError, Identity, Join};
 use cortex_shard_rpc::{CallError, ClientConfig, Service, ServiceClient};
 use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Shared;
 use crate::replica_set::refused;
@@ -23,6 +24,9 @@ const ANSWER_WAIT: Duration = Duration::from_secs(1);
 /// Interval at which a process without a meta leader asks for the current meta processes.
 pub const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a process names a leader that has announced itself.
+const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(10);
+
 /// A process's knowledge of its cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Contacts {
@@ -37,7 +41,32 @@ pub struct Contacts {
 
 /// Returns the service that sends the contacts to starting processes.
 pub fn serve_contacts(contacts: impl Fn() -> Contacts + Send + Sync + 'static) -> Service {
-    Service::new(SERVICE).unary("contacts", move |(): ()| std::future::ready(contacts()))
+    let heard: Arc<Mutex<Option<(Contacts, Instant)>>> = Arc::default();
+    let last = heard.clone();
+    let answer = move |(): ()| {
+        let mut ours = contacts();
+        if let Some((leader, at)) = &*last.lock()
+            && leader.cluster == ours.cluster
+            && at.elapsed() < ANNOUNCEMENT_LIFETIME
+            && !ours.metas.contains(&leader.address)
+        {
+            ours.metas.push(leader.address.clone());
+        }
+        ready(ours)
+    };
+    Service::new(SERVICE).unary("contacts", answer).unary("announce", move |leader: Contacts| {
+        *heard.lock() = Some((leader, Instant::now()));
+        ready(())
+    })
+}
+
+/// Adds the address of a meta leader to the contacts of the process at `address`.
+pub async fn announce_leader(
+    address: &str,
+    leader: &Contacts,
+    config: &ClientConfig,
+) -> Result<(), CallError> {
+    ServiceClient::new(address, config)?.unary(SERVICE, "announce", leader, ANSWER_WAIT).await
 }
 
 /// Returns all meta addresses of `cluster` that the processes at `addresses` know.

@@ -1,12 +1,13 @@
 //! A meta process that leads, or begins to lead after a restart.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
 use cortex_cluster::{
     MetaService,
     catalog::store::{expect_newer_mirrors, skip_versions},
     metas::{MetaProcesses, epoch_of},
+    remote::{DISCOVERY_INTERVAL, announce_leader},
     service::Here,
 };
 use cortex_shard_api::{
@@ -19,10 +20,14 @@ use cortex_shard_api::{
 };
 use cortex_shard_node::Shard;
 use cortex_telemetry::say;
+use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{MetaProcess, TICK, failed};
-use crate::process::elections::{FOLLOWER_WAIT, is_ahead};
+use crate::process::{
+    client_config,
+    elections::{FOLLOWER_WAIT, is_ahead},
+};
 
 /// Interval at which the leader admits voters and stores positions.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
@@ -81,9 +86,23 @@ impl MetaProcess {
             watched = self.watch_lead(shard, term) => watched,
             settled = self.keep_settled(shard) => settled,
             served = self.serve(shard) => served,
+            never = self.announce(term) => match never {},
         };
         self.leader_slot.leave();
         led
+    }
+
+    /// Sends this leader's address to the replicas without an entry of its term. A replica that was
+    /// down while this process joined may know no living process.
+    async fn announce(&self, term: Term) -> Infallible {
+        let config = client_config(self.tls.as_ref());
+        loop {
+            sleep(DISCOVERY_INTERVAL / 2).await;
+            let (contacts, mut peers) = (self.contacts(), self.peers.reachable());
+            peers.retain(|peer| peer.status.last_term < term);
+            // The next round repeats a failed announcement.
+            join_all(peers.iter().map(|it| announce_leader(&it.address, &contacts, &config))).await;
+        }
     }
 
     /// Returns when the shard no longer leads in `term`.
