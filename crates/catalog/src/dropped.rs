@@ -49,6 +49,12 @@ pub struct DroppedTable {
     pub counters: Vec<(Oid, SequenceState)>,
     /// The foreign keys from and to a dropped table.
     pub foreign_keys: Vec<DroppedKey>,
+    /// The columns of a truncated table whose values ALTER TYPE ... USING has changed since.
+    #[serde(default)]
+    pub converted: BTreeSet<usize>,
+    /// The roles whose privileges DROP OWNED has revoked since.
+    #[serde(default)]
+    pub disowned: BTreeSet<Oid>,
     /// The entries of `definitions`.
     entries: Vec<(Bytes, Bytes)>,
 }
@@ -60,6 +66,8 @@ pub struct DroppedKey {
     pub key: ForeignKeyDescriptor,
     pub deferral: Option<Deferral>,
     pub is_not_valid: bool,
+    #[serde(default)]
+    pub comment: Option<String>,
 }
 
 impl DroppedTable {
@@ -94,6 +102,8 @@ impl DroppedTable {
             sources: descriptor.written_shards(),
             counters: Vec::new(),
             foreign_keys: if is_truncated { Vec::new() } else { foreign_keys(catalog, table) },
+            converted: BTreeSet::new(),
+            disowned: BTreeSet::new(),
             entries: entries.map(|(key, value)| (key.into(), value.into())).collect(),
         })
     }
@@ -129,7 +139,9 @@ fn foreign_keys(catalog: &Catalog, table: &Table) -> Vec<DroppedKey> {
         {
             let crate::ConstraintProperties { deferral, is_not_valid, .. } =
                 table.constraint_properties(key.oid);
-            found.push(DroppedKey { child, key: key.clone(), deferral, is_not_valid });
+            let comment = CommentKey { class: class::CONSTRAINT, object: key.oid, column: 0 };
+            let comment = catalog.comments.get(&comment).map(|it| it.to_string());
+            found.push(DroppedKey { child, key: key.clone(), deferral, is_not_valid, comment });
         }
     }
     found
@@ -182,7 +194,12 @@ fn copy<T>(from: &crate::Objects<T>, to: &mut crate::Objects<T>, oid: Oid) {
 impl Catalog {
     /// Returns the comments on a table and on all its parts.
     pub fn comments_on(&self, table: &Table) -> Vec<(CommentKey, Arc<str>)> {
+        let owned = self
+            .sequences
+            .values()
+            .filter(|it| it.owned_by.is_some_and(|it| it.0 == table.descriptor.oid));
         let parts = (table.relation_names().into_iter().map(|it| (class::RELATION, it.0)))
+            .chain(owned.map(|it| (class::RELATION, it.oid)))
             .chain(table.constraint_oids().into_iter().map(|it| (class::CONSTRAINT, it)))
             .chain(table.triggers.iter().map(|it| (class::TRIGGER, it.oid)))
             .chain(table.row_security.policies.iter().map(|it| (class::POLICY, it.oid)));
@@ -200,12 +217,20 @@ impl Catalog {
 
     /// Gives the selected records of the current database to a role.
     pub fn reassign_dropped(&mut self, is_selected: impl Fn(&DroppedTable) -> bool, owner: Oid) {
-        let selected = self.dropped_tables().filter(|it| it.owner != owner && is_selected(it));
-        for record in Vec::from_iter(selected.cloned()) {
-            self.dropped.insert(
-                record.id,
-                Arc::new(DroppedTable { owner, ..DroppedTable::clone(&record) }),
-            );
+        self.edit_dropped(|it| it.owner != owner && is_selected(it), |it| it.owner = owner);
+    }
+
+    /// Changes the selected records of the current database.
+    pub fn edit_dropped(
+        &mut self,
+        is_selected: impl Fn(&DroppedTable) -> bool,
+        edit: impl Fn(&mut DroppedTable),
+    ) {
+        for mut record in
+            Vec::from_iter(self.dropped_tables().filter(|it| is_selected(it)).cloned())
+        {
+            edit(Arc::make_mut(&mut record));
+            self.dropped.insert(record.id, record);
         }
     }
 

@@ -162,6 +162,9 @@ impl Ddl<'_> {
         if table.descriptor.ttl == Some(position) {
             check_type(column, ty)?;
         }
+        if using.is_some() {
+            self.catalog.edit_dropped(|it| it.table == oid, |it| _ = it.converted.insert(position));
+        }
         let from = table.descriptor.clone();
         let conversion = self.type_conversion(&changes.original, position, ty, using)?;
         Arc::make_mut(&mut table.descriptor).columns[position].ty = ty;

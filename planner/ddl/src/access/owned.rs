@@ -103,22 +103,9 @@ impl Ddl<'_> {
         self.drop_with_dependents(&owned.filter_map(|it| node(&it)).collect::<Vec<_>>(), cascade)?;
         let names_role =
             |it: &Securable<'_>| roles.iter().any(|role| self.catalog.roles_of(it).contains(role));
-        let named = self
-            .catalog
-            .securables()
-            .filter(names_role)
-            .map(|it| (it.oid, it.owner, it.grants.clone()));
-        for (oid, owner, mut grants) in named.collect::<Vec<_>>() {
-            for acl in grants.lists_mut() {
-                let is_held = |grantee: Oid| grantee != owner && roles.contains(&grantee);
-                let held: Vec<_> = acl.0.iter().filter(|it| is_held(it.grantee)).copied().collect();
-                held.into_iter().try_for_each(|item| self.revoke(acl, item, owner, true))?;
-                acl.0.retain(|it| !is_held(it.grantor));
-            }
-            grants.columns.retain(|_, acl| !acl.0.is_empty());
-            self.put_grants(oid, grants, true)?;
-            self.remove_from_policies(oid, &roles)?;
-        }
+        let named = Vec::from_iter(self.catalog.securables().filter(names_role).map(|it| it.oid));
+        self.revoke_from(&roles, &named)?;
+        self.catalog.edit_dropped(|it| !it.is_truncated, |it| it.disowned.extend(&roles));
         let mut defaults =
             self.catalog.default_privileges(self.catalog.current_database()).to_vec();
         if !defaults.is_empty() {
@@ -129,6 +116,26 @@ impl Ddl<'_> {
                     && (it.schema.is_some() || it.acl != it.kind.default_acl(it.role))
             });
             self.catalog.set_default_privileges(defaults);
+        }
+        Ok(())
+    }
+
+    /// Removes the roles from the privileges and policies of these objects.
+    pub(crate) fn revoke_from(&mut self, roles: &[Oid], objects: &[Oid]) -> Result<(), PlanError> {
+        for oid in objects.iter().copied() {
+            let names_role =
+                |it: &Securable<'_>| self.catalog.roles_of(it).iter().any(|it| roles.contains(it));
+            let Some(object) = self.catalog.securable(oid).filter(names_role) else { continue };
+            let (owner, mut grants) = (object.owner, object.grants.clone());
+            for acl in grants.lists_mut() {
+                let is_held = |grantee: Oid| grantee != owner && roles.contains(&grantee);
+                let held: Vec<_> = acl.0.iter().filter(|it| is_held(it.grantee)).copied().collect();
+                held.into_iter().try_for_each(|item| self.revoke(acl, item, owner, true))?;
+                acl.0.retain(|it| !is_held(it.grantor));
+            }
+            grants.columns.retain(|_, acl| !acl.0.is_empty());
+            self.put_grants(oid, grants, true)?;
+            self.remove_from_policies(oid, roles)?;
         }
         Ok(())
     }

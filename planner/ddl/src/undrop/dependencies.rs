@@ -149,9 +149,9 @@ impl Ddl<'_> {
     /// Functions are never restored: one may have been dropped to withdraw its owner's privileges.
     pub(super) fn omit_broken_parts(&mut self, oid: Oid) -> Result<(), PlanError> {
         let graph = Graph::of_records(&self.catalog, &|_| Vec::new(), [oid].into());
-        let broken =
-            graph.edges().iter().filter(|it| !self.still_exists(it.on)).map(|it| it.dependent);
-        for part in std::collections::BTreeSet::from_iter(broken) {
+        let broken = Vec::from_iter(graph.edges().iter().filter(|it| !self.still_exists(it.on)));
+        broken.iter().try_for_each(|it| self.refuse_if_retained(oid, it.on.owner()))?;
+        for part in std::collections::BTreeSet::from_iter(broken.iter().map(|it| it.dependent)) {
             match part {
                 Object::Policy(..) => {
                     self.omit_policies(oid)?;
@@ -171,6 +171,28 @@ impl Ddl<'_> {
                 self.describe(part)
             ));
             self.remove_part(part, &Default::default())?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the role can restore a needed table or sequence first. The part that needs it would
+    /// otherwise be lost.
+    fn refuse_if_retained(&self, table: Oid, needed: Oid) -> Result<(), PlanError> {
+        let authority = self.authority();
+        for record in self.catalog.dropped_tables().filter(|it| !it.is_truncated) {
+            let then = definitions(record)?;
+            let owner = then.sequences.get(&needed).and_then(|it| it.owned_by).map(|it| it.0);
+            // Two tables that need each other have no better order.
+            if record.table == owner.unwrap_or(needed)
+                && !then.tables.contains_key(&table)
+                && authority.acts_as(record.owner(&self.catalog))
+            {
+                return Err(cannot_restore(
+                    &self.table_by_oid(table)?.descriptor.name,
+                    &format!("it needs the dropped table \"{}\"", record.name),
+                    "Restore that table first, or purge it to omit the parts that need it.",
+                ));
+            }
         }
         Ok(())
     }
@@ -230,7 +252,16 @@ impl Ddl<'_> {
     pub(super) fn follow_values(&mut self, oid: Oid, then: &Catalog) -> Result<(), PlanError> {
         // Like a temporary table, the table has missed any number of commands.
         self.follows_only_temporary = true;
-        self.reshape_table(then, oid)?;
+        let name = self.table_by_oid(oid)?.descriptor.name.clone();
+        self.reshape_table(then, oid).map_err(|error| match error.kind {
+            PlanErrorKind::Unsupported => cannot_restore(
+                &name,
+                "a field of a composite type or row type has another type now",
+                "Give the field its earlier type, and restore the table.",
+            )
+            .with_detail(error.message.clone()),
+            _ => error,
+        })?;
         self.follow_field_numbers_in(oid, then)?;
         self.follow_labels_in(oid, then)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cortex_catalog::{ConstraintProperties, dropped::DroppedKey};
+use cortex_catalog::{CommentKey, ConstraintProperties, dropped::DroppedKey, edit::class};
 use cortex_query_planner::{PlanError, PlanErrorKind};
 use cortex_shard_api::{Oid, TableDescriptor};
 
@@ -15,7 +15,7 @@ impl Ddl<'_> {
         validates: bool,
     ) -> Result<(), PlanError> {
         for dropped in keys {
-            let &DroppedKey { child, ref key, deferral, is_not_valid } = dropped;
+            let &DroppedKey { child, ref key, deferral, is_not_valid, ref comment } = dropped;
             if let Err(cause) = self.check_restorable(dropped) {
                 self.warn(format!(
                     "foreign key \"{}\" is not restored: {}",
@@ -32,6 +32,10 @@ impl Ddl<'_> {
             table.set_constraint_properties(key.oid, properties);
             self.catalog.put_table(table);
             self.catalog.refresh_referenced_by(key.parent);
+            if let Some(text) = comment {
+                let key = CommentKey { class: class::CONSTRAINT, object: key.oid, column: 0 };
+                self.catalog.comments.insert(key, text.as_str().into());
+            }
             self.check_restored_rows(child, position, validates)?;
         }
         Ok(())

@@ -52,11 +52,14 @@ impl Ddl<'_> {
             self.reduce_to_rows(&mut table)?;
         }
         if command.new_name.is_none() && self.catalog.tables.contains_key(&record.table) {
-            self.add_truncated_rows(record.table, table, &then, command.validates)?;
+            self.add_truncated_rows(&record, table, &then, command.validates)?;
             self.created = Some(record.table);
         } else {
             let oid = table.descriptor.oid;
             self.restore_table(table, owner, &then, command)?;
+            let mut objects = self.owned_sequences(oid);
+            objects.push(oid);
+            self.revoke_from(&Vec::from_iter(record.disowned.iter().copied()), &objects)?;
             self.restore_foreign_keys(&record.foreign_keys, command.validates)?;
             for (key, text) in then.comments_on(&*self.table_by_oid(oid)?) {
                 self.catalog.comments.insert(key, text);

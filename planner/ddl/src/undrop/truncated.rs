@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use cortex_catalog::{Catalog, ConstraintProperties, IndexProperties, Table};
+use cortex_catalog::{
+    Catalog, ConstraintProperties, IndexProperties, Table, dropped::DroppedTable,
+};
 use cortex_query_planner::PlanError;
 use cortex_shard_api::{Datum, Oid, ScalarExpr};
 
@@ -44,14 +46,14 @@ impl Ddl<'_> {
     /// could commit on only some shards.
     pub(super) fn add_truncated_rows(
         &mut self,
-        oid: Oid,
+        record: &DroppedTable,
         mut retained: Table,
         then: &Catalog,
         validates: bool,
     ) -> Result<(), PlanError> {
-        let table = self.table_by_oid(oid)?;
+        let (oid, table) = (record.table, self.table_by_oid(record.table)?);
         self.work.push(Work::Lock(table.descriptor.clone()));
-        let columns = column_sources(&retained, &table)?;
+        let columns = column_sources(record, &retained, &table)?;
         retained.descriptor = self.unfenced(&retained.descriptor)?;
         self.work.push(Work::Lock(retained.descriptor.clone()));
         // The steps of a conversion need a table in the catalog, but its names must not be found.
@@ -70,7 +72,11 @@ impl Ddl<'_> {
 }
 
 /// Returns the value of each current column for a retained row. Columns never change position.
-fn column_sources(retained: &Table, table: &Table) -> Result<Arc<[ScalarExpr]>, PlanError> {
+fn column_sources(
+    record: &DroppedTable,
+    retained: &Table,
+    table: &Table,
+) -> Result<Arc<[ScalarExpr]>, PlanError> {
     let descriptor = &table.descriptor;
     let sources = descriptor.columns.iter().enumerate().map(|(position, column)| {
         if column.dropped || descriptor.generation(position).is_some() {
@@ -78,10 +84,12 @@ fn column_sources(retained: &Table, table: &Table) -> Result<Arc<[ScalarExpr]>, 
         }
         match retained.descriptor.columns.get(position) {
             None => Ok(table.default_of(position)),
-            Some(old) if old.ty == column.ty => Ok(ScalarExpr::Column { position, ty: old.ty }),
+            Some(old) if old.ty == column.ty && !record.converted.contains(&position) => {
+                Ok(ScalarExpr::Column { position, ty: old.ty })
+            }
             Some(_) => Err(cannot_restore(
                 &descriptor.name,
-                &format!("the type of column \"{}\" has changed", column.name),
+                &format!("ALTER TYPE has changed column \"{}\"", column.name),
                 "Restore the rows as a separate table with new_name.",
             )),
         }

@@ -15,7 +15,7 @@ use crate::backup::{QUESTIONS, SCHEMA, answers, back_up, done, program};
 const RETAIN: &str = "SET cortex.undrop_retention = '1d'";
 const STORED_KB: &str = "SELECT floor(sum(value) / 1000) FROM cortex.metrics WHERE name = 'cortexdb_shard_stored_bytes'";
 
-fn run(client: &mut Client, script: &str) -> Result<()> {
+pub fn run(client: &mut Client, script: &str) -> Result<()> {
     let mut failures = Vec::new();
     for line in script.lines().filter(|it| !it.is_empty() && !it.starts_with("--")) {
         let (sql, expected) = line.split_once(" -> ").map_or((line, None), |it| (it.0, Some(it.1)));
