@@ -176,7 +176,11 @@ impl Cluster {
             Ok(Err(error)) => error,
             Err(_elapsed) => ShardError::NotLeader { shard },
         };
-        Err(match self.lost_quorum(shard) {
+        let lost = match self.lost_quorum(shard) {
+            None => Box::pin(self.observed_lost_quorum(&[shard])).await,
+            lost => lost,
+        };
+        Err(match lost {
             Some(lost) => PgError::new(SqlState::SYSTEM_ERROR, lost).with_hint(LOST_QUORUM_HINT),
             None => after_waiting(error).into(),
         })

@@ -85,6 +85,8 @@ pub mod leaders;
 
 pub mod membership;
 
+mod observation;
+
 pub mod shield;
 
 pub mod moves;

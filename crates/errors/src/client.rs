@@ -163,8 +163,8 @@ states! {
 }
 
 /// Hint for an unreachable meta shard.
-const META_DOWN_HINT: &str = "Rows can still be read and written. Restart the nodes or meta \
-    processes that are down. If they are permanently lost, run \"cortexdb recover\" on a survivor. \
+const META_DOWN_HINT: &str = "Restart the nodes or meta processes that are down. \
+    If they are permanently lost, run \"cortexdb recover\" on a survivor. \
     Without Raft, run SELECT cortex.promote(0) instead.";
 
 /// Hint for a shard that has lost the majority of its voters.

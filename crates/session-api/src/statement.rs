@@ -356,6 +356,11 @@ pub trait SqlService: Send + Sync {
     /// Forwards a CancelRequest that names no session of this gateway.
     async fn forward_cancel(&self, _process_id: i32, _secret: i32) {}
 
+    /// Returns true if this is a node, and a shard has lost the majority of its voters.
+    async fn lacks_quorum(&self) -> bool {
+        false
+    }
+
     /// Returns true if the role may use the reserved connections.
     fn may_use_reserve(&self, _user: &str) -> bool {
         true

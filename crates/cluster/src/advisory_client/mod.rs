@@ -88,7 +88,7 @@ impl From<NotTaken> for ValueError {
             }
             NotTaken::Unavailable(error) => {
                 ValueError::new(ValueErrorKind::ShardUnavailable, error.to_string())
-                    .with_hint("Advisory locks need the meta process. Reads and writes still work.")
+                    .with_hint("Restart the nodes or meta processes that are down.")
             }
         }
     }

@@ -26,6 +26,9 @@ const PROTOCOL_VERSION: u32 = 3 << 16;
 /// connection.
 const FIRST_ANSWER_WAIT: Duration = Duration::from_millis(500);
 
+/// The startup parameter that makes a gateway check the quorums of the shards.
+const HEALTH_CHECK: &[u8] = b"cortex.health_check\0on\0";
+
 /// A longer first response does not come from a gateway.
 const ANSWER_BYTES_MAX: usize = 1 << 14;
 
@@ -46,7 +49,11 @@ pub async fn run(config: ReadyConfig) -> ExitCode {
 }
 
 async fn check(config: &ReadyConfig) -> Result<()> {
-    let asked = tokio::time::timeout(config.timeout, gateway(&config.connect));
+    // Only the second request may be slow, because the silence of another process ends the first.
+    let asked = tokio::time::timeout(config.timeout, async {
+        Ok(gateway(&config.connect, b"", FIRST_ANSWER_WAIT).await?
+            && gateway(&config.connect, HEALTH_CHECK, config.timeout).await?)
+    });
     match asked.await.map_err(|_| anyhow!("no answer within {:?}", config.timeout))? {
         Ok(true) => return Ok(()),
         // Not Postgres's protocol.
@@ -65,16 +72,16 @@ async fn check(config: &ReadyConfig) -> Result<()> {
 }
 
 /// Returns true if the process is a gateway. Fails if the gateway admits no clients.
-async fn gateway(address: &str) -> Result<bool> {
+async fn gateway(address: &str, option: &[u8], wait: Duration) -> Result<bool> {
     let mut stream = TcpStream::connect(address).await.context("could not connect")?;
-    let parameters = b"user\0postgres\0database\0postgres\0\0";
+    let parameters = [b"user\0postgres\0database\0postgres\0", option, b"\0"].concat();
     let mut packet = Vec::new();
     packet.extend_from_slice(&(8 + parameters.len() as u32).to_be_bytes());
     packet.extend_from_slice(&PROTOCOL_VERSION.to_be_bytes());
-    packet.extend_from_slice(parameters);
+    packet.extend_from_slice(&parameters);
     stream.write_all(&packet).await?;
     let mut head = [0; 5];
-    let read = tokio::time::timeout(FIRST_ANSWER_WAIT, stream.read_exact(&mut head)).await;
+    let read = tokio::time::timeout(wait, stream.read_exact(&mut head)).await;
     if !matches!(read, Ok(Ok(_))) {
         return Ok(false);
     }
@@ -93,7 +100,7 @@ async fn gateway(address: &str) -> Result<bool> {
         found.map(|field| String::from_utf8_lossy(&field[1..]).into_owned()).unwrap_or_default()
     };
     match field(b'C').as_str() {
-        // Starting or stopping.
+        // Starting, stopping, or without a quorum.
         "57P01" | "57P03" => bail!("{}", field(b'M')),
         // The gateway admits clients, although not this one (password, too many connections).
         _ => Ok(true),

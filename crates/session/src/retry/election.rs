@@ -46,23 +46,32 @@ pub(crate) async fn run_when_led(
 ) -> Result<Execution, PgError> {
     let begun = Instant::now();
     while let Some(shard) = awaited_leader(&session.gateway, &error) {
-        if let Some(lost) = lost_quorum(&session.gateway, shard) {
-            return Err(lost);
+        if let Some(message) = session.gateway.store.cluster().lost_quorum(shard) {
+            return Err(quorum_error(message));
         }
         let is_elected = session.gateway.store.cluster().elects(shard);
         let may_be_dead = error.leaderless.is_none() && !is_elected;
         let limit = if may_be_dead { SUCCESSOR_WAIT } else { LEADER_WAIT };
         let led = await_leader(&session.gateway, shard);
         if !timeout(limit.saturating_sub(begun.elapsed()), led).await.unwrap_or(false) {
-            if let Some(lost) = lost_quorum(&session.gateway, shard) {
-                return Err(lost);
+            let cluster = session.gateway.store.cluster();
+            let lost = match cluster.lost_quorum(shard) {
+                None => Box::pin(cluster.observed_lost_quorum(&[shard])).await,
+                lost => lost,
+            };
+            if let Some(message) = lost {
+                return Err(quorum_error(message));
             }
             if may_be_dead {
                 error.down = None;
                 break;
             }
             (error.code, error.down) = (SqlState::SYSTEM_ERROR, None);
-            error.hint = Some("Promote a replica: SELECT cortex.promote(shard).".to_owned());
+            let hint = match is_elected {
+                true => "Retry after the election. cortex.problems shows what delays it.",
+                false => "Promote a replica: SELECT cortex.promote(shard).",
+            };
+            error.hint = Some(hint.to_owned());
             break;
         }
         // A lost leader retains none of the statement's writes. A live leader confirms the
@@ -106,10 +115,9 @@ pub(crate) fn failover_error(
     })
 }
 
-/// Returns the 58000 error if the shard cannot elect a leader.
-fn lost_quorum(gateway: &Arc<Gateway>, shard: ShardId) -> Option<PgError> {
-    let message = gateway.store.cluster().lost_quorum(shard)?;
-    Some(PgError::new(SqlState::SYSTEM_ERROR, message).with_hint(LOST_QUORUM_HINT))
+/// Returns the 58000 error for a shard that cannot elect a leader.
+fn quorum_error(message: String) -> PgError {
+    PgError::new(SqlState::SYSTEM_ERROR, message).with_hint(LOST_QUORUM_HINT)
 }
 
 /// Rolls back a statement that was the first write of its transaction. The transaction keeps

@@ -40,6 +40,15 @@ impl SqlService for Service {
         }
     }
 
+    async fn lacks_quorum(&self) -> bool {
+        let shards = Vec::from_iter(
+            self.0.shards.data().into_iter().chain([cortex_shard_api::ShardId::META]),
+        );
+        // Scripts for 0.3 may wait for a separate gateway before they start the shards.
+        let cluster = self.0.store.cluster();
+        cluster.topology().is_some() && cluster.observed_lost_quorum(&shards).await.is_some()
+    }
+
     fn may_use_reserve(&self, user: &str) -> bool {
         self.0.catalog().role_by_name(user).is_some_and(|role| role.superuser)
     }

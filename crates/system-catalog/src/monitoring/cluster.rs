@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
-use cortex_cluster::{Cluster, catalog::CatalogStore, clock::ANSWER_WAIT, topology::Topology};
+use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT, topology::Topology};
 use cortex_shard_api::{
     ShardError, ShardId, StorageId, TableDescriptor,
     client::ShardClient,
-    cluster::{MemberState, Members, Role},
+    cluster::Members,
     replica::{FollowerStatus, ReplicaStatus},
     usage::StorageUsage,
 };
@@ -21,51 +21,7 @@ use tokio::time::timeout;
 pub(crate) type Leaders = BTreeMap<ShardId, ReplicaStatus>;
 
 pub(crate) async fn members(store: &CatalogStore) -> Arc<Members> {
-    let cluster = store.cluster();
-    match timeout(ANSWER_WAIT, cluster.fresh_members()).await {
-        Ok(Ok(members)) => members,
-        Ok(Err(_)) | Err(_) => Arc::new(probe_members(cluster).await),
-    }
-}
-
-/// Returns the cached members, with the processes that do not answer marked as down.
-async fn probe_members(cluster: &Cluster) -> Members {
-    let mut members = Members::clone(&cluster.members());
-    // One replica stands for its process. Only a voter or a leader is certainly open.
-    let mut replicas =
-        Vec::from_iter(members.replicas.iter().filter(|it| it.state != MemberState::Down));
-    replicas.sort_by_key(|it| it.votes || it.leads);
-    let mut probes = Vec::new();
-    for (address, shard) in
-        BTreeMap::from_iter(replicas.iter().map(|it| (it.address.clone(), it.shard)))
-    {
-        probes.push(async move {
-            let replica = cluster.replica(shard, &address).ok()?;
-            let answer = timeout(ANSWER_WAIT, replica.replica_status()).await;
-            (!matches!(answer, Ok(Ok(_)))).then_some(address)
-        });
-    }
-    let down = BTreeSet::from_iter(join_all(probes).await.into_iter().flatten());
-    let nodes = members.processes.iter().filter(|it| down.contains(&it.address));
-    let gateways = nodes.filter_map(|it| cluster.topology()?.nodes.get(&it.node)?.gateway);
-    for id in gateways {
-        let listed = members.members.iter_mut().map(|it| (it.role, it.id, &mut it.state));
-        listed
-            .chain(members.speakers.iter_mut().map(|it| (it.role, it.id, &mut it.state)))
-            .filter(|it| (it.0, it.1) == (Role::Gateway, id))
-            .for_each(|it| *it.2 = MemberState::Down);
-    }
-    let states = members
-        .replicas
-        .iter_mut()
-        .map(|it| (&it.address, &mut it.state))
-        .chain(members.members.iter_mut().map(|it| (&it.address, &mut it.state)))
-        .chain(members.processes.iter_mut().map(|it| (&it.address, &mut it.state)))
-        .chain(members.speakers.iter_mut().map(|it| (&it.address, &mut it.state)));
-    states
-        .filter(|(address, _)| down.contains(*address))
-        .for_each(|(_, state)| *state = MemberState::Down);
-    members
+    store.cluster().observed_members().await
 }
 
 /// Returns the topology of a cluster of nodes: the cached one if the meta leader is unreachable.

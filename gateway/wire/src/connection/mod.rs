@@ -232,6 +232,12 @@ async fn start(
         Start::Gone => return Ok(None),
     };
 
+    // `cortexdb ready` has no password. The HTTP health checks reveal as much.
+    if parameters.options.iter().any(|(name, _)| name == "cortex.health_check")
+        && shared.service()?.lacks_quorum().await
+    {
+        return Err(PgError::fatal(SqlState::CANNOT_CONNECT_NOW, "a shard has lost its quorum"));
+    }
     let end_point = settings.end_point.as_deref();
     startup::authenticate(wire, shared, shared.service()?, &parameters, peer, end_point).await?;
     open(wire, peer, shared, &parameters).await.map(Some)

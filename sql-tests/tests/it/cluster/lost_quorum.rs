@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{
     cluster::{Node, free_port},
+    nodes::Nodes,
     patience::await_value,
 };
 
@@ -33,6 +34,8 @@ fn lost_quorum_and_unreachable_meta_leader_are_critical() -> Result<()> {
         let page = curl(&format!("http://{http}/metrics"), &[], None)?.text();
         ensure!(page.contains("cortexdb_shard_up{shard=\"1\"} 0"), "{page}");
         answers("/health", "503")?;
+        // Start scripts of 0.3 wait for this, and may start the shards later.
+        ensure!(cluster.is_ready(Node::Gateway(1))?);
 
         cluster.restart(Node::Replica(1))?;
         answers("/primary", "200")?;
@@ -45,4 +48,37 @@ fn lost_quorum_and_unreachable_meta_leader_are_critical() -> Result<()> {
         await_value(&mut client, "SELECT count(*) FROM cortex.replicas WHERE state = 'up'", "1")
     };
     checked().with_context(|| cluster.logs())
+}
+
+#[test]
+fn frozen_majority_is_reported_as_a_lost_quorum_without_the_meta_leader() -> Result<()> {
+    let _alone = super::alone();
+    let (cluster, _) = three_replicas()?;
+    let mut client = cluster.connect(1)?;
+    await_voters(&mut client, 1, "1 2 3")?;
+    client.simple("CREATE TABLE frozen (a int)")?;
+    for node in [Node::Meta, Node::Replica(1), Node::Replica(2)] {
+        cluster.signal(node, "STOP")?;
+    }
+    // The leader serves reads until its lease ends.
+    eventually("a lost quorum", || {
+        let Err(error) = client.simple("SELECT * FROM frozen") else { return Ok(false) };
+        ensure!(error.to_string().contains("shard 1 has lost its quorum"), "{error}");
+        Ok(true)
+    })
+}
+
+#[test]
+fn node_without_a_quorum_is_not_ready() -> Result<()> {
+    let _alone = super::alone();
+    Nodes::test(|nodes| {
+        nodes.form(1)?;
+        let ready = "cortexdb ready --connect a:5432";
+        eventually("a ready node", || Ok(nodes.run("a", ready).is_ok()))?;
+        nodes.kill("b");
+        nodes.kill("c");
+        eventually("a lost quorum", || {
+            Ok(nodes.run("a", ready).is_err_and(|it| it.to_string().contains("lost its quorum")))
+        })
+    })
 }
