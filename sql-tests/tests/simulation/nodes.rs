@@ -65,10 +65,16 @@ pub async fn under_faults() -> Result<()> {
             1 => wipe(victim).await?,
             _ => {}
         }
-        let sql = "SELECT cortex.rebalance_start()";
-        eventually("plan", async || Ok(client.run(sql).await?)).await?;
         let sql = "SELECT count(*) = 9 AND bool_and(votes AND node_name NOT LIKE '%~%') \
                    FROM cortex.replicas";
+        // Nothing is planned while the nodes that could take a replica are down.
+        eventually("plan", async || {
+            let moves =
+                is_true(&client.run("SELECT n > 0 FROM cortex.rebalance_start() AS it (n)").await?);
+            ensure!(moves || is_true(&client.run(sql).await?), "no node can take a replica");
+            Ok(())
+        })
+        .await?;
         let open = "SELECT subject, error FROM cortex.rebalance_status() \
                     WHERE subject LIKE '%replica%' AND phase NOT IN ('done', 'aborted')";
         eventually("move the replicas", async || {

@@ -199,7 +199,7 @@ impl Coordinator {
         let source = from.and_then(|it| topology.replica(&members, shard, it));
         let is_source_live = source.is_some_and(|it| it.votes && it.state != MemberState::Down);
         // A plan that replaces another plan may rely on a new replica without naming it.
-        for node in holders {
+        for node in holders.iter().copied() {
             if Some(node) == from || !is_up(&members, node) {
                 continue;
             }
@@ -224,7 +224,18 @@ impl Coordinator {
             return Ok(false);
         }
         let Some(from) = from else { return Ok(true) };
-        if is_source_live && members.voters_of(shard).len() <= topology.n_wanted(&members, shard) {
+        let n_wanted = topology.n_wanted(&members, shard);
+        if is_source_live && holders.len() <= n_wanted {
+            // The plan has counted on a replica that an earlier plan was just removing.
+            let mut change = |topology: &mut Topology| {
+                if topology.moves.contains(planned) {
+                    topology.replan(&members, topology.is_balancing);
+                }
+                Ok(())
+            };
+            return self.cluster.update_topology(&mut change).await.map(|_| false);
+        }
+        if is_source_live && members.voters_of(shard).len() <= n_wanted {
             return Err(not_now(format!("shard {shard} would have too few voters")));
         }
         match source {

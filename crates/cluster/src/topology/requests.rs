@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use cortex_errors::{PgError, SqlState, client::LOST_QUORUM_HINT};
 use cortex_shard_api::{
     cluster::{MemberState, Members},
-    ids::NodeId,
+    ids::{NodeId, ShardId},
 };
 
 use super::{
@@ -219,16 +219,23 @@ pub async fn planned_moves(cluster: &Arc<Cluster>) -> Result<Vec<(String, Replic
     Ok(topology.plan(&members, true).into_iter().map(|it| (topology.describe(&it), it)).collect())
 }
 
-/// Starts to repair and balance the replicas. Returns the number of moves.
-pub async fn start_moves(cluster: &Arc<Cluster>) -> Result<usize, PgError> {
-    let (members, mut n_moves) = (settled_members(cluster).await?, 0);
+/// Starts to repair and balance the replicas. Returns the number of moves, and the shards that no
+/// running node can give all their replicas.
+pub async fn start_moves(cluster: &Arc<Cluster>) -> Result<(usize, Vec<ShardId>), PgError> {
+    let (members, mut n_moves, mut short) = (settled_members(cluster).await?, 0, Vec::new());
     let mut change = |topology: &mut Topology| {
         topology.replan(&members, true);
         n_moves = topology.moves.len();
+        let is_short = |(shard, nodes): &(ShardId, BTreeSet<NodeId>)| {
+            let staying = nodes.iter().filter(|it| !topology.is_leaving(&members, **it));
+            staying.count() < topology.n_wanted(&members, *shard)
+        };
+        let planned = topology.target_layout(&members, true).shards.into_iter();
+        short = planned.filter(is_short).map(|it| it.0).collect();
         Ok(())
     };
     cluster.update_topology(&mut change).await?;
-    Ok(n_moves)
+    Ok((n_moves, short))
 }
 
 /// Cancels the moves that have not begun or are failing, and all decommissions. Returns the number

@@ -49,10 +49,17 @@ pub(super) async fn rebalance_start(
     // The rows are planned first, because the moves of replicas cause switchovers.
     let of_rows =
         async { add_planned(gateway, planned_moves(gateway, strategy).await?).await }.await;
-    let of_replicas = match node_cluster(gateway) {
+    let (of_replicas, short) = match node_cluster(gateway) {
         Some(cluster) => start_moves(cluster).await?,
-        None => 0,
+        None => (0, Vec::new()),
     };
+    session.notices.extend(short.into_iter().map(|shard| Notice {
+        severity: "WARNING",
+        code: SqlState::WARNING.0,
+        message: format!("no running node can take a missing replica of shard {shard}"),
+        detail: None,
+        hint: Some("Start a node, and call cortex.rebalance_start again.".to_owned()),
+    }));
     let added = match of_rows {
         // An open move or an unavailable shard must not delay the repair of replicas.
         Err(error) if of_replicas > 0 => {

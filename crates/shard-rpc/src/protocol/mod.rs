@@ -63,7 +63,10 @@ pub enum Refusal {
     /// No common protocol version. `ours` is the server's newest.
     #[error("it speaks version {ours} of the shard protocol")]
     Protocol { ours: u32 },
-    #[error("it belongs to another cluster ({ours})")]
+    #[error("{}", match ours.as_str() {
+        "" => "it has not joined a cluster yet".to_owned(),
+        _ => format!("it belongs to another cluster ({ours})"),
+    })]
     Cluster { ours: String },
     #[error("this process does not serve shard {shard}")]
     Shard { shard: ShardId },
