@@ -28,6 +28,9 @@ pub struct PartialCommit {
     pub txn: TxnId,
     pub micros: i64,
     pub parts: Vec<Part>,
+    /// True if the transaction had schema changes, which were discarded.
+    #[serde(default)]
+    pub has_ddl: bool,
 }
 
 /// The writes of a partial commit to one table on one shard.
@@ -102,7 +105,8 @@ async fn add(
         return Ok(true);
     }
     tracing::warn!(txn = txn.0, "found a partial commit; see cortex.partial_commits");
-    let value = encode(&PartialCommit { txn, micros: record.micros, parts })?;
+    let value =
+        encode(&PartialCommit { txn, micros: record.micros, parts, has_ddl: record.has_ddl })?;
     meta_keys::update(&**store.meta(), &key_of(txn), |_| Ok(Some(value.clone())))
         .await
         .map(|()| true)

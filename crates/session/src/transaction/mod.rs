@@ -501,13 +501,18 @@ impl Transaction {
                 return Err(error);
             }
         };
-        let outcomes = self.commit_in_stages(gateway, clients, record, ddl).await;
+        let outcomes = self.commit_in_stages(gateway, clients, record.clone(), ddl).await;
         let Some(error) = outcomes.iter().find_map(|(_, it)| it.clone().err()) else {
             return Ok(());
         };
         self.rollback(shards).await;
+        let is_refusal = |it: &ShardError| !matches!(it, ShardError::OutcomeUnknown { .. });
+        let loses_ddl = has_ddl && outcomes.iter().any(|it| it.1.as_ref().is_err_and(is_refusal));
+        let discarded =
+            record.filter(|_| loses_ddl).map(|it| self.with_only_new_tables(gateway, &it));
         let may_have_stored = outcomes.iter().any(|(shard, outcome)| {
             self.has_writes_on(*shard)
+                && discarded.as_ref().is_none_or(|it| !it.contains(shard))
                 && matches!(outcome, Ok(()) | Err(ShardError::OutcomeUnknown { .. }))
         });
         if !may_have_stored {
@@ -517,6 +522,17 @@ impl Transaction {
         let is_complete =
             outcomes.iter().all(|(shard, it)| it.is_ok() || !self.depends_on(*shard, has_ddl));
         if is_complete { Ok(()) } else { report(&outcomes) }
+    }
+
+    /// Returns the shards whose rows are discarded if the schema changes are.
+    fn with_only_new_tables(&self, gateway: &Gateway, record: &ParticipantRecord) -> Vec<ShardId> {
+        let catalog = gateway.catalog();
+        let published =
+            BTreeSet::from_iter(catalog.tables.values().map(|it| it.descriptor.storage));
+        let participants = record.participants.iter().filter(|(shard, tables)| {
+            self.carrier != Some(*shard) && tables.iter().all(|it| !published.contains(&it.storage))
+        });
+        participants.map(|it| it.0).collect()
     }
 
     async fn commit_on(

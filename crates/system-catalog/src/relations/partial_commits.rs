@@ -17,7 +17,7 @@ pub async fn partial_commits(source: &Source<'_>, rows: &mut Rows) -> Result<(),
     let commits = partial_commits::list(store).await.map_err(|error| {
         let message = format!("could not list the partial commits: {}", error.message);
         ValueError::new(ValueErrorKind::ShardUnavailable, message)
-            .with_hint("Start the meta process.")
+            .with_hint("Restart the nodes or meta processes that are down.")
     })?;
     let authority = source.authority();
     for commit in commits {
@@ -37,6 +37,7 @@ pub async fn partial_commits(source: &Source<'_>, rows: &mut Rows) -> Result<(),
                 ("writes", count(part.n_writes)),
                 ("keys", if shows_keys { text_array(part.keys) } else { Datum::Null }),
                 ("has_all_keys", Datum::Bool(part.has_all_keys)),
+                ("has_schema_changes", Datum::Bool(commit.has_ddl)),
             ]);
         }
     }

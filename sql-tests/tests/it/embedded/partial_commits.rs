@@ -35,7 +35,7 @@ fn partial_commit_is_listed_with_the_keys_of_all_shards_until_it_is_cleared() ->
     let (database, mut client) = start()?;
     database.faults.plan([(1, LoseAnswer), (4, Refuse), (6, Refuse)]);
     expect_error(&mut client, "UPDATE t SET v = 0", "40003")?;
-    expect_error(&mut client, "CREATE TABLE u WITH (shard_by = 'hash(id)') AS TABLE t", "CX001")?;
+    expect_error(&mut client, "CREATE TABLE u WITH (shard_by = 'hash(id)') AS TABLE t", "58000")?;
     expect_error(&mut client, "UPDATE t SET v = 1 WHERE id <= 10", "CX001")?;
     // The background audit finds it.
     await_value(&mut client, METRIC, "1")?;
@@ -76,4 +76,17 @@ fn keys_of_a_partial_commit_are_limited_and_need_select() -> Result<()> {
         await_value(&mut client, KEYS, n_shown)?;
     }
     expect_error(&mut client, "SELECT cortex.clear_partial_commit(1)", "42501")
+}
+
+#[test]
+fn failed_commit_with_schema_changes_is_partial_only_if_rows_stay() -> Result<()> {
+    let (database, mut client) = start()?;
+    database.faults.plan([(2, Refuse)]);
+    let refill = "TRUNCATE t; INSERT INTO t SELECT g, 'b', 0 FROM generate_series(1, 30) g";
+    expect_error(&mut client, refill, "58000")?;
+    await_value(&mut client, "SELECT count(*) FROM t", "100")?;
+    database.faults.plan([(2, Refuse)]);
+    expect_error(&mut client, "COMMENT ON TABLE t IS 'new'; UPDATE t SET v = 1", "CX001")?;
+    let listed = "SELECT count(*) FROM cortex.partial_commits WHERE has_schema_changes";
+    await_value(&mut client, listed, "2")
 }
