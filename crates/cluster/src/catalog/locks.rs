@@ -96,6 +96,16 @@ impl State {
     }
 
     fn conflicting_holders(&self, txn: TxnId, Request { table, lock, .. }: Request) -> Vec<TxnId> {
+        // After LOCK TABLE, the other holders are later readers, or wait on a shard for that lock.
+        let is_alone =
+            matches!(self.lock_of(txn, table), Some(EXCLUDES_READERS | TableLock::Exclusive));
+        if lock == TableLock::Exclusive && is_alone {
+            let holders = self.tables.get(&table).into_iter().flatten();
+            return holders
+                .filter(|it| *it.0 != txn && *it.1 == TableLock::Exclusive)
+                .map(|it| *it.0)
+                .collect();
+        }
         // Readers hold no lock in the shards, so LOCK TABLE must wait for them here.
         let awaits_readers =
             lock == EXCLUDES_READERS && self.lock_of(txn, table) != Some(EXCLUDES_READERS);

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use cortex_cluster::catalog::objects;
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::{Namespace, Relation, Table, security::Privileges};
 use cortex_session_api::{parse::LockTable, statement::Execution};
@@ -118,6 +119,13 @@ async fn lock_table(
         }
         let now = lockable(&session.namespace(), name)?.descriptor.clone();
         if now.oid == oid && now.written_shards().iter().all(|shard| locked.contains(shard)) {
+            if lock.mode == TableMode::AccessExclusive
+                && session.gateway.store.cluster().has_other_gateways()
+            {
+                // Later readers on other gateways must not delay a schema change: they may also be
+                // writers that wait for this lock. If the attempt fails, only that protection is lost.
+                drop(session.advisory().try_object(objects::table(oid)).await);
+            }
             return Ok(());
         }
         if now.oid != oid {
