@@ -340,6 +340,7 @@ fn by_index(
 fn is_unique_key(table: &TableDescriptor, index: &IndexDescriptor, range: &KeyRange) -> bool {
     let is_whole = |columns: Option<Bytes>| columns.is_some_and(|it| it.len() == range.start.len());
     index.unique
+        && !table.is_global(index)
         && key::columns_of_entry(table, index, &range.start).is_ok_and(is_whole)
         && range.end == key::prefix_end(&range.start)
 }

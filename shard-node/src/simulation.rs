@@ -40,6 +40,8 @@ pub enum Protection {
     ReplicatedDependencies,
     /// The commit of a transaction's rows also decides its schema changes.
     PendingCommits,
+    /// Shards commit in the order that constraints need. Without this rule, the order is reversed.
+    CommitOrder,
 }
 
 impl Protection {

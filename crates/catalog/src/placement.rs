@@ -285,8 +285,8 @@ pub fn set_primary_copy(
     catalog.put_table(table);
 }
 
-/// Returns a schema and all schemas linked to it by foreign keys between home tables. They share
-/// one home shard.
+/// Returns a schema and all schemas linked to it by foreign keys between tables of one home shard.
+/// They move together, so that their transactions stay atomic.
 pub fn schemas_tied_to(catalog: &Catalog, schema: Oid) -> Vec<Oid> {
     let mut tied = BTreeSet::from([schema]);
     let mut queue = vec![schema];
@@ -296,8 +296,11 @@ pub fn schemas_tied_to(catalog: &Catalog, schema: Oid) -> Vec<Oid> {
             let parents = descriptor.foreign_keys.iter().map(|key| key.parent);
             for other in parents.chain(descriptor.referenced_by.iter().copied()) {
                 let Some(other) = catalog.tables.get(&other) else { continue };
-                let is_home = matches!(other.descriptor.placement, Placement::Home(_));
-                if is_home && tied.insert(other.schema) {
+                let is_beside = matches!(
+                    (&descriptor.placement, &other.descriptor.placement),
+                    (Placement::Home(ours), Placement::Home(theirs)) if ours == theirs
+                );
+                if is_beside && tied.insert(other.schema) {
                     queue.push(other.schema);
                 }
             }

@@ -64,6 +64,12 @@ pub struct Dependencies {
     pub(crate) confirmations: Confirmations,
 }
 
+/// True only in a simulation that proves that constraints need their order of commits.
+#[doc(hidden)]
+pub fn reverses_commit_order() -> bool {
+    Protection::CommitOrder.is_off()
+}
+
 impl Dependencies {
     /// Notes the current leaders. Call this before the shards write or report the entries.
     pub fn on(cluster: &Cluster, shards: impl IntoIterator<Item = ShardId>) -> Dependencies {
@@ -80,6 +86,19 @@ impl Dependencies {
         Dependencies {
             confirmations: self.shards.iter().filter_map(confirmation).collect(),
             ..self
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.shards.is_empty()
+    }
+
+    /// Adds other shards. A shard keeps the leader that was noted first.
+    pub fn merge(&mut self, other: Dependencies) {
+        for (shard, connection) in other.shards {
+            if self.shards.iter().all(|it| it.0 != shard) {
+                self.shards.push((shard, connection));
+            }
         }
     }
 

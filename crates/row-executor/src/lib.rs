@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use cortex_shard_api::{
-    LogIndex, ShardError, ShardId, ValueError, ValueErrorKind,
+    LogIndex, ShardError, ShardId, TableDescriptor, ValueError, ValueErrorKind,
     client::{Key, LockedRow, ShardClient},
 };
 
@@ -42,6 +42,16 @@ pub trait Host: Send {
         lock: &plan::Lock,
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt>;
+
+    /// Returns the shards that may have each key of a global index, or `None` for all shards.
+    async fn locate(
+        &mut self,
+        _table: &Arc<TableDescriptor>,
+        _index: usize,
+        _keys: &[Key],
+    ) -> Result<Option<Vec<Vec<ShardId>>>, Halt> {
+        Ok(None)
+    }
 }
 
 /// Reason why an attempt ends without rows.

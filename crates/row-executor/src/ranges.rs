@@ -121,6 +121,12 @@ impl Run<'_> {
                 matches!(&access.table.placement, Placement::Reference(all) if all.contains(shard));
             is_here && !access.needs_identity
         });
+        // A deferred constraint lists its keys only at the commit.
+        let global = path.index.filter(|at| {
+            let index = &access.table.indexes[*at];
+            access.table.is_global(index) && !index.is_deferrable()
+        });
+        let mut unlocated = Ranges::new();
         for probe in &path.probes {
             let Some(values) = self.probe(&access.table, path, probe).await? else { continue };
             let n_prefixes = values.lists.iter().map(Vec::len).fold(1, usize::saturating_mul);
@@ -140,6 +146,14 @@ impl Run<'_> {
                 let Some(range) = range(&access.table, path, slot, &prefix, &values) else {
                     continue;
                 };
+                let is_key = |at: usize| prefix.len() == access.table.indexes[at].columns.len();
+                if location.is_none()
+                    && global.is_some_and(is_key)
+                    && !prefix.iter().any(|it| it.is_null())
+                {
+                    unlocated.push(range);
+                    continue;
+                }
                 let shards = match &location {
                     Some((shard, _)) => std::slice::from_ref(shard),
                     None if copy.is_some() => copy.as_slice(),
@@ -149,6 +163,15 @@ impl Run<'_> {
                 for shard in shards {
                     by_shard.entry(*shard).or_default().push(range.clone());
                 }
+            }
+        }
+        if let Some(index) = global.filter(|_| !unlocated.is_empty()) {
+            let keys = Vec::from_iter(unlocated.iter().map(|(start, _)| start.clone()));
+            let located = self.host.locate(&access.table, index, &keys).await?;
+            for (at, range) in unlocated.into_iter().enumerate() {
+                let shards = located.as_ref().map_or(&access.shards[..], |all| &all[at]);
+                self.charge(shards.len() * RANGE_WORK)?;
+                shards.iter().for_each(|it| by_shard.entry(*it).or_default().push(range.clone()));
             }
         }
         by_shard.values_mut().for_each(make_disjoint);

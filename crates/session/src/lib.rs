@@ -39,6 +39,11 @@
 //!   set.
 //!   - `crates/session/src/transaction/constraints.rs`
 //!   - `shard-node/src/write/deferred.rs`
+//! - **Constraints across shards**: global indexes, foreign keys between tenants, and the order of
+//!   the commits (docs/adr/0046).
+//!   - `crates/shard-api/src/cross_shard.rs`
+//!   - `crates/session/src/cross_shard/`
+//!   - `shard-node/src/write/{cross_shard,probe,removal_marks}.rs`
 //! - **Snapshot transactions**: REPEATABLE READ: the same state of each shard and of the catalog
 //!   for all statements, and write conflicts.
 //!   - `crates/session/src/transaction/snapshots.rs`
@@ -76,6 +81,8 @@ pub(crate) mod command;
 mod row_executor;
 
 pub(crate) mod write;
+
+mod cross_shard;
 
 pub(crate) mod copy;
 

@@ -104,6 +104,10 @@ pub struct RequestContext {
     /// The receipt of an autocommit write.
     #[serde(default, with = "Since::<14>")]
     pub receipt: Option<crate::commits::Receipt>,
+    /// True if the caller completes the checks of `WriteOutcome::Unchecked`. Otherwise the shard
+    /// decides by its own rows.
+    #[serde(default, with = "Since::<14>")]
+    pub checks_remotely: bool,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.
@@ -553,6 +557,11 @@ pub enum WriteOutcome {
     /// A row changed after the statement's snapshot. All writes with this mark are undone and the
     /// locks are kept. The caller retries the statement on a new snapshot (READ COMMITTED).
     Retry,
+    /// Like `Done`. The transaction must not commit before the checks have passed. Only for
+    /// `RequestContext::checks_remotely`.
+    Unchecked { affected: u64, rows: Vec<Row>, checks: Box<crate::cross_shard::RemoteChecks> },
+    /// A write that was to commit is undone, because it needs remote checks.
+    NeedsTransaction,
 }
 
 /// A key-value change of the meta shard: the catalog's rows.

@@ -46,6 +46,18 @@ pub struct ParticipantRecord {
     pub has_ddl: bool,
     /// The shards with writes, in the order in which they commit.
     pub participants: Vec<(ShardId, Vec<TableWrites>)>,
+    pub moved: Vec<RekeyedRow>,
+}
+
+/// A row that one shard deletes before another inserts it with a new shard key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RekeyedRow {
+    pub table: crate::Oid,
+    pub storage: StorageId,
+    pub from: ShardId,
+    pub to: ShardId,
+    /// The deleted row.
+    pub values: Vec<crate::Datum>,
 }
 
 /// A transaction's writes to one table on one shard.

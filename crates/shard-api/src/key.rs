@@ -103,11 +103,11 @@ pub fn entry_header(table: &TableDescriptor, index: &IndexDescriptor) -> usize {
     STORAGE_LEN + if index.has_slot(table) { SLOT_LEN } else { 0 }
 }
 
-/// The row key from primary key values alone, in key order (the shard key is part of the primary key).
+/// Returns the row key for the values of `TableDescriptor::locating_columns`.
 pub fn row_key_from_primary_key(table: &TableDescriptor, values: &[Datum]) -> Bytes {
     let mut key = Vec::with_capacity(KEY_CAPACITY);
     start_key(&mut key, table, |position| {
-        let at = table.primary_key.iter().position(|column| *column == position);
+        let at = table.locating_columns().position(|column| column == position);
         at.and_then(|at| values.get(at)).unwrap_or(&Datum::Null)
     });
     for (position, value) in table.primary_key.iter().zip(values) {
@@ -164,23 +164,33 @@ pub fn shard_of_row(table: &TableDescriptor, row: &[Datum]) -> ShardId {
     }
 }
 
+/// The start of the message of `check_same_shard_key`. A gateway recognizes it, and repeats the
+/// statement in a form that moves the row.
+#[doc(hidden)]
+pub const SHARD_KEY_CHANGE: &str = "cannot change shard key column";
+
+/// Returns the position of a shard key column that an update changes.
+#[doc(hidden)]
+pub fn changed_shard_key(table: &TableDescriptor, old: &[Datum], new: &[Datum]) -> Option<usize> {
+    table.shard_key().iter().copied().find(|at| {
+        let (old, new) = (value_at(old, *at), value_at(new, *at));
+        // Equal values such as 1.0 and 1.00 are not identical.
+        !old.is_identical(new)
+            && encode_columns(table, &[*at], |_| old) != encode_columns(table, &[*at], |_| new)
+    })
+}
+
 /// Fails with 0A000 if an update changes the shard key, even if the row would stay on its shard.
 pub fn check_same_shard_key(
     table: &TableDescriptor,
     old: &[Datum],
     new: &[Datum],
 ) -> Result<(), ValueError> {
-    let is_changed = |at: &&usize| {
-        let (old, new) = (value_at(old, **at), value_at(new, **at));
-        // Equal values such as 1.0 and 1.00 are not identical.
-        !old.is_identical(new)
-            && encode_columns(table, &[**at], |_| old) != encode_columns(table, &[**at], |_| new)
-    };
-    let Some(at) = table.shard_key().iter().find(is_changed) else { return Ok(()) };
-    let (column, table) = (&table.columns[*at].name, &table.name);
-    let message = format!("cannot change shard key column \"{column}\" of table \"{table}\"");
+    let Some(at) = changed_shard_key(table, old, new) else { return Ok(()) };
+    let (column, table) = (&table.columns[at].name, &table.name);
+    let message = format!("{SHARD_KEY_CHANGE} \"{column}\" of table \"{table}\"");
     Err(ValueError::new(ValueErrorKind::Unsupported, message)
-        .with_hint("Delete the row and insert it again: UPDATE does not move rows between shards."))
+        .with_hint("Upgrade the whole cluster, or delete the row and insert it again."))
 }
 
 /// Returns true if the shard owns the row with this key. Home and reference tables are never split,

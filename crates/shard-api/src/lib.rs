@@ -32,6 +32,9 @@ pub mod client;
 #[doc(hidden)]
 pub mod commits;
 
+#[doc(hidden)]
+pub mod cross_shard;
+
 mod requests;
 
 mod shard;

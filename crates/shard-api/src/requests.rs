@@ -56,6 +56,13 @@ macro_rules! shard_requests {
             /// `ShardError::ForeignKeyViolation` or `UniqueViolation`.
             fn check_deferred(request: CheckDeferredRequest) -> Vec<Oid>;
 
+            /// Like `check_deferred`, and also returns the checks that need other shards. If they
+            /// fail, the caller must roll back to the request's mark.
+            fn check_deferred_locally(request: CheckDeferredRequest) -> (Vec<Oid>, $crate::cross_shard::RemoteChecks);
+
+            /// Runs one step of a remote check. Returns a result for each key that it looks for.
+            fn probe(request: $crate::cross_shard::ProbeRequest) -> Vec<$crate::cross_shard::Probed>;
+
             /// Adds notifications to the transaction, which logs them with its commit.
             fn notify(context: &RequestContext, notifications: Vec<Notification>) -> ();
 
@@ -323,6 +330,9 @@ macro_rules! shard_requests {
                 /// Returns the bytes to free for a safe distance from the disk space guard. For some
                 /// seconds afterwards, writes wait for the caller to free them instead of failing.
                 OfferSpace = quick fn offer_space() -> u64;
+
+                /// Like `begin_copy` for a backup. Later commits wait for `pause`, at most a second.
+                PinState = long fn pin_state(pause: Duration) -> $crate::replica::CopyStart;
             }
         }
     };

@@ -9,7 +9,8 @@ use cortex_query_planner::{
 };
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr,
-    descriptor::{Placement, TableDescriptor},
+    cross_shard::crosses_shards,
+    descriptor::{ForeignKeyDescriptor, Placement, TableDescriptor},
 };
 use cortex_sql_parser::ddl::{
     AlterAction, AlterTable, ColumnDefinition, ConstraintKind, ObjectKind, QualifiedName,
@@ -19,7 +20,8 @@ use super::{
     Ddl, Work,
     alter_column::TypeChanges,
     constraint::columns_of,
-    placement::{check_keys, check_options, is_same_kind, same_columns},
+    cross_shard::{check_keys, check_local_keys},
+    placement::{check_options, is_same_kind, same_columns},
     remove::remove_index,
     table::column_position,
     vector_index::{check_metric, names_column},
@@ -73,21 +75,26 @@ impl Ddl<'_> {
                 converted.extend(before.descriptor.column(column));
             }
         }
-        if converted.is_empty() { Ok(()) } else { self.revalidate_foreign_keys(oid, &converted) }
+        if converted.is_empty() {
+            return Ok(());
+        }
+        self.catalog.drop_unused_groups();
+        self.revalidate_foreign_keys(oid, &converted)
     }
 
     /// True if the actions can run beside writers. Those already enforce a NOT VALID constraint, so
-    /// one snapshot of each shard decides. A reference table may be read from another shard, though.
+    /// one snapshot of each shard decides, unless a referenced row may be read from another shard.
     fn only_validates(&self, table: &Table, actions: &[AlterAction]) -> bool {
-        let is_copied = |parent: &Oid| {
-            self.catalog.tables.get(parent).is_some_and(|it| it.descriptor.primary_copy().is_some())
+        let is_remote = |key: &ForeignKeyDescriptor| {
+            self.catalog.tables.get(&key.parent).map(|it| &it.descriptor).is_some_and(|parent| {
+                parent.primary_copy().is_some() || crosses_shards(&table.descriptor, key, parent)
+            })
         };
+        let keys = || table.descriptor.foreign_keys.iter();
         actions.iter().all(|action| match action {
-            AlterAction::ValidateConstraint { name, .. } => !table
-                .descriptor
-                .foreign_keys
-                .iter()
-                .any(|key| key.name == *name && is_copied(&key.parent)),
+            AlterAction::ValidateConstraint { name, .. } => {
+                !keys().any(|key| key.name == *name && is_remote(key))
+            }
             _ => false,
         })
     }
@@ -645,6 +652,7 @@ impl Ddl<'_> {
             check_metric(&table)?;
         }
         if !moves {
+            check_keys(&table.descriptor)?;
             return self.rebuild_for_ttl(from, table);
         }
         self.catalog.put_table(table.clone());
@@ -678,7 +686,7 @@ impl Ddl<'_> {
         for child in self.table_by_oid(oid)?.descriptor.referenced_by.clone() {
             let child = self.table_by_oid(child)?;
             for key in child.descriptor.foreign_keys.iter().filter(|key| key.parent == oid) {
-                self.foreign_key_fits(&child.descriptor, key)?;
+                self.check_foreign_key(&child.descriptor, key)?;
             }
         }
         Ok(())
@@ -704,16 +712,14 @@ impl Ddl<'_> {
     /// Checks that the keys fit the placement. If not, a table that was sharded by default moves to
     /// its home shard.
     pub(crate) fn settle_keys(&mut self, table: &mut Table) -> Result<(), PlanError> {
-        let Err(error) = check_keys(&table.descriptor) else { return Ok(()) };
-        if table.option("shard_by").is_some()
-            || !matches!(table.descriptor.placement, Placement::Hash { .. })
+        let (oid, is_default) = (table.descriptor.oid, table.option("shard_by").is_none());
+        if is_default
+            && check_local_keys(&table.descriptor).is_err()
+            && self.bring_family_home(oid)?
         {
-            return Err(error);
+            table.descriptor = self.with_storage_of(oid, &table.descriptor)?;
         }
-        let oid = table.descriptor.oid;
-        self.bring_family_home(oid)?;
-        table.descriptor = self.with_storage_of(oid, &table.descriptor)?;
-        Ok(())
+        check_keys(&table.descriptor)
     }
 
     /// A changed descriptor with the placement and storage that the catalog's version of the table has now.

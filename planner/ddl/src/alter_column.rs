@@ -148,7 +148,6 @@ impl Ddl<'_> {
             position,
             "cannot alter type of a column used by a view or rule",
         )?;
-        self.refuse_type_of_key(&table, position, old, ty)?;
         if let Some(generated) = generated_from(&table, position).first() {
             let generated = &table.descriptor.columns[*generated].name;
             return Err(PlanError::new(
@@ -168,6 +167,9 @@ impl Ddl<'_> {
         let from = table.descriptor.clone();
         let conversion = self.type_conversion(&changes.original, position, ty, using)?;
         Arc::make_mut(&mut table.descriptor).columns[position].ty = ty;
+        if from.shard_key().contains(&position) && !is_same_stored(old, ty) {
+            self.regroup(&mut table)?;
+        }
         match table.columns[position].own_default() {
             Some(_) => self.convert_default(&mut table, position, ty)?,
             None => self.inherit_default(&mut table.columns[position])?,
@@ -244,26 +246,6 @@ impl Ddl<'_> {
             )
             .with_hint(format!("You might need to specify \"USING {column}::{name}\"."))
         })
-    }
-
-    /// The type of a shard key decides where rows are and which tables are co-located.
-    fn refuse_type_of_key(
-        &self,
-        table: &Table,
-        position: usize,
-        old: TypeMod,
-        new: TypeMod,
-    ) -> Result<(), PlanError> {
-        if is_same_stored(old, new) {
-            return Ok(());
-        }
-        if table.descriptor.shard_key().contains(&position) {
-            return Err(PlanError::unsupported(
-                "cannot alter the type of a shard key",
-                "Move the table to its home shard first: ALTER TABLE ... SET (shard_by = 'none').",
-            ));
-        }
-        Ok(())
     }
 
     fn convert_default(

@@ -16,7 +16,7 @@ use cortex_sql_parser::ddl::{
 };
 
 use super::{
-    Ddl, DefaultShardBy, Work, domain::is_of_domain, placement::check_keys, remove::remove_index,
+    Ddl, DefaultShardBy, Work, cross_shard::check_keys, domain::is_of_domain, remove::remove_index,
 };
 
 impl Ddl<'_> {
@@ -141,14 +141,12 @@ impl Ddl<'_> {
         }
         self.catalog.put_table(table.clone());
         self.catalog.refresh_referenced_by(key.parent);
-        if let Err(error) = self.foreign_key_fits(&table.descriptor, &key) {
-            // Neither table was sharded explicitly, so both move to the home shard.
-            if self.bring_family_home(oid).is_err() {
-                return Err(error);
-            }
+        self.follow_foreign_keys(oid)?;
+        if self.foreign_key_fits(&self.table_by_oid(oid)?.descriptor, &key).is_err() {
+            self.bring_family_home(oid)?;
         }
         let table = self.table_by_oid(oid)?;
-        self.foreign_key_fits(&table.descriptor, &key)?;
+        self.check_foreign_key(&table.descriptor, &key)?;
         self.verify_foreign_key(&table, position)
     }
 

@@ -407,7 +407,7 @@ impl Ddl<'_> {
     }
 }
 
-/// Fails if a referential action would set a generated column or a shard key.
+/// Fails if a referential action would set a generated column, or a shard key before an upgrade.
 pub(crate) fn check_actions(
     table: &TableDescriptor,
     key: &ForeignKeyDescriptor,
@@ -423,7 +423,8 @@ pub(crate) fn check_actions(
             return Err(PlanError::new(PlanErrorKind::Syntax, message));
         }
         let shard_key = table.shard_key();
-        if resets && key.set_columns(is_delete).iter().any(|column| shard_key.contains(column)) {
+        let moves = resets && key.set_columns(is_delete).iter().any(|it| shard_key.contains(it));
+        if moves && !crate::cross_shard::may_cross_shards() {
             return Err(PlanError::unsupported(
                 "SET NULL and SET DEFAULT cannot change a shard key",
                 "Name the other columns in ON DELETE SET NULL (...), or use CASCADE or NO ACTION.",

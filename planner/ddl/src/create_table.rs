@@ -2,12 +2,11 @@
 
 use cortex_catalog::new_table::empty_table;
 use cortex_query_planner::{PlanError, PlanErrorKind, catalog::Table};
-use cortex_shard_api::Oid;
 use cortex_sql_parser::ddl::{
     ColumnDefinition, ConstraintDefinition, ConstraintKind, CreateTable, LikeClause,
 };
 
-use super::{Ddl, Work, placement::check_options, vector_index::check_metric};
+use super::{Ddl, placement::check_options, vector_index::check_metric};
 
 impl Ddl<'_> {
     pub(crate) fn create_table(&mut self, command: &CreateTable) -> Result<(), PlanError> {
@@ -53,7 +52,6 @@ impl Ddl<'_> {
         let parents: Vec<_> = table.descriptor.foreign_keys.iter().map(|key| key.parent).collect();
         self.catalog.put_table(table);
         for parent in parents {
-            self.wait_for_reference(parent, oid)?;
             self.catalog.refresh_referenced_by(parent);
         }
         if let (true, Some(definition)) = (command.materialized, &command.as_query) {
@@ -62,18 +60,6 @@ impl Ddl<'_> {
             self.put_definition(oid, definition)?;
         }
         self.created = Some(oid);
-        Ok(())
-    }
-
-    /// Waits for deletions in progress on a reference table. Rows of the new table on other shards
-    /// are checked against its copies, which show a row until its deletion commits.
-    fn wait_for_reference(&mut self, parent: Oid, child: Oid) -> Result<(), PlanError> {
-        if parent != child {
-            let parent = self.table_by_oid(parent)?;
-            if parent.descriptor.primary_copy().is_some() {
-                self.work.push(Work::Lock(parent.descriptor.clone()));
-            }
-        }
         Ok(())
     }
 

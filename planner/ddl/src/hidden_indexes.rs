@@ -55,6 +55,9 @@ impl Ddl<'_> {
         let descriptor = Arc::make_mut(&mut table.descriptor);
         descriptor.omits_slot = is_spoken_by_all(TableDescriptor::OMITS_SLOT_SINCE)
             && matches!(&descriptor.placement, Placement::Hash { key, .. } if descriptor.primary_key.starts_with(key));
+        for position in Vec::from_iter(descriptor.global_indexes()) {
+            descriptor.indexes[position].omits_slot = true;
+        }
         self.add_key_order(table, IndexState::Public)
     }
 

@@ -48,6 +48,12 @@ mod foreign_key_types;
 /// Table placement.
 mod placement;
 
+/// Constraints across shards.
+mod cross_shard;
+
+/// Placement by tenant.
+pub mod tenants;
+
 /// TTL.
 mod ttl;
 
@@ -364,6 +370,7 @@ pub fn plan(
     ddl.drop_obsolete_indexes(catalog);
     // A restored table has followed all changes, and keeps its own privileges.
     if matches!(command, DdlCommand::Undrop(_)) {
+        ddl.lock_across_shards(catalog);
         ddl.authorize_result(command, catalog)?;
         return Ok(ddl.into_plan(command.tag()));
     }
@@ -374,6 +381,7 @@ pub fn plan(
     // These steps can rewrite tables, which then need no index in key order.
     ddl.drop_obsolete_indexes(catalog);
     ddl.follow_privileges(catalog);
+    ddl.lock_across_shards(catalog);
     ddl.authorize_result(command, catalog)?;
     Ok(ddl.into_plan(command.tag()))
 }

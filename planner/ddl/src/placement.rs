@@ -19,7 +19,11 @@ use cortex_sql_parser::{
     parse_fragment,
 };
 
-use super::{Ddl, DefaultShardBy, Work, table::check_ordered};
+use super::{
+    Ddl, DefaultShardBy, Work,
+    cross_shard::{check_keys, check_local_keys, may_cross_shards},
+    table::check_ordered,
+};
 
 /// Maximum number of split points. The map is sent with the descriptor in every request.
 const SPLITS_MAX: usize = 1024;
@@ -139,6 +143,9 @@ impl Ddl<'_> {
                         ));
                     }
                 }
+                if self.follow_parent(table) {
+                    return self.place(table);
+                }
                 match self.env.default_shard_by {
                     DefaultShardBy::Home => self.place_home(table),
                     DefaultShardBy::PrimaryKey => self.place_by_primary_key(table),
@@ -212,7 +219,7 @@ impl Ddl<'_> {
             let map = self.slot_map(table, &key)?;
             let mut placed = table.clone();
             Arc::make_mut(&mut placed.descriptor).placement = Placement::Hash { key, map };
-            let reason = check_keys(&placed.descriptor)
+            let reason = check_local_keys(&placed.descriptor)
                 .and_then(|()| {
                     placed
                         .descriptor
@@ -262,17 +269,27 @@ impl Ddl<'_> {
 
     /// Returns the slot map of the co-location group that a hash table joins or creates.
     fn slot_map(&mut self, table: &Table, key: &[usize]) -> Result<Arc<SlotMap>, PlanError> {
-        let key_types: Vec<SqlType> =
-            key.iter().map(|position| table.descriptor.columns[*position].ty.ty).collect();
+        let key_types = key_types(&table.descriptor, key);
         let default = match table.option("colocate_with") {
             Some("none") => false,
+            Some(label) if is_group_label(label) => {
+                let members = self.catalog.tables.values().filter(|it| {
+                    it.option("colocate_with") == Some(label)
+                        && it.descriptor.oid != table.descriptor.oid
+                });
+                let mut groups =
+                    members.filter_map(|it| self.catalog.groups.get(&it.descriptor.group()?));
+                if let Some(group) = groups.find(|it| hash_alike(&it.key_types, &key_types)) {
+                    return Ok(group.map.clone());
+                }
+                false
+            }
             Some(other) => return self.map_of_table(other, &key_types),
             None => {
-                let found = self
-                    .catalog
-                    .groups
-                    .values()
-                    .find(|group| group.default && group.key_types == key_types);
+                // Release 0.3 has separate groups for text and varchar.
+                let groups = self.catalog.groups.values();
+                let alike = groups.filter(|it| it.default && hash_alike(&it.key_types, &key_types));
+                let found = alike.min_by_key(|it| it.key_types != key_types);
                 if let Some(group) = found {
                     return Ok(group.map.clone());
                 }
@@ -284,6 +301,26 @@ impl Ddl<'_> {
         let entry = Group { key_types, default, map: map.clone() };
         self.catalog.groups.insert(group, Arc::new(entry));
         Ok(map)
+    }
+
+    /// Moves a table whose shard key has new types to the co-location group of those types.
+    pub(crate) fn regroup(&mut self, table: &mut Table) -> Result<(), PlanError> {
+        if table.descriptor.group().is_none() || !may_cross_shards() {
+            return Err(PlanError::unsupported(
+                "cannot alter the type of a shard key",
+                "Move the table to its home shard first: ALTER TABLE ... SET (shard_by = 'none').",
+            ));
+        }
+        let key = table.descriptor.shard_key().to_vec();
+        key.iter().try_for_each(|at| check_ordered(table.descriptor.columns[*at].ty.ty))?;
+        let group = table.descriptor.group().and_then(|oid| self.catalog.groups.get(&oid));
+        if group.is_some_and(|it| hash_alike(&it.key_types, &key_types(&table.descriptor, &key))) {
+            return Ok(());
+        }
+        table.options.retain(|(name, _)| name != "colocate_with");
+        let map = self.slot_map(table, &key)?;
+        Arc::make_mut(&mut table.descriptor).placement = Placement::Hash { key, map };
+        Ok(())
     }
 
     fn map_of_table(&self, other: &str, key_types: &[SqlType]) -> Result<Arc<SlotMap>, PlanError> {
@@ -303,8 +340,8 @@ impl Ddl<'_> {
             )
             .with_hint("Only tables sharded by hash can be co-located."));
         };
-        let same = self.catalog.groups.get(&map.group).is_some_and(|g| g.key_types == key_types);
-        if !same {
+        let group = self.catalog.groups.get(&map.group);
+        if !group.is_some_and(|group| hash_alike(&group.key_types, key_types)) {
             return Err(PlanError::new(
                 PlanErrorKind::InvalidParameterValue,
                 format!("cannot co-locate with table \"{}\"", parent.descriptor.name),
@@ -350,23 +387,21 @@ impl Ddl<'_> {
         Ok(RangeMap { group: self.catalog.ids.oid()?, epoch: 1, splits, owner })
     }
 
-    /// Ensures that a foreign key can be enforced inside one shard. If necessary, a parent that was
-    /// sharded by default moves to its home shard.
+    /// Keeps a foreign key of a home table inside one shard, if its parent was sharded by default.
     pub(crate) fn settle_foreign_key(
         &mut self,
         table: &Table,
         position: usize,
     ) -> Result<(), PlanError> {
         let key = &table.descriptor.foreign_keys[position];
-        let Err(error) = self.foreign_key_fits(&table.descriptor, key) else { return Ok(()) };
-        let child_home = matches!(table.descriptor.placement, Placement::Home(_));
-        if !child_home || key.parent == table.descriptor.oid {
-            return Err(error);
+        let is_home = matches!(table.descriptor.placement, Placement::Home(_));
+        if is_home
+            && key.parent != table.descriptor.oid
+            && self.foreign_key_fits(&table.descriptor, key).is_err()
+        {
+            self.bring_family_home(key.parent)?;
         }
-        if self.bring_family_home(key.parent).is_err() {
-            return Err(error);
-        }
-        self.foreign_key_fits(&table.descriptor, key)
+        self.check_foreign_key(&table.descriptor, key)
     }
 
     /// All tables connected with this one by foreign keys.
@@ -385,25 +420,25 @@ impl Ddl<'_> {
         family
     }
 
-    /// Moves a table and all tables connected to it by foreign keys to the home shard, unless one
-    /// of them was sharded explicitly.
-    pub(crate) fn bring_family_home(&mut self, oid: Oid) -> Result<(), PlanError> {
+    /// Moves a table and all tables connected to it by foreign keys to the home shard. Returns false,
+    /// and moves none, if one of them was placed explicitly or belongs to another role.
+    pub(crate) fn bring_family_home(&mut self, oid: Oid) -> Result<bool, PlanError> {
         let family = self.foreign_key_family(oid);
         for oid in &family {
             let table = self.table_by_oid(*oid)?;
-            let by_default = table.option("shard_by").is_none()
-                && !matches!(table.descriptor.placement, Placement::Reference(_));
-            if !by_default {
-                return Err(PlanError::unsupported(
-                    format!("table \"{}\" is sharded", table.descriptor.name),
-                    "ALTER TABLE ... SET (shard_by = 'none') moves the table to its home shard.",
-                ));
+            let may_move = match table.descriptor.placement {
+                Placement::Home(_) => true,
+                Placement::Reference(_) => false,
+                _ => self.authority().require_owner(*oid).is_ok(),
+            };
+            if table.option("shard_by").is_some() || !may_move {
+                return Ok(false);
             }
         }
         for oid in family {
             self.bring_home(oid, "so that a foreign key can refer to it")?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Like `bring_family_home`, but also moves explicitly sharded tables, at the user's request.
@@ -427,7 +462,7 @@ impl Ddl<'_> {
         for oid in &family {
             let table = self.table_by_oid(*oid)?;
             for key in &table.descriptor.foreign_keys {
-                self.foreign_key_fits(&table.descriptor, key)?;
+                self.check_foreign_key(&table.descriptor, key)?;
             }
         }
         Ok(())
@@ -486,9 +521,7 @@ impl Ddl<'_> {
         }
         let mut error = PlanError::unsupported(
             format!("foreign key constraint \"{}\" cannot be enforced inside one shard", key.name),
-            "Leave both tables on the home shard, shard both by hash of the referencing and referenced columns, or make the \
-             referenced table a reference table: shard_by = 'reference'. To change both, drop the constraint, change one after \
-             the other, and add it again.",
+            "Finish the upgrade of the cluster, or give both tables the same placement.",
         );
         if key.parent != child.oid {
             error = error.with_detail(format!(
@@ -504,7 +537,7 @@ impl Ddl<'_> {
 }
 
 /// Where a table's rows are, for messages.
-fn describe(table: &TableDescriptor) -> String {
+pub(crate) fn describe(table: &TableDescriptor) -> String {
     let names = |key: &[usize]| {
         let names = key.iter().filter_map(|column| table.columns.get(*column));
         names.map(|column| column.name.as_str()).collect::<Vec<_>>().join(", ")
@@ -533,40 +566,19 @@ pub(crate) fn is_same_kind(from: &TableDescriptor, to: &TableDescriptor, splits:
     }
 }
 
-/// Primary key and unique constraints must contain the shard key, or no shard could enforce them alone.
-pub(crate) fn check_keys(table: &TableDescriptor) -> Result<(), PlanError> {
-    let key = table.shard_key();
-    if let Some(column) = key.iter().find(|column| table.generation(**column).is_some())
-        && !matches!(table.placement, Placement::Home(_) | Placement::Reference(_))
-    {
-        return Err(PlanError::unsupported(
-            format!("generated column \"{}\" cannot be a shard key", table.columns[*column].name),
-            "Shard by a column that it is computed from.",
-        ));
-    }
-    let missing = |columns: &[usize]| key.iter().find(|column| !columns.contains(column)).copied();
-    if !table.primary_key.is_empty()
-        && let Some(column) = missing(&table.primary_key)
-    {
-        let name = table.primary_key_name.as_deref().unwrap_or_default();
-        return Err(must_contain(table, "PRIMARY KEY", name, column));
-    }
-    for index in table.indexes.iter().filter(|index| index.is_distinct()) {
-        let columns: Vec<usize> = index.columns.iter().filter_map(|column| column.column).collect();
-        if let Some(column) = missing(&columns) {
-            let what = if index.constraint { "UNIQUE" } else { "UNIQUE INDEX" };
-            return Err(must_contain(table, what, &index.name, column));
-        }
-    }
-    Ok(())
+/// True for a value of `colocate_with` such as `group 16400`, which dumps have.
+fn is_group_label(text: &str) -> bool {
+    text.strip_prefix("group ").is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
-fn must_contain(table: &TableDescriptor, what: &str, name: &str, column: usize) -> PlanError {
-    PlanError::unsupported(
-        format!("{what} \"{name}\" of sharded table \"{}\" must contain the shard key", table.name),
-        "Add the column to the key, shard by a column of it, or leave the table on its home shard.",
-    )
-    .with_detail(format!("Column \"{}\" is part of the shard key.", table.columns[column].name))
+pub(crate) fn key_types(table: &TableDescriptor, key: &[usize]) -> Vec<SqlType> {
+    key.iter().map(|position| table.columns[*position].ty.ty).collect()
+}
+
+/// True if equal values of two shard keys have the same slot.
+pub(crate) fn hash_alike(ours: &[SqlType], theirs: &[SqlType]) -> bool {
+    let family = |ty: &SqlType| if *ty == SqlType::Varchar { SqlType::Text } else { *ty };
+    ours.iter().map(family).eq(theirs.iter().map(family))
 }
 
 /// Equal shares of consecutive slots.

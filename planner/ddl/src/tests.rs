@@ -315,12 +315,13 @@ fn sharding_is_placed_and_checked() {
         .into();
     assert!(Arc::ptr_eq(&maps[0], &maps[1]));
     assert_eq!(f.table("a").descriptor.shards().len(), 4);
-    let error =
-        f.error("CREATE TABLE d (id int PRIMARY KEY, tenant int) WITH (shard_by = 'hash(tenant)')");
-    assert_eq!(error.kind, PlanErrorKind::Unsupported);
-    let error = f.error("CREATE TABLE d (id int PRIMARY KEY REFERENCES b)");
+    let error = f
+        .error("CREATE TABLE d (id int PRIMARY KEY, tenant int) WITH (shard_by = 'range(tenant)')");
     assert_eq!(error.kind, PlanErrorKind::Unsupported);
     assert!(error.hint.is_some());
+    f.ok("CREATE TABLE d (id int PRIMARY KEY, tenant int REFERENCES b)");
+    let follower = &f.table("d").descriptor;
+    assert_eq!((follower.shard_key(), follower.global_indexes().count()), (&[1][..], 1));
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(crate) fn is_value_key(keyspace: Keyspace, key: &[u8]) -> bool {
     keyspace == Keyspace::Index && key.get(STORAGE_LEN) == Some(&MARKER)
 }
 
-fn value_key(row_key: &[u8], column: u16) -> Bytes {
+pub(crate) fn value_key(row_key: &[u8], column: u16) -> Bytes {
     let (storage, tail) = row_key.split_at(STORAGE_LEN.min(row_key.len()));
     [storage, &[MARKER], &column.to_be_bytes(), tail].concat().into()
 }

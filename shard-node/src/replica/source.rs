@@ -181,13 +181,17 @@ async fn await_disk(core: &Core, wait: Duration) -> Result<(), ShardError> {
 }
 
 /// Answers `begin_copy`.
-pub(crate) async fn begin_copy(shard: &Shard, node: NodeId) -> Result<CopyStart, ShardError> {
+pub(crate) async fn begin_copy(
+    shard: &Shard,
+    node: NodeId,
+    pause: Duration,
+) -> Result<CopyStart, ShardError> {
     let core = &shard.core;
     if core.replica_state.role() == ReplicaRole::Follower {
         return Err(ShardError::NotLeader { shard: core.id });
     }
     let (reply, answer) = oneshot::channel();
-    let begin = Request::BeginCopy { node, copy: LogId::random().0 as u64, reply };
+    let begin = Request::BeginCopy { node, copy: LogId::random().0 as u64, pause, reply };
     shard.requests.send(begin).await.map_err(|_closed| shard.stopped())?;
     await_reply(&shard.requests, answer).await.map_err(|_closed| shard.stopped())?
 }

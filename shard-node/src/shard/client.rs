@@ -17,6 +17,7 @@ use cortex_shard_api::{
     },
     columns::ColumnCopyStatus,
     copies::{Changes, ChangesRequest},
+    cross_shard::{ProbeRequest, Probed, RemoteChecks},
     descriptor::Fence,
     expiry::{EXPIRING_TABLES_MAX, ExpiryStatus},
     ids::{NodeId, Term},
@@ -197,7 +198,12 @@ impl Admitted<'_> {
 
     pub(super) async fn begin_copy(&self, follower: NodeId) -> Result<CopyStart, ShardError> {
         self.check_open()?;
-        source::begin_copy(self, follower).await
+        source::begin_copy(self, follower, Duration::ZERO).await
+    }
+
+    pub(super) async fn pin_state(&self, pause: Duration) -> Result<CopyStart, ShardError> {
+        self.check_open()?;
+        source::begin_copy(self, cortex_shard_api::replica::BACKUP, pause.min(DELAY_MAX)).await
     }
 
     pub(super) async fn read_page(&self, request: PageRequest) -> Result<Page, ShardError> {
@@ -599,10 +605,25 @@ impl Admitted<'_> {
 
     pub(super) async fn check_deferred(
         &self,
-        request: CheckDeferredRequest,
+        mut request: CheckDeferredRequest,
     ) -> Result<Vec<Oid>, ShardError> {
         self.check_open()?;
+        request.context.checks_remotely = false;
+        Ok(crate::write::check_deferred(self, request).await?.0)
+    }
+
+    pub(super) async fn check_deferred_locally(
+        &self,
+        mut request: CheckDeferredRequest,
+    ) -> Result<(Vec<Oid>, RemoteChecks), ShardError> {
+        self.check_open()?;
+        request.context.checks_remotely = true;
         crate::write::check_deferred(self, request).await
+    }
+
+    pub(super) async fn probe(&self, request: ProbeRequest) -> Result<Vec<Probed>, ShardError> {
+        self.check_open()?;
+        crate::write::probe(self, request).await
     }
 
     pub(super) async fn rollback_to(&self, txn: TxnId, mark: u32) -> Result<(), ShardError> {

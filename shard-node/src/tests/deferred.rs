@@ -90,7 +90,7 @@ impl Family {
         };
         match self.shard.write(request).await? {
             WriteOutcome::Done { .. } => Ok(()),
-            WriteOutcome::Retry => panic!("no row is written by two"),
+            _ => panic!("no row is written by two"),
         }
     }
 

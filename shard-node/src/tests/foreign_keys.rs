@@ -68,7 +68,7 @@ impl Family {
         };
         match self.shard.write(request).await? {
             WriteOutcome::Done { affected, .. } => Ok(affected),
-            WriteOutcome::Retry => panic!("nobody else is here"),
+            _ => panic!("nobody else is here"),
         }
     }
 

@@ -188,6 +188,7 @@ pub(crate) async fn write(
     match shard.write(request(context, table, op)).await? {
         WriteOutcome::Done { affected, .. } => Ok(affected),
         WriteOutcome::Retry => Ok(u64::MAX),
+        other => panic!("no remote checks were requested: {other:?}"),
     }
 }
 

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, TableMode, TxnId,
     client::{RowLock, WaitPolicy},
+    cross_shard::locked_key,
     usage::{LockTarget, LockWait},
 };
 use hashbrown::{Equivalent, HashMap, HashSet};
@@ -39,6 +40,9 @@ const LOCKS_PER_TRANSACTION_MAX: usize = 4_000_000;
 
 /// Each waiter on a hot row is blocked by all earlier ones, so a full report would be quadratic.
 const BLOCKERS_REPORTED_MAX: usize = 64;
+
+/// The mark of a lock that is released at once. No statement has it.
+const PASSING_MARK: u32 = u32::MAX;
 
 /// What is locked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -383,6 +387,47 @@ impl LockManager {
             && self.bulk_blockers(&inner, txn, key, mode)?.is_empty())
     }
 
+    /// True if the transaction holds the row in any mode.
+    pub(crate) fn holds(&self, txn: TxnId, key: &[u8]) -> Result<bool, ShardError> {
+        let inner = self.inner.lock();
+        if inner.locks.get(key).is_some_and(|it| it.held_by(txn).is_some()) {
+            return Ok(true);
+        }
+        let Some((_, own)) = inner.bulk.iter().find(|it| it.0 == txn) else { return Ok(false) };
+        own.blocks(key, LockMode::Update).map_err(|error| storage_error(self.shard, error))
+    }
+
+    /// Waits like `acquire`, but keeps no lock. The transaction need not have begun on this shard.
+    /// Returns false if the lock is taken under `SkipLocked`.
+    pub(crate) async fn await_free(
+        &self,
+        key: LockKey,
+        request: LockRequest,
+    ) -> Result<bool, ShardError> {
+        if let LockKey::Row(key) = &key
+            && self.is_row_free(request.txn, key, request.mode)?
+        {
+            return Ok(true);
+        }
+        let _passing = Passing { manager: self, txn: request.txn };
+        Ok(self.acquire(key, LockRequest { mark: PASSING_MARK, ..request }).await?.is_some())
+    }
+
+    /// Releases the rows that the transaction holds only in the mode `KeyShare`. Bulk locks stay.
+    pub(crate) fn release_shared(&self, txn: TxnId, keys: &[Bytes]) {
+        let mut inner = self.inner.lock();
+        for key in keys {
+            let Some(state) = inner.locks.get_mut(&key[..]) else { continue };
+            if state.held_by(txn) != Some(LockMode::KeyShare) {
+                continue;
+            }
+            state.holders.retain(|(holder, _)| *holder != txn);
+            let key = LockKey::Row(key.clone());
+            inner.held.get_mut(&txn).into_iter().for_each(|it| it.retain(|it| it.key != key));
+            inner.serve(&key);
+        }
+    }
+
     /// Returns the transactions that hold a lock in these tables' ranges or on a whole table. For a
     /// table marked `true`, returns every writer.
     pub(crate) fn holders_inside(
@@ -499,7 +544,7 @@ impl LockManager {
             let since_micros = waiter.since.duration_since(UNIX_EPOCH).ok()?.as_micros() as i64;
             let target = match key {
                 LockKey::Table(table) => LockTarget::Table(*table),
-                LockKey::Row(key) => LockTarget::Row(storage_of(key)),
+                LockKey::Row(key) => LockTarget::Row(storage_of(locked_key(key))),
             };
             let mut blockers = inner.blockers(*txn);
             blockers.truncate(BLOCKERS_REPORTED_MAX);
@@ -698,6 +743,23 @@ fn describe_cycle(cycle: &[TxnId]) -> String {
         format!("Transaction {txn} waits for a lock; blocked by transaction {next}.")
     });
     lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Releases the lock of `await_free`, even if it is granted to a request that is dropped.
+struct Passing<'a> {
+    manager: &'a LockManager,
+    txn: TxnId,
+}
+
+impl Drop for Passing<'_> {
+    fn drop(&mut self) {
+        self.manager.release_after(self.txn, PASSING_MARK - 1, |_, _| {});
+        let mut inner = self.manager.inner.lock();
+        if inner.held.get(&self.txn).is_some_and(Vec::is_empty) && !inner.doomed.contains(&self.txn)
+        {
+            inner.held.remove(&self.txn);
+        }
+    }
 }
 
 /// Leaves the queue when the request is dropped.

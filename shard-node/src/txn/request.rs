@@ -140,6 +140,8 @@ pub(crate) enum Request {
     BeginCopy {
         node: NodeId,
         copy: u64,
+        /// Later requests wait for this time.
+        pause: Duration,
         reply: Reply<CopyStart>,
     },
     Stop,

@@ -101,7 +101,7 @@ pub(crate) async fn build_index(
             statement.put(Keyspace::Index, &key, Some(&value), None)?;
         }
     }
-    if index.is_deferrable() {
+    if index.is_deferrable() || table.is_global(index) {
         statement.refuse_all_alike(table, position).await?;
     }
     undo.is_armed = false;
@@ -177,7 +177,8 @@ pub(crate) async fn rewrite_table(
         statement.put_row(to, &key, &row, None)?;
         n_rows += 1;
     }
-    for (position, _) in to.indexes.iter().enumerate().filter(|(_, it)| it.is_deferrable()) {
+    let is_unchecked = |it: &IndexDescriptor| it.is_deferrable() || to.is_global(it);
+    for (position, _) in to.indexes.iter().enumerate().filter(|(_, it)| is_unchecked(it)) {
         statement.refuse_all_alike(to, position).await?;
     }
     undo.is_armed = false;

@@ -1,49 +1,13 @@
-//! A row's index entries, and the errors for duplicate keys. `insert` and `update` check for
-//! duplicates.
+//! A row's index entries. `insert` and `update` check for duplicates.
 
 use bytes::Bytes;
-use cortex_functions::{
-    row_checks::{describe_index_key, describe_key},
-    scalar,
-    session::EvalContext,
+pub(super) use cortex_functions::row_checks::{
+    index_violation, primary_key_violation, unique_violation,
 };
+use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
-    Datum, ShardError, TableDescriptor,
-    descriptor::{IndexDescriptor, IndexState},
-    key,
+    Datum, ShardError, TableDescriptor, cross_shard::global_lock_key, descriptor::IndexState, key,
 };
-
-pub(super) fn primary_key_violation(table: &TableDescriptor, row: &[Datum]) -> ShardError {
-    let name = table.primary_key_name.clone();
-    unique_violation(
-        table,
-        name.unwrap_or_else(|| format!("{}_pkey", table.name)),
-        format!("{} already exists.", describe_key(table, &table.primary_key, row)),
-    )
-}
-
-pub(super) fn index_violation(
-    table: &TableDescriptor,
-    index: &IndexDescriptor,
-    row: &[Datum],
-    eval: &EvalContext,
-) -> ShardError {
-    let detail = describe_index_key(table, index, row, eval);
-    unique_violation(table, index.name.clone(), format!("{detail} already exists."))
-}
-
-pub(super) fn unique_violation(
-    table: &TableDescriptor,
-    constraint: String,
-    detail: String,
-) -> ShardError {
-    ShardError::UniqueViolation {
-        schema: table.schema.clone(),
-        table: table.name.clone(),
-        constraint,
-        detail,
-    }
-}
 
 /// An index entry that a row should have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,9 +89,12 @@ fn entry(
     let entry = scalar::index_entry(table, index, row, row_key, eval)?;
     let Some((key, value)) = entry else { return Ok(None) };
     let is_unique = key::is_unique_entry(index, &value);
-    let claim = match index.is_deferrable() {
-        true => key::columns_of_entry(table, index, &key)?,
-        false => is_unique.then(|| key.clone()),
+    let claim = if table.is_global(index) {
+        key::columns_of_entry(table, index, &key)?.map(|columns| global_lock_key(&columns))
+    } else if index.is_deferrable() {
+        key::columns_of_entry(table, index, &key)?
+    } else {
+        is_unique.then(|| key.clone())
     };
     Ok(Some(IndexEntry { index: position, key, value, claim, is_unique }))
 }

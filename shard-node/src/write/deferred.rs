@@ -9,23 +9,20 @@
 //! locked and then looked up, and removed parents have been locked since their removal. So if one
 //! transaction commits a child and another deletes its parent, one sees the other, in either order.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use cortex_shard_api::{
     Datum, LogIndex, Oid, ShardError, TableDescriptor,
     client::{CheckDeferredRequest, StoredRow},
+    cross_shard::RemoteChecks,
     descriptor::ReferentialAction,
     key,
 };
 
 use super::{
     foreign_keys::{
-        NeedsNoChildren, NeedsParent, STEP_ROWS, Unindexed, encode, has_null, references_row,
-        values_of,
+        NeedsNoChildren, Orphans, STEP_ROWS, Unindexed, encode, has_null, references_row, values_of,
     },
     isolation::concurrent_update,
     statement::{Effect, Statement, internal},
@@ -129,7 +126,7 @@ enum Constraint {
 pub(crate) async fn check_deferred(
     shard: &Shard,
     request: CheckDeferredRequest,
-) -> Result<Vec<Oid>, ShardError> {
+) -> Result<(Vec<Oid>, RemoteChecks), ShardError> {
     let CheckDeferredRequest { context, tables, constraints } = request;
     let id = context.txn.ok_or_else(|| internal(shard, "a check outside of a transaction"))?;
     let txn = shard.transaction(id)?;
@@ -140,6 +137,7 @@ pub(crate) async fn check_deferred(
             sides.entry(constraint).or_default().push((side, table));
         }
     }
+    let (mut checks, checked) = (RemoteChecks::default(), Vec::from_iter(sides.keys().copied()));
     for (oid, sides) in sides {
         let found = tables.iter().find_map(|table| {
             let mut keys = table.foreign_keys.iter().map(|foreign_key| foreign_key.oid);
@@ -151,15 +149,19 @@ pub(crate) async fn check_deferred(
         match found {
             Some((table, Constraint::Unique(position))) => {
                 let statement = Statement::new(shard, &txn, &context, table, &tables, &[]);
+                *statement.checks.lock() = checks;
                 statement.refuse_all_alike(table, position).await?;
+                checks = statement.checks.into_inner();
             }
             Some((child, Constraint::ForeignKey(position))) => {
                 let statement = Statement::new(shard, &txn, &context, child, &tables, &[]);
+                *statement.checks.lock() = checks;
                 statement.check_children(position).await?;
                 if sides.iter().any(|(side, _)| *side == Side::Parent) {
                     let checked = statement.check_parents(position).await;
                     checked.map_err(|error| statement.explain_children(position, error))?;
                 }
+                checks = statement.checks.into_inner();
             }
             None => {
                 // This transaction dropped it. No other could, because this one had changed the
@@ -171,9 +173,11 @@ pub(crate) async fn check_deferred(
                 }
             }
         }
-        txn.state.lock().put_off.checked(oid, context.mark, context.command);
     }
-    Ok(txn.state.lock().put_off.tables())
+    // Only now, because a failure also discards the remote checks of the earlier constraints.
+    let put_off = &mut txn.state.lock().put_off;
+    checked.into_iter().for_each(|oid| put_off.checked(oid, context.mark, context.command));
+    Ok((put_off.tables(), checks))
 }
 
 impl Statement<'_> {
@@ -196,6 +200,7 @@ impl Statement<'_> {
             let mut keys = table.foreign_keys.iter();
             let parent = keys.find(|foreign_key| foreign_key.oid == oid).map(|it| it.parent);
             if let (Side::Child, Some(parent)) = (side, parent.and_then(|it| self.table_by_oid(it)))
+                && parent.shards().contains(&self.shard.core.id)
             {
                 // As if it were checked now: the schema of the parents stays as it is until the commit.
                 self.shard.hold_for_writing(self.txn, parent, self.context).await?;
@@ -253,7 +258,7 @@ impl Statement<'_> {
         let child = self.table;
         let Some(foreign_key) = child.foreign_keys.get(position) else { return Ok(()) };
         let view = self.view_of_keys(child);
-        let (mut needing, mut seen) = (Vec::new(), HashSet::new());
+        let mut orphans = Orphans::default();
         let written = view.own_rows(KeyRange::prefix(&key::storage_prefix(child.storage)));
         for (n, written) in written.enumerate() {
             if n % STEP_ROWS == STEP_ROWS - 1 {
@@ -269,20 +274,17 @@ impl Statement<'_> {
                 continue;
             }
             let row = self.decode(child, &stored)?;
-            let values = values_of(&row, &foreign_key.columns);
             if self.keeps_committed_key(&view, &stored.key, &row, &foreign_key.columns)?
                 || !references_row(child, foreign_key, &row)?
-                || !seen.insert(encode(child, &foreign_key.columns, &values))
             {
                 continue;
             }
-            needing.push(NeedsParent { child: child.clone(), foreign_key: position, row });
-            if needing.len() == KEYS_MAX {
-                self.require_parents_of(&std::mem::take(&mut needing)).await?;
-                seen.clear();
+            self.add_orphan(&mut orphans, child, position, &row);
+            if orphans.len() == KEYS_MAX {
+                self.require_parents(std::mem::take(&mut orphans)).await?;
             }
         }
-        self.require_parents_of(&needing).await
+        self.require_parents(orphans).await
     }
 
     /// Looks for children of all keys that the transaction removed from parents. The statement's

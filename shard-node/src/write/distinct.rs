@@ -4,12 +4,12 @@
 //! Their indexes have one entry per row, like non-unique indexes. Values are locked as in a unique
 //! index. So if two transactions write the same value, the second waits for the first and then sees
 //! its row. Duplicates are checked at the end of each request, or, for deferred constraints, when
-//! `deferred` checks them.
+//! `deferred` checks them. Global indexes have the same entries, locks and checks.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cortex_shard_api::{ShardError, TableDescriptor, key};
+use cortex_shard_api::{ShardError, TableDescriptor, cross_shard::locked_key, key};
 
 use super::{
     constraints::{IndexEntry, index_violation},
@@ -23,7 +23,7 @@ impl Statement<'_> {
     /// Notes a new entry, if its constraint is checked later than now.
     pub(super) fn claim(&self, table: &Arc<TableDescriptor>, entry: &IndexEntry) {
         let Some(columns) = entry.claim.as_ref().filter(|_| !entry.is_unique()) else { return };
-        let (table, columns) = (table.clone(), columns.clone());
+        let (table, columns) = (table.clone(), columns.slice_ref(locked_key(columns)));
         self.claims.lock().push(Claim { table, index: entry.index, columns });
     }
 
@@ -91,6 +91,9 @@ impl Statement<'_> {
         columns: &Bytes,
     ) -> Result<(), ShardError> {
         let Some(index) = table.indexes.get(position) else { return Ok(()) };
+        if table.is_global(index) {
+            return self.claim_global_key(table, position, columns);
+        }
         let view = self.view();
         let mut entries = view.index_entries(KeyRange::prefix(columns), false);
         let (Some(first), Some(second)) = (entries.next(), entries.next()) else { return Ok(()) };

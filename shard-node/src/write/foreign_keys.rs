@@ -6,7 +6,7 @@
 //! strongest lock on its own row and then looks for children. So neither can miss the other.
 //! Cascades use a work list instead of recursion, and each cascaded change is processed like the
 //! statement's own. NO ACTION is checked last, when the statement's net effect is known. Deferred
-//! checks are in `deferred`.
+//! checks are in `deferred`, and foreign keys to other shards in `cross_shard`.
 
 use std::{
     collections::{BTreeMap, HashSet, VecDeque},
@@ -15,14 +15,14 @@ use std::{
 
 use bytes::Bytes;
 use cortex_functions::{
-    row_checks::{self, describe_key},
+    row_checks::{self, convert_key, invalid_reference, missing_parent},
     scalar,
 };
 use cortex_shard_api::{
-    Datum, Oid, ShardError, TableDescriptor, TypeMod, ValueError,
-    client::{Row, StoredRow},
+    Datum, Oid, ShardError, TableDescriptor, TypeMod,
+    client::{Arbiter, Row, StoredRow},
+    cross_shard::{self, TENANTS_MAX, Tenant},
     descriptor::{ForeignKeyDescriptor, IndexDescriptor, IndexState, Placement, ReferentialAction},
-    error::ValueErrorKind,
     key::{self, KeyOrder, is_owned},
     row::apart::SkippedColumns,
 };
@@ -30,11 +30,13 @@ use cortex_shard_api::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    cross_shard::keeps_key,
     deferred::Side,
     statement::{Effect, Statement, internal},
 };
 use crate::{
     scan::row_of_entry,
+    shard::Shard,
     storage::KeyRange,
     txn::{locks::LockMode, snapshot::ReadView},
 };
@@ -50,6 +52,18 @@ pub(super) struct NeedsParent {
     pub child: Arc<TableDescriptor>,
     pub foreign_key: usize,
     pub row: Row,
+    /// The tenants of all rows with this key, if the foreign key crosses shards.
+    pub tenants: Vec<Tenant>,
+}
+
+/// The rows that need their parents, one for each distinct key of each foreign key.
+#[derive(Default)]
+pub(super) struct Orphans(BTreeMap<(Oid, usize), BTreeMap<Vec<u8>, NeedsParent>>);
+
+impl Orphans {
+    pub(super) fn len(&self) -> usize {
+        self.0.values().map(BTreeMap::len).sum()
+    }
 }
 
 /// A parent key that is gone, whose children must be gone too.
@@ -92,10 +106,6 @@ pub(super) fn encode(table: &TableDescriptor, columns: &[usize], values: &[Datum
         }
     }
     bytes
-}
-
-fn is_same_set(left: &[usize], right: &[usize]) -> bool {
-    left.len() == right.len() && left.iter().all(|position| right.contains(position))
 }
 
 /// The values, given in the order of `columns`, in the order of `wanted`.
@@ -146,7 +156,7 @@ impl Statement<'_> {
     /// Applies the referential actions and checks that follow from the statement's changes.
     pub(super) async fn follow_foreign_keys(&self, effects: Vec<Effect>) -> Result<(), ShardError> {
         let mut pending: VecDeque<Effect> = effects.into();
-        let mut orphans = Vec::new();
+        let mut orphans = Orphans::default();
         let mut abandoned = Vec::new();
         let mut put_off = BTreeMap::new();
         // The keys whose children an action has changed. That includes the statement's own rows.
@@ -180,11 +190,7 @@ impl Statement<'_> {
                     {
                         continue;
                     }
-                    orphans.push(NeedsParent {
-                        child: effect.table.clone(),
-                        foreign_key: position,
-                        row: new.clone(),
-                    });
+                    self.add_orphan(&mut orphans, &effect.table, position, new);
                 }
             }
             let Some(old) = &effect.old else { continue };
@@ -208,6 +214,21 @@ impl Statement<'_> {
                 let action = match effect.new {
                     Some(_) => foreign_key.on_update,
                     None => foreign_key.on_delete,
+                };
+                let is_remote = self.is_checked_remotely(&gone);
+                let action = match (action, &effect.new) {
+                    (_, Some(new))
+                        if is_remote && keeps_key(&effect.table, columns, [old, new]) =>
+                    {
+                        continue;
+                    }
+                    (ReferentialAction::Restrict, _) if is_remote => {
+                        self.report_removal(&gone, true)?;
+                        continue;
+                    }
+                    // The gateway runs the actions of such a key.
+                    _ if is_remote => ReferentialAction::NoAction,
+                    _ => action,
                 };
                 match action {
                     ReferentialAction::NoAction if self.is_deferred(foreign_key.oid) => {
@@ -259,12 +280,18 @@ impl Statement<'_> {
         gone: &NeedsNoChildren,
         unindexed: &mut Unindexed,
     ) -> Result<(), ShardError> {
-        if self.has_parent_again(gone)? {
-            return Ok(());
-        }
         let Some(foreign_key) = gone.child.foreign_keys.get(gone.foreign_key) else {
             return Ok(());
         };
+        // A global key can return in another tenant, which the gateway must know.
+        let key = cross_shard::referenced_key(&gone.parent, foreign_key);
+        if key.is_none_or(|it| gone.parent.global_index(it).is_none())
+            && self.has_parent_again(gone)?
+        {
+            return Ok(());
+        } else if self.is_checked_remotely(gone) {
+            return self.report_removal(gone, false);
+        }
         let Some(values) = self.values_of_children(gone, foreign_key) else { return Ok(()) };
         if lookup(&gone.child, &foreign_key.columns, &values).is_some() {
             return self.refuse_children(gone);
@@ -308,7 +335,8 @@ impl Statement<'_> {
                     continue;
                 }
                 let (from, to) = (&of_child.columns[..], &of_child.parent_columns[..]);
-                let Some(values) = self.convert(&values, (child, from), (parent, to)) else {
+                let Some(values) = convert_key(&values, (child, from), (parent, to), &self.eval)
+                else {
                     continue;
                 };
                 let mut old = vec![Datum::Null; parent.columns.len()];
@@ -361,85 +389,50 @@ impl Statement<'_> {
         Ok(found)
     }
 
-    /// Values of `from`'s columns as values of `to`'s columns; `None` when they cannot be any.
-    fn convert(
-        &self,
-        values: &[Datum],
-        from: (&TableDescriptor, &[usize]),
-        to: (&TableDescriptor, &[usize]),
-    ) -> Option<Vec<Datum>> {
-        let mut converted = Vec::with_capacity(values.len());
-        for ((value, from_column), to_column) in values.iter().zip(from.1).zip(to.1) {
-            let from_type = type_of(from.0, *from_column)?;
-            let to_type = type_of(to.0, *to_column)?;
-            if from_type.ty == to_type.ty {
-                converted.push(value.clone());
-                continue;
-            }
-            let to_type = TypeMod::plain(to_type.ty);
-            let cast = scalar::cast(value.clone(), from_type, to_type, false, &self.eval).ok()?;
-            // A value that the cast rounds, such as 1.5 as an integer, equals nothing.
-            let plain = TypeMod::plain(from_type.ty);
-            let back = scalar::cast(cast.clone(), to_type, plain, false, &self.eval).ok()?;
-            let encoded = |value| encode(from.0, &[*from_column], std::slice::from_ref(value));
-            if encoded(&back) != encoded(value) {
-                return None;
-            }
-            converted.push(cast);
-        }
-        Some(converted)
-    }
-
-    /// The key of the parent row with these values (in the order of `parent_columns`), if there can be one.
+    /// The key of the parent row with these values (in the order of `parent_columns`), if there can
+    /// be one. The referenced key must not be global.
     fn find_parent(
         &self,
         view: &ReadView,
         parent: &TableDescriptor,
-        columns: &[usize],
+        foreign_key: &ForeignKeyDescriptor,
         values: &[Datum],
     ) -> Result<Option<Bytes>, ShardError> {
-        if is_same_set(columns, &parent.primary_key) {
-            let ordered = reorder(values, columns, &parent.primary_key);
-            return Ok(Some(key::row_key_from_primary_key(parent, &ordered)));
-        }
-        let unique = parent.indexes.iter().find(|index| {
-            let of_index = index.plain_columns().filter(|_| index.unique);
-            index.state == IndexState::Public
-                && of_index.is_some_and(|of_index| is_same_set(columns, &of_index))
-        });
-        let Some(index) = unique else {
-            return Err(internal(
-                self.shard,
-                "a foreign key refers to columns that are not unique",
-            ));
-        };
-        let range = narrow(parent, Some(index), &leading_of(index), columns, values);
-        let Some(range) = range else {
-            return Err(unsupported(
-                "a foreign key must contain the shard key of its parent",
-                "Drop the constraint, or refer to columns that contain the shard key.",
-            ));
-        };
-        // With all columns given, and none of them null, the range begins with the one key that
-        // there can be.
-        let row = self.storage(view.index_entry(&range.start))?;
-        let row = row.map(|row| key::row_key_of_entry(parent, index, &range.start, &row));
+        let arbiter = cross_shard::referenced_key(parent, foreign_key)
+            .ok_or_else(|| internal(self.shard, "the referenced columns are not unique"))?;
+        let row = cross_shard::partial_row(parent, &foreign_key.parent_columns, values);
+        let key = cross_shard::unique_key(parent, arbiter, (&row, &[]))?;
+        let (Arbiter::Index(position), Some(key)) = (arbiter, &key) else { return Ok(key) };
+        let row = self.storage(view.index_entry(key))?;
+        let row =
+            row.map(|row| key::row_key_of_entry(parent, &parent.indexes[position], key, &row));
         Ok(row.transpose()?)
     }
 
-    async fn require_parents(&self, orphans: Vec<NeedsParent>) -> Result<(), ShardError> {
-        // One look for each distinct value of each foreign key.
-        let mut distinct: BTreeMap<(Oid, usize), BTreeMap<Vec<u8>, NeedsParent>> = BTreeMap::new();
-        for orphan in orphans {
-            let Some(foreign_key) = orphan.child.foreign_keys.get(orphan.foreign_key) else {
-                continue;
-            };
-            let values = values_of(&orphan.row, &foreign_key.columns);
-            let encoded = encode(&orphan.child, &foreign_key.columns, &values);
-            let of_key = distinct.entry((orphan.child.oid, orphan.foreign_key)).or_default();
-            of_key.entry(encoded).or_insert(orphan);
+    pub(super) fn add_orphan(
+        &self,
+        orphans: &mut Orphans,
+        child: &Arc<TableDescriptor>,
+        foreign_key: usize,
+        row: &Row,
+    ) {
+        let key = &child.foreign_keys[foreign_key];
+        let encoded = encode(child, &key.columns, &values_of(row, &key.columns));
+        let of_key = orphans.0.entry((child.oid, foreign_key)).or_default();
+        let orphan = of_key.entry(encoded).or_insert_with(|| NeedsParent {
+            child: child.clone(),
+            foreign_key,
+            row: row.clone(),
+            tenants: Vec::new(),
+        });
+        let parent = self.table_by_oid(key.parent).filter(|_| orphan.tenants.len() < TENANTS_MAX);
+        if parent.is_some_and(|parent| cross_shard::crosses_shards(child, key, parent)) {
+            Tenant::of(child, row).add_to(&mut orphan.tenants);
         }
-        for of_key in distinct.into_values() {
+    }
+
+    pub(super) async fn require_parents(&self, orphans: Orphans) -> Result<(), ShardError> {
+        for of_key in orphans.0.into_values() {
             let of_key: Vec<NeedsParent> = of_key.into_values().collect();
             self.require_parents_of(&of_key).await?;
         }
@@ -447,16 +440,16 @@ impl Statement<'_> {
     }
 
     /// All of one foreign key.
-    pub(super) async fn require_parents_of(
-        &self,
-        orphans: &[NeedsParent],
-    ) -> Result<(), ShardError> {
+    async fn require_parents_of(&self, orphans: &[NeedsParent]) -> Result<(), ShardError> {
         let Some(first) = orphans.first() else { return Ok(()) };
         let child = &first.child;
         let Some(foreign_key) = child.foreign_keys.get(first.foreign_key) else { return Ok(()) };
         let parent = self
             .table_by_oid(foreign_key.parent)
             .ok_or_else(|| internal(self.shard, "a write request lacks the referenced tables"))?;
+        if cross_shard::crosses_shards(child, foreign_key, parent) {
+            return Box::pin(self.require_crossing_parents(parent, orphans)).await;
+        }
         self.shard.hold_for_writing(self.txn, parent, self.context).await?;
         let columns = &foreign_key.parent_columns[..];
         let mut wanted = Vec::with_capacity(orphans.len());
@@ -471,9 +464,10 @@ impl Statement<'_> {
                 tokio::task::yield_now().await;
             }
             let values = values_of(&orphan.row, &foreign_key.columns);
-            let values = self.convert(&values, (child, &foreign_key.columns), (parent, columns));
+            let values =
+                convert_key(&values, (child, &foreign_key.columns), (parent, columns), &self.eval);
             let found = match &values {
-                Some(values) => self.find_parent(&view, parent, columns, values)?,
+                Some(values) => self.find_parent(&view, parent, foreign_key, values)?,
                 None => None,
             };
             let found = match found {
@@ -483,12 +477,6 @@ impl Statement<'_> {
             let Some((values, row_key)) = values.zip(found) else {
                 return Err(missing_parent(child, foreign_key, parent, &orphan.row));
             };
-            if !is_owned(parent, &row_key, self.shard.core.id) {
-                return Err(unsupported(
-                    "a foreign key must stay inside a shard",
-                    "Co-locate the tables, or make the referenced one a reference table.",
-                ));
-            }
             wanted.push((orphan, values, row_key));
         }
         let keys = wanted.iter().map(|(_, _, row_key)| row_key.clone()).collect();
@@ -499,7 +487,7 @@ impl Statement<'_> {
                 tokio::task::yield_now().await;
             }
             // The previous lock holder may have deleted the row, or given its key to another row.
-            let found = self.find_parent(&view, parent, columns, &values)?;
+            let found = self.find_parent(&view, parent, foreign_key, &values)?;
             let is_there =
                 found.as_ref() == Some(&row_key) && self.read(&view, parent, &row_key)?.is_some();
             if !is_there && self.base().is_some() {
@@ -519,7 +507,7 @@ impl Statement<'_> {
         let columns = &foreign_key.parent_columns;
         let view = self.view_of_rows();
         let values = values_of(&gone.old, columns);
-        match self.find_parent(&view, &gone.parent, columns, &values)? {
+        match self.find_parent(&view, &gone.parent, foreign_key, &values)? {
             Some(row_key) => Ok(self.read(&view, &gone.parent, &row_key)?.is_some()),
             None => Ok(false),
         }
@@ -542,7 +530,7 @@ impl Statement<'_> {
     ) -> Option<Vec<Datum>> {
         let old = values_of(&gone.old, &foreign_key.parent_columns);
         let from = (&*gone.parent, &foreign_key.parent_columns[..]);
-        self.convert(&old, from, (&*gone.child, &foreign_key.columns[..]))
+        convert_key(&old, from, (&*gone.child, &foreign_key.columns[..]), &self.eval)
     }
 
     /// Child rows that refer to the old key, at most `limit`.
@@ -571,27 +559,7 @@ impl Statement<'_> {
             }
             Ok(found.len() < limit)
         };
-        let range = match lookup(child, columns, &values) {
-            Some(Lookup::Index(index, range)) => {
-                for entry in view.index_entries(range, false) {
-                    let entry = self.storage(entry)?;
-                    let stored = row_of_entry(&view, child, index, &entry, self.shard.core.id)?;
-                    if let Some(stored) = stored
-                        && !take(stored)?
-                    {
-                        break;
-                    }
-                }
-                return Ok(found);
-            }
-            Some(Lookup::Rows(range)) => range,
-            None => KeyRange::prefix(&key::storage_prefix(child.storage)),
-        };
-        for stored in view.rows(child, range, false) {
-            if !take(self.storage(stored)?)? {
-                break;
-            }
-        }
+        visit_rows(self.shard, &view, child, lookup(child, columns, &values), &mut take)?;
         Ok(found)
     }
 
@@ -677,19 +645,51 @@ impl Statement<'_> {
 }
 
 /// The access path to rows with given values in some columns.
-enum Lookup<'t> {
+pub(super) enum Lookup<'t> {
     Index(&'t IndexDescriptor, KeyRange),
     /// The primary key begins with the columns.
     Rows(KeyRange),
 }
 
+/// Visits the rows of a lookup, or else all rows, until the visitor returns false.
+pub(super) fn visit_rows(
+    shard: &Shard,
+    view: &ReadView,
+    table: &Arc<TableDescriptor>,
+    lookup: Option<Lookup<'_>>,
+    visit: &mut dyn FnMut(StoredRow) -> Result<bool, ShardError>,
+) -> Result<(), ShardError> {
+    let failed = |error| shard.core.storage_error(error);
+    let range = match lookup {
+        Some(Lookup::Index(index, range)) => {
+            for entry in view.index_entries(range, false) {
+                let entry = entry.map_err(failed)?;
+                if let Some(stored) = row_of_entry(view, table, index, &entry, shard.core.id)?
+                    && !visit(stored)?
+                {
+                    break;
+                }
+            }
+            return Ok(());
+        }
+        Some(Lookup::Rows(range)) => range,
+        None => KeyRange::prefix(&key::storage_prefix(table.storage)),
+    };
+    for stored in view.rows(table, range, false) {
+        if !visit(stored.map_err(failed)?)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Returns `None` if only a full table scan finds them, as in PostgreSQL.
-fn lookup<'t>(
+pub(super) fn lookup<'t>(
     table: &'t TableDescriptor,
     columns: &[usize],
     values: &[Datum],
 ) -> Option<Lookup<'t>> {
-    let by_index = table.ordered_indexes().find_map(|(_, index)| {
+    let by_index = table.ordered_indexes().chain(table.key_order_index()).find_map(|(_, index)| {
         let leading = leading_of(index);
         let is_usable = index.state == IndexState::Public && leading.len() >= columns.len();
         let range = is_usable.then(|| narrow(table, Some(index), &leading, columns, values));
@@ -709,10 +709,6 @@ fn still_referenced(gone: &NeedsNoChildren, foreign_key: &ForeignKeyDescriptor) 
     row_checks::still_referenced(&gone.parent, &gone.child, foreign_key, &gone.old)
 }
 
-fn unsupported(message: &str, hint: &str) -> ShardError {
-    ShardError::Value(ValueError::new(ValueErrorKind::Unsupported, message).with_hint(hint))
-}
-
 /// Whether the row needs a referenced row. Fails if MATCH FULL rejects its NULLs.
 pub(super) fn references_row(
     child: &TableDescriptor,
@@ -726,32 +722,4 @@ pub(super) fn references_row(
         return Err(invalid_reference(child, foreign_key, detail.to_owned()));
     }
     Ok(nulls == 0)
-}
-
-fn missing_parent(
-    child: &TableDescriptor,
-    foreign_key: &ForeignKeyDescriptor,
-    parent: &TableDescriptor,
-    row: &[Datum],
-) -> ShardError {
-    let key = describe_key(child, &foreign_key.columns, row);
-    let detail = format!("{key} is not present in table \"{}\".", parent.name);
-    invalid_reference(child, foreign_key, detail)
-}
-
-fn invalid_reference(
-    child: &TableDescriptor,
-    foreign_key: &ForeignKeyDescriptor,
-    detail: String,
-) -> ShardError {
-    ShardError::ForeignKeyViolation {
-        schema: child.schema.clone(),
-        table: child.name.clone(),
-        constraint: foreign_key.name.clone(),
-        message: format!(
-            "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
-            child.name, foreign_key.name
-        ),
-        detail,
-    }
 }

@@ -14,6 +14,8 @@ mod build;
 
 mod constraints;
 
+mod cross_shard;
+
 mod deferred;
 
 mod delete_ranges;
@@ -31,6 +33,10 @@ mod insert;
 mod isolation;
 
 mod old_values;
+
+mod probe;
+
+mod removal_marks;
 
 mod statement;
 
@@ -52,6 +58,7 @@ pub(crate) use self::{
     expired::sweep,
     isolation::lock_changed_row,
     old_values::key_columns,
+    probe::probe,
     statement::{Deferred, eval_context},
 };
 use crate::{
@@ -199,6 +206,14 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
         statement.follow_foreign_keys(effects).await?;
     }
     statement.check_distinct().await?;
+    let checks = std::mem::take(&mut *statement.checks.lock());
+    let outcome = match outcome {
+        outcome if checks.is_empty() => outcome,
+        WriteOutcome::Done { affected, rows } if !commit => {
+            WriteOutcome::Unchecked { affected, rows, checks: Box::new(checks) }
+        }
+        _ => return Ok(Changed { outcome: WriteOutcome::NeedsTransaction, commit: None }),
+    };
     if txn.state.lock().is_over {
         return Err(ShardError::TransactionLost { shard: shard.core.id });
     }

@@ -19,7 +19,7 @@ use crate::txn::snapshot::ReadView;
 pub(crate) fn key_columns(table: &TableDescriptor) -> impl Iterator<Item = usize> {
     let unique = table.indexes.iter().filter(|index| index.unique);
     let referencing = table.foreign_keys.iter().flat_map(|key| &key.columns);
-    let plain = table.primary_key.iter().chain(&table.ttl).chain(referencing).copied();
+    let plain = table.locating_columns().chain(table.ttl.iter().chain(referencing).copied());
     plain.chain(unique.flat_map(|index| &index.columns).filter_map(|it| it.column))
 }
 

@@ -8,6 +8,7 @@ use cortex_functions::session::EvalContext;
 use cortex_shard_api::{
     Datum, Oid, ShardError, TableDescriptor,
     client::{RequestContext, Row, StatementPart, StoredRow, WaitPolicy},
+    cross_shard::RemoteChecks,
     descriptor::IndexState,
     key::is_owned,
     row::{
@@ -139,8 +140,9 @@ pub(super) struct Statement<'a> {
     /// Constraints that are checked later, ascending.
     pub deferred: &'a [Oid],
     pub eval: EvalContext,
-    /// New values of columns with a deferrable UNIQUE constraint.
+    /// New keys of deferrable UNIQUE constraints and of global indexes.
     pub claims: Mutex<Vec<Claim>>,
+    pub checks: Mutex<RemoteChecks>,
     /// The columns that the answer does not need.
     pub unreturned: SkippedColumns,
     /// The buffer for the row that is being written.
@@ -191,6 +193,7 @@ impl<'a> Statement<'a> {
             deferred,
             eval,
             claims,
+            checks: Mutex::default(),
             encoded: Mutex::default(),
             unreturned: SkippedColumns::ALL,
         }

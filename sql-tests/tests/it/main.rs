@@ -11,6 +11,7 @@ mod cluster;
 mod console;
 mod copy;
 mod cortexql;
+mod cross_shard;
 mod cursor;
 mod damage;
 mod databases;

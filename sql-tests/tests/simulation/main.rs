@@ -10,6 +10,7 @@
 
 mod client;
 mod cluster;
+mod commit_order;
 mod directory_faults;
 mod failovers;
 mod faults;
@@ -51,6 +52,15 @@ fn seeds(default: Range<u64>) -> Result<Vec<u64>> {
 #[test]
 fn cluster_under_faults_keeps_its_invariants() -> Result<()> {
     check(scenario::run, &seeds(FIXED_SEEDS)?)
+}
+
+#[test]
+fn constraints_across_shards_hold_under_faults() -> Result<()> {
+    async fn alone() -> Result<()> {
+        let workload = Box::new(workloads::constraints::Constraints);
+        scenario::run_workloads(vec![workload], async |_| Ok(())).await
+    }
+    check(alone, &seeds(0..4)?)
 }
 
 #[test]

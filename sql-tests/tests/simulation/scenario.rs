@@ -35,6 +35,13 @@ pub async fn run_beside(
     while workloads.len() > n_kept {
         workloads.remove(random::within(0..workloads.len() as u64) as usize);
     }
+    run_workloads(workloads, operator).await
+}
+
+pub async fn run_workloads(
+    workloads: Vec<Box<dyn Workload>>,
+    operator: impl AsyncFnOnce(&[&str]) -> Result<()>,
+) -> Result<()> {
     let duration = workloads.iter().map(|workload| workload.duration()).max();
     let end = clock::now() + duration.unwrap_or_default();
     let targets: Vec<_> = workloads.iter().flat_map(|it| it.critical_shards()).copied().collect();

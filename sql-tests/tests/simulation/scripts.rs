@@ -13,6 +13,7 @@ use futures::future::{join, join_all};
 use crate::{
     client::{Client, integers},
     cluster::{self, check_converged, eventually},
+    commit_order::{child_of_new_parent, key_passes_between_tenants, parent_of_deleted_child},
     faults, runner,
     two_logs::{
         migration_with_killed_gateway, migration_with_new_meta_leader,
@@ -73,6 +74,9 @@ scripts! {
     switchover_during_slow_stage: Protection::ValidatedCommits,
     rewrite_before_promotion: Protection::ReplicatedDependencies,
     sequence_before_promotion: Protection::ReplicatedDependencies,
+    key_passes_between_tenants: Protection::CommitOrder,
+    child_of_new_parent: Protection::CommitOrder,
+    parent_of_deleted_child: Protection::CommitOrder,
 }
 
 fn expect_damage(script: impl runner::Scenario) -> Result<()> {

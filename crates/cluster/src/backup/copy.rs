@@ -4,8 +4,8 @@
 //! The catalog therefore matches all rows and lists every storage. It also records unfinished
 //! schema changes and shard moves, which are undone when the copy is opened.
 //!
-//! Writers are not blocked between shards. Reference tables are therefore pinned after the rows
-//! that reference them (`order`), and sequences are read after all rows.
+//! If a constraint crosses shards, all of them are pinned at one moment, while their commits pause.
+//! Sequences are read after all rows.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,10 +15,13 @@ use cortex_shard_api::{
     ShardError, ShardId,
     client::ShardClient,
     cluster::ClusterLock,
-    replica::{BACKUP, PageRequest},
+    cross_shard,
+    replica::{BACKUP, CopyStart, PageRequest},
+    version::is_spoken_by_all,
 };
 use cortex_shard_node::PARTS;
 use futures::future::try_join_all;
+use tokio::time::Instant;
 
 use super::{
     order,
@@ -31,6 +34,11 @@ const LOCK_WAIT: Duration = Duration::from_secs(60);
 
 /// Maximum number of attempts. A publisher that has lost the lock unknowingly can interfere once.
 const TRIES_MAX: usize = 5;
+
+/// Bounds of the pause of commits. It doubles until all shards respond within it.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSES_MAX: usize = 16;
 
 /// A shard whose state is pinned for reading.
 pub struct PinnedState {
@@ -65,9 +73,13 @@ pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<PinnedState>, PgError> 
         let catalog = format::load(&meta.meta_scan(&[format::PREFIX]).await?)?.unwrap_or_default();
         let data = members.shards().map(|member| ShardId(member.id)).collect();
         let mut begun = Vec::new();
-        for group in order::groups(&catalog, data) {
-            let group = group.into_iter().map(|shard| begin_shard(cluster, shard));
-            begun.extend(try_join_all(group).await?);
+        if order::has_constraints_across_shards(&catalog) && is_spoken_by_all(cross_shard::SINCE) {
+            begun = pin_together(cluster, data).await?;
+        } else {
+            for group in order::groups(&catalog, data) {
+                let group = group.into_iter().map(|shard| begin_shard(cluster, shard));
+                begun.extend(try_join_all(group).await?);
+            }
         }
         begun.sort_by_key(|begun| begun.shard);
         try_join_all(begun.iter_mut().map(|begun| add_sequences(cluster, &catalog, begun))).await?;
@@ -80,6 +92,35 @@ pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<PinnedState>, PgError> 
         SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
         "could not start the backup: the schema keeps changing",
     ))
+}
+
+/// Pins states that all shards had at one moment, as after a crash of the whole cluster.
+async fn pin_together(
+    cluster: &Cluster,
+    shards: Vec<ShardId>,
+) -> Result<Vec<PinnedState>, PgError> {
+    let mut pause = PAUSE_MIN;
+    for _ in 0..PAUSES_MAX {
+        let clients = try_join_all(shards.iter().map(|shard| cluster.led_shard(*shard))).await?;
+        let begun = Instant::now();
+        let starts = try_join_all(clients.iter().map(|client| client.pin_state(pause))).await?;
+        // No pause can have ended yet. The margin is for clocks that run at different rates.
+        if begun.elapsed() < pause * 9 / 10 {
+            let pinned = |(shard, start): (ShardId, CopyStart)| PinnedState {
+                shard,
+                copy: start.copy,
+                start: Start::of(&start),
+            };
+            return Ok(shards.into_iter().zip(starts).map(pinned).collect());
+        }
+        tokio::time::sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+    Err(PgError::new(
+        SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+        "could not start the backup: the shards do not respond within one second",
+    )
+    .with_hint("Retry when the load is lower."))
 }
 
 async fn begin_shard(cluster: &Cluster, shard: ShardId) -> Result<PinnedState, PgError> {

@@ -1,12 +1,22 @@
 //! The order in which a backup pins the states of the data shards.
 //!
-//! A row may refer to a row of a reference table whose primary copy is on another shard. That shard
-//! is pinned later, so the backup has the parent of every row that was inserted meanwhile.
+//! Shards of release 0.3 cannot pause their commits, and never delete a referenced row of a reference
+//! table. Its primary copy is pinned later, so the backup has the parent of every new row.
 
 use std::collections::BTreeSet;
 
 use cortex_catalog::Catalog;
-use cortex_shard_api::ShardId;
+use cortex_shard_api::{ShardId, cross_shard::crosses_shards};
+
+/// True if the states of the shards at different moments could violate a constraint.
+pub(super) fn has_constraints_across_shards(catalog: &Catalog) -> bool {
+    catalog.tables.values().map(|table| &table.descriptor).any(|table| {
+        let mut keys =
+            table.foreign_keys.iter().filter_map(|it| Some((it, catalog.tables.get(&it.parent)?)));
+        table.global_indexes().next().is_some()
+            || keys.any(|(key, parent)| crosses_shards(table, key, &parent.descriptor))
+    })
+}
 
 /// Returns the shards in groups. Each group is pinned concurrently, after the group before it.
 pub(super) fn groups(catalog: &Catalog, mut shards: Vec<ShardId>) -> Vec<Vec<ShardId>> {

@@ -56,6 +56,8 @@ fn added_since(mirror: &Tables, tables: &Tables, shard: ShardId) -> Vec<StorageI
             !old.indexes.iter().any(|it| it.storage == index.storage && it.state == index.state)
         };
         added.extend(new.stored_indexes().map(|it| it.1).filter(is_new).map(|it| it.storage));
+        // The lost commits may have listed rows that other shards still have.
+        added.extend(new.global_indexes().map(|at| new.indexes[at].storage));
     }
     added
 }
@@ -135,5 +137,5 @@ fn check_no_index(catalog: &Catalog, missing: &[StorageId]) -> Result<(), PgErro
     let mut indexes = catalog.tables.values().flat_map(|table| &table.descriptor.indexes);
     let Some(index) = indexes.find(|it| missing.contains(&it.storage)) else { return Ok(()) };
     Err(not_now(format!("could not confirm the recovery: index \"{}\" lacks entries", index.name))
-        .with_hint("Drop the index first."))
+        .with_hint("Drop the index first, or the primary key for the index \"primary key order\"."))
 }

@@ -107,6 +107,8 @@ pub struct CatalogStore {
     current: ArcSwap<Catalog>,
     /// Broadcasts the version number of `current`.
     versions: watch::Sender<u64>,
+    /// Signals that an audit has listed rows which a partial commit has left missing.
+    pub found_missing_rows: Arc<tokio::sync::Notify>,
     /// Serializes loads, so that concurrent callers share one.
     pub(super) loading: Mutex<()>,
     /// The head that `refresh` read last.
@@ -158,6 +160,7 @@ impl CatalogStore {
             cluster,
             meta,
             current: ArcSwap::from_pointee(catalog),
+            found_missing_rows: Arc::default(),
             loading: Mutex::default(),
             head: watch::Sender::default(),
             recovering: Mutex::default(),

@@ -18,6 +18,7 @@ use cortex_catalog::{
 };
 use cortex_shard_api::{
     Oid, ShardId, StorageId, TableDescriptor,
+    cross_shard::directory,
     descriptor::{Placement, RangeMap, SLOTS, SlotMap},
     ids::Slot,
     key::{prefix_end, slot_prefix, storage_prefix},
@@ -33,7 +34,7 @@ use super::{
 const LAST_KEY: &[u8] = &[0xff; 8];
 
 impl Subject {
-    /// Returns the moving tables in OID order.
+    /// Returns the moving tables and the directories of their global indexes, in OID order.
     pub fn tables(&self, catalog: &Catalog) -> Vec<Arc<TableDescriptor>> {
         let tables = match self {
             Subject::Slots { group, .. } => tables_of_group(catalog, *group),
@@ -44,7 +45,13 @@ impl Subject {
             }
             Subject::Schemas { schemas } => tables_at_home(catalog, schemas),
         };
-        tables.into_iter().map(|table| table.descriptor.clone()).collect()
+        let mut tables = Vec::from_iter(tables.into_iter().map(|table| table.descriptor.clone()));
+        let directories = tables.iter().flat_map(|table| {
+            table.global_indexes().filter_map(|index| directory(table, index).map(Arc::new))
+        });
+        tables.extend(Vec::from_iter(directories));
+        tables.sort_by_key(|table| table.oid);
+        tables
     }
 
     /// Returns the sequences that move with the tables.

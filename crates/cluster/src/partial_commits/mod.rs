@@ -5,11 +5,13 @@
 
 mod audit;
 
+use std::collections::BTreeMap;
+
 use cortex_catalog::{Catalog, format::encode};
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
-    Datum, Oid, ShardId, TableDescriptor, TxnId,
-    commits::{ParticipantRecord, RecordState, TableWrites},
+    Datum, Oid, ShardId, StorageId, TableDescriptor, TxnId,
+    commits::{ParticipantRecord, RecordState, RekeyedRow, TableWrites},
     key,
     value::{ValueSettings, text},
 };
@@ -31,6 +33,24 @@ pub struct PartialCommit {
     /// True if the transaction had schema changes, which were discarded.
     #[serde(default)]
     pub has_ddl: bool,
+    #[serde(default)]
+    pub missing: Vec<MissingRow>,
+}
+
+/// A row that has left its tenant, and has not arrived at the next.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MissingRow {
+    /// Identifies the row within its partial commit.
+    pub number: usize,
+    /// The shard that has deleted it.
+    pub shard: ShardId,
+    pub table: Oid,
+    pub storage: StorageId,
+    pub values: Vec<Datum>,
+    /// The values for the operator, who may need them after a change of the table.
+    pub text: String,
+    /// Why the row cannot be restored.
+    pub error: Option<String>,
 }
 
 /// The writes of a partial commit to one table on one shard.
@@ -76,6 +96,26 @@ pub async fn clear(store: &CatalogStore, id: i64) -> Result<(), PgError> {
     Ok(meta_keys::delete(&**store.meta(), &key).await?)
 }
 
+/// Records the outcomes of restores: the number of each row, with its error if it stays missing.
+pub async fn settle_rows(
+    store: &CatalogStore,
+    txn: TxnId,
+    outcomes: &[(usize, Option<String>)],
+) -> Result<(), PgError> {
+    let outcomes = BTreeMap::from_iter(outcomes.iter().cloned());
+    meta_keys::update(&**store.meta(), &key_of(txn), |stored| {
+        let Some(stored) = stored else { return Ok(None) };
+        let mut commit: PartialCommit = meta_keys::decode(stored)?;
+        commit.missing.retain_mut(|row| {
+            let Some(error) = outcomes.get(&row.number) else { return true };
+            row.error.clone_from(error);
+            error.is_some()
+        });
+        encode(&commit).map(Some)
+    })
+    .await
+}
+
 /// Adds a partial commit. Returns false if its schema changes have no outcome yet.
 async fn add(
     store: &CatalogStore,
@@ -105,11 +145,55 @@ async fn add(
         return Ok(true);
     }
     tracing::warn!(txn = txn.0, "found a partial commit; see cortex.partial_commits");
-    let value =
-        encode(&PartialCommit { txn, micros: record.micros, parts, has_ddl: record.has_ddl })?;
-    meta_keys::update(&**store.meta(), &key_of(txn), |_| Ok(Some(value.clone())))
-        .await
-        .map(|()| true)
+    let is_absent = |shard: ShardId| states.contains(&(shard, RecordState::Absent));
+    let moved =
+        record.moved.iter().enumerate().filter(|(_, it)| !is_absent(it.from) && is_absent(it.to));
+    let missing = moved.map(|(number, row)| missing_row(&catalog, number, row)).collect();
+    let value = encode(&PartialCommit {
+        txn,
+        micros: record.micros,
+        parts,
+        has_ddl: record.has_ddl,
+        missing,
+    })?;
+    // Another gateway may have listed the commit, and restored its rows since.
+    let listed = |old: Option<&[u8]>| Ok(Some(old.map_or_else(|| value.clone(), Vec::from)));
+    meta_keys::update::<PgError>(&**store.meta(), &key_of(txn), listed).await?;
+    if !record.moved.is_empty() {
+        store.found_missing_rows.notify_one();
+    }
+    Ok(true)
+}
+
+fn missing_row(catalog: &Catalog, number: usize, row: &RekeyedRow) -> MissingRow {
+    let settings = ValueSettings { enums: catalog.enums.clone(), ..ValueSettings::default() };
+    let table = catalog
+        .tables
+        .get(&row.table)
+        .map(|it| &it.descriptor)
+        .filter(|it| it.storage == row.storage);
+    let shown = |(at, value): (usize, &Datum)| match table.and_then(|it| it.columns.get(at)) {
+        Some(column) if column.dropped => None,
+        _ if value.is_null() => Some("NULL".to_owned()),
+        Some(column) => {
+            let mut shown = String::new();
+            text::format(value, column.ty.ty, &settings, &mut shown);
+            Some(format!("'{}'", shown.replace('\'', "''")))
+        }
+        None => Some(format!("{value:?}")),
+    };
+    let text =
+        format!("({})", Vec::from_iter(row.values.iter().enumerate().filter_map(shown)).join(", "));
+    let RekeyedRow { table, storage, from, .. } = *row;
+    MissingRow {
+        number,
+        shard: from,
+        table,
+        storage,
+        values: row.values.clone(),
+        text,
+        error: None,
+    }
 }
 
 fn describe(catalog: &Catalog, writes: &TableWrites, mut part: Part) -> Part {

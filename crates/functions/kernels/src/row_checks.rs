@@ -1,9 +1,11 @@
 //! The constraints that one row decides alone, and error details in PostgreSQL's wording.
 
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, ShardError, SqlType, TableDescriptor, ValueError, ValueErrorKind,
+    Datum, Oid, ScalarExpr, ShardError, SqlType, TableDescriptor, TypeMod, ValueError,
+    ValueErrorKind,
     client::Row,
     descriptor::{ForeignKeyDescriptor, IndexDescriptor, IndexKey, IndexMethod},
+    key::{KeyOrder, encode_datum},
     value::{ValueSettings, text},
 };
 
@@ -227,4 +229,97 @@ pub fn still_referenced(
         ),
         detail: format!("{key} is still referenced from table \"{}\".", child.name),
     }
+}
+
+/// Returns the error for a row whose referenced row does not exist.
+pub fn missing_parent(
+    child: &TableDescriptor,
+    foreign_key: &ForeignKeyDescriptor,
+    parent: &TableDescriptor,
+    row: &[Datum],
+) -> ShardError {
+    let key = describe_key(child, &foreign_key.columns, row);
+    let detail = format!("{key} is not present in table \"{}\".", parent.name);
+    invalid_reference(child, foreign_key, detail)
+}
+
+pub fn invalid_reference(
+    child: &TableDescriptor,
+    foreign_key: &ForeignKeyDescriptor,
+    detail: String,
+) -> ShardError {
+    ShardError::ForeignKeyViolation {
+        schema: child.schema.clone(),
+        table: child.name.clone(),
+        constraint: foreign_key.name.clone(),
+        message: format!(
+            "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
+            child.name, foreign_key.name
+        ),
+        detail,
+    }
+}
+
+pub fn primary_key_violation(table: &TableDescriptor, row: &[Datum]) -> ShardError {
+    let name = table.primary_key_name.clone();
+    unique_violation(
+        table,
+        name.unwrap_or_else(|| format!("{}_pkey", table.name)),
+        format!("{} already exists.", describe_key(table, &table.primary_key, row)),
+    )
+}
+
+pub fn index_violation(
+    table: &TableDescriptor,
+    index: &IndexDescriptor,
+    row: &[Datum],
+    eval: &EvalContext,
+) -> ShardError {
+    if index.is_key_order() {
+        return primary_key_violation(table, row);
+    }
+    let detail = describe_index_key(table, index, row, eval);
+    unique_violation(table, index.name.clone(), format!("{detail} already exists."))
+}
+
+pub fn unique_violation(table: &TableDescriptor, constraint: String, detail: String) -> ShardError {
+    ShardError::UniqueViolation {
+        schema: table.schema.clone(),
+        table: table.name.clone(),
+        constraint,
+        detail,
+    }
+}
+
+/// Converts the values of one side of a foreign key to the types of the other side. Returns `None`
+/// if no value there equals them.
+pub fn convert_key(
+    values: &[Datum],
+    from: (&TableDescriptor, &[usize]),
+    to: (&TableDescriptor, &[usize]),
+    eval: &EvalContext,
+) -> Option<Vec<Datum>> {
+    let mut converted = Vec::with_capacity(values.len());
+    for ((value, from_column), to_column) in values.iter().zip(from.1).zip(to.1) {
+        let from_type = from.0.columns.get(*from_column)?.ty;
+        let to_type = TypeMod::plain(to.0.columns.get(*to_column)?.ty.ty);
+        if from_type.ty == to_type.ty {
+            converted.push(value.clone());
+            continue;
+        }
+        let cast = scalar::cast(value.clone(), from_type, to_type, false, eval).ok()?;
+        // A value that the cast rounds, such as 1.5 as an integer, equals nothing.
+        let plain = TypeMod::plain(from_type.ty);
+        let back = scalar::cast(cast.clone(), to_type, plain, false, eval).ok()?;
+        let encoded = |value| {
+            let mut bytes = Vec::new();
+            encode_datum(&mut bytes, value, plain.ty, KeyOrder::default());
+            bytes
+        };
+        if encoded(&back) != encoded(value) {
+            return None;
+        }
+        converted.push(cast);
+    }
+    Some(converted)
 }

@@ -15,7 +15,7 @@ use cortex_cluster::{
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::{
     Catalog,
-    placement::{range_column, schemas_tied_to},
+    placement::{range_column, schemas_tied_to, tables_of_group},
 };
 use cortex_shard_api::{
     Datum, MoveId, Oid, ShardId,
@@ -129,7 +129,7 @@ pub(super) fn check_takes(gateway: &Arc<Gateway>, to: ShardId) -> Result<(), PgE
     Ok(())
 }
 
-async fn start_move(
+pub(super) async fn start_move(
     gateway: &Arc<Gateway>,
     subject: Subject,
     from: ShardId,
@@ -341,8 +341,10 @@ pub(super) fn subject_text(catalog: &Catalog, subject: &Subject) -> String {
                 .iter()
                 .map(|(a, b)| if a == b { a.to_string() } else { format!("{a}-{b}") })
                 .collect();
-            let tables: Vec<String> =
-                subject.tables(catalog).iter().map(|table| table.qualified_name()).collect();
+            let tables: Vec<String> = tables_of_group(catalog, *group)
+                .iter()
+                .map(|it| it.descriptor.qualified_name())
+                .collect();
             let of = if tables.is_empty() { format!("group {group}") } else { tables.join(", ") };
             format!("slots {} of {of}", runs.join(","))
         }

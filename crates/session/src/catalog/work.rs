@@ -30,6 +30,10 @@ use cortex_shard_api::{
 use futures::future::try_join_all;
 
 use super::DdlContext;
+use crate::{
+    cross_shard::{directory::Directory, prober::Prober},
+    ddl::online_index::as_build_error,
+};
 
 /// Rows in the first read from a shard, when the row size is still unknown.
 const FIRST_READ_ROWS: usize = 64;
@@ -76,7 +80,7 @@ fn with_valid_checks(
 /// the shards that the transaction touched, and `fresh` the storage that it may have filled.
 pub async fn run(
     work: &Work,
-    store: &CatalogStore,
+    store: &Arc<CatalogStore>,
     catalog: &Catalog,
     context: &DdlContext<'_>,
     shards: &mut BTreeSet<ShardId>,
@@ -93,7 +97,7 @@ pub async fn run(
                 let built = shard.build_index(&context.request, table.clone(), *index).await;
                 built.map_err(write_error)?;
             }
-            Ok(())
+            fill_directories(table, Some(*index), store, context, shards).await
         }
         Work::Rewrite { from, to } => {
             note_storages(to, fresh);
@@ -102,7 +106,7 @@ pub async fn run(
                 shards.insert(id);
                 store.shard(id)?.rewrite_table(&context.request, from.clone(), to.clone()).await?;
             }
-            Ok(())
+            fill_directories(&to, None, store, context, shards).await
         }
         Work::Convert { from, to, columns } => {
             note_storages(to, fresh);
@@ -111,7 +115,9 @@ pub async fn run(
             target.foreign_keys.clear();
             target.referenced_by.clear();
             let to = Arc::new(target);
-            Conversion { from, to, columns, store, catalog, context, progress }.run(shards).await
+            let conversion = Conversion { from, to, columns, store, catalog, context, progress };
+            conversion.run(shards).await?;
+            fill_directories(&conversion.to, None, store, context, shards).await
         }
         Work::Verify { catalog, sql, violation } => {
             match context.host.first_row(catalog, sql).await? {
@@ -127,6 +133,25 @@ pub async fn run(
             Ok(store.led_shard(*shard).await?.sequence_set(spec, *state).await?)
         }
     }
+}
+
+/// Fills the directory of a new global index, or of all those of a new storage.
+async fn fill_directories(
+    table: &Arc<TableDescriptor>,
+    only: Option<usize>,
+    store: &Arc<CatalogStore>,
+    context: &DdlContext<'_>,
+    shards: &mut BTreeSet<ShardId>,
+) -> Result<(), PgError> {
+    let positions = table.global_indexes().filter(|at| only.is_none_or(|only| only == *at));
+    for position in Vec::from_iter(positions) {
+        let txn = context.request.txn;
+        let txn = txn.ok_or_else(|| PgError::internal("a schema change needs a transaction"))?;
+        shards.extend(table.shards());
+        let prober = Prober::new(store.clone(), context.request.clone(), (txn, shards.clone()));
+        Directory::new(table, position, true)?.fill(&prober).await.map_err(as_build_error)?;
+    }
+    Ok(())
 }
 
 /// Checks that the shards of new tables are reachable. An error that gives the cause is more useful

@@ -19,7 +19,6 @@ use cortex_session_api::{
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId,
     client::{OnConflict, Row},
-    row::apart::SkippedColumns,
 };
 
 use super::{
@@ -29,10 +28,8 @@ use super::{
 };
 use crate::{
     session::{Session, functions::SessionHandle, scope::LentScope},
-    transaction::constraints::deferred,
     write::{
-        Attempt, InsertSender, WriteRun, defaults::RowMaker, related, table_lock::share_table,
-        written_as,
+        Attempt, InsertSender, WriteRun, defaults::RowMaker, table_lock::share_table, unbound_run,
     },
 };
 
@@ -74,23 +71,7 @@ pub(super) async fn copy_from(
     share_table(session, &table.descriptor, false).await?;
     let catalog = session.catalog();
     session.functions.begin_write(table.descriptor.oid);
-    let related = related(&catalog, table);
-    let new_run = |session: &Session| WriteRun {
-        table: written_as(&session.environment(), table),
-        deferred: deferred(session.transaction.as_ref(), &catalog, table, &related),
-        related: related.clone(),
-        parameters: Arc::from(Vec::<Datum>::new()),
-        types: Vec::new(),
-        eval: session.eval_context(),
-        returning: false,
-        unreturned: SkippedColumns::ALL,
-        joined: 0,
-        autocommit: false,
-        outbox: session.functions.outbox.clone(),
-        parts: None,
-        command: None,
-        reads: None,
-    };
+    let new_run = |session: &Session| unbound_run(session, &catalog, table);
     let (run, width) = (new_run(session), table.descriptor.columns.len());
     let fires = table.triggers.iter().any(|it| {
         it.events.contains(&TriggerEvent::Insert)
@@ -202,13 +183,12 @@ impl CopySink for Sink {
         let Some(sender) = self.sender.take() else {
             return Err(PgError::internal("COPY ended twice"));
         };
-        match sender
-            .finish(&mut self.lent.scope(), &self.run)
-            .await
-            .map_err(|it| self.functions.hide_values(it))?
-        {
-            Attempt::Done(_) => Ok(self.rows),
-            Attempt::Retry => Err(PgError::internal("unexpected retry request during COPY")),
-        }
+        let mut scope = self.lent.scope();
+        let finished = match sender.finish(&mut scope, &self.run).await {
+            Ok(Attempt::Done(_)) => scope.run_remote_checks().await,
+            Ok(Attempt::Retry) => Err(PgError::internal("unexpected retry request during COPY")),
+            Err(error) => Err(error),
+        };
+        finished.map(|()| self.rows).map_err(|it| self.functions.hide_values(it))
     }
 }

@@ -84,6 +84,7 @@ impl PendingCopy {
         session.routines.code = UserCode {
             ranks_text: false,
             is_row_wise: false,
+            moves_rows: false,
             calls: self
                 .exprs
                 .iter()

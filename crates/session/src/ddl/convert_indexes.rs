@@ -6,7 +6,7 @@
 //!
 //! An interrupted conversion leaves the new indexes hidden, and the next one completes them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use cortex_errors::PgError;
@@ -24,7 +24,10 @@ use cortex_shard_api::{
 };
 
 use super::change_schema;
-use crate::session::{Session, environment::Environment, shared::Gateway};
+use crate::{
+    cross_shard::{directory::Directory, prober::Prober},
+    session::{Session, environment::Environment, shared::Gateway},
+};
 
 /// Rows of one transaction. Their writers wait for a few milliseconds.
 const BATCH_ROWS: usize = 1_024;
@@ -89,6 +92,12 @@ pub(super) async fn fill_indexes(
     let filler = Filler { table, base };
     for shard in table.written_shards() {
         filler.fill_shard(&*gateway.shards.get(shard)?).await?;
+    }
+    let is_pending = |at: &usize| table.indexes[*at].state == IndexState::WriteOnly;
+    for position in Vec::from_iter(table.global_indexes().filter(is_pending)) {
+        let txn = (gateway.next_txn(), BTreeSet::new());
+        let prober = Prober::new(gateway.store.clone(), filler.base.clone(), txn);
+        Directory::new(table, position, false)?.fill(&prober).await?;
     }
     Ok(())
 }

@@ -368,6 +368,9 @@ async fn apply(session: &mut Session, change: Change<'_>) -> Result<DdlOutcome, 
     let binder =
         PrincipalBinder { settings: &eval.settings, principal: session.settings.principal() };
     let setting = |name: &str| session.settings.get(name).unwrap_or_default();
+    let is_true = |value: &str| {
+        matches!(text::parse(SqlType::Bool, value, &eval.settings), Ok(Datum::Bool(true)))
+    };
     let whole_catalog = session.gateway.catalog();
     let environment = DdlEnvironment {
         search_path: &namespace.search_path,
@@ -387,6 +390,9 @@ async fn apply(session: &mut Session, change: Change<'_>) -> Result<DdlOutcome, 
         },
         schema_placement: match setting("cortex.schema_placement").as_str() {
             "round_robin" => SchemaPlacement::RoundRobin,
+            _ if is_true(&setting("citus.enable_schema_based_sharding")) => {
+                SchemaPlacement::RoundRobin
+            }
             _ => SchemaPlacement::Home,
         },
         password_verifier: &scram_verifier,

@@ -22,8 +22,8 @@ use super::{change_schema, convert_indexes::fill_indexes};
 use crate::{catalog::DdlOutcome, session::Session};
 
 /// Bounds of one wait for the table's lock. It doubles, so that busy tables are locked eventually.
-const LOCK_WAIT_MIN: Duration = Duration::from_millis(20);
-const LOCK_WAIT_MAX: Duration = Duration::from_millis(640);
+pub(crate) const LOCK_WAIT_MIN: Duration = Duration::from_millis(20);
+pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_millis(640);
 
 /// Writers run for this multiple of each wait before the next one.
 const PAUSE_FACTOR: u32 = 4;
@@ -121,7 +121,7 @@ async fn run_step(
     }
 }
 
-fn as_build_error(mut error: PgError) -> PgError {
+pub(crate) fn as_build_error(mut error: PgError) -> PgError {
     if let (SqlState::UNIQUE_VIOLATION, Some(index)) = (error.code, &error.constraint) {
         error.message = format!("could not create unique index \"{index}\"");
         error.detail = error.detail.take().map(|it| it.replace("already exists", "is duplicated"));

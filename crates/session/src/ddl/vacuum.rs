@@ -6,7 +6,7 @@ use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{ShardId, StorageId, TableDescriptor, version::is_spoken_by_all};
 use futures::future::join_all;
 
-use crate::session::Session;
+use crate::{cross_shard::sweep::sweep_table, session::Session};
 
 /// The first protocol version with the request `vacuum`.
 const VACUUM_SINCE: u32 = 14;
@@ -19,6 +19,12 @@ pub(crate) async fn vacuum(session: &mut Session, tables: &[Arc<TableDescriptor>
     }
     let mut storages: BTreeMap<ShardId, Vec<StorageId>> = BTreeMap::new();
     for table in tables {
+        let (store, txn) = (&session.gateway.store, session.gateway.next_txn());
+        if let Err(error) = Box::pin(sweep_table(store, txn, table, 0)).await {
+            let message =
+                format!("could not vacuum the global indexes of \"{}\": {error}", table.name);
+            session.notices.warning(SqlState::WARNING.0, message);
+        }
         for shard in table.shards() {
             let indexes = table.indexes.iter().map(|index| index.storage);
             storages.entry(shard).or_default().extend(indexes.chain([table.storage]));

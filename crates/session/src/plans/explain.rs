@@ -401,13 +401,13 @@ fn result_width(plan: &Plan) -> f64 {
 /// Builds `key column = value AND ...` for the router.
 fn key_predicate(table: &TableDescriptor, key: &[ScalarExpr]) -> Result<ScalarExpr, PgError> {
     let mut terms = Vec::with_capacity(key.len());
-    for (position, value) in table.primary_key.iter().zip(key) {
-        let ty = table.columns[*position].ty;
+    for (position, value) in table.locating_columns().zip(key) {
+        let ty = table.columns[position].ty;
         let equality = registry::resolve_operator("=", Some(ty.ty), ty.ty)
             .map_err(|error| PgError::internal(error.to_string()))?;
         terms.push(ScalarExpr::Call {
             function: equality.signature,
-            args: vec![ScalarExpr::Column { position: *position, ty }, value.clone()],
+            args: vec![ScalarExpr::Column { position, ty }, value.clone()],
             ty: TypeMod::plain(SqlType::Bool),
         });
     }

@@ -209,7 +209,7 @@ fn bind_sql(
             fast_path,
         )
     };
-    let bound = bind(env.settings.fast_path())?;
+    let bound = bind(env.settings.fast_path() && !env.routines.moves_rows)?;
     // The fast paths cannot stop for a call, except to compute a single row.
     if bound.2.code.calls && !matches!(bound.0, Plan::FastRow(_) | Plan::Query(_) | Plan::Parts(_))
     {
@@ -238,6 +238,7 @@ fn new_binder<'a>(
     binder.allows_views = settings.allows_views();
     binder.records_shapes = settings.row_executor() != RowExecutor::Off;
     binder.routines.variables = variables.cloned();
+    binder.routines.is_row_wise = routines.moves_rows;
     binder.routines.is_maintenance = routines.is_cascade || routines.is_rewriting();
     binder.routines.row_parameters.clone_from(&routines.row_parameters.lock());
     binder
@@ -266,6 +267,7 @@ pub(crate) fn bound_by(
             fires: state.fires_triggers,
             is_row_wise: state.is_row_wise
                 || plan.query().is_some_and(|it| it.locks_rows() && it.has_effects()),
+            moves_rows: false,
             ranks_text: binder.ranks_text,
         },
         state.read.as_slice().into(),

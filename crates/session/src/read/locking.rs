@@ -4,14 +4,17 @@
 //! new snapshot and keeps its locks (READ COMMITTED). Rows that SKIP LOCKED skips do not count for
 //! LIMIT and OFFSET, so this module applies both clauses in that case.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use arrow::{
     array::{Array, BinaryArray, BooleanArray, UInt64Array},
     compute::filter_record_batch,
     record_batch::RecordBatch,
 };
-use cortex_errors::PgError;
+use cortex_errors::{PgError, SqlState};
 use cortex_functions::failure::query_error;
 use cortex_planner::{
     bind::parameters::param_values,
@@ -26,8 +29,8 @@ use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
     Datum, LogIndex, ShardId, SqlType, TableDescriptor,
     client::{Key, LockRowsRequest, LockedRow, WaitPolicy},
-    key,
-    row::apart::SkippedColumns,
+    cross_shard, key,
+    row::apart::{self, SkippedColumns},
 };
 use datafusion::{
     common::ParamValues,
@@ -38,6 +41,7 @@ use futures::{future::BoxFuture, stream};
 use super::query::{Batches, collect, physical_plan, query_run};
 use crate::{
     command::Checkpoint,
+    cross_shard::ForeignKey,
     plans::plan::QueryPlan,
     routines::served::ServedQuery,
     session::{Session, scope::lock_error},
@@ -363,12 +367,67 @@ pub(crate) async fn lock_rows(
     rows: Vec<(Key, LogIndex)>,
     (strength, wait): (LockStrength, LockWait),
 ) -> Result<Vec<LockedRow>, PgError> {
+    let keys =
+        if strength == LockStrength::Update { crossing_keys(session, table) } else { Vec::new() };
+    let columns = keys.iter().flat_map(|it| &it.child.foreign_keys[it.position].parent_columns);
+    let skipped = SkippedColumns::ALL.except(columns.copied());
     let mut locked =
-        request_locks(session, shard, (table, SkippedColumns::ALL), rows, (strength, wait)).await?;
+        request_locks(session, shard, (table, skipped), rows, (strength, wait)).await?;
+    for key in &keys {
+        Box::pin(exclude_children(session, key, &mut locked, wait)).await?;
+    }
     if let Some(command) = &session.command.running {
         command.check_locked(&mut locked, wait)?;
     }
     Ok(locked)
+}
+
+/// Returns the foreign keys whose children do not lock their parent in this table.
+fn crossing_keys(session: &Session, parent: &Arc<TableDescriptor>) -> Vec<ForeignKey> {
+    if parent.referenced_by.is_empty() && parent.foreign_keys.is_empty()
+        || !session.gateway.supports(cross_shard::SINCE)
+    {
+        return Vec::new();
+    }
+    let (catalog, mut keys) = (session.catalog(), Vec::new());
+    for child in BTreeSet::from_iter(parent.referenced_by.iter().chain([&parent.oid])) {
+        let Some(child) = catalog.tables.get(child).map(|it| &it.descriptor) else { continue };
+        for (position, key) in child.foreign_keys.iter().enumerate() {
+            if key.parent == parent.oid && cross_shard::crosses_shards(child, key, parent) {
+                keys.push(ForeignKey { child: child.clone(), position, parent: parent.clone() });
+            }
+        }
+    }
+    keys
+}
+
+/// Treats the writers of children on other shards as holders of the parents' locks.
+async fn exclude_children(
+    session: &mut Session,
+    key: &ForeignKey,
+    locked: &mut [LockedRow],
+    wait: LockWait,
+) -> Result<(), PgError> {
+    let (mut places, mut rows) = (Vec::new(), Vec::new());
+    for place in locked {
+        if let LockedRow::Same(stored) = place {
+            rows.push(apart::decode(&key.parent, &stored.value, SkippedColumns::NONE)?);
+            places.push(place);
+        }
+    }
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let are_busy = session.scope().await_children(key, &rows, wait == LockWait::Wait).await?;
+    for (place, _) in places.into_iter().zip(are_busy).filter(|it| it.1) {
+        if wait == LockWait::Nowait {
+            let message =
+                format!("could not obtain lock on row in relation \"{}\"", key.parent.name);
+            return Err(PgError::new(SqlState::LOCK_NOT_AVAILABLE, message));
+        }
+        *place = LockedRow::Skipped;
+    }
+    Ok(())
 }
 
 /// Like `lock_rows`, but a changed row does not end the running command.

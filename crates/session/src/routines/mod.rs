@@ -41,6 +41,8 @@ pub(crate) struct UserCode {
     pub fires: bool,
     /// True if built-in functions need the same treatment, because of their effects.
     pub is_row_wise: bool,
+    /// True if it was bound again, because it changes a shard key.
+    pub moves_rows: bool,
     /// True if its expressions read the statistics of a BM25 index.
     pub ranks_text: bool,
 }
@@ -75,6 +77,8 @@ pub(crate) struct Routines {
     pub levels: Vec<triggers::Level>,
     /// True while the next statement is a foreign key's action, which joins the current level.
     pub is_cascade: bool,
+    /// True while a statement is bound again, because it changes a shard key.
+    pub moves_rows: bool,
     /// True while the code of an object's owner runs in the session of another role.
     pub is_restricted: bool,
     /// The CONTEXT lines of the running routines' callers, outermost first.

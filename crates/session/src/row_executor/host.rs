@@ -1,6 +1,6 @@
 //! The session as the host of the row executor.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use cortex_async_impl::async_impl;
 use cortex_errors::PgError;
@@ -8,14 +8,21 @@ use cortex_functions::scalar;
 use cortex_planner::rows::{Lock, RowPlan};
 use cortex_row_executor::{Halt, Host, Statement};
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId,
-    client::{Key, LockedRow, ShardClient},
+    Datum, LogIndex, ShardId, TableDescriptor, TxnId,
+    client::{Key, LockedRow, RequestContext, ShardClient},
 };
 
 use crate::{
+    cross_shard::{
+        lookups::{ARRIVAL_WAIT, Lookup},
+        prober::Prober,
+    },
     read::locking::lock_rows,
-    session::{Session, environment::Environment},
+    session::{Session, environment::Environment, reads::Reads},
 };
+
+/// The lookups of a statement without rows that are checked for a moved row.
+const RECHECKED_MAX: usize = 4;
 
 /// Reason why a variant of a plan gives no rows.
 #[derive(Debug)]
@@ -75,6 +82,61 @@ impl Host for InGateway<'_> {
         let locked = lock_rows(self.session, shard, &lock.table, rows, (lock.strength, lock.wait));
         locked.await.map_err(|error| self.refuse(error))
     }
+
+    async fn locate(
+        &mut self,
+        table: &Arc<TableDescriptor>,
+        index: usize,
+        keys: &[Key],
+    ) -> Result<Option<Vec<Vec<ShardId>>>, Halt> {
+        let located = locate(self.session, table, index, keys).await;
+        located.map_err(|error| self.refuse(error))
+    }
+}
+
+/// Asks the directory of a global index. It describes only the newest state of the leaders.
+async fn locate(
+    session: &mut Session,
+    table: &Arc<TableDescriptor>,
+    index: usize,
+    keys: &[Key],
+) -> Result<Option<Vec<Vec<ShardId>>>, PgError> {
+    let (functions, reads) = (session.functions.clone(), session.reads());
+    let is_older = reads.snapshot().is_some() || reads.command.pinned().is_some();
+    if is_older || reads.read_base().any_replica || table.shards().len() == 1 {
+        return Ok(None);
+    }
+    let (gateway, prober) = (reads.gateway, reader(&reads, None));
+    let directory = gateway.directories.get(&gateway.catalog(), table, index)?;
+    let located = directory.locate(&prober, keys).await?;
+    let mut lookups = functions.lookups.lock();
+    let listed = keys.iter().zip(&located).filter(|it| !it.1.is_empty());
+    for (key, shards) in listed.take(RECHECKED_MAX.saturating_sub(lookups.len())) {
+        lookups.push(Lookup {
+            directory: directory.clone(),
+            key: key.clone(),
+            shards: shards.clone(),
+        });
+    }
+    drop(lookups);
+    Ok(Some(located))
+}
+
+fn reader(reads: &Reads<'_>, lock_timeout: Option<Duration>) -> Prober {
+    let txn = reads.transaction.map(|it| (it.id, it.touched().clone()));
+    let txn = txn.unwrap_or((TxnId(0), BTreeSet::new()));
+    let base = RequestContext { lock_timeout, ..reads.request_base() };
+    Prober::new(reads.gateway.store.clone(), base, txn)
+}
+
+/// Returns the keys of the rows that the last attempt may have missed because they moved.
+pub(super) async fn moved_rows(session: &mut Session) -> Result<Vec<Key>, PgError> {
+    let lookups = std::mem::take(&mut *session.functions.lookups.lock());
+    let (prober, mut moved) = (reader(&session.reads(), Some(ARRIVAL_WAIT)), Vec::new());
+    for lookup in lookups {
+        moved.extend(lookup.find_moved(&prober).await?);
+    }
+    Ok(moved)
 }
 
 /// Returns the inputs of an attempt, with the plan's constants in their registers.

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use cortex_errors::PgError;
 use cortex_planner::rows::{Block, RowPlan};
-use cortex_row_executor::{Options, Run, program};
+use cortex_row_executor::{Options, Run, plan::Source, program};
 use cortex_shard_api::{
     Datum, ShardError, ShardId,
     client::{ProgramCall, ProgramOutcome, ProgramRequest, Row},
@@ -55,13 +55,17 @@ pub(super) async fn run_in_shards(
         },
     };
     let statement = row_statement(&session.environment(), plan, parameters)?;
+    // The shard does not know that the directory has excluded the others.
+    let has_global_index = block.steps.first().is_some_and(|step| {
+        matches!(&step.source, Source::Table(it) if it.table.global_indexes().next().is_some())
+    });
     let mut answers = Vec::with_capacity(shards.len());
     for shard in &shards {
         let call = ProgramCall {
             program: program.clone(),
             registers: statement.registers.clone(),
             parameters: parameters.to_vec(),
-            is_part: shards.len() > 1,
+            is_part: shards.len() > 1 || has_global_index,
             reads_copies: has_new_copies(&session.reads(), plan, *shard).await,
             is_forced: options.is_forced,
         };

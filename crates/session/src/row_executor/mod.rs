@@ -90,8 +90,22 @@ pub(crate) async fn try_rows(
         session.refuse_in_read_only("SELECT FOR UPDATE")?;
         session.ensure_transaction();
     }
-    // Boxed, so that the futures of all other statements stay small.
-    let answer = Box::pin(run_variants(session, &attempts, parameters, false)).await?;
+    let mut moved = Vec::new();
+    let answer = loop {
+        session.functions.lookups.lock().clear();
+        // Boxed, so that the futures of all other statements stay small.
+        let answer = Box::pin(run_variants(session, &attempts, parameters, false)).await?;
+        let is_empty = answer.as_ref().is_some_and(|it| it.rows.is_empty());
+        if !is_empty || session.functions.lookups.lock().is_empty() || query.has_effects() {
+            break answer;
+        }
+        // A row with the same key before and after an attempt has failed a filter.
+        let keys = Box::pin(host::moved_rows(session)).await?;
+        if keys.is_empty() || keys == moved {
+            break answer;
+        }
+        moved = keys;
+    };
     if answer.is_some() {
         session.gateway.counters.count_fast_statement();
     }

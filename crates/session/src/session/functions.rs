@@ -54,6 +54,8 @@ pub(crate) struct SessionHandle {
     /// The number of triggers that are running.
     pub trigger_depth: std::sync::atomic::AtomicI32,
     pub current_row: Mutex<Option<CurrentRow>>,
+    /// The first lookups by global keys of the running row plan.
+    pub lookups: Mutex<Vec<crate::cross_shard::lookups::Lookup>>,
     /// The shard error behind a failed function, which decides whether the statement is retried.
     pub shard_error: Mutex<Option<PgError>>,
     pub names: Arc<Names>,
@@ -110,6 +112,7 @@ impl SessionHandle {
             outbox: Arc::default(),
             trigger_depth: Default::default(),
             current_row: Mutex::default(),
+            lookups: Mutex::default(),
             shard_error: Mutex::default(),
             running: Mutex::default(),
             state: Mutex::new(state),

@@ -57,7 +57,7 @@ use crate::{
     plans::{
         explain::run_explain,
         plan::{Plan, PreparedPlan},
-        prepare::{is_current, prepare_now, refreshed},
+        prepare::{is_current, prepare_in, prepare_now, refreshed, with_row_parameters},
         prepared::executed,
         query_cache::repeated_query,
         statement_cache::PlanCacheKey,
@@ -76,7 +76,7 @@ use crate::{
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
     routines,
-    session::{Session, privileges::hide_values},
+    session::{Session, privileges::hide_values, scope::moves_rows},
     settings::PlanCache,
     transaction::{
         Block,
@@ -587,8 +587,46 @@ impl Session {
         })
     }
 
-    /// Runs a bound statement by its kind. Large futures are boxed: each statement copies this one.
+    /// Runs a statement. If it changes a shard key, runs it again in a form that moves rows. Most
+    /// statements that assign a shard key keep its value, and do not need that slower form.
     async fn dispatch_once(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        plan: &PreparedPlan,
+        parameters: Arc<[Datum]>,
+        autocommit: bool,
+    ) -> Result<Execution, PgError> {
+        match self.run_bound(prepared, plan, parameters.clone(), autocommit).await {
+            Err(error) if error.is_stale && moves_rows(&error) => {
+                Box::pin(self.run_moving_rows(prepared, plan, parameters)).await
+            }
+            done => done,
+        }
+    }
+
+    async fn run_moving_rows(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        plan: &PreparedPlan,
+        parameters: Arc<[Datum]>,
+    ) -> Result<Execution, PgError> {
+        let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
+        self.routines.moves_rows = true;
+        let bound = with_row_parameters(&self.routines, &prepared.rows, || {
+            prepare_in(&self.environment(), &plan.parsed, types, plan.access.variables.clone())
+        });
+        self.routines.moves_rows = false;
+        let bound = Arc::new(bound?);
+        let mut plan = PreparedPlan::of(&bound)?.clone();
+        plan.access.code.moves_rows = true;
+        self.run_bound(&bound, &plan, parameters, false).await.map_err(|mut error| {
+            error.is_stale &= !moves_rows(&error);
+            error
+        })
+    }
+
+    /// Runs a bound statement by its kind. Large futures are boxed: each statement copies this one.
+    async fn run_bound(
         &mut self,
         prepared: &Arc<Prepared>,
         plan: &PreparedPlan,

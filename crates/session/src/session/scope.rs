@@ -8,7 +8,8 @@ use cortex_cluster::{clock::now_micros, standby_names::Standbys};
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::CommitShield;
 use cortex_shard_api::{
-    ShardError, ShardId, client::RequestContext, value::check_settings::CheckSettings,
+    ShardError, ShardId, client::RequestContext, cross_shard, key,
+    value::check_settings::CheckSettings, version::is_spoken_by_all,
 };
 use cortex_system_catalog::monitoring::activity::ActivityHandle;
 use parking_lot::Mutex;
@@ -133,6 +134,7 @@ pub(crate) fn request_base(
         part: None,
         command: None,
         receipt: None,
+        checks_remotely: false,
         cancel: None,
     }
 }
@@ -154,8 +156,20 @@ pub(crate) fn lock_error(
             ),
         }
         .into(),
-        error => error.into(),
+        error => with_move_retry(error.into()),
     }
+}
+
+/// True if a statement has changed a shard key, and must be bound again to move the row.
+pub(crate) fn moves_rows(error: &PgError) -> bool {
+    error.code == SqlState::FEATURE_NOT_SUPPORTED
+        && error.message.starts_with(key::SHARD_KEY_CHANGE)
+        && is_spoken_by_all(cross_shard::SINCE)
+}
+
+/// Makes such a statement undo its attempt, as after a schema change.
+pub(crate) fn with_move_retry(error: PgError) -> PgError {
+    if moves_rows(&error) { error.stale() } else { error }
 }
 
 /// Returns the 0A000 error of `cortex.multi_shard_writes = 'strict'`.

@@ -28,6 +28,9 @@ use tokio::runtime::Handle;
 
 use crate::{
     catalog::MadeRows,
+    cross_shard::{
+        directory::Directories, restore::restore_periodically, sweep::sweep_periodically,
+    },
     notifications::hub::Hub,
     plans::counters::Counters,
     read::copies::Copies,
@@ -49,6 +52,7 @@ pub struct Gateway {
     pub store: Arc<CatalogStore>,
     pub(crate) activities: Arc<Activities>,
     pub(crate) copies: Arc<Copies>,
+    pub(crate) directories: Directories,
     pub(crate) moves: Arc<Moves>,
     pub(crate) advisory: Arc<AdvisoryLocks>,
     /// The runtime for analytic queries, so that a long query does not block connections.
@@ -64,6 +68,7 @@ pub struct Gateway {
     made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
     /// The snapshots that transactions have exported.
     pub(crate) snapshots: Exported,
+    restores: std::sync::Once,
     pub(crate) listeners: Arc<Hub>,
     /// A catalog version, and the next transaction ID at the time of the first request for it.
     catalog_txn: Mutex<(u64, TxnId)>,
@@ -89,7 +94,8 @@ impl Gateway {
             );
         }
         let activities = Arc::<Activities>::default();
-        Gateway {
+        let gateway = Gateway {
+            directories: Directories::default(),
             monitoring: Arc::new(Monitoring::new(store.clone(), activities.clone())),
             moves: Moves::start(store.clone(), timing),
             copies: Arc::new(Copies::new(store.clone())),
@@ -107,9 +113,17 @@ impl Gateway {
             counters: Arc::default(),
             made: Mutex::default(),
             snapshots: Exported::default(),
+            restores: std::sync::Once::new(),
             catalog_txn: Mutex::default(),
             started_micros: now_micros(),
-        }
+        };
+        tokio::spawn(sweep_periodically(Arc::downgrade(&gateway.store), gateway.next_txn()));
+        gateway
+    }
+
+    /// Starts the task that restores the rows of partial commits, unless it runs.
+    pub(crate) fn start_restores(self: &Arc<Self>) {
+        self.restores.call_once(|| drop(tokio::spawn(restore_periodically(Arc::downgrade(self)))));
     }
 
     /// Registers the connections of the server. A gateway has only one server.

@@ -517,6 +517,11 @@ impl Settings {
         self.get("cortex.multi_shard_writes").as_deref() == Some("strict")
     }
 
+    /// Whether `cortex.multi_shard_writes` is `unordered`.
+    pub(crate) fn allows_any_commit_order(&self) -> bool {
+        self.get("cortex.multi_shard_writes").as_deref() == Some("unordered")
+    }
+
     /// Returns a counter that increases with each change.
     pub fn version(&self) -> u64 {
         self.version

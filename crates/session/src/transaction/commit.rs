@@ -43,6 +43,11 @@ impl Session {
                 return Err(error);
             }
         }
+        if let Err(error) = self.prepare_order().await {
+            let error = self.retryable(self.transaction.as_ref(), error);
+            self.rollback().await;
+            return Err(error);
+        }
         if self.ddl.is_some()
             && let Err(error) = Box::pin(await_before_publication(self)).await
         {
@@ -114,6 +119,25 @@ impl Session {
             .await;
         }
         result
+    }
+
+    /// Decides the order of the shards' commits, and protects the results of remote checks.
+    async fn prepare_order(&mut self) -> Result<(), PgError> {
+        let Some(transaction) = self.transaction.as_mut().filter(|it| !it.failed) else {
+            return Ok(());
+        };
+        if !transaction.checks.is_empty() {
+            return Err(PgError::internal("a commit before the checks on other shards"));
+        }
+        if transaction.needs_order() && self.gateway.shards.data().len() > 1 {
+            transaction.choose_order(self.settings.allows_any_commit_order())?;
+        }
+        if transaction.relied_on.is_empty() {
+            return Ok(());
+        }
+        // A COMMIT that is cancelled meanwhile ends the transaction, too.
+        transaction.block = Block::Implicit;
+        Box::pin(transaction.relied_on.secure(&self.gateway.store)).await
     }
 
     /// Applies `failover_error` before the transaction ends.

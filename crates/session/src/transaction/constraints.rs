@@ -15,6 +15,7 @@ use cortex_session_api::statement::Execution;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, TableDescriptor,
     client::{CheckDeferredRequest, RequestContext},
+    cross_shard::{self, RemoteChecks},
 };
 
 use super::ConstraintModes;
@@ -23,6 +24,7 @@ use crate::{
     session::{Session, scope::lock_error, shared::Gateway},
     settings::Settings,
     transaction::Transaction,
+    write::undo_from,
 };
 
 /// The constraints that a statement's requests defer, sorted by OID.
@@ -204,11 +206,28 @@ async fn check_deferred_once(
     if tables.is_empty() {
         return Ok(BTreeSet::new());
     }
-    transaction.next_mark();
-    let shards = transaction.touched().clone();
+    let mark = transaction.next_mark();
+    let mut has_remote_checks = false;
+    let mut checked = check_on_shards(session, &tables, constraints, &mut has_remote_checks).await;
+    if checked.is_ok() {
+        checked = session.scope().run_remote_checks().await.and(checked);
+    }
+    // The shards count their checks as done, and the caller may repeat them.
+    if checked.is_err() && has_remote_checks {
+        undo_from(&session.gateway, session.transaction.as_mut(), mark).await?;
+    }
+    checked
+}
+
+async fn check_on_shards(
+    session: &mut Session,
+    tables: &Arc<[Arc<TableDescriptor>]>,
+    constraints: Option<&[Oid]>,
+    has_remote_checks: &mut bool,
+) -> Result<BTreeSet<Oid>, PgError> {
     let mut waiting = BTreeSet::new();
-    for shard in shards {
-        reach_copies(&session.gateway, &session.settings, &tables, shard).await?;
+    for shard in session.ensure_transaction().touched().clone() {
+        reach_copies(&session.gateway, &session.settings, tables, shard).await?;
         let Some(transaction) = &session.transaction else { return Ok(waiting) };
         let context = RequestContext {
             base: transaction.base_on(shard)?,
@@ -224,11 +243,17 @@ async fn check_deferred_once(
             constraints: constraints.map(<[Oid]>::to_vec),
         };
         let client = session.gateway.shards.get(shard)?;
-        let checked = client.check_deferred(request).await;
-        waiting.extend(checked.map_err(|error| {
-            unseen_parent(session.transaction.as_ref(), shard, &tables, &error)
+        let checked = match session.gateway.supports(cross_shard::SINCE) {
+            true => client.check_deferred_locally(request).await,
+            false => client.check_deferred(request).await.map(|it| (it, RemoteChecks::default())),
+        };
+        let (unchecked, remote) = checked.map_err(|error| {
+            unseen_parent(session, shard, tables, &error)
                 .unwrap_or_else(|| lock_error(&session.settings, shard, &context, error))
-        })?);
+        })?;
+        waiting.extend(unchecked);
+        *has_remote_checks |= !remote.is_empty();
+        session.ensure_transaction().checks.add(shard, remote, tables.iter());
     }
     Ok(waiting)
 }
@@ -249,9 +274,9 @@ async fn reach_copies(
 }
 
 /// Returns the 0A000 error if the referenced row may be missing only because this transaction
-/// wrote it to a reference table. Copies on other shards receive it at commit.
+/// wrote it to a reference table. Shards of version 0.3 check only their copies.
 fn unseen_parent(
-    transaction: Option<&Transaction>,
+    session: &Session,
     shard: ShardId,
     tables: &[Arc<TableDescriptor>],
     error: &ShardError,
@@ -264,7 +289,9 @@ fn unseen_parent(
     let key = keys.find(|key| key.name == *constraint)?;
     let parent = tables.iter().find(|table| table.oid == key.parent)?;
     let primary = parent.primary_copy().filter(|primary| *primary != shard)?;
-    if !transaction?.wrote_reference(primary) {
+    if session.gateway.supports(cross_shard::SINCE)
+        || !session.transaction.as_ref()?.wrote_reference(primary)
+    {
         return None;
     }
     Some(
@@ -274,7 +301,7 @@ fn unseen_parent(
                  does not see this transaction's changes of reference table \"{}\" yet",
                 parent.name
             ),
-            "Commit the changes of reference tables first.",
+            "Commit the changes of reference tables first, or upgrade the whole cluster.",
         )
         .with_detail(error_detail(error)),
     )

@@ -30,13 +30,16 @@ use std::{
     time::Duration,
 };
 
-use cortex_cluster::Shards;
+use cortex_cluster::{
+    Shards,
+    dependencies::{Dependencies, reverses_commit_order},
+};
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::Deferral;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, StorageId, TxnId,
     client::{OnConflict, ShardClient, WriteOp},
-    commits::ParticipantRecord,
+    commits::{ParticipantRecord, RekeyedRow},
     isolation::Base,
 };
 use futures::future::join_all;
@@ -44,7 +47,13 @@ use tokio::task::JoinHandle;
 
 use self::{exported::Snapshot, serializable::Footprint};
 use super::{session::shared::Gateway, settings::Mark};
-use crate::catalog::{CatalogSavepoint, CatalogTransaction, temporary::TemporarySavepoint};
+use crate::{
+    catalog::{CatalogSavepoint, CatalogTransaction, temporary::TemporarySavepoint},
+    cross_shard::{
+        PendingChecks,
+        order::{CommitOrder, Hub, Place},
+    },
+};
 
 /// How long a shard may be silent while it validates a multi-shard commit. Then no shard commits.
 const VALIDATE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -116,6 +125,23 @@ pub(crate) struct Transaction {
     carrier: Option<ShardId>,
     /// A vector index that the transaction created. The shards build it after the commit.
     pub created_index: Option<Oid>,
+    pub checks: PendingChecks,
+    /// True once writes were undone. Their locks may have stayed.
+    pub has_undone: bool,
+    /// The shards whose state has decided a remote check.
+    pub relied_on: Dependencies,
+    /// The order that constraints and moved rows need.
+    order: CommitOrder,
+    /// Like `order`, but with the insert first even for saved rows, so that none is ever missing.
+    preferred_order: CommitOrder,
+    /// The order that the moved rows alone need, unless they are saved.
+    order_of_moves: CommitOrder,
+    /// The rows of `save_row`, each with its mark and with the total size up to it.
+    saved_rows: Vec<(u32, usize, RekeyedRow)>,
+    /// The rows of cursors that have changed their shard key: the mark, the old and the new row key.
+    pub cursor_moves: Vec<(u32, bytes::Bytes, Option<bytes::Bytes>)>,
+    /// Set by `choose_order`.
+    hub: Option<Hub>,
 }
 
 /// A savepoint. A rollback to it undoes the writes with its mark or a later one.
@@ -190,7 +216,65 @@ impl Transaction {
             deleted_on: BTreeSet::new(),
             carrier: None,
             created_index: None,
+            checks: PendingChecks::default(),
+            has_undone: false,
+            relied_on: Dependencies::default(),
+            order: CommitOrder::default(),
+            preferred_order: CommitOrder::default(),
+            order_of_moves: CommitOrder::default(),
+            saved_rows: Vec::new(),
+            cursor_moves: Vec::new(),
+            hub: None,
         }
+    }
+
+    /// Requires one tenant to commit before another.
+    pub fn commit_before(&mut self, first: Place, then: Place, reason: impl Fn() -> String) {
+        self.preferred_order.add(self.mark, first.clone(), then.clone(), &reason);
+        self.order.add(self.mark, first, then, reason);
+    }
+
+    /// Requires a moved row to commit in its new tenant before it is deleted from the old one. For a
+    /// row of `save_row`, that is only preferred.
+    pub fn note_move(&mut self, [old, new]: [Place; 2], table: &str, is_saved: bool) {
+        let reason = || format!("rows of table \"{table}\" that change their shard key");
+        if is_saved {
+            return self.preferred_order.add(self.mark, new, old, reason);
+        }
+        self.order_of_moves.add(self.mark, new.clone(), old.clone(), reason);
+        self.commit_before(new, old, reason);
+    }
+
+    pub fn needs_order(&self) -> bool {
+        !self.preferred_order.is_empty()
+    }
+
+    /// Decides the order of the commits. Fails with 0A000 if there is none, unless `allows_any`.
+    pub fn choose_order(&mut self, allows_any: bool) -> Result<(), PgError> {
+        self.hub = match (self.preferred_order.hub(), self.order.hub()) {
+            (Ok(hub), _) => {
+                self.saved_rows.clear();
+                hub
+            }
+            (_, Err(_)) if allows_any => self.order_of_moves.hub().unwrap_or_default(),
+            (_, hub) => hub?,
+        };
+        Ok(())
+    }
+
+    /// True if a shard commits in the second stage of that order.
+    fn is_late(&self, shard: ShardId) -> bool {
+        self.hub.is_some_and(|hub| hub.is_late(shard) != reverses_commit_order())
+    }
+
+    /// Forgets the remote checks of the writes with this mark or a later one.
+    fn undo_checks(&mut self, mark: u32) {
+        (self.checks, self.has_undone) = (PendingChecks::default(), true);
+        self.order.undo(mark);
+        self.preferred_order.undo(mark);
+        self.order_of_moves.undo(mark);
+        self.cursor_moves.retain(|it| it.0 < mark);
+        self.saved_rows.retain(|it| it.0 < mark);
     }
 
     /// Starts a statement and returns its new mark.
@@ -281,8 +365,9 @@ impl Transaction {
             .touched
             .iter()
             .copied()
-            .filter(|it| has_ddl && *it != ShardId::TEMPORARY && self.has_writes_on(*it));
-        let last = written.max_by_key(|shard| self.migration_stage(*shard));
+            .filter(|it| *it != ShardId::TEMPORARY && self.has_writes_on(*it))
+            .filter(|_| has_ddl || self.hub.is_some());
+        let last = written.max_by_key(|shard| (self.is_late(*shard), self.migration_stage(*shard)));
         let shard = last.or(self.last_written).or(touched).unwrap_or_else(otherwise);
         self.touch(shard);
         *self.carrier.insert(shard)
@@ -323,6 +408,8 @@ impl Transaction {
         self.deleted_on.clear();
         self.put_off.clear();
         self.triggers.clear();
+        self.undo_checks(0);
+        self.relied_on = Dependencies::default();
         true
     }
 
@@ -397,7 +484,8 @@ impl Transaction {
     }
 
     /// Undoes everything with this mark or a later one, on every shard.
-    pub async fn undo(&self, mark: u32, shards: &Shards) -> Result<(), PgError> {
+    pub async fn undo(&mut self, mark: u32, shards: &Shards) -> Result<(), PgError> {
+        self.undo_checks(mark);
         let undone = self.clients(shards)?;
         let undone = undone.iter().map(|client| client.rollback_to(self.id, mark));
         for result in join_all(undone).await {
@@ -554,12 +642,14 @@ impl Transaction {
         let validator = self.footprint.as_ref().and_then(|it| it.written());
         let has_rows = has_ddl && self.has_writes_on(shard);
         let in_migration = has_rows.then(|| self.migration_stage(shard));
-        (has_rows, Some(shard) != validator, in_migration, Some(shard) == self.carrier)
+        let is_late = self.is_late(shard);
+        (has_rows, Some(shard) != validator, is_late, in_migration, Some(shard) == self.carrier)
     }
 
-    /// Commits on all shards in parallel, with two exceptions. The shard that validates reads may
-    /// still refuse, so it goes first. Notifications announce the other shards' rows, so they go
-    /// last. After a failure, later stages do not commit.
+    /// Commits on all shards in parallel, with three exceptions. The shard that validates reads may
+    /// still refuse, so it goes first. Constraints across shards need their order. Notifications
+    /// announce the other shards' rows, so they go last. After a failure, later stages do not
+    /// commit.
     ///
     /// With schema changes, the shards without rows go first, because their commits can be undone.
     /// Shards with updates and then deletes go last: a new table may have the rows' only copy.
@@ -575,11 +665,13 @@ impl Transaction {
         clients.sort_by_key(stage);
         let stages: Vec<_> = clients.chunk_by(|left, right| stage(left) == stage(right)).collect();
         let mut outcomes: Vec<(ShardId, Result<(), ShardError>)> = Vec::new();
-        let mut later = &clients[..];
+        let (mut later, mut is_secured) = (&clients[..], true);
         for clients in stages {
             later = &later[clients.len()..];
             let shards = clients.iter().map(|client| client.id());
-            if outcomes.iter().any(|(shard, it)| it.is_err() && self.depends_on(*shard, has_ddl)) {
+            let is_failure =
+                |it: &(ShardId, Result<(), _>)| it.1.is_err() && self.depends_on(it.0, has_ddl);
+            if !is_secured || outcomes.iter().any(is_failure) {
                 outcomes.extend(
                     shards.map(|shard| (shard, Err(ShardError::TransactionLost { shard }))),
                 );
@@ -588,7 +680,14 @@ impl Transaction {
             let shards: Vec<_> = shards.collect();
             let commits =
                 clients.iter().map(|it| self.commit_on(gateway, &**it, record.as_ref(), has_ddl));
+            // Without Raft, a promotion must not lose the first stage and keep the second.
+            let is_awaited =
+                |it: &&ShardId| self.hub.is_some() && !later.is_empty() && self.has_writes_on(**it);
+            let awaited = shards.iter().filter(is_awaited).copied();
+            let awaited = Dependencies::on(gateway.store.cluster(), awaited);
             let results = self.renewing(later, join_all(commits)).await;
+            is_secured =
+                self.renewing(later, Box::pin(awaited.secure(&gateway.store))).await.is_ok();
             if let Some(ddl) = ddl
                 && results.iter().all(Result::is_ok)
                 && !shards.iter().any(|shard| self.has_writes_on(*shard))

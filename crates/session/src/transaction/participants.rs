@@ -6,7 +6,7 @@ use cortex_cluster::clock::now_micros;
 use cortex_shard_api::{
     ShardError, ShardId,
     client::ShardClient,
-    commits::{self, ParticipantRecord, TableWrites},
+    commits::{self, ParticipantRecord, RekeyedRow, TableWrites},
 };
 use futures::future::join;
 
@@ -18,7 +18,20 @@ const KEY_BYTES_MAX: u32 = 4096;
 
 type Participant = (ShardId, Vec<TableWrites>);
 
+/// The bytes of the rows that a record can restore.
+const SAVED_BYTES_MAX: usize = 1 << 20;
+
 impl Transaction {
+    /// Keeps a moved row for the record, so that its delete may commit first. Returns false if the
+    /// record is full.
+    pub fn save_row(&mut self, row: RekeyedRow, n_bytes: usize) -> bool {
+        let total = self.saved_rows.last().map_or(0, |it| it.1) + n_bytes;
+        if total <= SAVED_BYTES_MAX {
+            self.saved_rows.push((self.mark, total, row));
+        }
+        total <= SAVED_BYTES_MAX
+    }
+
     /// Validates the commit on a shard. If other shards have writes too, the same round trip
     /// returns this shard's part of the record.
     pub(super) async fn validate_on(
@@ -46,7 +59,10 @@ impl Transaction {
         has_ddl: bool,
     ) -> Option<Arc<ParticipantRecord>> {
         participants.sort_by_key(|it| self.stage(it.0, has_ddl));
-        (participants.len() > 1)
-            .then(|| Arc::new(ParticipantRecord { micros: now_micros(), has_ddl, participants }))
+        let moved =
+            self.saved_rows.iter().map(|it| &it.2).filter(|it| it.from != it.to).cloned().collect();
+        (participants.len() > 1).then(|| {
+            Arc::new(ParticipantRecord { micros: now_micros(), has_ddl, participants, moved })
+        })
     }
 }

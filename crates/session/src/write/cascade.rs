@@ -1,4 +1,4 @@
-//! Runs the actions of foreign keys in the gateway, so that the changed rows fire triggers.
+//! Runs the actions of foreign keys in the gateway, so that they fire triggers and reach all shards.
 
 use std::sync::Arc;
 
@@ -9,15 +9,17 @@ use cortex_session_api::parse;
 use cortex_shard_api::{
     Datum, Oid, ShardError, SqlType, TableDescriptor,
     client::Row,
+    cross_shard::{self, crosses_shards},
     descriptor::{ForeignKeyDescriptor, ReferentialAction},
 };
 use cortex_sql_parser::in_quotes;
 
 use crate::{
+    cross_shard::ForeignKey,
     plans::prepare::prepare_now,
     routines::{
         nested::{Rows, run_nested},
-        triggers::Event,
+        triggers::{Event, Queued},
     },
     session::Session,
 };
@@ -28,6 +30,9 @@ pub(crate) struct Cascade {
     statement: KeyStatement,
     /// For RESTRICT, the error if the statement finds a child.
     violation: Option<Box<ShardError>>,
+    /// Set for a key that crosses shards, until its children have been looked for.
+    unprobed: Option<ForeignKey>,
+    has_no_children: bool,
 }
 
 /// A statement on the rows of a table that have one key. The key is its first parameters.
@@ -62,6 +67,16 @@ impl Cascade {
     fn of(child: &Table, key: &ForeignKeyDescriptor, event: &Event) -> Option<Cascade> {
         let (old, parent) = (event.old.as_ref()?, &event.table);
         let mut parameters = changed_key(parent, &key.parent_columns, &event.old, &event.new)?;
+        let position = child.descriptor.foreign_keys.iter().position(|it| it.oid == key.oid)?;
+        let unprobed =
+            crosses_shards(&child.descriptor, key, &parent.descriptor).then(|| ForeignKey {
+                child: child.descriptor.clone(),
+                position,
+                parent: parent.descriptor.clone(),
+            });
+        let action = |statement, violation| {
+            Some(Cascade { statement, violation, unprobed, has_no_children: false })
+        };
         let update = |value: &dyn Fn(usize) -> String| {
             let assignments = equations(child, key.set_columns(event.new.is_none()), value);
             format!("UPDATE {} SET {}", name_of(child), assignments.join(", "))
@@ -74,7 +89,7 @@ impl Cascade {
                     statement.sql += " FOR KEY SHARE";
                     let violation =
                         still_referenced(&parent.descriptor, &child.descriptor, key, old);
-                    return Some(Cascade { statement, violation: Some(Box::new(violation)) });
+                    return action(statement, Some(Box::new(violation)));
                 }
                 (None, ReferentialAction::Cascade) => format!("DELETE FROM {}", name_of(child)),
                 (Some(new), ReferentialAction::Cascade) => {
@@ -85,10 +100,43 @@ impl Cascade {
                 (_, ReferentialAction::SetDefault) => update(&|_| "DEFAULT".to_owned()),
             };
         let statement = KeyStatement::new(&head, child, &key.columns, parameters);
-        Some(Cascade { statement, violation: None })
+        action(statement, None)
     }
 
-    pub async fn run(self, session: &mut Session) -> Result<(), PgError> {
+    /// Waits for the transactions that are adding children on other shards, and finds the keys
+    /// without children. One request to each shard serves all queued actions of the foreign key.
+    async fn probe(&mut self, session: &mut Session, key: ForeignKey) -> Result<(), PgError> {
+        let is_same =
+            |it: &ForeignKey| (it.child.oid, it.position) == (key.child.oid, key.position);
+        let mut queue = std::mem::take(&mut session.routines.level()?.queue);
+        let mut actions = vec![self];
+        for queued in &mut queue {
+            if let Queued::Cascade(it) = queued
+                && it.unprobed.take_if(|it| is_same(it)).is_some()
+            {
+                actions.push(it);
+            }
+        }
+        let n_columns = key.child.foreign_keys[key.position].columns.len();
+        let values = |it: &&mut Cascade| {
+            Vec::from_iter(it.statement.parameters[..n_columns].iter().map(|it| it.1.clone()))
+        };
+        let removed = Vec::from_iter(actions.iter().map(values));
+        let removed = Vec::from_iter(removed.iter().map(Vec::as_slice));
+        let found = session.scope().find_children(&key, &removed).await?;
+        actions.into_iter().zip(found).for_each(|(it, found)| it.has_no_children = !found.exist);
+        session.routines.level()?.queue = queue;
+        Ok(())
+    }
+
+    pub async fn run(mut self, session: &mut Session) -> Result<(), PgError> {
+        let is_supported = session.gateway.supports(cross_shard::SINCE);
+        if let Some(key) = self.unprobed.take().filter(|_| is_supported) {
+            Box::pin(self.probe(session, key)).await?;
+        }
+        if self.has_no_children {
+            return Ok(());
+        }
         match (self.statement.run(session).await?, self.violation) {
             (true, Some(violation)) => Err((*violation).into()),
             _ => Ok(()),

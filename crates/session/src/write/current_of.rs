@@ -33,6 +33,11 @@ pub(crate) struct CurrentRow {
 }
 
 impl SessionHandle {
+    /// True if this is the row of the last statement with WHERE CURRENT OF.
+    pub(super) fn is_current_row(&self, key: &Key) -> bool {
+        self.current_row.lock().as_ref().is_some_and(|it| it.key == *key)
+    }
+
     /// Runs `cortex_current_of`. Returns NULL if the row no longer exists.
     pub(crate) fn current_of(&self, args: &[Datum]) -> Result<Datum, ValueError> {
         let current = self.current_row.lock();
@@ -58,7 +63,17 @@ pub(super) async fn find_current_row(
     let key = current_key(&mut portal, name, table);
     env.functions.names.return_portal(name, portal);
     let mut current = None;
-    if let Some(key) = key? {
+    if let Some(mut key) = key? {
+        for (_, old, new) in env.reads.transaction.map_or(&[][..], |it| &it.cursor_moves) {
+            if *old == key {
+                key = new.clone().ok_or_else(|| {
+                    PgError::unsupported(
+                        format!("cannot use cursor \"{name}\": its row has changed its shard key"),
+                        "Give the table a primary key, or change the shard key last.",
+                    )
+                })?;
+            }
+        }
         if !key.starts_with(&key::storage_prefix(table.storage)) {
             let message = format!(
                 "cannot use cursor \"{name}\": table \"{}\" was truncated or rewritten",
@@ -152,11 +167,11 @@ fn key_in_select_list(
         let source = (table.oid.0, i16::try_from(position + 1).ok()?);
         cursor.columns.iter().position(|column| column.source == source)
     };
-    let places: Option<Vec<usize>> = table.primary_key.iter().map(place).collect();
-    let Some(places) = places.filter(|places| !places.is_empty()) else {
+    let places: Option<Vec<usize>> = table.locating_columns().map(|it| place(&it)).collect();
+    let Some(places) = places.filter(|_| !table.primary_key.is_empty()) else {
         return Err(PgError::unsupported(
             format!("cursor \"{name}\" does not identify the rows of table \"{}\"", table.name),
-            "Declare the cursor with FOR UPDATE, or select the primary key.",
+            "Declare the cursor with FOR UPDATE, or select the primary key and the shard key.",
         ));
     };
     let types: Vec<_> = cursor.columns.iter().map(|column| column.ty.ty).collect();

@@ -162,6 +162,10 @@ impl InsertSender {
         if rows.is_full() || self.for_each_row.is_some() {
             let rows = std::mem::take(rows);
             self.send_rows(scope, run, shard, rows, Part::More).await?;
+            if scope.has_many_checks(run) {
+                self.await_answers(scope, run).await?;
+                scope.run_remote_checks().await?;
+            }
         }
         Ok(())
     }
@@ -176,7 +180,7 @@ impl InsertSender {
         part: Part,
     ) -> Result<(), PgError> {
         while self.asked.contains(&shard) {
-            self.next_answer(scope).await?;
+            self.next_answer(scope, run).await?;
         }
         let Outgoing { items: rows, places, .. } = rows;
         let op = WriteOp::Insert { rows, on_conflict: self.on_conflict.clone() };
@@ -195,28 +199,43 @@ impl InsertSender {
         // On a transaction's first shard, a lock wait has no time limit. Lock nothing else
         // meanwhile, or two transactions could deadlock undetected.
         if !scope.transaction.as_ref().is_some_and(|it| it.touches_another(shard)) {
-            return self.next_answer(scope).await;
+            return self.next_answer(scope, run).await;
         }
         // Polling starts the request.
         while let Poll::Ready(Some(answer)) = poll!(self.answers.next()) {
-            self.take(scope, answer)?;
+            self.take(scope, run, answer)?;
         }
         Ok(())
     }
 
-    async fn next_answer(&mut self, scope: &mut Scope<'_>) -> Result<(), PgError> {
+    async fn await_answers(
+        &mut self,
+        scope: &mut Scope<'_>,
+        run: &WriteRun,
+    ) -> Result<(), PgError> {
+        while !self.asked.is_empty() {
+            self.next_answer(scope, run).await?;
+        }
+        Ok(())
+    }
+
+    async fn next_answer(&mut self, scope: &mut Scope<'_>, run: &WriteRun) -> Result<(), PgError> {
         match self.answers.next().await {
-            Some(answer) => self.take(scope, answer),
+            Some(answer) => self.take(scope, run, answer),
             None => Err(PgError::internal("no shard request is in flight")),
         }
     }
 
-    fn take(&mut self, scope: &mut Scope<'_>, answer: Answer) -> Result<(), PgError> {
+    fn take(
+        &mut self,
+        scope: &mut Scope<'_>,
+        run: &WriteRun,
+        answer: Answer,
+    ) -> Result<(), PgError> {
         let Answer { shard, context, places, outcome } = answer;
         self.asked.remove(&shard);
-        scope.note_outcome(shard, &outcome);
         let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
-        self.add(outcome, places);
+        self.add(scope.note_outcome(run, shard, outcome), places);
         Ok(())
     }
 
@@ -228,7 +247,7 @@ impl InsertSender {
                 let rows = places.into_iter().zip(rows);
                 self.returned.extend(rows.filter(|(_, row)| writes_all || !row.is_empty()));
             }
-            WriteOutcome::Retry => self.retry = true,
+            _ => self.retry = true,
         }
     }
 
@@ -245,9 +264,7 @@ impl InsertSender {
         for (shard, rows) in pending {
             self.send_rows(scope, run, shard, rows, part).await?;
         }
-        while !self.asked.is_empty() {
-            self.next_answer(scope).await?;
-        }
+        self.await_answers(scope, run).await?;
         if self.retry {
             return Ok(Attempt::Retry);
         }

@@ -14,6 +14,8 @@ mod row_writer;
 
 pub(crate) mod current_of;
 
+mod global_conflict;
+
 mod insert;
 
 mod key_set;
@@ -168,6 +170,41 @@ fn new_run(
     }
 }
 
+/// Returns the state for a write that has no plan, and neither parameters nor RETURNING.
+pub(crate) fn unbound_run(session: &Session, catalog: &Catalog, table: &Table) -> WriteRun {
+    let related = related(catalog, table);
+    WriteRun {
+        table: written_as(&session.environment(), table),
+        deferred: deferred(session.transaction.as_ref(), catalog, table, &related),
+        related,
+        parameters: Arc::from([]),
+        types: Vec::new(),
+        eval: session.eval_context(),
+        returning: false,
+        unreturned: SkippedColumns::ALL,
+        joined: 0,
+        autocommit: false,
+        outbox: session.functions.outbox.clone(),
+        parts: None,
+        command: None,
+        reads: None,
+    }
+}
+
+/// Sends one operation as a statement of the session's transaction. No trigger fires.
+pub(crate) async fn write_unbound(
+    session: &mut Session,
+    table: &Table,
+    shard: ShardId,
+    op: cortex_shard_api::client::WriteOp,
+) -> Result<(), PgError> {
+    session.ensure_transaction().next_mark();
+    table_lock::share_table(session, &table.descriptor, false).await?;
+    let run = unbound_run(session, &session.catalog(), table);
+    session.scope().send_request(&run, shard, op, request::Part::Only).await?;
+    session.scope().run_remote_checks().await
+}
+
 /// Returns the table descriptor to send with this session's writes. It has no foreign keys
 /// under `session_replication_role = replica`, which clients set to load or empty tables in any
 /// order.
@@ -187,7 +224,7 @@ async fn attempts(
     run: &WriteRun,
 ) -> Result<Written, PgError> {
     if let Some(command) = session.command.running.clone() {
-        return match attempt(session, plan, run).await? {
+        return match checked_attempt(session, plan, run).await? {
             Attempt::Done(written) => Ok(written),
             Attempt::Retry => Err(command.retry()),
         };
@@ -196,7 +233,7 @@ async fn attempts(
     for _ in 0..RETRIES_MAX {
         run.outbox.truncate(n_notifications);
         let start = session.transaction.as_mut().map_or(0, |it| it.next_mark());
-        match attempt(session, plan, run).await {
+        match checked_attempt(session, plan, run).await {
             Ok(Attempt::Done(written)) => return Ok(written),
             Ok(Attempt::Retry) => {
                 undo_from(&session.gateway, session.transaction.as_mut(), start).await?
@@ -209,6 +246,18 @@ async fn attempts(
         }
     }
     Err(concurrent_update())
+}
+
+async fn checked_attempt(
+    session: &mut Session,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let attempt = attempt(session, plan, run).await?;
+    if let Attempt::Done(_) = attempt {
+        session.scope().run_remote_checks().await?;
+    }
+    Ok(attempt)
 }
 
 pub(crate) fn concurrent_update() -> PgError {

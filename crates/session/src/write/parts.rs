@@ -237,6 +237,7 @@ async fn run_attempt(
         }
     }
     follow_foreign_keys(session, &parts, &runs).await?;
+    session.scope().run_remote_checks().await?;
     result.ok_or_else(|| PgError::internal("a statement without its main part"))
 }
 

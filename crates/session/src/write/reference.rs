@@ -3,9 +3,8 @@
 //! A reference table is written only on its primary copy, and the other shards follow its log. The
 //! transaction records such writes, and writes to referencing tables wait for the copies.
 //!
-//! A referencing row is checked against the copy on its own shard. That is correct only if
-//! referenced keys are never removed. A row that another shard may reference therefore cannot be
-//! deleted or change its key.
+//! A referencing row is checked against the copy on its own shard. While the cluster has shards of
+//! version 0.3, which know no `cross_shard` checks, referenced keys cannot be removed.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +12,7 @@ use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
     ShardId, TableDescriptor,
     client::{OnConflict, WriteOp},
+    cross_shard,
     descriptor::{ForeignKeyDescriptor, ReferentialAction},
 };
 
@@ -28,7 +28,9 @@ impl Scope<'_> {
         op: &WriteOp,
     ) -> Result<(), PgError> {
         if run.table.primary_copy().is_some() {
-            keep_parents(run, shard, op)?;
+            if !self.gateway.supports(cross_shard::SINCE) {
+                keep_parents(run, shard, op)?;
+            }
             self.ensure_transaction().write_reference(shard);
         }
         self.reach_parents(run, shard).await
@@ -37,14 +39,13 @@ impl Scope<'_> {
     /// Waits until the shard's copies of referenced tables include all acknowledged writes.
     async fn reach_parents(&mut self, run: &WriteRun, shard: ShardId) -> Result<(), PgError> {
         for parent in run.related.iter() {
-            let Some(source) = parent.primary_copy().filter(|source| *source != shard) else {
-                continue;
-            };
+            let has_copy = |source: &ShardId| *source != shard && parent.shards().contains(&shard);
+            let Some(source) = parent.primary_copy().filter(has_copy) else { continue };
             let is_parent = |table: &TableDescriptor| {
                 table.foreign_keys.iter().any(|foreign_key| foreign_key.parent == parent.oid)
             };
             let wrote = self.transaction.as_ref().is_some_and(|it| it.wrote_reference(source));
-            if wrote && is_parent(&run.table) {
+            if wrote && is_parent(&run.table) && !self.gateway.supports(cross_shard::SINCE) {
                 return Err(PgError::new(
                     SqlState::FEATURE_NOT_SUPPORTED,
                     format!(
@@ -53,7 +54,9 @@ impl Scope<'_> {
                         run.table.name, parent.name
                     ),
                 )
-                .with_hint("Commit the changes of reference tables first."));
+                .with_hint(
+                    "Commit the changes of reference tables first, or upgrade the whole cluster.",
+                ));
             }
             if std::iter::once(&run.table).chain(run.related.iter()).any(|it| is_parent(it)) {
                 let limit = self.settings.lock_timeout();
@@ -136,5 +139,5 @@ fn referred_to(
         "Foreign key constraint \"{}\" is enforced by each shard of \"{}\" alone.",
         key.name, child.name
     ))
-    .with_hint("Drop the constraint first, or keep the row and mark it as no longer in use.")
+    .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release.")
 }

@@ -10,8 +10,11 @@ use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardError, ShardId, SqlType, TableDescriptor,
     client::{RequestContext, Row, WriteOp, WriteOutcome, WriteRequest},
+    cross_shard,
+    descriptor::Placement,
     row::apart::SkippedColumns,
 };
+use futures::future::BoxFuture;
 
 use crate::{
     notifications::outbox::Outbox,
@@ -50,6 +53,24 @@ impl WriteRun {
     /// shard defers some checks until that request.
     pub fn needs_last_request(&self) -> bool {
         self.table.refers_to_itself() || self.deferred.ends_with_check()
+    }
+
+    /// True if a request to this shard may return `RemoteChecks`.
+    fn may_cross_shards(&self, shard: ShardId) -> bool {
+        let is_here =
+            |it: &Arc<TableDescriptor>| matches!(it.placement, Placement::Home(at) if at == shard);
+        let has_keys = !self.related.is_empty() || self.table.refers_to_itself();
+        self.has_global_index()
+            || has_keys && !self.related.iter().chain([&self.table]).all(is_here)
+    }
+
+    fn has_global_index(&self) -> bool {
+        self.table.global_indexes().next().is_some()
+    }
+
+    /// True if the statement's rows may reference each other, so that its checks must wait.
+    pub fn is_checked_together(&self) -> bool {
+        self.table.refers_to_itself() || self.parts.as_ref().is_some_and(|it| it.are_several())
     }
 
     /// Prepares an expression for a shard by replacing its session-dependent, row-independent parts
@@ -95,7 +116,7 @@ impl Written {
                 self.rows.extend(rows);
                 true
             }
-            WriteOutcome::Retry => false,
+            _ => false,
         }
     }
 }
@@ -112,8 +133,9 @@ impl Scope<'_> {
     ) -> Result<WriteOutcome, PgError> {
         let mut request = self.write_request(run, shard, op, part).await?;
         let commit = request.commit;
+        let spare = (commit && run.may_cross_shards(shard)).then(|| request.op.clone());
         let client = self.gateway.shards.get(shard)?;
-        let _shield = commit.then(|| {
+        let shield = commit.then(|| {
             let (shield, cancel) = self.shield.raise_cancellable();
             request.context.cancel = Some(cancel);
             shield
@@ -130,17 +152,56 @@ impl Scope<'_> {
             self.shield.settle();
             self.unconfirmed.extend(unconfirmed);
         }
-        self.note_outcome(shard, &result);
-        result.map_err(|error| self.lock_error(shard, &context, error))
+        let outcome = result.map_err(|error| self.lock_error(shard, &context, error))?;
+        if let WriteOutcome::NeedsTransaction = outcome {
+            drop(shield);
+            let op = spare.ok_or_else(|| PgError::internal("unexpected checks on other shards"))?;
+            self.ensure_transaction();
+            return self.send_again(run, shard, op).await;
+        }
+        let outcome = self.note_outcome(run, shard, outcome);
+        if self.has_many_checks(run) {
+            self.run_remote_checks().await?;
+        }
+        Ok(outcome)
     }
 
-    /// Records a request that changed no row, so that a failed commit is not reported as partial.
-    pub(super) fn note_outcome<E>(&mut self, shard: ShardId, outcome: &Result<WriteOutcome, E>) {
-        if let (Ok(WriteOutcome::Done { affected: 0, .. }), Some(transaction)) =
-            (outcome, self.transaction.as_mut())
+    // A `dyn` future ends the recursion.
+    fn send_again<'a>(
+        &'a mut self,
+        run: &'a WriteRun,
+        shard: ShardId,
+        op: WriteOp,
+    ) -> BoxFuture<'a, Result<WriteOutcome, PgError>> {
+        Box::pin(self.send_request(run, shard, op, Part::Only))
+    }
+
+    pub(super) fn has_many_checks(&self, run: &WriteRun) -> bool {
+        self.transaction.as_ref().is_some_and(|it| it.checks.is_full(run.is_checked_together()))
+    }
+
+    /// Takes over the remote checks of a response, and returns it as `Done` or `Retry`. Records a
+    /// request that changed no row, so that a failed commit is not reported as partial.
+    pub(super) fn note_outcome(
+        &mut self,
+        run: &WriteRun,
+        shard: ShardId,
+        outcome: WriteOutcome,
+    ) -> WriteOutcome {
+        let outcome = match outcome {
+            WriteOutcome::Unchecked { affected, rows, checks } => {
+                let tables = run.related.iter().chain([&run.table]);
+                self.ensure_transaction().checks.add(shard, *checks, tables);
+                WriteOutcome::Done { affected, rows }
+            }
+            outcome => outcome,
+        };
+        if let (WriteOutcome::Done { affected: 0, .. }, Some(transaction)) =
+            (&outcome, self.transaction.as_mut())
         {
             transaction.wrote_nothing_on(shard);
         }
+        outcome
     }
 
     /// Builds the request. It includes the transaction unless it autocommits.
@@ -155,7 +216,8 @@ impl Scope<'_> {
         let commit = part == Part::Only
             && run.autocommit
             && self.transaction.is_none()
-            && run.outbox.is_empty();
+            && run.outbox.is_empty()
+            && !(matches!(op, WriteOp::Insert { .. }) && run.has_global_index());
         if !commit {
             let transaction = self.ensure_transaction();
             transaction.write_on(shard)?;
@@ -170,6 +232,7 @@ impl Scope<'_> {
         }
         context.part = run.parts.as_ref().and_then(|parts| parts.before_write(shard, &run.table));
         context.command = run.command;
+        context.checks_remotely = self.gateway.supports(cross_shard::SINCE);
         context.skipped_columns = run.unreturned;
         let deferred = match part {
             _ if commit => Arc::default(),

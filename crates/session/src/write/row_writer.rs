@@ -11,7 +11,7 @@ use std::{
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::{effects::Calls, row_checks::check_changed_row};
 use cortex_planner::{
-    bind::write::{Returning, cascades_to_triggers},
+    bind::write::{Returning, cascades_across_shards, cascades_to_triggers},
     catalog::{
         Catalog, Table,
         triggers::{Trigger, TriggerEvent, TriggerTiming},
@@ -23,6 +23,8 @@ use cortex_shard_api::{
     client::{
         LockedRow, OnConflict, RequestContext, Row, RowUpdate, StoredRow, WriteOp, WriteOutcome,
     },
+    commits::RekeyedRow,
+    cross_shard::{self, Tenant},
     expr::columns_of,
     key,
     row::apart::{SkippedColumns, UNREAD, is_unread},
@@ -31,18 +33,20 @@ use cortex_sql_parser::plpgsql::Op;
 
 use super::{
     cascade::{Cascade, without_actions},
+    global_conflict::{Proposed, global_arbiters},
     parts::Parts,
     policy::check_assigned,
     request::{Part, WriteRun, Written},
 };
 use crate::{
     command::{Command, running},
+    cross_shard::order::Place,
     read::locking::request_locks,
     routines::{
         evaluate_all,
         triggers::{Event, Queued},
     },
-    session::Session,
+    session::{Session, scope::with_move_retry},
     transaction::constraints::Deferred,
 };
 
@@ -71,6 +75,8 @@ pub(super) struct RowWriter {
     pub claims: Option<Arc<Parts>>,
     pub is_batched: bool,
     cascades: bool,
+    /// True if an update may change the shard key.
+    can_move: bool,
     pending: Vec<Pending>,
     n_bytes: usize,
     /// The number of nested writes when the rows were locked.
@@ -132,7 +138,13 @@ impl RowWriter {
         let has_keys = !session.settings.is_replica_role() && !table.triggers_disabled;
         // A shard would run the actions after each request, where later rows could see them.
         let is_early = is_observed || table.descriptor.refers_to_itself() || outer.parts.is_some();
-        let cascades = has_keys && (is_early || cascades_to_triggers(&catalog, table));
+        // A shard would take a moved row for a deleted one.
+        let moves_rows = session.routines.code.moves_rows;
+        let cascades = has_keys
+            && (is_early
+                || moves_rows
+                || cascades_to_triggers(&catalog, table)
+                || cascades_across_shards(&catalog, table));
         let adapted = |it: &Arc<_>| if cascades { without_actions(it, oid) } else { it.clone() };
         // The rows arrive in several requests, so their keys are checked when the statement ends.
         let keys = outer.related.iter().chain([&outer.table]).flat_map(|it| {
@@ -179,6 +191,8 @@ impl RowWriter {
             command,
             is_batched,
             cascades,
+            can_move: (cascades || !has_keys || table.descriptor.referenced_by.is_empty())
+                && session.gateway.supports(cross_shard::SINCE),
             pending: Vec::new(),
             n_bytes: 0,
             n_writes: session.routines.n_writes,
@@ -207,8 +221,9 @@ impl RowWriter {
         if !event.fire_for_row(session, &triggers).await? {
             return Ok(false);
         }
-        if let (Some(old), Some(new)) = (&event.old, &event.new) {
-            key::check_same_shard_key(&self.run.table, old, new)?;
+        if let (Some(old), Some(new), false) = (&event.old, &event.new, self.can_move) {
+            key::check_same_shard_key(&self.run.table, old, new)
+                .map_err(|error| with_move_retry(error.into()))?;
         }
         if let (Some(check), Some(new)) = (policy_check, &event.new) {
             Box::pin(check_assigned(session, check, &self.run, vec![new.clone()], &computed))
@@ -309,35 +324,26 @@ impl RowWriter {
         self.command.add_mark(session.ensure_transaction().next_mark());
         match session.scope().send_request(&self.run, shard, op, Part::Only).await? {
             WriteOutcome::Done { affected, rows } => {
+                // A nested statement may look the new keys up.
+                session.scope().run_remote_checks().await?;
                 Ok(Written { affected, rows, lists: Vec::new() })
             }
-            WriteOutcome::Retry => Err(self.command.retry()),
+            _ => Err(self.command.retry()),
         }
     }
 
     pub async fn flush(&mut self, session: &mut Session) -> Result<(), PgError> {
         let (mut pending, table) = (std::mem::take(&mut self.pending), self.run.table.clone());
         self.n_bytes = 0;
-        let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
-        for (place, it) in pending.iter().enumerate() {
-            let shard = match &it.stored {
-                Some(stored) => key::shard_of_key(&table, &stored.key),
-                None => key::shard_of_row(&table, it.event.new.as_deref().unwrap_or_default()),
-            };
-            by_shard.entry(shard).or_default().push(place);
-        }
-        let mut results = vec![Row::new(); pending.len()];
-        for (shard, places) in by_shard {
-            let op = self.operation(places.iter().map(|it| &pending[*it]).collect());
-            let rows = self.send(session, shard, op).await?.rows;
-            if rows.len() != places.len() {
-                return Err(PgError::new(
-                    SqlState::TRIGGERED_DATA_CHANGE_VIOLATION,
-                    "a row was already changed by an action of the current command",
-                ));
-            }
-            places.into_iter().zip(rows).for_each(|(place, row)| results[place] = row);
-        }
+        let arbiters = global_arbiters(&table, &self.on_conflict);
+        let results = if arbiters.is_empty() {
+            self.send_all(session, &pending).await?
+        } else {
+            let rows = Vec::from_iter(pending.iter().filter_map(|it| it.event.new.clone()));
+            let placed = Box::pin(self.insert_new(session, &rows, &arbiters)).await?;
+            let inserted = |it| if let Proposed::Inserted(row) = it { row } else { Row::new() };
+            placed.into_iter().map(inserted).collect()
+        };
         for (Pending { mut event, joined, .. }, mut row) in pending.drain(..).zip(results) {
             // An empty row stands for one that ON CONFLICT has skipped.
             if row.is_empty() && !table.columns.is_empty() {
@@ -348,6 +354,129 @@ impl RowWriter {
             unreturned.for_each(|(_, value)| *value = UNREAD);
             event.new = event.new.is_some().then_some(row);
             self.done(session, event, joined).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the changes, and returns the stored form of each row.
+    async fn send_all(
+        &mut self,
+        session: &mut Session,
+        pending: &[Pending],
+    ) -> Result<Vec<Row>, PgError> {
+        let table = self.run.table.clone();
+        let (mut by_shard, mut moved) = (BTreeMap::<ShardId, Vec<usize>>::new(), Vec::new());
+        for (place, Pending { event, stored, .. }) in pending.iter().enumerate() {
+            let shard = match stored {
+                Some(stored) => key::shard_of_key(&table, &stored.key),
+                None => key::shard_of_row(&table, event.new.as_deref().unwrap_or_default()),
+            };
+            match event.old.as_ref().zip(event.new.as_ref()) {
+                Some((old, new)) if key::changed_shard_key(&table, old, new).is_some() => {
+                    moved.push(place);
+                }
+                _ => by_shard.entry(shard).or_default().push(place),
+            }
+        }
+        let mut results = vec![Row::new(); pending.len()];
+        for (shard, places) in by_shard {
+            let op = self.operation(places.iter().map(|it| &pending[*it]).collect());
+            self.send_into(session, (shard, op), &places, &mut results).await?;
+        }
+        if !moved.is_empty() {
+            // The new rows need all values.
+            let unreturned = std::mem::replace(&mut self.run.unreturned, SkippedColumns::NONE);
+            Box::pin(self.move_rows(session, pending, &moved, &mut results)).await?;
+            self.run.unreturned = unreturned;
+        }
+        Ok(results)
+    }
+
+    /// Stores the rows that a request returns at these places of `results`.
+    async fn send_into(
+        &self,
+        session: &mut Session,
+        (shard, op): (ShardId, WriteOp),
+        places: &[usize],
+        results: &mut [Row],
+    ) -> Result<(), PgError> {
+        let rows = self.send(session, shard, op).await?.rows;
+        if rows.len() != places.len() {
+            return Err(PgError::new(
+                SqlState::TRIGGERED_DATA_CHANGE_VIOLATION,
+                "a row was already changed by an action of the current command",
+            ));
+        }
+        places.iter().zip(rows).for_each(|(place, row)| results[*place] = row);
+        Ok(())
+    }
+
+    /// Runs updates of the shard key as deletes and inserts.
+    async fn move_rows(
+        &self,
+        session: &mut Session,
+        pending: &[Pending],
+        moved: &[usize],
+        results: &mut [Row],
+    ) -> Result<(), PgError> {
+        let table = &self.run.table;
+        let mut sources: BTreeMap<ShardId, (Vec<usize>, Vec<_>)> = BTreeMap::new();
+        for (place, stored) in
+            moved.iter().filter_map(|at| Some((*at, pending[*at].stored.as_ref()?)))
+        {
+            let (places, rows) = sources.entry(key::shard_of_key(table, &stored.key)).or_default();
+            places.push(place);
+            rows.push((stored.key.clone(), stored.version));
+        }
+        for (shard, (places, rows)) in sources {
+            self.send_into(session, (shard, WriteOp::Delete { rows }), &places, results).await?;
+        }
+        // Only this transaction sees storage that is not published.
+        let published = session.gateway.catalog();
+        let published = published.tables.get(&table.oid).map(|it| it.descriptor.storage);
+        let mut targets: BTreeMap<ShardId, (Vec<usize>, Vec<Row>)> = BTreeMap::new();
+        for place in moved {
+            let (old, mut new) =
+                (&results[*place], pending[*place].event.new.clone().unwrap_or_default());
+            for at in 0..new.len() {
+                if is_unread(table, &new, at) {
+                    new[at] = old[at].clone();
+                }
+            }
+            let stored = pending[*place].stored.as_ref().map(|it| &it.key);
+            if let Some(old) = stored.filter(|it| session.functions.is_current_row(it)) {
+                let (transaction, new) =
+                    (session.ensure_transaction(), key::row_key(table, &new, None).ok());
+                transaction.cursor_moves.push((transaction.mark, old.clone(), new));
+            }
+            let [old_place, new_place] = [old, &new].map(|row| Place {
+                shard: key::shard_of_row(table, row),
+                tenant: Tenant::of(table, row),
+            });
+            let (places, rows) = targets.entry(new_place.shard).or_default();
+            places.push(*place);
+            rows.push(new);
+            if published != Some(table.storage) {
+                continue;
+            }
+            let (transaction, from, to) =
+                (session.ensure_transaction(), old_place.shard, new_place.shard);
+            // The primary key prevents a second restore.
+            let is_saved = !table.primary_key.is_empty() && {
+                let row = RekeyedRow {
+                    table: table.oid,
+                    storage: table.storage,
+                    from,
+                    to,
+                    values: old.clone(),
+                };
+                transaction.save_row(row, cortex_shard_api::row::encode(table, old).len())
+            };
+            transaction.note_move([old_place, new_place], &table.name, is_saved);
+        }
+        for (shard, (places, rows)) in targets {
+            let op = WriteOp::Insert { rows, on_conflict: OnConflict::Fail };
+            self.send_into(session, (shard, op), &places, results).await?;
         }
         Ok(())
     }

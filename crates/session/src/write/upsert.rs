@@ -8,10 +8,11 @@ use cortex_planner::{bind::write::Returning, catalog::triggers::TriggerEvent};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardError, SqlType,
     client::{Arbiter, OnConflict, Row, WriteOp},
-    key,
+    key, row,
 };
 
 use super::{
+    global_conflict::Proposed,
     policy::check_assigned,
     request::Written,
     row_wise::assigned_by_upsert,
@@ -58,6 +59,10 @@ impl Upsert<'_> {
         mut event: Event,
     ) -> Result<(), PgError> {
         let proposed = event.new.take().unwrap_or_default();
+        if session.routines.code.moves_rows || writer.run.table.global_index(self.arbiter).is_some()
+        {
+            return Box::pin(self.write_anywhere(session, writer, event, proposed)).await;
+        }
         let row = match self.place(session, writer, &proposed).await? {
             Placed::Inserted(row) => row,
             Placed::Conflict(old) => {
@@ -96,6 +101,33 @@ impl Upsert<'_> {
             self.written.insert(format!("{row:?}"));
         }
         writer.done(session, Event { new: Some(row), ..event }, Vec::new()).await
+    }
+
+    /// Like `write`, if the existing or the updated row can be on another shard.
+    async fn write_anywhere(
+        &self,
+        session: &mut Session,
+        writer: &mut RowWriter,
+        mut event: Event,
+        proposed: Row,
+    ) -> Result<(), PgError> {
+        let stored = match writer.insert_or_lock(session, &proposed, self.arbiter).await? {
+            Proposed::Existing(_, stored) => stored,
+            Proposed::Inserted(row) => {
+                return writer.done(session, Event { new: Some(row), ..event }, Vec::new()).await;
+            }
+        };
+        writer.n_writes = session.routines.n_writes;
+        let old = row::decode(&writer.run.table, &stored.value)?;
+        let Some(new) = self.new_row(session, writer, &old, &proposed).await? else {
+            return Ok(());
+        };
+        event.kind = TriggerEvent::Update;
+        event.assigned = assigned_by_upsert(&writer.table, self.assignments).into();
+        (event.old, event.new) = (Some(old), Some(new));
+        let check = self.checks.map(|[_, new]| new);
+        writer.write(session, event, Some(stored), Vec::new(), check).await?;
+        writer.flush(session).await
     }
 
     fn do_update(&self, assignments: Vec<(usize, ScalarExpr)>, applies: bool) -> OnConflict {

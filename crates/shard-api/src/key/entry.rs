@@ -60,7 +60,9 @@ pub fn append_index_entry(
             encode_datum(key, value, ty, order);
         }
     }
-    let is_unique = index.unique && (!has_null || index.nulls_not_distinct);
+    // Two rows of a shard can have one global key, if one of them is moving in or out.
+    let is_unique =
+        index.unique && (!has_null || index.nulls_not_distinct) && !table.is_global(index);
     if !is_unique {
         key.extend_from_slice(tail);
     }

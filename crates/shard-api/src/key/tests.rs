@@ -143,7 +143,7 @@ fn index_entries_lead_back_to_the_row() {
                 let key = row_key(&table, &row, None).expect("a key");
                 let index = &table.indexes[0];
                 let (entry, value) = index_entry(&table, index, &row, &[Datum::Int4(3)], &key);
-                assert_eq!(value.is_empty(), !unique || row[1].is_null());
+                assert_eq!(value.is_empty(), !unique || row[1].is_null() || table.is_global(index));
                 let back = row_key_of_entry(&table, index, &entry, &value).expect("a key");
                 assert_eq!(back, key);
             }

@@ -15,6 +15,7 @@ use cortex_shard_api::{
     },
     commits::CommitNote,
     copies::{Changes, ChangesRequest},
+    cross_shard::{ProbeRequest, Probed, RemoteChecks},
     descriptor::Fence,
     moves::{ApplyMoving, MovingFrom, MovingRequest, MovingRows, RangeChecksum, TableRanges},
     notifications::Notification,
@@ -29,7 +30,7 @@ use super::{
 };
 use crate::protocol::{
     call::{Call, Ranges, Scan},
-    plain::Numbers,
+    plain::{Argument, Numbers},
 };
 
 impl Shared {
@@ -241,9 +242,29 @@ pub async fn check_deferred(
     let CheckDeferredRequest { context, tables, constraints } = request;
     let build = |numbers: &mut Tables<'_>| {
         let context = shared.context(&context, numbers.epoch)?;
-        let tables = tables.iter().map(|table| numbers.number(table));
-        let tables = tables.collect::<Result<_, _>>()?;
-        Ok(Call::CheckDeferred { context, tables, constraints })
+        Ok(Call::CheckDeferred { context, tables: tables.to_vec().send(numbers)?, constraints })
+    };
+    shared.call(build).await
+}
+
+pub async fn check_deferred_locally(
+    shared: &Arc<Shared>,
+    request: CheckDeferredRequest,
+) -> Result<(Vec<Oid>, RemoteChecks), ShardError> {
+    let CheckDeferredRequest { context, tables, constraints } = request;
+    let build = |numbers: &mut Tables<'_>| {
+        let context = shared.context(&context, numbers.epoch)?;
+        let tables = tables.to_vec().send(numbers)?;
+        Ok(Call::CheckDeferredLocally { context, tables, constraints })
+    };
+    shared.call(build).await
+}
+
+pub async fn probe(shared: &Arc<Shared>, request: ProbeRequest) -> Result<Vec<Probed>, ShardError> {
+    let ProbeRequest { context, waiter, table, probe } = request;
+    let build = |tables: &mut Tables<'_>| {
+        let context = shared.context(&context, tables.epoch)?;
+        Ok(Call::Probe { context, waiter, table: tables.number(&table)?, probe })
     };
     shared.call(build).await
 }

@@ -12,6 +12,7 @@ use cortex_shard_api::{
     },
     commits::CommitNote,
     copies::ChangesRequest,
+    cross_shard::Probe,
     descriptor::Fence,
     moves::{MovePosition, MovedRow, MovingFrom},
     notifications::Notification,
@@ -177,6 +178,17 @@ pub(crate) enum Call {
     },
     /// From version 14 on.
     CommitNoted(TxnId, CommitNote),
+    CheckDeferredLocally {
+        context: RequestContext,
+        tables: Vec<TableNumber>,
+        constraints: Option<Vec<Oid>>,
+    },
+    Probe {
+        context: RequestContext,
+        waiter: TxnId,
+        table: TableNumber,
+        probe: Probe,
+    },
 }
 
 /// The effect of a request on its transaction.
@@ -207,6 +219,8 @@ impl Call {
             | Call::RewriteTable { context, .. }
             | Call::ChecksumRanges { context, .. }
             | Call::CheckDeferred { context, .. }
+            | Call::CheckDeferredLocally { context, .. }
+            | Call::Probe { context, .. }
             | Call::RunProgram { context, .. }
             | Call::Notify { context, .. }
             | Call::Nearest { context, .. } => Some(context),
@@ -276,6 +290,8 @@ impl Call {
                 WriteOp::UpdateByKey { .. } | WriteOp::DeleteByKey { .. } => false,
             },
             Call::LockRows { rows, .. } => rows.len() > INLINE_KEYS_MAX,
+            Call::Probe { probe: Probe::Rows { keys, .. }, .. } => keys.len() > INLINE_KEYS_MAX,
+            Call::Probe { .. } => true,
             // Some searches take 50 microseconds, but that cannot be predicted.
             Call::Nearest { .. } => true,
             // A long program yields on its own.
@@ -301,6 +317,7 @@ impl Call {
             | Call::ApplyMoving { .. }
             | Call::ChecksumRanges { .. }
             | Call::CheckDeferred { .. }
+            | Call::CheckDeferredLocally { .. }
             | Call::MetaScan(_)
             | Call::MetaWrite { .. } => true,
         }

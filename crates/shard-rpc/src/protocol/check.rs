@@ -4,6 +4,7 @@
 use cortex_shard_api::{
     TableDescriptor,
     client::{Access, Arbiter, Key, OnConflict, Row, ScanSpec, WriteOp, WriteRequest},
+    cross_shard::Probe,
     descriptor::{Placement, SLOTS},
     vector::{NEAREST_QUERIES_MAX, NEAREST_ROWS_MAX, NearestQuery, NearestSearch},
 };
@@ -97,6 +98,21 @@ pub(crate) fn nearest(table: &TableDescriptor, search: &NearestSearch) -> Result
         Ok(())
     } else {
         Err("a query that its index cannot answer")
+    }
+}
+
+pub(crate) fn probe(table: &TableDescriptor, probe: &Probe) -> Result<(), Defect> {
+    match probe {
+        Probe::Rows { index: Arbiter::PrimaryKey, keys: wanted, .. } => keys(wanted),
+        Probe::Rows { index: Arbiter::Index(position), keys: wanted, .. } => {
+            index(table, *position).and(keys(wanted))
+        }
+        Probe::Children { foreign_key, keys: wanted } => {
+            let key = table.foreign_keys.get(*foreign_key);
+            let key = key.ok_or("a foreign key that the table does not have")?;
+            rows(wanted.iter().map(|(_, values)| values), key.columns.len())
+        }
+        Probe::Lock(_) | Probe::Unlock(_) | Probe::MarkRemoval | Probe::Pass { .. } => Ok(()),
     }
 }
 

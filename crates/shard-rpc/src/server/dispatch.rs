@@ -10,6 +10,7 @@ use cortex_shard_api::{
         WriteRequest,
     },
     copies::ChangesRequest,
+    cross_shard::ProbeRequest,
     ids::{NodeId, Term},
     moves::{ApplyMoving, HoldRanges, MovingFrom, MovingRequest, TableRanges},
     notifications::QueuePosition,
@@ -149,6 +150,14 @@ pub(super) fn work(
             let tables = tables.receive::<TableList>(read)?.into();
             shard!(check_deferred(it = CheckDeferredRequest { context, tables, constraints }))
         }
+        Call::CheckDeferredLocally { context, tables: read, constraints } => {
+            let tables = tables.receive::<TableList>(read)?.into();
+            let request = CheckDeferredRequest { context, tables, constraints };
+            shard!(check_deferred_locally(request))
+        }
+        Call::Probe { context, waiter, table, probe } => {
+            shard!(probe(it = ProbeRequest { context, waiter, table: tables.get(table)?, probe }))
+        }
         Call::RollbackTo { txn, mark } => shard!(rollback_to(txn, mark)),
         Call::Validate(txn) => shard!(validate(txn)),
         Call::Commit(txn) => shard!(commit(txn)),
@@ -188,6 +197,7 @@ fn validate(session: &Session, tables: &Tables, call: &Call) -> Result<(), NotSt
         Call::LockRows { rows, .. } => check::keys(rows.iter().map(|(key, _)| key))?,
         Call::ApplyMoving { rows, .. } => check::keys(rows.iter().map(|row| &row.key))?,
         Call::Nearest { table, search, .. } => check::nearest(&*tables.get(*table)?, search)?,
+        Call::Probe { table, probe, .. } => check::probe(&*tables.get(*table)?, probe)?,
         Call::VectorIndex { table, index } | Call::BuildIndex { table, index, .. } => {
             check::index(&*tables.get(*table)?, *index)?
         }

@@ -34,6 +34,7 @@ use crate::protocol::frame;
 
 fn context() -> RequestContext {
     RequestContext {
+        checks_remotely: true,
         txn: None,
         mark: 3,
         snapshot: None,

@@ -56,7 +56,12 @@ fn sizes_of(table: &Table, held: &TableSizes) -> Option<Vec<(u32, StorageStats)>
     let size = |part: usize| held.part(descriptor.oid, &descriptor.written_shards(), part);
     let mut sizes = vec![(descriptor.oid.0, size(0).filter(|size| size.rows > 0)?)];
     for (position, index) in descriptor.ordered_indexes() {
-        sizes.push((index.oid.0, size(position + 1)?));
+        let mut size = size(position + 1)?;
+        // The entries of its directory have the same storage ID.
+        if descriptor.is_global(index) {
+            size.rows = sizes[0].1.rows.min(size.rows / 2);
+        }
+        sizes.push((index.oid.0, size));
     }
     Some(sizes)
 }

@@ -26,6 +26,11 @@ pub async fn partial_commits(source: &Source<'_>, rows: &mut Rows) -> Result<(),
             let table = name.and_then(|it| source.catalog.tables.get(&it.oid));
             let shows_keys =
                 authority.is_superuser || table.is_some_and(|it| authority.sees_all(it, None));
+            let missing = commit.missing.iter().filter(|it| {
+                it.shard == part.shard
+                    && name.map(|name| name.oid).is_none_or(|oid| oid == it.table)
+            });
+            let missing = text_array(missing.map(|it| it.text.clone()));
             rows.push([
                 ("transaction_id", count(commit.txn.0)),
                 ("commit_time", Datum::Timestamptz(commit.micros)),
@@ -38,6 +43,7 @@ pub async fn partial_commits(source: &Source<'_>, rows: &mut Rows) -> Result<(),
                 ("keys", if shows_keys { text_array(part.keys) } else { Datum::Null }),
                 ("has_all_keys", Datum::Bool(part.has_all_keys)),
                 ("has_schema_changes", Datum::Bool(commit.has_ddl)),
+                ("missing_rows", if shows_keys { missing } else { Datum::Null }),
             ]);
         }
     }

@@ -81,7 +81,7 @@ impl Ddl<'_> {
         referenced_columns(parent, &Vec::from_iter(names))?;
         check_key_types(key, child, parent)?;
         crate::constraint::check_actions(child, key)?;
-        self.foreign_key_fits(child, key)
+        self.check_foreign_key(child, key)
     }
 
     /// Verifies a foreign key, or else marks it as NOT VALID.

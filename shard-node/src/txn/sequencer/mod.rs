@@ -672,8 +672,11 @@ impl Sequencer {
             Request::Lead { term, reply } => {
                 let _ = reply.send(self.lead(term));
             }
-            Request::BeginCopy { node, copy, reply } => {
+            Request::BeginCopy { node, copy, pause, reply } => {
                 let _ = reply.send(self.begin_copy(node, copy));
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
+                }
             }
             Request::Commit { .. }
             | Request::Stage { .. }

@@ -22,6 +22,7 @@ use cortex_shard_api::{
     },
     commits::CommitNote,
     copies::{Changes, ChangesRequest},
+    cross_shard::{ProbeRequest, Probed},
     descriptor::Fence,
     expiry::ExpiryStatus,
     statistics::{SampleRequest, TableSample},
@@ -445,6 +446,12 @@ impl ShardClient for Faulty {
     async fn check_deferred(&self, request: CheckDeferredRequest) -> Result<Vec<Oid>, ShardError> {
         self.arrive_in(request.context.txn).await?;
         self.answer(self.shard.check_deferred(request).await)
+    }
+
+    async fn probe(&self, request: ProbeRequest) -> Result<Vec<Probed>, ShardError> {
+        self.arrive_in(request.context.txn).await?;
+        self.faults.ask("probe");
+        self.answer(self.shard.probe(request).await)
     }
 
     async fn rollback_to(&self, txn: TxnId, mark: u32) -> Result<(), ShardError> {

@@ -6,6 +6,7 @@
 
 mod columns;
 mod commits;
+mod cross_shard;
 mod down;
 mod fast_path;
 mod fast_search;

@@ -278,8 +278,9 @@ fn a_primary_copy_moves_while_it_is_written_and_its_copies_are_read() -> Result<
     let verified = "SELECT count(*) FROM cortex.verify(1) WHERE target_rows + source_rows > 0";
     ensure!(first_row(&mut client, verified)?.len() == 1);
     // Rows of `f` on other shards refer to it; without them its parents can go, with what refers to them at home.
+    client.simple("INSERT INTO f SELECT -g, 20 FROM generate_series(1, 9) g")?;
     let delete = "DELETE FROM r WHERE id = 20";
-    ensure!(code(client.simple(delete)).as_deref() == Some("0A000"));
+    ensure!(code(client.simple(delete)).as_deref() == Some("23503"));
     client.simple("DROP TABLE f")?;
     client.simple(delete)?;
     ensure!(

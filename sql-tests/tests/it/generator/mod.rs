@@ -20,6 +20,8 @@ pub mod literals;
 
 mod mixtures;
 
+pub mod schemas;
+
 mod writes;
 
 /// Every table has these columns; `id` is the primary key.

@@ -264,9 +264,10 @@ fn tables_of_other_owners_keep_their_placement() -> Result<()> {
         CREATE TABLE app.c (id int PRIMARY KEY REFERENCES r) WITH (shard_by = 'hash(id)')",
     )?;
     assert_eq!(failure(client.simple("SELECT undistribute_table('app.c', true)"))?.code, "42501");
+    client.simple("CREATE TABLE app.d (big int REFERENCES big)")?;
     assert_eq!(
-        failure(client.simple("CREATE TABLE app.d (big int REFERENCES big)"))?.code,
-        "0A000"
+        value(&mut client, "SELECT placement FROM cortex.tables WHERE table_name = 'big'")?,
+        "hash"
     );
     Ok(())
 }

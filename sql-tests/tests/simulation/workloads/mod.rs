@@ -2,6 +2,7 @@
 
 pub mod administration;
 mod advisory_locks;
+pub mod constraints;
 mod ledger;
 pub mod membership;
 pub mod migrations;
@@ -55,6 +56,7 @@ pub fn of(layout: Layout) -> Vec<Box<dyn Workload>> {
     let mut all: Vec<Box<dyn Workload>> = vec![
         Box::new(administration::Administration),
         Box::<advisory_locks::AdvisoryLocks>::default(),
+        Box::new(constraints::Constraints),
         Box::new(membership::Membership),
         Box::<migrations::Migrations>::default(),
         Box::<moves::Moves>::default(),

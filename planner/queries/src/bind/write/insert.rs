@@ -106,6 +106,17 @@ impl Binder<'_> {
         }
         let mut on_conflict = self.bind_on_conflict(&target, insert)?;
         self.routines.is_row_wise |= !on_conflict.exprs().into_iter().all(is_pushable);
+        // The existing row may be on another shard.
+        self.routines.is_row_wise |= match &on_conflict {
+            BoundConflict::Fail => false,
+            BoundConflict::DoNothing { arbiter: None } => {
+                table.descriptor.global_indexes().next().is_some()
+            }
+            BoundConflict::DoNothing { arbiter: Some(arbiter) }
+            | BoundConflict::DoUpdate { arbiter, .. } => {
+                table.descriptor.global_index(*arbiter).is_some()
+            }
+        };
         let (conflict_checks, conflict_values) =
             match self.secure_conflict(&target, &mut on_conflict)? {
                 ConflictPolicies::None => (None, None),

@@ -28,7 +28,9 @@ use cortex_shard_api::{ScalarExpr, client::Arbiter, row::apart::SkippedColumns};
 use sqlparser::ast::{Query, SetExpr, Statement};
 
 pub use self::{
-    insert::column_default, target::key_of, triggers::cascades_to_triggers,
+    insert::column_default,
+    target::key_of,
+    triggers::{cascades_across_shards, cascades_to_triggers},
     updatable::updatable_columns,
 };
 pub(crate) use self::{target::WriteTarget, through_view::TargetRow};
@@ -246,7 +248,7 @@ pub struct BoundDelete {
 #[derive(Clone, Debug)]
 pub struct BoundUpdateByKey {
     pub table: Arc<Table>,
-    /// Primary key values in key order. They reference no columns.
+    /// The values of `TableDescriptor::locating_columns`. They reference no columns.
     pub key: Vec<ScalarExpr>,
     /// The remaining WHERE terms, over the row.
     pub predicate: Option<ScalarExpr>,

@@ -185,7 +185,7 @@ pub(super) fn assigned_twice(table: &Table, position: usize) -> PlanError {
     PlanError::new(PlanErrorKind::Syntax, format!("multiple assignments to same column \"{name}\""))
 }
 
-/// Splits a predicate over one table into the values of its primary key and the rest.
+/// Splits a predicate over one table into the values of its `locating_columns` and the rest.
 ///
 /// `None` unless every key column is compared for equality, at the top level of AND, with an expression of the column's own
 /// type (or an integer of fewer bytes) that needs no row. The rest is what remains to be checked on the row.
@@ -201,14 +201,19 @@ pub fn key_of(
         Kind::And(terms) => terms.iter().collect(),
         _ => vec![predicate],
     };
-    let mut key: Vec<Option<ScalarExpr>> = vec![None; descriptor.primary_key.len()];
+    let mut key: Vec<Option<ScalarExpr>> = vec![None; descriptor.locating_columns().count()];
     let mut rest = Vec::new();
     for term in terms {
         let found = equality(table, term).and_then(|(position, value)| {
-            let slot = descriptor.primary_key.iter().position(|it| *it == position)?;
+            let slot = descriptor.locating_columns().position(|it| it == position)?;
             key[slot].is_none().then_some((slot, value))
         });
         match found {
+            // A row key has only the slot of such a column, which other values share.
+            Some((slot, value)) if slot >= descriptor.primary_key.len() => {
+                key[slot] = Some(value);
+                rest.push(term.to_scalar()?);
+            }
             Some((slot, value)) => key[slot] = Some(value),
             None => rest.push(term.to_scalar()?),
         }

@@ -1,6 +1,10 @@
 //! Decides how the triggers of a write's target affect its plan.
 
-use cortex_shard_api::{Oid, descriptor::ReferentialAction};
+use cortex_shard_api::{
+    Oid,
+    cross_shard::crosses_shards,
+    descriptor::{ForeignKeyDescriptor, ReferentialAction},
+};
 
 use super::WriteTarget;
 use crate::{
@@ -13,25 +17,38 @@ use crate::{
 
 /// True if a change of the table's rows can cascade to a table that has triggers.
 pub fn cascades_to_triggers(catalog: &Catalog, table: &Table) -> bool {
+    any_action(catalog, table, |child, _, _| !child.triggers.is_empty())
+}
+
+/// True if a change of the table's rows can cascade to another tenant.
+pub fn cascades_across_shards(catalog: &Catalog, table: &Table) -> bool {
+    any_action(catalog, table, |child, key, parent| {
+        crosses_shards(&child.descriptor, key, &parent.descriptor)
+    })
+}
+
+/// Tests the foreign keys with actions that a change can reach, each with its child and its parent.
+fn any_action(
+    catalog: &Catalog,
+    table: &Table,
+    test: impl Fn(&Table, &ForeignKeyDescriptor, &Table) -> bool,
+) -> bool {
     let acts =
         |action| !matches!(action, ReferentialAction::NoAction | ReferentialAction::Restrict);
     let (mut pending, mut seen): (Vec<&Table>, Vec<Oid>) = (vec![table], Vec::new());
     while let Some(parent) = pending.pop() {
         for child in parent.descriptor.referenced_by.iter().filter_map(|it| catalog.tables.get(it))
         {
-            let mut keys = child
-                .descriptor
-                .foreign_keys
-                .iter()
-                .filter(|key| key.parent == parent.descriptor.oid);
-            if !seen.contains(&child.descriptor.oid)
-                && keys.any(|key| acts(key.on_delete) || acts(key.on_update))
-            {
-                if !child.triggers.is_empty() {
+            let keys = child.descriptor.foreign_keys.iter().filter(|key| {
+                key.parent == parent.descriptor.oid && (acts(key.on_delete) || acts(key.on_update))
+            });
+            for key in keys {
+                if test(child, key, parent) {
                     return true;
+                } else if !seen.contains(&child.descriptor.oid) {
+                    seen.push(child.descriptor.oid);
+                    pending.push(child);
                 }
-                seen.push(child.descriptor.oid);
-                pending.push(child);
             }
         }
     }
@@ -51,14 +68,8 @@ impl Binder<'_> {
             .filter(move |it| it.events.contains(&event) && it.is_enabled(is_replica))
     }
 
-    /// Notes whether a write fires triggers, and returns the answer. `assigned` are the columns
-    /// that an UPDATE sets.
-    pub(super) fn note_triggers(
-        &mut self,
-        table: &Table,
-        event: TriggerEvent,
-        assigned: &[usize],
-    ) -> bool {
+    /// True if a write can remove a referenced key. `assigned` are the columns that an UPDATE sets.
+    fn removes_keys(&self, table: &Table, event: TriggerEvent, assigned: &[usize]) -> bool {
         let catalog = &self.namespace.catalog;
         let children =
             table.descriptor.referenced_by.iter().filter_map(|it| catalog.tables.get(it));
@@ -70,13 +81,33 @@ impl Binder<'_> {
             assigned.contains(column)
                 || generated.any(|it| it.column == *column && it.is_recomputed_by(assigned))
         };
-        let changes_key = event == TriggerEvent::Delete
-            || keys.any(|key| key.parent_columns.iter().any(is_changed));
+        !self.is_replica()
+            && (event == TriggerEvent::Delete
+                || keys.any(|key| key.parent_columns.iter().any(is_changed)))
+    }
+
+    /// True if the gateway must run the actions of a write, because they reach other shards.
+    fn acts_across_shards(&self, table: &Table, event: TriggerEvent, assigned: &[usize]) -> bool {
+        self.removes_keys(table, event, assigned)
+            && cascades_across_shards(&self.namespace.catalog, table)
+    }
+
+    /// Notes whether a write fires triggers or acts across shards, and returns the answer.
+    pub(super) fn note_triggers(
+        &mut self,
+        table: &Table,
+        event: TriggerEvent,
+        assigned: &[usize],
+    ) -> bool {
+        let catalog = &self.namespace.catalog;
         let fires = !catalog.routines.is_empty()
             && (self.enabled(table, event).next().is_some()
-                || changes_key && !self.is_replica() && cascades_to_triggers(catalog, table));
+                || self.removes_keys(table, event, assigned)
+                    && cascades_to_triggers(catalog, table));
+        let crosses = self.acts_across_shards(table, event, assigned);
         self.routines.fires_triggers |= fires;
-        fires
+        self.routines.is_row_wise |= crosses;
+        fires || crosses
     }
 
     /// Adds to an UPDATE what its triggers assign, if all of them only set fields of NEW.
@@ -134,6 +165,7 @@ impl Binder<'_> {
                 values.push((position, value));
             }
         }
-        Some(values)
+        let assigned = Vec::from_iter(values.iter().map(|it| it.0));
+        (!self.acts_across_shards(table, TriggerEvent::Update, &assigned)).then_some(values)
     }
 }

@@ -1,0 +1,346 @@
+//! The directory of a global index: for each key, the slots that may have a row with it.
+//!
+//! A slot is listed before its row commits, so the directory lacks no committed row. It may list
+//! more, until `sweep` removes them. Each change is its own commit, guarded by the entry's version.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use cortex_errors::PgError;
+use cortex_planner::catalog::Catalog;
+use cortex_shard_api::{
+    Datum, LogIndex, ShardId, StorageId, TableDescriptor,
+    client::{
+        Arbiter, GetRequest, Key, OnConflict, RequestContext, Row, RowLock, RowUpdate, StoredRow,
+        WriteOp, WriteOutcome, WriteRequest,
+    },
+    cross_shard::{self, Claim, Probed},
+    descriptor::{Placement, SlotMap},
+    ids::Slot,
+    key::{self, STORAGE_LEN},
+    row::{self, apart::SkippedColumns},
+};
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+
+use super::{
+    order::Place,
+    prober::{Prober, check_length, without_outcome},
+};
+use crate::write::{RETRIES_MAX, concurrent_update};
+
+/// The cache is emptied at this size.
+const CACHED_MAX: usize = 16_384;
+
+/// Cache of descriptors. A connection sends each new descriptor to its shard.
+#[derive(Debug, Default)]
+pub(crate) struct Directories(Mutex<BTreeMap<StorageId, Arc<TableDescriptor>>>);
+
+impl Directories {
+    /// `published` is the gateway's newest catalog.
+    pub fn get(
+        &self,
+        published: &Catalog,
+        table: &Arc<TableDescriptor>,
+        position: usize,
+    ) -> Result<Directory, PgError> {
+        let (index, mut cached) = (&table.indexes[position], self.0.lock());
+        let known = published.tables.get(&table.oid).map(|it| &it.descriptor.indexes);
+        let is_unpublished =
+            !known.is_some_and(|all| all.iter().any(|it| it.storage == index.storage));
+        let is_current = |it: &&Arc<TableDescriptor>| {
+            (it.oid, it.placement_id(), it.epoch())
+                == (index.oid, table.placement_id(), table.epoch())
+        };
+        if let Some(entries) = cached.get(&index.storage).filter(is_current).cloned() {
+            return Ok(Directory { table: table.clone(), position, entries, is_unpublished });
+        }
+        if cached.len() >= CACHED_MAX {
+            cached.clear();
+        }
+        let directory = Directory::new(table, position, is_unpublished)?;
+        cached.insert(index.storage, directory.entries.clone());
+        Ok(directory)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Directory {
+    pub table: Arc<TableDescriptor>,
+    /// Position of the index in `TableDescriptor::indexes`.
+    pub position: usize,
+    pub entries: Arc<TableDescriptor>,
+    /// True if the transaction has created the index. The entries then commit with its schema
+    /// changes, and it must have begun on all shards of the table.
+    pub is_unpublished: bool,
+}
+
+/// A stored entry.
+pub(super) struct Entry {
+    /// See `cross_shard::unique_key`.
+    pub key: Key,
+    pub slots: Vec<Slot>,
+    row_key: Key,
+    pub version: LogIndex,
+}
+
+pub(super) enum Claimed {
+    /// Has the positions of the claims whose keys the transaction has freed on other shards.
+    All(Vec<(usize, Place)>),
+    /// The position of a claim, and the row of another shard that has its key.
+    Duplicate(usize, StoredRow),
+}
+
+impl Directory {
+    pub fn new(
+        table: &Arc<TableDescriptor>,
+        position: usize,
+        is_unpublished: bool,
+    ) -> Result<Directory, PgError> {
+        let entries = cross_shard::directory(table, position);
+        let entries = entries.ok_or_else(|| PgError::internal("the index is not global"))?;
+        Ok(Directory { table: table.clone(), position, entries: entries.into(), is_unpublished })
+    }
+
+    fn map(&self) -> Option<&SlotMap> {
+        if let Placement::Hash { map, .. } = &self.table.placement { Some(map) } else { None }
+    }
+
+    pub(super) fn owner(&self, slot: Slot) -> ShardId {
+        let owner = self.map().and_then(|map| map.owner.get(usize::from(slot.0)));
+        owner.copied().unwrap_or(ShardId::HOME)
+    }
+
+    /// Returns the shards of an entry's slots, each once.
+    pub(super) fn owners(&self, entry: &Entry) -> Vec<ShardId> {
+        let mut owners = Vec::from_iter(entry.slots.iter().map(|slot| self.owner(*slot)));
+        owners.sort_unstable();
+        owners.dedup();
+        owners
+    }
+
+    fn row(key: &Key, slots: &[Slot]) -> Row {
+        let slots = Vec::from_iter(slots.iter().flat_map(|slot| slot.0.to_be_bytes()));
+        vec![Datum::Bytea(key[STORAGE_LEN..].into()), Datum::Bytea(slots[..].into())]
+    }
+
+    pub(super) fn decode(&self, stored: StoredRow) -> Result<Entry, PgError> {
+        let [Datum::Bytea(key), Datum::Bytea(slots)] =
+            &row::decode(&self.entries, &stored.value)?[..]
+        else {
+            return Err(PgError::internal("the directory of a global index has an invalid entry"));
+        };
+        Ok(Entry {
+            key: [&key::storage_prefix(self.entries.storage)[..], &key[..]].concat().into(),
+            slots: slots.as_chunks().0.iter().map(|it| Slot(u16::from_be_bytes(*it))).collect(),
+            row_key: stored.key,
+            version: stored.version,
+        })
+    }
+
+    /// Groups positions by the shard that has the entry of their key.
+    fn by_shard<'k>(
+        &self,
+        keys: impl Iterator<Item = (usize, &'k Key)>,
+    ) -> BTreeMap<ShardId, Vec<usize>> {
+        let mut groups: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+        for (at, key) in keys {
+            let shard = key::shard_of_row(&self.entries, &Directory::row(key, &[]));
+            groups.entry(shard).or_default().push(at);
+        }
+        groups
+    }
+
+    pub(super) async fn read(
+        &self,
+        prober: &Prober,
+        keys: &[Key],
+    ) -> Result<Vec<Option<Entry>>, PgError> {
+        let groups = self.by_shard(keys.iter().enumerate());
+        let mut requests = Vec::new();
+        for (shard, positions) in &groups {
+            let row_key =
+                |at: &usize| key::row_key(&self.entries, &Directory::row(&keys[*at], &[]), None);
+            let keys = positions.iter().map(row_key).collect::<Result<_, _>>()?;
+            let (client, context) = (prober.client(*shard)?, prober.context(*shard));
+            let request = GetRequest { context, table: self.entries.clone(), keys };
+            requests.push(async move { client.get(request).await });
+        }
+        let mut entries = Vec::from_iter(keys.iter().map(|_| None));
+        for (positions, rows) in groups.values().zip(try_join_all(requests).await?) {
+            check_length(&rows, positions.len())?;
+            for (at, row) in positions.iter().zip(rows) {
+                entries[*at] = row.map(|row| self.decode(row)).transpose()?;
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Returns for each key the shards that may have its row.
+    pub async fn locate(
+        &self,
+        prober: &Prober,
+        keys: &[Key],
+    ) -> Result<Vec<Vec<ShardId>>, PgError> {
+        let entries = self.read(prober, keys).await?;
+        Ok(entries.iter().map(|it| it.as_ref().map_or(Vec::new(), |it| self.owners(it))).collect())
+    }
+
+    /// Returns `None` if an entry has changed. The shard has then changed nothing.
+    pub(super) async fn write(
+        &self,
+        prober: &Prober,
+        shard: ShardId,
+        op: WriteOp,
+    ) -> Result<Option<Vec<Row>>, PgError> {
+        let context = prober.context(shard);
+        let txn = context.txn.filter(|_| self.is_unpublished);
+        let request = WriteRequest {
+            context: RequestContext { txn, skipped_columns: SkippedColumns::ALL, ..context },
+            table: self.entries.clone(),
+            related: Arc::default(),
+            returning: matches!(op, WriteOp::Insert { .. }),
+            op,
+            commit: txn.is_none(),
+            more: false,
+            deferred: Arc::default(),
+        };
+        match prober.client(shard)?.write(request).await.map_err(without_outcome)? {
+            WriteOutcome::Done { rows, .. } => Ok(Some(rows)),
+            _ => Ok(None),
+        }
+    }
+
+    pub(super) fn replacement(entries: &[(&Entry, Vec<Slot>)]) -> WriteOp {
+        let update = |(entry, slots): &(&Entry, Vec<Slot>)| RowUpdate {
+            key: entry.row_key.clone(),
+            seen: entry.version,
+            row: Directory::row(&entry.key, slots),
+        };
+        WriteOp::Update { rows: entries.iter().map(update).collect(), assigned: vec![1] }
+    }
+
+    pub(super) fn deletion<'e>(entries: impl Iterator<Item = &'e Entry>) -> WriteOp {
+        WriteOp::Delete { rows: entries.map(|it| (it.row_key.clone(), it.version)).collect() }
+    }
+
+    /// Lists the slots of new rows, unless another shard has a row with one of the keys. Waits for
+    /// the transactions that are writing these keys. Each row's own shard has no other such row.
+    pub(super) async fn claim(
+        &self,
+        prober: &Prober,
+        claims: &[(ShardId, Claim)],
+    ) -> Result<Claimed, PgError> {
+        let (mut pending, mut freed) = (Vec::from_iter(0..claims.len()), Vec::new());
+        for _ in 0..RETRIES_MAX {
+            pending = self.insert_new(prober, claims, pending).await?;
+            if pending.is_empty() {
+                return Ok(Claimed::All(freed));
+            }
+            let keys = Vec::from_iter(pending.iter().map(|at| claims[*at].1.key.clone()));
+            // One request changes an entry only once, so a repeated key waits for the next round.
+            let (mut existing, mut later) = (BTreeMap::new(), Vec::new());
+            for (at, entry) in pending.into_iter().zip(self.read(prober, &keys).await?) {
+                match entry {
+                    Some(it) if !existing.contains_key(&it.key) => {
+                        existing.insert(it.key.clone(), (at, it));
+                    }
+                    _ => later.push(at),
+                }
+            }
+            let existing: BTreeMap<usize, Entry> = existing.into_values().collect();
+            for (at, shard, found) in self.find_rivals(prober, claims, &existing).await? {
+                if let Some(row) = found.row {
+                    return Ok(Claimed::Duplicate(at, row));
+                }
+                freed.extend(
+                    found.committed.into_iter().map(|tenant| (at, Place { shard, tenant })),
+                );
+            }
+            later.extend(self.take_over(prober, claims, &existing).await?);
+            pending = later;
+        }
+        Err(concurrent_update())
+    }
+
+    /// Returns the claims whose keys have an entry already.
+    async fn insert_new(
+        &self,
+        prober: &Prober,
+        claims: &[(ShardId, Claim)],
+        pending: Vec<usize>,
+    ) -> Result<Vec<usize>, PgError> {
+        let groups = self.by_shard(pending.into_iter().map(|at| (at, &claims[at].1.key)));
+        let mut requests = Vec::new();
+        for (shard, positions) in &groups {
+            let row = |at: &usize| Directory::row(&claims[*at].1.key, &[claims[*at].1.slot]);
+            let (rows, on_conflict) =
+                (positions.iter().map(row).collect(), OnConflict::DoNothing { arbiter: None });
+            requests.push(self.write(prober, *shard, WriteOp::Insert { rows, on_conflict }));
+        }
+        let mut skipped = Vec::new();
+        for (positions, rows) in groups.values().zip(try_join_all(requests).await?) {
+            let rows = rows.unwrap_or_default();
+            check_length(&rows, positions.len())?;
+            skipped.extend(positions.iter().zip(rows).filter(|it| it.1.is_empty()).map(|it| *it.0));
+        }
+        skipped.sort_unstable();
+        Ok(skipped)
+    }
+
+    /// Probes the other shards that the entries name.
+    async fn find_rivals(
+        &self,
+        prober: &Prober,
+        claims: &[(ShardId, Claim)],
+        existing: &BTreeMap<usize, Entry>,
+    ) -> Result<Vec<(usize, ShardId, Probed)>, PgError> {
+        let (mut positions, mut wanted) = (Vec::new(), Vec::new());
+        for (at, entry) in existing {
+            for shard in self.owners(entry).into_iter().filter(|it| *it != claims[*at].0) {
+                positions.push(*at);
+                wanted.push((shard, entry.key.clone()));
+            }
+        }
+        let index = (&self.table, Arbiter::Index(self.position));
+        let found = prober.find_rows(index, &wanted, (RowLock::Share, true)).await?;
+        let rivals = positions.into_iter().zip(wanted).zip(found);
+        Ok(rivals.map(|((at, (shard, _)), found)| (at, shard, found)).collect())
+    }
+
+    /// Replaces entries whose other slots have no row. Returns the claims whose entry has changed.
+    ///
+    /// An entry that lists the slot already is written too. Its new version stops a writer that
+    /// found the slot empty before the row was locked.
+    async fn take_over(
+        &self,
+        prober: &Prober,
+        claims: &[(ShardId, Claim)],
+        existing: &BTreeMap<usize, Entry>,
+    ) -> Result<Vec<usize>, PgError> {
+        let groups = self.by_shard(existing.iter().map(|(at, entry)| (*at, &entry.key)));
+        let mut requests = Vec::new();
+        for (shard, positions) in &groups {
+            let replaced = |at: &usize| {
+                let (entry, (own_shard, claim)) = (&existing[at], &claims[*at]);
+                // A rollback restores the rows that the transaction has deleted.
+                let may_return = |slot: &Slot| {
+                    let owner = self.owner(*slot);
+                    *slot != claim.slot && (owner == *own_shard || prober.has_touched(owner))
+                };
+                (
+                    entry,
+                    entry.slots.iter().copied().filter(may_return).chain([claim.slot]).collect(),
+                )
+            };
+            let op = Directory::replacement(&Vec::from_iter(positions.iter().map(replaced)));
+            requests.push(self.write(prober, *shard, op));
+        }
+        let outcomes = try_join_all(requests).await?;
+        Ok(groups
+            .into_values()
+            .zip(outcomes)
+            .filter(|it| it.1.is_none())
+            .flat_map(|it| it.0)
+            .collect())
+    }
+}

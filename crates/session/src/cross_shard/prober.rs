@@ -1,0 +1,161 @@
+//! Sends the probes of one transaction, and detects the deadlocks of their waits.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use cortex_cluster::{catalog::CatalogStore, dependencies::Dependencies};
+use cortex_errors::PgError;
+use cortex_shard_api::{
+    ShardError, ShardId, TableDescriptor, TxnId,
+    client::{Arbiter, Key, RequestContext, RowLock, ShardClient},
+    cross_shard::{Probe, ProbeRequest, Probed},
+};
+use futures::future::{join_all, try_join_all};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+/// Lower limit on the interval between two searches for a deadlock.
+const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+pub(crate) struct Prober {
+    store: Arc<CatalogStore>,
+    base: RequestContext,
+    txn: TxnId,
+    /// The shards on which the transaction has begun.
+    touched: BTreeSet<ShardId>,
+    deadlock_timeout: Option<Duration>,
+    asked: Mutex<Dependencies>,
+}
+
+impl Prober {
+    pub fn new(
+        store: Arc<CatalogStore>,
+        base: RequestContext,
+        (txn, touched): (TxnId, BTreeSet<ShardId>),
+    ) -> Prober {
+        let base = RequestContext { txn: None, ..base };
+        Prober { store, base, txn, touched, deadlock_timeout: None, asked: Mutex::default() }
+    }
+
+    pub fn detecting_deadlocks(self, after: Duration) -> Prober {
+        Prober { deadlock_timeout: Some(after.max(SEARCH_INTERVAL_MIN)), ..self }
+    }
+
+    pub fn has_touched(&self, shard: ShardId) -> bool {
+        self.touched.contains(&shard)
+    }
+
+    /// Returns the context of a request that sees the transaction's writes.
+    pub fn context(&self, shard: ShardId) -> RequestContext {
+        RequestContext { txn: self.has_touched(shard).then_some(self.txn), ..self.base.clone() }
+    }
+
+    pub fn client(&self, shard: ShardId) -> Result<Arc<dyn ShardClient>, PgError> {
+        self.asked.lock().merge(Dependencies::on(self.store.cluster(), [shard]));
+        self.store.cluster().shards.get(shard)
+    }
+
+    /// Returns the shards whose state has decided a check.
+    pub fn into_dependencies(self) -> Dependencies {
+        self.asked.into_inner()
+    }
+
+    /// Waits until the states that the shards have shown so far would survive a promotion.
+    pub async fn secure(&self) -> Result<(), PgError> {
+        let asked = std::mem::take(&mut *self.asked.lock());
+        asked.secure(&self.store).await
+    }
+
+    /// Sends one probe to each shard, concurrently.
+    pub async fn probe(
+        &self,
+        table: &Arc<TableDescriptor>,
+        probes: impl IntoIterator<Item = (ShardId, Probe)>,
+    ) -> Result<Vec<Vec<Probed>>, PgError> {
+        let mut requests = Vec::new();
+        for (shard, probe) in probes {
+            let (client, context) = (self.client(shard)?, self.context(shard));
+            let request = ProbeRequest { context, waiter: self.txn, table: table.clone(), probe };
+            requests.push(async move { client.probe(request).await.map_err(without_outcome) });
+        }
+        tokio::select! {
+            biased;
+            answers = try_join_all(requests) => answers,
+            deadlock = self.await_deadlock() => Err(deadlock),
+        }
+    }
+
+    /// Looks for each key on its shard. Returns the results in the same order.
+    pub async fn find_rows(
+        &self,
+        (table, index): (&Arc<TableDescriptor>, Arbiter),
+        wanted: &[(ShardId, Key)],
+        (lock, waits): (RowLock, bool),
+    ) -> Result<Vec<Probed>, PgError> {
+        let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+        wanted.iter().enumerate().for_each(|(at, it)| by_shard.entry(it.0).or_default().push(at));
+        let mut probes = Vec::new();
+        for (shard, positions) in &by_shard {
+            let keys = positions.iter().map(|at| wanted[*at].1.clone()).collect();
+            probes.push((*shard, Probe::Rows { index, keys, lock, waits }));
+        }
+        let mut found = vec![Probed::default(); wanted.len()];
+        for (positions, answers) in by_shard.values().zip(self.probe(table, probes).await?) {
+            check_length(&answers, positions.len())?;
+            positions.iter().zip(answers).for_each(|(at, answer)| found[*at] = answer);
+        }
+        Ok(found)
+    }
+
+    /// Returns once the transaction is part of a cycle of waits that no single shard sees.
+    async fn await_deadlock(&self) -> PgError {
+        let Some(interval) = self.deadlock_timeout else { return std::future::pending().await };
+        let mut was_in_cycle = false;
+        loop {
+            sleep(interval).await;
+            let clients = self.store.cluster().shards.all();
+            let waits =
+                join_all(clients.values().map(|it| timeout(interval, it.lock_waits()))).await;
+            let mut blockers: BTreeMap<TxnId, Vec<TxnId>> = BTreeMap::new();
+            for wait in waits.into_iter().flatten().flatten().flatten() {
+                blockers.entry(wait.txn).or_default().extend(wait.blockers);
+            }
+            let (mut reached, mut open) = (BTreeSet::new(), vec![self.txn]);
+            while let Some(txn) = open.pop() {
+                open.extend(
+                    blockers.get(&txn).into_iter().flatten().filter(|it| reached.insert(**it)),
+                );
+            }
+            let is_in_cycle = reached.contains(&self.txn);
+            // The youngest transaction gives way first, so that only one of two fails.
+            if is_in_cycle && (was_in_cycle || reached.last() == Some(&self.txn)) {
+                let detail = "The check of a constraint on another shard waits for a transaction \
+                              that waits for this one.";
+                return ShardError::Deadlock { detail: detail.to_owned() }.into();
+            }
+            was_in_cycle = is_in_cycle;
+        }
+    }
+}
+
+/// Converts the error of a request whose own commit does not concern the client's rows.
+pub(super) fn without_outcome(error: ShardError) -> PgError {
+    match error {
+        ShardError::OutcomeUnknown { shard } => {
+            let reason = "its response to a constraint check was lost".to_owned();
+            ShardError::Unavailable { shard, reason }.into()
+        }
+        error => error.into(),
+    }
+}
+
+/// Fails unless a shard has answered for each key.
+pub(super) fn check_length<T>(answers: &[T], n_keys: usize) -> Result<(), PgError> {
+    match answers.len() == n_keys {
+        true => Ok(()),
+        false => Err(PgError::internal("a shard has not answered for each key of a check")),
+    }
+}

@@ -1,0 +1,151 @@
+//! Finds the referenced rows that the shards of their referencing rows could not confirm.
+//!
+//! The referencing shard holds a lock on each key, for which a deleter waits. The check therefore
+//! needs no lock on the referenced row.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use cortex_errors::PgError;
+use cortex_functions::{
+    row_checks::{convert_key, missing_parent},
+    session::EvalContext,
+};
+use cortex_shard_api::{
+    Datum, ShardId, TableDescriptor,
+    client::{Arbiter, Key, RowLock},
+    cross_shard::{self, Probe, Probed, Reference, partial_row},
+    key,
+};
+
+use super::{ForeignKey, KEYS_PER_REQUEST, order::Place, prober::Prober};
+use crate::{
+    session::{scope::Scope, shared::Gateway},
+    write::{RETRIES_MAX, concurrent_update},
+};
+
+/// A value of a unique key, with the shard of a row that has no other columns.
+pub(crate) type Wanted = (ShardId, Key);
+
+impl ForeignKey {
+    /// Returns the referenced key for values of the referenced columns.
+    pub(super) fn wanted(&self, values: &[Datum]) -> Result<Option<Wanted>, PgError> {
+        let row = partial_row(&self.parent, &self.key().parent_columns, values);
+        let key = cross_shard::unique_key(&self.parent, self.referenced()?, (&row, &[]))?;
+        Ok(key.map(|key| (key::shard_of_row(&self.parent, &row), key)))
+    }
+
+    fn missing_parent(&self, reference: &Reference) -> PgError {
+        let row = partial_row(&self.child, &self.key().columns, &reference.values);
+        missing_parent(&self.child, self.key(), &self.parent, &row).into()
+    }
+}
+
+/// Looks for rows by a unique key. Returns for each key the answers of the shards that may have it.
+pub(crate) async fn find_everywhere(
+    (gateway, prober): (&Gateway, &Prober),
+    (table, index): (&Arc<TableDescriptor>, Arbiter),
+    wanted: &[Wanted],
+    how: (RowLock, bool),
+) -> Result<Vec<Vec<(ShardId, Probed)>>, PgError> {
+    let shards = match table.global_index(index) {
+        Some(position) => {
+            let directory = gateway.directories.get(&gateway.catalog(), table, position)?;
+            directory.locate(prober, &Vec::from_iter(wanted.iter().map(|it| it.1.clone()))).await?
+        }
+        None => wanted.iter().map(|(shard, _)| vec![*shard]).collect(),
+    };
+    let each = wanted.iter().zip(&shards);
+    let each = Vec::from_iter(each.flat_map(|(it, all)| all.iter().map(|at| (*at, it.1.clone()))));
+    let mut found = prober.find_rows((table, index), &each, how).await?.into_iter();
+    Ok(shards.into_iter().map(|shards| shards.into_iter().zip(&mut found).collect()).collect())
+}
+
+impl Scope<'_> {
+    /// Fails with 23503 unless each referenced row exists.
+    pub(super) async fn require_parents(
+        &mut self,
+        key: &ForeignKey,
+        references: Vec<(ShardId, Reference)>,
+    ) -> Result<(), PgError> {
+        let prober = self.prober();
+        for references in references.chunks(KEYS_PER_REQUEST) {
+            self.require_all(&prober, key, references.iter().collect()).await?;
+        }
+        self.rely_on(prober);
+        Ok(())
+    }
+
+    async fn require_all(
+        &mut self,
+        prober: &Prober,
+        key: &ForeignKey,
+        mut pending: Vec<&(ShardId, Reference)>,
+    ) -> Result<(), PgError> {
+        let (gateway, parent) = (self.gateway.clone(), (&key.parent, key.referenced()?));
+        // The lock of an undone statement may be that of a check that never passed.
+        let trusts_locks = !self.ensure_transaction().has_undone;
+        for _ in 0..RETRIES_MAX {
+            let wanted = pending.iter().map(|(_, it)| wanted_by(key, it));
+            let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
+            let find = |wanted, waits| {
+                find_everywhere((&gateway, prober), parent, wanted, (RowLock::KeyShare, waits))
+            };
+            let mut blocked = Vec::new();
+            for (at, answers) in find(&wanted, false).await?.into_iter().enumerate() {
+                let (shard, reference) = pending[at];
+                // A deleter waits for the transaction's earlier reference to the same row.
+                let is_safe = |it: &Probed| !it.is_locked || reference.was_locked && trusts_locks;
+                let found = answers.iter().find(|(_, it)| it.tenant.is_some() && is_safe(it));
+                match found {
+                    Some((parent_shard, found)) => {
+                        self.order_after_parent(key, (*parent_shard, found), (*shard, reference));
+                    }
+                    None if answers.iter().any(|(_, it)| it.is_locked) => blocked.push(at),
+                    None => return Err(key.missing_parent(reference)),
+                }
+            }
+            if blocked.is_empty() {
+                return Ok(());
+            }
+            // The holder of the row's lock may be a deleter that waits for the new locks.
+            let mut locks: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
+            for at in blocked.iter().filter(|at| !pending[**at].1.was_locked) {
+                let lock = cross_shard::lock_key(&key.parent, parent.1, &wanted[*at].1);
+                locks.entry(pending[*at].0).or_default().push(lock);
+            }
+            let each = |probe: fn(Vec<Key>) -> Probe| {
+                Vec::from_iter(locks.iter().map(|(shard, keys)| (*shard, probe(keys.clone()))))
+            };
+            let awaited = Vec::from_iter(blocked.iter().map(|at| wanted[*at].clone()));
+            prober.probe(&key.child, each(Probe::Unlock)).await?;
+            find(&awaited, true).await?;
+            prober.probe(&key.child, each(Probe::Lock)).await?;
+            pending = blocked.into_iter().map(|at| pending[at]).collect();
+        }
+        Err(concurrent_update())
+    }
+
+    /// A referenced row that the transaction has inserted must commit before its references.
+    fn order_after_parent(
+        &mut self,
+        key: &ForeignKey,
+        (parent_shard, found): (ShardId, &Probed),
+        (shard, reference): (ShardId, &Reference),
+    ) {
+        let Some(tenant) = found.tenant.as_ref().filter(|it| !found.committed.contains(it)) else {
+            return;
+        };
+        for child in &reference.tenants {
+            let parent = Place { shard: parent_shard, tenant: tenant.clone() };
+            self.order_for(key, parent, Place { shard, tenant: child.clone() });
+        }
+    }
+}
+
+fn wanted_by(key: &ForeignKey, reference: &Reference) -> Result<Wanted, PgError> {
+    let (from, to) = (&key.key().columns[..], &key.key().parent_columns[..]);
+    let eval = EvalContext::default();
+    let values = convert_key(&reference.values, (&key.child, from), (&key.parent, to), &eval);
+    let wanted = values.map(|values| key.wanted(&values)).transpose()?.flatten();
+    wanted.ok_or_else(|| key.missing_parent(reference))
+}

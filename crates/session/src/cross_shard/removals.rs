@@ -1,0 +1,183 @@
+//! Finds the rows on all shards that reference removed keys.
+//!
+//! The transaction holds the locks of the removed rows, so no new reference passes its check. The
+//! probes wait for the references that have passed already.
+
+use cortex_errors::PgError;
+use cortex_functions::{
+    row_checks::{convert_key, still_referenced},
+    session::EvalContext,
+};
+use cortex_shard_api::{
+    Datum, ShardId,
+    client::{Row, RowLock},
+    cross_shard::{self, Probe, Probed, Removal, partial_row},
+    descriptor::ReferentialAction,
+};
+
+use super::{
+    ForeignKey,
+    order::Place,
+    prober::{Prober, check_length},
+    references::find_everywhere,
+};
+use crate::{session::scope::Scope, write::concurrent_update};
+
+/// Without an index, each request scans the table once.
+const KEYS_PER_SCAN: usize = 1 << 16;
+
+/// The rows that reference one key.
+#[derive(Default)]
+pub(crate) struct Children {
+    /// True if the transaction sees any.
+    pub exist: bool,
+    /// The tenants that have committed ones.
+    committed: Vec<Place>,
+}
+
+impl Scope<'_> {
+    /// Returns the children of each key, given as values of the referenced columns.
+    pub(crate) async fn find_children(
+        &mut self,
+        key: &ForeignKey,
+        removed: &[&[Datum]],
+    ) -> Result<Vec<Children>, PgError> {
+        let (prober, shards) = (self.prober(), key.child.written_shards());
+        self.mark_copies(&prober, key, &shards).await?;
+        let (from, to) = (&key.key().parent_columns[..], &key.key().columns[..]);
+        let (index, eval) = (key.referenced()?, EvalContext::default());
+        let (mut positions, mut keys) = (Vec::new(), Vec::new());
+        for (at, values) in removed.iter().enumerate() {
+            let converted = convert_key(values, (&key.parent, from), (&key.child, to), &eval);
+            if let Some(((_, unique), values)) = key.wanted(values)?.zip(converted) {
+                positions.push(at);
+                keys.push((cross_shard::lock_key(&key.parent, index, &unique), values));
+            }
+        }
+        let mut found = Vec::from_iter(removed.iter().map(|_| Children::default()));
+        for (positions, keys) in positions.chunks(KEYS_PER_SCAN).zip(keys.chunks(KEYS_PER_SCAN)) {
+            let probe = Probe::Children { foreign_key: key.position, keys: keys.to_vec() };
+            let probes = Vec::from_iter(shards.iter().map(|shard| (*shard, probe.clone())));
+            for (shard, answers) in shards.iter().zip(prober.probe(&key.child, probes).await?) {
+                check_length(&answers, positions.len())?;
+                for (at, Probed { tenant, committed, .. }) in positions.iter().zip(answers) {
+                    found[*at].exist |= tenant.is_some();
+                    let places =
+                        committed.into_iter().map(|tenant| Place { shard: *shard, tenant });
+                    found[*at].committed.extend(places);
+                }
+            }
+        }
+        self.rely_on(prober);
+        Ok(found)
+    }
+
+    /// Waits for the transactions that are writing children of these rows, as FOR UPDATE does on one
+    /// shard. Without `waits`, returns for each row whether there is such a transaction.
+    pub(crate) async fn await_children(
+        &mut self,
+        key: &ForeignKey,
+        rows: &[Row],
+        waits: bool,
+    ) -> Result<Vec<bool>, PgError> {
+        let (prober, shards, index) =
+            (self.prober(), key.child.written_shards(), key.referenced()?);
+        self.mark_copies(&prober, key, &shards).await?;
+        let (mut positions, mut keys) = (Vec::new(), Vec::new());
+        for (at, row) in rows.iter().enumerate() {
+            if let Some(unique) = cross_shard::unique_key(&key.parent, index, (row, &[]))? {
+                positions.push(at);
+                keys.push(cross_shard::lock_key(&key.parent, index, &unique));
+            }
+        }
+        let probes = Vec::from_iter(
+            shards.iter().map(|it| (*it, Probe::Pass { keys: keys.clone(), waits })),
+        );
+        let mut are_busy = vec![false; rows.len()];
+        for answers in prober.probe(&key.child, probes).await? {
+            check_length(&answers, positions.len())?;
+            positions.iter().zip(answers).for_each(|(at, it)| are_busy[*at] |= it.is_locked);
+        }
+        Ok(are_busy)
+    }
+
+    /// Stops these shards from confirming references by their copies of a reference table.
+    async fn mark_copies(
+        &mut self,
+        prober: &Prober,
+        key: &ForeignKey,
+        shards: &[ShardId],
+    ) -> Result<(), PgError> {
+        let Some(primary) = key.parent.primary_copy().filter(|it| shards != [*it]) else {
+            return Ok(());
+        };
+        prober.probe(&key.parent, [(primary, Probe::MarkRemoval)]).await?;
+        self.gateway.copies.changed(primary);
+        let (copies, limit) = (key.parent.shards(), self.settings.lock_timeout());
+        for shard in shards.iter().filter(|shard| copies.contains(shard)) {
+            self.gateway.copies.reach(primary, *shard, limit).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails with 23503 if a removed key still has children.
+    pub(super) async fn refuse_children(
+        &mut self,
+        key: &ForeignKey,
+        removals: Vec<(ShardId, Removal)>,
+    ) -> Result<(), PgError> {
+        let removed = Vec::from_iter(removals.iter().map(|(_, it)| &it.values[..]));
+        let children = self.find_children(key, &removed).await?;
+        let mut referenced = Vec::new();
+        for ((shard, removal), children) in removals.iter().zip(children) {
+            let old = Place { shard: *shard, tenant: removal.tenant.clone() };
+            if children.exist {
+                referenced.push((removal, old));
+                continue;
+            }
+            for child in children.committed {
+                self.order_for(key, child, old.clone());
+            }
+        }
+        for referenced in referenced.chunks(super::KEYS_PER_REQUEST) {
+            self.require_successors(key, referenced).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails unless other rows have the removed keys now. Those rows must commit first.
+    async fn require_successors(
+        &mut self,
+        key: &ForeignKey,
+        referenced: &[(&Removal, Place)],
+    ) -> Result<(), PgError> {
+        let (prober, parent) = (self.prober(), (&key.parent, key.referenced()?));
+        let mut wanted = Vec::new();
+        for (removal, _) in referenced {
+            // Any other key can return only on its own shard, which has looked for it.
+            let may_return = key.parent.global_index(parent.1).is_some() && !removal.is_restricted;
+            let found = key.wanted(&removal.values)?.filter(|_| may_return);
+            wanted.push(found.ok_or_else(|| self.still_referenced(key, removal))?);
+        }
+        let how = (RowLock::KeyShare, false);
+        let found = find_everywhere((self.gateway, &prober), parent, &wanted, how).await?;
+        for ((removal, old), answers) in referenced.iter().zip(found) {
+            let mut found = answers.into_iter().filter_map(|(shard, it)| Some((shard, it.tenant?)));
+            let (shard, tenant) =
+                found.next().ok_or_else(|| self.still_referenced(key, removal))?;
+            self.order_for(key, Place { shard, tenant }, old.clone());
+        }
+        Ok(())
+    }
+
+    fn still_referenced(&self, key: &ForeignKey, removal: &Removal) -> PgError {
+        use ReferentialAction::{NoAction, Restrict};
+        let has_snapshot = self.transaction.as_ref().is_some_and(|it| it.snapshot.is_some());
+        // The action has read the snapshot, and missed a newer row.
+        if has_snapshot && !matches!(key.key().on_delete, NoAction | Restrict) {
+            return concurrent_update();
+        }
+        let old = partial_row(&key.parent, &key.key().parent_columns, &removal.values);
+        still_referenced(&key.parent, &key.child, key.key(), &old).into()
+    }
+}

@@ -1,0 +1,138 @@
+//! Runs random transactions on random schemas under random placements, beside PostgreSQL.
+//!
+//! `CORTEX_TEST_SEED` selects the first schema, and `CORTEX_TEST_SCHEMAS` their number.
+
+use anyhow::{Context, Result, bail, ensure};
+use cortex_sql_tests::{Client, ClientError, ClusterServer, CortexServer, postgres::Postgres};
+
+use crate::{
+    differential::number,
+    generator::{Generator, schemas::TABLES},
+};
+
+const STEPS: usize = 120;
+
+#[test]
+fn random_schemas_answer_as_postgresql_does() -> Result<()> {
+    let server = CortexServer::start(4)?;
+    compare_schemas(server.connect()?, 0, 12)
+}
+
+#[test]
+fn random_schemas_answer_alike_on_shard_processes() -> Result<()> {
+    let cluster = ClusterServer::start(3, 1)?;
+    compare_schemas(cluster.connect(1)?, 1 << 32, 4)
+}
+
+fn compare_schemas(cortex: Client, offset: u64, n_schemas: u64) -> Result<()> {
+    let Some(postgres) = Postgres::find()? else { return Ok(()) };
+    let first = number("CORTEX_TEST_SEED").unwrap_or(20_261_231) ^ offset;
+    let mut pair = Pair { cortex, postgres: postgres.connect()?, history: Vec::new() };
+    let mut failures = Vec::new();
+    for seed in first..first + number("CORTEX_TEST_SCHEMAS").unwrap_or(n_schemas) {
+        if let Err(error) = pair.run_schema(Generator::new(seed)) {
+            failures.push(format!(
+                "{};\nseed {}: {error:#}",
+                pair.history.join(";\n"),
+                seed ^ offset
+            ));
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    Ok(())
+}
+
+/// The command tag and the sorted rows, or the class of the SQLSTATE.
+type Answer = Result<(String, Vec<Vec<Option<String>>>), String>;
+
+fn answer(result: &Result<cortex_sql_tests::Reply, ClientError>) -> Answer {
+    let reply = result.as_ref().map_err(|error| error.code().unwrap_or("lost")[..2].to_owned())?;
+    let mut rows = reply.text();
+    rows.sort();
+    Ok((reply.tag.clone(), rows))
+}
+
+struct Pair {
+    cortex: Client,
+    postgres: Client,
+    history: Vec<String>,
+}
+
+impl Pair {
+    fn run_schema(&mut self, mut generator: Generator) -> Result<()> {
+        self.history.clear();
+        self.both("ROLLBACK")?;
+        self.both("DROP SCHEMA IF EXISTS generated CASCADE")?;
+        self.both("CREATE SCHEMA generated; SET search_path = generated")?;
+        for sql in generator.schema() {
+            ensure!(self.both(&sql)?, "{sql} failed");
+        }
+        for table in TABLES {
+            self.only_cortex(&generator.placement(table))?;
+        }
+        for step in 1..=STEPS {
+            match generator.n_statements_in_block() {
+                None => drop(self.both(&generator.keyed_statement())?),
+                Some(n_statements) => self.run_block(&mut generator, n_statements)?,
+            }
+            if step % 20 == 0 {
+                self.only_cortex(&generator.relocation())?;
+            }
+            if step % 50 == 0 {
+                self.both(&generator.unique_key(TABLES[step % TABLES.len()]))?;
+            }
+            if step % 5 == 0 {
+                self.both(
+                    &TABLES.map(|it| format!("SELECT '{it}', * FROM {it}")).join(" UNION ALL "),
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    fn run_block(&mut self, generator: &mut Generator, n_statements: usize) -> Result<()> {
+        self.both("BEGIN")?;
+        for n in 0..n_statements {
+            self.both("SAVEPOINT s")?;
+            if !self.both(&generator.keyed_statement())? || n == 3 {
+                self.both("ROLLBACK TO s")?;
+            }
+        }
+        self.both("COMMIT").map(drop)
+    }
+
+    fn only_cortex(&mut self, sql: &str) -> Result<()> {
+        self.history.push(sql.to_owned());
+        self.cortex.simple(sql).map(drop).with_context(|| sql.to_owned())
+    }
+
+    /// Returns true if the statement has succeeded.
+    fn both(&mut self, sql: &str) -> Result<bool> {
+        self.history.push(sql.to_owned());
+        // The extended protocol takes other paths.
+        let found = match self.history.len().is_multiple_of(3) && !sql.contains(';') {
+            true => self.cortex.extended(sql, &[], false),
+            false => self.cortex.simple(sql),
+        };
+        if found
+            .as_ref()
+            .is_err_and(|it| it.to_string().contains("no order of the shards' commits"))
+        {
+            self.postgres.simple("ROLLBACK")?;
+            return Ok(false);
+        }
+        // PostgreSQL gives this error only for a row that passes the table's earlier indexes.
+        if found.as_ref().is_err_and(|it| it.to_string().contains("support deferrable unique")) {
+            return Ok(false);
+        }
+        let expected = self.postgres.simple(sql);
+        if answer(&expected) != answer(&found) {
+            let [expected, found] = [expected, found].map(|it| match &it {
+                Ok(_) => format!("{:?}", answer(&it)),
+                Err(error) => error.to_string(),
+            });
+            bail!("{sql}\n  expected {expected}\n  got      {found}");
+        }
+        Ok(found.is_ok())
+    }
+}

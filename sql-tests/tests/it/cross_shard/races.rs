@@ -1,0 +1,277 @@
+//! Two transactions meet at one key. The second waits for the first, as in PostgreSQL.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::{Client, ClusterServer, patience::await_value};
+
+use crate::locks::value;
+
+const SCHEMA: &str = "
+    CREATE TABLE shared (id int PRIMARY KEY) WITH (shard_by = 'reference');
+    CREATE TABLE parents (id int PRIMARY KEY, tenant int) WITH (shard_by = 'hash(tenant)');
+    CREATE TABLE children (owner int, parent int REFERENCES parents, shared int REFERENCES shared)
+        WITH (shard_by = 'hash(owner)')";
+
+/// The first statement, the second, and the second's SQLSTATE after a commit and after a rollback
+/// of the first. `$k` is a key that has rows in `parents` and `shared`, and `$t` is a tenant.
+const RACES: &[(&str, &str, [&str; 2])] = &[
+    ("INSERT INTO parents VALUES (-$k, 1)", "INSERT INTO parents VALUES (-$k, $t)", ["23505", ""]),
+    ("DELETE FROM parents WHERE id = $k", "INSERT INTO parents VALUES ($k, $t)", ["", "23505"]),
+    (
+        "UPDATE parents SET id = -id WHERE id = $k",
+        "INSERT INTO parents VALUES ($k, $t)",
+        ["", "23505"],
+    ),
+    (
+        "INSERT INTO parents VALUES (-$k, 1)",
+        "INSERT INTO parents VALUES (-$k, $t) ON CONFLICT (id) DO UPDATE SET id = excluded.id",
+        ["", ""],
+    ),
+    ("DELETE FROM parents WHERE id = $k", "INSERT INTO children VALUES ($t, $k)", ["23503", ""]),
+    ("INSERT INTO children VALUES ($t, $k)", "DELETE FROM parents WHERE id = $k", ["23503", ""]),
+    (
+        "INSERT INTO children VALUES ($t, $k)",
+        "UPDATE parents SET id = -id WHERE id = $k",
+        ["23503", ""],
+    ),
+    (
+        "DELETE FROM shared WHERE id = $k",
+        "INSERT INTO children VALUES ($t, NULL, $k)",
+        ["23503", ""],
+    ),
+    (
+        "INSERT INTO children VALUES ($t, NULL, $k)",
+        "DELETE FROM shared WHERE id = $k",
+        ["23503", ""],
+    ),
+    (
+        "SELECT FROM parents WHERE id = $k FOR UPDATE",
+        "INSERT INTO children VALUES ($t, $k)",
+        ["", ""],
+    ),
+    (
+        "INSERT INTO children VALUES ($t, $k)",
+        "SELECT FROM parents WHERE id = $k FOR UPDATE",
+        ["", ""],
+    ),
+    (
+        "SELECT FROM shared WHERE id = $k FOR UPDATE",
+        "INSERT INTO children VALUES ($t, NULL, $k)",
+        ["", ""],
+    ),
+    (
+        "INSERT INTO children VALUES ($t, NULL, $k)",
+        "SELECT FROM shared WHERE id = $k FOR UPDATE",
+        ["", ""],
+    ),
+];
+
+fn code(client: &mut Client, sql: &str) -> String {
+    client.simple(sql).err().map(|it| it.code().unwrap_or("lost").to_owned()).unwrap_or_default()
+}
+
+fn start() -> Result<(ClusterServer, [Client; 3])> {
+    let cluster = ClusterServer::start(3, 2)?;
+    let mut clients = [cluster.connect(1)?, cluster.connect(2)?, cluster.connect(1)?];
+    clients[0].simple(SCHEMA)?;
+    clients[0].simple("INSERT INTO parents SELECT g, 1 FROM generate_series(1, 300) g")?;
+    clients[0].simple("INSERT INTO shared SELECT generate_series(1, 300)")?;
+    Ok((cluster, clients))
+}
+
+const IS_WAITING: &str = "SELECT count(*) > 0 FROM cortex.lock_waits";
+
+#[test]
+fn second_writer_of_a_key_waits_for_the_outcome_of_the_first() -> Result<()> {
+    let (_cluster, [mut first, mut second, mut observer]) = start()?;
+    let mut key = 0;
+    for (holder, waiter, codes) in RACES {
+        // These tenants are on three shards.
+        for (tenant, (end, expected)) in [1, 2, 3, 4, 5, 6, 7, 8, 9]
+            .iter()
+            .flat_map(|it| std::iter::repeat(it).zip(["COMMIT", "ROLLBACK"].iter().zip(codes)))
+        {
+            key += 1;
+            let filled =
+                |sql: &str| sql.replace("$k", &key.to_string()).replace("$t", &tenant.to_string());
+            let (holder, waiter) = (filled(holder), filled(waiter));
+            first.simple(&format!("BEGIN; {holder}"))?;
+            let found = thread::scope(|scope| {
+                let waiting = scope.spawn(|| code(&mut second, &waiter));
+                let has_waited = await_value(&mut observer, IS_WAITING, "t");
+                first.simple(end)?;
+                has_waited.and(waiting.join().ok().context("the thread panicked"))
+            });
+            let case = format!("{holder}; {waiter}; {end}");
+            let found = found.context(case.clone())?;
+            ensure!(found == *expected, "{case}: {found:?}");
+        }
+    }
+    let shards =
+        "SELECT count(*) FROM cortex.placements WHERE table_name = 'children' AND rows > 0";
+    await_value(&mut observer, shards, "3")
+}
+
+#[test]
+fn deadlock_across_shards_fails_one_transaction() -> Result<()> {
+    let (_cluster, [mut first, mut second, mut observer]) = start()?;
+    for tenant in 2..=6 {
+        let insert = |id: i32, tenant: i32| format!("INSERT INTO parents VALUES ({id}, {tenant})");
+        first.simple(&format!("BEGIN; {}", insert(-1, 1)))?;
+        second.simple(&format!("BEGIN; {}", insert(-2, tenant)))?;
+        let mut codes = thread::scope(|scope| {
+            let waiting = scope.spawn(|| code(&mut second, &insert(-1, tenant)));
+            await_value(&mut observer, IS_WAITING, "t")?;
+            let own = code(&mut first, &insert(-2, 1));
+            anyhow::Ok([own, waiting.join().ok().context("the thread panicked")?])
+        })?;
+        codes.sort();
+        ensure!(codes == ["", "40P01"], "tenant {tenant}: {codes:?}");
+        first.simple("ROLLBACK")?;
+        second.simple("ROLLBACK")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn concurrent_writers_leave_no_duplicate_and_no_orphan() -> Result<()> {
+    let (cluster, [mut client, ..]) = start()?;
+    let statements = [
+        "INSERT INTO parents VALUES ($k, $t)",
+        "INSERT INTO parents VALUES ($k, $t) ON CONFLICT (id) DO UPDATE SET id = excluded.id",
+        "DELETE FROM parents WHERE id = $k",
+        "INSERT INTO children VALUES ($t, $k)",
+        "INSERT INTO shared VALUES ($k)",
+        "DELETE FROM shared WHERE id = $k",
+        "INSERT INTO children VALUES ($t, NULL, $k)",
+        "DELETE FROM children",
+        "VACUUM parents",
+    ];
+    let write = |seed: usize| {
+        let mut client = cluster.connect(1 + seed % 2)?;
+        for n in 0..250 {
+            let random = (seed * 1000 + n).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+            let sql =
+                statements[random % statements.len()].replace("$k", &(random / 9 % 2).to_string());
+            let found = code(&mut client, &sql.replace("$t", &(random / 18 % 8).to_string()));
+            ensure!(["", "23503", "23505", "40P01"].contains(&&*found), "{sql}: {found}");
+        }
+        Ok(())
+    };
+    let broken = "SELECT (SELECT count(*) - count(DISTINCT id) FROM parents), count(*) FROM children \
+        WHERE parent NOT IN (SELECT id FROM parents) OR shared NOT IN (SELECT id FROM shared)";
+    for round in 0..3 {
+        thread::scope(|scope| {
+            let writers = [0, 1, 2, 3].map(|n| scope.spawn(move || write(4 * round + n)));
+            writers.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)
+        })?;
+        ensure!(value(&mut client, broken)? == "0 0", "round {round}");
+    }
+    Ok(())
+}
+
+#[test]
+fn locking_query_without_waiting_sees_the_writers_of_children() -> Result<()> {
+    let (_cluster, [mut first, mut second, _]) = start()?;
+    first.simple("BEGIN; INSERT INTO children SELECT g, g FROM generate_series(1, 9) g")?;
+    let free = "SELECT id FROM parents WHERE id <= 10 FOR UPDATE SKIP LOCKED";
+    ensure!(value(&mut second, free)? == "10");
+    for id in 1..=9 {
+        let sql = format!("SELECT FROM parents WHERE id = {id} FOR UPDATE NOWAIT");
+        ensure!(code(&mut second, &sql) == "55P03", "{sql}");
+    }
+    Ok(())
+}
+
+#[test]
+fn statement_by_a_global_key_finds_a_row_that_changes_shards() -> Result<()> {
+    let (_cluster, [mut mover, mut writer, mut reader]) = start()?;
+    let is_done = AtomicBool::new(false);
+    let repeat = |client: &mut Client, sql: &str| {
+        while !is_done.load(Ordering::Relaxed) {
+            ensure!(client.simple(sql)?.n_rows() == 1, "{sql} has missed the row");
+            thread::sleep(Duration::from_millis(2));
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let users = [
+            scope.spawn(|| repeat(&mut writer, "UPDATE parents SET id = id WHERE id = 1")),
+            scope.spawn(|| repeat(&mut reader, "SELECT FROM parents WHERE id = 1")),
+        ];
+        let moved = (2..40).try_for_each(|tenant| {
+            thread::sleep(Duration::from_millis(20));
+            mover.simple(&format!("UPDATE parents SET tenant = {tenant} WHERE id = 1")).map(drop)
+        });
+        is_done.store(true, Ordering::Relaxed);
+        users.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)?;
+        Ok(moved?)
+    })
+}
+
+#[test]
+fn schema_change_after_lock_table_passes_the_waiting_writers() -> Result<()> {
+    let (_cluster, [mut owner, other, same]) = start()?;
+    for mut writer in [other, same] {
+        owner.simple("BEGIN; LOCK children; SET LOCAL lock_timeout = '30s'")?;
+        writer.simple("BEGIN; SELECT FROM children")?;
+        writer.send_query("INSERT INTO children SELECT generate_series(1, 9); COMMIT")?;
+        await_value(&mut owner, IS_WAITING, "t")?;
+        // A reader is known to other gateways only after some milliseconds.
+        thread::sleep(Duration::from_millis(100));
+        owner.simple("TRUNCATE children; ALTER TABLE children SET (fillfactor = 90); COMMIT")?;
+        writer.answer()?;
+        await_value(&mut owner, "SELECT count(*) FROM children", "9")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn schema_is_sharded_beside_transactions_that_read_and_write() -> Result<()> {
+    let (_cluster, [mut owner, other, same]) = start()?;
+    owner.simple(
+        "CREATE SCHEMA s; CREATE TABLE s.orgs (id int PRIMARY KEY); INSERT INTO s.orgs SELECT generate_series(0, 9);
+         CREATE TABLE s.posts (id serial PRIMARY KEY, org int REFERENCES s.orgs);
+         CREATE TABLE s.votes (post int REFERENCES s.posts); SET statement_timeout = '120s'",
+    )?;
+    let is_done = AtomicBool::new(false);
+    let write = |mut client: Client| {
+        let mut n_commits = 0;
+        while !is_done.load(Ordering::Relaxed) {
+            let insert = format!("INSERT INTO s.posts (org) VALUES ({})", n_commits % 10);
+            let statements = [
+                "BEGIN",
+                "SELECT FROM s.votes LIMIT 1",
+                &insert,
+                "INSERT INTO s.votes VALUES (currval('s.posts_id_seq'))",
+                "COMMIT",
+            ];
+            match statements.iter().try_for_each(|sql| client.simple(sql).map(drop)) {
+                Ok(()) => n_commits += 1,
+                Err(error) if error.code().is_some_and(|it| it.starts_with("40")) => {
+                    drop(client.simple("ROLLBACK")?)
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        anyhow::Ok(n_commits)
+    };
+    let n_commits = thread::scope(|scope| {
+        let writers = [other, same].map(|client| scope.spawn(|| write(client)));
+        let sharded = await_value(&mut owner, "SELECT count(*) > 10 FROM s.votes", "t")
+            .and_then(|()| Ok(owner.simple("SELECT cortex.shard_schema('s.orgs')")?));
+        is_done.store(true, Ordering::Relaxed);
+        let counts = writers.into_iter().map(|it| it.join().ok().context("the thread panicked")?);
+        sharded.and(counts.sum::<Result<usize>>())
+    })?;
+    await_value(
+        &mut owner,
+        "SELECT count(*) FROM s.votes JOIN s.posts ON post = id",
+        &n_commits.to_string(),
+    )
+}
