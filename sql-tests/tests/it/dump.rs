@@ -202,3 +202,27 @@ fn transactions_that_only_read_see_one_state() -> Result<()> {
     ensure!(answers(&mut reader, &questions)? != before, "the snapshot outlives its transaction");
     Ok(())
 }
+
+#[test]
+fn dump_keeps_placements_and_colocation_in_any_order_of_names() -> Result<()> {
+    if !is_installed("pg_dump") {
+        return Ok(());
+    }
+    let (server, copy) = (CortexServer::start(2)?, CortexServer::start(3)?);
+    server.connect()?.simple(
+        "CREATE TABLE z (id text PRIMARY KEY) WITH (shard_by = 'hash(id)', colocate_with = 'none');
+         CREATE TABLE a (id int PRIMARY KEY, z varchar REFERENCES z);
+         CREATE TABLE y (id text PRIMARY KEY); CREATE TABLE h (y text REFERENCES y);
+         ALTER TABLE y SET (shard_by = 'hash(id)');
+         CREATE TABLE b (y varchar REFERENCES y);
+         INSERT INTO z VALUES ('z'); INSERT INTO a VALUES (1, 'z')",
+    )?;
+    restore(&copy.target, &dump(&server.target, &[])?)?;
+    let groups = "SELECT string_agg(table_name, '' ORDER BY table_name) FROM cortex.tables \
+        GROUP BY colocation_group ORDER BY 1";
+    for server in [server, copy] {
+        let found = crate::locks::value(&mut server.connect()?, groups)?;
+        ensure!(found == "az by h", "{found}");
+    }
+    Ok(())
+}

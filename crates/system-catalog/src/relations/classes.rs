@@ -5,7 +5,8 @@ use std::{collections::HashMap, sync::LazyLock};
 use cortex_functions::collation::Collation;
 use cortex_planner::catalog::{
     Catalog, Identity, Table, deparse,
-    edit::{PG_CATALOG, SUPERUSER, TEMPORARY_SCHEMA},
+    edit::{Grouped, PG_CATALOG, SUPERUSER, TEMPORARY_SCHEMA},
+    is_restore_path,
     vector_classes::VectorMethod,
 };
 use cortex_shard_api::{
@@ -84,8 +85,9 @@ pub fn collation_of(ty: SqlType, declared: Option<Collation>) -> u32 {
 }
 
 fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let is_dump = is_restore_path(&source.session.search_path());
     for table in source.catalog.tables.values() {
-        table_classes(source.catalog, table, rows);
+        table_classes(source.catalog, table, is_dump, rows);
     }
     for view in source.catalog.plain_views() {
         rows.push([
@@ -178,11 +180,23 @@ fn persistence(catalog: &Catalog, schema: Oid, unlogged: bool) -> Datum {
     })
 }
 
-fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
+/// Returns the storage parameters for a dump. It creates tables in the order of their names, so
+/// `colocate_with` names the group instead of another table.
+fn dumped_options(catalog: &Catalog, table: &Table) -> Vec<(String, String)> {
+    let mut options = table.options.clone();
+    options.retain(|(name, _)| name != "colocate_with");
+    let group =
+        table.descriptor.group().filter(|it| catalog.groups.get(it).is_some_and(|it| !it.default));
+    options.extend(group.map(|oid| ("colocate_with".to_owned(), format!("group {oid}"))));
+    options
+}
+
+fn table_classes(catalog: &Catalog, table: &Table, is_dump: bool, rows: &mut Rows) {
     let descriptor = &table.descriptor;
     let definition = catalog.materialized(descriptor.oid);
     let persistence = persistence(catalog, table.schema, table.unlogged);
     let names = table.relation_names();
+    let dumped = is_dump.then(|| dumped_options(catalog, table));
     let refers = !descriptor.foreign_keys.is_empty() || !descriptor.referenced_by.is_empty();
     rows.push([
         ("oid", oid(descriptor.oid)),
@@ -205,7 +219,7 @@ fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
         ("relhasrules", Datum::Bool(definition.is_some())),
         ("relispopulated", Datum::Bool(definition.is_none_or(|view| view.is_populated))),
         ("relreplident", letter('d')),
-        ("reloptions", options_array(Some(&table.options))),
+        ("reloptions", options_array(dumped.as_ref().or(Some(&table.options)))),
     ]);
     for (oid_of_index, name) in names.into_iter().skip(1) {
         let index = descriptor.indexes.iter().find(|other| other.oid == oid_of_index);

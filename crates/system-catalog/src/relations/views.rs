@@ -59,6 +59,7 @@ pub(super) fn printing_path(relation: &str, source: &Source<'_>) -> Vec<String> 
             .types
             .values()
             .any(|it| it.domain().is_some_and(|it| it.default.is_some())),
+        "pg_class" => cortex_planner::catalog::is_restore_path(&source.session.search_path()),
         "pg_attrdef" | "pg_constraint" | "pg_index" | "pg_indexes" | "pg_trigger" => true,
         "pg_views" | "pg_matviews" | "pg_policy" | "pg_policies" => true,
         other => {
