@@ -37,7 +37,7 @@ pub mod class {
 }
 
 /// Extensions, whose objects are part of every database.
-pub const EXTENSIONS: [(&str, Oid); 11] = [
+pub const EXTENSIONS: [(&str, Oid); 12] = [
     ("plpgsql", Oid(13_559)),
     ("vector", Oid(Oid::EXTENSIONS.start)),
     ("citext", Oid(9_010_000)),
@@ -48,11 +48,12 @@ pub const EXTENSIONS: [(&str, Oid); 11] = [
     ("pg_trgm", Oid(9_060_000)),
     ("unaccent", Oid(9_070_000)),
     ("pg_textsearch", Oid(9_080_000)),
+    ("citus", Oid(9_090_000)),
     ("cortex", Oid(9_100)),
 ];
 
 /// The version and description of each extension.
-pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 11] = [
+pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 12] = [
     ("plpgsql", "1.0", "PL/pgSQL procedural language"),
     ("vector", "0.8.7", "vector data type and hnsw access method"),
     ("citext", "1.6", "data type for case-insensitive character strings"),
@@ -67,12 +68,13 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 11] = [
     ("pg_trgm", "1.6", "text similarity measurement and index searching based on trigrams"),
     ("unaccent", "1.1", "text search dictionary that removes accents"),
     ("pg_textsearch", "1.0", "BM25 ranking of text"),
+    ("citus", "13.0", "functions and views of Citus for sharding tables"),
     ("cortex", "1.0", "views and functions of the cluster"),
 ];
 
 /// Extensions that the catalogs list only once they are created or used. Dump tools record every
 /// listed extension and require it on the target server.
-pub const OPTIONAL_EXTENSIONS: [&str; 8] = [
+pub const OPTIONAL_EXTENSIONS: [&str; 9] = [
     "citext",
     "pgcrypto",
     "uuid-ossp",
@@ -81,6 +83,7 @@ pub const OPTIONAL_EXTENSIONS: [&str; 8] = [
     "pg_trgm",
     "unaccent",
     "pg_textsearch",
+    "citus",
 ];
 
 /// Returns the key of an extension's comment.

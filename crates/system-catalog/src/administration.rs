@@ -20,6 +20,17 @@ pub enum Administration {
     CreateDistributedTable,
     CreateReferenceTable,
     UndistributeTable,
+    AlterDistributedTable,
+    ShardingPlan,
+    ShardSchema,
+    LocateTenant,
+    MoveTenant,
+    ShardOfTenant,
+    IsolateTenant,
+    CitusVersion,
+    CitusRebalanceStart,
+    DistributeSchema,
+    UndistributeSchema,
     Undrop,
     PurgeDropped,
     MoveSlots,
@@ -98,6 +109,10 @@ const fn defaulted(name: &'static str, ty: SqlType, value: &'static str) -> Argu
     Argument { name, ty, default: DefaultValue::Value(value) }
 }
 
+const fn optional(name: &'static str, ty: SqlType) -> Argument {
+    Argument { name, ty, default: DefaultValue::Null }
+}
+
 const PLAN_COLUMNS: &[(&str, SqlType)] = &[
     ("subject", SqlType::Text),
     ("from_shard", SqlType::Int4),
@@ -168,8 +183,8 @@ pub static FUNCTIONS: &[Function] = &[
         name: "undrop",
         arguments: &[
             argument("table_name", SqlType::Text),
-            Argument { name: "new_name", ty: SqlType::Text, default: DefaultValue::Null },
-            Argument { name: "id", ty: SqlType::Int8, default: DefaultValue::Null },
+            optional("new_name", SqlType::Text),
+            optional("id", SqlType::Int8),
             defaulted("validate", SqlType::Bool, "true"),
         ],
         columns: &[("undrop", SqlType::Text)],
@@ -183,10 +198,7 @@ pub static FUNCTIONS: &[Function] = &[
         oid: 9264,
         schema: "cortex",
         name: "purge_dropped",
-        arguments: &[
-            argument("table_name", SqlType::Text),
-            Argument { name: "id", ty: SqlType::Int8, default: DefaultValue::Null },
-        ],
+        arguments: &[argument("table_name", SqlType::Text), optional("id", SqlType::Int8)],
         columns: &[("purge_dropped", SqlType::Int8)],
         returns_table: false,
         in_block: true,
@@ -202,7 +214,7 @@ pub static FUNCTIONS: &[Function] = &[
             argument("table_name", SqlType::Regclass),
             argument("from_shard", SqlType::Int4),
             argument("to_shard", SqlType::Int4),
-            Argument { name: "slots", ty: SqlType::Text, default: DefaultValue::Null },
+            optional("slots", SqlType::Text),
             defaulted("wait", SqlType::Bool, "true"),
         ],
         columns: &[("move_slots", SqlType::Int8)],
@@ -397,7 +409,7 @@ pub static FUNCTIONS: &[Function] = &[
         name: "add_replica",
         arguments: &[
             argument("shard", SqlType::Int4),
-            Argument { name: "node", ty: SqlType::Int4, default: DefaultValue::Null },
+            optional("node", SqlType::Int4),
             defaulted("wait", SqlType::Bool, "true"),
         ],
         columns: &[("add_replica", SqlType::Int4)],
@@ -430,7 +442,7 @@ pub static FUNCTIONS: &[Function] = &[
         name: "promote",
         arguments: &[
             argument("shard", SqlType::Int4),
-            Argument { name: "node", ty: SqlType::Int4, default: DefaultValue::Null },
+            optional("node", SqlType::Int4),
             defaulted("force", SqlType::Bool, "false"),
         ],
         columns: &[("promote", SqlType::Int4)],
@@ -611,6 +623,65 @@ pub static FUNCTIONS: &[Function] = &[
         description: "measure the recall at k of the column's vector indexes, and their search \
             time against an exact scan",
     },
+    Function {
+        id: Administration::ShardingPlan,
+        oid: 9270,
+        schema: "cortex",
+        name: "sharding_plan",
+        arguments: &[argument("tenant_table", SqlType::Regclass)],
+        columns: &[
+            ("kind", SqlType::Text),
+            ("table_name", SqlType::Text),
+            ("placement", SqlType::Text),
+            ("reason", SqlType::Text),
+            ("statement", SqlType::Text),
+        ],
+        returns_table: true,
+        in_block: false,
+        reads_only: true,
+        description: "list the placements of shard_schema, and what would cross shards",
+    },
+    Function {
+        id: Administration::ShardSchema,
+        oid: 9271,
+        schema: "cortex",
+        name: "shard_schema",
+        arguments: &[argument("tenant_table", SqlType::Regclass)],
+        columns: &[("shard_schema", SqlType::Void)],
+        returns_table: false,
+        in_block: true,
+        reads_only: false,
+        description: "shard the tables of a schema by their tenant",
+    },
+    Function {
+        id: Administration::LocateTenant,
+        oid: 9272,
+        schema: "cortex",
+        name: "locate_tenant",
+        arguments: &[argument("table_name", SqlType::Regclass), argument("tenant", SqlType::Text)],
+        columns: &[("slot", SqlType::Int4), ("shard_id", SqlType::Int4)],
+        returns_table: true,
+        in_block: false,
+        reads_only: true,
+        description: "return the slot and the shard of a value of the shard key",
+    },
+    Function {
+        id: Administration::MoveTenant,
+        oid: 9273,
+        schema: "cortex",
+        name: "move_tenant",
+        arguments: &[
+            argument("table_name", SqlType::Regclass),
+            argument("tenant", SqlType::Text),
+            argument("to_shard", SqlType::Int4),
+            defaulted("wait", SqlType::Bool, "true"),
+        ],
+        columns: &[("move_tenant", SqlType::Int8)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "move the slot of a value of the shard key to another shard",
+    },
     // Citus-compatible names and arguments.
     Function {
         id: Administration::CreateDistributedTable,
@@ -622,6 +693,7 @@ pub static FUNCTIONS: &[Function] = &[
             argument("distribution_column", SqlType::Text),
             defaulted("distribution_type", SqlType::Text, "hash"),
             defaulted("colocate_with", SqlType::Text, "default"),
+            optional("shard_count", SqlType::Int4),
         ],
         columns: &[("create_distributed_table", SqlType::Void)],
         returns_table: false,
@@ -657,6 +729,107 @@ pub static FUNCTIONS: &[Function] = &[
         reads_only: false,
         description: "move a table's rows to its home shard: ALTER TABLE ... SET (shard_by = \
             'none')",
+    },
+    Function {
+        id: Administration::AlterDistributedTable,
+        oid: 9274,
+        schema: "pg_catalog",
+        name: "alter_distributed_table",
+        arguments: &[
+            argument("table_name", SqlType::Regclass),
+            optional("distribution_column", SqlType::Text),
+            optional("shard_count", SqlType::Int4),
+            optional("colocate_with", SqlType::Text),
+        ],
+        columns: &[("alter_distributed_table", SqlType::Void)],
+        returns_table: false,
+        in_block: true,
+        reads_only: false,
+        description: "change the shard key or the co-location group of a hash table",
+    },
+    Function {
+        id: Administration::ShardOfTenant,
+        oid: 9275,
+        schema: "pg_catalog",
+        name: "get_shard_id_for_distribution_column",
+        arguments: &[
+            argument("table_name", SqlType::Regclass),
+            optional("distribution_value", SqlType::Text),
+        ],
+        columns: &[("get_shard_id_for_distribution_column", SqlType::Int8)],
+        returns_table: false,
+        in_block: false,
+        reads_only: true,
+        description: "return the shard of a value of the shard key",
+    },
+    Function {
+        id: Administration::IsolateTenant,
+        oid: 9276,
+        schema: "pg_catalog",
+        name: "isolate_tenant_to_new_shard",
+        arguments: &[
+            argument("table_name", SqlType::Regclass),
+            argument("tenant_id", SqlType::Text),
+            defaulted("cascade_option", SqlType::Text, ""),
+            defaulted("shard_transfer_mode", SqlType::Text, "auto"),
+        ],
+        columns: &[("isolate_tenant_to_new_shard", SqlType::Int8)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "move a tenant's slot to the shard with the fewest slots",
+    },
+    Function {
+        id: Administration::CitusVersion,
+        oid: 9277,
+        schema: "pg_catalog",
+        name: "citus_version",
+        arguments: &[],
+        columns: &[("citus_version", SqlType::Text)],
+        returns_table: false,
+        in_block: false,
+        reads_only: true,
+        description: "return the version of Citus whose functions are provided",
+    },
+    Function {
+        id: Administration::CitusRebalanceStart,
+        oid: 9278,
+        schema: "pg_catalog",
+        name: "citus_rebalance_start",
+        arguments: &[
+            defaulted("rebalance_strategy", SqlType::Text, "by_disk_size"),
+            defaulted("drain_only", SqlType::Bool, "false"),
+            defaulted("shard_transfer_mode", SqlType::Text, "auto"),
+        ],
+        columns: &[("citus_rebalance_start", SqlType::Int8)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "like cortex.rebalance_start",
+    },
+    Function {
+        id: Administration::DistributeSchema,
+        oid: 9279,
+        schema: "pg_catalog",
+        name: "citus_schema_distribute",
+        arguments: &[argument("schemaname", SqlType::Regnamespace)],
+        columns: &[("citus_schema_distribute", SqlType::Void)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "move a schema to the shard with the fewest schemas",
+    },
+    Function {
+        id: Administration::UndistributeSchema,
+        oid: 9280,
+        schema: "pg_catalog",
+        name: "citus_schema_undistribute",
+        arguments: &[argument("schemaname", SqlType::Regnamespace)],
+        columns: &[("citus_schema_undistribute", SqlType::Void)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "move a schema to the shard of the schema public",
     },
 ];
 
@@ -729,11 +902,18 @@ impl Administration {
     /// Returns true if a role may call the function.
     pub fn is_open_to(self, authority: &Authority<'_>, reads_only: bool) -> bool {
         match self {
-            Administration::Position | Administration::WaitForPosition => true,
+            Administration::Position
+            | Administration::WaitForPosition
+            | Administration::ShardingPlan
+            | Administration::LocateTenant
+            | Administration::ShardOfTenant
+            | Administration::CitusVersion => true,
             // These check the privileges on their table.
             Administration::CreateDistributedTable
             | Administration::CreateReferenceTable
             | Administration::UndistributeTable
+            | Administration::AlterDistributedTable
+            | Administration::ShardSchema
             | Administration::Undrop
             | Administration::PurgeDropped
             | Administration::MeasureRecall => true,

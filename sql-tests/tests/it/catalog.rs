@@ -6,13 +6,14 @@ use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, CortexServer, postgres::Postgres, skip};
 
 /// Columns of every relation of pg_catalog and information_schema, with their types. In
-/// PostgreSQL, the views of pg_stat_statements belong to an extension.
+/// PostgreSQL, the views of pg_stat_statements and of Citus belong to extensions.
 const COLUMNS: &str = "
     SELECT n.nspname || '.' || c.relname, a.attname, t.typname FROM pg_attribute a
     JOIN pg_class c ON c.oid = a.attrelid JOIN pg_namespace n ON n.oid = c.relnamespace
     JOIN pg_type t ON t.oid = a.atttypid
     WHERE n.nspname IN ('pg_catalog', 'information_schema') AND a.attnum > 0 AND c.relkind IN ('r', 'v')
     AND c.relname NOT LIKE 'pg\\_stat\\_statements%'
+    AND c.relname NOT IN ('citus_tables', 'pg_dist_partition')
     ORDER BY 1, a.attnum";
 
 /// Unsupported types and their substitutes.

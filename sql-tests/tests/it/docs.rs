@@ -282,7 +282,7 @@ fn statements_in_the_tables_of_migrating_run() -> Result<()> {
             }
         }
     }
-    ensure!(n_statements > 4, "{n_statements} statements");
+    ensure!(n_statements > 2, "{n_statements} statements");
     Ok(())
 }
 

@@ -1,5 +1,5 @@
-//! Finds and binds the administration call in `SELECT f(...)`, or in `SELECT ... FROM f(...)` with
-//! nothing else in FROM.
+//! Finds and binds the administration call in `SELECT f(...) [FROM ...]`, or in `SELECT ... FROM
+//! f(...)` with nothing else in FROM.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use cortex_system_catalog::{
     administration::{DefaultValue, Function},
 };
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, ObjectName,
-    ObjectNamePart, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins,
-    WildcardAdditionalOptions,
+    CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident,
+    ObjectName, ObjectNamePart, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor,
+    TableWithJoins, WildcardAdditionalOptions,
 };
 
 use super::result::ResultTable;
@@ -29,6 +29,8 @@ pub(crate) struct AdministrationPlan {
     pub function: &'static Function,
     /// One expression for each declared argument of the function.
     pub arguments: Vec<ScalarExpr>,
+    /// The query over whose rows the arguments are evaluated, if the call has a FROM clause.
+    pub source: Option<QueryPlan>,
     pub query: QueryPlan,
     pub result: Arc<ResultTable>,
 }
@@ -49,13 +51,12 @@ impl<'q> Call<'q> {
         let SetExpr::Select(select) = &*query.body else { return None };
         match (&select.from[..], &select.projection[..]) {
             (
-                [],
+                from,
                 [
                     SelectItem::UnnamedExpr(Expr::Function(call))
                     | SelectItem::ExprWithAlias { expr: Expr::Function(call), .. },
                 ],
-            ) => {
-                let function = function_of(&call.name)?;
+            ) if let Some(function) = function_of(&call.name) => {
                 let FunctionArguments::List(list) = &call.args else { return None };
                 let plain = list.duplicate_treatment.is_none()
                     && list.clauses.is_empty()
@@ -64,7 +65,8 @@ impl<'q> Call<'q> {
                     && call.within_group.is_empty();
                 let bare = select.selection.is_none()
                     && select.having.is_none()
-                    && matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
+                    && matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty())
+                    || !from.is_empty() && select.distinct.is_none();
                 (plain && bare).then_some(Call {
                     function,
                     arguments: &list.args,
@@ -89,6 +91,31 @@ impl<'q> Call<'q> {
         }
     }
 
+    /// Returns the statement with the arguments in place of the call, if it has a FROM clause.
+    fn over_source(&self, arguments: &[Option<&Expr>]) -> Option<Query> {
+        let mut query = self.query.clone();
+        let SetExpr::Select(select) = &mut *query.body else { return None };
+        if !self.in_select || select.from.is_empty() {
+            return None;
+        }
+        let null = Expr::value(sqlparser::ast::Value::Null);
+        let items = arguments.iter().zip(self.function.arguments).map(|(given, argument)| {
+            let ty = Ident::new(argument.ty.catalog_name());
+            Expr::Cast {
+                kind: CastKind::Cast,
+                expr: Box::new(given.unwrap_or(&null).clone()),
+                data_type: DataType::Custom(
+                    ObjectName(vec![ObjectNamePart::Identifier(ty)]),
+                    Vec::new(),
+                ),
+                array: false,
+                format: None,
+            }
+        });
+        select.projection = items.map(SelectItem::UnnamedExpr).collect();
+        Some(query)
+    }
+
     /// The statement with the call's result in place of the call.
     fn over_result(&self) -> Result<Query, PlanError> {
         let name = self.function.name;
@@ -97,6 +124,13 @@ impl<'q> Call<'q> {
             return Err(PlanError::new(PlanErrorKind::Internal, "a call without its SELECT"));
         };
         if self.in_select {
+            if !select.from.is_empty() {
+                // These clauses belong to `over_source`.
+                (select.selection, select.having) = (None, None);
+                select.group_by = GroupByExpr::Expressions(Vec::new(), Vec::new());
+                (query.with, query.order_by, query.limit_clause, query.fetch) =
+                    (None, None, None, None);
+            }
             if self.function.returns_table {
                 // PostgreSQL would return one composite value, which is hard to read. Expand the
                 // columns instead.
@@ -171,7 +205,12 @@ fn result_relation(name: &str, alias: Option<TableAlias>) -> TableFactor {
 impl AdministrationPlan {
     pub fn bind(call: Call<'_>, binder: &mut Binder<'_>) -> Result<AdministrationPlan, PlanError> {
         let function = call.function;
-        let arguments = bind_arguments(function, call.arguments, binder)?;
+        let given = place_arguments(function, call.arguments)?;
+        let source = call
+            .over_source(&given)
+            .map(|it| binder.bind_query(&it).map(QueryPlan::new))
+            .transpose()?;
+        let arguments = bind_arguments(function, given, source.is_some(), binder)?;
         let query = call.over_result()?;
         let result = Arc::new(ResultTable::new(function)?);
         let system = Arc::new(WithResult {
@@ -184,7 +223,13 @@ impl AdministrationPlan {
         let bound = over.bind_query(&query);
         binder.require(over.take_requirements());
         binder.parameters = over.parameters;
-        Ok(AdministrationPlan { function, arguments, query: QueryPlan::new(bound?), result })
+        Ok(AdministrationPlan {
+            function,
+            arguments,
+            source,
+            query: QueryPlan::new(bound?),
+            result,
+        })
     }
 }
 
@@ -225,12 +270,11 @@ impl SystemRelations for WithResult {
     }
 }
 
-/// An expression for each argument of the function, by position, by name, or its default.
-fn bind_arguments(
-    function: &'static Function,
-    given: &[FunctionArg],
-    binder: &mut Binder<'_>,
-) -> Result<Vec<ScalarExpr>, PlanError> {
+/// Returns the expression that a call gives for each argument, by position or by name.
+fn place_arguments<'q>(
+    function: &Function,
+    given: &'q [FunctionArg],
+) -> Result<Vec<Option<&'q Expr>>, PlanError> {
     let mut places: Vec<Option<&Expr>> = vec![None; function.arguments.len()];
     for (position, argument) in given.iter().enumerate() {
         let (place, expr) = match argument {
@@ -250,11 +294,22 @@ fn bind_arguments(
             _ => return Err(undefined(function)),
         }
     }
+    Ok(places)
+}
+
+/// Returns an expression for each argument. With a source query, its columns have the given values.
+fn bind_arguments(
+    function: &Function,
+    places: Vec<Option<&Expr>>,
+    has_source: bool,
+    binder: &mut Binder<'_>,
+) -> Result<Vec<ScalarExpr>, PlanError> {
     let mut arguments = Vec::with_capacity(places.len());
-    for (argument, place) in function.arguments.iter().zip(places) {
+    for (position, (argument, place)) in function.arguments.iter().zip(places).enumerate() {
         let ty = TypeMod::plain(argument.ty);
         let literal = |value| ScalarExpr::Literal { value, ty };
         arguments.push(match (place, argument.default) {
+            (Some(_), _) if has_source => ScalarExpr::Column { position, ty },
             (Some(expr), _) => {
                 let bound = binder.bind_expr(expr, &Scope::empty(), Clause::Values)?;
                 let bound = binder.coerce(bound, ty, CastContext::Assignment)?;

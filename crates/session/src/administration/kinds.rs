@@ -1,5 +1,5 @@
-//! Implements Citus's `create_distributed_table`, `create_reference_table` and
-//! `undistribute_table`.
+//! Implements Citus's `create_distributed_table`, `alter_distributed_table`,
+//! `create_reference_table` and `undistribute_table`.
 //!
 //! Each runs `ALTER TABLE ... SET (shard_by = ...)` inside the session's transaction.
 
@@ -8,7 +8,7 @@ use cortex_planner::{
     bind::ddl::{AlterAction, AlterTable, DdlCommand, ObjectKind, QualifiedName},
     catalog::deparse,
 };
-use cortex_shard_api::Oid;
+use cortex_shard_api::{Oid, descriptor::Placement};
 
 use super::Arguments;
 use crate::{ddl::change_schema, session::Session};
@@ -33,7 +33,40 @@ pub(super) async fn create_distributed_table(
         "default" => {}
         other => options.push(("colocate_with".to_owned(), other.to_owned())),
     }
+    note_shard_count(session, arguments, 4);
     change_kind(session, arguments.oid(0)?, AlterAction::SetOptions(options)).await
+}
+
+fn note_shard_count(session: &mut Session, arguments: &Arguments, position: usize) {
+    if !arguments.values[position].is_null() {
+        let detail = "A hash table has 1,024 slots, which are spread over all shards.";
+        session.notices.notice("shard_count has no effect".to_owned(), detail, None);
+    }
+}
+
+pub(super) async fn alter_distributed_table(
+    session: &mut Session,
+    arguments: &Arguments,
+) -> Result<(), PgError> {
+    let (oid, catalog) = (arguments.oid(0)?, session.catalog());
+    let table = catalog.tables.get(&oid).map(|it| &it.descriptor);
+    let Some(table) = table.filter(|it| matches!(it.placement, Placement::Hash { .. })) else {
+        return Err(PgError::new(SqlState::WRONG_OBJECT_TYPE, "the table is not sharded by hash")
+            .with_hint("Call create_distributed_table."));
+    };
+    note_shard_count(session, arguments, 2);
+    let key = match (arguments.maybe_text(1), arguments.maybe_text(3)) {
+        (None, None) => return Ok(()),
+        (Some(column), _) => deparse::quote(column),
+        (None, _) => Vec::from_iter(
+            table.shard_key().iter().map(|it| deparse::quote(&table.columns[*it].name)),
+        )
+        .join(", "),
+    };
+    let mut options = vec![("shard_by".to_owned(), format!("hash({key})"))];
+    let other = arguments.maybe_text(3).filter(|it| *it != "default");
+    options.extend(other.map(|it| ("colocate_with".to_owned(), it.to_owned())));
+    change_kind(session, oid, AlterAction::SetOptions(options)).await
 }
 
 pub(super) async fn create_reference_table(
@@ -56,7 +89,7 @@ pub(super) async fn undistribute_table(
     change_kind(session, arguments.oid(0)?, action).await
 }
 
-async fn change_kind(
+pub(super) async fn change_kind(
     session: &mut Session,
     table: Oid,
     action: AlterAction,

@@ -1,9 +1,10 @@
 //! Runs the SQL functions that administer the cluster.
 //!
 //! A statement contains exactly one call, as in `SELECT cortex.split_range('t', '5')` or `SELECT *
-//! FROM cortex.rebalance_plan()`. The session evaluates the arguments, runs the function, and then
-//! runs the statement as a query over the returned rows. WHERE, ORDER BY, aliases and Describe
-//! therefore work as for any relation. `system_catalog::administration` lists the functions.
+//! FROM cortex.rebalance_plan()`. The session evaluates the arguments, runs the function for each
+//! row of them, and then runs the statement as a query over the returned rows. WHERE, ORDER BY,
+//! aliases and Describe therefore work as for any relation.
+//! `system_catalog::administration` lists the functions.
 
 mod bind;
 
@@ -12,6 +13,14 @@ mod result;
 mod ranges;
 
 mod kinds;
+
+mod tenants;
+
+mod table_locks;
+
+mod scatter;
+
+mod citus;
 
 mod undrop;
 
@@ -34,9 +43,10 @@ mod backup;
 use cortex_cluster::partial_commits;
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::scalar;
-use cortex_session_api::statement::Execution;
+use cortex_session_api::statement::{Execution, RowSource};
 use cortex_shard_api::{Datum, MoveId, Oid, ShardId, SqlType, client::Row, ids::NodeId};
 use cortex_system_catalog::administration::{Administration, Function};
+use futures::StreamExt;
 
 pub(crate) use self::bind::{AdministrationPlan, Call};
 use self::{
@@ -53,12 +63,16 @@ use self::{
     shards::{add_shard, drain_shard, remove_shard},
 };
 use super::{
+    plans::plan::QueryPlan,
     read::{
         query::run_query,
         readers::{position, wait_for_position},
+        rows::BatchRows,
     },
     session::Session,
 };
+
+const CALLS_MAX: usize = 100_000;
 
 pub(crate) async fn run_administration(
     session: &mut Session,
@@ -68,15 +82,47 @@ pub(crate) async fn run_administration(
 ) -> Result<Execution, PgError> {
     let function = plan.function;
     check_may_administrate(session, function)?;
-    let eval = session.eval_context();
-    let mut arguments = Vec::with_capacity(plan.arguments.len());
-    for argument in &plan.arguments {
-        arguments.push(scalar::evaluate(argument, &[], parameters, &eval)?);
+    let sources = match &plan.source {
+        Some(query) => read_all(session, query, types, parameters).await?,
+        None => vec![Row::new()],
+    };
+    let mut rows = Vec::new();
+    for source in sources {
+        let eval = session.eval_context();
+        let values =
+            plan.arguments.iter().map(|it| scalar::evaluate(it, &source, parameters, &eval));
+        let arguments = Arguments { function, values: values.collect::<Result<_, _>>()? };
+        rows.extend(call_administration(session, &arguments).await?);
     }
-    let arguments = Arguments { function, values: arguments };
-    let rows = call_administration(session, &arguments).await?;
     plan.result.set(rows)?;
     run_query(session, &plan.query, types, parameters).await
+}
+
+/// Returns the rows whose values are the arguments of the calls.
+async fn read_all(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Vec<Row>, PgError> {
+    let Execution::Rows { rows: RowSource::Batches(mut batches), .. } =
+        run_query(session, query, types, parameters).await?
+    else {
+        return Err(PgError::internal("a query without batches"));
+    };
+    let (types, mut rows) = (Vec::from_iter(query.columns.iter().map(|it| it.ty.ty)), Vec::new());
+    while let Some(batch) = batches.next().await.transpose()? {
+        if rows.len() + batch.num_rows() > CALLS_MAX {
+            let message = format!("a statement can make at most {CALLS_MAX} administration calls");
+            return Err(
+                PgError::new(SqlState::PROGRAM_LIMIT_EXCEEDED, message).with_hint("Add a LIMIT.")
+            );
+        }
+        for index in 0..batch.num_rows() {
+            rows.push(BatchRows::new(&batch, &types).row(index)?);
+        }
+    }
+    Ok(rows)
 }
 
 fn check_may_administrate(session: &Session, function: &Function) -> Result<(), PgError> {
@@ -121,6 +167,32 @@ async fn call_administration(
         Administration::UndistributeTable => {
             undistribute_table(session, arguments).await.map(|()| void())
         }
+        Administration::AlterDistributedTable => {
+            kinds::alter_distributed_table(session, arguments).await.map(|()| void())
+        }
+        Administration::ShardingPlan => tenants::sharding_plan(&session.environment(), arguments),
+        Administration::ShardSchema => Box::pin(tenants::shard_schema(session, arguments)).await,
+        Administration::LocateTenant => {
+            let (slot, shard) = tenants::locate_tenant(&session.environment(), arguments)?;
+            Ok(vec![vec![Datum::Int4(slot.0.into()), Datum::Int4(shard.0.cast_signed())]])
+        }
+        Administration::MoveTenant => {
+            let (to, waits) = (arguments.shard(2)?, arguments.boolean(3)?);
+            tenants::move_tenant(&session.environment(), arguments, Some(to), waits).await
+        }
+        id @ (Administration::ShardOfTenant | Administration::IsolateTenant) => {
+            if id == Administration::IsolateTenant {
+                tenants::move_tenant(&session.environment(), arguments, None, true).await?;
+            }
+            let (_, shard) = tenants::locate_tenant(&session.environment(), arguments)?;
+            Ok(vec![vec![Datum::Int8(shard.0.into())]])
+        }
+        Administration::CitusVersion => Ok(citus::citus_version()),
+        Administration::CitusRebalanceStart => {
+            citus::citus_rebalance_start(session, arguments).await
+        }
+        Administration::DistributeSchema => citus::place_schema(session, arguments, true).await,
+        Administration::UndistributeSchema => citus::place_schema(session, arguments, false).await,
         Administration::Undrop => Box::pin(undrop::undrop(session, arguments)).await,
         Administration::PurgeDropped => undrop::purge_dropped(session, arguments).await,
         Administration::MoveSlots => move_slots(&session.gateway, arguments).await,
@@ -129,7 +201,7 @@ async fn call_administration(
             move_schema(&session.gateway, &mut session.notices, arguments).await
         }
         Administration::RebalancePlan => rebalance_plan(&session.environment(), arguments).await,
-        Administration::RebalanceStart => rebalance_start(session, arguments).await,
+        Administration::RebalanceStart => rebalance_start(session, arguments.text(0)?).await,
         Administration::RebalanceStop => rebalance_stop(&session.gateway).await,
         Administration::RebalanceStatus => rebalance_status(&session.environment()).await,
         Administration::Retry => retry_move(&session.gateway, arguments).await.map(|()| void()),

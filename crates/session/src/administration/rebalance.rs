@@ -43,9 +43,9 @@ pub(super) async fn rebalance_plan(
 
 pub(super) async fn rebalance_start(
     session: &mut Session,
-    arguments: &Arguments,
+    strategy_name: &str,
 ) -> Result<Vec<Row>, PgError> {
-    let (gateway, strategy) = (&session.gateway, strategy(arguments.text(0)?)?);
+    let (gateway, strategy) = (&session.gateway, strategy(strategy_name)?);
     // The rows are planned first, because the moves of replicas cause switchovers.
     let of_rows =
         async { add_planned(gateway, planned_moves(gateway, strategy).await?).await }.await;

@@ -31,7 +31,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 /// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
 /// An extension reports its second, built-in OID until an object needs it. A dump without vectors
 /// can then be restored where pgvector is not installed.
-const OPTIONAL: [(&str, Oid, &[&str]); 8] = [
+const OPTIONAL: [(&str, Oid, &[&str]); 9] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
     ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
@@ -40,6 +40,7 @@ const OPTIONAL: [(&str, Oid, &[&str]); 8] = [
     ("pg_stat_statements", Oid(9_094), &["pg_stat_statements"]),
     ("pg_trgm", Oid(9_093), &["similarity("]),
     ("unaccent", Oid(9_092), &["unaccent("]),
+    ("citus", Oid(9_090), &[]),
 ];
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);

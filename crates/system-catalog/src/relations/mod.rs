@@ -86,6 +86,8 @@ mod dropped_tables;
 
 mod cluster;
 
+mod citus;
+
 pub mod replicas;
 
 mod collections;
@@ -123,7 +125,8 @@ enum Content {
 
 static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = LazyLock::new(|| {
     let mut contents = HashMap::new();
-    let lists: [(&str, &[(&str, Fill)]); 17] = [
+    let lists: [(&str, &[(&str, Fill)]); 18] = [
+        ("pg_catalog", citus::RELATIONS),
         ("pg_catalog", text_search::RELATIONS),
         ("pg_catalog", routines::RELATIONS),
         ("pg_catalog", privileges::RELATIONS),

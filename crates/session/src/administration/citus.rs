@@ -1,0 +1,66 @@
+//! Implements the functions of Citus that move schemas, or that only differ in name and arguments.
+
+use cortex_cluster::moves::record::Subject;
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::catalog::placement::schemas_tied_to;
+use cortex_shard_api::{Datum, ShardId, client::Row};
+
+use super::{Arguments, moves::start_move, rebalance::rebalance_start, void};
+use crate::session::Session;
+
+pub(super) fn citus_version() -> Vec<Row> {
+    let text = concat!("Citus 13.0 interface of CortexDB ", env!("CARGO_PKG_VERSION"));
+    vec![vec![Datum::Text(text.into())]]
+}
+
+pub(super) async fn citus_rebalance_start(
+    session: &mut Session,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    if arguments.boolean(1)? {
+        return Err(PgError::unsupported(
+            "drain_only is not supported",
+            "Call cortex.drain_shard.",
+        ));
+    }
+    let strategy = match arguments.text(0)? {
+        "by_disk_size" => "by_bytes",
+        "by_shard_count" => "by_slots",
+        other => other,
+    };
+    rebalance_start(session, strategy).await
+}
+
+/// Moves a schema to the shard with the fewest other schemas, or else to the shard of `public`.
+pub(super) async fn place_schema(
+    session: &mut Session,
+    arguments: &Arguments,
+    spreads: bool,
+) -> Result<Vec<Row>, PgError> {
+    let gateway = &session.gateway;
+    gateway.store.refresh().await?;
+    let catalog = session.catalog();
+    let Some(schema) = catalog.schemas.get(&arguments.oid(0)?) else {
+        return Err(PgError::new(SqlState::INVALID_SCHEMA_NAME, "the schema does not exist"));
+    };
+    let others = || catalog.schemas.values().filter(|it| it.oid != schema.oid);
+    let shards = gateway.store.cluster().placeable(&catalog).into_iter();
+    let to = match spreads {
+        true => shards.min_by_key(|it| {
+            (others().filter(|other| other.home == *it).count(), *it != schema.home)
+        }),
+        false => catalog.schema_by_name("public").map(|it| it.home),
+    };
+    let to = to.unwrap_or(ShardId::HOME);
+    let schemas = schemas_tied_to(&catalog, schema.oid);
+    if schemas.len() > 1 && to != schema.home {
+        return Err(PgError::unsupported(
+            format!("foreign keys link schema \"{}\" with other schemas", schema.name),
+            "Make the shared tables reference tables, or move all schemas with cortex.move_schema.",
+        ));
+    }
+    if to != schema.home {
+        start_move(gateway, Subject::Schemas { schemas }, schema.home, to, true).await?;
+    }
+    Ok(void())
+}
