@@ -148,6 +148,8 @@ mod stats;
 
 mod usage;
 
+mod tenant_usage;
+
 /// Samples of tables for the planner.
 mod statistics;
 

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 pub(crate) struct Usage {
     counts: Mutex<Counts>,
     pub commit_times: SharedHistogram,
+    pub tenants: crate::tenant_usage::TenantCounts,
 }
 
 #[derive(Default)]

@@ -169,6 +169,11 @@ impl TableDescriptor {
         is_key && key.iter().any(|column| columns().all(|it| it != *column))
     }
 
+    /// True for a descriptor of `directory`. Any other primary key has a name.
+    pub fn is_directory(&self) -> bool {
+        self.primary_key_name.is_none() && !self.primary_key.is_empty()
+    }
+
     /// Returns the positions of the global indexes.
     pub fn global_indexes(&self) -> impl Iterator<Item = usize> {
         (0..self.indexes.len()).filter(|at| self.is_global(&self.indexes[*at]))

@@ -333,6 +333,9 @@ macro_rules! shard_requests {
 
                 /// Like `begin_copy` for a backup. Later commits wait for `pause`, at most a second.
                 PinState = long fn pin_state(pause: Duration) -> $crate::replica::CopyStart;
+
+                /// Returns the busiest shard keys of the last one to two minutes.
+                TenantUsage = long fn tenant_usage() -> Vec<$crate::usage::TenantUsage>;
             }
         }
     };

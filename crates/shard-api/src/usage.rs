@@ -42,6 +42,16 @@ pub struct StorageHealth {
     pub damage: Option<String>,
 }
 
+/// The recently read and written rows of a table with one shard key. Since protocol version 14.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TenantUsage {
+    pub storage: StorageId,
+    /// Encoded by `row::write_value`.
+    pub value: Vec<u8>,
+    pub reads: u64,
+    pub writes: u64,
+}
+
 /// The reads and writes of one table or index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageUsage {

@@ -325,6 +325,12 @@ impl Admitted<'_> {
         Ok(self.core.usage.by_storage())
     }
 
+    pub(super) async fn tenant_usage(
+        &self,
+    ) -> Result<Vec<cortex_shard_api::usage::TenantUsage>, ShardError> {
+        Ok(self.core.usage.tenants.report())
+    }
+
     pub(super) async fn reset_usage(&self, storages: Vec<StorageId>) -> Result<(), ShardError> {
         self.core.usage.reset(&storages);
         Ok(())

@@ -2,12 +2,12 @@
 
 use cortex_shard_api::{
     ShardError,
-    client::{GetRequest, SCAN_BYTES_MAX, SCAN_ROWS_MAX, ScanRowsRequest, StoredRow},
+    client::{Access, GetRequest, SCAN_BYTES_MAX, SCAN_ROWS_MAX, ScanRowsRequest, StoredRow},
     key::is_owned,
 };
 
 use super::Shard;
-use crate::{core::Core, scan, txn::snapshot::ReadView};
+use crate::{core::Core, scan, tenant_usage::Use, txn::snapshot::ReadView};
 
 pub(super) fn get(
     core: &Core,
@@ -24,6 +24,7 @@ pub(super) fn get(
         rows.push(row.map_err(|error| core.storage_error(error))?);
     }
     core.usage.count_lookups(table.storage, keys.len(), rows.iter().flatten().count());
+    rows.iter().flatten().for_each(|row| core.usage.tenants.count_stored(table, Use::Read, row));
     Ok(rows)
 }
 
@@ -44,5 +45,8 @@ pub(super) fn scan_rows(
         found.push(row);
     }
     core.usage.count_scan(spec, found.len());
+    if !matches!(spec.access, Access::IndexEntries { .. } | Access::Count { .. }) {
+        found.iter().for_each(|row| core.usage.tenants.count_stored(&spec.table, Use::Read, row));
+    }
     Ok(found)
 }

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     storage::Keyspace,
+    tenant_usage::Use,
     txn::{locks::LockMode, snapshot::ReadView},
 };
 
@@ -311,6 +312,7 @@ impl Statement<'_> {
         let key = (!table.primary_key.is_empty()).then_some(&new.key);
         self.require_free_in_snapshot(key, &new.entries)?;
         self.put_row(table, &new.key, &new.row, None)?;
+        self.shard.core.usage.tenants.count(table, Use::Write, &new.row);
         new.entries.iter().try_for_each(|entry| self.put_entry(table, entry))
     }
 

@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     storage::Keyspace,
+    tenant_usage::Use,
     txn::{locks::LockMode, snapshot::ReadView},
 };
 
@@ -327,6 +328,7 @@ impl Statement<'_> {
             }
             self.require_free_in_snapshot(is_moved.then_some(&change.new_key), &change.added)?;
             self.put_row(table, &change.new_key, new_row, (!is_moved).then_some(old))?;
+            self.shard.core.usage.tenants.count(table, Use::Write, new_row);
             change.added.iter().try_for_each(|entry| self.put_entry(table, entry))?;
         }
         Ok(())
@@ -366,6 +368,9 @@ impl Statement<'_> {
         let mut returned = Vec::new();
         if table.indexes.is_empty() && !follows && !returning {
             stored.iter().try_for_each(|old| self.delete_row(old))?;
+            stored
+                .iter()
+                .for_each(|old| self.shard.core.usage.tenants.count_stored(table, Use::Write, old));
             return Ok(returned);
         }
         let mut keys = Vec::new();
@@ -384,6 +389,7 @@ impl Statement<'_> {
         self.lock_keys(table.oid, keys, LockMode::Update).await?;
         for (old, row, entries) in removed {
             self.delete_row(&old)?;
+            self.shard.core.usage.tenants.count_stored(table, Use::Write, &old);
             entries.into_iter().try_for_each(|entry| self.delete_entry(table, entry))?;
             if returning {
                 returned.push(self.returned(&row));

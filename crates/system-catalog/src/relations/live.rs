@@ -35,6 +35,9 @@ pub(super) const VIEWS: &[LiveView] = &[
     view("cortex", "indexes", TableOid, |it, rows| {
         collections::indexes(&it.tables, it.source, rows).boxed()
     }),
+    view("cortex", "tenants", Unused, |it, rows| {
+        super::tenants::tenants(it.source, rows).map(Ok).boxed()
+    }),
     view("cortex", "gateways", Unused, |it, rows| cluster::gateways(it.store(), rows).boxed()),
     view("cortex", "nodes", Unused, |it, rows| cluster::nodes(it.store(), rows).boxed()),
     view("cortex", "ttl", Unused, |it, rows| ttl::ttl(it.catalog(), it.store(), rows).boxed()),

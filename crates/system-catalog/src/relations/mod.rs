@@ -88,6 +88,8 @@ mod cluster;
 
 mod citus;
 
+mod tenants;
+
 pub mod replicas;
 
 mod collections;
