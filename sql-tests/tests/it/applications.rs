@@ -9,11 +9,14 @@ use std::{
     ffi::OsStr,
     path::Path,
     process::{Command, Output},
-    sync::atomic::{AtomicU32, Ordering},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
+    thread,
 };
 
-use anyhow::{Result, ensure};
-use cortex_sql_tests::{CortexServer, client::Target, postgres::Postgres, skip};
+use anyhow::{Result, anyhow, ensure};
+use cortex_sql_tests::{
+    ClusterServer, CortexServer, client::Target, patience::await_value, postgres::Postgres, skip,
+};
 
 use crate::{
     clients::{self, client, is_installed},
@@ -149,6 +152,48 @@ fn django() -> Result<()> {
     }
     manage(&server.target, &["migrate", "shop", "zero"])?;
     Ok(())
+}
+
+/// The script then runs the shop's second migration, and all its queries.
+#[test]
+#[ignore = "installs packages"]
+fn django_is_sharded_under_load_and_runs_unchanged() -> Result<()> {
+    let Some(interpreter) = Kit::Python.install()? else { return Ok(()) };
+    let cluster = ClusterServer::start(3, 2)?;
+    let (target, mut client, mut writer) =
+        (cluster.target(1)?, cluster.connect(1)?, cluster.connect(2)?);
+    for shard in 1..=3 {
+        for node in (1..=3).filter(|node| *node != shard) {
+            client.simple(&format!("SELECT cortex.add_replica({shard}, {node})"))?;
+        }
+        client.simple(&format!("SELECT cortex.set_replication({shard}, 'raft')"))?;
+    }
+    let mut first_migration = python(&interpreter, "django_shop/manage.py", &target);
+    first_migration.args(["migrate", "shop", "0001"]);
+    run(first_migration)?;
+    let is_sharded = AtomicBool::new(false);
+    let n_books = thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            let mut n_books = 0;
+            while !is_sharded.load(Ordering::Relaxed) {
+                writer.simple(
+                    "WITH author AS (INSERT INTO shop_author (name) VALUES (gen_random_uuid()) RETURNING id) \
+                     INSERT INTO shop_book (title, kind, price, stock, languages, added, author_id) \
+                     SELECT 'Load', 'p', 1, '1', '{}', now(), id FROM author",
+                )?;
+                n_books += 1;
+            }
+            anyhow::Ok(n_books)
+        });
+        let sharded = await_value(&mut client, "SELECT count(*) > 30 FROM shop_book", "t")
+            .and_then(|()| Ok(client.simple("SELECT cortex.shard_schema('shop_author')")?));
+        is_sharded.store(true, Ordering::Relaxed);
+        sharded.and(load.join().map_err(|_| anyhow!("the writer panicked"))?)
+    })?;
+    let spread = "SELECT sum(rows) FROM cortex.placements WHERE table_name = 'shop_book' HAVING count(*) = 3 AND min(rows) > 0";
+    await_value(&mut client, spread, &n_books.to_string())?;
+    client.simple("TRUNCATE shop_author CASCADE")?;
+    run(python(&interpreter, "django_shop/use_shop.py", &target)).map(drop)
 }
 
 #[test]
