@@ -7,9 +7,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use cortex_sql_tests::{Client, ClusterServer, patience::await_value};
+use cortex_sql_tests::{Client, ClusterServer, CortexServer, patience::await_value};
 
-use crate::locks::value;
+use crate::{
+    backup::{back_up, done, program},
+    locks::value,
+};
 
 const SCHEMA: &str = "
     CREATE TABLE shared (id int PRIMARY KEY) WITH (shard_by = 'reference');
@@ -274,4 +277,49 @@ fn schema_is_sharded_beside_transactions_that_read_and_write() -> Result<()> {
         "SELECT count(*) FROM s.votes JOIN s.posts ON post = id",
         &n_commits.to_string(),
     )
+}
+
+#[test]
+fn backup_under_writes_satisfies_the_constraints() -> Result<()> {
+    let (cluster, [mut client, other, same]) = start()?;
+    let is_done = AtomicBool::new(false);
+    let write = |mut client: Client, first: i32| {
+        for id in (first..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+            let (tenant, old) = (id % 9, id - 3);
+            client.simple(&format!(
+                "INSERT INTO parents VALUES ({id}, {tenant}); INSERT INTO children SELECT generate_series(1, 9), {id}"
+            ))?;
+            client.simple(&format!(
+                "DELETE FROM children WHERE parent = {old}; DELETE FROM parents WHERE id = {old}"
+            ))?;
+        }
+        anyhow::Ok(())
+    };
+    let copies = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
+    thread::scope(|scope| {
+        let writers = [(other, 1_000_000), (same, 2_000_000)]
+            .map(|(it, first)| scope.spawn(move || write(it, first)));
+        let backed_up = await_value(&mut client, "SELECT count(*) > 0 FROM children", "t")
+            .and_then(|()| {
+                copies
+                    .iter()
+                    .try_for_each(|it| back_up(&cluster.target(1)?, &it.path().join("backup")))
+            });
+        is_done.store(true, Ordering::Relaxed);
+        writers
+            .into_iter()
+            .try_for_each(|it| it.join().ok().context("the thread panicked")?)
+            .and(backed_up)
+    })?;
+    for copy in copies {
+        done(program("restore")?.arg(copy.path().join("backup")).arg(copy.path().join("data")))?;
+        let restored = CortexServer::open(copy, 3)?;
+        let mut client = restored.connect()?;
+        let orphans = "SELECT count(*) FROM children WHERE parent NOT IN (SELECT id FROM parents)";
+        ensure!(value(&mut client, orphans)? == "0");
+        for id in value(&mut client, "SELECT id FROM parents WHERE id > 1000")?.split(' ') {
+            ensure!(value(&mut client, &format!("SELECT id FROM parents WHERE id = {id}"))? == id);
+        }
+    }
+    Ok(())
 }
