@@ -15,7 +15,7 @@ use crate::{
         ColumnDescriptor, ForeignKeyDescriptor, IndexDescriptor, IndexMethod, IndexState, Placement,
     },
     ids::Slot,
-    key::{self, KeyOrder, STORAGE_LEN},
+    key::{self, STORAGE_LEN},
 };
 
 /// The first protocol version with these constraints.
@@ -41,7 +41,7 @@ impl Tenant {
         }
         let mut bytes = table.placement_id().0.to_be_bytes().to_vec();
         for at in table.shard_key() {
-            key::encode_datum(&mut bytes, &row[*at], table.columns[*at].ty.ty, KeyOrder::default());
+            key::encode_column(&mut bytes, table, *at, &row[*at]);
         }
         Tenant(bytes.into())
     }

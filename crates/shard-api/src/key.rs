@@ -353,7 +353,12 @@ fn encode_columns<'a>(
     encoded
 }
 
-fn encode_column(out: &mut Vec<u8>, table: &TableDescriptor, position: usize, value: &Datum) {
+pub(crate) fn encode_column(
+    out: &mut Vec<u8>,
+    table: &TableDescriptor,
+    position: usize,
+    value: &Datum,
+) {
     if let Some(column) = table.columns.get(position) {
         encode_datum(out, value, column.ty.ty, KeyOrder::default());
     }
