@@ -107,7 +107,7 @@ async fn on_conflict_updates_once_per_row() {
             assert_eq!(affected, 2);
             assert!(matches!(rows[0][1], Datum::Int4(15)), "{rows:?}");
         }
-        _ => panic!("nobody else is here"),
+        _ => panic!("the write did not complete"),
     }
     // By the index: 20 is taken by row 2.
     let op = upsert(vec![int_row(9, 20)], Arbiter::Index(0));

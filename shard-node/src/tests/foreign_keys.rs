@@ -68,7 +68,7 @@ impl Family {
         };
         match self.shard.write(request).await? {
             WriteOutcome::Done { affected, .. } => Ok(affected),
-            _ => panic!("nobody else is here"),
+            _ => panic!("the write did not complete"),
         }
     }
 
