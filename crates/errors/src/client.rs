@@ -220,6 +220,8 @@ pub struct ErrorFields {
     /// True if the statement was bound to an outdated schema and had no effect, so it may be bound
     /// again.
     pub is_stale: bool,
+    /// True if the statement has changed a shard key, and must be bound again to move the row.
+    pub moves_rows: bool,
     /// The unreachable shard that caused the error, if any.
     pub down: Option<ShardId>,
     /// The shard that temporarily has no leader. Nothing was written there.
@@ -268,6 +270,7 @@ impl PgError {
             data_type: None,
             context: None,
             is_stale: false,
+            moves_rows: false,
             down: None,
             leaderless: None,
             raised: Location::caller(),
@@ -411,7 +414,9 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::InvalidName => SqlState::INVALID_NAME,
         ValueErrorKind::NotInPrerequisiteState => SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
         ValueErrorKind::SequenceExhausted => SqlState::SEQUENCE_LIMIT_EXCEEDED,
-        ValueErrorKind::Unsupported => SqlState::FEATURE_NOT_SUPPORTED,
+        ValueErrorKind::Unsupported | ValueErrorKind::ShardKeyChange => {
+            SqlState::FEATURE_NOT_SUPPORTED
+        }
         ValueErrorKind::TypeMismatch => SqlState::DATATYPE_MISMATCH,
         ValueErrorKind::ShardUnavailable => SqlState::SYSTEM_ERROR,
         ValueErrorKind::Internal => SqlState::INTERNAL_ERROR,
@@ -506,6 +511,7 @@ impl From<ValueError> for PgError {
     #[track_caller]
     fn from(error: ValueError) -> PgError {
         let mut out = PgError::new(value_state(error.kind), error.message);
+        out.moves_rows = error.kind == ValueErrorKind::ShardKeyChange;
         out.detail = error.detail;
         out.hint = error.hint;
         out

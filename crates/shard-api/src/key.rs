@@ -164,11 +164,6 @@ pub fn shard_of_row(table: &TableDescriptor, row: &[Datum]) -> ShardId {
     }
 }
 
-/// The start of the message of `check_same_shard_key`. A gateway recognizes it, and repeats the
-/// statement in a form that moves the row.
-#[doc(hidden)]
-pub const SHARD_KEY_CHANGE: &str = "cannot change shard key column";
-
 /// Returns the position of a shard key column that an update changes.
 #[doc(hidden)]
 pub fn changed_shard_key(table: &TableDescriptor, old: &[Datum], new: &[Datum]) -> Option<usize> {
@@ -188,8 +183,10 @@ pub fn check_same_shard_key(
 ) -> Result<(), ValueError> {
     let Some(at) = changed_shard_key(table, old, new) else { return Ok(()) };
     let (column, table) = (&table.columns[at].name, &table.name);
-    let message = format!("{SHARD_KEY_CHANGE} \"{column}\" of table \"{table}\"");
-    Err(ValueError::new(ValueErrorKind::Unsupported, message)
+    let message = format!("cannot change shard key column \"{column}\" of table \"{table}\"");
+    let kind = ValueErrorKind::ShardKeyChange
+        .or_before(crate::cross_shard::SINCE, ValueErrorKind::Unsupported);
+    Err(ValueError::new(kind, message)
         .with_hint("Upgrade the whole cluster, or delete the row and insert it again."))
 }
 

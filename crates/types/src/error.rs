@@ -156,6 +156,8 @@ pub enum ValueErrorKind {
     ZeroLengthString,
     /// SQLSTATE XX001. Since protocol version 14.
     DataCorrupted,
+    /// SQLSTATE 0A000: an update by key would change the shard key. Since protocol version 14.
+    ShardKeyChange,
 }
 
 impl ValueErrorKind {

@@ -76,7 +76,7 @@ use crate::{
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
     routines,
-    session::{Session, privileges::hide_values, scope::moves_rows},
+    session::{Session, privileges::hide_values},
     settings::PlanCache,
     transaction::{
         Block,
@@ -597,7 +597,7 @@ impl Session {
         autocommit: bool,
     ) -> Result<Execution, PgError> {
         match self.run_bound(prepared, plan, parameters.clone(), autocommit).await {
-            Err(error) if error.is_stale && moves_rows(&error) => {
+            Err(error) if error.is_stale && error.moves_rows => {
                 Box::pin(self.run_moving_rows(prepared, plan, parameters)).await
             }
             done => done,
@@ -620,7 +620,7 @@ impl Session {
         let mut plan = PreparedPlan::of(&bound)?.clone();
         plan.access.code.moves_rows = true;
         self.run_bound(&bound, &plan, parameters, false).await.map_err(|mut error| {
-            error.is_stale &= !moves_rows(&error);
+            error.is_stale &= !error.moves_rows;
             error
         })
     }

@@ -8,8 +8,7 @@ use cortex_cluster::{clock::now_micros, standby_names::Standbys};
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::CommitShield;
 use cortex_shard_api::{
-    ShardError, ShardId, client::RequestContext, cross_shard, key,
-    value::check_settings::CheckSettings, version::is_spoken_by_all,
+    ShardError, ShardId, client::RequestContext, value::check_settings::CheckSettings,
 };
 use cortex_system_catalog::monitoring::activity::ActivityHandle;
 use parking_lot::Mutex;
@@ -160,16 +159,9 @@ pub(crate) fn lock_error(
     }
 }
 
-/// True if a statement has changed a shard key, and must be bound again to move the row.
-pub(crate) fn moves_rows(error: &PgError) -> bool {
-    error.code == SqlState::FEATURE_NOT_SUPPORTED
-        && error.message.starts_with(key::SHARD_KEY_CHANGE)
-        && is_spoken_by_all(cross_shard::SINCE)
-}
-
-/// Makes such a statement undo its attempt, as after a schema change.
+/// Makes a statement that has changed a shard key undo its attempt, as after a schema change.
 pub(crate) fn with_move_retry(error: PgError) -> PgError {
-    if moves_rows(&error) { error.stale() } else { error }
+    if error.moves_rows { error.stale() } else { error }
 }
 
 /// Returns the 0A000 error of `cortex.multi_shard_writes = 'strict'`.
