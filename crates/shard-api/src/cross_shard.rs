@@ -301,23 +301,11 @@ pub fn directory(table: &TableDescriptor, position: usize) -> Option<TableDescri
         added_in: 1,
         missing: Datum::Null,
     };
+    let placement = Placement::Hash { key: vec![0], map: map.clone() };
     Some(TableDescriptor {
-        oid: index.oid,
-        schema: table.schema.clone(),
-        name: index.name.clone(),
-        storage: index.storage,
-        version: 1,
         columns: vec![column("key"), column("slots")],
         primary_key: vec![0],
-        primary_key_name: None,
-        placement: Placement::Hash { key: vec![0], map: map.clone() },
-        placement_epoch: 0,
-        indexes: Vec::new(),
-        checks: Vec::new(),
-        foreign_keys: Vec::new(),
-        referenced_by: Vec::new(),
-        ttl: None,
-        generated: Vec::new(),
         omits_slot: true,
+        ..TableDescriptor::empty(index.oid, (&table.schema, &index.name), index.storage, placement)
     })
 }

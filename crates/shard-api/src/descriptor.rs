@@ -418,6 +418,35 @@ impl TableDescriptor {
     /// First protocol version with `omits_slot`.
     pub const OMITS_SLOT_SINCE: u32 = 14;
 
+    /// Returns the first version of a table without columns.
+    #[doc(hidden)]
+    pub fn empty(
+        oid: Oid,
+        (schema, name): (&str, &str),
+        storage: StorageId,
+        placement: Placement,
+    ) -> TableDescriptor {
+        TableDescriptor {
+            oid,
+            schema: schema.to_owned(),
+            name: name.to_owned(),
+            storage,
+            version: 1,
+            columns: Vec::new(),
+            primary_key: Vec::new(),
+            primary_key_name: None,
+            placement,
+            placement_epoch: 0,
+            indexes: Vec::new(),
+            checks: Vec::new(),
+            foreign_keys: Vec::new(),
+            referenced_by: Vec::new(),
+            ttl: None,
+            generated: Vec::new(),
+            omits_slot: false,
+        }
+    }
+
     /// True if each row key begins with its slot.
     pub fn has_slot(&self) -> bool {
         matches!(self.placement, Placement::Hash { .. }) && !self.omits_slot

@@ -22,27 +22,13 @@ fn table(placement: Placement, primary_key: Vec<usize>) -> TableDescriptor {
         missing: Datum::Null,
     };
     TableDescriptor {
-        oid: Oid(16384),
-        schema: "public".into(),
-        name: "t".into(),
-        storage: StorageId(7),
-        version: 1,
         columns: vec![
             column("id", SqlType::Int8),
             column("name", SqlType::Text),
             column("n", SqlType::Int4),
         ],
         primary_key,
-        primary_key_name: None,
-        placement,
-        placement_epoch: 0,
-        omits_slot: false,
-        indexes: Vec::new(),
-        checks: Vec::new(),
-        foreign_keys: Vec::new(),
-        referenced_by: Vec::new(),
-        ttl: None,
-        generated: Vec::new(),
+        ..TableDescriptor::empty(Oid(16384), ("public", "t"), StorageId(7), placement)
     }
 }
 

@@ -28,23 +28,13 @@ fn column(name: &str, ty: SqlType, added_in: u32) -> ColumnDescriptor {
 
 fn table(types: &[SqlType]) -> TableDescriptor {
     TableDescriptor {
-        oid: Oid(16384),
-        schema: "public".into(),
-        name: "t".into(),
-        storage: StorageId(7),
-        version: 1,
         columns: types.iter().map(|ty| column(ty.catalog_name(), *ty, 1)).collect(),
-        primary_key: Vec::new(),
-        primary_key_name: None,
-        placement: Placement::Home(ShardId(1)),
-        placement_epoch: 0,
-        omits_slot: false,
-        indexes: Vec::new(),
-        checks: Vec::new(),
-        foreign_keys: Vec::new(),
-        referenced_by: Vec::new(),
-        ttl: None,
-        generated: Vec::new(),
+        ..TableDescriptor::empty(
+            Oid(16384),
+            ("public", "t"),
+            StorageId(7),
+            Placement::Home(ShardId(1)),
+        )
     }
 }
 
