@@ -19,12 +19,11 @@ use cortex_shard_api::{
     key::{self, STORAGE_LEN},
     row::{self, apart::SkippedColumns},
 };
-use futures::future::try_join_all;
 use parking_lot::Mutex;
 
 use super::{
     order::Place,
-    prober::{Prober, check_length, without_outcome},
+    prober::{Prober, ask_by_shard, without_outcome},
 };
 use crate::write::{RETRIES_MAX, concurrent_update};
 
@@ -137,17 +136,9 @@ impl Directory {
         })
     }
 
-    /// Groups positions by the shard that has the entry of their key.
-    fn by_shard<'k>(
-        &self,
-        keys: impl Iterator<Item = (usize, &'k Key)>,
-    ) -> BTreeMap<ShardId, Vec<usize>> {
-        let mut groups: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
-        for (at, key) in keys {
-            let shard = key::shard_of_row(&self.entries, &Directory::row(key, &[]));
-            groups.entry(shard).or_default().push(at);
-        }
-        groups
+    /// Returns the shard that has the entry of a key.
+    fn shard_of(&self, key: &Key) -> ShardId {
+        key::shard_of_row(&self.entries, &Directory::row(key, &[]))
     }
 
     pub(super) async fn read(
@@ -155,24 +146,21 @@ impl Directory {
         prober: &Prober,
         keys: &[Key],
     ) -> Result<Vec<Option<Entry>>, PgError> {
-        let groups = self.by_shard(keys.iter().enumerate());
-        let mut requests = Vec::new();
-        for (shard, positions) in &groups {
+        let get = |shard, positions: &[usize]| {
             let row_key =
                 |at: &usize| key::row_key(&self.entries, &Directory::row(&keys[*at], &[]), None);
-            let keys = positions.iter().map(row_key).collect::<Result<_, _>>()?;
-            let (client, context) = (prober.client(*shard)?, prober.context(*shard));
-            let request = GetRequest { context, table: self.entries.clone(), keys };
-            requests.push(async move { client.get(request).await });
-        }
-        let mut entries = Vec::from_iter(keys.iter().map(|_| None));
-        for (positions, rows) in groups.values().zip(try_join_all(requests).await?) {
-            check_length(&rows, positions.len())?;
-            for (at, row) in positions.iter().zip(rows) {
-                entries[*at] = row.map(|row| self.decode(row)).transpose()?;
+            let keys: Result<Vec<Key>, _> = positions.iter().map(row_key).collect();
+            async move {
+                let request = GetRequest {
+                    context: prober.context(shard),
+                    table: self.entries.clone(),
+                    keys: keys?,
+                };
+                Ok(prober.client(shard)?.get(request).await?)
             }
-        }
-        Ok(entries)
+        };
+        let rows = ask_by_shard(keys.iter().map(|key| self.shard_of(key)), get).await?;
+        rows.into_iter().map(|row| row.map(|row| self.decode(row)).transpose()).collect()
     }
 
     /// Returns for each key the shards that may have its row.
@@ -269,22 +257,15 @@ impl Directory {
         claims: &[(ShardId, Claim)],
         pending: Vec<usize>,
     ) -> Result<Vec<usize>, PgError> {
-        let groups = self.by_shard(pending.into_iter().map(|at| (at, &claims[at].1.key)));
-        let mut requests = Vec::new();
-        for (shard, positions) in &groups {
-            let row = |at: &usize| Directory::row(&claims[*at].1.key, &[claims[*at].1.slot]);
-            let (rows, on_conflict) =
-                (positions.iter().map(row).collect(), OnConflict::DoNothing { arbiter: None });
-            requests.push(self.write(prober, *shard, WriteOp::Insert { rows, on_conflict }));
-        }
-        let mut skipped = Vec::new();
-        for (positions, rows) in groups.values().zip(try_join_all(requests).await?) {
-            let rows = rows.unwrap_or_default();
-            check_length(&rows, positions.len())?;
-            skipped.extend(positions.iter().zip(rows).filter(|it| it.1.is_empty()).map(|it| *it.0));
-        }
-        skipped.sort_unstable();
-        Ok(skipped)
+        let insert = |shard, positions: &[usize]| {
+            let claims = positions.iter().map(|at| &claims[pending[*at]].1);
+            let rows = claims.map(|it| Directory::row(&it.key, &[it.slot])).collect();
+            let op = WriteOp::Insert { rows, on_conflict: OnConflict::DoNothing { arbiter: None } };
+            async move { Ok(self.write(prober, shard, op).await?.unwrap_or_default()) }
+        };
+        let rows = ask_by_shard(pending.iter().map(|at| self.shard_of(&claims[*at].1.key)), insert)
+            .await?;
+        Ok(pending.iter().zip(rows).filter(|it| it.1.is_empty()).map(|it| *it.0).collect())
     }
 
     /// Probes the other shards that the entries name.
@@ -317,11 +298,11 @@ impl Directory {
         claims: &[(ShardId, Claim)],
         existing: &BTreeMap<usize, Entry>,
     ) -> Result<Vec<usize>, PgError> {
-        let groups = self.by_shard(existing.iter().map(|(at, entry)| (*at, &entry.key)));
-        let mut requests = Vec::new();
-        for (shard, positions) in &groups {
+        let existing = Vec::from_iter(existing);
+        let replace = |shard, positions: &[usize]| {
             let replaced = |at: &usize| {
-                let (entry, (own_shard, claim)) = (&existing[at], &claims[*at]);
+                let (at, entry) = existing[*at];
+                let (own_shard, claim) = &claims[*at];
                 // A rollback restores the rows that the transaction has deleted.
                 let may_return = |slot: &Slot| {
                     let owner = self.owner(*slot);
@@ -333,14 +314,11 @@ impl Directory {
                 )
             };
             let op = Directory::replacement(&Vec::from_iter(positions.iter().map(replaced)));
-            requests.push(self.write(prober, *shard, op));
-        }
-        let outcomes = try_join_all(requests).await?;
-        Ok(groups
-            .into_values()
-            .zip(outcomes)
-            .filter(|it| it.1.is_none())
-            .flat_map(|it| it.0)
-            .collect())
+            let n_entries = positions.len();
+            async move { Ok(vec![self.write(prober, shard, op).await?.is_none(); n_entries]) }
+        };
+        let have_changed =
+            ask_by_shard(existing.iter().map(|it| self.shard_of(&it.1.key)), replace).await?;
+        Ok(existing.iter().zip(have_changed).filter(|it| it.1).map(|it| *it.0.0).collect())
     }
 }

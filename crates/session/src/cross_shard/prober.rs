@@ -75,17 +75,9 @@ impl Prober {
         table: &Arc<TableDescriptor>,
         probes: impl IntoIterator<Item = (ShardId, Probe)>,
     ) -> Result<Vec<Vec<Probed>>, PgError> {
-        let mut requests = Vec::new();
-        for (shard, probe) in probes {
-            let (client, context) = (self.client(shard)?, self.context(shard));
-            let request = ProbeRequest { context, waiter: self.txn, table: table.clone(), probe };
-            requests.push(async move { client.probe(request).await.map_err(without_outcome) });
-        }
-        tokio::select! {
-            biased;
-            answers = try_join_all(requests) => answers,
-            deadlock = self.await_deadlock() => Err(deadlock),
-        }
+        let requests =
+            Vec::from_iter(probes.into_iter().map(|(shard, probe)| self.send(table, shard, probe)));
+        self.unless_deadlocked(try_join_all(requests)).await
     }
 
     /// Looks for each key on its shard. Returns the results in the same order.
@@ -95,19 +87,37 @@ impl Prober {
         wanted: &[(ShardId, Key)],
         (lock, waits): (RowLock, bool),
     ) -> Result<Vec<Probed>, PgError> {
-        let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
-        wanted.iter().enumerate().for_each(|(at, it)| by_shard.entry(it.0).or_default().push(at));
-        let mut probes = Vec::new();
-        for (shard, positions) in &by_shard {
+        let probe = |shard, positions: &[usize]| {
             let keys = positions.iter().map(|at| wanted[*at].1.clone()).collect();
-            probes.push((*shard, Probe::Rows { index, keys, lock, waits }));
+            self.send(table, shard, Probe::Rows { index, keys, lock, waits })
+        };
+        self.unless_deadlocked(ask_by_shard(wanted.iter().map(|it| it.0), probe)).await
+    }
+
+    async fn send(
+        &self,
+        table: &Arc<TableDescriptor>,
+        shard: ShardId,
+        probe: Probe,
+    ) -> Result<Vec<Probed>, PgError> {
+        let request = ProbeRequest {
+            context: self.context(shard),
+            waiter: self.txn,
+            table: table.clone(),
+            probe,
+        };
+        self.client(shard)?.probe(request).await.map_err(without_outcome)
+    }
+
+    async fn unless_deadlocked<T>(
+        &self,
+        answer: impl Future<Output = Result<T, PgError>>,
+    ) -> Result<T, PgError> {
+        tokio::select! {
+            biased;
+            answer = answer => answer,
+            deadlock = self.await_deadlock() => Err(deadlock),
         }
-        let mut found = vec![Probed::default(); wanted.len()];
-        for (positions, answers) in by_shard.values().zip(self.probe(table, probes).await?) {
-            check_length(&answers, positions.len())?;
-            positions.iter().zip(answers).for_each(|(at, answer)| found[*at] = answer);
-        }
-        Ok(found)
     }
 
     /// Returns once the transaction is part of a cycle of waits that no single shard sees.
@@ -149,6 +159,28 @@ pub(super) fn without_outcome(error: ShardError) -> PgError {
             ShardError::Unavailable { shard, reason }.into()
         }
         error => error.into(),
+    }
+}
+
+/// Sends one request to each shard, with the positions of its items. `shards` has the shard of each
+/// item. Returns the answers in the order of the items.
+pub(super) fn ask_by_shard<T, F: Future<Output = Result<Vec<T>, PgError>>>(
+    shards: impl Iterator<Item = ShardId>,
+    ask: impl Fn(ShardId, &[usize]) -> F,
+) -> impl Future<Output = Result<Vec<T>, PgError>> {
+    let mut groups: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+    shards.enumerate().for_each(|(at, shard)| groups.entry(shard).or_default().push(at));
+    let requests = try_join_all(Vec::from_iter(
+        groups.iter().map(|(shard, positions)| ask(*shard, positions)),
+    ));
+    async move {
+        let mut all = Vec::new();
+        for (positions, answers) in groups.into_values().zip(requests.await?) {
+            check_length(&answers, positions.len())?;
+            all.extend(positions.into_iter().zip(answers));
+        }
+        all.sort_by_key(|it| it.0);
+        Ok(all.into_iter().map(|it| it.1).collect())
     }
 }
 

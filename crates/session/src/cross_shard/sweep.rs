@@ -58,10 +58,10 @@ pub(crate) async fn sweep_table(
 ) -> Result<(), PgError> {
     let base = RequestContext { statement_micros: now_micros(), ..RequestContext::default() };
     let prober = Prober::new(store.clone(), base, (txn, BTreeSet::new()));
+    let n_rows = if garbage_min > 0 { count(&prober, table, table.storage).await? } else { 0 };
     for position in Vec::from_iter(table.global_indexes()) {
         if garbage_min > 0 {
             // The count of an index includes its directory, so it has two keys for each row.
-            let n_rows = count(&prober, table, table.storage).await?;
             let n_keys = count(&prober, table, table.indexes[position].storage).await?;
             if n_keys < 2 * n_rows + n_rows / 4 + garbage_min {
                 continue;
