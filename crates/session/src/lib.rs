@@ -68,7 +68,7 @@
 //!   - `crates/cluster/src/followers.rs`
 //! - **Administration**: functions that change the cluster, each called as its own statement.
 //!   - `crates/session/src/administration/`
-//!   - `crates/system-catalog/src/administration.rs`
+//!   - `crates/system-catalog/src/administration/`
 
 pub mod session;
 

@@ -14,6 +14,8 @@ pub mod access;
 
 pub mod cursor;
 
+mod alter;
+
 mod type_name;
 
 mod parse;
@@ -41,6 +43,7 @@ mod parse_routine;
 mod parse_trigger;
 pub mod routine;
 
+pub use alter::{AlterAction, AlterTable, ColumnReference, Triggers};
 pub use parse::{is_ddl, parse_ddl, unknown_parameter};
 pub use parse_index::pattern_types;
 
@@ -682,147 +685,6 @@ pub struct Drop {
     pub cascade: bool,
     /// True for DROP INDEX CONCURRENTLY.
     pub concurrently: bool,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct AlterTable {
-    /// The word after ALTER. Each kind has its own errors.
-    pub kind: ObjectKind,
-    pub name: QualifiedName,
-    pub if_exists: bool,
-    pub actions: Vec<AlterAction>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum AlterAction {
-    AddColumn {
-        column: Box<ColumnDefinition>,
-        if_not_exists: bool,
-    },
-    DropColumn {
-        name: String,
-        if_exists: bool,
-        cascade: bool,
-    },
-    RenameColumn {
-        name: String,
-        to: String,
-    },
-    RenameTo(String),
-    RenameConstraint {
-        name: String,
-        to: String,
-    },
-    SetDefault {
-        column: String,
-        default: Option<SourceExpr>,
-    },
-    SetNotNull {
-        column: String,
-        not_null: bool,
-    },
-    SetType {
-        column: String,
-        ty: TypeMod,
-        /// As in `ColumnDefinition`.
-        named_type: Option<NamedType>,
-        collation: Option<Collation>,
-        using: Option<SourceExpr>,
-    },
-    /// SET STORAGE and SET COMPRESSION, which only raise a notice.
-    SetStorage {
-        column: String,
-    },
-    SetStatistics {
-        column: ColumnReference,
-        target: i64,
-    },
-    /// SET and RESET of `n_distinct`, which only raise a notice.
-    SetDistinct {
-        column: String,
-    },
-    /// SET LOGGED, or SET UNLOGGED for `false`.
-    SetLogged(bool),
-    AddIdentity {
-        column: String,
-        identity: Identity,
-        options: SequenceOptions,
-    },
-    /// SET GENERATED, and sequence options by `SET INCREMENT ...`, RESTART.
-    SetIdentity {
-        column: String,
-        identity: Option<Identity>,
-        options: SequenceOptions,
-    },
-    DropIdentity {
-        column: String,
-        if_exists: bool,
-    },
-    /// A generated column becomes an ordinary one.
-    DropExpression {
-        column: String,
-        if_exists: bool,
-    },
-    AddConstraint {
-        constraint: ConstraintDefinition,
-    },
-    /// A check or a foreign key that is NOT VALID.
-    AddNotValid {
-        constraint: ConstraintDefinition,
-    },
-    /// ENABLE or DISABLE ROW LEVEL SECURITY.
-    SetRowSecurity(bool),
-    /// FORCE or NO FORCE ROW LEVEL SECURITY.
-    ForceRowSecurity(bool),
-    /// An action that changes no table, such as SET WITHOUT OIDS.
-    AlreadySo,
-    DropConstraint {
-        name: String,
-        if_exists: bool,
-        cascade: bool,
-    },
-    ValidateConstraint {
-        name: String,
-    },
-    /// ENABLE and DISABLE TRIGGER.
-    SetTriggers {
-        which: Triggers,
-        enabled: bool,
-    },
-    /// ENABLE ALWAYS TRIGGER or ENABLE REPLICA TRIGGER.
-    SetTriggerMode {
-        name: String,
-        mode: routine::TriggerMode,
-    },
-    /// `None`: NOT DEFERRABLE.
-    AlterConstraint {
-        name: String,
-        deferral: Option<Deferral>,
-    },
-    OwnerTo(String),
-    SetSchema(String),
-    SetOptions(Vec<(String, String)>),
-    /// `undistribute_table`: SET (shard_by = 'none') for the table and all tables connected to it
-    /// by foreign keys.
-    BringFamilyHome,
-    ResetOptions(Vec<String>),
-}
-
-/// A column of a table or an index.
-#[derive(Clone, Debug, PartialEq)]
-pub enum ColumnReference {
-    Name(String),
-    /// Counted from 1.
-    Number(i64),
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum Triggers {
-    /// All triggers, including foreign key checks.
-    All,
-    /// User triggers, which CortexDB does not have.
-    User,
-    Named(String),
 }
 
 #[derive(Clone, Debug, PartialEq)]
