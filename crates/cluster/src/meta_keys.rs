@@ -20,6 +20,9 @@ pub(crate) const HANDED_OVER: [u8; 2] = [PREFIX, 4];
 /// The prefix of the partial commits, which the transaction ID follows.
 pub(crate) const PARTIAL_COMMITS: [u8; 2] = [PREFIX, 5];
 
+/// The prefix of the online changes of placements, which their ID follows.
+pub(crate) const PLACEMENT_CHANGES: [u8; 2] = [PREFIX, 6];
+
 /// Limit on the attempts of a guarded write. Each conflict is another process's success.
 pub(crate) const TRIES_MAX: usize = 10;
 

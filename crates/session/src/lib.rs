@@ -28,6 +28,11 @@
 //!   - `crates/session/src/ddl/convert_indexes.rs`
 //!   - `planner/ddl/src/hidden_indexes.rs`
 //!   - `shard-node/src/write/fill.rs`
+//! - **Online changes of placement**: a copy that follows the log, and a short cutover
+//!   (docs/adr/0047).
+//!   - `crates/session/src/ddl/online_placement/`
+//!   - `crates/cluster/src/catalog/placement_changes.rs`
+//!   - `planner/ddl/src/place.rs`
 //! - **Commands**: the number, the snapshot and the retry of a statement that contains other
 //!   statements (docs/adr/0029).
 //!   - `crates/session/src/command/`

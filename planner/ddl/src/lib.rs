@@ -27,7 +27,7 @@ use cortex_shard_api::{
     client::{SequenceSpec, SequenceState},
     ids::ShardId,
 };
-use cortex_sql_parser::ddl::{DdlCommand, ObjectKind, QualifiedName};
+use cortex_sql_parser::ddl::{DdlCommand, ObjectKind, Place, QualifiedName};
 use sqlparser::ast::{Expr, Query};
 
 /// CREATE TABLE.
@@ -47,6 +47,9 @@ mod foreign_key_types;
 
 /// Table placement.
 mod placement;
+
+/// Placements of several tables at once.
+mod place;
 
 /// Constraints across shards.
 mod cross_shard;
@@ -157,6 +160,7 @@ pub use cortex_query_planner::catalog::vector_classes::{
 };
 pub use create_table::table_for_query;
 pub use hidden_indexes::{can_omit_slot, needs_conversion};
+pub use place::{moved_tables, with_storages};
 pub use sequence::{check_counter, nextval_sequence};
 pub use vector_index::columns_of_index;
 pub use view::derived_collations;
@@ -380,6 +384,9 @@ pub fn plan(
     ddl.follow_domains(catalog)?;
     // These steps can rewrite tables, which then need no index in key order.
     ddl.drop_obsolete_indexes(catalog);
+    if let DdlCommand::Place(Place { filled: Some(filled), .. }) = command {
+        ddl.adopt_storages(catalog, filled);
+    }
     ddl.follow_privileges(catalog);
     ddl.lock_across_shards(catalog);
     ddl.authorize_result(command, catalog)?;
@@ -414,6 +421,7 @@ impl<'a> Ddl<'a> {
                 self.refresh(name, *with_data, *concurrently)
             }
             DdlCommand::ConvertIndexes { name, step } => self.convert_indexes(name, step),
+            DdlCommand::Place(command) => self.place_tables(command),
             DdlCommand::Undrop(command) => self.undrop(command),
             DdlCommand::CreateView(view) => self.create_view(view),
             DdlCommand::CreateSequence { name, if_not_exists, options } => {

@@ -14,7 +14,7 @@ use cortex_functions::session::EvalContext;
 use cortex_shard_api::{
     ShardError, TableDescriptor,
     client::Row,
-    moves::{ApplyMoving, MovedRow},
+    moves::{ApplyMoving, MovePosition, MovedRow},
     row,
 };
 use tokio::sync::oneshot;
@@ -64,7 +64,7 @@ pub(crate) async fn apply(shard: &Shard, request: ApplyMoving) -> Result<(), Sha
         state.moving = Some(step);
     }
     // Changes from the log are small, and writers may be waiting for them.
-    let in_bulk = request.page.is_some();
+    let in_bulk = request.page.is_some() || matches!(request.to, MovePosition::Copying { .. });
     let tables: Vec<_> = request.tables.iter().map(|part| part.table.clone()).collect();
     let (built, to_build) = (txn.clone(), core.clone());
     let build = move || build(&to_build, &built, &ranges, request);

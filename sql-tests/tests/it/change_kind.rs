@@ -1,5 +1,5 @@
 //! Tests of changing a table's kind during reads and writes. Readers see the complete old or new
-//! table, and writers wait. A cancel, timeout or crash leaves the table unchanged.
+//! table. A cancel or timeout leaves the table unchanged, and a restart resumes the change.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, Ordering},

@@ -64,6 +64,15 @@ fn constraints_across_shards_hold_under_faults() -> Result<()> {
 }
 
 #[test]
+fn placements_change_under_faults() -> Result<()> {
+    async fn alone() -> Result<()> {
+        let workload = Box::<workloads::placements::Placements>::default();
+        scenario::run_workloads(vec![workload], async |_| Ok(())).await
+    }
+    check(alone, &seeds(0..3)?)
+}
+
+#[test]
 fn nodes_are_replaced_under_faults() -> Result<()> {
     check_on(Layout::Nodes, nodes::under_faults, &seeds(FIXED_SEEDS)?)
 }

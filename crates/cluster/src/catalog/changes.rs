@@ -1,13 +1,16 @@
 //! Tracks schema changes that move a table's rows, for the view `cortex.table_changes`.
 //!
 //! An entry exists from when the change starts waiting for the table until its transaction ends or
-//! the change fails. Entries are local to this gateway. They only affect how long other
-//! transactions wait for the table (`TableLocks`).
+//! the change fails. Such entries are local to this gateway. They only affect how long other
+//! transactions wait for the table (`TableLocks`). Online changes appear on all gateways.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use cortex_shard_api::{Oid, TableDescriptor, TxnId, descriptor::Placement};
+use cortex_catalog::Catalog;
+use cortex_shard_api::{MoveId, Oid, TableDescriptor, TxnId, descriptor::Placement};
 use parking_lot::{Mutex, MutexGuard};
+
+use super::placement_changes::{PlacementChange, TableCopy};
 
 /// The current phase of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +21,8 @@ pub enum Phase {
     Copying,
     /// All rows are copied. The switch happens at commit.
     Copied,
+    /// An online change has copied the rows, and now copies the writes since then.
+    Following,
 }
 
 impl Phase {
@@ -27,6 +32,7 @@ impl Phase {
             Phase::Waiting => "waiting for writers",
             Phase::Copying => "copying rows",
             Phase::Copied => "waiting for commit",
+            Phase::Following => "following the log",
         }
     }
 }
@@ -58,6 +64,64 @@ pub struct TableChanges(Mutex<State>);
 struct State {
     next: u64,
     changes: BTreeMap<u64, TableChange>,
+    /// The online changes that this gateway runs.
+    running: BTreeMap<MoveId, Vec<Shown>>,
+    /// The other online changes, as of the last read of their records.
+    stored: BTreeMap<MoveId, Vec<Shown>>,
+}
+
+/// An entry with the error that its change is retrying.
+type Shown = (TableChange, Option<String>);
+
+/// `phase` applies to the tables whose rows are all copied.
+fn entries(catalog: &Catalog, change: &PlacementChange, phase: Phase) -> Vec<Shown> {
+    let entry = |copy: &TableCopy| {
+        let table = &catalog.tables.get(&copy.table)?.descriptor;
+        let entry = TableChange {
+            txn: TxnId(0),
+            process_id: change.process_id,
+            schema: table.schema.clone(),
+            table: table.name.clone(),
+            oid: table.oid,
+            from: kind_of(table),
+            to: copy.kind.clone(),
+            phase: if copy.rest.is_empty() { phase } else { Phase::Copying },
+            rows_done: copy.rows_done,
+            rows_total: Some(copy.rows_total),
+            started_micros: change.started_micros,
+        };
+        Some((entry, change.error.clone()))
+    };
+    change.tables.iter().filter_map(entry).collect()
+}
+
+/// Handle of an online change that this gateway runs. Dropping it removes the entries.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct OnlineHandle {
+    changes: Arc<TableChanges>,
+    id: MoveId,
+}
+
+impl OnlineHandle {
+    /// `phase` applies to the tables whose rows are all copied.
+    pub fn show(&self, catalog: &Catalog, change: &PlacementChange, phase: Phase) {
+        self.changes.state().running.insert(self.id, entries(catalog, change, phase));
+    }
+
+    pub fn copied_rows(&self, table: Oid, rows_done: u64) {
+        let mut state = self.changes.state();
+        let entries = state.running.get_mut(&self.id).into_iter().flatten();
+        entries.filter(|it| it.0.oid == table).for_each(|it| it.0.rows_done = rows_done);
+    }
+}
+
+impl Drop for OnlineHandle {
+    fn drop(&mut self) {
+        let mut state = self.changes.state();
+        state.running.remove(&self.id);
+        state.stored.remove(&self.id);
+    }
 }
 
 impl TableChanges {
@@ -67,6 +131,30 @@ impl TableChanges {
 
     pub fn list(&self) -> Vec<TableChange> {
         self.state().changes.values().cloned().collect()
+    }
+
+    /// Returns the entries of `list` and those of online changes.
+    #[doc(hidden)]
+    pub fn list_all(&self) -> Vec<Shown> {
+        let state = self.state();
+        let stored = state.stored.iter().filter(|it| !state.running.contains_key(it.0));
+        let online = state.running.iter().chain(stored).flat_map(|it| it.1).cloned();
+        state.changes.values().map(|it| (it.clone(), None)).chain(online).collect()
+    }
+
+    #[doc(hidden)]
+    pub fn begin_online(self: &Arc<Self>, id: MoveId) -> OnlineHandle {
+        OnlineHandle { changes: self.clone(), id }
+    }
+
+    #[doc(hidden)]
+    pub fn show_stored<'c>(
+        &self,
+        catalog: &Catalog,
+        changes: impl Iterator<Item = &'c PlacementChange>,
+    ) {
+        self.state().stored =
+            changes.map(|it| (it.id, entries(catalog, it, Phase::Following))).collect();
     }
 
     /// Returns true if the transaction is copying rows. Waits for its tables then have no default

@@ -58,9 +58,20 @@ impl CatalogStore {
         next: &Catalog,
         intents: &[cortex_catalog::format::Intent],
     ) -> Result<Arc<Catalog>, PgError> {
+        self.publish_view_with(base, next, intents.iter().map(|it| it.delete()).collect()).await
+    }
+
+    /// Like `publish_view`, and atomically writes other entries of the meta shard.
+    #[doc(hidden)]
+    pub async fn publish_view_with(
+        &self,
+        base: &Catalog,
+        next: &Catalog,
+        others: Vec<cortex_shard_api::client::MetaWrite>,
+    ) -> Result<Arc<Catalog>, PgError> {
         match self.merge_view(base, next)? {
-            Some((whole, merged)) => self.publish(&whole, &merged, intents).await,
-            None => self.publish(base, next, intents).await,
+            Some((whole, merged)) => self.publish_with(&whole, &merged, others).await,
+            None => self.publish_with(base, next, others).await,
         }
     }
 

@@ -28,6 +28,9 @@ pub(crate) mod head;
 
 pub mod pending;
 
+#[doc(hidden)]
+pub mod placement_changes;
+
 mod rescue;
 
 pub(crate) mod mirror;

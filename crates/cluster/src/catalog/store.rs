@@ -34,6 +34,7 @@ use super::{
     dropped_fences, expiring,
     head::{Head, LOCKS_SINCE},
     mirror, objects, pending,
+    placement_changes::PlacementChange,
     storage_hold::StorageHold,
 };
 use crate::{
@@ -180,7 +181,7 @@ impl CatalogStore {
             return Ok(store);
         }
         // A schema change under way elsewhere may take long; nothing depends on the clean-up.
-        let is_tidy = match store.tidy(Duration::ZERO).await {
+        let is_tidy = match store.tidy(Duration::ZERO, true).await {
             Err(error) if is_failover(&error) => false,
             is_tidy => is_tidy?,
         };
@@ -188,7 +189,7 @@ impl CatalogStore {
             let store = Arc::downgrade(&store);
             tokio::spawn(async move {
                 let Some(store) = store.upgrade() else { return };
-                if let Err(error) = store.tidy(TIDY_WAIT).await {
+                if let Err(error) = store.tidy(TIDY_WAIT, false).await {
                     tracing::warn!(%error, "postponed storage clean-up to the next start");
                 }
             });
@@ -599,8 +600,26 @@ impl CatalogStore {
         Ok(meta_keys::delete(&*self.meta, &meta_keys::STORAGE_HOLD).await?)
     }
 
+    /// Deletes unreferenced storage in the background, once no schema change is under way.
+    #[doc(hidden)]
+    pub fn collect_soon(self: &Arc<CatalogStore>) {
+        let store = Arc::downgrade(self);
+        tokio::spawn(async move {
+            let mut pause = PAUSE;
+            // A wait for the lock would block later schema changes.
+            while let Some(store) = store.upgrade()
+                && !matches!(store.tidy(Duration::ZERO, false).await, Ok(true))
+            {
+                drop(store);
+                tokio::time::sleep(pause).await;
+                pause = TIDY_WAIT.min(2 * pause);
+            }
+        });
+    }
+
     /// Deletes what crashes left behind. False if a schema change was under way for all of `wait`.
-    async fn tidy(&self, wait: Duration) -> Result<bool, PgError> {
+    /// `is_starting` is true if this gateway runs no statement yet.
+    async fn tidy(&self, wait: Duration, is_starting: bool) -> Result<bool, PgError> {
         // After a failover, any attempt waits for the earlier leases. That must not delay a start.
         let alone = self.advisory.hold_objects([objects::catalog(false)], wait);
         let Some(_alone) =
@@ -612,7 +631,7 @@ impl CatalogStore {
             return Ok(false);
         };
         self.undo_left_behind().await?;
-        self.collect_storages().await?;
+        self.collect_storages(is_starting).await?;
         Ok(true)
     }
 
@@ -623,7 +642,7 @@ impl CatalogStore {
     /// version is published first. A change that began earlier notices the lost lock
     /// (`Session::commit`) or fails its guard, and never refers to the storage. A later change uses
     /// IDs that were not yet allocated when the shards were queried.
-    async fn collect_storages(&self) -> Result<(), PgError> {
+    async fn collect_storages(&self, is_starting: bool) -> Result<(), PgError> {
         let base = self.current();
         let referenced = base.storages();
         let mut orphans = BTreeSet::new();
@@ -649,6 +668,11 @@ impl CatalogStore {
         for record in moves.iter().filter(|record| record.is_open()) {
             orphans.retain(|orphan| record.storages.iter().all(|(_, new)| new != orphan));
         }
+        for change in PlacementChange::all(self).await? {
+            for storage in change.storages() {
+                orphans.remove(storage);
+            }
+        }
         if orphans.is_empty() {
             return Ok(());
         }
@@ -662,7 +686,7 @@ impl CatalogStore {
         self.publish(&base, &base, &[]).await?;
         tracing::info!(count = orphans.len(), "deleting unreferenced storage");
         let orphans: Vec<StorageId> = orphans.into_iter().collect();
-        if self.cluster.has_other_gateways() {
+        if !is_starting || self.cluster.has_other_gateways() {
             self.drop_storages(orphans);
             return Ok(());
         }

@@ -247,11 +247,11 @@ impl Records {
     pub async fn number(&self) -> Result<MoveId, ShardError> {
         for _ in 0..TRIES_MAX {
             let stored = self.0.meta_scan(&head_key()).await?;
-            let Some((_, old)) = stored.first() else { break };
-            let head = decode::<Head>(old)?;
+            let old = stored.first().map(|(_, old)| old.to_vec());
+            let head = old.as_deref().map_or(Ok(Head { format: FORMAT, next: 1 }), decode)?;
             let next = Head { next: head.next + 1, format: head.format };
             let write = MetaWrite { key: head_key(), value: Some(encode(&next)?) };
-            match self.0.meta_write((head_key(), Some(old.to_vec())), vec![write]).await {
+            match self.0.meta_write((head_key(), old), vec![write]).await {
                 Ok(_) => return Ok(MoveId(head.next)),
                 Err(ShardError::MetaConflict) => {}
                 Err(error) => return Err(error),

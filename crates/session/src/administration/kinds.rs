@@ -1,17 +1,23 @@
 //! Implements Citus's `create_distributed_table`, `alter_distributed_table`,
 //! `create_reference_table` and `undistribute_table`.
 //!
-//! Each runs `ALTER TABLE ... SET (shard_by = ...)` inside the session's transaction.
+//! Each runs `ALTER TABLE ... SET (shard_by = ...)`.
 
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
     bind::ddl::{AlterAction, AlterTable, DdlCommand, ObjectKind, QualifiedName},
     catalog::deparse,
 };
-use cortex_shard_api::{Oid, descriptor::Placement};
+use cortex_shard_api::descriptor::Placement;
 
 use super::Arguments;
-use crate::{ddl::change_schema, session::Session};
+use crate::{
+    ddl::{
+        change_schema,
+        online_placement::{change_online, request_of},
+    },
+    session::Session,
+};
 
 pub(super) async fn create_distributed_table(
     session: &mut Session,
@@ -34,7 +40,7 @@ pub(super) async fn create_distributed_table(
         other => options.push(("colocate_with".to_owned(), other.to_owned())),
     }
     note_shard_count(session, arguments, 4);
-    change_kind(session, arguments.oid(0)?, AlterAction::SetOptions(options)).await
+    change_kind(session, arguments, AlterAction::SetOptions(options)).await
 }
 
 fn note_shard_count(session: &mut Session, arguments: &Arguments, position: usize) {
@@ -66,7 +72,7 @@ pub(super) async fn alter_distributed_table(
     let mut options = vec![("shard_by".to_owned(), format!("hash({key})"))];
     let other = arguments.maybe_text(3).filter(|it| *it != "default");
     options.extend(other.map(|it| ("colocate_with".to_owned(), it.to_owned())));
-    change_kind(session, oid, AlterAction::SetOptions(options)).await
+    change_kind(session, arguments, AlterAction::SetOptions(options)).await
 }
 
 pub(super) async fn create_reference_table(
@@ -74,7 +80,7 @@ pub(super) async fn create_reference_table(
     arguments: &Arguments,
 ) -> Result<(), PgError> {
     let options = vec![("shard_by".to_owned(), "reference".to_owned())];
-    change_kind(session, arguments.oid(0)?, AlterAction::SetOptions(options)).await
+    change_kind(session, arguments, AlterAction::SetOptions(options)).await
 }
 
 pub(super) async fn undistribute_table(
@@ -86,15 +92,15 @@ pub(super) async fn undistribute_table(
     } else {
         AlterAction::SetOptions(vec![("shard_by".to_owned(), "none".to_owned())])
     };
-    change_kind(session, arguments.oid(0)?, action).await
+    change_kind(session, arguments, action).await
 }
 
-pub(super) async fn change_kind(
+async fn change_kind(
     session: &mut Session,
-    table: Oid,
+    arguments: &Arguments,
     action: AlterAction,
 ) -> Result<(), PgError> {
-    let catalog = session.catalog();
+    let (table, catalog) = (arguments.oid(0)?, session.catalog());
     let Some((schema, name)) = deparse::relation_parts(&catalog, table) else {
         return Err(PgError::new(
             SqlState::UNDEFINED_TABLE,
@@ -109,13 +115,18 @@ pub(super) async fn change_kind(
         .with_hint("Change the placement of the tables that the view reads."));
     }
     let schema = catalog.schemas.get(&schema).map(|schema| schema.name.clone());
-    let command = DdlCommand::AlterTable(AlterTable {
+    let alter = AlterTable {
         kind: ObjectKind::Table,
         name: QualifiedName { schema, name, position: None },
         if_exists: false,
         actions: vec![action],
-    });
-    let outcome = change_schema(session, &command).await?;
+    };
+    if let Some(request) = request_of(session, &alter).filter(|_| arguments.may_commit)
+        && Box::pin(change_online(session, vec![request])).await?
+    {
+        return Ok(());
+    }
+    let outcome = change_schema(session, &DdlCommand::AlterTable(alter)).await?;
     session.notices.extend(outcome.notices);
     Ok(())
 }

@@ -16,8 +16,6 @@ mod kinds;
 
 mod tenants;
 
-mod table_locks;
-
 mod scatter;
 
 mod citus;
@@ -63,6 +61,7 @@ use self::{
     shards::{add_shard, drain_shard, remove_shard},
 };
 use super::{
+    ddl::online_placement::cancel_changes,
     plans::plan::QueryPlan,
     read::{
         query::run_query,
@@ -86,12 +85,14 @@ pub(crate) async fn run_administration(
         Some(query) => read_all(session, query, types, parameters).await?,
         None => vec![Row::new()],
     };
-    let mut rows = Vec::new();
+    let (is_only_call, mut rows) = (sources.len() == 1, Vec::new());
     for source in sources {
         let eval = session.eval_context();
         let values =
             plan.arguments.iter().map(|it| scalar::evaluate(it, &source, parameters, &eval));
-        let arguments = Arguments { function, values: values.collect::<Result<_, _>>()? };
+        let values = values.collect::<Result<_, _>>()?;
+        let arguments =
+            Arguments { function, values, may_commit: is_only_call || !function.in_block };
         rows.extend(call_administration(session, &arguments).await?);
     }
     plan.result.set(rows)?;
@@ -172,6 +173,9 @@ async fn call_administration(
         }
         Administration::ShardingPlan => tenants::sharding_plan(&session.environment(), arguments),
         Administration::ShardSchema => Box::pin(tenants::shard_schema(session, arguments)).await,
+        Administration::CancelTableChange => {
+            Ok(vec![vec![Datum::Bool(cancel_changes(session, arguments.oid(0)?).await?)]])
+        }
         Administration::LocateTenant => {
             let (slot, shard) = tenants::locate_tenant(&session.environment(), arguments)?;
             Ok(vec![vec![Datum::Int4(slot.0.into()), Datum::Int4(shard.0.cast_signed())]])
@@ -258,6 +262,8 @@ fn void() -> Vec<Row> {
 pub(crate) struct Arguments {
     function: &'static Function,
     values: Vec<Datum>,
+    /// False if the call must be atomic with the other calls of its statement.
+    may_commit: bool,
 }
 
 impl Arguments {

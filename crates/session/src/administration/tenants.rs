@@ -6,7 +6,7 @@ use cortex_cluster::moves::record::Subject;
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
     bind::ddl::{
-        AlterAction,
+        DdlCommand, Place,
         plan::tenants::{PlannedTable, plan_schema},
     },
     catalog::{
@@ -25,11 +25,11 @@ use cortex_shard_api::{
     value::text,
 };
 
-use super::{
-    Arguments, kinds::change_kind, moves::start_move, scatter::scattered_tables,
-    table_locks::lock_together, void,
+use super::{Arguments, moves::start_move, scatter::scattered_tables, void};
+use crate::{
+    ddl::{change_schema, online_placement::change_online, table_locks::lock_together},
+    session::{Session, environment::Environment, shared::needs_upgrade},
 };
-use crate::session::{Session, environment::Environment, shared::needs_upgrade};
 
 fn plan_row(kind: &str, table: &TableDescriptor, texts: [Option<String>; 3]) -> Row {
     let name = format!("{}.{}", quote(&table.schema), quote(&table.name));
@@ -131,12 +131,17 @@ pub(super) async fn shard_schema(
     planned.iter().try_for_each(|it| authority.require_owner(it.table.oid))?;
     let tables =
         planned.iter().map(|it| catalog.tables[&it.table.oid].descriptor.clone()).collect();
-    if !planned.is_empty() {
-        lock_together(session, tables).await?;
+    let requests = Vec::from_iter(planned.into_iter().map(|it| (it.table.oid, Some(it.options))));
+    if requests.is_empty()
+        || arguments.may_commit && change_online(session, requests.clone()).await?
+    {
+        return Ok(void());
     }
-    for PlannedTable { table, options, .. } in planned {
-        change_kind(session, table.oid, AlterAction::SetOptions(options)).await?;
-    }
+    lock_together(session, tables).await?;
+    let outcome =
+        change_schema(session, &DdlCommand::Place(Place { tables: requests, filled: None }))
+            .await?;
+    session.notices.extend(outcome.notices);
     Ok(void())
 }
 

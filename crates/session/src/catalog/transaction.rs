@@ -56,7 +56,7 @@ use cortex_session_api::statement::Notice;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId,
     advisory::AdvisoryLock,
-    client::RequestContext,
+    client::{MetaWrite, RequestContext},
     descriptor::Fence,
     value::enumerated::{EnumTypes, place},
     version::is_spoken_by_all,
@@ -152,6 +152,8 @@ pub struct CatalogTransaction {
     publishing: Option<ClusterGuard>,
     /// Enum values that the transaction has added, as type OID and sort position.
     new_values: Vec<(u32, String)>,
+    /// Other entries of the meta shard that the publication writes.
+    together: Vec<MetaWrite>,
 }
 
 /// Maximum number of times that a command is replanned after concurrent schema changes. Each
@@ -182,6 +184,7 @@ impl CatalogTransaction {
             store,
             publishing: None,
             new_values: Vec::new(),
+            together: Vec::new(),
         })
     }
 
@@ -213,6 +216,16 @@ impl CatalogTransaction {
     /// Returns the session's uncommitted catalog version.
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.current
+    }
+
+    /// Returns the published version on which the session's version is based.
+    pub(crate) fn base(&self) -> &Arc<Catalog> {
+        &self.base
+    }
+
+    /// Writes an entry of the meta shard with the publication. The transaction must write no rows.
+    pub(crate) fn publish_together(&mut self, write: MetaWrite) {
+        self.together.push(write);
     }
 
     /// Returns the enum types of the session's version, with the uncommitted values marked.
@@ -542,7 +555,8 @@ impl CatalogTransaction {
             }
             secured => secured?,
         }
-        self.store.publish_view(&self.base, &self.current, self.intent.as_slice()).await
+        let others = self.intent.iter().map(Intent::delete).chain(self.together.clone());
+        self.store.publish_view_with(&self.base, &self.current, others.collect()).await
     }
 
     /// Writes and publishes the changes after the shards have committed, and waits for the other

@@ -117,7 +117,7 @@ impl Directory {
         owners
     }
 
-    fn row(key: &Key, slots: &[Slot]) -> Row {
+    pub fn row(key: &Key, slots: &[Slot]) -> Row {
         let slots = Vec::from_iter(slots.iter().flat_map(|slot| slot.0.to_be_bytes()));
         vec![Datum::Bytea(key[STORAGE_LEN..].into()), Datum::Bytea(slots[..].into())]
     }

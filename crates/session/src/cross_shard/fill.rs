@@ -48,7 +48,7 @@ pub(super) async fn read_page(
 }
 
 /// Returns the smallest key after `last`.
-pub(super) fn after(last: &[u8]) -> Bytes {
+pub(crate) fn after(last: &[u8]) -> Bytes {
     [last, &[0]].concat().into()
 }
 

@@ -16,6 +16,12 @@ pub(crate) mod keyspaces;
 
 pub(crate) mod online_index;
 
+pub(crate) mod online_placement;
+
+pub(crate) mod table_locks;
+
+mod environment;
+
 pub(crate) mod outdated_tables;
 
 // ALTER TABLE with values that only the gateway can compute.
@@ -33,10 +39,7 @@ use cortex_planner::{
         ddl::{
             AlterAction, ColumnDefinition, ConstraintDefinition, ConstraintKind, DdlCommand,
             IndexDefinition, Triggers,
-            plan::{
-                DdlBinder, DdlEnvironment, DefaultShardBy, SchemaPlacement, derived_collations,
-                table_for_query,
-            },
+            plan::{DdlBinder, derived_collations, table_for_query},
         },
         ddl_binder::PrincipalBinder,
         security::Principal,
@@ -47,7 +50,6 @@ use cortex_planner::{
     operators::CopyUse,
 };
 use cortex_session_api::{
-    auth::scram_verifier,
     parse,
     parse::{Ast, Parsed},
     statement::{Execution, Notice},
@@ -59,7 +61,7 @@ use cortex_system_catalog::session_info::SessionInfo;
 use futures::StreamExt;
 use sqlparser::ast::{Query, Statement};
 
-use self::databases::change_databases;
+use self::{databases::change_databases, environment::EnvironmentValues};
 use super::{
     command::run_command,
     plans::{
@@ -100,7 +102,7 @@ pub(crate) async fn run_schema_changes(
 ) -> Result<Execution, PgError> {
     let mut done = Execution::Empty;
     for command in commands {
-        done = run_ddl(session, command, &parsed.sql).await?;
+        done = run_ddl(session, command, &parsed.sql, commands.len() == 1).await?;
     }
     Ok(match &*parsed.ast {
         Ast::CortexQl(statement) => Execution::Command(verb(&statement.statement.node).to_owned()),
@@ -112,6 +114,7 @@ async fn run_ddl(
     session: &mut Session,
     command: &DdlCommand,
     sql: &Arc<str>,
+    is_alone: bool,
 ) -> Result<Execution, PgError> {
     let is_table = matches!(command, DdlCommand::CreateTable(table) if !table.materialized);
     let lent = session.routines.lent.take().filter(|_| is_table);
@@ -146,6 +149,13 @@ async fn run_ddl(
         && let Some(done) = Box::pin(online_index::create_online(session, index)).await?
     {
         return Ok(done);
+    }
+    if let DdlCommand::AlterTable(alter) = command
+        && is_alone
+        && let Some(request) = online_placement::request_of(session, alter)
+        && Box::pin(online_placement::change_online(session, vec![request])).await?
+    {
+        return Ok(Execution::command(command.tag()));
     }
     let completed = match with_query_columns(&session.environment(), command, sql, lent.as_ref())? {
         Some(completed) => Some(completed),
@@ -342,10 +352,7 @@ async fn apply(session: &mut Session, change: Change<'_>) -> Result<DdlOutcome, 
         begin_schema_change(session).await?;
     }
     let request = RequestContext { txn: Some(txn), mark, ..session.request_base() };
-    let eval = session.eval_context();
-    let catalog = session.catalog();
-    let namespace = session.environment().namespace_of(&catalog);
-    let shards = session.gateway.store.cluster().placeable(&catalog);
+    let values = EnvironmentValues::of(session);
     let mut settings = session.settings.clone();
     if matches!(change, Change::Command(DdlCommand::CreateIndex(it)) if matches!(it.definition, IndexDefinition::Vector(_)))
     {
@@ -362,41 +369,11 @@ async fn apply(session: &mut Session, change: Change<'_>) -> Result<DdlOutcome, 
         gateway: session.gateway.clone(),
         functions: session.functions.clone(),
         settings,
-        eval: Arc::new(eval.clone()),
+        eval: Arc::new(values.eval.clone()),
         request: request.clone(),
     };
-    let binder =
-        PrincipalBinder { settings: &eval.settings, principal: session.settings.principal() };
-    let setting = |name: &str| session.settings.get(name).unwrap_or_default();
-    let is_true = |value: &str| {
-        matches!(text::parse(SqlType::Bool, value, &eval.settings), Ok(Datum::Bool(true)))
-    };
-    let whole_catalog = session.gateway.catalog();
-    let environment = DdlEnvironment {
-        search_path: &namespace.search_path,
-        keyspace: &namespace.keyspace,
-        system: &namespace.system,
-        binder: &binder,
-        eval: &eval,
-        current_role: session.settings.current_role(),
-        session_role: session.settings.session_role(),
-        creates_superusers: session.settings.is_on("cortex.create_superusers"),
-        whole_catalog: &whole_catalog,
-        shards: &shards,
-        version: session.gateway.store.cluster().members().version,
-        default_shard_by: match setting("cortex.default_shard_by").as_str() {
-            "primary_key" => DefaultShardBy::PrimaryKey,
-            _ => DefaultShardBy::Home,
-        },
-        schema_placement: match setting("cortex.schema_placement").as_str() {
-            "round_robin" => SchemaPlacement::RoundRobin,
-            _ if is_true(&setting("citus.enable_schema_based_sharding")) => {
-                SchemaPlacement::RoundRobin
-            }
-            _ => SchemaPlacement::Home,
-        },
-        password_verifier: &scram_verifier,
-    };
+    let binder = values.binder();
+    let environment = values.environment(&binder);
     let process_id = session.functions.process_id();
     let context = DdlContext { request, process_id, environment, host: &host, waiting: &waiting };
     let below = session.shared_catalog();

@@ -26,7 +26,7 @@ pub(crate) const LOCK_WAIT_MIN: Duration = Duration::from_millis(20);
 pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_millis(640);
 
 /// Writers run for this multiple of each wait before the next one.
-const PAUSE_FACTOR: u32 = 4;
+pub(super) const PAUSE_FACTOR: u32 = 4;
 
 /// Each schema change or move of the table during the fill starts another round.
 const ROUNDS_MAX: usize = 16;
@@ -38,8 +38,7 @@ pub(super) fn is_online(session: &Session, command: &CreateIndex) -> bool {
     let catalog = session.catalog();
     let table = table.and_then(|oid| catalog.tables.get(&oid));
     command.concurrently
-        && !session.in_any_block()
-        && session.transaction.as_ref().is_none_or(|it| it.mark == 0 && it.touched().is_empty())
+        && session.is_alone_in_transaction()
         && table.is_some_and(|table| table.descriptor.shards() != [ShardId::TEMPORARY])
         && session.gateway.supports(isolation::SINCE)
 }

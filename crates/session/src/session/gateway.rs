@@ -27,7 +27,7 @@ pub struct Service(pub Arc<Gateway>);
 impl SqlService for Service {
     fn attach(&self, connections: Arc<dyn Connections>) {
         self.0.attach(connections);
-        self.0.start_restores();
+        self.0.start_recovery();
     }
 
     fn process_prefix(&self) -> i32 {
@@ -77,7 +77,7 @@ impl SqlService for Service {
         process_id: i32,
         options: &[(String, String)],
     ) -> Result<Box<dyn SqlSession>, PgError> {
-        self.0.start_restores();
+        self.0.start_recovery();
         let whole = self.0.catalog();
         let Some(database) = whole.database_by_name(database) else {
             return Err(PgError::fatal(

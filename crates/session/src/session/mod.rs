@@ -104,6 +104,7 @@ pub(crate) struct Session {
     pub(crate) command: CommandState,
     /// The table on which CREATE INDEX CONCURRENTLY has a hidden index.
     pub(crate) unfinished_index: Option<cortex_planner::bind::ddl::QualifiedName>,
+    pub(crate) unfinished_change: Option<crate::ddl::online_placement::UnfinishedChange>,
     /// Set while the session listens on any channel.
     pub(crate) subscription: Option<super::notifications::hub::Subscription>,
     /// The minimum log position that reads must see on each shard, from any replica.
@@ -162,6 +163,7 @@ impl Session {
             observed: None,
             command: CommandState::default(),
             unfinished_index: None,
+            unfinished_change: None,
             subscription: None,
             at_least: Position::new(),
             lent: None,
@@ -381,6 +383,13 @@ impl Session {
     /// several statements.
     pub fn in_any_block(&self) -> bool {
         self.is_implicit_block || self.in_block() || self.routines.is_running()
+    }
+
+    /// True if the statement is the first of its transaction, and so can commit or repeat it.
+    pub(crate) fn is_alone_in_transaction(&self) -> bool {
+        !self.in_any_block()
+            && self.ddl.is_none()
+            && self.transaction.as_ref().is_none_or(|it| it.mark == 0 && it.touched().is_empty())
     }
 
     /// Whether the transaction was started with BEGIN.

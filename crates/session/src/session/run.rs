@@ -51,6 +51,7 @@ use crate::{
         index_build::await_index,
         keyspaces::{ensure_default_keyspace, run_use},
         online_index::remove_unfinished_index,
+        online_placement::abandon_unfinished_change,
         run_schema_changes,
     },
     notifications::poll_delivery,
@@ -288,6 +289,7 @@ impl SqlSession for Session {
         } else {
             self.rollback().await;
             Box::pin(remove_unfinished_index(self)).await;
+            Box::pin(abandon_unfinished_change(self)).await;
         }
     }
 
@@ -296,6 +298,7 @@ impl SqlSession for Session {
         self.rollback().await;
         self.subscription = None;
         Box::pin(remove_unfinished_index(self)).await;
+        Box::pin(abandon_unfinished_change(self)).await;
         self.advisory().close().await;
     }
 

@@ -31,6 +31,7 @@ use crate::{
     cross_shard::{
         directory::Directories, restore::restore_periodically, sweep::sweep_periodically,
     },
+    ddl::online_placement::resume::resume_periodically,
     notifications::hub::Hub,
     plans::counters::Counters,
     read::copies::Copies,
@@ -68,7 +69,7 @@ pub struct Gateway {
     made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
     /// The snapshots that transactions have exported.
     pub(crate) snapshots: Exported,
-    restores: std::sync::Once,
+    recovery: std::sync::Once,
     pub(crate) listeners: Arc<Hub>,
     /// A catalog version, and the next transaction ID at the time of the first request for it.
     catalog_txn: Mutex<(u64, TxnId)>,
@@ -113,7 +114,7 @@ impl Gateway {
             counters: Arc::default(),
             made: Mutex::default(),
             snapshots: Exported::default(),
-            restores: std::sync::Once::new(),
+            recovery: std::sync::Once::new(),
             catalog_txn: Mutex::default(),
             started_micros: now_micros(),
         };
@@ -121,9 +122,12 @@ impl Gateway {
         gateway
     }
 
-    /// Starts the task that restores the rows of partial commits, unless it runs.
-    pub(crate) fn start_restores(self: &Arc<Self>) {
-        self.restores.call_once(|| drop(tokio::spawn(restore_periodically(Arc::downgrade(self)))));
+    /// Starts the tasks that finish the work of failed gateways, unless they run.
+    pub(crate) fn start_recovery(self: &Arc<Self>) {
+        self.recovery.call_once(|| {
+            tokio::spawn(restore_periodically(Arc::downgrade(self)));
+            tokio::spawn(resume_periodically(Arc::downgrade(self)));
+        });
     }
 
     /// Registers the connections of the server. A gateway has only one server.

@@ -191,7 +191,11 @@ impl RowWriter {
 }
 
 /// Returns a row's value of a unique key, or `None` if it conflicts with no row.
-fn key_of(table: &TableDescriptor, arbiter: Arbiter, row: &Row) -> Result<Option<Key>, PgError> {
+pub(crate) fn key_of(
+    table: &TableDescriptor,
+    arbiter: Arbiter,
+    row: &Row,
+) -> Result<Option<Key>, PgError> {
     let Some(index) = cross_shard::index_of(table, arbiter).map(|at| &table.indexes[at]) else {
         return Ok(cross_shard::unique_key(table, arbiter, (row, &[]))?);
     };

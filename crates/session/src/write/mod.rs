@@ -14,7 +14,7 @@ mod row_writer;
 
 pub(crate) mod current_of;
 
-mod global_conflict;
+pub(crate) mod global_conflict;
 
 mod insert;
 

@@ -118,6 +118,18 @@ pub struct Undrop {
     pub must_copy: bool,
 }
 
+/// See `DdlCommand::Place`.
+#[derive(Clone, Debug, PartialEq)]
+#[doc(hidden)]
+pub struct Place {
+    /// Each table with the options of `AlterAction::SetOptions`, or `None` for `BringFamilyHome`.
+    pub tables: Vec<(Oid, Option<Options>)>,
+    /// The storage that has the rows and indexes of each table already. `None` copies the rows.
+    pub filled: Option<Vec<(Oid, Vec<cortex_shard_api::StorageId>)>>,
+}
+
+type Options = Vec<(String, String)>;
+
 /// A statement that changes the catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DdlCommand {
@@ -206,6 +218,9 @@ pub enum DdlCommand {
         target: CommentTarget,
         text: Option<String>,
     },
+    /// Changes the placements of several tables. The parser does not return it.
+    #[doc(hidden)]
+    Place(Place),
     /// GRANT or REVOKE in the form of release 0.2. The parser returns `Access` instead.
     Grant(Grant),
     Access(Box<access::AccessCommand>),
@@ -720,6 +735,7 @@ impl DdlCommand {
             DdlCommand::InDatabase { command, .. } => command.tag(),
             DdlCommand::CreateTable(table) if table.materialized => "CREATE MATERIALIZED VIEW",
             DdlCommand::Undrop(_) => "cortex.undrop()",
+            DdlCommand::Place(_) => "ALTER TABLE",
             DdlCommand::ConvertIndexes { .. } => "REINDEX",
             DdlCommand::Refresh { .. } => "REFRESH MATERIALIZED VIEW",
             DdlCommand::CreateTable(table) if table.as_query.is_some() => "CREATE TABLE AS",

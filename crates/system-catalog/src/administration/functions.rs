@@ -16,6 +16,14 @@ const fn optional(name: &'static str, ty: SqlType) -> Argument {
     Argument { name, ty, default: DefaultValue::Null }
 }
 
+const DISTRIBUTE_ARGUMENTS: &[Argument] = &[
+    argument("table_name", SqlType::Regclass),
+    argument("distribution_column", SqlType::Text),
+    defaulted("distribution_type", SqlType::Text, "hash"),
+    defaulted("colocate_with", SqlType::Text, "default"),
+    optional("shard_count", SqlType::Int4),
+];
+
 const PLAN_COLUMNS: &[(&str, SqlType)] = &[
     ("subject", SqlType::Text),
     ("from_shard", SqlType::Int4),
@@ -591,13 +599,7 @@ pub static FUNCTIONS: &[Function] = &[
         oid: 9240,
         schema: "pg_catalog",
         name: "create_distributed_table",
-        arguments: &[
-            argument("table_name", SqlType::Regclass),
-            argument("distribution_column", SqlType::Text),
-            defaulted("distribution_type", SqlType::Text, "hash"),
-            defaulted("colocate_with", SqlType::Text, "default"),
-            optional("shard_count", SqlType::Int4),
-        ],
+        arguments: DISTRIBUTE_ARGUMENTS,
         columns: &[("create_distributed_table", SqlType::Void)],
         returns_table: false,
         in_block: true,
@@ -733,5 +735,29 @@ pub static FUNCTIONS: &[Function] = &[
         in_block: false,
         reads_only: false,
         description: "move a schema to the shard of the schema public",
+    },
+    Function {
+        id: Administration::CreateDistributedTable,
+        oid: 9281,
+        schema: "pg_catalog",
+        name: "create_distributed_table_concurrently",
+        arguments: DISTRIBUTE_ARGUMENTS,
+        columns: &[("create_distributed_table_concurrently", SqlType::Void)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "shard a table by a column while it is written",
+    },
+    Function {
+        id: Administration::CancelTableChange,
+        oid: 9282,
+        schema: "cortex",
+        name: "cancel_table_change",
+        arguments: &[argument("table_name", SqlType::Regclass)],
+        columns: &[("cancel_table_change", SqlType::Bool)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "cancel the online change of a table's placement; false if there is none",
     },
 ];

@@ -27,6 +27,7 @@ pub enum Administration {
     AlterDistributedTable,
     ShardingPlan,
     ShardSchema,
+    CancelTableChange,
     LocateTenant,
     MoveTenant,
     ShardOfTenant,
@@ -186,6 +187,7 @@ impl Administration {
             | Administration::UndistributeTable
             | Administration::AlterDistributedTable
             | Administration::ShardSchema
+            | Administration::CancelTableChange
             | Administration::Undrop
             | Administration::PurgeDropped
             | Administration::MeasureRecall => true,

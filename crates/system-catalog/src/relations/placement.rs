@@ -88,11 +88,11 @@ fn slots(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// Tables whose rows this gateway is moving.
+/// Tables whose placement is being changed.
 fn table_changes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for change in source.session.store().locks().changes().list() {
+    for (change, error) in source.session.store().locks().changes().list_all() {
         rows.push([
-            ("pid", Datum::Int4(change.process_id)),
+            ("pid", Some(change.process_id).filter(|it| *it != 0).map_or(Datum::Null, Datum::Int4)),
             ("schema_name", text(&change.schema)),
             ("table_name", text(&change.table)),
             ("table_oid", oid(change.oid)),
@@ -102,6 +102,7 @@ fn table_changes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError>
             ("rows_done", Datum::Int8(change.rows_done as i64)),
             ("rows_total", change.rows_total.map_or(Datum::Null, |n| Datum::Int8(n as i64))),
             ("started_at", Datum::Timestamptz(change.started_micros)),
+            ("error", error.as_deref().map_or(Datum::Null, text)),
         ]);
     }
     Ok(())

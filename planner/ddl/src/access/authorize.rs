@@ -129,6 +129,7 @@ impl Ddl<'_> {
             | DdlCommand::Grant(_)
             | DdlCommand::Routine(_)
             | DdlCommand::Undrop(_)
+            | DdlCommand::Place(_)
             | DdlCommand::Access(_)
             | DdlCommand::Database(_)
             | DdlCommand::InDatabase { .. }

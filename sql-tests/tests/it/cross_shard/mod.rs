@@ -1,6 +1,7 @@
 //! Tests unique keys and foreign keys across shards, and the placement of tables by tenant.
 
 mod generated;
+mod online;
 mod races;
 
 use anyhow::Result;

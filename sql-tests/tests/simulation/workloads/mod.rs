@@ -8,6 +8,7 @@ pub mod membership;
 pub mod migrations;
 mod moves;
 pub mod partial_commits;
+pub mod placements;
 mod references;
 mod row_ids;
 mod schema_changes;
@@ -61,6 +62,7 @@ pub fn of(layout: Layout) -> Vec<Box<dyn Workload>> {
         Box::<migrations::Migrations>::default(),
         Box::<moves::Moves>::default(),
         Box::<partial_commits::PartialCommits>::default(),
+        Box::<placements::Placements>::default(),
         Box::<references::References>::default(),
         Box::<row_ids::RowIds>::default(),
         Box::<schema_changes::SchemaChanges>::default(),

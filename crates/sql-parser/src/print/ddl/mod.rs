@@ -75,6 +75,7 @@ impl Printer {
                 self.text("REFRESH MATERIALIZED VIEW ").text_if(*concurrently, "CONCURRENTLY ");
                 self.qualified(name).text_if(!with_data, " WITH NO DATA")
             }
+            DdlCommand::Place(_) => self.text("SELECT cortex.shard_schema()"),
             DdlCommand::Undrop(_) => self.text("SELECT cortex.undrop()"),
             DdlCommand::ConvertIndexes { name, .. } => self.text("REINDEX TABLE ").qualified(name),
             DdlCommand::AlterTable(alter) => self.alter_table(alter),
