@@ -16,8 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Catalog, Schema,
-    edit::{CORTEX, DATABASE, DATABASE_NAME, Grouped, INFORMATION_SCHEMA, PG_CATALOG},
-    links::Link,
+    edit::{CORTEX, DATABASE, DATABASE_NAME, INFORMATION_SCHEMA, PG_CATALOG},
 };
 use crate::{CommentKey, edit::class, security::DatabaseAccess};
 
@@ -90,11 +89,31 @@ impl Catalog {
         &self,
         is_wanted: impl Fn(&CommentKey) -> bool,
     ) -> impl Iterator<Item = (&CommentKey, &Arc<str>)> {
-        let parts: LazyCell<HashSet<Oid>, _> = LazyCell::new(|| {
-            let constraints = self.tables.values().flat_map(|it| it.constraint_oids());
-            let policies = self.tables.values().flat_map(|it| &it.row_security.policies);
-            let checks = self.types.values().filter_map(|it| it.domain()).flat_map(|it| &it.checks);
-            constraints.chain(policies.map(|it| it.oid)).chain(checks.map(|it| it.oid)).collect()
+        self.own_among(self.comments.iter(), is_wanted)
+    }
+
+    /// Returns the comments on an object and its columns, with one seek for each class of objects.
+    #[doc(hidden)]
+    pub fn own_comments_on(&self, object: Oid) -> impl Iterator<Item = (&CommentKey, &Arc<str>)> {
+        let comments = self
+            .comment_keys(object)
+            .into_iter()
+            .filter_map(|key| self.comments.iter_from(key).next());
+        self.own_among(comments, move |key| key.object == object)
+    }
+
+    fn own_among<'c>(
+        &'c self,
+        comments: impl Iterator<Item = (&'c CommentKey, &'c Arc<str>)>,
+        is_wanted: impl Fn(&CommentKey) -> bool,
+    ) -> impl Iterator<Item = (&'c CommentKey, &'c Arc<str>)> {
+        let checks: LazyCell<HashSet<Oid>, _> = LazyCell::new(|| {
+            self.types
+                .values()
+                .filter_map(|it| it.domain())
+                .flat_map(|it| &it.checks)
+                .map(|it| it.oid)
+                .collect()
         });
         let is_own = move |&CommentKey { class, object, .. }: &CommentKey| match class {
             class::EXTENSION => self.own_extensions().is_none(),
@@ -106,11 +125,13 @@ impl Catalog {
             class::TYPE => {
                 Oid::EXTENSIONS.contains(&object.0) || self.type_by_oid(object).is_some()
             }
-            class::CONSTRAINT | class::POLICY => parts.contains(&object),
+            class::CONSTRAINT | class::POLICY => {
+                self.table_of_part(object).is_some() || checks.contains(&object)
+            }
             class::PROC => {
                 Oid::EXTENSIONS.contains(&object.0) || self.routines.contains_key(&object)
             }
-            class::TRIGGER => self.all_triggers().any(|it| it.1.oid == object),
+            class::TRIGGER => self.trigger(object).is_some(),
             _ => true,
         };
         let extensions = self.own_extensions().into_iter().flatten();
@@ -118,7 +139,7 @@ impl Catalog {
             .filter(|it| is_wanted(&it.key))
             .filter_map(|it| Some((&it.key, it.comment.as_ref()?)))
             .collect();
-        self.comments.iter().filter(move |(key, _)| is_wanted(key) && is_own(key)).chain(extensions)
+        comments.filter(move |(key, _)| is_wanted(key) && is_own(key)).chain(extensions)
     }
 
     /// Returns the view for sessions of a database. It has only the system schemas if the database
@@ -142,66 +163,19 @@ impl Catalog {
 
     /// Applies the changes from `before` to `after` that concern this catalog's schemas, in time
     /// proportional to the changes. It carries them between the whole catalog and a database's view.
-    /// Returns `None` if anything other than relations and comments changed.
+    /// Returns `None` if a database or an existing role has changed, which concerns all databases.
     pub fn with_relation_changes(&self, before: &Catalog, after: &Catalog) -> Option<Catalog> {
-        let is_supported = before.schemas.is_same(&after.schemas)
-            && before.types.is_same(&after.types)
-            && before.routines.is_same(&after.routines)
-            && before.roles.is_same(&after.roles)
-            && before.databases.is_same(&after.databases)
-            && before.database_access.is_same(&after.database_access)
-            && before.session_defaults.is_same(&after.session_defaults);
-        if !is_supported {
-            return None;
-        }
-        let mut next = self.clone();
-        let mut groups: BTreeSet<Oid> =
-            before.groups.changes(&after.groups).map(|it| *it.0).collect();
-        let tables: Vec<_> = before.tables.changes(&after.tables).collect();
-        let views: Vec<_> = before.views.changes(&after.views).collect();
-        let sequences: Vec<_> = before.sequences.changes(&after.sequences).collect();
-        // All removals come first, because a relation may take the name that another one had.
-        for (oid, ..) in &tables {
-            groups.extend(next.take_table(**oid).and_then(|old| old.descriptor.group()));
-        }
-        views.iter().for_each(|(oid, ..)| next.take_view(**oid));
-        sequences.iter().for_each(|(oid, ..)| next.take_sequence(**oid));
-        let is_visible = |schema: Oid| self.schemas.contains_key(&schema);
-        for table in tables.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
-            groups.extend(table.descriptor.group());
-            next.insert_table(table.clone());
-        }
-        for view in views.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
-            next.insert_view(view.clone());
-        }
-        for sequence in sequences.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
-            next.insert_sequence(sequence.clone());
-        }
-        for oid in groups {
-            if next.linked_tables(Link::Group(oid)).next().is_none() {
-                next.groups.remove(&oid);
-            } else if let Some(group) = after.groups.get(&oid) {
-                next.groups.insert(oid, group.clone());
-            }
-        }
-        for (id, _, record) in before.dropped.changes(&after.dropped) {
-            match record {
-                Some(record) => next.dropped.insert(*id, record.clone()),
-                None => next.dropped.remove(id),
-            };
-        }
-        for (key, _, text) in before.comments.changes(&after.comments) {
-            match text {
-                Some(text) => next.comments.insert(*key, text.clone()),
-                None => next.comments.remove(key),
-            };
-        }
-        Some(next)
+        let is_supported = before.roles.changes(&after.roles).all(|(_, old, _)| old.is_none())
+            && before.databases.is_same(&after.databases);
+        is_supported.then(|| self.with_changes(before, after))
     }
 
     /// Returns true if both catalogs have the same relations, names and comments. For assertions.
     pub fn has_same_relations(&self, other: &Catalog) -> bool {
         self.tables.keys().eq(other.tables.keys())
+            && self.schemas.is_same(&other.schemas)
+            && self.types.is_same(&other.types)
+            && self.routine_names.is_same(&other.routine_names)
             && self.views.is_same(&other.views)
             && self.sequences.is_same(&other.sequences)
             && self.groups.is_same(&other.groups)

@@ -117,7 +117,10 @@ impl Graph {
         let records = catalog.users.reach(catalog, targets);
         let graph = Graph::of_records(catalog, uses, records);
         let found = |graph: &Graph| graph.cascade(targets).into_iter().map(|it| it.object);
-        debug_assert!(found(&graph).eq(found(&Graph::new(catalog, uses))), "{targets:?}");
+        debug_assert!(
+            catalog.is_large() || found(&graph).eq(found(&Graph::new(catalog, uses))),
+            "{targets:?}"
+        );
         graph
     }
 

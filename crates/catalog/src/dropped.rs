@@ -150,10 +150,7 @@ fn foreign_keys(catalog: &Catalog, table: &Table) -> Vec<DroppedKey> {
 /// Returns the part of a catalog that gives the rows and expressions of a table their meaning.
 fn excerpt(catalog: &Catalog, table: &Table) -> Catalog {
     let mut part = Catalog::default();
-    let owned = catalog
-        .sequences
-        .values()
-        .filter(|it| it.owned_by.is_some_and(|it| it.0 == table.descriptor.oid));
+    let owned = catalog.sequences_of(table.descriptor.oid);
     let mut pending = Vec::from_iter(owned.map(|it| it.oid).chain([table.descriptor.oid]));
     let mut seen = BTreeSet::new();
     while let Some(oid) = pending.pop() {
@@ -194,10 +191,7 @@ fn copy<T>(from: &crate::Objects<T>, to: &mut crate::Objects<T>, oid: Oid) {
 impl Catalog {
     /// Returns the comments on a table and on all its parts.
     pub fn comments_on(&self, table: &Table) -> Vec<(CommentKey, Arc<str>)> {
-        let owned = self
-            .sequences
-            .values()
-            .filter(|it| it.owned_by.is_some_and(|it| it.0 == table.descriptor.oid));
+        let owned = self.sequences_of(table.descriptor.oid);
         let parts = (table.relation_names().into_iter().map(|it| (class::RELATION, it.0)))
             .chain(owned.map(|it| (class::RELATION, it.oid)))
             .chain(table.constraint_oids().into_iter().map(|it| (class::CONSTRAINT, it)))

@@ -3,7 +3,7 @@
 //! A version is cloned (its maps hold `Arc`s) and changed by these functions. They keep the derived
 //! maps consistent: names and index owners follow tables, and `referenced_by` follows foreign keys.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeSet, sync::Arc};
 
 use cortex_errors::PlanError;
 use cortex_shard_api::{
@@ -195,21 +195,34 @@ impl Catalog {
 
     /// Removes co-location groups without tables, so that the next table starts with a fresh map.
     pub fn drop_unused_groups(&mut self) {
-        let used: BTreeSet<Oid> =
-            self.tables.values().filter_map(|table| table.descriptor.group()).collect();
-        self.groups.retain(|group, _| used.contains(group));
+        for group in self.groups.clone().keys() {
+            if self.linked_tables(Link::Group(*group)).next().is_none() {
+                self.groups.remove(group);
+            }
+        }
     }
 
-    /// Removes the comments on an object and its columns, with one seek for each class of objects.
+    /// Removes the comments on an object and its columns.
     pub fn remove_comments(&mut self, object: Oid) {
-        let first_of = |class| CommentKey { class, object, column: i32::MIN };
-        let mut from = first_of(Oid(0));
-        while let Some(&key) = self.comments.first_key_from(&from) {
-            if key.object == object {
-                self.comments.remove(&key);
-            }
-            from = first_of(if key.object > object { Oid(key.class.0 + 1) } else { key.class });
+        for key in self.comment_keys(object) {
+            self.comments.remove(&key);
         }
+    }
+
+    /// Returns the keys of the comments on an object, with one seek for each class of objects.
+    #[doc(hidden)]
+    pub fn comment_keys(&self, object: Oid) -> Vec<CommentKey> {
+        let first_of = |class| CommentKey { class, object, column: i32::MIN };
+        let (mut from, mut keys) = (first_of(Oid(0)), Vec::new());
+        while let Some(&key) = self.comments.first_key_from(&from) {
+            keys.extend((key.object == object).then_some(key));
+            from = match key.object.cmp(&object) {
+                Ordering::Less => first_of(key.class),
+                Ordering::Equal => CommentKey { column: key.column + 1, ..key },
+                Ordering::Greater => first_of(Oid(key.class.0 + 1)),
+            };
+        }
+        keys
     }
 
     pub fn put_sequence(&mut self, sequence: Sequence) {
@@ -226,11 +239,13 @@ impl Catalog {
 
     pub(super) fn insert_sequence(&mut self, sequence: Arc<Sequence>) {
         self.names.insert((sequence.schema, sequence.name.clone()), sequence.oid);
+        self.links.add_sequence(&sequence);
         self.sequences.insert(sequence.oid, sequence);
     }
 
     pub(super) fn take_sequence(&mut self, oid: Oid) {
         if let Some(old) = self.sequences.remove(&oid) {
+            self.links.remove_sequence(&old);
             self.names.remove(&(old.schema, old.name.clone()));
         }
     }
@@ -259,7 +274,21 @@ impl Catalog {
     }
 
     pub fn put_schema(&mut self, schema: Schema) {
-        self.schemas.insert(schema.oid, Arc::new(schema));
+        self.insert_schema(Arc::new(schema));
+    }
+
+    pub(super) fn insert_schema(&mut self, schema: Arc<Schema>) {
+        self.remove_schema(schema.oid);
+        self.links.add_schema(&schema);
+        self.schemas.insert(schema.oid, schema);
+    }
+
+    /// Removes a schema, and none of its objects.
+    #[doc(hidden)]
+    pub fn remove_schema(&mut self, oid: Oid) {
+        if let Some(old) = self.schemas.remove(&oid) {
+            self.links.remove_schema(&old);
+        }
     }
 
     /// Rebuilds the derived maps after loading.
@@ -279,7 +308,9 @@ impl Catalog {
         for view in self.views.values() {
             self.names.insert((view.schema, view.name.clone()), view.oid);
         }
+        self.schemas.values().for_each(|schema| self.links.add_schema(schema));
         for sequence in self.sequences.values() {
+            self.links.add_sequence(sequence);
             self.names.insert((sequence.schema, sequence.name.clone()), sequence.oid);
         }
         self.routine_names =

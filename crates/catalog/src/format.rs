@@ -13,8 +13,8 @@ use cortex_shard_api::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    Catalog, CommentKey, Database, Group, IdSource, Objects, Role, Schema, Sequence,
-    SessionDefaults, Table, UserType, View, edit::Grouped,
+    Catalog, CommentKey, Group, IdSource, Objects, Shared, SharedMap, Table, edit::Grouped,
+    links::Link,
 };
 
 /// Version of this format. Other versions are rejected.
@@ -241,70 +241,86 @@ pub fn load(entries: &[(Bytes, Bytes)]) -> Result<Option<Catalog>, PgError> {
     let mut version = None;
     let mut ids_limit = Oid::FIRST_USER.0;
     for (key, value) in entries {
-        let (kind, oid, rest) = split_key(key)?;
-        match kind {
+        match split_key(key)?.0 {
             Kind::Head => version = Some(read_head(value)?),
-            Kind::Ids => {
-                ids_limit = read_ids(value)?;
-            }
-            Kind::Schema => {
-                catalog.schemas.insert(oid, Arc::new(decode::<Schema>(value)?));
-            }
-            Kind::Table => {
-                catalog.tables.insert(oid, Arc::new(decode::<Table>(value)?));
-            }
-            Kind::DroppedTable => {
-                catalog.dropped.insert(oid, Arc::new(decode(value)?));
-            }
-            Kind::View => {
-                catalog.views.insert(oid, Arc::new(decode::<View>(value)?));
-            }
-            Kind::Sequence => {
-                catalog.sequences.insert(oid, Arc::new(decode::<Sequence>(value)?));
-            }
-            Kind::Role => {
-                catalog.roles.insert(oid, Arc::new(decode::<Role>(value)?));
-            }
-            Kind::Database => {
-                catalog.databases.insert(oid, Arc::new(decode::<Database>(value)?));
-            }
-            Kind::DatabaseAccess => {
-                catalog.database_access.insert(oid, Arc::new(decode(value)?));
-            }
-            Kind::RestrictedRoles => catalog.restricts_new_roles = true,
-            Kind::Routine => catalog.put_routine(decode(value)?),
-            Kind::Type => {
-                catalog.types.insert(oid, Arc::new(decode::<UserType>(value)?));
-            }
-            Kind::Defaults => {
-                let defaults = decode::<SessionDefaults>(value)?;
-                catalog.session_defaults.insert(oid, Arc::new(defaults));
-            }
-            Kind::Group => {
-                let group = decode::<StoredGroup>(value)?;
-                let group = Group {
-                    key_types: group.key_types,
-                    default: group.default,
-                    map: Arc::new(group.map),
-                };
-                catalog.groups.insert(oid, Arc::new(group));
-            }
-            Kind::Comment => {
-                let comment = read_comment_key(oid, rest)?;
-                let text = std::str::from_utf8(value).map_err(|_| corrupt("comment"))?;
-                catalog.comments.insert(comment, Arc::from(text));
-            }
-            // Only schema changes read these entries.
-            Kind::Intent | Kind::Author => {}
+            Kind::Ids => ids_limit = read_ids(value)?,
+            _ => store(&mut catalog, key, Some(value))?,
         }
     }
     let Some(version) = version else { return Ok(None) };
     catalog.version = version;
-    share_maps(&mut catalog)?;
+    let tables = Vec::from_iter(catalog.tables.keys().copied());
+    share_maps(&mut catalog, tables)?;
     catalog.ids = Arc::new(IdSource::new(ids_limit, ids_limit));
     catalog.adapt_earlier_definitions();
     catalog.rebuild_names();
     Ok(Some(catalog))
+}
+
+/// Returns a catalog after the writes of later publications, with its version unchanged.
+#[doc(hidden)]
+pub fn with_writes(
+    catalog: &Catalog,
+    writes: &[(Bytes, Option<Bytes>)],
+) -> Result<Catalog, PgError> {
+    let mut after = catalog.clone();
+    for (key, value) in writes {
+        store(&mut after, key, value.as_deref())?;
+    }
+    let groups = catalog
+        .groups
+        .changes(&after.groups)
+        .flat_map(|it| catalog.linked_tables(Link::Group(*it.0)));
+    let tables = catalog
+        .tables
+        .changes(&after.tables)
+        .map(|it| *it.0)
+        .chain(groups.map(|it| it.descriptor.oid));
+    let tables = Vec::from_iter(tables);
+    share_maps(&mut after, tables)?;
+    Ok(catalog.with_changes(catalog, &after))
+}
+
+/// Stores or removes the object of an entry. The derived maps are then outdated.
+fn store(catalog: &mut Catalog, key: &[u8], value: Option<&[u8]>) -> Result<(), PgError> {
+    fn put<K: Ord + Clone, V: Shared>(map: &mut SharedMap<K, V>, key: K, value: Option<V>) {
+        match value {
+            Some(value) => map.insert(key, value),
+            None => map.remove(&key),
+        };
+    }
+    fn read<T: DeserializeOwned>(value: Option<&[u8]>) -> Result<Option<Arc<T>>, PgError> {
+        value.map(|it| decode(it).map(Arc::new)).transpose()
+    }
+    let (kind, oid, rest) = split_key(key)?;
+    match kind {
+        Kind::Schema => put(&mut catalog.schemas, oid, read(value)?),
+        Kind::Table => put(&mut catalog.tables, oid, read(value)?),
+        Kind::DroppedTable => put(&mut catalog.dropped, oid, read(value)?),
+        Kind::View => put(&mut catalog.views, oid, read(value)?),
+        Kind::Sequence => put(&mut catalog.sequences, oid, read(value)?),
+        Kind::Role => put(&mut catalog.roles, oid, read(value)?),
+        Kind::Database => put(&mut catalog.databases, oid, read(value)?),
+        Kind::DatabaseAccess => put(&mut catalog.database_access, oid, read(value)?),
+        Kind::Routine => put(&mut catalog.routines, oid, read(value)?),
+        Kind::Type => put(&mut catalog.types, oid, read(value)?),
+        Kind::Defaults => put(&mut catalog.session_defaults, oid, read(value)?),
+        Kind::RestrictedRoles => catalog.restricts_new_roles = value.is_some(),
+        Kind::Group => {
+            let group = |StoredGroup { key_types, default, map }| {
+                Arc::new(Group { key_types, default, map: Arc::new(map) })
+            };
+            put(&mut catalog.groups, oid, value.map(decode).transpose()?.map(group));
+        }
+        Kind::Comment => {
+            let text =
+                value.map(std::str::from_utf8).transpose().map_err(|_| corrupt("comment"))?;
+            put(&mut catalog.comments, read_comment_key(oid, rest)?, text.map(Arc::from));
+        }
+        // These entries are no objects.
+        Kind::Head | Kind::Ids | Kind::Intent | Kind::Author => {}
+    }
+    Ok(())
 }
 
 fn split_key(key: &[u8]) -> Result<(Kind, Oid, &[u8]), PgError> {
@@ -345,14 +361,12 @@ pub fn read_head(value: &[u8]) -> Result<u64, PgError> {
     Ok(u64::from_be_bytes(version))
 }
 
-/// Gives all tables of a group the same map.
-fn share_maps(catalog: &mut Catalog) -> Result<(), PgError> {
-    let hashed: Vec<(Oid, Oid)> = catalog
-        .tables
-        .iter()
-        .filter_map(|(oid, table)| Some((*oid, table.descriptor.group()?)))
-        .collect();
-    for (oid, group) in hashed {
+/// Gives each of these tables the map of its group.
+fn share_maps(catalog: &mut Catalog, tables: Vec<Oid>) -> Result<(), PgError> {
+    for oid in tables {
+        let Some(group) = catalog.tables.get(&oid).and_then(|it| it.descriptor.group()) else {
+            continue;
+        };
         let shared =
             catalog.groups.get(&group).ok_or_else(|| corrupt("missing group"))?.map.clone();
         let Some(table) = catalog.tables.get_mut(&oid) else { continue };
@@ -394,23 +408,13 @@ mod tests {
             included: Vec::new(),
         };
         let descriptor = TableDescriptor {
-            oid: Oid(20_000),
-            schema: "public".to_owned(),
-            name: "t".to_owned(),
-            storage: StorageId(20_003),
-            version: 1,
-            columns: Vec::new(),
-            primary_key: Vec::new(),
-            primary_key_name: None,
-            placement: Placement::Home(ShardId(1)),
-            placement_epoch: 0,
-            omits_slot: false,
             indexes: vec![index],
-            checks: Vec::new(),
-            foreign_keys: Vec::new(),
-            referenced_by: Vec::new(),
-            ttl: None,
-            generated: Vec::new(),
+            ..TableDescriptor::empty(
+                Oid(20_000),
+                ("public", "t"),
+                StorageId(20_003),
+                Placement::Home(ShardId(1)),
+            )
         };
         Table {
             schema: Oid(2200),

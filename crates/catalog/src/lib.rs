@@ -4,7 +4,7 @@
 //! This file defines the objects and their lookup by name and OID. The modules provide:
 //!
 //! - `edit`, `placement`, `naming`, `ids`: building the next version.
-//! - `merge`: applying a transaction's changes to a newer version.
+//! - `changes`, `merge`: applying a transaction's changes to a newer version.
 //! - `dependencies`, `links`, `expressions`, `domain_casts`: references between objects.
 //! - `format`, `earlier_releases`: the entries in the meta shard, and older definitions.
 //!
@@ -85,6 +85,8 @@ pub mod links;
 pub mod naming;
 
 pub mod placement;
+
+mod changes;
 
 mod databases;
 
@@ -604,10 +606,6 @@ impl Namespace {
 }
 
 impl Catalog {
-    pub fn schema_by_name(&self, name: &str) -> Option<&Arc<Schema>> {
-        self.schemas.values().find(|schema| schema.name == name)
-    }
-
     pub fn role_by_name(&self, name: &str) -> Option<&Arc<Role>> {
         self.all_roles().find(|role| role.name == name)
     }

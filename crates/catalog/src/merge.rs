@@ -4,7 +4,7 @@
 //! (`cortex_cluster::catalog::objects`) prevent changes to the same objects. A conflict after a
 //! lost lock is detected here and fails the transaction with 40001.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{Oid, descriptor::Placement};
@@ -14,44 +14,48 @@ use crate::{Catalog, Objects, edit::Grouped};
 
 /// Returns `newest` with the changes from `base` to `ours`.
 pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog, PgError> {
-    let mut merged = newest.clone();
-    take(&base.schemas, &ours.schemas, &mut merged.schemas, encode)?;
-    take(&base.tables, &ours.tables, &mut merged.tables, encode_table)?;
-    take(&base.dropped, &ours.dropped, &mut merged.dropped, encode)?;
-    take(&base.views, &ours.views, &mut merged.views, encode)?;
-    take(&base.sequences, &ours.sequences, &mut merged.sequences, encode)?;
-    take(&base.roles, &ours.roles, &mut merged.roles, encode)?;
-    take(&base.types, &ours.types, &mut merged.types, encode)?;
-    take(&base.routines, &ours.routines, &mut merged.routines, encode)?;
-    take_database_access(base, ours, &mut merged)?;
+    expect_untouched(&base.schemas, &ours.schemas, &newest.schemas, encode)?;
+    expect_untouched(&base.tables, &ours.tables, &newest.tables, encode_table)?;
+    expect_untouched(&base.dropped, &ours.dropped, &newest.dropped, encode)?;
+    expect_untouched(&base.views, &ours.views, &newest.views, encode)?;
+    expect_untouched(&base.sequences, &ours.sequences, &newest.sequences, encode)?;
+    expect_untouched(&base.roles, &ours.roles, &newest.roles, encode)?;
+    expect_untouched(&base.types, &ours.types, &newest.types, encode)?;
+    expect_untouched(&base.routines, &ours.routines, &newest.routines, encode)?;
     // REASSIGN OWNED changes the owners of databases.
-    take(&base.databases, &ours.databases, &mut merged.databases, encode)?;
-    let (before, after) = (&base.session_defaults, &ours.session_defaults);
-    take(before, after, &mut merged.session_defaults, encode)?;
-    // Changing a comment locks its object.
-    for (key, text) in &ours.comments {
-        if base.comments.get(key) != Some(text) {
-            merged.comments.insert(*key, text.clone());
-        }
+    expect_untouched(&base.databases, &ours.databases, &newest.databases, encode)?;
+    expect_untouched(
+        &base.session_defaults,
+        &ours.session_defaults,
+        &newest.session_defaults,
+        encode,
+    )?;
+    // Changing a comment locks its object, so comments need no check.
+    let mut merged = newest.with_changes(base, ours);
+    merged.database_access = newest.database_access.clone();
+    take_database_access(base, ours, &mut merged)?;
+    share_maps(base, ours, &mut merged)?;
+    let renames = |it: &Catalog| {
+        base.types
+            .changes(&it.types)
+            .any(|(_, old, new)| old.zip(new).is_some_and(|it| it.0.name != it.1.name))
+    };
+    if renames(ours) || renames(newest) {
+        merged.know_types();
     }
-    for key in base.comments.keys().filter(|key| !ours.comments.contains_key(key)) {
-        merged.comments.remove(key);
-    }
-    take_groups(ours, &mut merged)?;
-    merged.rebuild_names();
     check(base, ours, newest, &merged)?;
     Ok(merged)
 }
 
-/// Applies the created, changed and dropped objects of one kind.
-fn take<T>(
+/// Fails if both versions have changed an object of one kind.
+fn expect_untouched<T>(
     base: &Objects<T>,
     ours: &Objects<T>,
-    merged: &mut Objects<T>,
+    newest: &Objects<T>,
     encode: impl Fn(&T) -> Result<Vec<u8>, PgError>,
 ) -> Result<(), PgError> {
-    for (&oid, before, after) in base.changes(ours) {
-        let is_untouched = match (before, merged.get(&oid)) {
+    for (oid, before, _) in base.changes(ours) {
+        let is_untouched = match (before, newest.get(oid)) {
             // A version that was loaded has other pointers.
             (Some(before), Some(found)) => {
                 Arc::ptr_eq(before, found) || encode(before)? == encode(found)?
@@ -61,15 +65,11 @@ fn take<T>(
         if !is_untouched {
             return Err(conflict());
         }
-        match after {
-            Some(after) => merged.insert(oid, after.clone()),
-            None => merged.remove(&oid),
-        };
     }
     Ok(())
 }
 
-/// Like `take`. The admission and the defaults of a database have separate locks, so two
+/// Merges the options of databases. The admission and the defaults have separate locks, so two
 /// transactions can each change one of them.
 fn take_database_access(
     base: &Catalog,
@@ -99,17 +99,10 @@ fn take_database_access(
     Ok(())
 }
 
-/// Merges groups according to their tables. A group may have lost its last table elsewhere while
-/// this transaction added one, or the reverse. All tables of a group share one map. A new table
-/// placed by an older map is a conflict, because its slots have moved.
-fn take_groups(ours: &Catalog, merged: &mut Catalog) -> Result<(), PgError> {
-    for (oid, group) in &ours.groups {
-        if !merged.groups.contains_key(oid) {
-            merged.groups.insert(*oid, group.clone());
-        }
-    }
-    merged.drop_unused_groups();
-    for (oid, table) in &merged.tables.clone() {
+/// Gives our tables the maps of their groups. A new table placed by an older map is a conflict,
+/// because its slots have moved.
+fn share_maps(base: &Catalog, ours: &Catalog, merged: &mut Catalog) -> Result<(), PgError> {
+    for (oid, table) in base.tables.changes(&ours.tables).filter_map(|it| Some((it.0, it.2?))) {
         let group = table.descriptor.group().and_then(|group| merged.groups.get(&group));
         let Some(group) = group else { continue };
         let Placement::Hash { map, .. } = &table.descriptor.placement else { continue };
@@ -138,8 +131,9 @@ fn check(
     let exists =
         |oid: Oid| merged.relation_by_oid(oid).is_some() || merged.index_tables.contains_key(&oid);
     // A rename frees the old name.
-    let is_renamed = |oid: &Oid| ours.names.values().any(|other| other == oid);
-    for (key, oid) in ours.names.iter().filter(|(key, oid)| base.names.get(key) != Some(oid)) {
+    let is_renamed =
+        |oid: &Oid| ours.relation_by_oid(*oid).is_some() || ours.index_tables.contains_key(oid);
+    for (key, oid) in base.names.changes(&ours.names).filter_map(|it| Some((it.0, it.2?))) {
         let other = newest.names.get(key).filter(|other| *other != oid);
         if other.is_some_and(|other| exists(*other) && !is_renamed(other)) {
             let message = format!("relation \"{}\" already exists", key.1);
@@ -149,18 +143,33 @@ fn check(
     let was_there =
         |oid: &Oid| ours.relation_by_oid(*oid).is_some() || newest.relation_by_oid(*oid).is_some();
     let is_lost = |oid: &Oid| was_there(oid) && merged.relation_by_oid(*oid).is_none();
-    let mut schemas = merged.tables.values().map(|table| table.schema).collect::<BTreeSet<Oid>>();
-    schemas.extend(merged.views.values().map(|view| view.schema));
-    schemas.extend(merged.routines.values().map(|routine| routine.schema));
-    schemas.extend(merged.sequences.values().map(|sequence| sequence.schema));
-    let lacks = schemas.iter().any(|schema| !merged.schemas.contains_key(schema))
-        || merged.views.values().any(|view| view.depends_on.iter().any(is_lost))
-        || merged.all_triggers().any(|(_, it)| !merged.routines.contains_key(&it.function))
-        || merged
-            .tables
-            .values()
-            .any(|table| table.descriptor.foreign_keys.iter().any(|key| is_lost(&key.parent)));
+    let lacks_schema = |schema: Oid| !merged.schemas.contains_key(&schema);
+    let lacks_function = |relation: &Oid| {
+        merged.triggers_of(*relation).iter().any(|it| !merged.routines.contains_key(&it.function))
+    };
+    // An object that neither side has changed has kept its dependencies on both.
+    let lacks = [ours, newest].into_iter().any(|side| {
+        changed(&base.tables, &side.tables, &merged.tables).any(|it| {
+            lacks_schema(it.schema)
+                || lacks_function(&it.descriptor.oid)
+                || it.descriptor.foreign_keys.iter().any(|key| is_lost(&key.parent))
+        }) || changed(&base.views, &side.views, &merged.views).any(|it| {
+            lacks_schema(it.schema) || lacks_function(&it.oid) || it.depends_on.iter().any(is_lost)
+        }) || changed(&base.routines, &side.routines, &merged.routines)
+            .any(|it| lacks_schema(it.schema))
+            || changed(&base.sequences, &side.sequences, &merged.sequences)
+                .any(|it| lacks_schema(it.schema))
+    });
     if lacks || breaks_roles(base, ours, merged) { Err(conflict()) } else { Ok(()) }
+}
+
+/// Returns the merged form of the objects that one side has changed.
+fn changed<'c, T>(
+    base: &'c Objects<T>,
+    side: &'c Objects<T>,
+    merged: &'c Objects<T>,
+) -> impl Iterator<Item = &'c Arc<T>> {
+    base.changes(side).filter_map(|it| merged.get(it.0))
 }
 
 fn conflict() -> PgError {

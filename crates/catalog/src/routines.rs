@@ -306,7 +306,7 @@ impl Catalog {
         self.remove_comments(oid);
     }
 
-    fn take_routine(&mut self, oid: Oid) {
+    pub(crate) fn take_routine(&mut self, oid: Oid) {
         if let Some(old) = self.routines.remove(&oid) {
             self.routine_names.remove(&(old.name.clone(), oid));
         }

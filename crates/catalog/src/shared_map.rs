@@ -8,6 +8,9 @@ use std::{borrow::Borrow, ops::Index, sync::Arc};
 use cortex_shard_api::Oid;
 use imbl::{OrdMap, ordmap::DiffItem};
 
+/// Assertions visit all entries only up to this size.
+const CHECKED_MAX: usize = 64;
+
 /// A value for which it is cheap to check whether an edit has replaced it.
 pub trait Shared: Clone {
     fn is_same(&self, other: &Self) -> bool;
@@ -133,7 +136,9 @@ impl<K: Ord + Clone, V: Shared> SharedMap<K, V> {
         after: &'a Self,
     ) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
         // A change that is missed here would not be stored.
-        debug_assert_eq!(self.0.diff(&after.0).count(), self.count_changes(after));
+        debug_assert!(
+            self.is_large() || self.0.diff(&after.0).count() == self.count_changes(after)
+        );
         self.0.diff(&after.0).map(|change| match change {
             DiffItem::Add(key, new) => (key, None, Some(&new.0)),
             DiffItem::Update { old: (key, old), new: (_, new) } => {
@@ -146,6 +151,10 @@ impl<K: Ord + Clone, V: Shared> SharedMap<K, V> {
     /// Returns true if both maps have the same keys and values.
     pub fn is_same(&self, other: &Self) -> bool {
         self.changes(other).next().is_none()
+    }
+
+    pub(crate) fn is_large(&self) -> bool {
+        self.len() > CHECKED_MAX
     }
 
     fn count_changes(&self, after: &Self) -> usize {

@@ -77,6 +77,14 @@ impl Catalog {
         }
     }
 
+    /// Returns a trigger with its relation.
+    #[doc(hidden)]
+    pub fn trigger(&self, oid: Oid) -> Option<(Oid, &Trigger)> {
+        let table = self.table_of_part(oid).map(|it| it.descriptor.oid);
+        let mut relations = table.into_iter().chain(self.views.keys().copied());
+        relations.find_map(|it| Some((it, self.triggers_of(it).iter().find(|it| it.oid == oid)?)))
+    }
+
     /// Returns every trigger with its relation.
     pub fn all_triggers(&self) -> impl Iterator<Item = (Oid, &Trigger)> {
         let relations = self.tables.keys().copied().chain(self.plain_views().map(|it| it.oid));

@@ -126,17 +126,17 @@ impl UserType {
 
 impl Catalog {
     pub fn put_type(&mut self, ty: UserType) {
+        let is_renamed = self.types.get(&ty.oid).is_some_and(|old| old.name != ty.name);
         self.types.insert(ty.oid, Arc::new(ty));
-        self.know_types();
+        if is_renamed { self.know_types() } else { self.know_enums() }
     }
 
     pub fn remove_type(&mut self, oid: Oid) {
         let removed = self.types.remove(&oid);
         let checks =
             removed.as_ref().and_then(|ty| ty.domain()).map_or(&[][..], |it| &it.checks[..]);
-        let is_check = |object: Oid| checks.iter().any(|check| check.oid == object);
-        self.comments.retain(|key, _| key.object != oid && !is_check(key.object));
-        self.know_types();
+        checks.iter().map(|it| it.oid).chain([oid]).for_each(|it| self.remove_comments(it));
+        self.know_enums();
     }
 
     pub fn type_by_name(&self, schema: Oid, name: &str) -> Option<&Arc<UserType>> {
@@ -176,9 +176,8 @@ impl Catalog {
         SqlType::from_oid(oid).or_else(users)
     }
 
-    /// Rebuilds the data derived from `types`: the enum labels, and the type names that columns
-    /// show.
-    pub(super) fn know_types(&mut self) {
+    /// Rebuilds the enum labels from `types`.
+    pub(super) fn know_enums(&mut self) {
         let enums = self.types.values().filter_map(|ty| match &ty.definition {
             TypeDefinition::Enum(values) => {
                 let values = EnumValues {
@@ -191,6 +190,11 @@ impl Catalog {
             TypeDefinition::Domain(_) | TypeDefinition::Composite(_) => None,
         });
         self.enums = EnumTypes::new(enums.collect());
+    }
+
+    /// Like `know_enums`, and also updates the type names that columns show.
+    pub(super) fn know_types(&mut self) {
+        self.know_enums();
         let types = &self.types;
         let named = |ty: SqlType| {
             let SqlType::Enum(known) = ty.element().unwrap_or(ty) else { return None };

@@ -31,6 +31,13 @@ pub(crate) fn dropped_fences(version: u64) -> Vec<u8> {
     [&[PREFIX, 24][..], &((version % (1 << 14)) as u16).to_be_bytes()].concat()
 }
 
+/// The number of versions in the journal of the catalog.
+pub(crate) const JOURNAL_LEN: u64 = 32;
+
+pub(crate) fn journal(version: u64) -> Vec<u8> {
+    vec![PREFIX, 7, (version % JOURNAL_LEN) as u8]
+}
+
 pub(crate) fn required_position(shard: ShardId) -> Vec<u8> {
     [&[PREFIX, 0][..], &shard.0.to_be_bytes()].concat()
 }

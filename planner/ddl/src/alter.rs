@@ -365,9 +365,10 @@ impl Ddl<'_> {
         column.not_null = false;
         table.columns[position] = Default::default();
         self.catalog.put_table(table);
-        self.catalog
-            .comments
-            .retain(|key, _| key.object != oid || key.column != position as i32 + 1);
+        let comments = self.catalog.comment_keys(oid).into_iter();
+        for key in comments.filter(|key| key.column == position as i32 + 1) {
+            self.catalog.comments.remove(&key);
+        }
         Ok(())
     }
 

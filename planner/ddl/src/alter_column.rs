@@ -415,8 +415,7 @@ impl Ddl<'_> {
         self.catalog.put_table(table);
         let owned: Vec<Oid> = self
             .catalog
-            .sequences
-            .values()
+            .sequences_of(oid)
             .filter(|sequence| sequence.owned_by == Some((oid, position)))
             .map(|sequence| sequence.oid)
             .collect();

@@ -140,9 +140,11 @@ impl Ddl<'_> {
         let oid = object.owner();
         match object {
             Object::Schema(_) => {
-                self.catalog.schemas.remove(&oid);
+                self.catalog.remove_schema(oid);
                 let is_public = oid == cortex_query_planner::catalog::edit::PUBLIC;
-                self.catalog.comments.retain(|key, _| key.object != oid || is_public);
+                if !is_public {
+                    self.catalog.remove_comments(oid);
+                }
             }
             Object::Type(_) => self.catalog.remove_type(oid),
             Object::Routine(_) => self.catalog.remove_routine(oid),

@@ -1,7 +1,5 @@
 //! CREATE and ALTER of composite types, and the stored values that follow a changed row type.
 
-use std::sync::Arc;
-
 use cortex_functions::{registry, scalar};
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
@@ -9,6 +7,7 @@ use cortex_query_planner::{
     catalog::{
         Catalog, TypeDefinition, UserType,
         dependencies::Object,
+        links::Link,
         routines::DeclaredType,
         row_types::{Attribute, Composite},
     },
@@ -225,11 +224,8 @@ impl Ddl<'_> {
                 format!("composite type {name} cannot be made a member of itself"),
             ));
         }
-        let has_rows = |table: &&Arc<cortex_query_planner::catalog::Table>| {
-            table.descriptor.live_columns().any(|it| record::is_in(it.1.ty.ty))
-        };
-        let tables: Vec<Oid> =
-            self.catalog.tables.values().filter(has_rows).map(|it| it.descriptor.oid).collect();
+        let tables = self.catalog.linked_tables(Link::RowValues);
+        let tables = Vec::from_iter(tables.map(|it| it.descriptor.oid));
         tables.into_iter().try_for_each(|oid| self.reshape_table(before, oid))
     }
 

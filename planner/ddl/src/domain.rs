@@ -189,7 +189,7 @@ impl Ddl<'_> {
             DomainChange::DropCheck { name: check, if_exists } => match find(domain, check) {
                 Ok(position) => {
                     let dropped = domain.checks.remove(position);
-                    self.catalog.comments.retain(|key, _| key.object != dropped.oid);
+                    self.catalog.remove_comments(dropped.oid);
                 }
                 Err(error) if *if_exists => {
                     self.notice("00000", format!("{}, skipping", error.message));

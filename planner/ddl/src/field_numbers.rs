@@ -5,7 +5,7 @@
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
     bind::records::numbered_fields,
-    catalog::{Catalog, TypeDefinition, UserType, dependencies::Object},
+    catalog::{Catalog, TypeDefinition, UserType, dependencies::Object, links::Link},
 };
 use cortex_shard_api::{Datum, Oid, ScalarExpr, expr::children_mut, value::row_type::RowTypeId};
 
@@ -35,7 +35,8 @@ impl Ddl<'_> {
                 self.catalog.put_type(ty);
             }
         }
-        let tables = Vec::from_iter(self.catalog.tables.keys().copied());
+        let tables =
+            Vec::from_iter(self.catalog.linked_tables(Link::Fields).map(|it| it.descriptor.oid));
         tables.into_iter().try_for_each(|it| self.follow_field_numbers_in(it, before))
     }
 

@@ -207,8 +207,8 @@ impl Ddl<'_> {
 /// Returns the objects whose name, schema name, column names or labels differ between the versions.
 pub(crate) fn changed_objects(before: &Catalog, after: &Catalog) -> BTreeSet<Oid> {
     let mut changed = BTreeSet::new();
-    for (oid, old) in &before.schemas {
-        if after.schemas.get(oid).is_some_and(|new| new.name != old.name) {
+    for (oid, old, new) in before.schemas.changes(&after.schemas) {
+        if old.zip(new).is_some_and(|(old, new)| new.name != old.name) {
             changed.insert(*oid);
         }
     }

@@ -11,7 +11,7 @@ use cortex_query_planner::{
     bind::security::Principal,
     catalog::{
         Objects, Table, TypeDefinition, UserType, dependencies::Object,
-        expressions::index_expressions, routines::Routine, security::Privileges,
+        expressions::index_expressions, links::Link, routines::Routine, security::Privileges,
         written_calls::inlined_routines,
     },
 };
@@ -95,7 +95,7 @@ impl Ddl<'_> {
                 self.catalog.put_type(ty);
             }
         }
-        let tables = Vec::from_iter(self.catalog.tables.values().cloned());
+        let tables = Vec::from_iter(self.catalog.linked_tables(Link::Computed).cloned());
         tables.iter().try_for_each(|it| self.refresh_table(refresh, it))
     }
 

@@ -76,12 +76,7 @@ impl Ddl<'_> {
     }
 
     pub(crate) fn owned_sequences(&self, table: Oid) -> Vec<Oid> {
-        self.catalog
-            .sequences
-            .values()
-            .filter(|sequence| sequence.owned_by.is_some_and(|(owner, _)| owner == table))
-            .map(|sequence| sequence.oid)
-            .collect()
+        self.catalog.sequences_of(table).map(|sequence| sequence.oid).collect()
     }
 
     /// `table t`, `view s.v`: qualified where the search path does not find it.

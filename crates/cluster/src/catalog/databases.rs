@@ -22,7 +22,7 @@ pub(crate) struct CachedView {
 }
 
 impl CachedView {
-    /// Derives the view of another version from this one, if only relations changed.
+    /// Derives the view of another version from this one, unless databases or roles have changed.
     fn follow(&self, whole: &Catalog) -> Option<Catalog> {
         let view = self.view.with_relation_changes(&self.whole, whole)?;
         let (ids, users) = (whole.ids.clone(), whole.users.clone());
@@ -45,7 +45,7 @@ impl CatalogStore {
             views.retain(|oid, _| *oid == DATABASE || whole.databases.contains_key(oid));
             whole.seen_from(database)
         });
-        debug_assert!(view.has_same_relations(&whole.seen_from(database)));
+        debug_assert!(whole.is_large() || view.has_same_relations(&whole.seen_from(database)));
         let view = Arc::new(view);
         views.insert(database, CachedView { whole, view: view.clone() });
         view
@@ -88,11 +88,12 @@ impl CatalogStore {
         if whole.version != base.version {
             return Err(PgError::schema_changed("Another transaction changed the schema first."));
         }
-        // Both have the same version, so a change of relations cannot conflict with anything.
+        // Both have the same version, so such a change cannot conflict with anything.
         let merged = match whole.with_relation_changes(base, next) {
             Some(merged) => {
                 debug_assert!(
-                    merge(base, next, &whole).is_ok_and(|it| it.has_same_relations(&merged))
+                    whole.is_large()
+                        || merge(base, next, &whole).is_ok_and(|it| it.has_same_relations(&merged))
                 );
                 merged
             }

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use cortex_catalog::Catalog;
+use cortex_catalog::{Catalog, links::Link};
 use cortex_shard_api::{
     ShardId, TableDescriptor,
     expiry::{EXPIRING_TABLES_MAX, ExpiryStatus},
@@ -31,8 +31,7 @@ pub struct Expiring {
 /// Sends each shard its TTL tables and returns its progress: one row per table and shard, in the
 /// order of each shard's tables.
 pub async fn ask(catalog: &Catalog, store: &CatalogStore) -> Vec<Expiring> {
-    let tables = catalog.tables.values().map(|table| &table.descriptor);
-    let tables: Vec<_> = tables.filter(|table| table.ttl.is_some()).collect();
+    let tables = Vec::from_iter(catalog.linked_tables(Link::Ttl).map(|table| &table.descriptor));
     let asked = store.data_shards().into_iter().map(|shard| {
         let here = tables.iter().filter(|table| table.written_shards().contains(&shard));
         let here: Vec<Arc<TableDescriptor>> = here.map(|table| Arc::clone(table)).collect();

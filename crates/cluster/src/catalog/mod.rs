@@ -26,6 +26,9 @@ pub(crate) mod storage_hold;
 
 pub(crate) mod head;
 
+#[doc(hidden)]
+pub mod journal;
+
 pub mod pending;
 
 #[doc(hidden)]

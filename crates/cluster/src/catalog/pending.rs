@@ -266,6 +266,9 @@ impl Stored {
             };
             writes.push(MetaWrite { key: PENDING_COMMIT.to_vec(), value: None });
             let version = head.version + u64::from(publishes);
+            if publishes {
+                super::journal::record(store, version, &mut writes)?;
+            }
             let loading = store.loading.lock().await;
             match head.replace(&**store.meta(), Head::unlocked(version), writes.clone()).await {
                 Err(ShardError::MetaConflict | ShardError::OutcomeUnknown { .. }) => continue,

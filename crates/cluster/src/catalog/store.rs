@@ -33,7 +33,7 @@ use super::{
     databases::Views,
     dropped_fences, expiring,
     head::{Head, LOCKS_SINCE},
-    mirror, objects, pending,
+    journal, mirror, objects, pending,
     placement_changes::PlacementChange,
     storage_hold::StorageHold,
 };
@@ -305,7 +305,7 @@ impl CatalogStore {
         // The cached catalog may be newer than one that awaits `mirror::restore`.
         if head.version > self.version()
             && head.survived.is_none()
-            && let Some(catalog) = load(&*self.meta).await?
+            && let Some(catalog) = journal::load(&*self.meta, &self.current(), head.version).await?
         {
             if self.cluster.is_standby() {
                 // Report the version, so that schema changes do not wait for this gateway.
@@ -443,6 +443,7 @@ impl CatalogStore {
         let (_, value) = format::head(next.version);
         let (author, mark) = format::author(rand::random());
         let mut writes = format::difference(base, &next)?;
+        journal::record(self, next.version, &mut writes)?;
         writes.push(MetaWrite { key: key.clone(), value: Some(value) });
         writes.push(MetaWrite { key: author.clone(), value: Some(mark.clone()) });
         writes.extend(others);

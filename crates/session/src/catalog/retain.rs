@@ -45,9 +45,7 @@ pub(super) async fn retain_tables(
         }
         let times = (now, now + retention.as_micros() as i64);
         let mut record = DroppedTable::new(before, &table, is_truncated, times)?;
-        let owned = Vec::from_iter(
-            before.sequences.values().filter(|it| it.owned_by.is_some_and(|it| it.0 == oid)),
-        );
+        let owned = Vec::from_iter(before.sequences_of(oid));
         for sequence in owned {
             let state = store.led_shard(sequence.home).await?.sequence_get(&sequence.spec).await?;
             record.counters.extend(state.map(|it| (sequence.oid, it)));

@@ -351,8 +351,12 @@ impl CatalogTransaction {
             let (shared, own) = temporary.split(&plan, command)?;
             let wanted = objects::locks_of(&self.current, &shared);
             let missing: Vec<AdvisoryLock> = wanted.difference(&locked).copied().collect();
-            let changes =
-                |lock: &AdvisoryLock| !lock.is_shared && objects::relation(lock).is_some();
+            // No other session can read a relation that the transaction has created.
+            let is_published =
+                |oid| self.base.relation_by_oid(oid).is_some() || self.base.index(oid).is_some();
+            let changes = |lock: &AdvisoryLock| {
+                !lock.is_shared && objects::relation(lock).is_some_and(is_published)
+            };
             if locked.is_empty() && missing.iter().any(changes) {
                 self.store.await_news_of_readers().await;
             }
@@ -564,8 +568,8 @@ impl CatalogTransaction {
     pub async fn commit(self) -> Result<Arc<Catalog>, PgError> {
         let [mut unused, added] = self.base.changed_storages(&self.current);
         // A storage belongs to one object, so the unchanged objects need no visit.
-        debug_assert!(unused.is_disjoint(&self.current.storages()));
-        debug_assert!(self.current.has_current_links());
+        debug_assert!(self.current.is_large() || unused.is_disjoint(&self.current.storages()));
+        debug_assert!(self.current.is_large() || self.current.has_current_links());
         let mut abandoned: BTreeSet<_> = self.fresh.difference(&added).copied().collect();
         if !abandoned.is_empty() {
             self.current.keep_unused(&mut abandoned);

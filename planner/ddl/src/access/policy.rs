@@ -10,6 +10,7 @@ use cortex_query_planner::{
         deparse::quote,
         dependencies::Object,
         edit::EVERYBODY,
+        links::Link,
         security::{Policy, PolicyCommand, PolicyCondition, RowSecurity},
         stored_views::spelled_out,
     },
@@ -244,8 +245,7 @@ impl Ddl<'_> {
         is_changed: impl Fn(Oid) -> bool,
     ) -> Result<Vec<(Object, View, SpelledOut)>, PlanError> {
         let mut affected = Vec::new();
-        for old in before.catalog.tables.values().filter(|it| !it.row_security.policies.is_empty())
-        {
+        for old in before.catalog.linked_tables(Link::Policies) {
             let Some(mut table) = self
                 .catalog
                 .tables

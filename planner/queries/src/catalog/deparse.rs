@@ -237,7 +237,8 @@ pub fn constraint_definition(
         let validity = if check.not_valid { " NOT VALID" } else { "" };
         return Some(format!("CHECK ({expr}){validity}"));
     }
-    let table = catalog.tables.values().find(|table| table.constraint_oids().contains(&oid))?;
+    let table =
+        catalog.table_of_part(oid).filter(|table| table.constraint_oids().contains(&oid))?;
     let names = column_names(table);
     let list = |columns: &mut dyn Iterator<Item = usize>| -> String {
         columns.map(|column| quote(&names[column])).collect::<Vec<_>>().join(", ")
