@@ -31,6 +31,7 @@ mod installed;
 mod inverted_indexes;
 mod isolation;
 mod kits;
+mod large_catalog;
 mod large_transactions;
 mod large_values;
 mod limits;

@@ -35,6 +35,7 @@ use cortex_planner::{
 };
 use cortex_session_api::statement::{Execution, Notice, RowSource, RowsTag};
 use cortex_shard_api::{Datum, ShardId, SqlType, client::RequestContext};
+use cortex_system_catalog::relations::narrow_scans;
 use datafusion::{
     common::ParamValues,
     execution::{SendableRecordBatchStream, SessionState, TaskContext, runtime_env::RuntimeEnv},
@@ -384,6 +385,7 @@ async fn plan_query(
         false => with_parameters(run, optimized, types, parameters, asks_session)?,
     };
     let bound = compute_row_counts(bound, RowCounts::All, &run.state)?;
+    let bound = narrow_scans(bound, &run.state).map_err(query_error)?;
     let budget = run.monitor.budget();
     let shuffles =
         Shuffles::for_plan(&bound, &run.context, run.shuffle, budget).map_err(query_error)?;

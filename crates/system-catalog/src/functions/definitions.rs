@@ -96,7 +96,7 @@ impl Call<'_> {
             ));
         };
         let owner = Some((table.descriptor.oid, position));
-        let sequence = catalog.sequences.values().find(|sequence| sequence.owned_by == owner);
+        let sequence = catalog.sequences_of(oid).find(|sequence| sequence.owned_by == owner);
         Ok(match sequence {
             None => Datum::Null,
             Some(sequence) => {

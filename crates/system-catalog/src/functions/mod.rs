@@ -291,10 +291,8 @@ impl Call<'_> {
             None => None,
         };
         let catalog = self.session.catalog();
-        let mut found = catalog.own_comments(|key| {
-            key.object == object
-                && key.column == column
-                && wanted.is_none_or(|class| class == key.class)
+        let mut found = catalog.own_comments_on(object).filter(|(key, _)| {
+            key.column == column && wanted.is_none_or(|class| class == key.class)
         });
         if let Some((_, comment)) = found.next() {
             return Ok(text(comment));
@@ -308,9 +306,9 @@ impl Call<'_> {
         let object = self.oid(0).unwrap_or_default();
         let column = self.integer(1).unwrap_or_default() as i32;
         let catalog = self.session.catalog();
-        let mut found = catalog.own_comments(|key| {
-            key.class == class::RELATION && key.object == object && key.column == column
-        });
+        let mut found = catalog
+            .own_comments_on(object)
+            .filter(|(key, _)| key.class == class::RELATION && key.column == column);
         Ok(maybe_text(found.next().map(|(_, comment)| comment)))
     }
 }

@@ -334,15 +334,13 @@ impl Call<'_> {
 
 /// Finds an object of the catalog by its address in `pg_depend`.
 fn user_object(catalog: &Catalog, class: Oid, oid: Oid, column: i64) -> Option<Object> {
-    let mut tables = catalog.tables.values();
+    let mut tables = catalog.table_of_part(oid).into_iter();
     match class {
         class::SCHEMA => catalog.schemas.get(&oid).map(|_| Object::Schema(oid)),
         class::TYPE => catalog.types.get(&oid).map(|_| Object::Type(oid)),
         class::REWRITE => catalog.views.get(&oid).map(|_| Object::Rule(oid)),
         class::PROC => catalog.routines.get(&oid).map(|_| Object::Routine(oid)),
-        class::TRIGGER => {
-            catalog.all_triggers().find(|it| it.1.oid == oid).map(|it| Object::Trigger(it.0, oid))
-        }
+        class::TRIGGER => catalog.trigger(oid).map(|it| Object::Trigger(it.0, oid)),
         class::RELATION if column == 0 => {
             deparse::relation_parts(catalog, oid).map(|_| Object::Relation(oid))
         }

@@ -22,7 +22,7 @@ impl Call<'_> {
         let (oid, catalog) = (self.oid(0).filter(|_| is_about_routine)?, &self.session.catalog());
         with_search_path(self.session.search_path(), || {
             if name == "pg_get_triggerdef" {
-                let (relation, trigger) = catalog.all_triggers().find(|it| it.1.oid == oid)?;
+                let (relation, trigger) = catalog.trigger(oid)?;
                 return Some(text(text_of::trigger_definition(
                     catalog,
                     relation,

@@ -84,6 +84,15 @@ pub fn of_process(process: &str) -> Samples {
 pub async fn of_gateway(monitoring: &Monitoring, shards: Shards) -> Samples {
     let (store, mut out) = (&monitoring.store, of_process("gateway"));
     add_statements(&mut out, monitoring);
+    let loads = counter("cortexdb_catalog_loads_total", "Reloads of the whole catalog.");
+    out.add_count(loads, &[], cortex_cluster::catalog::journal::n_whole_loads());
+    let rows =
+        counter("cortexdb_catalog_rows_total", "Rows that queries have read from system catalogs.");
+    out.add_count(
+        rows,
+        &[],
+        crate::relations::N_ROWS_READ.load(std::sync::atomic::Ordering::Relaxed),
+    );
     let clients = store.data_shards().into_iter().filter_map(|id| store.shard(id).ok());
     let clients: Vec<_> = clients.filter(|it| shards == Shards::All || !it.is_remote()).collect();
     let (members, leaders, serving, problems, n_partial, of_shards) = tokio::join!(

@@ -3,7 +3,10 @@
 //! All other columns depend only on the catalog and are cached with it. Shards are therefore asked
 //! only for a query that reads one of these two.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use arrow::{
     array::{ArrayRef, AsArray, Float32Array, Int32Array},
@@ -13,7 +16,7 @@ use arrow::{
 };
 use cortex_cluster::catalog::CatalogStore;
 use cortex_planner::catalog::{Catalog, Table};
-use cortex_shard_api::client::StorageStats;
+use cortex_shard_api::{Oid, client::StorageStats};
 
 use super::table_sizes::TableSizes;
 
@@ -29,12 +32,14 @@ pub(super) async fn with_sizes(
     catalog: &Catalog,
     store: &CatalogStore,
 ) -> Result<RecordBatch, ArrowError> {
-    let tables: Vec<_> = catalog.tables.values().collect();
+    let (schema, mut columns) = (classes.schema(), classes.columns().to_vec());
+    let oids = classes.column(schema.index_of("oid")?).as_primitive::<UInt32Type>();
+    let owner = |oid: &u32| catalog.index_tables.get(&Oid(*oid)).copied().unwrap_or(Oid(*oid));
+    let tables = BTreeSet::from_iter(oids.values().iter().map(owner));
+    let tables = Vec::from_iter(tables.iter().filter_map(|oid| catalog.tables.get(oid)));
     let held = TableSizes::by(&tables, store).await;
     let sizes: HashMap<_, _> =
         tables.iter().filter_map(|it| sizes_of(it, &held)).flatten().collect();
-    let (schema, mut columns) = (classes.schema(), classes.columns().to_vec());
-    let oids = classes.column(schema.index_of("oid")?).as_primitive::<UInt32Type>();
     let found = || oids.values().iter().map(|oid| sizes.get(oid));
 
     let column = &mut columns[schema.index_of("reltuples")?];

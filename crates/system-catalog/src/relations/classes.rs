@@ -16,7 +16,6 @@ use cortex_shard_api::{
 
 use super::{
     Source,
-    facts::RELATIONS as FACTS,
     indexes::{BTREE, key_collations, method_oid},
     privileges::{acl_items, acl_of},
     rows::{Rows, letter, oid, text, text_array},
@@ -86,10 +85,10 @@ pub fn collation_of(ty: SqlType, declared: Option<Collation>) -> u32 {
 
 fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let is_dump = is_restore_path(&source.session.search_path());
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         table_classes(source.catalog, table, is_dump, rows);
     }
-    for view in source.catalog.plain_views() {
+    for view in source.plain_views() {
         rows.push([
             ("oid", oid(view.oid)),
             ("relname", text(&view.name)),
@@ -108,9 +107,7 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relreplident", letter('n')),
         ]);
     }
-    for (ty, composite) in
-        source.catalog.types.values().filter_map(|it| Some((it, it.composite()?)))
-    {
+    for (ty, composite) in source.types().filter_map(|it| Some((it, it.composite()?))) {
         rows.push([
             ("oid", oid(composite.relation)),
             ("relname", text(&ty.name)),
@@ -125,7 +122,7 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relreplident", letter('n')),
         ]);
     }
-    for sequence in source.catalog.sequences.values() {
+    for sequence in source.sequences() {
         rows.push([
             ("oid", oid(sequence.oid)),
             ("relname", text(&sequence.name)),
@@ -142,7 +139,7 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relreplident", letter('n')),
         ]);
     }
-    for facts in FACTS.iter() {
+    for facts in source.system_relations() {
         let schema = source.catalog.schema_by_name(facts.schema).map_or(PG_CATALOG, |s| s.oid);
         let table = facts.kind == 'r';
         // An unlisted view appears as a bare row structure: lists of tables and views skip that
@@ -372,10 +369,10 @@ fn as_array_text(value: &Datum, ty: SqlType) -> Datum {
 }
 
 fn pg_attribute(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         table_attributes(source.catalog, table, rows);
     }
-    for view in source.catalog.plain_views() {
+    for view in source.plain_views() {
         for (position, (name, ty)) in view.columns.iter().enumerate() {
             let declared = view.collations.get(position).copied().flatten();
             let attribute = Attribute::plain(view.oid, position + 1, name, *ty);
@@ -387,7 +384,7 @@ fn pg_attribute(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
             Attribute { collation: collation_of(ty.ty, declared), acl, ..attribute }.push(rows);
         }
     }
-    for composite in source.catalog.types.values().filter_map(|it| it.composite()) {
+    for composite in source.types().filter_map(|it| it.composite()) {
         for (attribute, number) in composite.attributes.iter().zip(1..) {
             let name = if attribute.is_dropped {
                 format!("........pg.dropped.{number}........")
@@ -404,7 +401,7 @@ fn pg_attribute(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
     }
     const SEQUENCE: [(&str, SqlType); 3] =
         [("last_value", SqlType::Int8), ("log_cnt", SqlType::Int8), ("is_called", SqlType::Bool)];
-    for sequence in source.catalog.sequences.values() {
+    for sequence in source.sequences() {
         for (position, (name, ty)) in SEQUENCE.iter().enumerate() {
             let mut attribute =
                 Attribute::plain(sequence.oid, position + 1, name, TypeMod::plain(*ty));
@@ -412,7 +409,7 @@ fn pg_attribute(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
             attribute.push(rows);
         }
     }
-    for facts in FACTS.iter() {
+    for facts in source.system_relations() {
         for (position, column) in facts.columns.iter().enumerate() {
             let mut attribute = Attribute::plain(facts.oid, position + 1, column.name, column.ty);
             attribute.not_null = column.not_null;
@@ -465,7 +462,7 @@ fn table_attributes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
 }
 
 fn pg_attrdef(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         for (position, extra) in table.columns.iter().enumerate() {
             let (Some(default), None) = (extra.own_default(), extra.identity) else { continue };
             let sql = deparse::column_default(source.catalog, table, position);
@@ -481,7 +478,7 @@ fn pg_attrdef(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_sequence(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for sequence in source.catalog.sequences.values() {
+    for sequence in source.sequences() {
         rows.push([
             ("seqrelid", oid(sequence.oid)),
             ("seqtypid", Datum::Oid(sequence.ty.oid())),
@@ -494,11 +491,4 @@ fn pg_sequence(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         ]);
     }
     Ok(())
-}
-
-/// Returns each column that is not dropped as its table and position, for information_schema.
-pub fn live_columns(catalog: &Catalog) -> impl Iterator<Item = (&Table, usize)> {
-    catalog.tables.values().flat_map(|table| {
-        table.descriptor.live_columns().map(move |(position, _)| (&**table, position))
-    })
 }

@@ -118,12 +118,12 @@ pub fn parent_index(catalog: &Catalog, key: &ForeignKeyDescriptor) -> Option<Oid
 }
 
 fn pg_constraint(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         for constraint in constraints(source.catalog, table) {
             push(source.catalog, table, &constraint, rows);
         }
     }
-    for ty in source.catalog.types.values() {
+    for ty in source.types() {
         for check in ty.domain().into_iter().flat_map(|domain| &domain.checks) {
             let columns = &[String::new()];
             let deparser = deparse::Deparser { catalog: source.catalog, columns, pretty: false };

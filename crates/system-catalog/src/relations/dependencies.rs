@@ -1,9 +1,9 @@
 //! Builds the rows of pg_depend, pg_description, pg_shdescription and pg_shdepend.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_planner::catalog::{
-    Catalog, CommentKey,
+    Catalog, CommentKey, View,
     dependencies::{Graph, Kind, Object},
     edit::class,
     stored_views::used_objects,
@@ -13,7 +13,7 @@ use cortex_shard_api::{Datum, Oid, ValueError, value::ValueSettings};
 use super::{
     Source, extensions,
     rows::{Rows, letter, oid, text},
-    source::Fill,
+    source::{Fill, Part},
     views::describing_namespace,
 };
 use crate::administration::FUNCTIONS;
@@ -65,9 +65,12 @@ fn address(catalog: &Catalog, object: Object) -> Option<(Oid, Oid, i32)> {
 fn pg_depend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let namespace = describing_namespace(Arc::new(source.catalog.clone()), Vec::new());
     let settings = ValueSettings::default();
-    for edge in
-        Graph::new(&namespace.catalog, &|view| used_objects(view, &namespace, &settings)).edges()
-    {
+    let uses = |view: &View| used_objects(view, &namespace, &settings);
+    let graph = match source.part {
+        Part::Of(records) => Graph::of_records(source.catalog, &uses, records.clone()),
+        Part::All | Part::Shared => Graph::new(source.catalog, &uses),
+    };
+    for edge in graph.edges() {
         let kind = match edge.kind {
             Kind::Normal => 'n',
             Kind::Automatic => 'a',
@@ -77,6 +80,9 @@ fn pg_depend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         if let (Some(dependent), Some(on)) = (dependent, on) {
             depend(rows, dependent, on, kind);
         }
+    }
+    if !source.has_shared() {
+        return Ok(());
     }
     for (ty, composite) in
         source.catalog.types.values().filter_map(|it| Some((it, it.composite()?)))
@@ -90,6 +96,44 @@ fn pg_depend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_description(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let catalog = source.catalog;
+    let comments = match source.part {
+        Part::Of(relations) => {
+            let objects = relations.iter().flat_map(|it| objects_of(catalog, *it));
+            Vec::from_iter(objects.flat_map(|it| catalog.own_comments_on(it)))
+        }
+        Part::All | Part::Shared => {
+            builtin_descriptions(source, rows)?;
+            Vec::from_iter(
+                catalog.own_comments(|key| ![class::ROLE, class::DATABASE].contains(&key.class)),
+            )
+        }
+    };
+    for (key, comment) in comments {
+        rows.push([
+            ("objoid", oid(key.object)),
+            ("classoid", oid(key.class)),
+            ("objsubid", Datum::Int4(key.column)),
+            ("description", text(comment)),
+        ]);
+    }
+    Ok(())
+}
+
+/// Returns the OIDs of a relation and of its parts that can have a comment.
+fn objects_of(catalog: &Catalog, relation: Oid) -> BTreeSet<Oid> {
+    let mut objects = BTreeSet::from([relation]);
+    objects.extend(catalog.triggers_of(relation).iter().map(|it| it.oid));
+    if let Some(table) = catalog.tables.get(&relation) {
+        objects.extend(
+            table.relation_names().into_iter().map(|it| it.0).chain(table.constraint_oids()),
+        );
+        objects.extend(table.row_security.policies.iter().map(|it| it.oid));
+    }
+    objects
+}
+
+fn builtin_descriptions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     // COMMENT ON replaces an object's built-in description.
     let is_replaced = |class: u32, object: u32| {
         let key = CommentKey { class: Oid(class), object: Oid(object), column: 0 };
@@ -119,15 +163,6 @@ fn pg_description(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError
                 ("description", text(description)),
             ]);
         }
-    }
-    let shared = [class::ROLE, class::DATABASE];
-    for (key, comment) in source.catalog.own_comments(|key| !shared.contains(&key.class)) {
-        rows.push([
-            ("objoid", oid(key.object)),
-            ("classoid", oid(key.class)),
-            ("objsubid", Datum::Int4(key.column)),
-            ("description", text(comment)),
-        ]);
     }
     Ok(())
 }

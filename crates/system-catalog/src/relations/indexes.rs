@@ -223,7 +223,7 @@ fn pg_opfamily(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_index(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         let descriptor = &table.descriptor;
         if let Some((_, primary)) = table.primary_key_oids {
             let columns = descriptor.primary_key.iter();

@@ -11,9 +11,7 @@ use cortex_shard_api::{Datum, Oid, ShardId, TypeMod, ValueError, descriptor::Ref
 
 use super::{
     Source,
-    classes::live_columns,
     constraints::{Constraint, constraints, parent_index},
-    facts,
     rows::{Rows, maybe_text, text, yes_no},
     source::Fill,
     standard_types::{described, domain_name, domain_of},
@@ -55,10 +53,11 @@ fn schemata(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 /// Returns the views, each with a flag per column that is true if the column can be assigned.
-fn views_with_updatable(catalog: &Catalog) -> Vec<(&View, Vec<bool>)> {
-    let namespace = describing_namespace(Arc::new(catalog.clone()), vec!["public".to_owned()]);
+fn views_with_updatable<'a>(source: &Source<'a>) -> Vec<(&'a View, Vec<bool>)> {
+    let namespace =
+        describing_namespace(Arc::new(source.catalog.clone()), vec!["public".to_owned()]);
     let updatable = |view: &View| updatable_columns(&namespace, view.oid).unwrap_or_default();
-    catalog.plain_views().map(|view| (&**view, updatable(view))).collect()
+    source.plain_views().map(|view| (&**view, updatable(view))).collect()
 }
 
 fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
@@ -72,7 +71,7 @@ fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("is_typed", yes_no(false)),
         ]);
     };
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         if source.catalog.materialized(table.descriptor.oid).is_some() {
             continue;
         }
@@ -81,11 +80,11 @@ fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         let kind = if is_temporary { "LOCAL TEMPORARY" } else { "BASE TABLE" };
         push(schema, &table.descriptor.name, kind, true);
     }
-    for (view, updatable) in views_with_updatable(source.catalog) {
+    for (view, updatable) in views_with_updatable(source) {
         let schema = schema_name(source.catalog, view.schema);
         push(schema, &view.name, "VIEW", updatable.contains(&true));
     }
-    for facts in facts::listed() {
+    for facts in source.listed_relations() {
         let kind = if facts.kind == 'r' { "BASE TABLE" } else { "VIEW" };
         push(text(facts.schema), facts.name, kind, false);
     }
@@ -93,10 +92,10 @@ fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn columns(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for (table, position) in live_columns(source.catalog) {
+    for (table, position) in source.live_columns() {
         table_column(source.catalog, table, position, rows);
     }
-    for (view, updatable) in views_with_updatable(source.catalog) {
+    for (view, updatable) in views_with_updatable(source) {
         let schema = schema_name(source.catalog, view.schema);
         for (position, (name, ty)) in view.columns.iter().enumerate() {
             let collation = view.collations.get(position).copied().flatten();
@@ -106,7 +105,7 @@ fn columns(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             plain_column(source.catalog, rows, schema.clone(), &view.name, column);
         }
     }
-    for facts in facts::listed() {
+    for facts in source.listed_relations() {
         for (position, column) in facts.columns.iter().enumerate() {
             let (name, ty, not_null) = (column.name, column.ty, column.not_null);
             let column =
@@ -179,7 +178,7 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
     let identity = table.columns.get(position).and_then(|extra| extra.identity);
     let sequence = identity.and_then(|_| {
         let owner = Some((descriptor.oid, position));
-        catalog.sequences.values().find(|sequence| sequence.owned_by == owner)
+        catalog.sequences_of(descriptor.oid).find(|sequence| sequence.owned_by == owner)
     });
     let number = |value: Option<i64>| maybe_text(value.map(|value| value.to_string()));
     let spec = sequence.map(|sequence| &sequence.spec);
@@ -231,7 +230,7 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
 
 fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let definition = super::views::view_printer(source);
-    for (view, updatable) in views_with_updatable(source.catalog) {
+    for (view, updatable) in views_with_updatable(source) {
         let has_trigger = |event| {
             yes_no(view.triggers.iter().any(|it| it.is_for_each_row && it.events.contains(&event)))
         };
@@ -252,7 +251,7 @@ fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn sequences(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for sequence in source.catalog.sequences.values() {
+    for sequence in source.sequences() {
         let identity = sequence.owned_by.is_some_and(|(table, column)| {
             let table = source.catalog.tables.get(&table);
             table.is_some_and(|table| {
@@ -281,9 +280,9 @@ fn sequences(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-fn each_constraint(catalog: &Catalog, mut visit: impl FnMut(&Table, &Constraint<'_>)) {
-    for table in catalog.tables.values() {
-        for constraint in constraints(catalog, table) {
+fn each_constraint(source: &Source<'_>, mut visit: impl FnMut(&Table, &Constraint<'_>)) {
+    for table in source.tables() {
+        for constraint in constraints(source.catalog, table) {
             visit(table, &constraint);
         }
     }
@@ -312,7 +311,7 @@ fn table_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueEr
             ("nulls_distinct", if kind == "UNIQUE" { yes_no(nulls_distinct) } else { Datum::Null }),
         ]);
     };
-    each_constraint(source.catalog, |table, constraint| {
+    each_constraint(source, |table, constraint| {
         let kind = match constraint.kind {
             'p' => "PRIMARY KEY",
             'u' => "UNIQUE",
@@ -321,7 +320,7 @@ fn table_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueEr
         };
         push(table, constraint.name, kind, constraint.deferral);
     });
-    for (table, position) in live_columns(source.catalog) {
+    for (table, position) in source.live_columns() {
         if table.descriptor.columns[position].not_null {
             push(table, &not_null_name(table, position), "CHECK", None);
         }
@@ -330,7 +329,7 @@ fn table_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueEr
 }
 
 fn key_column_usage(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    each_constraint(source.catalog, |table, constraint| {
+    each_constraint(source, |table, constraint| {
         if constraint.kind == 'c' {
             return;
         }
@@ -371,7 +370,7 @@ fn key_columns_of(table: &Table, index: Oid) -> Vec<usize> {
 
 /// The columns a constraint uses: those of the parent for a foreign key.
 fn constraint_column_usage(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    each_constraint(source.catalog, |table, constraint| {
+    each_constraint(source, |table, constraint| {
         let parent = constraint
             .foreign_key
             .and_then(|key| Some((source.catalog.tables.get(&key.parent)?, &key.parent_columns)));
@@ -395,7 +394,7 @@ fn constraint_column_usage(source: &Source<'_>, rows: &mut Rows) -> Result<(), V
 }
 
 fn constraint_table_usage(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    each_constraint(source.catalog, |table, constraint| {
+    each_constraint(source, |table, constraint| {
         if constraint.kind == 'c' {
             return;
         }
@@ -416,7 +415,7 @@ fn constraint_table_usage(source: &Source<'_>, rows: &mut Rows) -> Result<(), Va
 fn referential_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let rule =
         |action: ReferentialAction| text(deparse::action_words(action).unwrap_or("NO ACTION"));
-    each_constraint(source.catalog, |table, constraint| {
+    each_constraint(source, |table, constraint| {
         let Some(key) = constraint.foreign_key else { return };
         let Some(parent) = source.catalog.tables.get(&key.parent) else { return };
         let unique = constraints(source.catalog, parent)
@@ -447,7 +446,7 @@ fn check_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueEr
             ("check_clause", text(clause)),
         ]);
     };
-    each_constraint(source.catalog, |table, constraint| {
+    each_constraint(source, |table, constraint| {
         let check = constraint.check.and_then(|position| table.descriptor.checks.get(position));
         if let Some(check) = check {
             let columns = deparse::column_names(table);
@@ -456,7 +455,7 @@ fn check_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueEr
             push(table, &check.name, format!("({})", deparser.top(&check.expr)));
         }
     });
-    for (table, position) in live_columns(source.catalog) {
+    for (table, position) in source.live_columns() {
         let column = &table.descriptor.columns[position];
         if column.not_null {
             push(table, &not_null_name(table, position), format!("{} IS NOT NULL", column.name));

@@ -3,11 +3,14 @@
 //!
 //! `facts` lists the relations and their columns. A relation has a function that builds its rows,
 //! or is empty. Rows are built when a scan begins. Rows that depend only on the catalog are cached
-//! with its version.
+//! with its version. `narrowing` builds only the rows about the tables that a query names.
 
 use std::{
-    collections::HashMap,
-    sync::{Arc, LazyLock},
+    collections::{BTreeSet, HashMap},
+    sync::{
+        Arc, LazyLock, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use arrow::{
@@ -18,7 +21,7 @@ use cortex_async_impl::async_impl;
 use cortex_planner::catalog::{
     Catalog, SystemRelation, SystemRelations, deparse::with_search_path,
 };
-use cortex_shard_api::{Oid, ValueError, value::arrow::plan_field};
+use cortex_shard_api::{Oid, ValueError, ValueErrorKind, value::arrow::plan_field};
 use datafusion::{
     catalog::{Session, TableProvider, memory::MemorySourceConfig},
     error::{DataFusionError, Result},
@@ -105,11 +108,14 @@ mod ttl;
 
 mod live;
 
+mod narrowing;
+
 mod source;
 
 pub use self::{
     builtins::{named_arguments, support_functions},
-    source::Source,
+    narrowing::narrow_scans,
+    source::{Part, Source},
 };
 
 /// The source of a relation's rows.
@@ -178,9 +184,19 @@ pub struct SystemCatalog {
 /// A relation is cached for this many search paths. Each tenant may have a path of its own.
 const CACHED_PATHS_MAX: usize = 4;
 
-/// Cache of the batches built from one catalog version, by relation and search path.
+/// Cache of the batches built from one catalog version.
 #[derive(Debug, Default)]
-pub struct MadeRows(Mutex<HashMap<(Oid, Vec<String>), RecordBatch>>);
+pub struct MadeRows(Mutex<HashMap<CacheKey, RecordBatch>>);
+
+/// The relation, whether the batch has only `Part::Shared`, and the search path.
+type CacheKey = ((Oid, bool), Vec<String>);
+
+/// The rows that scans have built or taken from the cache, without those of `Part::Shared`.
+pub(crate) static N_ROWS_READ: AtomicU64 = AtomicU64::new(0);
+
+fn internal(error: arrow::error::ArrowError) -> ValueError {
+    ValueError::new(ValueErrorKind::Internal, error.to_string())
+}
 
 impl SystemCatalog {
     /// Creates the view of one session. Sessions with the same catalog version (the same `Arc`) may
@@ -217,6 +233,7 @@ impl SystemRelations for SystemCatalog {
                 catalog: self.catalog.clone(),
                 session: self.session.clone(),
                 made: self.made.clone(),
+                narrowed: OnceLock::new(),
             }),
         }))
     }
@@ -236,43 +253,88 @@ fn schema_of(facts: &RelationFacts) -> SchemaRef {
 }
 
 /// One system relation for a plan.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct SystemTable {
     facts: &'static RelationFacts,
     schema: SchemaRef,
     catalog: Arc<Catalog>,
     session: Arc<dyn SessionInfo>,
     made: Arc<MadeRows>,
+    /// The visible rows that one scan of one execution needs, if `narrowing` has found them.
+    narrowed: OnceLock<RecordBatch>,
 }
 
 impl SystemTable {
-    /// Returns the rows. A view over tables leaves out the tables that the filters exclude.
+    fn content(&self) -> Content {
+        CONTENTS.get(&(self.facts.schema, self.facts.name)).copied().unwrap_or(Content::Empty)
+    }
+
+    fn source<'a>(&'a self, part: Part<'a>) -> Source<'a> {
+        Source { catalog: &self.catalog, session: &*self.session, part }
+    }
+
+    /// Returns the visible rows. A live view leaves out the tables that the filters exclude.
     async fn batch(&self, filters: &[Expr]) -> std::result::Result<RecordBatch, ValueError> {
-        let key = (self.facts.schema, self.facts.name);
-        let content = CONTENTS.get(&key).copied().unwrap_or(Content::Empty);
-        let mut rows = Rows::new(self.facts, &self.catalog);
-        let source = Source { catalog: &self.catalog, session: &*self.session };
-        let path = views::printing_path(self.facts.name, &source);
-        match content {
-            Content::Empty => {}
-            Content::Live(view) => view.fill(&source, filters, &mut rows).await?,
-            Content::Session(fill) => with_search_path(path, || fill(&source, &mut rows))?,
-            Content::Catalog(fill) => {
-                let key = (self.facts.oid, path.clone());
-                if let Some(batch) = self.made.0.lock().get(&key) {
-                    return Ok(batch.clone());
-                }
-                with_search_path(path, || fill(&source, &mut rows))?;
-                let batch = rows.finish(self.schema.clone())?;
-                let mut made = self.made.0.lock();
-                if made.keys().filter(|it| it.0 == key.0).count() >= CACHED_PATHS_MAX {
-                    made.retain(|it, _| it.0 != key.0);
-                }
-                made.insert(key, batch.clone());
-                return Ok(batch);
-            }
+        if let Some(batch) = self.narrowed.get() {
+            return Ok(batch.clone());
         }
-        rows.finish(self.schema.clone())
+        let Content::Live(view) = self.content() else { return self.visible(self.all_rows()?) };
+        let mut rows = Rows::new(self.facts, &self.catalog);
+        view.fill(&self.source(Part::All), filters, &mut rows).await?;
+        self.visible(rows.finish(self.schema.clone())?)
+    }
+
+    fn visible(&self, batch: RecordBatch) -> std::result::Result<RecordBatch, ValueError> {
+        let authority = self.catalog.authority(self.session.current_role());
+        visibility::visible_rows(batch, self.facts, &authority).map_err(internal)
+    }
+
+    fn all_rows(&self) -> std::result::Result<RecordBatch, ValueError> {
+        self.build(Part::All)
+    }
+
+    fn parts(
+        &self,
+        relations: &BTreeSet<Oid>,
+        has_shared: bool,
+    ) -> std::result::Result<Vec<RecordBatch>, ValueError> {
+        let parts = [Part::Of(relations)].into_iter().chain(has_shared.then_some(Part::Shared));
+        parts.map(|part| self.build(part)).collect()
+    }
+
+    /// Builds the rows of a relation that is not live, or takes them from the cache.
+    fn build(&self, part: Part<'_>) -> std::result::Result<RecordBatch, ValueError> {
+        let (source, is_shared) = (self.source(part), matches!(part, Part::Shared));
+        let key = ((self.facts.oid, is_shared), views::printing_path(self.facts.name, &source));
+        let is_cached = matches!(self.content(), Content::Catalog(_)) && source.has_shared();
+        let cached = self.made.0.lock().get(&key).filter(|_| is_cached).cloned();
+        let batch = match cached {
+            Some(batch) => batch,
+            None => {
+                let mut rows = Rows::new(self.facts, &self.catalog);
+                if let Content::Catalog(fill) | Content::Session(fill) = self.content() {
+                    with_search_path(key.1.clone(), || fill(&source, &mut rows))?;
+                }
+                let batch = rows.finish(self.schema.clone())?;
+                if is_cached {
+                    self.made.insert(key, batch.clone());
+                }
+                batch
+            }
+        };
+        N_ROWS_READ
+            .fetch_add(if is_shared { 0 } else { batch.num_rows() as u64 }, Ordering::Relaxed);
+        Ok(batch)
+    }
+}
+
+impl MadeRows {
+    fn insert(&self, key: CacheKey, batch: RecordBatch) {
+        let mut made = self.0.lock();
+        if made.keys().filter(|it| it.0 == key.0).count() >= CACHED_PATHS_MAX {
+            made.retain(|it, _| it.0 != key.0);
+        }
+        made.insert(key, batch);
     }
 }
 
@@ -312,11 +374,6 @@ impl TableProvider for SystemTable {
             .batch(filters)
             .await
             .map_err(|error| DataFusionError::External(Box::new(error)))?;
-        batch = visibility::visible_rows(
-            batch,
-            self.facts,
-            &self.catalog.authority(self.session.current_role()),
-        )?;
         let is_size =
             |at: &usize| class_sizes::COLUMNS.contains(&self.schema.field(*at).name().as_str());
         if self.facts.name == "pg_class" && projection.is_none_or(|it| it.iter().any(is_size)) {

@@ -227,9 +227,8 @@ fn as_condition(clause: &str, table: &str) -> String {
 fn policies(source: &Source<'_>, rows: &mut Rows, has_names: bool) -> Result<(), ValueError> {
     let catalog = source.catalog;
     let namespace = describing_namespace(Arc::new(catalog.clone()), source.session.search_path());
-    for (table, policy) in catalog
-        .tables
-        .values()
+    for (table, policy) in source
+        .tables()
         .flat_map(|table| table.row_security.policies.iter().map(move |it| (table, it)))
     {
         let [using, check] = [&policy.using, &policy.check]

@@ -113,7 +113,7 @@ fn trigger_type(trigger: &Trigger) -> i16 {
 }
 
 fn pg_trigger(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for (relation, trigger) in source.catalog.all_triggers() {
+    for (relation, trigger) in source.triggers() {
         let arguments: Vec<u8> =
             trigger.arguments.iter().flat_map(|it| it.bytes().chain([0])).collect();
         rows.push([

@@ -1,6 +1,9 @@
 //! Rows of `pg_type` for the row types of tables and views.
 
-use std::collections::HashSet;
+use std::{
+    cell::LazyCell,
+    collections::{HashMap, HashSet},
+};
 
 use cortex_planner::catalog::{
     Catalog,
@@ -10,8 +13,9 @@ use cortex_planner::catalog::{
 use cortex_shard_api::{Datum, Oid};
 
 use super::{
-    facts,
+    Source,
     rows::{Rows, letter, oid, text},
+    source::Part,
 };
 use crate::row_types;
 
@@ -28,12 +32,17 @@ struct Relation<'a> {
     name: &'a str,
 }
 
-pub(super) fn push_all(catalog: &Catalog, rows: &mut Rows) {
-    let relations = relations(catalog);
-    let types = catalog.types.values().map(|ty| (ty.schema, ty.name.clone()));
-    let mut taken: HashSet<(Oid, String)> =
-        relations.iter().map(|it| (it.schema, it.name.to_owned())).chain(types).collect();
-    for relation in relations {
+pub(super) fn push_all(source: &Source<'_>, rows: &mut Rows) {
+    let all = LazyCell::new(|| array_names(source));
+    let types = HashSet::from_iter(
+        source
+            .catalog
+            .types
+            .values()
+            .filter(|it| it.name.starts_with('_'))
+            .map(|it| (it.schema, it.name.clone())),
+    );
+    for relation in relations(source) {
         let (ty, array) = (row_types::of(relation.oid), row_types::array_of(relation.oid));
         rows.push(shared(relation, RECORD_FUNCTIONS).into_iter().chain([
             ("oid", oid(ty)),
@@ -44,31 +53,41 @@ pub(super) fn push_all(catalog: &Catalog, rows: &mut Rows) {
             ("typarray", oid(array.unwrap_or(Oid::INVALID))),
         ]));
         let Some(array) = array else { continue };
-        rows.push(shared(relation, ARRAY_FUNCTIONS).into_iter().chain([
-            ("oid", oid(array)),
-            ("typname", text(array_name(relation, &mut taken))),
-            ("typtype", letter('b')),
-            ("typcategory", letter('A')),
-            ("typelem", oid(ty)),
-            ("typsubscript", Datum::Oid(ARRAY_SUBSCRIPT_HANDLER)),
-        ]));
+        rows.push(
+            shared(relation, ARRAY_FUNCTIONS).into_iter().chain([
+                ("oid", oid(array)),
+                (
+                    "typname",
+                    text(
+                        usual_array_name(source.catalog, &types, relation)
+                            .as_ref()
+                            .unwrap_or_else(|| &all[&relation.oid]),
+                    ),
+                ),
+                ("typtype", letter('b')),
+                ("typcategory", letter('A')),
+                ("typelem", oid(ty)),
+                ("typsubscript", Datum::Oid(ARRAY_SUBSCRIPT_HANDLER)),
+            ]),
+        );
     }
 }
 
-fn relations(catalog: &Catalog) -> Vec<Relation<'_>> {
-    let tables = catalog.tables.values().map(|table| Relation {
+fn relations<'a>(source: &Source<'a>) -> Vec<Relation<'a>> {
+    let catalog = source.catalog;
+    let tables = source.tables().map(|table| Relation {
         oid: table.descriptor.oid,
         schema: table.schema,
         owner: table.owner,
         name: &table.descriptor.name,
     });
-    let views = catalog.plain_views().map(|view| Relation {
+    let views = source.plain_views().map(|view| Relation {
         oid: view.oid,
         schema: view.schema,
         owner: view.owner,
         name: &view.name,
     });
-    let system = facts::listed().map(|facts| Relation {
+    let system = source.listed_relations().map(|facts| Relation {
         oid: facts.oid,
         schema: catalog.schema_by_name(facts.schema).map_or(PG_CATALOG, |schema| schema.oid),
         owner: SUPERUSER,
@@ -94,6 +113,30 @@ fn shared(relation: Relation<'_>, functions: [u32; 4]) -> [(&'static str, Datum)
         ("typstorage", letter('x')),
         ("typtypmod", Datum::Int4(-1)),
     ]
+}
+
+/// Returns the name of an array type, unless it depends on the other relations.
+fn usual_array_name(
+    catalog: &Catalog,
+    types: &HashSet<(Oid, String)>,
+    relation: Relation<'_>,
+) -> Option<String> {
+    let key = (relation.schema, format!("_{}", relation.name));
+    let is_usual = !relation.name.starts_with('_')
+        && key.1.len() + 4 <= NAME_BYTES_MAX
+        && !catalog.names.contains_key(&key)
+        && !types.contains(&key);
+    is_usual.then_some(key.1)
+}
+
+/// Returns the name of the array type of each relation.
+fn array_names(source: &Source<'_>) -> HashMap<Oid, String> {
+    let relations = relations(&Source { part: Part::All, ..*source });
+    let types = source.catalog.types.values().map(|ty| (ty.schema, ty.name.clone()));
+    let mut taken =
+        relations.iter().map(|it| (it.schema, it.name.to_owned())).chain(types).collect();
+    let with_array = relations.into_iter().filter(|it| row_types::array_of(it.oid).is_some());
+    with_array.map(|it| (it.oid, array_name(it, &mut taken))).collect()
 }
 
 /// Puts underscores before the relation's name until the name is free, as PostgreSQL does.

@@ -8,7 +8,6 @@ use cortex_shard_api::{Datum, Oid, SqlType, TypeMod, ValueError};
 
 use super::{
     Source,
-    classes::live_columns,
     rows::{Rows, maybe_text, text, yes_no},
     source::Fill,
     views::schema_name,
@@ -146,10 +145,10 @@ fn domain_constraints(
 
 /// Lists the columns that each generated column reads.
 fn column_column_usage(
-    &Source { catalog, .. }: &Source<'_>,
+    source @ &Source { catalog, .. }: &Source<'_>,
     rows: &mut Rows,
 ) -> Result<(), ValueError> {
-    for (table, position) in live_columns(catalog) {
+    for (table, position) in source.live_columns() {
         let Some(expr) = table.descriptor.generation(position) else { continue };
         let dependent = ("dependent_column", text(&table.descriptor.columns[position].name));
         for input in columns_of(expr).into_iter().collect::<BTreeSet<_>>() {
@@ -161,10 +160,10 @@ fn column_column_usage(
 }
 
 fn column_domain_usage(
-    &Source { catalog, .. }: &Source<'_>,
+    source @ &Source { catalog, .. }: &Source<'_>,
     rows: &mut Rows,
 ) -> Result<(), ValueError> {
-    for (table, position) in live_columns(catalog) {
+    for (table, position) in source.live_columns() {
         if let Some(domain) = domain_of(catalog, table, position) {
             rows.push(
                 [domain_name(catalog, rows, domain), column_name(catalog, rows, table, position)]
@@ -176,10 +175,10 @@ fn column_domain_usage(
 }
 
 fn column_udt_usage(
-    &Source { catalog, .. }: &Source<'_>,
+    source @ &Source { catalog, .. }: &Source<'_>,
     rows: &mut Rows,
 ) -> Result<(), ValueError> {
-    for (table, position) in live_columns(catalog) {
+    for (table, position) in source.live_columns() {
         let ty = type_name(catalog, rows, table.descriptor.columns[position].ty.ty);
         rows.push([ty, column_name(catalog, rows, table, position)].concat());
     }
@@ -187,7 +186,10 @@ fn column_udt_usage(
 }
 
 /// Lists the element types of the array columns of tables and views.
-fn element_types(&Source { catalog, .. }: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+fn element_types(
+    source @ &Source { catalog, .. }: &Source<'_>,
+    rows: &mut Rows,
+) -> Result<(), ValueError> {
     let mut push = |schema: Oid, relation: &str, position: usize, ty: TypeMod| {
         let Some(element) = ty.ty.element() else { return };
         rows.push(type_name(catalog, rows, element).into_iter().chain([
@@ -200,7 +202,7 @@ fn element_types(&Source { catalog, .. }: &Source<'_>, rows: &mut Rows) -> Resul
             ("dtd_identifier", text(format!("a{}", position + 1))),
         ]));
     };
-    for (table, position) in live_columns(catalog) {
+    for (table, position) in source.live_columns() {
         push(table.schema, &table.descriptor.name, position, table.descriptor.columns[position].ty);
     }
     for view in catalog.plain_views() {

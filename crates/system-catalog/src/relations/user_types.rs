@@ -21,9 +21,11 @@ const DOMAIN_IN: (&str, &str) = ("domain_in", "textout");
 const ARRAY_IN: (&str, &str) = ("array_in", "array_out");
 
 fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    rows.push_text(include_str!("facts/pg_type.tsv"), |_| true)?;
-    super::row_types::push_all(source.catalog, rows);
-    for ty in source.catalog.types.values() {
+    if source.has_shared() {
+        rows.push_text(include_str!("facts/pg_type.tsv"), |_| true)?;
+    }
+    super::row_types::push_all(source, rows);
+    for ty in source.types() {
         let (kind, category) = match ty.definition {
             TypeDefinition::Enum(_) => ('e', 'E'),
             TypeDefinition::Composite(_) => ('c', 'C'),

@@ -95,7 +95,7 @@ pub fn role_name(catalog: &Catalog, oid: Oid) -> Datum {
 }
 
 fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         let descriptor = &table.descriptor;
         if source.catalog.materialized(descriptor.oid).is_some() {
             continue;
@@ -111,7 +111,7 @@ fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("rowsecurity", Datum::Bool(table.row_security.is_enabled)),
         ]);
     }
-    for facts in facts::listed().filter(|facts| facts.kind == 'r') {
+    for facts in source.listed_relations().filter(|facts| facts.kind == 'r') {
         rows.push([
             ("schemaname", text(facts.schema)),
             ("tablename", text(facts.name)),
@@ -127,7 +127,7 @@ fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 
 fn pg_matviews(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let definition = view_printer(source);
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         let Some(view) = source.catalog.materialized(table.descriptor.oid) else { continue };
         rows.push([
             ("schemaname", schema_name(source.catalog, view.schema)),
@@ -143,7 +143,7 @@ fn pg_matviews(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 
 fn pg_views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let definition = view_printer(source);
-    for view in source.catalog.plain_views() {
+    for view in source.plain_views() {
         rows.push([
             ("schemaname", schema_name(source.catalog, view.schema)),
             ("viewname", text(&view.name)),
@@ -155,7 +155,7 @@ fn pg_views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for table in source.catalog.tables.values() {
+    for table in source.tables() {
         for (index, name) in table.relation_names().into_iter().skip(1) {
             let position = table.descriptor.indexes.iter().position(|other| other.oid == index);
             let definition =
@@ -202,8 +202,8 @@ fn pg_statio_user_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), Va
 /// Lists the rule of each view. It reuses the view's OID, because the two catalogs have independent
 /// OIDs.
 fn pg_rewrite(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    let views = source.catalog.views.keys().copied();
-    let system = facts::listed().filter(|facts| facts.kind == 'v').map(|facts| facts.oid);
+    let views = source.views().map(|it| it.oid);
+    let system = source.listed_relations().filter(|facts| facts.kind == 'v').map(|facts| facts.oid);
     for view in views.chain(system) {
         rows.push([
             ("oid", Datum::Oid(view.0)),

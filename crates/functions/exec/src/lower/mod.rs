@@ -137,6 +137,35 @@ pub fn may_write(expr: &Expr) -> bool {
     expr.exists(writes).unwrap_or(true)
 }
 
+/// True if an additional evaluation while planning has no effect, and gives the same values.
+#[doc(hidden)]
+pub fn is_repeatable(expr: &Expr) -> bool {
+    let needs_execution = |expr: &Expr| {
+        Ok(match expr {
+            Expr::ScalarFunction(call) => {
+                is_volatile_function(&call.func)
+                    || is_outer_value(&call.func)
+                    || function_calls(&call.func, &registry::is_routine)
+            }
+            Expr::ScalarSubquery(_)
+            | Expr::InSubquery(_)
+            | Expr::Exists(_)
+            | Expr::OuterReferenceColumn(..) => true,
+            _ => false,
+        })
+    };
+    !expr.exists(needs_execution).unwrap_or(true)
+}
+
+/// True for `= ANY` over OIDs, names or texts, which are equal only if their values are identical.
+#[doc(hidden)]
+pub fn equals_any(function: &ScalarUDF) -> bool {
+    function.inner().downcast_ref::<quantified::Quantified>().is_some_and(|it| {
+        let name = it.operator.split('(').next().unwrap_or_default();
+        !it.all && ["oideq", "nameeq", "texteq", "nameeqtext"].contains(&name)
+    })
+}
+
 /// True if the function makes a call whose signature passes the test.
 pub(crate) fn function_calls(function: &ScalarUDF, is_wanted: &dyn Fn(&str) -> bool) -> bool {
     let inner: &dyn std::any::Any = function.inner().as_ref();
