@@ -108,6 +108,10 @@ pub struct RequestContext {
     /// decides by its own rows.
     #[serde(default, with = "Since::<14>")]
     pub checks_remotely: bool,
+    /// True if the shard may commit entries in the directories of the written table. It may not while
+    /// only the transaction knows an index.
+    #[serde(default, with = "Since::<14>")]
+    pub lists_keys: bool,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.

@@ -309,3 +309,16 @@ pub fn directory(table: &TableDescriptor, position: usize) -> Option<TableDescri
         ..TableDescriptor::empty(index.oid, (&table.schema, &index.name), index.storage, placement)
     })
 }
+
+/// Returns the row of a directory for a `unique_key`.
+pub fn entry_row(key: &[u8], slots: &[Slot]) -> Row {
+    let slots = Vec::from_iter(slots.iter().flat_map(|slot| slot.0.to_be_bytes()));
+    vec![Datum::Bytea(key[STORAGE_LEN..].into()), Datum::Bytea(slots[..].into())]
+}
+
+/// Returns the shard that has the directory entry for a `unique_key` of a hash table.
+pub fn shard_of_entry(table: &TableDescriptor, key: &[u8]) -> Option<crate::ShardId> {
+    let Placement::Hash { map, .. } = &table.placement else { return None };
+    let slot = key::slot(&[(&Datum::Bytea(key[STORAGE_LEN..].into()), SqlType::Bytea)]);
+    map.owner.get(usize::from(slot.0)).copied()
+}

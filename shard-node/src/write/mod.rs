@@ -32,6 +32,8 @@ mod insert;
 
 mod isolation;
 
+mod local_entries;
+
 mod old_values;
 
 mod probe;
@@ -78,11 +80,15 @@ pub(crate) async fn run(
     request: WriteRequest,
 ) -> Result<WriteOutcome, ShardError> {
     let (context, current) = (request.context.clone(), request.table.epoch());
-    let Changed { outcome, commit } = {
+    let listed = context.lists_keys.then(|| request.table.clone());
+    let Changed { mut outcome, commit } = {
         let change = pin!(change(shard, request));
         let changed = context.until_canceled(shard.core.during_tenure(tenure, change)).await?;
         changed.map_err(|error| isolation::explain_violation(shard, &context, error))?
     };
+    if let (WriteOutcome::Unchecked { checks, .. }, Some(table)) = (&mut outcome, listed) {
+        local_entries::list_ahead((shard, tenure, &context), &table, &mut checks.claims).await;
+    }
     if let Some(Commit { txn, is_all }) = commit {
         if context.receipt.is_some() {
             let mut state = txn.state.lock();
@@ -207,8 +213,13 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     }
     statement.check_distinct().await?;
     let checks = std::mem::take(&mut *statement.checks.lock());
+    let is_complete = checks.is_empty()
+        || commit
+            && context.lists_keys
+            && Box::pin(local_entries::list_with_rows((shard, &txn, &context), &table, &checks))
+                .await?;
     let outcome = match outcome {
-        outcome if checks.is_empty() => outcome,
+        outcome if is_complete => outcome,
         WriteOutcome::Done { affected, rows } if !commit => {
             WriteOutcome::Unchecked { affected, rows, checks: Box::new(checks) }
         }

@@ -27,6 +27,7 @@ use super::{
     reader::{Layout, RowReader},
 };
 use crate::{
+    cross_shard::local_keys::localize,
     session::{Session, functions::SessionHandle, scope::LentScope},
     write::{
         Attempt, InsertSender, WriteRun, defaults::RowMaker, table_lock::share_table, unbound_run,
@@ -150,6 +151,8 @@ impl Sink {
                 for (position, value) in self.default_positions.iter().zip(made) {
                     row[*position] = value;
                 }
+                let exprs = self.default_positions.iter().copied().zip(&self.default_exprs);
+                localize(&self.run.table, exprs, &mut row, &self.run.eval)?;
             }
             if let Some(filter) = &self.filter
                 && !scalar::holds(filter, &row, &[], &self.run.eval)?

@@ -13,10 +13,10 @@ use cortex_shard_api::{
         Arbiter, GetRequest, Key, OnConflict, RequestContext, Row, RowLock, RowUpdate, StoredRow,
         WriteOp, WriteOutcome, WriteRequest,
     },
-    cross_shard::{self, Claim, Probed},
+    cross_shard::{self, Claim, Probed, entry_row},
     descriptor::{Placement, SlotMap},
     ids::Slot,
-    key::{self, STORAGE_LEN},
+    key,
     row::{self, apart::SkippedColumns},
 };
 use parking_lot::Mutex;
@@ -34,6 +34,12 @@ const CACHED_MAX: usize = 16_384;
 #[derive(Debug, Default)]
 pub(crate) struct Directories(Mutex<BTreeMap<StorageId, Arc<TableDescriptor>>>);
 
+/// False if only the transaction that has created an index knows it.
+pub(crate) fn is_published(published: &Catalog, table: &TableDescriptor, position: usize) -> bool {
+    let known = published.tables.get(&table.oid).map(|it| &it.descriptor.indexes);
+    known.is_some_and(|all| all.iter().any(|it| it.storage == table.indexes[position].storage))
+}
+
 impl Directories {
     /// `published` is the gateway's newest catalog.
     pub fn get(
@@ -43,9 +49,7 @@ impl Directories {
         position: usize,
     ) -> Result<Directory, PgError> {
         let (index, mut cached) = (&table.indexes[position], self.0.lock());
-        let known = published.tables.get(&table.oid).map(|it| &it.descriptor.indexes);
-        let is_unpublished =
-            !known.is_some_and(|all| all.iter().any(|it| it.storage == index.storage));
+        let is_unpublished = !is_published(published, table, position);
         let is_current = |it: &&Arc<TableDescriptor>| {
             (it.oid, it.placement_id(), it.epoch())
                 == (index.oid, table.placement_id(), table.epoch())
@@ -117,11 +121,6 @@ impl Directory {
         owners
     }
 
-    pub fn row(key: &Key, slots: &[Slot]) -> Row {
-        let slots = Vec::from_iter(slots.iter().flat_map(|slot| slot.0.to_be_bytes()));
-        vec![Datum::Bytea(key[STORAGE_LEN..].into()), Datum::Bytea(slots[..].into())]
-    }
-
     pub(super) fn decode(&self, stored: StoredRow) -> Result<Entry, PgError> {
         let [Datum::Bytea(key), Datum::Bytea(slots)] =
             &row::decode(&self.entries, &stored.value)?[..]
@@ -138,7 +137,7 @@ impl Directory {
 
     /// Returns the shard that has the entry of a key.
     fn shard_of(&self, key: &Key) -> ShardId {
-        key::shard_of_row(&self.entries, &Directory::row(key, &[]))
+        key::shard_of_row(&self.entries, &entry_row(key, &[]))
     }
 
     pub(super) async fn read(
@@ -148,7 +147,7 @@ impl Directory {
     ) -> Result<Vec<Option<Entry>>, PgError> {
         let get = |shard, positions: &[usize]| {
             let row_key =
-                |at: &usize| key::row_key(&self.entries, &Directory::row(&keys[*at], &[]), None);
+                |at: &usize| key::row_key(&self.entries, &entry_row(&keys[*at], &[]), None);
             let keys: Result<Vec<Key>, _> = positions.iter().map(row_key).collect();
             async move {
                 let request = GetRequest {
@@ -202,7 +201,7 @@ impl Directory {
         let update = |(entry, slots): &(&Entry, Vec<Slot>)| RowUpdate {
             key: entry.row_key.clone(),
             seen: entry.version,
-            row: Directory::row(&entry.key, slots),
+            row: entry_row(&entry.key, slots),
         };
         WriteOp::Update { rows: entries.iter().map(update).collect(), assigned: vec![1] }
     }
@@ -259,7 +258,7 @@ impl Directory {
     ) -> Result<Vec<usize>, PgError> {
         let insert = |shard, positions: &[usize]| {
             let claims = positions.iter().map(|at| &claims[pending[*at]].1);
-            let rows = claims.map(|it| Directory::row(&it.key, &[it.slot])).collect();
+            let rows = claims.map(|it| entry_row(&it.key, &[it.slot])).collect();
             let op = WriteOp::Insert { rows, on_conflict: OnConflict::DoNothing { arbiter: None } };
             async move { Ok(self.write(prober, shard, op).await?.unwrap_or_default()) }
         };

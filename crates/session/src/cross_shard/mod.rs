@@ -6,6 +6,7 @@
 
 pub(crate) mod directory;
 pub(crate) mod fill;
+pub(crate) mod local_keys;
 pub(crate) mod lookups;
 pub(crate) mod order;
 pub(crate) mod prober;

@@ -134,6 +134,7 @@ pub(crate) fn request_base(
         command: None,
         receipt: None,
         checks_remotely: false,
+        lists_keys: false,
         cancel: None,
     }
 }

@@ -11,7 +11,8 @@ use cortex_shard_api::{
 };
 use cortex_system_catalog::session_info::SessionInfo;
 
-use crate::session::functions::SessionHandle;
+use super::request::WriteRun;
+use crate::{cross_shard::local_keys::localize, session::functions::SessionHandle};
 
 /// Maximum number of values reserved in one request. It fits the counter's integer type and covers
 /// any reasonable statement.
@@ -68,7 +69,19 @@ impl RowMaker {
         Ok(RowMaker { reserved, functions: functions.clone() })
     }
 
-    /// Evaluates one row.
+    /// Evaluates a whole row of the table that a statement writes.
+    pub fn new_row(
+        &mut self,
+        exprs: &[ScalarExpr],
+        source: &[Datum],
+        run: &WriteRun,
+    ) -> Result<Row, PgError> {
+        let mut row = self.row(exprs, source, &run.parameters, &run.eval)?;
+        localize(&run.table, exprs.iter().enumerate(), &mut row, &run.eval)?;
+        Ok(row)
+    }
+
+    /// Evaluates a list of expressions.
     pub fn row(
         &mut self,
         exprs: &[ScalarExpr],

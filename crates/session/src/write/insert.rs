@@ -48,7 +48,7 @@ pub(super) async fn attempt_insert(
         InsertSource::Values(exprs) => {
             let mut maker =
                 RowMaker::new(&session.functions, exprs.iter().map(Vec::as_slice)).await?;
-            let rows = exprs.iter().map(|exprs| maker.row(exprs, &[], &run.parameters, &run.eval));
+            let rows = exprs.iter().map(|exprs| maker.new_row(exprs, &[], run));
             push_rows(session, insert.policy_check.as_deref(), run, &mut sender, rows).await?;
         }
         InsertSource::Query { row, .. } => {
@@ -56,9 +56,7 @@ pub(super) async fn attempt_insert(
             while let Some(rows) = found.next_rows(session).await? {
                 let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
                 let mut maker = RowMaker::new(&session.functions, exprs).await?;
-                let made = rows
-                    .into_iter()
-                    .map(|source| maker.row(row, &source, &run.parameters, &run.eval));
+                let made = rows.into_iter().map(|source| maker.new_row(row, &source, run));
                 push_rows(session, insert.policy_check.as_deref(), run, &mut sender, made).await?;
             }
         }

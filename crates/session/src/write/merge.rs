@@ -99,8 +99,7 @@ async fn apply(
         MergeChange::Insert(exprs) => {
             let each = std::iter::repeat_n(exprs.as_slice(), rows.len());
             let mut maker = RowMaker::new(&session.functions, each).await?;
-            let made =
-                rows.into_iter().map(|row| maker.row(exprs, &row, &run.parameters, &run.eval));
+            let made = rows.into_iter().map(|row| maker.new_row(exprs, &row, run));
             let mut sender = InsertSender::new(OnConflict::Fail);
             push_rows(session, check, run, &mut sender, made).await?;
             sender.finish(&mut session.scope(), run).await

@@ -17,6 +17,7 @@ use cortex_shard_api::{
 use futures::future::BoxFuture;
 
 use crate::{
+    cross_shard::{directory::is_published, local_keys::are_local},
     notifications::outbox::Outbox,
     session::scope::Scope,
     transaction::{constraints::Deferred, receipts::HeldReceipt},
@@ -217,7 +218,7 @@ impl Scope<'_> {
             && run.autocommit
             && self.transaction.is_none()
             && run.outbox.is_empty()
-            && !(matches!(op, WriteOp::Insert { .. }) && run.has_global_index());
+            && !matches!(&op, WriteOp::Insert { rows, .. } if !are_local(&run.table, shard, rows));
         if !commit {
             let transaction = self.ensure_transaction();
             transaction.write_on(shard)?;
@@ -233,6 +234,10 @@ impl Scope<'_> {
         context.part = run.parts.as_ref().and_then(|parts| parts.before_write(shard, &run.table));
         context.command = run.command;
         context.checks_remotely = self.gateway.supports(cross_shard::SINCE);
+        context.lists_keys = run.has_global_index() && {
+            let published = self.gateway.catalog();
+            run.table.global_indexes().all(|at| is_published(&published, &run.table, at))
+        };
         context.skipped_columns = run.unreturned;
         let deferred = match part {
             _ if commit => Arc::default(),

@@ -457,7 +457,7 @@ impl Inserter<'_> {
             let run = &writer.run;
             let new = match exprs.iter().any(needs_session) {
                 true => evaluate_all(session, exprs, &source, &run.parameters, &run.eval).await?,
-                false => maker.row(exprs, &source, &run.parameters, &run.eval)?,
+                false => maker.new_row(exprs, &source, run)?,
             };
             let mut event = Event {
                 new: Some(new),

@@ -35,6 +35,7 @@ use crate::protocol::frame;
 fn context() -> RequestContext {
     RequestContext {
         checks_remotely: true,
+        lists_keys: true,
         txn: None,
         mark: 3,
         snapshot: None,

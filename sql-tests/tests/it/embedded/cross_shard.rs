@@ -62,6 +62,31 @@ fn each_kind_of_constraint_has_its_documented_cost() -> Result<()> {
 }
 
 #[test]
+fn random_keys_need_no_other_shard_and_stay_unique() -> Result<()> {
+    let (database, mut client) = start()?;
+    client.simple("CREATE TABLE tokens (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), tenant int REFERENCES tenants)")?;
+    for tenant in 1..=8 {
+        let insert = format!("INSERT INTO tokens (tenant) VALUES ({tenant}), ({tenant})");
+        for sql in [insert.clone(), format!("BEGIN; {insert}; COMMIT")] {
+            let commits = database.faults.commits();
+            ensure!(cost(&database, &mut client, &sql)? == (1, BTreeMap::new()), "{sql}");
+            ensure!(database.faults.commits() == commits + 1, "{sql}");
+        }
+    }
+    for id in value(&mut client, "SELECT string_agg(id::text, ' ') FROM tokens")?.split(' ') {
+        ensure!(
+            value(&mut client, &format!("SELECT count(*) FROM tokens WHERE id = '{id}'"))? == "1"
+        );
+        for tenant in 1..=8 {
+            let error =
+                client.simple(&format!("INSERT INTO tokens VALUES ('{id}', {tenant})")).err();
+            ensure!(error.as_ref().and_then(|it| it.code()) == Some("23505"), "{error:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn failure_of_any_commit_leaves_no_orphan_and_loses_no_row() -> Result<()> {
     let (database, mut client) = start()?;
     let broken = "SELECT (SELECT count(*) FROM local WHERE who NOT IN (SELECT id FROM users)), \
@@ -104,7 +129,7 @@ fn failure_of_any_commit_leaves_no_orphan_and_loses_no_row() -> Result<()> {
 #[test]
 fn lost_index_entry_is_no_partial_commit() -> Result<()> {
     let (database, mut client) = start()?;
-    for (n, fault) in (1..=4).flat_map(|n| [Refuse, LoseRequest, LoseAnswer].map(|it| (n, it))) {
+    for (n, fault) in (1..=3).flat_map(|n| [Refuse, LoseRequest, LoseAnswer].map(|it| (n, it))) {
         database.faults.plan([(n, fault)]);
         let insert = "INSERT INTO docs SELECT g, 5 FROM generate_series(1, 40) g";
         let error = client.simple(insert).err();

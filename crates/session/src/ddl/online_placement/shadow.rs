@@ -9,6 +9,7 @@ use cortex_planner::bind::ddl::plan::with_storages;
 use cortex_shard_api::{
     Oid, ShardId, TableDescriptor,
     client::{Arbiter, Key, Row, StoredRow},
+    cross_shard::entry_row,
     descriptor::Placement,
     key::{self, STORAGE_LEN, terms::hash},
     moves::{MovedRow, TableRanges},
@@ -115,7 +116,7 @@ impl Shadow {
         for directory in &self.directories {
             // The source enforces the key, so the row that was read last is its only holder.
             if let Some(unique) = key_of(&self.to, Arbiter::Index(directory.position), &row)? {
-                let entry = Directory::row(&unique, &[key::slot_of_row(&self.to, &key).0]);
+                let entry = entry_row(&unique, &[key::slot_of_row(&self.to, &key).0]);
                 let value = Some(row::encode(&directory.entries, &entry).into());
                 let moved =
                     MovedRow { key: key::row_key(&directory.entries, &entry, None)?, value };
