@@ -87,6 +87,8 @@ pub enum SqlType {
     Tsquery,
     /// A SQL/JSON path.
     Jsonpath,
+    /// A point in the plane.
+    Point,
     /// The type of an untyped literal. Never stored.
     Unknown,
     Void,
@@ -197,6 +199,7 @@ types! {
     PgNodeTree, 194, 10_000_194, "pg_node_tree", "pg_node_tree", 10;
     Xid, 28, 1011, "xid", "xid", 10;
     Json, 114, 199, "json", "json", VERSION_UNSAID;
+    Point, 600, 1017, "point", "point", 14;
     Cidr, 650, 651, "cidr", "cidr", 10;
     Float4, 700, 1021, "float4", "real", VERSION_UNSAID;
     Float8, 701, 1022, "float8", "double precision", VERSION_UNSAID;
@@ -286,6 +289,14 @@ impl SqlType {
                 | SqlType::Name
                 | SqlType::Citext
         )
+    }
+
+    /// False for the types whose values can be neither sorted nor tested for equality.
+    pub const fn is_comparable(self) -> bool {
+        match self {
+            SqlType::Array(element) => element.is_comparable(),
+            _ => !matches!(self, SqlType::Json | SqlType::Point),
+        }
     }
 
     /// Types of the extension `vector`.
@@ -381,7 +392,7 @@ impl SqlType {
             | SqlType::Timestamp
             | SqlType::Timestamptz => 8,
             SqlType::Aclitem | SqlType::Timetz => 12,
-            SqlType::Interval | SqlType::Uuid => 16,
+            SqlType::Interval | SqlType::Point | SqlType::Uuid => 16,
             SqlType::Name => 64,
             SqlType::Unknown => -2,
             SqlType::Numeric

@@ -76,8 +76,7 @@ impl Ddl<'_> {
         definition: &OrderedIndexDefinition,
     ) -> Result<(), PlanError> {
         check_key_length(definition.columns.len() + definition.included.len())?;
-        let inverted =
-            definition.instead_of.as_deref().filter(|it| matches!(*it, "gin" | "gist" | "bm25"));
+        let inverted = inverted_method(definition);
         if let Some(method) = inverted {
             self.require_enforcement("an inverted index")?;
             super::inverted_index::check_clauses(method, definition)?;
@@ -311,11 +310,19 @@ impl Ddl<'_> {
     }
 }
 
+/// Returns the access method as written, if an inverted index serves it.
+fn inverted_method(definition: &OrderedIndexDefinition) -> Option<&str> {
+    let is_of_networks =
+        definition.columns.iter().all(|it| it.class.as_deref() == Some("inet_ops"));
+    let method = definition.instead_of.as_deref()?;
+    (matches!(method, "gin" | "bm25") || (method == "gist" && !is_of_networks)).then_some(method)
+}
+
 /// Returns the access method and the storage parameters that only the definition shows.
 fn declared_options(definition: &OrderedIndexDefinition) -> Vec<(String, String)> {
     let mut options = definition.options.clone();
     match definition.instead_of.as_deref() {
-        Some(method @ ("hash" | "brin")) => {
+        Some(method) if inverted_method(definition).is_none() => {
             options.push((Table::DECLARED_METHOD.to_owned(), method.to_owned()))
         }
         // The descriptor has those of BM25. GiST is shown as GIN, which has other parameters.
@@ -403,7 +410,11 @@ fn like_before(before: &ScalarExpr, bound: ScalarExpr) -> ScalarExpr {
 
 /// Fails with 42804 if a pattern operator class does not accept the type.
 fn check_pattern_class(class: &str, ty: SqlType) -> Result<(), PlanError> {
-    if pattern_types(class).is_none_or(|types| types.contains(&ty)) {
+    let accepts = match pattern_types(class) {
+        Some(types) => types.contains(&ty),
+        None => class != "inet_ops" || ty.is_network(),
+    };
+    if accepts {
         return Ok(());
     }
     Err(PlanError::new(

@@ -392,7 +392,7 @@ pub(crate) fn check_ordered(ty: SqlType) -> Result<(), PlanError> {
             "Use an expression index over its fields.",
         ));
     }
-    if !matches!(scalar, SqlType::Json | SqlType::Jsonpath) {
+    if scalar.is_comparable() && scalar != SqlType::Jsonpath {
         return Ok(());
     }
     Err(PlanError::new(

@@ -110,7 +110,7 @@ impl Column {
             None => 4,
         };
         self.n_bytes += value.len() as u64 + header;
-        if ty.element().unwrap_or(ty) == SqlType::Json {
+        if !ty.is_comparable() {
             return Ok(());
         }
         let mut key = Vec::new();
@@ -122,7 +122,7 @@ impl Column {
 
     fn add_wide(&mut self, block: u32, (n_bytes, hash): (usize, u64), ty: SqlType) {
         self.n_bytes += n_bytes as u64 + 4;
-        if ty.element().unwrap_or(ty) != SqlType::Json {
+        if ty.is_comparable() {
             self.wide.entry(hash).or_default().add(block);
         }
     }

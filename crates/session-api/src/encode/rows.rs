@@ -329,6 +329,7 @@ impl<'a> Values<'a> {
                 SqlType::Char
                 | SqlType::Tsvector
                 | SqlType::Tsquery
+                | SqlType::Point
                 | SqlType::Jsonpath
                 | SqlType::Hstore
                 | SqlType::Inet
@@ -430,6 +431,7 @@ mod tests {
             SqlType::Cidr => vec![Datum::Text("10.0.0.0/8".into())],
             SqlType::Tsvector => vec![Datum::Text("'a':1A 'b'".into())],
             SqlType::Tsquery => vec![Datum::Text("'a':* <-> !'b'".into())],
+            SqlType::Point => vec![Datum::Text("(1,2.5)".into())],
             SqlType::Jsonpath => vec![Datum::Text("$.\"a\"".into())],
             SqlType::Macaddr => vec![Datum::Text("08:00:2b:01:02:03".into())],
             SqlType::Macaddr8 => vec![Datum::Text("08:00:2b:01:02:03:04:05".into())],

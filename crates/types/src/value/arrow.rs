@@ -77,6 +77,7 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::Citext
         | SqlType::Tsvector
         | SqlType::Tsquery
+        | SqlType::Point
         | SqlType::Jsonpath
         | SqlType::Hstore
         | SqlType::Inet

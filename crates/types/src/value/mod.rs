@@ -82,6 +82,8 @@ pub mod hstore;
 pub mod inet;
 
 pub mod macaddr;
+/// Values of point.
+pub mod point;
 
 pub mod bits;
 

@@ -15,6 +15,7 @@ pub(crate) fn of(ty: SqlType) -> Option<&'static dyn TypeModule> {
         SqlType::Tsvector => Some(&super::text_search::Vectors),
         SqlType::Tsquery => Some(&super::text_search::Queries),
         SqlType::Jsonpath => Some(&super::jsonpath::Paths),
+        SqlType::Point => Some(&super::point::Points),
         SqlType::Inet | SqlType::Cidr => Some(&Networks),
         SqlType::Macaddr | SqlType::Macaddr8 => Some(&MacAddresses),
         SqlType::Bool

@@ -650,8 +650,7 @@ pub(crate) fn stands_alone(name: &str) -> PlanError {
 
 /// Rejects types without ordering and equality, such as json.
 pub(crate) fn check_orderable(expr: &TypedExpr) -> Result<(), PlanError> {
-    let ty = expr.ty.ty.element().unwrap_or(expr.ty.ty);
-    if matches!(ty, SqlType::Json | SqlType::Void) {
+    if !expr.ty.ty.is_comparable() || expr.ty.ty == SqlType::Void {
         return Err(PlanError::new(
             PlanErrorKind::UndefinedFunction,
             format!("could not identify an ordering operator for type {}", expr.ty.ty.sql_name()),

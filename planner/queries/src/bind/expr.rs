@@ -649,6 +649,10 @@ impl Binder<'_> {
                 (SqlType::Name, Subscript::Index { index }) => {
                     value = self.bind_letter(value, index, scope, clause)?;
                 }
+                (SqlType::Point, _) => {
+                    let args = vec![value, self.bind_coordinate(subscript, scope, clause)?];
+                    value = self.call("cortex_coordinate", args, position, clause)?;
+                }
                 (SqlType::Jsonb, Subscript::Index { index }) => {
                     let index = self.bind_expr(index, scope, clause)?;
                     let path = self.json_path(vec![index])?;
@@ -662,6 +666,22 @@ impl Binder<'_> {
             }
         }
         Ok(value)
+    }
+
+    /// Binds `[0]` after a point.
+    pub(super) fn bind_coordinate(
+        &mut self,
+        subscript: &Subscript,
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<TypedExpr, PlanError> {
+        match self.bind_subscript(subscript, scope, clause)? {
+            ArraySubscript::Index(index) => Ok(index),
+            ArraySubscript::Slice(..) => Err(PlanError::unsupported(
+                "slices of fixed-length arrays not implemented",
+                "Use the subscripts [0] and [1].",
+            )),
+        }
     }
 
     /// `h['key']`

@@ -333,7 +333,7 @@ impl Binder<'_> {
             (a, b) => registry::common_type(&[a, b], "ROW").ok(),
         });
         // The comparison itself reports fields that cannot be compared.
-        let common = common.map(|ty| ty.filter(|ty| *ty != SqlType::Json));
+        let common = common.map(|ty| ty.filter(|ty| ty.is_comparable()));
         let Some(common) = common.collect::<Option<Vec<SqlType>>>() else {
             return Ok((left, right));
         };

@@ -399,10 +399,9 @@ pub(super) fn ranked(
     }))
 }
 
-/// json has no equality.
+/// Rejects types without equality, such as json.
 pub(super) fn check_groupable(expr: &TypedExpr) -> Result<(), PlanError> {
-    let ty = expr.ty.ty.element().unwrap_or(expr.ty.ty);
-    if ty == SqlType::Json {
+    if !expr.ty.ty.is_comparable() {
         return Err(PlanError::new(
             PlanErrorKind::UndefinedFunction,
             format!("could not identify an equality operator for type {}", expr.ty.ty.sql_name()),

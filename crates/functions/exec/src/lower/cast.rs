@@ -60,6 +60,7 @@ fn relabels(from: SqlType, to: SqlType) -> bool {
             | SqlType::Jsonb
             | SqlType::Tsvector
             | SqlType::Tsquery
+            | SqlType::Point
             | SqlType::Jsonpath
             | SqlType::Hstore
             | SqlType::Cidr

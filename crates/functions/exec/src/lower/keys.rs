@@ -98,6 +98,7 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Oid
         | SqlType::PgNodeTree
         | SqlType::Refcursor
+        | SqlType::Point
         | SqlType::Jsonpath
         | SqlType::Xid
         | SqlType::Json

@@ -77,6 +77,7 @@ pub(super) fn extremes(ty: SqlType) -> &'static [&'static str] {
         }
         SqlType::Tsvector => &["", "a", "a:1A,2 é:16383"],
         SqlType::Tsquery => &["", "a:*B", "a <-> !(b | é)"],
+        SqlType::Point => &["(0,0)", "(-1.5,1e308)", "(NaN,Infinity)"],
         SqlType::Jsonpath => &["$", "strict $.a[0 to last] ? (@ > 1)", "$.** == 1"],
         SqlType::Hstore => &["", "a=>1,b=>NULL", "\"\"=>\"\"", "é=>\"\\\"\\\\\""],
         SqlType::Inet => &["0.0.0.0", "255.255.255.255", "::", "ffff::/1", "1.2.3.4/0"],

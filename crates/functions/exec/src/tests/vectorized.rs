@@ -72,6 +72,7 @@ pub(super) fn edges(ty: SqlType) -> &'static [&'static str] {
         }
         SqlType::Tsvector => &["", "a", "a:1A,2 é:16383"],
         SqlType::Tsquery => &["", "a:*B", "a <-> !(b | é)"],
+        SqlType::Point => &["(0,0)", "(-1.5,1e308)", "(NaN,Infinity)"],
         SqlType::Jsonpath => &["$", "strict $.a[0 to last] ? (@ > 1)", "$.** == 1"],
         SqlType::Hstore => &["", "a=>1", "a=>NULL", "a=>1,b=>\"\"", "b=>1,aa=>2", "\"\"=>a"],
         SqlType::Inet => &["1.2.3.4", "1.2.3.4/8", "9.0.0.0", "10.0.0.0", "::1", "::/0"],

@@ -155,7 +155,7 @@ fn whole(call: &Call<'_>, value: &Datum) -> Result<ArrayValue> {
     }
 }
 
-fn subscript(value: &Datum) -> Result<i32> {
+pub(super) fn subscript(value: &Datum) -> Result<i32> {
     if value.is_null() { null_subscript("array") } else { int4(value) }
 }
 

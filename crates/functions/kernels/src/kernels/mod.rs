@@ -41,6 +41,7 @@ pub(crate) mod math;
 pub mod money;
 pub(crate) mod object_names;
 pub mod output;
+mod point;
 mod records;
 pub(crate) mod regex;
 pub mod series;
@@ -65,6 +66,7 @@ const OF_TYPES: &[(IsType, &[&[Entry]])] = &[
     (SqlType::is_text_search, &[text_search::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_network, &[inet::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_macaddr, &[macaddr::FUNCTIONS, compare::FUNCTIONS]),
+    (|ty| ty == SqlType::Point, &[point::FUNCTIONS]),
     (|ty| ty == SqlType::Hstore, &[hstore::FUNCTIONS, compare::FUNCTIONS]),
 ];
 
@@ -94,6 +96,7 @@ const GENERAL: &[&[Entry]] = &[
     collation::FUNCTIONS,
     domain::FUNCTIONS,
     uuids::FUNCTIONS,
+    point::CONSTRUCTORS,
     crypto::FUNCTIONS,
     system::FUNCTIONS,
     hstore::FUNCTIONS,
@@ -139,7 +142,10 @@ pub(crate) fn find(signature: &Signature<'_>) -> Option<Entry> {
     if signature.returns_set {
         return search(SETS);
     }
-    if let Some(comparison) = signature.operator.and_then(|(symbol, _)| comparison(symbol)) {
+    // `<>` of points has a tolerance, and is not part of an order.
+    if let Some(comparison) = signature.operator.and_then(|(symbol, _)| comparison(symbol))
+        && !signature.args.contains(&Some(SqlType::Point))
+    {
         return Some(Entry::of(Implementation::Compare(comparison)));
     }
     if SESSION_FUNCTIONS.contains(&signature.name) {

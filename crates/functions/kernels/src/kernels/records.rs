@@ -118,8 +118,9 @@ pub(super) fn check_comparable(left: &str, right: &str) -> Result<()> {
             );
             return error(ValueErrorKind::TypeMismatch, message);
         }
-        if a == SqlType::Json {
-            let message = "could not identify a comparison function for type json";
+        if !a.is_comparable() && a.element().is_none() {
+            let message =
+                format!("could not identify a comparison function for type {}", a.sql_name());
             return error(ValueErrorKind::UndefinedFunction, message);
         }
     }

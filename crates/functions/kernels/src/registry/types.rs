@@ -109,6 +109,7 @@ pub fn category(ty: SqlType) -> char {
         | SqlType::Vector
         | SqlType::Halfvec
         | SqlType::Sparsevec => 'U',
+        SqlType::Point => 'G',
         SqlType::Inet | SqlType::Cidr => 'I',
         SqlType::Bit | SqlType::Varbit => 'V',
         SqlType::Unknown => 'X',

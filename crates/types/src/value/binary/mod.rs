@@ -93,6 +93,7 @@ pub fn decode_with(
         | SqlType::Macaddr8
         | SqlType::Tsvector
         | SqlType::Tsquery
+        | SqlType::Point
         | SqlType::Jsonpath => modules::required(ty)?.decode_binary(ty, bytes)?,
         SqlType::Vector => vector::decode_vector(bytes)?,
         SqlType::Halfvec => vector::decode_halfvec(bytes)?,

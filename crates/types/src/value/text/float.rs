@@ -19,7 +19,7 @@ const TIE_DIGITS_F32: usize = 7;
 const DIGITS_F64: i32 = 15;
 const DIGITS_F32: i32 = 6;
 
-pub(super) fn parse_f64(text: &str) -> Result<f64, ValueError> {
+pub(crate) fn parse_f64(text: &str) -> Result<f64, ValueError> {
     let body = number_body(text, "double precision")?;
     let value: f64 =
         body.parse().map_err(|_| ValueError::invalid_text("double precision", text))?;

@@ -38,6 +38,7 @@ pub mod single_byte;
 
 mod typmod;
 
+pub(super) use float::parse_f64;
 pub use float::{format_f32, format_f64};
 pub use integer::parse_integer;
 pub use typmod::{apply_typmod, interval_typmod, type_name};
@@ -83,6 +84,7 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
         | SqlType::Macaddr8
         | SqlType::Tsvector
         | SqlType::Tsquery
+        | SqlType::Point
         | SqlType::Jsonpath => modules::required(ty)?.parse(ty, text)?,
         SqlType::Bit | SqlType::Varbit => vector::parse_bits(text)?,
         SqlType::Vector => vector::parse_vector(text)?,

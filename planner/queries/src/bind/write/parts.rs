@@ -127,6 +127,11 @@ impl Binder<'_> {
                 let steps = steps.collect::<Result<_, _>>()?;
                 self.with_member(whole, steps, value, target)?
             }
+            (SqlType::Point, [subscript]) => {
+                let index = self.bind_coordinate(subscript, scope, clause)?;
+                let value = self.assign(value, Target { ty: SqlType::Float8.into(), ..target })?;
+                self.call("cortex_assign_coordinate", vec![whole, index, value], None, clause)?
+            }
             (SqlType::Hstore, [Subscript::Index { index }]) => {
                 let text = Target { ty: SqlType::Text.into(), ..target };
                 let pair = vec![
