@@ -69,6 +69,7 @@ pub const SESSION_FUNCTIONS: &[&str] = &[
     "get_current_ts_config",
     "cortex_current_of",
     "current_catalog",
+    "column_to_column_name",
     "current_database",
     "current_query",
     "current_role",

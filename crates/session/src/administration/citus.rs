@@ -5,7 +5,12 @@ use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::placement::schemas_tied_to;
 use cortex_shard_api::{Datum, ShardId, client::Row};
 
-use super::{Arguments, moves::start_move, rebalance::rebalance_start, void};
+use super::{
+    Arguments,
+    moves::{await_move, start_move},
+    rebalance::{add_planned, planned_moves, rebalance_start, strategy},
+    void,
+};
 use crate::session::Session;
 
 pub(super) fn citus_version() -> Vec<Row> {
@@ -23,12 +28,28 @@ pub(super) async fn citus_rebalance_start(
             "Call cortex.drain_shard.",
         ));
     }
-    let strategy = match arguments.text(0)? {
+    rebalance_start(session, own_strategy(arguments.text(0)?)).await
+}
+
+/// Balances all tables, because they share the shards with the named one.
+pub(super) async fn rebalance_table_shards(
+    session: &mut Session,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let gateway = &session.gateway;
+    let moves = planned_moves(gateway, strategy(own_strategy(arguments.text(2)?))?).await?;
+    for record in add_planned(gateway, moves).await? {
+        await_move(gateway, record.id).await?;
+    }
+    Ok(void())
+}
+
+fn own_strategy(name: &str) -> &str {
+    match name {
         "by_disk_size" => "by_bytes",
         "by_shard_count" => "by_slots",
         other => other,
-    };
-    rebalance_start(session, strategy).await
+    }
 }
 
 /// Moves a schema to the shard with the fewest other schemas, or else to the shard of `public`.

@@ -192,6 +192,9 @@ async fn call_administration(
             Ok(vec![vec![Datum::Int8(shard.0.into())]])
         }
         Administration::CitusVersion => Ok(citus::citus_version()),
+        Administration::RebalanceTableShards => {
+            citus::rebalance_table_shards(session, arguments).await
+        }
         Administration::CitusRebalanceStart => {
             citus::citus_rebalance_start(session, arguments).await
         }

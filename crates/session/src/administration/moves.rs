@@ -182,7 +182,7 @@ async fn move_by_id(gateway: &Arc<Gateway>, id: MoveId) -> Result<Record, PgErro
 }
 
 /// Waits until a move has ended. The move continues if the statement is cancelled.
-async fn await_move(gateway: &Arc<Gateway>, id: MoveId) -> Result<(), PgError> {
+pub(super) async fn await_move(gateway: &Arc<Gateway>, id: MoveId) -> Result<(), PgError> {
     loop {
         let record = move_by_id(gateway, id).await?;
         if let Some(reason) = &record.failed {

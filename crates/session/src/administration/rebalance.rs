@@ -72,7 +72,7 @@ pub(super) async fn rebalance_start(
             }]);
             of_replicas
         }
-        of_rows => of_rows? + of_replicas,
+        of_rows => of_rows?.len() + of_replicas,
     };
     Ok(vec![vec![Datum::Int8(added as i64)]])
 }
@@ -80,9 +80,9 @@ pub(super) async fn rebalance_start(
 pub(super) async fn add_planned(
     gateway: &Arc<Gateway>,
     moves: Vec<PlannedMove>,
-) -> Result<usize, PgError> {
+) -> Result<Vec<Record>, PgError> {
     if moves.is_empty() {
-        return Ok(0);
+        return Ok(Vec::new());
     }
     let now = now_micros();
     let records = moves.into_iter().map(|planned| Record {
@@ -91,7 +91,7 @@ pub(super) async fn add_planned(
         bytes_total: planned.bytes,
         ..Record::new(planned.subject, planned.from, planned.to, planned.reason)
     });
-    Ok(add_moves(gateway, records.collect()).await?.len())
+    add_moves(gateway, records.collect()).await
 }
 
 pub(super) async fn rebalance_stop(gateway: &Arc<Gateway>) -> Result<Vec<Row>, PgError> {
@@ -149,7 +149,7 @@ async fn sizes(gateway: &Arc<Gateway>, catalog: &Catalog) -> Result<Sizes, PgErr
     Ok(sizes)
 }
 
-fn strategy(text: &str) -> Result<Strategy, PgError> {
+pub(super) fn strategy(text: &str) -> Result<Strategy, PgError> {
     Strategy::parse(text).ok_or_else(|| {
         PgError::new(SqlState::INVALID_PARAMETER_VALUE, format!("unrecognized strategy \"{text}\""))
             .with_hint("Available strategies: by_bytes, by_slots.")

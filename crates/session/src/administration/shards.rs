@@ -100,7 +100,7 @@ pub(super) async fn drain_shard(
     cluster.meta().set_draining(shard, true).await?;
     let moves = planned_moves(gateway, Strategy::Count).await?;
     let moves: Vec<_> = moves.into_iter().filter(|it| it.from == shard).collect();
-    let added = add_planned(gateway, moves).await?;
+    let added = add_planned(gateway, moves).await?.len();
     if added == 0 {
         gateway.moves.drop_copies(shard).await?;
     }

@@ -760,4 +760,20 @@ pub static FUNCTIONS: &[Function] = &[
         reads_only: false,
         description: "cancel the online change of a table's placement; false if there is none",
     },
+    Function {
+        id: Administration::RebalanceTableShards,
+        oid: 9283,
+        schema: "pg_catalog",
+        name: "rebalance_table_shards",
+        arguments: &[
+            optional("relation", SqlType::Regclass),
+            defaulted("shard_transfer_mode", SqlType::Text, "auto"),
+            defaulted("rebalance_strategy", SqlType::Text, "by_disk_size"),
+        ],
+        columns: &[("rebalance_table_shards", SqlType::Void)],
+        returns_table: false,
+        in_block: false,
+        reads_only: false,
+        description: "balance the rows of the shards, and wait for the moves",
+    },
 ];

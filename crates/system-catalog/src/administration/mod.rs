@@ -34,6 +34,7 @@ pub enum Administration {
     IsolateTenant,
     CitusVersion,
     CitusRebalanceStart,
+    RebalanceTableShards,
     DistributeSchema,
     UndistributeSchema,
     Undrop,

@@ -156,6 +156,7 @@ impl Call<'_> {
                 self.relation_size(name)
             }
             "pg_database_size" | "pg_tablespace_size" => self.database_size(),
+            "column_to_column_name" => self.column_of_partkey(),
             "pg_relation_filenode" => self.relation_filenode(),
             "pg_tablespace_location" => Ok(text("")),
             "pg_relation_is_publishable" => Ok(Datum::Bool(false)),
@@ -245,6 +246,22 @@ impl Call<'_> {
         };
         schemas.extend(path.into_iter().filter(is_shown));
         schemas
+    }
+
+    /// Citus's `column_to_column_name`: decodes `pg_dist_partition.partkey`.
+    fn column_of_partkey(&self) -> Result<Datum> {
+        let (catalog, key) = (self.session.catalog(), self.text(1).unwrap_or_default());
+        let number = key.split(' ').skip_while(|it| *it != ":varattno").nth(1);
+        let at = number.and_then(|it| it.parse::<usize>().ok()?.checked_sub(1));
+        let table = catalog.tables.get(&self.oid(0).unwrap_or_default());
+        match at.zip(table).and_then(|(at, table)| table.descriptor.columns.get(at)) {
+            Some(column) => Ok(text(column.name.as_str())),
+            None => Err(ValueError::new(
+                ValueErrorKind::InvalidParameter,
+                "the text does not describe a column of the table",
+            )
+            .with_hint("Pass logicalrelid and partkey of one row of pg_dist_partition.")),
+        }
     }
 
     fn current_setting(&self) -> Result<Datum> {
