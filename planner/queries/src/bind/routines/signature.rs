@@ -11,6 +11,7 @@ use crate::{
     PlanError, PlanErrorKind,
     catalog::{
         Catalog, Namespace, Relation,
+        edit::TEMPORARY_SCHEMA,
         routines::{DeclaredType, PSEUDO_TYPES, ParameterMode, Routine},
     },
 };
@@ -171,10 +172,18 @@ pub fn output_fields(routine: &Routine, types: &[TypeMod]) -> Vec<RowField> {
     outputs.zip(1..).map(field).collect()
 }
 
-/// True if the search path lists `pg_catalog` after the schema of the routine.
+/// True if the search path lists `pg_catalog` after the schema of the routine. The functions of
+/// extensions exist without CREATE EXTENSION, so they also give way to routines in their schema.
 pub(crate) fn precedes_built_ins(catalog: &Catalog, path: &[String], routine: &Routine) -> bool {
+    let Some(schema) = catalog.schemas.get(&routine.schema).map(|it| &it.name) else {
+        return false;
+    };
+    if registry::is_of_extension(&routine.name) {
+        let mut earlier = path.iter().take_while(|it| *it != "public");
+        return schema == "public" || earlier.any(|it| it == schema && it != TEMPORARY_SCHEMA);
+    }
     let end = path.iter().position(|it| it == "pg_catalog").unwrap_or(0);
-    catalog.schemas.get(&routine.schema).is_some_and(|it| path[..end].contains(&it.name))
+    path[..end].contains(schema)
 }
 
 /// Returns the declared collation of the column that `%TYPE` names.
