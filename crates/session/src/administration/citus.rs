@@ -3,6 +3,7 @@
 use cortex_cluster::moves::record::Subject;
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::placement::schemas_tied_to;
+use cortex_session_api::statement::Notice;
 use cortex_shard_api::{Datum, ShardId, client::Row};
 
 use super::{
@@ -16,6 +17,20 @@ use crate::session::Session;
 pub(super) fn citus_version() -> Vec<Row> {
     let text = concat!("Citus 13.0 interface of CortexDB ", env!("CARGO_PKG_VERSION"));
     vec![vec![Datum::Text(text.into())]]
+}
+
+/// Migrations that were written for Citus register its workers, and must be able to continue.
+pub(super) fn add_node(session: &mut Session, arguments: &Arguments) -> Result<Vec<Row>, PgError> {
+    session.notices.extend([Notice {
+        severity: "WARNING",
+        code: SqlState::WARNING.0,
+        message: format!("Citus worker \"{}\" was not added", arguments.text(0)?),
+        detail: Some("The rows are stored on the shards that cortex.shards lists.".to_owned()),
+        hint: Some(
+            "To add a shard, start cortexdb shard --join, and call cortex.add_shard.".to_owned(),
+        ),
+    }]);
+    Ok(vec![vec![Datum::Null]])
 }
 
 pub(super) async fn citus_rebalance_start(

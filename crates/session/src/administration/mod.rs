@@ -195,6 +195,7 @@ async fn call_administration(
         Administration::RebalanceTableShards => {
             citus::rebalance_table_shards(session, arguments).await
         }
+        Administration::CitusAddNode => citus::add_node(session, arguments),
         Administration::CitusRebalanceStart => {
             citus::citus_rebalance_start(session, arguments).await
         }

@@ -24,6 +24,9 @@ const DISTRIBUTE_ARGUMENTS: &[Argument] = &[
     optional("shard_count", SqlType::Int4),
 ];
 
+const NODE_ARGUMENTS: &[Argument] =
+    &[argument("nodename", SqlType::Text), argument("nodeport", SqlType::Int4)];
+
 const PLAN_COLUMNS: &[(&str, SqlType)] = &[
     ("subject", SqlType::Text),
     ("from_shard", SqlType::Int4),
@@ -775,5 +778,29 @@ pub static FUNCTIONS: &[Function] = &[
         in_block: false,
         reads_only: false,
         description: "balance the rows of the shards, and wait for the moves",
+    },
+    Function {
+        id: Administration::CitusAddNode,
+        oid: 9284,
+        schema: "pg_catalog",
+        name: "citus_add_node",
+        arguments: NODE_ARGUMENTS,
+        columns: &[("citus_add_node", SqlType::Int4)],
+        returns_table: false,
+        in_block: true,
+        reads_only: true,
+        description: "warn that shards join by themselves, and return NULL",
+    },
+    Function {
+        id: Administration::CitusAddNode,
+        oid: 9285,
+        schema: "pg_catalog",
+        name: "master_add_node",
+        arguments: NODE_ARGUMENTS,
+        columns: &[("master_add_node", SqlType::Int4)],
+        returns_table: false,
+        in_block: true,
+        reads_only: true,
+        description: "warn that shards join by themselves, and return NULL",
     },
 ];

@@ -35,6 +35,7 @@ pub enum Administration {
     CitusVersion,
     CitusRebalanceStart,
     RebalanceTableShards,
+    CitusAddNode,
     DistributeSchema,
     UndistributeSchema,
     Undrop,
