@@ -14,7 +14,7 @@ use cortex_query_planner::{
 };
 use cortex_shard_api::{
     Oid, ShardId, TableDescriptor,
-    descriptor::{ForeignKeyDescriptor, Placement, SlotMap},
+    descriptor::{ForeignKeyDescriptor, Placement, ReferentialAction, SlotMap},
 };
 
 use super::{
@@ -56,6 +56,15 @@ fn namesakes(
     let found = key.iter().map(|it| table.column(&parent.columns[*it].name));
     let found = found.collect::<Option<Vec<_>>>()?;
     hash_alike(&key_types(table, &found), &key_types(parent, key)).then_some(found)
+}
+
+/// True if these columns name the owner of a row, and not just something that the row mentions.
+fn name_owner(table: &TableDescriptor, columns: &[usize]) -> bool {
+    let deletes_row = |key: &ForeignKeyDescriptor| {
+        key.on_delete == ReferentialAction::Cascade && key.columns == columns
+    };
+    columns.iter().all(|it| table.columns[*it].not_null)
+        || table.foreign_keys.iter().any(deletes_row)
 }
 
 /// Returns the shard key that keeps a table's rows with their parents, and that parent. `key_of`
@@ -129,7 +138,7 @@ impl Ddl<'_> {
             return false;
         };
         // Such a table is shared by tenants, like users with the tenant of their last visit.
-        let is_shared = key.iter().any(|it| !descriptor.columns[*it].not_null)
+        let is_shared = !name_owner(&descriptor, &key)
             && descriptor.referenced_by.iter().filter_map(|it| self.catalog.tables.get(it)).any(
                 |child| {
                     chosen_key(child)
@@ -307,8 +316,8 @@ impl<'c> SchemaPlanner<'c> {
                     Some(columns) => Some((columns, "has the tenant column".to_owned())),
                     None => self.by_parent(table),
                 };
-                let is_required = |it: &[usize]| it.iter().all(|at| table.columns[*at].not_null);
-                let found = found.filter(|it| is_required(&it.0) || !above.contains(&table.oid));
+                let found =
+                    found.filter(|it| name_owner(table, &it.0) || !above.contains(&table.oid));
                 let Some((columns, reason)) = found else { continue };
                 if let Err(error) = check_hashed(table, &columns) {
                     self.add(
@@ -335,8 +344,7 @@ impl<'c> SchemaPlanner<'c> {
         let key_of = |parent: &Table| self.keys.get(&parent.descriptor.oid).cloned();
         let (columns, parent) = followed(self.catalog, table, key_of)?;
         // A table such as `users (id, last_tenant)` or `pages (id, owner)` does not belong to one tenant.
-        let is_shared = columns.iter().any(|it| !table.columns[*it].not_null)
-            && !table.referenced_by.is_empty();
+        let is_shared = !name_owner(table, &columns) && !table.referenced_by.is_empty();
         (!is_shared)
             .then(|| (columns, format!("follows its parent {}", quote(&parent.descriptor.name))))
     }
