@@ -30,7 +30,10 @@ use crate::{
     cross_shard::local_keys::localize,
     session::{Session, functions::SessionHandle, scope::LentScope},
     write::{
-        Attempt, InsertSender, WriteRun, defaults::RowMaker, table_lock::share_table, unbound_run,
+        Attempt, InsertSender, WriteRun,
+        defaults::RowMaker,
+        table_lock::{share_on_shard, share_table},
+        unbound_run,
     },
 };
 
@@ -70,6 +73,7 @@ pub(super) async fn copy_from(
     };
     session.ensure_transaction().next_mark();
     share_table(session, &table.descriptor, false).await?;
+    share_on_shard(session, table).await?;
     let catalog = session.catalog();
     session.functions.begin_write(table.descriptor.oid);
     let new_run = |session: &Session| unbound_run(session, &catalog, table);

@@ -9,7 +9,7 @@ mod reader;
 mod to;
 
 use crate::session::environment::Environment;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
@@ -30,7 +30,7 @@ use self::{
     to::{copy_query_to, copy_table_to},
 };
 use super::{
-    retry::schema_change::RERUNS_MAX,
+    retry::schema_change::{Attempts, RERUNS_MAX, next_attempt},
     session::{Session, privileges::require_copy},
 };
 
@@ -45,6 +45,7 @@ pub(crate) async fn run_copy(
     }
     match (&copy.source, copy.direction) {
         (CopySource::Table { name, columns }, CopyDirection::FromStdin) => {
+            let mut attempts = Attempts::new(session.catalog().version, BTreeSet::new());
             for _ in 0..RERUNS_MAX {
                 let table = copy_table(&session.environment(), name)?;
                 let positions = column_positions(&table, columns)?;
@@ -57,7 +58,10 @@ pub(crate) async fn run_copy(
                 match copy_from(session, &table, positions, &copy.options, filter).await {
                     // The table changed during the wait for its lock. No data has been
                     // requested yet.
-                    Err(error) if error.is_stale => {}
+                    Err(error) if error.is_stale => {
+                        next_attempt(session, &mut attempts).await?;
+                        session.look_at_catalog();
+                    }
                     done => return done,
                 }
             }

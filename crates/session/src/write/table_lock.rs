@@ -4,8 +4,13 @@ use std::sync::Arc;
 
 use cortex_cluster::{advisory_client::session::SessionLocks, catalog::CatalogStore};
 use cortex_errors::{PgError, SqlState};
-use cortex_shard_api::{Oid, TableDescriptor, TableMode, TxnId, client::TableLock};
+use cortex_planner::catalog::Table;
+use cortex_shard_api::{
+    Oid, ShardError, ShardId, TableDescriptor, TableMode, TxnId,
+    client::{OnConflict, RequestContext, TableLock, WriteOp, WriteRequest},
+};
 
+use super::related;
 use crate::{
     plans::plan::PreparedPlan,
     session::{Session, shared::Gateway},
@@ -65,6 +70,35 @@ pub(crate) async fn share_table(
         .stale());
     }
     Ok(guard)
+}
+
+/// Makes schema changes on other gateways wait for a write that cannot be repeated, although it has
+/// sent no rows yet. An empty insert takes the lock, and fails if the descriptor is outdated.
+pub(crate) async fn share_on_shard(session: &mut Session, table: &Table) -> Result<(), PgError> {
+    let shards = table.descriptor.written_shards();
+    if !session.gateway.store.cluster().has_other_gateways() || shards == [ShardId::TEMPORARY] {
+        return Ok(());
+    }
+    let (base, related) = (session.request_base(), related(&session.catalog(), table));
+    let transaction = session.ensure_transaction();
+    let known = shards.iter().find(|it| transaction.touched().contains(it));
+    let Some(&shard) = known.or(shards.first()) else { return Ok(()) };
+    transaction.touch(shard);
+    let request = WriteRequest {
+        context: RequestContext { txn: Some(transaction.id), mark: transaction.mark, ..base },
+        table: table.descriptor.clone(),
+        related,
+        op: WriteOp::Insert { rows: Vec::new(), on_conflict: OnConflict::Fail },
+        commit: false,
+        returning: false,
+        more: false,
+        deferred: Arc::default(),
+    };
+    match session.gateway.shards.get(shard)?.write(request).await {
+        // The rows may all belong to other shards.
+        Ok(_) | Err(ShardError::Unavailable { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Takes shared locks on the tables that a transaction reads. As in PostgreSQL, a schema change
