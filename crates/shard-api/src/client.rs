@@ -182,6 +182,15 @@ pub enum TableLock {
     Mode(TableMode),
 }
 
+impl TableLock {
+    /// True if a schema change with this lock timeout soon ends its wait. A deadlock with it then
+    /// needs no other victim, as in PostgreSQL, which looks for deadlocks only after a second.
+    #[doc(hidden)]
+    pub fn gives_way(timeout: Option<Duration>) -> bool {
+        timeout.is_some_and(|it| it < Duration::from_secs(1))
+    }
+}
+
 /// A stored row.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredRow {

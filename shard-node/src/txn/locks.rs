@@ -5,7 +5,8 @@
 //! detection. `write` and `foreign_keys` decide which locks a statement needs. A row lock covers a
 //! key's bytes. Row keys and keys of unique index entries have different storage IDs, so they share
 //! one lock space. Waiters are served in order, but a waiter that conflicts with no earlier waiter
-//! may pass. A request that closes a cycle in the wait-for graph is the deadlock victim.
+//! may pass. A request that closes a cycle in the wait-for graph is the deadlock victim, unless a
+//! schema change in the cycle is about to give way.
 //!
 //! A large transaction keeps its uncontended row locks in `bulk_locks` instead of the table.
 
@@ -20,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, TableMode, TxnId,
-    client::{RowLock, WaitPolicy},
+    client::{RowLock, TableLock, WaitPolicy},
     cross_shard::locked_key,
     usage::{LockTarget, LockWait},
 };
@@ -161,6 +162,7 @@ struct Waiter {
     grant: oneshot::Sender<Granted>,
     since: SystemTime,
     bulk_blockers: Vec<TxnId>,
+    gives_way: bool,
 }
 
 /// The effect of bulk locks on a request.
@@ -540,7 +542,7 @@ impl LockManager {
     pub(crate) fn waits(&self) -> Vec<LockWait> {
         let inner = self.inner.lock();
         let describe = |(txn, key): (&TxnId, &LockKey)| {
-            let waiter = inner.locks.get(key)?.queue.iter().find(|it| it.txn == *txn)?;
+            let waiter = inner.waiter(*txn)?;
             let since_micros = waiter.since.duration_since(UNIX_EPOCH).ok()?.as_micros() as i64;
             let target = match key {
                 LockKey::Table(table) => LockTarget::Table(*table),
@@ -580,7 +582,7 @@ impl Inner {
         request: LockRequest,
         bulk: InBulk,
     ) -> Result<Attempt, ShardError> {
-        let LockRequest { txn, mark, mut mode, wait, .. } = request;
+        let LockRequest { txn, mark, mut mode, wait, timeout } = request;
         if !bulk.blockers.is_empty() {
             if wait != WaitPolicy::Wait {
                 return Ok(Attempt::Refused);
@@ -628,6 +630,7 @@ impl Inner {
             grant: sender,
             since: SystemTime::now(),
             bulk_blockers: bulk.blockers,
+            gives_way: mode == LockMode::Schema && TableLock::gives_way(timeout),
         };
         if is_held {
             state.queue.push_front(waiter);
@@ -694,6 +697,10 @@ impl Inner {
         self.waiting.remove(&txn);
     }
 
+    fn waiter(&self, txn: TxnId) -> Option<&Waiter> {
+        self.locks.get(self.waiting.get(&txn)?)?.queue.iter().find(|it| it.txn == txn)
+    }
+
     /// Returns the transactions that block a waiting transaction.
     fn blockers(&self, txn: TxnId) -> Vec<TxnId> {
         let Some(state) = self.waiting.get(&txn).and_then(|key| self.locks.get(key)) else {
@@ -728,7 +735,7 @@ impl Inner {
             if txn == start {
                 return Some(path);
             }
-            if seen.insert(txn) {
+            if seen.insert(txn) && !self.waiter(txn).is_some_and(|it| it.gives_way) {
                 path.push(txn);
                 pending.push(self.blockers(txn));
             }

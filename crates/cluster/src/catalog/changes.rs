@@ -73,8 +73,8 @@ struct State {
 /// An entry with the error that its change is retrying.
 type Shown = (TableChange, Option<String>);
 
-/// `phase` applies to the tables whose rows are all copied.
-fn entries(catalog: &Catalog, change: &PlacementChange, phase: Phase) -> Vec<Shown> {
+fn entries(catalog: &Catalog, change: &PlacementChange) -> Vec<Shown> {
+    let phase = if change.is_waiting { Phase::Waiting } else { Phase::Following };
     let entry = |copy: &TableCopy| {
         let table = &catalog.tables.get(&copy.table)?.descriptor;
         let entry = TableChange {
@@ -104,9 +104,8 @@ pub struct OnlineHandle {
 }
 
 impl OnlineHandle {
-    /// `phase` applies to the tables whose rows are all copied.
-    pub fn show(&self, catalog: &Catalog, change: &PlacementChange, phase: Phase) {
-        self.changes.state().running.insert(self.id, entries(catalog, change, phase));
+    pub fn show(&self, catalog: &Catalog, change: &PlacementChange) {
+        self.changes.state().running.insert(self.id, entries(catalog, change));
     }
 
     pub fn copied_rows(&self, table: Oid, rows_done: u64) {
@@ -153,8 +152,7 @@ impl TableChanges {
         catalog: &Catalog,
         changes: impl Iterator<Item = &'c PlacementChange>,
     ) {
-        self.state().stored =
-            changes.map(|it| (it.id, entries(catalog, it, Phase::Following))).collect();
+        self.state().stored = changes.map(|it| (it.id, entries(catalog, it))).collect();
     }
 
     /// Returns true if the transaction is copying rows. Waits for its tables then have no default

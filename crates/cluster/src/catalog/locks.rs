@@ -60,6 +60,8 @@ struct Request {
     ticket: u64,
     /// True if waiting for earlier requests would be a deadlock.
     skips_queue: bool,
+    /// See `TableLock::gives_way`.
+    gives_way: bool,
 }
 
 /// Returns the mode that a lock has on the shards.
@@ -88,7 +90,7 @@ fn stronger(held: TableLock, lock: TableLock) -> TableLock {
 impl State {
     fn request(&mut self, table: Oid, lock: TableLock) -> Request {
         self.next_ticket += 1;
-        Request { table, lock, ticket: self.next_ticket, skips_queue: false }
+        Request { table, lock, ticket: self.next_ticket, skips_queue: false, gives_way: false }
     }
 
     fn lock_of(&self, txn: TxnId, table: Oid) -> Option<TableLock> {
@@ -122,7 +124,7 @@ impl State {
     /// Returns the transactions that block a request: the holders of a conflicting lock and, for a
     /// new holder, the earlier requests that it must not overtake.
     fn blockers(&self, txn: TxnId, request: Request) -> Vec<TxnId> {
-        let Request { table, lock, ticket, skips_queue } = request;
+        let Request { table, lock, ticket, skips_queue, .. } = request;
         let mut blockers = self.conflicting_holders(txn, request);
         let has_queue = !self.waiting.is_empty() || !self.served.is_empty();
         if !has_queue || skips_queue || self.lock_of(txn, table).is_some() {
@@ -155,7 +157,7 @@ impl State {
     }
 
     fn is_deadlocked(&self, txn: TxnId) -> bool {
-        self.awaited(txn).contains(&txn)
+        self.awaited(txn, |it| !it.gives_way).contains(&txn)
     }
 
     /// Lets the oldest queued requests in a cycle overtake others, until `txn` is in no cycle.
@@ -183,12 +185,13 @@ impl State {
     }
 
     /// Returns all transactions that `txn` waits for, also indirectly. In a deadlock this includes
-    /// `txn`.
-    fn awaited(&self, txn: TxnId) -> HashSet<TxnId> {
+    /// `txn`. `counts` selects the requests of the other transactions.
+    fn awaited(&self, txn: TxnId, counts: fn(&Request) -> bool) -> HashSet<TxnId> {
         let mut seen = HashSet::new();
         let mut queue = vec![txn];
         while let Some(waiter) = queue.pop() {
-            let Some(request) = self.waiting.get(&waiter) else { continue };
+            let request = self.waiting.get(&waiter).filter(|it| waiter == txn || counts(it));
+            let Some(request) = request else { continue };
             for blocker in self.blockers(waiter, *request) {
                 if seen.insert(blocker) {
                     queue.push(blocker);
@@ -250,6 +253,7 @@ impl TableLocks {
             return Ok(());
         }
         let waiting = Waiting { locks: self, txn };
+        let gives_way = lock == TableLock::Exclusive && TableLock::gives_way(timeout);
         let wait = async {
             loop {
                 // Registered before the check, so that no release is missed.
@@ -260,7 +264,7 @@ impl TableLocks {
                         .waiting
                         .get(&txn)
                         .copied()
-                        .unwrap_or_else(|| state.request(table, lock));
+                        .unwrap_or_else(|| Request { gives_way, ..state.request(table, lock) });
                     if state.blockers(txn, request).is_empty() {
                         state.grant(txn, table, lock);
                         state.served.push((txn, request, Instant::now() + HEAD_START));
@@ -313,7 +317,7 @@ impl TableLocks {
 
     /// Whether a transaction waits for one that copies a table's rows.
     fn awaits_copying(&self, txn: TxnId) -> bool {
-        let awaited = self.state.lock().awaited(txn);
+        let awaited = self.state.lock().awaited(txn, |_| true);
         awaited.into_iter().any(|awaited| self.changes.is_copying(awaited))
     }
 

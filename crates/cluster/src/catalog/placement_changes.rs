@@ -43,6 +43,8 @@ pub struct PlacementChange {
     pub sources: BTreeMap<ShardId, Source>,
     /// The last step that each target shard has applied.
     pub steps: BTreeMap<ShardId, LogIndex>,
+    /// True once the cutover has begun to wait for writers.
+    pub is_waiting: bool,
     /// The last error, which is being retried.
     pub error: Option<String>,
     /// The stored form, which guards the next write.

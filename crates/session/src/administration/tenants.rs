@@ -1,8 +1,8 @@
 //! Implements `cortex.sharding_plan`, `cortex.shard_schema`, and the functions for one tenant.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cortex_cluster::moves::record::Subject;
+use cortex_cluster::{catalog::placement_changes::Request, moves::record::Subject};
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
     bind::ddl::{
@@ -123,21 +123,30 @@ pub(super) async fn shard_schema(
     if !session.gateway.supports(cross_shard::SINCE) {
         return Err(needs_upgrade("cortex.shard_schema()").into());
     }
-    let mut planned = plan_schema(&session.catalog(), arguments.oid(0)?)?;
-    planned.retain(|it| !it.options.is_empty());
-    let catalog = session.catalog();
-    // No row is copied for a call that must fail.
-    let authority = catalog.authority(session.settings.current_role());
-    planned.iter().try_for_each(|it| authority.require_owner(it.table.oid))?;
-    let tables =
-        planned.iter().map(|it| catalog.tables[&it.table.oid].descriptor.clone()).collect();
-    let requests = Vec::from_iter(planned.into_iter().map(|it| (it.table.oid, Some(it.options))));
-    if requests.is_empty()
-        || arguments.may_commit && change_online(session, requests.clone()).await?
-    {
-        return Ok(void());
+    let mut placed = BTreeSet::new();
+    // Migrations can add tables while the rows are copied.
+    loop {
+        let catalog = session.catalog();
+        let mut planned = plan_schema(&catalog, arguments.oid(0)?)?;
+        planned.retain(|it| !it.options.is_empty() && placed.insert(it.table.oid));
+        // No row is copied for a call that must fail.
+        let authority = catalog.authority(session.settings.current_role());
+        planned.iter().try_for_each(|it| authority.require_owner(it.table.oid))?;
+        let tables =
+            planned.iter().map(|it| catalog.tables[&it.table.oid].descriptor.clone()).collect();
+        let requests =
+            Vec::from_iter(planned.into_iter().map(|it| (it.table.oid, Some(it.options))));
+        if requests.is_empty() {
+            return Ok(void());
+        }
+        if !arguments.may_commit || !change_online(session, requests.clone()).await? {
+            lock_together(session, tables).await?;
+            return place_locked(session, requests).await;
+        }
     }
-    lock_together(session, tables).await?;
+}
+
+async fn place_locked(session: &mut Session, requests: Vec<Request>) -> Result<Vec<Row>, PgError> {
     let outcome =
         change_schema(session, &DdlCommand::Place(Place { tables: requests, filled: None }))
             .await?;

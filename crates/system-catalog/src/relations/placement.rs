@@ -90,7 +90,9 @@ fn slots(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 
 /// Tables whose placement is being changed.
 fn table_changes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for (change, error) in source.session.store().locks().changes().list_all() {
+    let changes = source.session.store().locks().changes().list_all().into_iter();
+    // The privileges on the tables of other databases are unknown here.
+    for (change, error) in changes.filter(|it| source.catalog.tables.contains_key(&it.0.oid)) {
         rows.push([
             ("pid", Some(change.process_id).filter(|it| *it != 0).map_or(Datum::Null, Datum::Int4)),
             ("schema_name", text(&change.schema)),

@@ -3,11 +3,13 @@
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
+    time::Duration,
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
 use cortex_sql_tests::{
-    Client, ClusterServer, CortexServer, SetAtEnd, cluster::Node, patience::await_value,
+    Client, ClusterServer, CortexServer, SetAtEnd, client::Target, cluster::Node,
+    patience::await_value,
 };
 
 use crate::undrop::run;
@@ -175,6 +177,9 @@ fn owner_cancels_a_change_and_its_storage_is_deleted() -> Result<()> {
     let (mut client, mut blocker, mut other) =
         (server.connect()?, server.connect()?, server.connect()?);
     create(&mut client, TABLES[0], 1500)?;
+    client.simple("CREATE DATABASE elsewhere")?;
+    let mut outsider =
+        Client::connect(&Target { database: "elsewhere".to_owned(), ..server.target.clone() })?;
     let script = "CREATE ROLE stranger
 SET ROLE stranger
 SELECT cortex.cancel_table_change('keyed') -> 42501
@@ -185,7 +190,10 @@ SELECT create_reference_table('keyed') -> 55P03
 RESET lock_timeout
 SELECT cortex.cancel_table_change('keyed_twin') -> f
 SELECT cortex.cancel_table_change('keyed') -> t";
-    let ended = while_waiting((&mut client, &mut blocker), |_| run(&mut other, script))?;
+    let ended = while_waiting((&mut client, &mut blocker), |_| {
+        run(&mut outsider, "SELECT count(*) FROM cortex.table_changes -> 0")?;
+        run(&mut other, script)
+    })?;
     ensure!(ended.as_deref() == Some("57014"), "{ended:?}");
     ensure!(value(&mut client, PLACEMENT)? == "home");
     await_value(&mut client, "SELECT sum(bytes) FROM cortex.shards WHERE shard_id > 1", "0")
@@ -213,6 +221,98 @@ ALTER TABLE keyed DROP CONSTRAINT keyed_code_key
 INSERT INTO keyed VALUES (9000, 1, 1000) -> 23505
 INSERT INTO keyed VALUES (9000, 1, 3)",
     )
+}
+
+/// The change locks the parent first, and the writer the child.
+#[test]
+fn change_gives_way_to_writers_that_lock_in_another_order() -> Result<()> {
+    let cluster = ClusterServer::start(2, 2)?;
+    for gateway in [1, 2] {
+        let [mut client, mut watcher, mut writer] =
+            [1, 2, gateway].map(|it| cluster.connect(it).expect("connect"));
+        client.simple(
+            "DROP TABLE IF EXISTS child, parent; CREATE TABLE parent (id int PRIMARY KEY, n int);
+             CREATE TABLE child (id int REFERENCES parent, n int);
+             INSERT INTO parent VALUES (1, 0); INSERT INTO child VALUES (1, 0)",
+        )?;
+        let has_ended = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let load = scope.spawn(|| {
+                let sql =
+                    "UPDATE child SET n = n + 1; SELECT pg_sleep(0.1); UPDATE parent SET n = n + 1";
+                while !has_ended.load(Ordering::SeqCst) {
+                    value(&mut writer, sql)?;
+                }
+                anyhow::Ok(())
+            });
+            let changed = (|| {
+                let _end = SetAtEnd(&has_ended);
+                await_value(&mut watcher, "SELECT n > 0 FROM parent", "t")?;
+                ["hash(id)", "none", "reference", "none"].into_iter().try_for_each(|placement| {
+                    let sql = format!("ALTER TABLE parent SET (shard_by = '{placement}')");
+                    value(&mut client, &sql).map(drop)
+                })
+            })();
+            load.join().map_err(|_| anyhow!("the writer panicked"))?.and(changed)
+        })?;
+        ensure!(value(&mut client, "SELECT p.n = c.n FROM parent p, child c")? == "t");
+    }
+    Ok(())
+}
+
+#[test]
+fn changes_wait_for_an_open_copy_on_another_gateway() -> Result<()> {
+    let cluster = ClusterServer::start(2, 2)?;
+    let [mut client, mut loader, mut watcher] =
+        [1, 2, 2].map(|it| cluster.connect(it).expect("connect"));
+    create(&mut client, TABLES[0], 10)?;
+    for (id, change) in [(11, "SET (shard_by = 'hash(tenant)')"), (12, "ADD extra int")] {
+        loader.copy_begin("COPY keyed (id, tenant) FROM STDIN")?;
+        loader.copy_data(format!("{id}\t{id}\n").as_bytes())?;
+        client.send_query(&format!("ALTER TABLE keyed {change}"))?;
+        if id == 11 {
+            await_value(
+                &mut watcher,
+                "SELECT phase FROM cortex.table_changes",
+                "waiting for writers",
+            )?;
+        }
+        ensure!(client.is_silent_for(Duration::from_millis(300))?);
+        loader.copy_done()?;
+        client.answer()?;
+    }
+    ensure!(value(&mut client, "SELECT count(*), count(extra) FROM keyed")? == "12 0");
+    Ok(())
+}
+
+#[test]
+fn open_transaction_on_an_empty_table_stops_no_other_writer() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let [mut client, mut blocker, mut writer] =
+        [(); 3].map(|()| server.connect().expect("connect"));
+    create(&mut client, TABLES[0], 0)?;
+    blocker.simple("BEGIN; INSERT INTO keyed VALUES (1, 1)")?;
+    client.send_query("ALTER TABLE keyed SET (shard_by = 'hash(tenant)')")?;
+    writer.await_statement("ALTER TABLE keyed SET%")?;
+    ensure!(client.is_silent_for(Duration::from_millis(200))?);
+    writer.simple("INSERT INTO keyed VALUES (2, 2)")?;
+    blocker.simple("COMMIT")?;
+    client.answer()?;
+    ensure!(value(&mut client, &format!("SELECT count(*), ({PLACEMENT}) FROM keyed"))? == "2 hash");
+    Ok(())
+}
+
+#[test]
+fn table_that_is_created_during_shard_schema_follows() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut client, mut blocker) = (server.connect()?, server.connect()?);
+    create(&mut client, TABLES[0], 10)?;
+    blocker.simple("BEGIN; LOCK keyed IN ROW EXCLUSIVE MODE")?;
+    client.send_query("SELECT cortex.shard_schema('keyed')")?;
+    await_value(&mut blocker, "SELECT phase FROM cortex.table_changes", "waiting for writers")?;
+    blocker.simple("CREATE TABLE late (owner int NOT NULL REFERENCES keyed); COMMIT")?;
+    client.answer()?;
+    run(&mut client, "SELECT shard_key FROM cortex.tables WHERE table_name = 'late' -> {owner}")
 }
 
 #[test]

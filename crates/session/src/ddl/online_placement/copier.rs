@@ -10,7 +10,7 @@ use std::{
 
 use cortex_cluster::{
     catalog::{
-        changes::{OnlineHandle, Phase, kind_of},
+        changes::{OnlineHandle, kind_of},
         placement_changes::{PlacementChange, Source, TableCopy},
     },
     moves::record::Records,
@@ -155,13 +155,8 @@ impl Copier {
             positions.filter_map(|(shard, it)| Some((*shard, step_of(it.as_ref()?)))).collect();
         self.change.save(&self.gateway.store).await?;
         self.saved = Instant::now();
-        self.show(Phase::Following);
+        self.progress.show(&self.gateway.catalog(), &self.change);
         Ok(())
-    }
-
-    /// `phase` applies to the tables whose rows are all copied.
-    pub fn show(&self, phase: Phase) {
-        self.progress.show(&self.gateway.catalog(), &self.change, phase);
     }
 
     pub async fn copy_tables(&mut self) -> Result<(), PgError> {

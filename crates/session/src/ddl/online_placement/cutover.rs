@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cortex_cluster::catalog::changes::Phase;
 use cortex_errors::PgError;
 use cortex_planner::bind::ddl::{DdlCommand, Place, plan::moved_tables};
 use cortex_session_api::statement::Notice;
@@ -40,7 +39,9 @@ pub(super) async fn cut_over(
     let (limit, mut begun, mut wait) = (session.settings.lock_timeout(), None, LOCK_WAIT_MIN);
     loop {
         catch_up(session, copier).await?;
-        copier.show(Phase::Waiting);
+        if !std::mem::replace(&mut copier.change.is_waiting, true) {
+            copier.save().await?;
+        }
         let begun = *begun.get_or_insert_with(Instant::now);
         match attempt(session, copier, &mut locked, wait).await {
             Ok(Some(notices)) => return Ok(Ok(notices)),

@@ -35,14 +35,14 @@ use cortex_session_api::statement::Notice;
 use cortex_shard_api::{
     MoveId, Oid, ShardId, TableDescriptor, advisory::AdvisoryLock, cross_shard,
 };
-
 use cortex_system_catalog::session_info::SessionInfo;
+use futures::future::try_join_all;
 
 use self::{
     copier::{Copier, ROUND, count},
     cutover::cut_over,
 };
-use super::environment::EnvironmentValues;
+use super::{environment::EnvironmentValues, table_locks::lock_together};
 use crate::session::{Session, shared::Gateway};
 
 /// Interval between two checks whether an earlier change of a table has ended.
@@ -90,7 +90,7 @@ pub(crate) fn request_of(session: &Session, alter: &AlterTable) -> Option<Reques
 }
 
 /// Changes the placements and commits. Returns false if the caller must run the usual schema change:
-/// inside a larger transaction, or if there are no rows to copy.
+/// inside a larger transaction, or if there are no rows to copy. Empty tables are then locked.
 pub(crate) async fn change_online(
     session: &mut Session,
     requests: Vec<Request>,
@@ -104,17 +104,21 @@ pub(crate) async fn change_online(
     if await_earlier_changes(session, &rehearsal.locked).await? {
         rehearsal = rehearse(session, &requests).await?;
     }
-    let mut n_rows = 0;
-    for [from, to] in &rehearsal.moved {
-        // This also fails at once if a shard is down.
-        n_rows +=
-            count(&gateway, from, from.storage).await? + count(&gateway, to, to.storage).await?;
-    }
-    if n_rows == 0 {
+    if rehearsal.moved.is_empty() {
         return Ok(false);
     }
+    // This also fails at once if a shard is down.
+    let is_empty = are_empty(&gateway, rehearsal.moved.iter().flatten().collect()).await?;
     // An attempt that fails must not undo earlier SET statements of the same implicit transaction.
     session.commit().await?;
+    if is_empty {
+        // Open transactions may have rows, and must not make other writers wait.
+        lock_together(session, rehearsal.locked.clone()).await?;
+        if are_empty(&gateway, rehearsal.moved.iter().map(|[from, _]| from).collect()).await? {
+            return Ok(false);
+        }
+        session.rollback().await;
+    }
     let id = Records(gateway.store.meta().clone()).number().await?;
     let held = gateway.store.advisory().hold_objects([PlacementChange::lock(id)], ROUND).await?;
     session.unfinished_change = Some(UnfinishedChange { id, held });
@@ -144,6 +148,14 @@ pub(crate) async fn change_online(
     session.unfinished_change = None;
     session.look_at_catalog();
     Ok(true)
+}
+
+async fn are_empty(gateway: &Gateway, tables: Vec<&Arc<TableDescriptor>>) -> Result<bool, PgError> {
+    let counts = try_join_all(Vec::from_iter(
+        tables.into_iter().map(|table| count(gateway, table, table.storage)),
+    ))
+    .await?;
+    Ok(counts.into_iter().all(|n_rows| n_rows == 0))
 }
 
 async fn rehearse(session: &mut Session, requests: &[Request]) -> Result<Rehearsal, PgError> {
@@ -193,6 +205,7 @@ async fn await_earlier_changes(
 async fn run(session: &mut Session, mut change: PlacementChange) -> Outcome {
     let gateway = session.gateway.clone();
     change.run += 1;
+    change.is_waiting = false;
     (change.gateway, change.process_id) =
         (gateway.store.cluster().number(), session.functions.process_id());
     let (id, own_run, version) = (change.id, change.run, gateway.store.version());
