@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cortex_functions::{
-    condition::Condition, lower::runs_in_shard, walk::Walk, window_filter::is_filtered_window,
+    codec::is_encodable, condition::Condition, walk::Walk, window_filter::is_filtered_window,
 };
 use datafusion::{
     common::tree_node::TreeNodeRecursion,
@@ -29,7 +29,7 @@ fn is_pushable_expr(root: &Arc<dyn PhysicalExpr>) -> Result<bool> {
             pushable &= is_pushable_expr(condition.whole())?;
         }
         if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
-            pushable &= runs_in_shard(call.fun());
+            pushable &= is_encodable(call.fun());
         }
         // A gateway operator substitutes its value while the plan runs.
         if expr.downcast_ref::<ScalarSubqueryExpr>().is_some() {

@@ -44,6 +44,8 @@ mod shuffle;
 #[cfg(test)]
 mod tests;
 
+pub use names::is_encodable;
+
 /// Format version. It increases when the encoding or the behavior of a function changes. A shard
 /// accepts only its own version.
 pub const VERSION: u16 = 6;

@@ -79,6 +79,12 @@ pub(super) fn is_ours(function: &ScalarUDF) -> bool {
     !matches!(scalar(function), Scalar::Native(_))
 }
 
+/// True if a fragment can contain the function.
+#[doc(hidden)]
+pub fn is_encodable(function: &ScalarUDF) -> bool {
+    runs_in_shard(function) && (is_ours(function) || native_scalar(function.name()).is_ok())
+}
+
 fn scalar(function: &ScalarUDF) -> Scalar {
     let inner: &dyn std::any::Any = function.inner().as_ref();
     if let Some(udf) = inner.downcast_ref::<KernelUdf>() {
