@@ -89,5 +89,6 @@ def main(artifacts):
     print("MLflow ok")
 
 
-with tempfile.TemporaryDirectory() as folder:
-    main(folder)
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as folder:
+        main(folder)

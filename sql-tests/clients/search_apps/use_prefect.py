@@ -90,7 +90,7 @@ def schedule(api):
     assert api("POST", poll, {}) == []
 
 
-def main(home):
+def start(home):
     port = free_port()
     url = f"http://127.0.0.1:{port}/api"
     os.environ.update(
@@ -103,16 +103,19 @@ def main(home):
         PREFECT_SERVER_SERVICES_SCHEDULER_LOOP_SECONDS="5",
     )
     server = ["prefect", "server", "start", "--no-ui", "--host=127.0.0.1", f"--port={port}"]
-    with serve(server, url, error_pattern=r"asyncpg\.exceptions|sqlalchemy\.exc") as api:
-        # A separate process sends its remaining logs and events when it exits.
-        subprocess.run([sys.executable, __file__, "flows"], check=True, timeout=START_TIMEOUT_SECONDS)
-        filter_runs(api)
-        schedule(api)
-    print("Prefect ok")
+    return serve(server, url, error_pattern=r"asyncpg\.exceptions|sqlalchemy\.exc")
+
+
+def work(api):
+    # A separate process sends its remaining logs and events when it exits.
+    subprocess.run([sys.executable, __file__, "flows"], check=True, timeout=START_TIMEOUT_SECONDS)
+    filter_runs(api)
+    schedule(api)
 
 
 if sys.argv[1:] == ["flows"]:
     run_flows()
-else:
-    with tempfile.TemporaryDirectory() as directory:
-        main(directory)
+elif __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as directory, start(directory) as server_api:
+        work(server_api)
+    print("Prefect ok")

@@ -77,6 +77,8 @@ def chat(api):
     ann("PUT", "/profile/@ann:localhost/displayname", {"displayname": "Ann Lindgren"})
     room = ann("POST", "/createRoom", {"name": "Pets", "invite": ["@bob:localhost"]})["room_id"]
     bob("POST", f"/join/{room}", {})
+    joined = bob("GET", f"/rooms/{room}/messages?dir=b&limit=1")["chunk"][0]
+    bob("POST", f"/rooms/{room}/receipt/m.read/{joined['event_id']}", {})
     since = bob("GET", "/sync")["next_batch"]
     sent = [
         ann("PUT", f"/rooms/{room}/send/m.room.message/{n}", {"msgtype": "m.text", "body": body})
@@ -109,14 +111,15 @@ def chat(api):
     bob("POST", "/logout", {})
 
 
-with psycopg.connect(autocommit=True) as admin, tempfile.TemporaryDirectory() as home:
-    admin.execute(f"CREATE DATABASE {DATABASE} ENCODING 'UTF8' LOCALE 'C' TEMPLATE template0")
-    try:
-        port = free_port()
-        server = ["synapse.app.homeserver", "-c", configure(pathlib.Path(home), port)]
-        with serve(server, f"http://127.0.0.1:{port}", error_pattern=r"^psycopg2\.") as api:
-            wait_for_background_updates()
-            chat(api)
-    finally:
-        admin.execute(f"DROP DATABASE {DATABASE} WITH (FORCE)")
-print("Synapse ok")
+if __name__ == "__main__":
+    with psycopg.connect(autocommit=True) as admin, tempfile.TemporaryDirectory() as home:
+        admin.execute(f"CREATE DATABASE {DATABASE} ENCODING 'UTF8' LOCALE 'C' TEMPLATE template0")
+        try:
+            port = free_port()
+            server = ["synapse.app.homeserver", "-c", configure(pathlib.Path(home), port)]
+            with serve(server, f"http://127.0.0.1:{port}", error_pattern=r"^psycopg2\.") as api:
+                wait_for_background_updates()
+                chat(api)
+        finally:
+            admin.execute(f"DROP DATABASE {DATABASE} WITH (FORCE)")
+    print("Synapse ok")

@@ -154,20 +154,62 @@ fn django() -> Result<()> {
     Ok(())
 }
 
-/// The script then runs the shop's second migration, and all its queries.
-#[test]
-#[ignore = "installs packages"]
-fn django_is_sharded_under_load_and_runs_unchanged() -> Result<()> {
-    let Some(interpreter) = Kit::Python.install()? else { return Ok(()) };
+/// Starts three shard processes with Raft, and two gateways.
+fn reference_cluster() -> Result<ClusterServer> {
     let cluster = ClusterServer::start(3, 2)?;
-    let (target, mut client, mut writer) =
-        (cluster.target(1)?, cluster.connect(1)?, cluster.connect(2)?);
+    let mut client = cluster.connect(1)?;
     for shard in 1..=3 {
         for node in (1..=3).filter(|node| *node != shard) {
             client.simple(&format!("SELECT cortex.add_replica({shard}, {node})"))?;
         }
         client.simple(&format!("SELECT cortex.set_replication({shard}, 'raft')"))?;
     }
+    Ok(cluster)
+}
+
+/// Applications that are sharded under load, and then do their usual work and a migration.
+mod sharded {
+    use anyhow::Result;
+
+    use super::{python, reference_cluster, run};
+    use crate::kits::{Kit, script};
+
+    /// `folder` has the script with the usual work.
+    fn run_script(kit: Kit, folder: &str, name: &str) -> Result<()> {
+        let Some(interpreter) = kit.install()? else { return Ok(()) };
+        let cluster = reference_cluster()?;
+        let mut command = python(&interpreter, name, &cluster.target(1)?);
+        command.env("PYTHONPATH", script(folder));
+        run(command).map(drop)
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn mlflow() -> Result<()> {
+        run_script(Kit::AiStores, "ai_stores", "sharded/shard_mlflow.py")
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn prefect() -> Result<()> {
+        run_script(Kit::SearchApps, "search_apps", "sharded/shard_prefect.py")
+    }
+
+    #[test]
+    #[ignore = "installs packages"]
+    fn synapse() -> Result<()> {
+        run_script(Kit::SearchApps, "search_apps", "sharded/shard_synapse.py")
+    }
+}
+
+/// The script then runs the shop's second migration, and all its queries.
+#[test]
+#[ignore = "installs packages"]
+fn django_is_sharded_under_load_and_runs_unchanged() -> Result<()> {
+    let Some(interpreter) = Kit::Python.install()? else { return Ok(()) };
+    let cluster = reference_cluster()?;
+    let (target, mut client, mut writer) =
+        (cluster.target(1)?, cluster.connect(1)?, cluster.connect(2)?);
     let mut first_migration = python(&interpreter, "django_shop/manage.py", &target);
     first_migration.args(["migrate", "shop", "0001"]);
     run(first_migration)?;
