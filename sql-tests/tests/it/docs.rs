@@ -266,7 +266,8 @@ fn statements_in_the_tables_of_migrating_run() -> Result<()> {
     let server = CortexServer::start(4)?;
     let mut client = server.connect()?;
     client.simple(
-        "CREATE TABLE orders (tenant_id bigint, id bigint, PRIMARY KEY (tenant_id, id));
+        "CREATE TABLE orders (tenant_id bigint, id bigint, PRIMARY KEY (tenant_id, id))
+             WITH (shard_by = 'hash(tenant_id)');
          CREATE TABLE documents (id bigint PRIMARY KEY, embedding vector(3));
          CREATE SCHEMA crm;
          CREATE TABLE crm.people (id int PRIMARY KEY)",

@@ -14,7 +14,8 @@ const SIGNATURES: &str = "SELECT CASE WHEN nspname = 'cortex' THEN 'cortex.' ELS
         || '(' || pg_get_function_arguments(p.oid) || ') → ' || pg_get_function_result(p.oid)
     FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
     WHERE nspname = 'cortex' OR proname IN ('create_distributed_table', 'create_reference_table',
-        'alter_distributed_table', 'undistribute_table', 'measure_recall')";
+        'create_distributed_table_concurrently', 'alter_distributed_table', 'undistribute_table',
+        'measure_recall')";
 
 /// Lists each column of each view as `view position column type`.
 const COLUMNS: &str = "SELECT 'cortex.' || relname || ' ' || attnum::text || ' ' || attname

@@ -102,7 +102,7 @@ impl Shadow {
 
     /// Returns the old key of a copied row.
     pub fn old_key(&self, copied: &StoredRow) -> Result<Key, PgError> {
-        Ok(rekey(&self.from, &copied.key, &row::decode(&self.to, &copied.value)?)?)
+        rekey(&self.from, &copied.key, &row::decode(&self.to, &copied.value)?)
     }
 
     /// Adds the writes that copy a row, and returns its new key.
