@@ -370,6 +370,17 @@ impl Client {
         self.run(name, parameters, binary)
     }
 
+    /// Sends Bind and Execute for each named statement without parameters, then one Sync.
+    pub fn prepared_pipeline(&mut self, names: &[String]) -> Result<Reply> {
+        for name in names {
+            self.put(Bind::new(None, Some(name.clone()), vec![], vec![], vec![]))?;
+            self.put(Execute::new(None, 0))?;
+        }
+        self.put(Sync::new())?;
+        self.flush()?;
+        self.until_ready()
+    }
+
     /// Binds a named statement without parameters repeatedly, executes the last portal, and then
     /// sends a single Sync.
     pub fn run_behind_binds(&mut self, name: &str, binds: usize) -> Result<Reply> {

@@ -10,7 +10,9 @@
 //! - `membership`, `shards`: the gateway's view of the members, and its shard clients.
 //! - `elections`, `promotion`: waiting for a leader, and choosing a new one.
 //! - `leaders`: the leaders that shards have elected without the meta service.
+//! - `copy_lease`: reading the copies of reference tables without asking their primary copy.
 //! - `dependencies`, `sequences`: waiting for asynchronous followers before entries are relied on.
+//! - `sequence_queue`: one request for the concurrent calls of a sequence.
 //! - `followers`, `quorum_reads`, `snapshot_reads`, `statement_reads`, `observed_reads`: shard
 //!   clients for the read modes.
 //! - `partial_commits`: finding the transactions that only some of their shards committed.
@@ -83,9 +85,14 @@ pub mod elections;
 
 pub mod leaders;
 
+#[doc(hidden)]
+pub mod copy_lease;
+
 pub mod membership;
 
 mod observation;
+
+mod sequence_queue;
 
 pub mod shield;
 

@@ -60,6 +60,8 @@ pub struct Cluster {
     members: ArcSwap<Members>,
     unrecorded: Arc<UnrecordedLeaders>,
     pub(super) contact: MetaContact,
+    pub(super) copy_lease: crate::copy_lease::CopyLease,
+    pub(super) sequence_queues: crate::sequence_queue::SequenceQueues,
     pub(super) reservations: crate::sequences::StoredReservations,
     /// Cache of the last read; `None` unless the cluster consists of nodes.
     pub(super) topology: ArcSwapOption<Topology>,
@@ -153,21 +155,46 @@ impl Cluster {
         joined: Joined,
     ) -> Result<Arc<Cluster>, PgError> {
         let members = meta.members(0, Duration::ZERO).await?;
+        Ok(Cluster::with_members(meta, shards, joined, Arc::new(members)))
+    }
+
+    /// Creates a handle from known members. Only `follow` and `set_members` update them.
+    #[doc(hidden)]
+    pub fn with_members(
+        meta: Arc<dyn MetaClient>,
+        shards: Shards,
+        joined: Joined,
+        members: Arc<Members>,
+    ) -> Arc<Cluster> {
         let contact = MetaContact::default();
         contact.note_answer(&members);
-        Ok(Arc::new(Cluster {
+        Arc::new(Cluster {
             contact,
+            copy_lease: Default::default(),
+            sequence_queues: Default::default(),
             reservations: Default::default(),
             topology: ArcSwapOption::empty(),
             shards,
             meta,
             identity: joined.cluster,
             number: joined.member,
-            members: ArcSwap::from_pointee(members),
+            members: ArcSwap::new(members),
             unrecorded: Arc::default(),
             reach: OnceLock::new(),
             is_standby: AtomicBool::new(false),
-        }))
+        })
+    }
+
+    #[doc(hidden)]
+    pub fn set_members(&self, members: Arc<Members>) {
+        self.contact.note_answer(&members);
+        self.members.store(members);
+    }
+
+    /// False if all shards are in this process.
+    #[doc(hidden)]
+    pub fn has_shard_processes(&self) -> bool {
+        self.reach.get().is_some()
     }
 
     /// Makes the gateway a standby.
@@ -228,11 +255,14 @@ impl Cluster {
         let mut known = self.members().revision;
         let mut stands_by = self.is_standby();
         tokio::spawn(async move {
+            // The first answer comes at once, and grants the lease on copies.
+            let mut wait = Duration::ZERO;
             loop {
+                let asked = tokio::time::Instant::now();
                 let answer = tokio::select! {
                     biased;
                     () = unrecorded.added() => None,
-                    answer = meta.members(known, QUESTION_WAIT) => Some(answer),
+                    answer = meta.members(known, wait) => Some(answer),
                 };
                 let Some(cluster) = cluster.upgrade() else { return };
                 match answer {
@@ -248,8 +278,9 @@ impl Cluster {
                             changed(&cluster, &members);
                         }
                         stands_by = now_stands_by;
-                        known = members.revision;
+                        (known, wait) = (members.revision, QUESTION_WAIT);
                         cluster.contact.note_answer(&members);
+                        cluster.copy_lease.renew(&members, asked);
                         cluster.members.store(Arc::new(members));
                     }
                     Some(Err(error)) => {

@@ -230,6 +230,9 @@ pub fn serve_leader_slot(leader_slot: LeaderSlot) -> Service {
     let methods = method!(methods, "await_catalog", (u64, Duration), |session, ask| {
         session.await_catalog(ask.0, ask.1.min(WAIT_MAX)).await
     });
+    let methods = method!(methods, "revoke_copy_leases", (), |session, _ask| {
+        session.revoke_copy_leases().await
+    });
     let methods = method!(methods, "renew_lease", LeaseRenewal, |session, ask| {
         session.renew_lease(ask).await
     });
@@ -531,6 +534,10 @@ impl MetaClient for RemoteMeta {
 
     async fn advisory_locks(&self) -> Result<Vec<AdvisoryEntry>, ClusterError> {
         self.ask("advisory_locks", (), Duration::ZERO).await
+    }
+
+    async fn revoke_copy_leases(&self) -> Result<(), ClusterError> {
+        self.ask("revoke_copy_leases", (), crate::copy_lease::LEASE).await
     }
 
     async fn await_catalog(&self, version: u64, wait: Duration) -> Result<Vec<u32>, ClusterError> {

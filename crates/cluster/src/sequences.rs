@@ -36,6 +36,20 @@ impl Cluster {
         count: u32,
         standbys: Option<&Standbys>,
     ) -> Result<Option<SequenceValues>, ShardError> {
+        let request = |count| self.request_values(shard, spec, count, standbys);
+        if standbys.is_some() || !shard.is_remote() {
+            return request(count).await;
+        }
+        self.sequence_queues.of(shard.id(), spec).take(count, request).await
+    }
+
+    async fn request_values(
+        self: &Arc<Cluster>,
+        shard: &dyn ShardClient,
+        spec: &SequenceSpec,
+        count: u32,
+        standbys: Option<&Standbys>,
+    ) -> Result<Option<SequenceValues>, ShardError> {
         match standbys.and_then(|it| self.confirmation(shard.id(), it)) {
             Some(confirm) => shard.sequence_next_confirmed(spec.clone(), count, confirm).await,
             None if is_asynchronous(self, shard.id()) && self.members().version >= SINCE => {

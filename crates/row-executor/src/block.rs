@@ -13,13 +13,14 @@ use hashbrown::HashSet;
 use crate::{
     Halt,
     groups::Groups,
+    merge::Stage,
     plan::{Block, Expr, Extent, LockWait, Outputs, Source, Step},
     run::Run,
     scan::Scan,
 };
 
 /// Bytes of a value that count as one unit of work each time the value is copied.
-const BYTES_PER_UNIT: usize = 512;
+pub(super) const BYTES_PER_UNIT: usize = 512;
 
 /// The position of a step within its relation.
 struct Cursor<'p> {
@@ -39,6 +40,8 @@ enum Rows<'p> {
 struct Collected {
     rows: Vec<(Vec<u8>, Row)>,
     seen: HashSet<Vec<u8>>,
+    /// True if each row also ends with its position in the order.
+    is_part: bool,
 }
 
 impl Run<'_> {
@@ -48,24 +51,32 @@ impl Run<'_> {
         block: &'r Block,
     ) -> BoxFuture<'r, Result<Vec<Row>, Halt>> {
         Box::pin(async move {
-            let rows = self.select(block).await?;
+            let rows = self.select(block, Stage::Whole).await?;
             self.project(block, rows).await
         })
     }
 
     /// Returns the saved registers of each result row.
-    pub(crate) async fn select(&mut self, block: &Block) -> Result<Vec<Row>, Halt> {
+    pub(crate) async fn select(&mut self, block: &Block, stage: Stage) -> Result<Vec<Row>, Halt> {
         let mut offset = self.count(block.offset.as_ref()).await?.unwrap_or(0);
-        let limit = self.count(block.limit.as_ref()).await?;
+        let mut limit = self.count(block.limit.as_ref()).await?;
         if limit == Some(0) {
             return Ok(Vec::new());
+        }
+        let is_part = matches!(stage, Stage::Part);
+        if is_part {
+            (limit, offset) = (limit.map(|limit| limit.saturating_add(offset)), 0);
         }
         let mut n_wanted = limit.map_or(usize::MAX, |limit| limit.saturating_add(offset));
         let streams = block.sort.is_empty() && block.grouping.is_none();
         let mut groups = block.grouping.as_ref().map(Groups::new);
-        let (mut cursors, mut collected) = (Vec::new(), Collected::default());
+        let (mut cursors, mut collected) =
+            (Vec::new(), Collected { is_part, ..Collected::default() });
         let mut rows = Vec::new();
-        let mut has_row = self.holds(&block.filter).await?;
+        let mut has_row = match (stage, &mut groups) {
+            (Stage::Merge(parts), Some(groups)) => groups.merge(self, parts).map(|()| false)?,
+            _ => self.holds(&block.filter).await?,
+        };
         if has_row && let Some(groups) = &mut groups {
             has_row = !groups.count_in_shards(self, block).await?;
         }
@@ -96,6 +107,9 @@ impl Run<'_> {
             has_row = rows.len() < n_wanted && self.advance(&block.steps, &mut cursors).await?;
         }
         if let (Some(groups), Some(grouping)) = (groups, &block.grouping) {
+            if is_part {
+                return Ok(groups.into_part());
+            }
             for group in groups.finish() {
                 group.load(self, grouping)?;
                 if self.holds(&grouping.having).await? {
@@ -119,8 +133,13 @@ impl Run<'_> {
         block: &Block,
         mut rows: Vec<Row>,
     ) -> Result<Vec<Row>, Halt> {
+        let (outputs, combined) = match &block.outputs {
+            Outputs::Combined(combined) => (&combined.outputs, Some(combined)),
+            outputs => (outputs, None),
+        };
         for row in &mut rows {
-            match &block.outputs {
+            match outputs {
+                Outputs::Combined(_) => return Err(Halt::Invalid),
                 Outputs::Saved(n_columns) => row.truncate(*n_columns),
                 Outputs::Computed(outputs) => {
                     let saved = std::mem::replace(row, Vec::with_capacity(outputs.len()));
@@ -133,11 +152,14 @@ impl Run<'_> {
                 }
             }
         }
-        Ok(rows)
+        match combined {
+            Some(combined) => Box::pin(self.combine(combined, rows)).await,
+            None => Ok(rows),
+        }
     }
 
     /// Evaluates LIMIT or OFFSET.
-    async fn count(&mut self, count: Option<&Expr>) -> Result<Option<usize>, Halt> {
+    pub(crate) async fn count(&mut self, count: Option<&Expr>) -> Result<Option<usize>, Halt> {
         let Some(count) = count else { return Ok(None) };
         match self.value(count).await? {
             Datum::Null => Ok(None),
@@ -249,7 +271,11 @@ impl Run<'_> {
             }
             _ => self.registers[*register].clone(),
         };
-        let row: Row = block.saved.iter().map(value).collect();
+        let mut row: Row = block.saved.iter().map(value).collect();
+        if collected.is_part {
+            let position = if block.sort.is_empty() { &self.scanned_key[..] } else { &key };
+            row.push(Datum::Bytea(position.into()));
+        }
         self.charge(copy_work(&row) + key.len() / BYTES_PER_UNIT)?;
         collected.rows.push((key, row));
         Ok(())

@@ -2,7 +2,7 @@
 
 use cortex_kernels::scalar;
 use cortex_shard_api::{
-    Datum,
+    Datum, SqlType,
     client::Row,
     key::{KeyOrder, encode_datum},
 };
@@ -10,8 +10,8 @@ use hashbrown::{HashMap, HashSet};
 
 use crate::{
     Halt,
-    block::copy_work,
-    plan::{Aggregate, Block, Expr, Function, Grouping},
+    block::{BYTES_PER_UNIT, copy_work},
+    plan::{Aggregate, Block, Expr, Function, Grouping, List},
     run::Run,
     scan::Scan,
 };
@@ -31,11 +31,13 @@ pub(super) struct Group {
 
 /// The values of one aggregate so far.
 #[derive(Clone, Default)]
-struct State {
+pub(super) struct State {
     value: Datum,
     count: i64,
     /// Used for DISTINCT.
     seen: HashSet<Vec<u8>>,
+    /// The arguments of a list, each after its sort key.
+    rows: Vec<(Vec<u8>, Row)>,
 }
 
 impl<'p> Groups<'p> {
@@ -94,6 +96,45 @@ impl<'p> Groups<'p> {
         Ok(())
     }
 
+    /// Returns a row for each group: its key, its saved registers, and each value with its count.
+    pub fn into_part(self) -> Vec<Row> {
+        let mut keys = vec![Datum::Null; self.groups.len()];
+        for (key, position) in self.positions {
+            keys[position] = Datum::Bytea(key.into());
+        }
+        let rows = keys.into_iter().zip(self.groups).map(|(key, Group { saved, states })| {
+            let states = states.into_iter().flat_map(|it| [it.value, Datum::Int8(it.count)]);
+            std::iter::once(key).chain(saved).chain(states).collect()
+        });
+        rows.collect()
+    }
+
+    /// Adds the rows of `into_part`.
+    pub fn merge(&mut self, run: &mut Run<'_>, rows: Vec<Row>) -> Result<(), Halt> {
+        let grouping = self.grouping;
+        for mut row in rows {
+            run.charge(1 + grouping.aggregates.len())?;
+            let n_leading = row.len().checked_sub(2 * grouping.aggregates.len());
+            let mut values = row.split_off(n_leading.ok_or(Halt::Invalid)?).into_iter();
+            let mut position = 0;
+            if let Some(Datum::Bytea(key)) = row.first() {
+                position = *self.positions.entry(key.to_vec()).or_insert(self.groups.len());
+                if position == self.groups.len() {
+                    self.push(row.split_off(1));
+                }
+            }
+            let group = self.groups.get_mut(position).ok_or(Halt::Invalid)?;
+            for (aggregate, state) in grouping.aggregates.iter().zip(&mut group.states) {
+                if let (Some(value), Some(Datum::Int8(count @ 1..))) =
+                    (values.next(), values.next())
+                {
+                    state.combine(signature(aggregate), (value, count), run)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub fn finish(self) -> Vec<Group> {
         self.groups
     }
@@ -104,14 +145,7 @@ impl Group {
     pub fn load(self, run: &mut Run<'_>, grouping: &Grouping) -> Result<(), Halt> {
         run.restore(&grouping.saved, self.saved);
         for (aggregate, state) in grouping.aggregates.iter().zip(self.states) {
-            let count = Datum::Int8(state.count);
-            run.registers[aggregate.register] = match &aggregate.function {
-                Function::Count => count,
-                Function::Sum { divide: Some(divide), .. } => {
-                    scalar::evaluate(divide, &[state.value, count], &[], &run.eval)?
-                }
-                Function::Sum { .. } | Function::Least | Function::Greatest => state.value,
-            };
+            run.registers[aggregate.register] = state.finish(signature(aggregate), run)?;
         }
         Ok(())
     }
@@ -124,6 +158,9 @@ impl State {
             return Ok(());
         };
         let (value, ty) = (run.value(argument).await?, argument.scalar.ty().ty);
+        if let Function::List(list) = &aggregate.function {
+            return self.add_to_list((aggregate, list), (value, ty), run);
+        }
         if matches!(value, Datum::Null) {
             return Ok(());
         }
@@ -136,11 +173,22 @@ impl State {
                 return Ok(());
             }
         }
-        self.count += 1;
+        self.combine(signature(aggregate), (value, 1), run)
+    }
+
+    /// Adds a value that stands for `count` rows.
+    pub fn combine(
+        &mut self,
+        (function, ty): Signature<'_>,
+        (value, count): (Datum, i64),
+        run: &Run<'_>,
+    ) -> Result<(), Halt> {
+        self.count += count;
+        let Some(ty) = ty else { return Ok(()) };
         let known = std::mem::take(&mut self.value);
-        self.value = match &aggregate.function {
-            Function::Count => known,
-            _ if self.count == 1 => value,
+        self.value = match function {
+            Function::Count | Function::List(_) => known,
+            _ if self.count == count => value,
             Function::Sum { .. }
                 if let (Datum::Int8(known), Datum::Int8(value)) = (&known, &value)
                     && let Some(sum) = known.checked_add(*value) =>
@@ -154,4 +202,58 @@ impl State {
         };
         Ok(())
     }
+
+    fn add_to_list(
+        &mut self,
+        (aggregate, list): (&Aggregate<Expr>, &List),
+        (first, ty): (Datum, SqlType),
+        run: &mut Run<'_>,
+    ) -> Result<(), Halt> {
+        let (mut key, mut row) = (Vec::new(), vec![first]);
+        row.extend(list.second.as_ref().map(|it| run.evaluate(it)).transpose()?);
+        for (expr, order) in &list.order {
+            encode_datum(&mut key, &run.evaluate(expr)?, expr.ty().ty, *order);
+        }
+        run.charge(2 + copy_work(&row) + key.len() / BYTES_PER_UNIT)?;
+        if aggregate.is_distinct {
+            let mut identity = Vec::new();
+            for (value, ty) in
+                row.iter().zip([ty].into_iter().chain(list.second.iter().map(|it| it.ty().ty)))
+            {
+                encode_datum(&mut identity, value, ty, KeyOrder::default());
+            }
+            // As in PostgreSQL, DISTINCT also sorts the values.
+            key.extend(&identity);
+            if !self.seen.insert(identity) {
+                return Ok(());
+            }
+        }
+        if list.kind.accepts(&row)? {
+            self.rows.push((key, row));
+        }
+        Ok(())
+    }
+
+    pub fn finish(mut self, (function, ty): Signature<'_>, run: &Run<'_>) -> Result<Datum, Halt> {
+        let count = Datum::Int8(self.count);
+        Ok(match function {
+            Function::Count => count,
+            Function::Sum { divide: Some(divide), .. } => {
+                scalar::evaluate(divide, &[self.value, count], &[], &run.eval)?
+            }
+            Function::Sum { .. } | Function::Least | Function::Greatest => self.value,
+            Function::List(list) => {
+                self.rows.sort_by(|left, right| left.0.cmp(&right.0));
+                let rows = Vec::from_iter(self.rows.into_iter().map(|it| it.1));
+                list.kind.finish(&rows, ty.ok_or(Halt::Invalid)?, list.returns)?
+            }
+        })
+    }
+}
+
+/// A function, and the type of its argument if it has one.
+type Signature<'a> = (&'a Function, Option<SqlType>);
+
+fn signature(aggregate: &Aggregate<Expr>) -> Signature<'_> {
+    (&aggregate.function, aggregate.argument.as_ref().map(|it| it.scalar.ty().ty))
 }

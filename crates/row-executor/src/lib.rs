@@ -6,12 +6,17 @@
 
 mod block;
 mod groups;
+mod merge;
+#[doc(hidden)]
+pub mod operators;
 pub mod pattern;
 pub mod plan;
 pub mod program;
 mod ranges;
 mod run;
 mod scan;
+#[doc(hidden)]
+pub mod windows;
 
 use std::sync::Arc;
 

@@ -7,11 +7,15 @@
 
 use std::{ops::Range, sync::Arc};
 
+#[doc(hidden)]
+pub use cortex_kernels::kernels::lists::ListKind;
 use cortex_kernels::terms::TermPlan;
 use cortex_shard_api::{
     ScalarExpr, ShardId, SqlType, TableDescriptor, client::RowLock, key::KeyOrder,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::operators::Combined;
 
 /// One SELECT: nested loops over its relations, then grouping, sorting, locking and projection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,6 +48,15 @@ impl Block {
         (is_plain && access.extent != Extent::Whole).then_some((step, access))
     }
 
+    /// Returns the table that is read before any other, if a step reads it.
+    #[doc(hidden)]
+    pub fn first_table(&self) -> Option<&TableAccess> {
+        match &self.steps.first()?.source {
+            Source::Table(access) => Some(access),
+            Source::Query { block, .. } => block.first_table(),
+        }
+    }
+
     /// True if the block's rows are those that it has for each shard of its first step, in turn.
     pub fn is_separable(&self) -> bool {
         let Some(Step { source: Source::Table(first), is_outer: false, .. }) = self.steps.first()
@@ -66,6 +79,8 @@ pub enum Outputs {
     Saved(usize),
     /// Computed after the sort and the limit.
     Computed(Vec<Expr>),
+    /// Only in subqueries.
+    Combined(Box<Combined>),
 }
 
 /// One relation of a join, which is read for each row of the steps before it.
@@ -262,7 +277,7 @@ pub struct Aggregate<E> {
     pub is_distinct: bool,
 }
 
-/// How an aggregate combines its values that are not NULL.
+/// How an aggregate combines its values.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Function {
     Count,
@@ -273,6 +288,31 @@ pub enum Function {
         add: ScalarExpr,
         divide: Option<ScalarExpr>,
     },
+    List(Box<List>),
+}
+
+impl Function {
+    /// Returns the expressions that the function evaluates besides `Aggregate::argument`.
+    #[doc(hidden)]
+    pub fn inputs(&self) -> Vec<&ScalarExpr> {
+        let Function::List(list) = self else { return Vec::new() };
+        list.second.iter().chain(list.order.iter().map(|it| &it.0)).collect()
+    }
+}
+
+/// An aggregate such as `array_agg`, which also sees NULL. Its expressions have no subqueries.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct List {
+    pub kind: ListKind,
+    pub returns: SqlType,
+    /// The second argument.
+    pub second: Option<ScalarExpr>,
+    pub order: Vec<(ScalarExpr, KeyOrder)>,
+}
+
+impl List {
+    /// First protocol version with these aggregates in programs.
+    pub const SINCE: u32 = 14;
 }
 
 /// FOR UPDATE or FOR SHARE of one table.

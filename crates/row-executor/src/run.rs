@@ -15,7 +15,8 @@ use cortex_shard_api::{
 
 use crate::{
     Halt, Host, SMALL_TABLE_ROWS,
-    plan::{Block, Expr, Path, Source, Subquery, SubqueryResult},
+    merge::Stage,
+    plan::{Block, Expr, Path, Subquery, SubqueryResult},
 };
 
 /// Rows that each step has read, by the step's first register.
@@ -84,7 +85,12 @@ pub struct Run<'a> {
     pub(crate) eval: EvalContext,
     /// Rows that do not depend on the enclosing rows, by the first register of their step.
     pub(crate) cached_rows: BTreeMap<usize, Arc<[Row]>>,
+    /// The input of each recursive term, by the register of its recursion.
+    pub(crate) last_rows: BTreeMap<usize, Vec<Row>>,
     pub(crate) small_table_rows: usize,
+    /// In a part, the first register of the step that orders the rows, and the key of its row.
+    pub(crate) ordering_step: Option<usize>,
+    pub(crate) scanned_key: bytes::Bytes,
     /// The layout of the row that each step has decoded last, with the step's first register.
     layouts: Vec<(usize, RowLayout)>,
     parameters: &'a [Datum],
@@ -109,7 +115,10 @@ impl<'a> Run<'a> {
             registers,
             eval,
             cached_rows: BTreeMap::new(),
+            last_rows: BTreeMap::new(),
             small_table_rows: SMALL_TABLE_ROWS * factor,
+            ordering_step: None,
+            scanned_key: bytes::Bytes::new(),
             layouts: Vec::new(),
             parameters,
             base,
@@ -126,7 +135,7 @@ impl<'a> Run<'a> {
     /// Returns the rows of the statement's outermost block. `has_effects` is true if its outputs
     /// call a volatile function.
     pub async fn rows(&mut self, block: &Block, has_effects: bool) -> Result<Vec<Row>, Halt> {
-        let rows = self.select(block).await?;
+        let rows = self.select(block, Stage::Whole).await?;
         if !has_effects {
             return self.project(block, rows).await;
         }
@@ -140,7 +149,7 @@ impl<'a> Run<'a> {
 
     /// Returns the shards that the first step reads, if they are known without reading a row.
     pub async fn first_shards(&mut self, block: &Block) -> Option<Vec<ShardId>> {
-        let Source::Table(access) = &block.steps.first()?.source else { return None };
+        let access = block.first_table()?;
         if access.paths.iter().flat_map(Path::exprs).any(|expr| !expr.subqueries.is_empty()) {
             return None;
         }
@@ -236,7 +245,7 @@ impl<'a> Run<'a> {
         self.charge(if client.is_remote() { ROUND_TRIP_WORK } else { 0 })
     }
 
-    fn evaluate(&self, expr: &ScalarExpr) -> Result<Datum, Halt> {
+    pub(crate) fn evaluate(&self, expr: &ScalarExpr) -> Result<Datum, Halt> {
         Ok(scalar::evaluate(expr, &self.registers, self.parameters, &self.eval)?)
     }
 

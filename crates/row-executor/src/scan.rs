@@ -368,6 +368,9 @@ impl<'p> Scan<'p> {
         let Some((position, mut stored)) = self.next_row(run).await? else { return Ok(false) };
         let (access, stream @ Stream { path, shard, reads_entries, .. }) =
             (self.access, &self.streams[position]);
+        if run.ordering_step == Some(self.first_register) {
+            run.scanned_key = stream.key_of(run, &access.table, &stored)?;
+        }
         if *reads_entries && !path.is_index_only {
             stored = Box::pin(fetch_row(run, access, *shard, stored.key)).await?;
         }

@@ -181,6 +181,22 @@ pub trait SqlSession: Send {
         autocommit: bool,
     ) -> Result<Execution, PgError>;
 
+    /// Returns true if `run_ahead` may save round trips.
+    fn runs_ahead(&self) -> bool {
+        false
+    }
+
+    /// Offers the statements of the next `execute` calls. Returns how many have run, whose results
+    /// those calls then return. `is_whole` is true if they are all statements up to Sync, so that
+    /// they may commit.
+    async fn run_ahead(
+        &mut self,
+        _statements: &[(Arc<Prepared>, Vec<Datum>)],
+        _is_whole: bool,
+    ) -> Result<usize, PgError> {
+        Ok(0)
+    }
+
     /// Announces that the client reads only `n_rows` of the next `execute` for now. The caller must
     /// then call `take_suspended`.
     fn limit_rows(&mut self, _n_rows: u64) {}

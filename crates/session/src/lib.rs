@@ -36,6 +36,10 @@
 //! - **Commands**: the number, the snapshot and the retry of a statement that contains other
 //!   statements (docs/adr/0029).
 //!   - `crates/session/src/command/`
+//! - **Delegation**: statements that run in the process of their shard (docs/adr/0050).
+//!   - `crates/session/src/delegation/`
+//!   - `crates/session/src/transaction/delegated.rs`
+//!   - `crates/server/src/process/delegates.rs`
 //! - **Row locks**: FOR UPDATE: rows are read, then locked; a subquery that locks runs before its
 //!   statement.
 //!   - `crates/session/src/read/locking.rs`
@@ -89,6 +93,8 @@ pub(crate) mod write;
 
 mod cross_shard;
 
+mod delegation;
+
 pub(crate) mod copy;
 
 mod ddl;
@@ -120,3 +126,6 @@ pub use self::{
 };
 
 mod deprecated;
+
+#[doc(hidden)]
+pub use delegation::host::DelegateHost;

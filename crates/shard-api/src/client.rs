@@ -223,6 +223,9 @@ pub struct ProgramCall {
     pub reads_copies: bool,
     /// True for the higher work limit of `cortex.row_executor = always`.
     pub is_forced: bool,
+    /// True if the gateway merges the sorted rows or the groups of the parts.
+    #[serde(default, with = "Since::<14>")]
+    pub is_merged: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

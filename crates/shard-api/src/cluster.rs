@@ -185,6 +185,9 @@ pub struct Members {
     /// The shards whose voters are about to change, each with the ID of that hold.
     #[serde(with = "Since::<14>")]
     pub holds: Vec<(ShardId, u64)>,
+    /// Changes with each `MetaClient::revoke_copy_leases`, and with each meta leader.
+    #[serde(with = "Since::<14>")]
+    pub copies_epoch: u64,
 }
 
 /// A process of any type, with the shard protocol versions that it supports.
@@ -414,6 +417,12 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
     /// Waits up to `wait` until all other running gateways have reported at least this catalog
     /// version. Returns the IDs of the gateways that have not.
     async fn await_catalog(&self, version: u64, wait: Duration) -> Result<Vec<u32>, ClusterError>;
+
+    /// Returns once every gateway has seen a new `Members::copies_epoch`, or has lost its lease on
+    /// the copies of reference tables. Since version 14.
+    async fn revoke_copy_leases(&self) -> Result<(), ClusterError> {
+        Err(ClusterError::Refused { message: "meta process grants no leases on copies".to_owned() })
+    }
 
     /// Durably sets or clears a shard's draining flag.
     async fn set_draining(&self, shard: ShardId, is_draining: bool) -> Result<(), ClusterError>;

@@ -36,6 +36,9 @@ pub enum Resolution {
 pub struct CommitNote {
     pub receipt: Option<Receipt>,
     pub record: Option<Arc<ParticipantRecord>>,
+    /// The answer of a delegate. The receipt stores it as the only value of one row.
+    #[serde(skip)]
+    pub answer: Option<bytes::Bytes>,
 }
 
 /// The description of a multi-shard commit, which each of its shards logs.

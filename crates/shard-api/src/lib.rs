@@ -35,6 +35,9 @@ pub mod commits;
 #[doc(hidden)]
 pub mod cross_shard;
 
+#[doc(hidden)]
+pub mod delegation;
+
 mod requests;
 
 mod shard;

@@ -35,6 +35,10 @@ macro_rules! shard_requests {
             /// Runs a plan of the row executor on one view, as `execute` runs a fragment.
             fn run_program(request: ProgramRequest) -> ProgramOutcome;
 
+            /// Runs statements in the shard's process. Only a server that has
+            /// `delegation::Delegates` runs any.
+            fn delegate(request: $crate::delegation::DelegateRequest) -> $crate::delegation::DelegateAnswer;
+
             /// The rows nearest to each query vector, in the order of the queries.
             fn nearest(request: NearestRequest) -> Vec<NearestRows>;
 

@@ -67,6 +67,9 @@ macro_rules! sent_trace {
     (run_program $request:ident) => {
         Some($request.context.sent_trace())
     };
+    (delegate $request:ident) => {
+        Some($request.context.sent_trace())
+    };
     (nearest $request:ident) => {
         Some($request.context.sent_trace())
     };

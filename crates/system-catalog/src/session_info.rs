@@ -74,6 +74,14 @@ pub trait SessionInfo: Send + Sync + fmt::Debug {
 
     fn remember_value(&self, sequence: Oid, value: i64);
 
+    /// Keeps values for the session's next calls of `nextval`.
+    fn cache_values(
+        &self,
+        _sequence: &cortex_planner::catalog::Sequence,
+        _values: cortex_shard_api::client::SequenceValues,
+    ) {
+    }
+
     /// Returns the followers that the session's commits wait for.
     fn standbys(&self) -> Option<Arc<cortex_cluster::standby_names::Standbys>> {
         None

@@ -38,6 +38,7 @@ const BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub struct StatisticsCache {
     shards: Shards,
+    only: Option<ShardId>,
     entries: Mutex<BTreeMap<StorageId, Arc<Entry>>>,
 }
 
@@ -91,7 +92,14 @@ impl Entry {
 
 impl StatisticsCache {
     pub fn new(shards: Shards) -> Arc<StatisticsCache> {
-        Arc::new(StatisticsCache { shards, entries: Mutex::default() })
+        Arc::new(StatisticsCache { shards, only: None, entries: Mutex::default() })
+    }
+
+    /// Creates a cache that describes only the rows on one shard.
+    #[doc(hidden)]
+    pub fn of_shard(shard: Arc<dyn cortex_shard_api::client::ShardClient>) -> Arc<StatisticsCache> {
+        let (only, shards) = (Some(shard.id()), Shards::new([shard]));
+        Arc::new(StatisticsCache { shards, only, entries: Mutex::default() })
     }
 
     pub fn entry(&self, table: &TableDescriptor) -> Arc<Entry> {
@@ -173,7 +181,8 @@ impl StatisticsCache {
             let message = "statistics need all processes of the cluster to run this release";
             return Err(PgError::unsupported(message, "Finish the upgrade."));
         }
-        let (shards, at_micros) = (table.written_shards(), now_micros());
+        let shards = self.only.map_or_else(|| table.written_shards(), |only| vec![only]);
+        let at_micros = now_micros();
         let known = |shard: &ShardId| fetched.sample_ids.get(shard).copied();
         let request = |shard| SampleRequest { is_forced, known: known(shard), at_micros };
         let answers = shards.iter().map(|shard| self.sample(*shard, table, request(shard)));

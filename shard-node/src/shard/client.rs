@@ -18,6 +18,7 @@ use cortex_shard_api::{
     columns::ColumnCopyStatus,
     copies::{Changes, ChangesRequest},
     cross_shard::{ProbeRequest, Probed, RemoteChecks},
+    delegation::{DelegateAnswer, DelegateRequest},
     descriptor::Fence,
     expiry::{EXPIRING_TABLES_MAX, ExpiryStatus},
     ids::{NodeId, Term},
@@ -70,6 +71,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
 impl Admitted<'_> {
+    /// A shard knows no SQL, so it declines.
+    pub(super) async fn delegate(
+        &self,
+        request: DelegateRequest,
+    ) -> Result<DelegateAnswer, ShardError> {
+        Ok(request.declined())
+    }
+
     pub(super) async fn status(&self) -> Result<ShardStatus, ShardError> {
         let counters = self.core.counters.lock();
         let sum = counters.iter().fold(StorageStats::default(), |sum, (_, stats)| StorageStats {

@@ -148,6 +148,11 @@ macro_rules! access {
         Access::LeaderEffect
     };
 
+    // The requests of the statements pass the gate themselves.
+    (delegate $($_:ident)*) => {
+        Access::AnyReplica
+    };
+
     // Requests that only release something.
     (rollback $($_:ident)*) => {
         Access::AnyReplica

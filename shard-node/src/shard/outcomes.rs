@@ -1,10 +1,12 @@
 //! Handlers of the requests that store and report the outcomes of commits (docs/adr/0042).
 
 use cortex_shard_api::{
-    LogIndex, ShardError, TxnId,
+    Datum, LogIndex, ShardError, TxnId,
+    client::WriteOutcome,
     commits::{
         CommitNote, ParticipantRecord, Receipt, RecordHead, RecordState, Resolution, TableWrites,
     },
+    row::apart::SkippedColumns,
 };
 
 use super::gate::Admitted;
@@ -17,7 +19,17 @@ impl Admitted<'_> {
         note: CommitNote,
     ) -> Result<LogIndex, ShardError> {
         let found = self.forget(txn).ok_or(ShardError::TransactionLost { shard: self.core.id })?;
-        found.state.lock().note = note;
+        let response = note.answer.as_ref().map(|answer| {
+            let rows = vec![vec![Datum::Bytea(answer[..].into())]];
+            receipts::encode_response(
+                &WriteOutcome::Done { affected: 0, rows },
+                SkippedColumns::NONE,
+            )
+        });
+        {
+            let mut state = found.state.lock();
+            (state.note, state.response) = (note, response.unwrap_or_default());
+        }
         self.commit_txn(found, &Default::default()).await
     }
 

@@ -22,7 +22,8 @@ pub(super) async fn run(
     view: ReadView,
     ProgramRequest { context, tables, call }: ProgramRequest,
 ) -> Result<ProgramOutcome, ShardError> {
-    let ProgramCall { program, registers, parameters, is_part, reads_copies, is_forced } = call;
+    let ProgramCall { program, registers, parameters, is_part, reads_copies, is_forced, is_merged } =
+        call;
     let shard = core.id;
     let invalid =
         || ShardError::Internal { shard, what: "a request has an invalid program".into() };
@@ -39,8 +40,10 @@ pub(super) async fn run(
     let statement = Statement { registers, parameters: &parameters, eval, base: context };
     let mut host = InShard(Arc::new(Pinned { core, view }));
     let mut run = Run::new(&mut host, statement, options);
+    let rows =
+        async { if is_merged { run.part(&block).await } else { run.rows(&block, false).await } };
     // The executor trusts the positions in a plan, and this one came from another process.
-    match AssertUnwindSafe(run.rows(&block, false)).catch_unwind().await.map_err(|_| invalid())? {
+    match AssertUnwindSafe(rows).catch_unwind().await.map_err(|_| invalid())? {
         Ok(rows)
             if rows.iter().map(|it| row::estimated_size(it)).sum::<usize>() > SCAN_BYTES_MAX =>
         {

@@ -105,7 +105,7 @@ impl Client {
         self.connection = None;
     }
 
-    /// Runs one statement.
+    /// Runs one statement, or several as a pipeline.
     pub async fn run(&mut self, sql: impl Into<String>) -> Answer {
         let sql = sql.into();
         history::note(format_args!("{} > {sql}", self.name));
@@ -189,15 +189,26 @@ async fn serve(service: Arc<dyn SqlService>, mut requests: mpsc::UnboundedReceiv
 }
 
 async fn execute(session: &mut dyn SqlSession, sql: &str) -> Result<Vec<Row>, PgError> {
-    let (prepared, values) = match session.repeated(sql) {
-        Some(cached) => cached,
-        None => {
-            let statements = session.parse(sql)?;
-            (session.prepare(&statements[0], &[]).await?, Vec::new())
+    let mut calls = Vec::from_iter(session.repeated(sql));
+    if calls.is_empty() {
+        for statement in session.parse(sql)?.iter() {
+            calls.push((session.prepare(statement, &[]).await?, Vec::new()));
         }
-    };
+    }
+    let is_single = calls.len() == 1;
+    if !is_single {
+        session.run_ahead(&calls, true).await?;
+    }
     let mut all = Vec::new();
-    match session.execute(&prepared, values, true).await? {
+    for (prepared, values) in calls {
+        add_rows(session.execute(&prepared, values, is_single).await?, &mut all).await?;
+    }
+    session.sync().await?;
+    Ok(all)
+}
+
+async fn add_rows(execution: Execution, all: &mut Vec<Row>) -> Result<(), PgError> {
+    match execution {
         Execution::Rows { rows: RowSource::Rows(rows), .. } => all.extend(rows),
         Execution::Rows { rows: RowSource::Batches(mut batches), columns, .. } => {
             while let Some(batch) = batches.next().await.transpose()? {
@@ -210,6 +221,5 @@ async fn execute(session: &mut dyn SqlSession, sql: &str) -> Result<Vec<Row>, Pg
         }
         _ => {}
     }
-    session.sync().await?;
-    Ok(all)
+    Ok(())
 }

@@ -19,6 +19,7 @@ mod lost_meta_entries;
 mod nodes;
 mod partial_partitions;
 mod promotions;
+mod round_trips;
 mod runner;
 mod scenario;
 mod scripts;
@@ -70,6 +71,20 @@ fn placements_change_under_faults() -> Result<()> {
         scenario::run_workloads(vec![workload], async |_| Ok(())).await
     }
     check(alone, &seeds(0..3)?)
+}
+
+#[test]
+fn delegated_statements_commit_once_under_faults() -> Result<()> {
+    async fn alone() -> Result<()> {
+        let workload = Box::<workloads::delegation::Delegation>::default();
+        scenario::run_workloads(vec![workload], async |_| Ok(())).await
+    }
+    check(alone, &seeds(0..4)?)
+}
+
+#[test]
+fn statements_take_the_expected_round_trips() -> Result<()> {
+    check(round_trips::run, &seeds(0..2)?)
 }
 
 #[test]

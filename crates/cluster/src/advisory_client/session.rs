@@ -174,6 +174,13 @@ impl SessionLocks {
         Ok(())
     }
 
+    /// Returns true if a commit must check the session's locks.
+    #[doc(hidden)]
+    pub fn holds_any(&self) -> bool {
+        self.is_used.load(Ordering::Acquire)
+            && self.locks.lock().held.keys().any(objects::is_relied_on)
+    }
+
     pub(super) fn is_holding(&self, lock: &AdvisoryLock) -> bool {
         self.locks.lock().held.contains_key(lock)
     }
@@ -267,6 +274,13 @@ impl SessionLocks {
         self.change(|held| held.transaction = None).await;
     }
 
+    /// Releases the transaction's announcements of table reads, which its commit does not need.
+    #[doc(hidden)]
+    pub async fn end_reads(&self) {
+        let is_read = |lock: &AdvisoryLock| lock.is_shared && objects::relation(lock).is_some();
+        self.change_some(is_read, |held| held.transaction = None).await;
+    }
+
     /// Releases the transaction locks acquired after the savepoint with this mark.
     pub async fn return_to(&self, mark: u32) {
         self.change(|held| held.transaction = held.transaction.filter(|first| *first < mark)).await;
@@ -274,12 +288,22 @@ impl SessionLocks {
 
     /// Applies `change` to each lock, and releases the locks that are no longer held.
     async fn change(&self, change: impl Fn(&mut HeldLock)) {
+        self.change_some(|_| true, change).await;
+    }
+
+    async fn change_some(
+        &self,
+        is_changed: impl Fn(&AdvisoryLock) -> bool,
+        change: impl Fn(&mut HeldLock),
+    ) {
         if !self.is_used.load(Ordering::SeqCst) {
             return;
         }
         let mut released = Vec::new();
-        self.locks.lock().held.retain(|_, held| {
-            change(held);
+        self.locks.lock().held.retain(|lock, held| {
+            if is_changed(lock) {
+                change(held);
+            }
             if !held.is_held() {
                 released.append(&mut held.ids);
             }

@@ -98,6 +98,12 @@ impl State {
     }
 
     fn conflicting_holders(&self, txn: TxnId, Request { table, lock, .. }: Request) -> Vec<TxnId> {
+        // A schema change can hold its lock beside an adopted one, for which it waits on a shard.
+        if lock == TableLock::Shared
+            && self.lock_of(txn, table).is_some_and(|it| stronger(it, lock) == it)
+        {
+            return Vec::new();
+        }
         // After LOCK TABLE, the other holders are later readers, or wait on a shard for that lock.
         let is_alone =
             matches!(self.lock_of(txn, table), Some(EXCLUDES_READERS | TableLock::Exclusive));
@@ -226,6 +232,24 @@ impl TableLocks {
         }
         state.grant(txn, table, lock);
         true
+    }
+
+    /// Records a lock that the transaction already has on a shard, regardless of other holders.
+    #[doc(hidden)]
+    pub fn adopt(&self, txn: TxnId, table: Oid, lock: TableLock) {
+        self.state.lock().grant(txn, table, lock);
+    }
+
+    #[doc(hidden)]
+    pub fn held_by(&self, txn: TxnId) -> Vec<(Oid, TableLock)> {
+        let state = self.state.lock();
+        let tables = state.held.get(&txn).into_iter().flatten().filter(|it| it.1.is_none());
+        tables.filter_map(|(table, _)| Some((*table, state.lock_of(txn, *table)?))).collect()
+    }
+
+    #[doc(hidden)]
+    pub fn has_waiters(&self) -> bool {
+        !self.state.lock().waiting.is_empty()
     }
 
     /// Returns true if the transaction holds any lock on the table.

@@ -155,19 +155,7 @@ impl CatalogStore {
                 load(&*meta).await?.ok_or_else(missing)?
             }
         };
-        let store = Arc::new(CatalogStore {
-            versions: watch::Sender::new(catalog.version),
-            advisory: AdvisoryLocks::new(cluster.clone()),
-            cluster,
-            meta,
-            current: ArcSwap::from_pointee(catalog),
-            found_missing_rows: Arc::default(),
-            loading: Mutex::default(),
-            head: watch::Sender::default(),
-            recovering: Mutex::default(),
-            locks: TableLocks::default(),
-            views: SyncMutex::default(),
-        });
+        let store = CatalogStore::passive(cluster, Arc::new(catalog))?;
         store.report_version(store.version()).await;
         follow(&store);
         report(&store);
@@ -197,6 +185,35 @@ impl CatalogStore {
         Ok(store)
     }
 
+    /// Creates a store without background tasks. Only `refresh` and `install` change its version.
+    #[doc(hidden)]
+    pub fn passive(
+        cluster: Arc<Cluster>,
+        catalog: Arc<Catalog>,
+    ) -> Result<Arc<CatalogStore>, PgError> {
+        Ok(Arc::new(CatalogStore {
+            versions: watch::Sender::new(catalog.version),
+            advisory: AdvisoryLocks::new(cluster.clone()),
+            meta: RetryingMeta::client(&cluster)?,
+            cluster,
+            current: ArcSwap::new(catalog),
+            found_missing_rows: Arc::default(),
+            loading: Mutex::default(),
+            head: watch::Sender::default(),
+            recovering: Mutex::default(),
+            locks: TableLocks::default(),
+            views: SyncMutex::default(),
+        }))
+    }
+
+    /// Like `passive`, with the meta shard's version.
+    #[doc(hidden)]
+    pub async fn load_passive(cluster: Arc<Cluster>) -> Result<Arc<CatalogStore>, PgError> {
+        let catalog = load(&*RetryingMeta::client(&cluster)?).await?;
+        let catalog = catalog.ok_or_else(|| PgError::internal("the meta shard has no catalog"))?;
+        CatalogStore::passive(cluster, Arc::new(catalog))
+    }
+
     /// Like `refresh`, but returns the cached version without a meta leader. Shards must reject the
     /// caller's request if that version is outdated.
     pub async fn refresh_if_reachable(&self) -> Result<Arc<Catalog>, PgError> {
@@ -213,7 +230,13 @@ impl CatalogStore {
     /// one. No fence reports a new table, which a dump would silently omit.
     pub async fn refresh_or_confirm(&self) -> Result<Arc<Catalog>, PgError> {
         if self.cluster.contact.is_answering() {
-            match self.refresh().await {
+            // Each snapshot transaction begins here, and `refresh` would let only one ask at a time.
+            let refreshed = match Head::read(&*self.meta).await {
+                Ok(head) if head.version <= self.version() => Ok(self.current()),
+                Ok(_) => self.refresh().await,
+                Err(error) => Err(error.into()),
+            };
+            match refreshed {
                 Err(error) if is_failover(&error) => {}
                 refreshed => return refreshed,
             }
@@ -284,7 +307,12 @@ impl CatalogStore {
     /// Installs a version unless a newer one is already installed.
     pub(super) fn adopt(&self, mut catalog: Catalog) -> Arc<Catalog> {
         catalog.ids = self.current.load().ids.clone();
-        let catalog = Arc::new(catalog);
+        self.install(Arc::new(catalog))
+    }
+
+    /// Like `adopt`, for a store that allocates no IDs.
+    #[doc(hidden)]
+    pub fn install(&self, catalog: Arc<Catalog>) -> Arc<Catalog> {
         self.versions.send_if_modified(|version| {
             let is_newer = catalog.version > *version;
             if is_newer {

@@ -56,10 +56,16 @@ pub struct Moves {
 impl Moves {
     /// Starts a task that competes to be the coordinator, until the handle is dropped.
     pub fn start(store: Arc<CatalogStore>, timing: Timing) -> Arc<Moves> {
-        let records = Records(store.meta().clone());
-        let moves = Arc::new(Moves { store, records, timing, wake: Notify::new() });
+        let moves = Moves::passive(store, timing);
         tokio::spawn(coordinate(Arc::downgrade(&moves)));
         moves
+    }
+
+    /// Creates a handle that never coordinates.
+    #[doc(hidden)]
+    pub fn passive(store: Arc<CatalogStore>, timing: Timing) -> Arc<Moves> {
+        let records = Records(store.meta().clone());
+        Arc::new(Moves { store, records, timing, wake: Notify::new() })
     }
 
     /// Wakes the coordinator after a move or a user request was written.

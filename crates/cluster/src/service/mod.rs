@@ -37,6 +37,8 @@ mod positions;
 
 mod replicas;
 
+mod copy_leases;
+
 mod signals;
 
 mod state;
@@ -191,6 +193,7 @@ impl MetaService {
         }
         // Start from the clock, so that revisions of an earlier process are not reused.
         state.revision = now_micros().unsigned_abs();
+        state.copy_leases.epoch = state.revision;
         let lease = records.head.lease_seconds.map_or(LEASE, Duration::from_secs);
         let may_be_locked = records.head.next_gateway > 1 && !was_unlocked;
         Ok(Arc::new(MetaService {
@@ -546,6 +549,9 @@ impl MetaClient for MetaSession {
         if let Err(error) = self.service.raise_version().await {
             tracing::debug!(%error, "could not raise the cluster's protocol version");
         }
+        if self.service.state.lock().note_poll(self.id, known) {
+            self.service.changed();
+        }
         let until = Instant::now() + wait;
         let mut changes = self.service.changes.subscribe();
         while self.service.state.lock().revision == known && Instant::now() < until {
@@ -553,6 +559,7 @@ impl MetaClient for MetaSession {
             MetaService::wait(&mut changes, left).await;
         }
         let mut state = self.service.state.lock();
+        state.note_poll(self.id, known);
         hear_of_cluster(state.version);
         state.members.retain(|(role, _), known| {
             *role != Role::Gateway || known.is_live() || known.seen.elapsed() < GONE_SHOWN
@@ -567,6 +574,7 @@ impl MetaClient for MetaSession {
             version: state.version,
             speakers: state.show_speakers(),
             holds: state.holds.keys().copied().collect(),
+            copies_epoch: state.copy_leases.epoch,
         })
     }
 
@@ -633,6 +641,11 @@ impl MetaClient for MetaSession {
             }
             MetaService::wait(&mut changes, left).await;
         }
+    }
+
+    async fn revoke_copy_leases(&self) -> Result<(), ClusterError> {
+        self.end_copy_leases().await;
+        Ok(())
     }
 
     async fn set_draining(&self, shard: ShardId, is_draining: bool) -> Result<(), ClusterError> {

@@ -40,6 +40,7 @@ pub(super) struct State {
     pub(super) holds: BTreeMap<(ShardId, u64), BTreeMap<NodeId, Term>>,
     /// The holds whose change may or may not be stored.
     pub(super) abandoned_holds: Vec<(ShardId, u64)>,
+    pub(super) copy_leases: super::copy_leases::CopyLeases,
     pub(super) locks: BTreeMap<ClusterLock, Holder>,
     pub(super) queues: BTreeMap<ClusterLock, VecDeque<u64>>,
     pub(super) next: u64,

@@ -16,6 +16,7 @@ use cortex_shard_api::{
 use cortex_shard_rpc::{Server, server::Shards};
 use parking_lot::Mutex;
 use tokio::{
+    runtime::Handle,
     sync::{Mutex as AsyncMutex, watch},
     task::JoinSet,
 };
@@ -117,7 +118,8 @@ impl Member {
     }
 
     /// Begins to lead and follow, and reports that the process is up.
-    pub fn serve(&mut self, host: &Arc<Host>) {
+    pub fn serve(&mut self, host: &Arc<Host>, queries: Handle) {
+        self.tasks.spawn(super::delegates::serve(host, queries));
         self.tasks.spawn(host.clone().run());
         self.tasks.spawn(up(self.meta.clone()));
         let (reporter, host) = (self.reporter.clone(), host.clone());

@@ -12,6 +12,7 @@ pub mod node;
 
 pub mod init;
 
+mod delegates;
 mod member;
 
 mod replicas;

@@ -121,7 +121,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     }
     let reported = host.clone();
     control::report_health(Subject::Node(Arc::new(move || reported.open_shards())));
-    member.serve(&host);
+    member.serve(&host, queries.handle.clone());
     let stopping = async {
         signals.shutdown().await;
         say("stopping");

@@ -31,6 +31,9 @@ use crate::{
     session::{Session, environment::Environment, shared::needs_upgrade},
 };
 
+/// Saves 99% of the requests. A session that ends loses at most this many values.
+const RECOMMENDED_CACHE: u32 = 100;
+
 fn plan_row(kind: &str, table: &TableDescriptor, texts: [Option<String>; 3]) -> Row {
     let name = format!("{}.{}", quote(&table.schema), quote(&table.name));
     let texts = [Some(kind.to_owned()), Some(name)].into_iter().chain(texts);
@@ -65,6 +68,7 @@ pub(super) fn sharding_plan(
             rows.push(plan_row("foreign key", table, [None, Some(reason), None]));
         }
     }
+    rows.extend(sequence_rows(&catalog, &placed));
     rows.extend(statement_rows(env, &catalog, &placed));
     Ok(rows)
 }
@@ -86,6 +90,21 @@ fn table_row(planned: &PlannedTable) -> Row {
         format!("ALTER TABLE {}.{} SET ({it})", quote(&table.schema), quote(&table.name))
     });
     plan_row("table", table, [Some(placement), Some(planned.reason.clone()), sql])
+}
+
+/// Recommends CACHE for the sequences of sharded tables.
+fn sequence_rows(catalog: &Catalog, placed: &BTreeMap<Oid, &TableDescriptor>) -> Vec<Row> {
+    let rows = catalog.sequences.values().filter(|it| it.cache <= 1).filter_map(|sequence| {
+        let table = placed.get(&sequence.owned_by?.0).filter(|it| !it.shard_key().is_empty())?;
+        let name = format!("{}.{}", quote(&table.schema), quote(&sequence.name));
+        let reason = format!(
+            "each insert asks shard {} for a value of {name}, unless the sequence has a cache",
+            sequence.home
+        );
+        let sql = format!("ALTER SEQUENCE {name} CACHE {RECOMMENDED_CACHE}");
+        Some(plan_row("sequence", table, [None, Some(reason), Some(sql)]))
+    });
+    rows.collect()
 }
 
 /// Returns the statements of `pg_stat_statements` that would scatter, the most frequent first.

@@ -114,6 +114,11 @@ impl TemporaryObjects {
         self.generation
     }
 
+    /// True until the session creates its first temporary object.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.current.schema.is_none()
+    }
+
     /// Returns a catalog version with the session's temporary objects overlaid.
     pub fn over(&self, below: Arc<Catalog>) -> Arc<Catalog> {
         if self.current.schema.is_none() {

@@ -144,6 +144,14 @@ impl Checkpoint {
         })
     }
 
+    /// Like `restore`, for an attempt that has written and locked nothing.
+    pub fn forget_attempt(self, session: &mut Session) -> Result<(), PgError> {
+        session.notices.truncate(self.n_notices);
+        restore_state(session, self.saved)?;
+        session.look_at_catalog();
+        Ok(())
+    }
+
     /// Undoes what a savepoint would, but keeps the command's row locks and all advisory locks.
     /// The next attempt would otherwise wait for them again.
     pub async fn restore(self, session: &mut Session) -> Result<(), PgError> {

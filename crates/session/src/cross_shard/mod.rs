@@ -198,6 +198,7 @@ impl Scope<'_> {
         let transaction = self.ensure_transaction();
         let (txn, touched) = (transaction.id, transaction.touched().clone());
         Prober::new(self.gateway.store.clone(), self.request_base(), (txn, touched))
+            .within(self.transaction.as_ref())
             .detecting_deadlocks(deadlock_timeout)
     }
 

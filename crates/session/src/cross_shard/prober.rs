@@ -17,6 +17,8 @@ use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
+use crate::{delegation::elsewhere, transaction::Transaction};
+
 /// Lower limit on the interval between two searches for a deadlock.
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
@@ -26,6 +28,8 @@ pub(crate) struct Prober {
     txn: TxnId,
     /// The shards on which the transaction has begun.
     touched: BTreeSet<ShardId>,
+    /// True in a delegate that cannot see all writes of the transaction.
+    is_blind: bool,
     deadlock_timeout: Option<Duration>,
     asked: Mutex<Dependencies>,
 }
@@ -37,7 +41,19 @@ impl Prober {
         (txn, touched): (TxnId, BTreeSet<ShardId>),
     ) -> Prober {
         let base = RequestContext { txn: None, ..base };
-        Prober { store, base, txn, touched, deadlock_timeout: None, asked: Mutex::default() }
+        Prober {
+            store,
+            base,
+            txn,
+            touched,
+            is_blind: false,
+            deadlock_timeout: None,
+            asked: Mutex::default(),
+        }
+    }
+
+    pub fn within(self, transaction: Option<&Transaction>) -> Prober {
+        Prober { is_blind: transaction.is_some_and(|it| it.has_other_shards), ..self }
     }
 
     pub fn detecting_deadlocks(self, after: Duration) -> Prober {
@@ -54,6 +70,9 @@ impl Prober {
     }
 
     pub fn client(&self, shard: ShardId) -> Result<Arc<dyn ShardClient>, PgError> {
+        if self.is_blind {
+            return Err(elsewhere());
+        }
         self.asked.lock().merge(Dependencies::on(self.store.cluster(), [shard]));
         self.store.cluster().shards.get(shard)
     }

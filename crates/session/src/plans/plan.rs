@@ -243,6 +243,8 @@ impl WritePlan {
 #[derive(Clone, Debug)]
 pub(crate) struct PreparedPlan {
     pub parsed: Parsed,
+    /// The text that was bound. `parsed` can have the constants that became parameters.
+    pub bound_sql: Arc<str>,
     pub plan: Arc<Plan>,
     pub parameters: Vec<SqlType>,
     /// The catalog version at bind time, which `prepare::is_current` compares.

@@ -175,6 +175,7 @@ fn bind_plan(
     };
     Ok(PreparedPlan {
         parsed: parsed.clone(),
+        bound_sql: parsed.sql.clone(),
         plan: Arc::new(plan),
         parameters,
         catalog_version: catalog.version,

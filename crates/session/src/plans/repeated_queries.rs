@@ -17,7 +17,7 @@ const TEXTS_MAX: usize = 256;
 const LARGE_PLANS_MAX: usize = 128;
 
 /// Literals whose value depends on the time at which they are parsed.
-pub(super) const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
+pub(crate) const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
 /// A session's plan cache, keyed by the SQL string without its constants.
 #[derive(Debug, Default)]

@@ -1,32 +1,65 @@
 //! Makes statements wait until the copies of reference tables include all acknowledged writes.
 //!
 //! A write goes to the primary copy, and the other shards follow its log. A statement that reads a
-//! copy waits for the writes of every session, so that a client can write on one connection and
-//! read on another. The gateway tracks the writes that it acknowledged. If there are other
-//! gateways, it queries the primary copy's shard once for each statement, and opens snapshots
-//! meanwhile.
+//! copy sees the writes of every session, so that a client can write on one connection and read on
+//! another. With shard processes, the writer waits for the copies, and readers ask the primary copy
+//! only once for each epoch of their lease (docs/adr/0049). In one process, the readers wait.
 //!
 //! `shard_node::reference_copies` replicates the changes. `planner::operators::table` decides which
 //! tables are read from copies.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use cortex_async_impl::async_impl;
-use cortex_cluster::catalog::CatalogStore;
+use cortex_catalog::links::Link;
+use cortex_cluster::{catalog::CatalogStore, copy_lease::CopiesEpoch};
 use cortex_planner::operators;
-use cortex_shard_api::{LogIndex, ShardError, ShardId, client::ShardClient};
+use cortex_shard_api::{
+    LogIndex, ShardError, ShardId, TableDescriptor, client::ShardClient, cluster::MemberState,
+    descriptor::Placement,
+};
+use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::OnceCell;
+use tokio::{sync::OnceCell, time::timeout};
+
+use super::query::reads_primary_only;
+use crate::session::reads::Reads;
 
 /// Time limit for a copy to catch up. The normal lag is milliseconds, so a longer wait is reported
 /// to the client as an error.
 const COPY_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A writer waits this long for a copy, and then makes the readers wait instead.
+const WRITER_WAIT: Duration = Duration::from_millis(500);
+
+/// If a copy lags longer, a statement that has the choice reads the primary copy.
+const READER_WAIT: Duration = Duration::from_millis(10);
+
+/// Interval at which a gateway prepares for an outage of the primary copies.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tracks the newest change on each shard with primary copies, and how far the other copies are.
 #[derive(Debug)]
 pub struct Copies {
     store: Arc<CatalogStore>,
     sources: Mutex<BTreeMap<ShardId, Source>>,
+    /// A catalog version, and its shards with primary copies.
+    primaries: Mutex<(u64, Arc<BTreeSet<ShardId>>)>,
+    /// In a delegate, the shard whose copies the gateway has checked. It reads no others.
+    checked: Option<ShardId>,
+}
+
+/// A position of a primary copy is valid until one of these values changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Validity {
+    changes: u64,
+    /// Another gateway may have filled storage for a catalog version that it published.
+    catalog_version: u64,
+    epoch: Option<CopiesEpoch>,
 }
 
 /// A shard with primary copies.
@@ -34,16 +67,104 @@ pub struct Copies {
 struct Source {
     /// Counts transactions of this gateway that may have changed them.
     changes: u64,
-    /// The newest change, cached for a value of `changes` and a catalog version. `None` until the
-    /// first query after startup, because writes acknowledged before a restart also count.
-    newest: Option<((u64, u64), LogIndex)>,
+    /// The newest change. `None` until the first query after startup, because writes acknowledged
+    /// before a restart also count.
+    newest: Option<(Validity, LogIndex)>,
     /// The log index that the copy on each other shard is known to have reached.
     reached: BTreeMap<ShardId, LogIndex>,
 }
 
 impl Copies {
     pub fn new(store: Arc<CatalogStore>) -> Copies {
-        Copies { store, sources: Mutex::default() }
+        Copies { store, sources: Mutex::default(), primaries: Mutex::default(), checked: None }
+    }
+
+    pub(crate) fn of_delegate(store: Arc<CatalogStore>, shard: ShardId) -> Copies {
+        Copies { checked: Some(shard), ..Copies::new(store) }
+    }
+
+    fn primaries(&self) -> Arc<BTreeSet<ShardId>> {
+        let mut known = self.primaries.lock();
+        if known.0 != self.store.version() {
+            let catalog = self.store.current();
+            let tables = catalog.linked_tables(Link::Reference);
+            let primaries = tables.filter_map(|it| it.descriptor.primary_copy()).collect();
+            *known = (catalog.version, Arc::new(primaries));
+        }
+        known.1.clone()
+    }
+
+    /// True if a position of a primary copy stays valid for later statements.
+    fn caches(&self) -> bool {
+        let cluster = self.store.cluster();
+        cluster.copies_epoch().is_some() || !cluster.has_other_gateways()
+    }
+
+    /// Returns true if all copies on a shard may be read now. That usually needs no request.
+    pub(crate) async fn are_current_on(&self, copy: ShardId) -> bool {
+        if self.checked.is_some() {
+            return self.checked == Some(copy);
+        }
+        for source in self.primaries().iter().filter(|it| **it != copy) {
+            if !self.caches()
+                || !matches!(
+                    Box::pin(timeout(WRITER_WAIT, self.reach(*source, copy, Some(READER_WAIT))))
+                        .await,
+                    Ok(Ok(()))
+                )
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Makes a commit visible to the readers of all copies, before it is acknowledged. Returns false
+    /// if a gateway that this one cannot reach may miss it.
+    pub(crate) async fn publish(&self, sources: &BTreeSet<ShardId>) -> bool {
+        let cluster = self.store.cluster();
+        if !cluster.has_shard_processes() {
+            return true;
+        }
+        let (catalog, members) = (self.store.current(), cluster.members());
+        let mut pairs = BTreeSet::new();
+        for table in catalog.linked_tables(Link::Reference).map(|it| &it.descriptor) {
+            let source = table.primary_copy().filter(|it| sources.contains(it));
+            pairs.extend(
+                source
+                    .into_iter()
+                    .flat_map(|it| table.shards().into_iter().map(move |copy| (it, copy))),
+            );
+        }
+        let is_down = |shard: ShardId| {
+            members.shards().any(|it| it.id == shard.0 && it.state == MemberState::Down)
+        };
+        let confirmed = async {
+            for source in sources {
+                self.required(*source).await.ok()?;
+            }
+            let confirmed = pairs.iter().map(async |&(source, copy)| {
+                !is_down(copy) && self.reach(source, copy, Some(WRITER_WAIT)).await.is_ok()
+            });
+            join_all(confirmed).await.into_iter().all(|it| it).then_some(())
+        };
+        matches!(timeout(2 * WRITER_WAIT, confirmed).await, Ok(Some(())))
+            || cluster.revoke_copy_leases().await
+    }
+
+    /// Keeps the positions of the primary copies known, so that no statement needs their shards.
+    pub(crate) async fn refresh_periodically(copies: Weak<Copies>) {
+        loop {
+            let Some(copies) = copies.upgrade() else { return };
+            if copies.store.cluster().copies_epoch().is_some() {
+                let primaries = copies.primaries();
+                let asked = primaries.iter().map(|it| timeout(COPY_WAIT_MAX, copies.required(*it)));
+                // A statement that needs a position reports the error.
+                join_all(asked).await;
+            }
+            drop(copies);
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+        }
     }
 
     fn sources(&self) -> MutexGuard<'_, BTreeMap<ShardId, Source>> {
@@ -73,6 +194,9 @@ impl Copies {
 
     /// Returns the log index that a copy is known to have reached.
     fn known(&self, source: ShardId, copy: ShardId) -> Option<LogIndex> {
+        if let Some(checked) = self.checked {
+            return (checked == copy).then_some(LogIndex(0));
+        }
         self.sources().get(&source).and_then(|it| it.reached.get(&copy).copied())
     }
 
@@ -85,6 +209,10 @@ impl Copies {
     ) -> Result<(), ShardError> {
         if self.known(source, copy) >= Some(required) {
             return Ok(());
+        }
+        if self.checked.is_some() {
+            let reason = "a delegate reads only the copies on its own shard".to_owned();
+            return Err(ShardError::Unavailable { shard: copy, reason });
         }
         let wait = limit.unwrap_or(COPY_WAIT_MAX).min(COPY_WAIT_MAX);
         let position = self.client(copy)?.copy_position(source, required, wait).await?;
@@ -103,22 +231,31 @@ impl Copies {
     /// Returns the newest change that must be visible. Queries the shard if the cached value may be
     /// stale.
     async fn required(&self, source: ShardId) -> Result<LogIndex, ShardError> {
-        // Another gateway may have filled storage for a catalog version that it published.
-        let version = self.store.version();
-        let is_alone = !self.store.cluster().has_other_gateways();
+        if self.checked.is_some() {
+            return Ok(LogIndex(0));
+        }
+        let cluster = self.store.cluster();
+        let (catalog_version, epoch) = (self.store.version(), cluster.copies_epoch());
         let seen = {
             let mut sources = self.sources();
             let known = sources.entry(source).or_default();
-            let now = (known.changes, version);
+            let now = Validity { changes: known.changes, catalog_version, epoch };
+            let is_valid = |seen: Validity| match epoch {
+                Some(_) => seen == now,
+                None => Validity { epoch, ..seen } == now && !cluster.has_other_gateways(),
+            };
             match known.newest {
-                Some((seen, newest)) if seen == now && is_alone => return Ok(newest),
-                Some(_) | None => now,
+                Some((seen, newest)) if is_valid(seen) => return Ok(newest),
+                Some((seen, _)) if seen.epoch != epoch => known.reached.clear(),
+                Some(_) | None => {}
             }
+            now
         };
-        let newest = self.store.cluster().newest_reference_change(source).await?;
+        let newest = cluster.newest_reference_change(source).await?;
         let mut sources = self.sources();
         let known = sources.entry(source).or_default();
-        if known.newest.is_none_or(|(known, _)| known <= seen) {
+        let age = |it: Validity| (it.changes, it.catalog_version);
+        if known.newest.is_none_or(|(known, _)| age(known) <= age(seen)) {
             known.newest = Some((seen, newest));
         }
         Ok(newest)
@@ -127,6 +264,31 @@ impl Copies {
     fn client(&self, shard: ShardId) -> Result<Arc<dyn ShardClient>, ShardError> {
         self.store.cluster().shards.client(shard)
     }
+}
+
+/// Returns the shard on which a statement reads this reference table, if not the primary copy. It
+/// prefers a shard that the session uses anyway.
+pub(crate) async fn nearest_copy(reads: &Reads<'_>, table: &TableDescriptor) -> Option<ShardId> {
+    let (Placement::Reference(all), copies) = (&table.placement, &reads.gateway.copies) else {
+        return None;
+    };
+    let cluster = reads.gateway.store.cluster();
+    if copies.checked.is_some() || !cluster.has_shard_processes() {
+        return copies.checked.filter(|it| all.contains(it));
+    }
+    if reads_primary_only(reads) || reads.read_base().any_replica || !copies.caches() {
+        return None;
+    }
+    let members = cluster.members();
+    let is_up = |shard: &ShardId| {
+        all.contains(shard)
+            && members.shards().any(|it| it.id == shard.0 && it.state == MemberState::Up)
+    };
+    let touched = reads.transaction.into_iter().flat_map(|it| it.touched().iter().copied());
+    let spread = all.iter().copied().cycle().skip(reads.functions.process_id as usize % all.len());
+    let near = touched.chain(reads.functions.last_shard()).chain(spread.take(all.len()));
+    let copy = near.into_iter().find(is_up).filter(|it| Some(*it) != table.primary_copy())?;
+    copies.are_current_on(copy).await.then_some(copy)
 }
 
 /// One statement's view of `Copies`.

@@ -9,7 +9,7 @@ use cortex_planner::bind::fast::{FastRow, FastSelect};
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
     Datum, ScalarExpr,
-    client::{GetRequest, Key, Row},
+    client::{GetRequest, Key, Row, StoredRow},
     descriptor::{Placement, TableDescriptor},
     key,
     row::{
@@ -18,7 +18,7 @@ use cortex_shard_api::{
     },
 };
 
-use super::partial::get_from_copies;
+use super::{copies::nearest_copy, partial::get_from_copies};
 use crate::session::{Session, environment::Environment};
 
 pub(crate) fn run_fast_row(
@@ -80,6 +80,14 @@ async fn get_row(
     request.context.skipped_columns = skipped;
     // Only a reference table can be read from another shard.
     let again = table.primary_copy().map(|_| request.clone());
+    if again.is_none() {
+        session.functions.note_shard(shard);
+    } else if let Some(copy) = Box::pin(nearest_copy(&session.reads(), table)).await
+        // The primary copy reports any error that is not the copy's own.
+        && let Ok(found) = session.readers().get(copy)?.get(request.clone()).await
+    {
+        return projected(fast, found, skipped, parameters, eval);
+    }
     let found = match session.readers().get(shard)?.get(request).await {
         Ok(found) => found,
         Err(error) => {
@@ -88,6 +96,17 @@ async fn get_row(
             get_from_copies(session, request, &error).await?.ok_or(error)?
         }
     };
+    projected(fast, found, skipped, parameters, eval)
+}
+
+fn projected(
+    fast: &FastSelect,
+    found: Vec<Option<StoredRow>>,
+    skipped: SkippedColumns,
+    parameters: &[Datum],
+    eval: &EvalContext,
+) -> Result<Vec<Row>, PgError> {
+    let table = &fast.table.descriptor;
     let Some(Some(stored)) = found.into_iter().next() else { return Ok(Vec::new()) };
     if let (Some(columns), None) = (&fast.plain_columns, &fast.predicate) {
         return Ok(vec![row::decode_columns(table, &stored.value, columns)?]);
@@ -127,7 +146,7 @@ pub(crate) fn primary_key(
     Ok(Some(key::row_key_from_primary_key(table, &values)))
 }
 
-/// Runs a SELECT without FROM that calls the user's functions.
+/// Runs a SELECT without FROM that calls the user's functions, or `nextval`.
 pub(crate) async fn run_calling_row(
     session: &mut Session,
     fast: &FastRow,

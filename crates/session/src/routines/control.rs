@@ -69,6 +69,7 @@ impl Frame {
     /// Undoes the blocks up to one that handles the error, and continues with its handler.
     pub async fn catch(&mut self, session: &mut Session, error: PgError) -> Result<(), PgError> {
         while is_catchable(session.transaction.as_ref(), &error)
+            && !session.is_leaving(&error)
             && let Some(control) = self.controls.pop()
         {
             let program = self.program.clone();
@@ -100,6 +101,7 @@ impl Frame {
     ) -> Result<(), PgError> {
         let invalid =
             |message: &str| Err(PgError::new(SqlState::INVALID_TRANSACTION_TERMINATION, message));
+        session.require_gateway()?;
         if !session.routines.may_commit {
             return invalid("invalid transaction termination");
         }

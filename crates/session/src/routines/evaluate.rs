@@ -43,7 +43,7 @@ pub(crate) fn evaluate<'a>(
 ) -> BoxFuture<'a, Result<Datum, PgError>> {
     Box::pin(async move {
         if !needs_session(expr) {
-            return Ok(scalar::evaluate(expr, row, parameters, eval)?);
+            return session.functions.evaluate(expr, row, parameters, eval).await;
         }
         if let Some(value) = repeated::value_of(expr) {
             let value = evaluate(session, value, row, parameters, eval).await?;
@@ -117,7 +117,7 @@ pub(crate) async fn evaluate_all(
     for expr in exprs {
         values.push(match needs_session(expr) {
             true => evaluate(session, expr, row, parameters, eval).await?,
-            false => scalar::evaluate(expr, row, parameters, eval)?,
+            false => session.functions.evaluate(expr, row, parameters, eval).await?,
         });
     }
     Ok(values)

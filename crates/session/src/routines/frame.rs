@@ -34,6 +34,7 @@ use super::{
     values::{self, Fields, convert, mismatch},
 };
 use crate::{
+    delegation::{elsewhere, names_time},
     routines::Routines,
     session::{Session, environment::Environment, functions::SessionHandle},
     settings::Settings,
@@ -188,6 +189,9 @@ impl Frame {
             .filter(|it| it.constants.as_ref().is_none_or(|it| it.are_valid_in(&eval.settings)))
         {
             Some(known) => known.clone(),
+            None if session.gateway.is_delegate && names_time(&routine.body) => {
+                return session.require_gateway().and(Err(elsewhere()));
+            }
             None => Instance {
                 declared: declared_types(
                     &session.environment(),

@@ -179,7 +179,10 @@ impl Frame {
             Op::Fetch { cursor, direction, targets } => {
                 Box::pin(self.fetch(session, *cursor, direction, targets)).await?
             }
-            Op::Close(cursor) => self.close(session.names(), *cursor)?,
+            Op::Close(cursor) => {
+                session.require_gateway()?;
+                self.close(session.names(), *cursor)?;
+            }
             Op::EndTransaction { commits, chains } => {
                 Box::pin(self.end_transaction(session, *commits, *chains)).await?
             }

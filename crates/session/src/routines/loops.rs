@@ -211,6 +211,8 @@ impl Frame {
         source: &Source,
         scroll: Option<bool>,
     ) -> Result<(), PgError> {
+        // Cursors belong to the client, and no attempt can undo their moves.
+        session.require_gateway()?;
         let variable = &self.program.variables[cursor];
         if variable.is_constant && self.values[cursor].is_null() {
             return Err(PgError::new(
@@ -266,6 +268,7 @@ impl Frame {
         direction: FetchDirection,
         discard: bool,
     ) -> Result<Rows, PgError> {
+        session.require_gateway()?;
         let name = self.cursor_name(cursor)?;
         if let Some(query) = session.names().portal_statement(&name) {
             self.row_collations = PreparedPlan::of(&query)?.access.collations.clone();

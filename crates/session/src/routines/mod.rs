@@ -1,7 +1,7 @@
 //! Runs functions, procedures and triggers in the session.
 //!
-//! A routine's statements are nested statements of the session's transaction. Shards know nothing
-//! of routines.
+//! A routine's statements are nested statements of the session's transaction. That session may be
+//! a delegate in a shard's process.
 
 mod call;
 mod control;
@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 pub(crate) use self::{
     call::{call_columns, run_call, run_do},
     evaluate::{evaluate, evaluate_all, needs_session},
+    reports::state_of,
     served::served_rows,
 };
 use crate::session::Session;

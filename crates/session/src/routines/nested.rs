@@ -12,6 +12,7 @@ use cortex_shard_api::{Datum, SqlType, client::Row};
 use futures::TryStreamExt;
 
 use crate::{
+    delegation::before_nested,
     plans::plan::{Plan, PreparedPlan},
     read::{query::Batches, readers::choose_readers, rows::BatchRows},
     session::Session,
@@ -36,6 +37,7 @@ pub(crate) async fn run_nested(
         ));
     }
     session.advisory().begin_statement(mark, has_written)?;
+    before_nested(session, plan, &parameters).await?;
     // The action of a foreign key comes from a command, whose writes it must see.
     let own = match session.command.running {
         Some(_) => Default::default(),

@@ -50,7 +50,8 @@ impl Caller {
     }
 }
 
-fn state_of(condition: &str) -> Result<SqlState, PgError> {
+/// Returns the SQLSTATE of a condition name or a code.
+pub(crate) fn state_of(condition: &str) -> Result<SqlState, PgError> {
     static CODES: LazyLock<Mutex<BTreeSet<&'static str>>> = LazyLock::new(Mutex::default);
     if !is_sqlstate(condition) {
         return code_of(condition).map(SqlState).ok_or_else(|| {

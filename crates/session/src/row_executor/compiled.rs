@@ -83,18 +83,18 @@ pub(super) const SNAPSHOT_RUNS: u32 = 4;
 
 /// Skips a variant for exponentially more executions while it reaches the work limit.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     pub(super) n_failures: AtomicU32,
     pub(super) n_to_skip: AtomicU32,
 }
 
 impl Backoff {
-    pub(super) fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         let skip = |left: u32| left.checked_sub(1);
         self.n_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, skip).is_err()
     }
 
-    pub(super) fn record(&self, is_too_large: bool) {
+    pub(crate) fn record(&self, is_too_large: bool) {
         let before = self.n_failures.load(Ordering::Relaxed);
         let now = if is_too_large { FAILURES_MAX.min(before + 1) } else { 0 };
         self.n_failures.store(now, Ordering::Relaxed);

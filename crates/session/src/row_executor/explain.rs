@@ -47,7 +47,7 @@ pub(crate) async fn explain_row_plan(
     if !analyze && scans_large_table(&session.reads(), block).await? {
         return Ok(None);
     }
-    let shards = first_shards(session, plan, block, parameters).await;
+    let shards = first_shards(session, (plan, block), parameters, None).await;
     Ok(Some(explain_rows(block, &Observed { shards, actual })))
 }
 

@@ -126,7 +126,7 @@ fn reader(reads: &Reads<'_>, lock_timeout: Option<Duration>) -> Prober {
     let txn = reads.transaction.map(|it| (it.id, it.touched().clone()));
     let txn = txn.unwrap_or((TxnId(0), BTreeSet::new()));
     let base = RequestContext { lock_timeout, ..reads.request_base() };
-    Prober::new(reads.gateway.store.clone(), base, txn)
+    Prober::new(reads.gateway.store.clone(), base, txn).within(reads.transaction)
 }
 
 /// Returns the keys of the rows that the last attempt may have missed because they moved.

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use cortex_errors::PgError;
 use cortex_planner::rows::{Block, RowPlan};
-use cortex_row_executor::{Options, Run, plan::Source, program};
+use cortex_row_executor::{Halt, Options, Run, plan::Source, program};
 use cortex_shard_api::{
     Datum, ShardError, ShardId,
     client::{ProgramCall, ProgramOutcome, ProgramRequest, Row},
@@ -26,6 +26,9 @@ use crate::{
 
 /// If a copy of a reference table lags longer, the gateway reads the primary copy.
 const COPY_WAIT: Duration = Duration::from_millis(10);
+
+/// First protocol version with `ProgramCall::is_merged`.
+const MERGES_SINCE: u32 = 14;
 
 pub(super) fn sends_programs(reads: &Reads<'_>, plan: &RowPlan) -> bool {
     let is_remote = |shard: &ShardId| reads.readers().get(*shard).is_ok_and(|it| it.is_remote());
@@ -46,19 +49,24 @@ pub(super) async fn run_in_shards(
     else {
         return Ok(None);
     };
-    let shards = match first_shards(session, plan, block, parameters).await {
-        Some(shards) if shards.len() == 1 || shards.len() > 1 && block.is_separable() => shards,
+    let can_split = block.is_separable() || block.is_mergeable() && is_spoken_by_all(MERGES_SINCE);
+    let shards = match first_shards(session, (plan, block), parameters, options.copies_on).await {
+        Some(shards) if shards.len() == 1 || shards.len() > 1 && can_split => shards,
         Some(_) => return Ok(None),
         None => match only_shard(plan) {
             Some(shard) => vec![shard],
             None => return Ok(None),
         },
     };
+    if let [shard] = shards[..] {
+        session.functions.note_shard(shard);
+    }
     let statement = row_statement(&session.environment(), plan, parameters)?;
     // The shard does not know that the directory has excluded the others.
     let has_global_index = block.steps.first().is_some_and(|step| {
         matches!(&step.source, Source::Table(it) if it.table.global_indexes().next().is_some())
     });
+    let is_merged = shards.len() > 1 && !block.is_separable();
     let mut answers = Vec::with_capacity(shards.len());
     for shard in &shards {
         let call = ProgramCall {
@@ -68,6 +76,7 @@ pub(super) async fn run_in_shards(
             is_part: shards.len() > 1 || has_global_index,
             reads_copies: has_new_copies(&session.reads(), plan, *shard).await,
             is_forced: options.is_forced,
+            is_merged,
         };
         let (context, tables) = (statement.base.clone(), plan.tables.clone());
         let client = session.readers().get(*shard)?;
@@ -91,18 +100,26 @@ pub(super) async fn run_in_shards(
         }
     }
     sent.backoff.record(false);
-    Ok(Some(rows))
+    if !is_merged {
+        return Ok(Some(rows));
+    }
+    match Run::new(&mut InGateway::new(session), statement, options).merge(block, rows).await {
+        Err(Halt::TooLarge) => Err(Stop::TooLarge),
+        // The ordinary run reports an error.
+        merged => Ok(merged.ok()),
+    }
 }
 
 /// Returns the shards that the first step reads, if they are known without reading a row.
 pub(super) async fn first_shards(
     session: &mut Session,
-    plan: &RowPlan,
-    block: &Block,
+    (plan, block): (&RowPlan, &Block),
     parameters: &[Datum],
+    copies_on: Option<ShardId>,
 ) -> Option<Vec<ShardId>> {
     let statement = row_statement(&session.environment(), plan, parameters).ok()?;
-    Run::new(&mut InGateway::new(session), statement, Options::default()).first_shards(block).await
+    let options = Options { copies_on, ..Options::default() };
+    Run::new(&mut InGateway::new(session), statement, options).first_shards(block).await
 }
 
 /// True if the statement may read the plan's reference tables from the copies on a shard.

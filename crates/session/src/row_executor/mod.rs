@@ -16,6 +16,7 @@ use std::{
 };
 
 use cortex_errors::{PgError, SqlState};
+use cortex_functions::scalar;
 use cortex_planner::rows::RowPlan;
 use cortex_row_executor::{Halt, Options, Run, StepCounts};
 use cortex_shard_api::{
@@ -29,10 +30,13 @@ use self::{
     compiled::{Compiled, Costed, SNAPSHOT_RUNS},
     costed::costed_plan,
     host::{InGateway, Stop, row_statement},
-    in_shards::{run_in_shards, sends_programs},
+    in_shards::{first_shards, run_in_shards, sends_programs},
 };
 use super::{
-    plans::plan::QueryPlan, read::locking::RECHECKS_MAX, session::Session, settings::RowExecutor,
+    plans::plan::QueryPlan,
+    read::{copies::nearest_copy, locking::RECHECKS_MAX},
+    session::Session,
+    settings::RowExecutor,
     write::RETRIES_MAX,
 };
 use crate::{session::environment::Environment, settings::Settings};
@@ -112,6 +116,28 @@ pub(crate) async fn try_rows(
     Ok(answer.map(|answer| answer.rows))
 }
 
+/// Returns the only shard that a variant of the query reads first, apart from reference tables.
+pub(crate) async fn shard_of_query(
+    session: &mut Session,
+    query: &QueryPlan,
+    parameters: &[Datum],
+) -> Option<ShardId> {
+    // The constants of a plan with effects must be evaluated only once.
+    let plan = &query.rows.as_ref()?.plan;
+    if plan.constants.iter().any(|it| scalar::is_volatile(&it.1) || scalar::calls_routine(&it.1)) {
+        return None;
+    }
+    for block in &plan.variants {
+        if block.first_table().is_some_and(|it| it.table.primary_copy().is_none())
+            && let Some([shard]) =
+                first_shards(session, (plan, block), parameters, None).await.as_deref()
+        {
+            return Some(*shard);
+        }
+    }
+    None
+}
+
 /// Returns the ranges of row keys on each shard, if they alone select the rows of a query.
 pub(crate) async fn key_ranges(
     session: &mut Session,
@@ -178,7 +204,11 @@ async fn run_variant(
         is_forced: session.settings.row_executor() == RowExecutor::Always,
         ..Options::default()
     };
-    if options.opens_snapshots && !explains && sends_programs(&session.reads(), plan) {
+    if let Some(table) = plan.tables.iter().find(|it| it.primary_copy().is_some()) {
+        options.copies_on = Box::pin(nearest_copy(&session.reads(), table)).await;
+    }
+    let saves_requests = options.opens_snapshots || block.grouping.is_some();
+    if saves_requests && !explains && sends_programs(&session.reads(), plan) {
         let sent = run_in_shards(session, (plan, block, &programs[variant]), parameters, options);
         if let Some(rows) = Box::pin(sent).await? {
             return Ok((rows, StepCounts::new()));

@@ -6,7 +6,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU32, Ordering},
+    },
 };
 
 use cortex_cluster::{
@@ -22,7 +25,7 @@ use cortex_session_api::{
 };
 use cortex_shard_api::{
     Datum, Oid, ShardId, SqlType, ValueError, ValueErrorKind, advisory::AdvisoryEntry,
-    value::ValueSettings,
+    client::SequenceValues, value::ValueSettings,
 };
 use cortex_system_catalog::{
     functions,
@@ -34,9 +37,10 @@ use cortex_system_catalog::{
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::shared::Gateway;
+use super::{sequence_cache::SequenceCache, shared::Gateway};
 use crate::{
     catalog::{ActivityRow, SettingRow, SystemCatalog},
+    delegation::effects::{Effects, GatewayRelations},
     notifications::outbox::Outbox,
     settings::Settings,
     transaction::exported::Snapshot,
@@ -53,12 +57,16 @@ pub(crate) struct SessionHandle {
     pub outbox: Arc<Outbox>,
     /// The number of triggers that are running.
     pub trigger_depth: std::sync::atomic::AtomicI32,
+    /// The ID of the shard that `last_shard` returns, or 0.
+    last_shard: AtomicU32,
     pub current_row: Mutex<Option<CurrentRow>>,
     /// The first lookups by global keys of the running row plan.
     pub lookups: Mutex<Vec<crate::cross_shard::lookups::Lookup>>,
     /// The shard error behind a failed function, which decides whether the statement is retried.
     pub shard_error: Mutex<Option<PgError>>,
     pub names: Arc<Names>,
+    pub effects: Effects,
+    pub sequence_cache: Mutex<SequenceCache>,
     running: Mutex<Running>,
     state: Mutex<State>,
     advisory: Arc<SessionLocks>,
@@ -109,8 +117,11 @@ impl SessionHandle {
             database,
             process_id,
             names: Arc::default(),
+            effects: Effects::default(),
+            sequence_cache: Mutex::default(),
             outbox: Arc::default(),
             trigger_depth: Default::default(),
+            last_shard: AtomicU32::new(0),
             current_row: Mutex::default(),
             lookups: Mutex::default(),
             shard_error: Mutex::default(),
@@ -126,6 +137,15 @@ impl SessionHandle {
 
     pub(crate) fn running(&self) -> MutexGuard<'_, Running> {
         self.running.lock()
+    }
+
+    /// Returns the shard of the last tenant that the session has worked on.
+    pub fn last_shard(&self) -> Option<ShardId> {
+        Some(self.last_shard.load(Ordering::Relaxed)).filter(|it| *it != 0).map(ShardId)
+    }
+
+    pub fn note_shard(&self, shard: ShardId) {
+        self.last_shard.store(shard.0, Ordering::Relaxed);
     }
 
     /// Lets the running statement use the sequences of the identity columns of a table.
@@ -205,7 +225,12 @@ impl SessionHandle {
     /// The relations of pg_catalog and information_schema over a version of the catalog.
     pub fn system_relations(self: &Arc<Self>, catalog: &Arc<Catalog>) -> Arc<dyn SystemRelations> {
         let made = self.gateway.made_rows(catalog);
-        Arc::new(SystemCatalog::new(catalog.clone(), self.clone(), made))
+        let relations = Arc::new(SystemCatalog::new(catalog.clone(), self.clone(), made));
+        if self.gateway.is_delegate {
+            Arc::new(GatewayRelations(relations, self.clone()))
+        } else {
+            relations
+        }
     }
 
     /// Returns the name that an OID alias type such as `regclass` prints for an OID.
@@ -231,6 +256,7 @@ impl SessionHandle {
         let mut state = self.state();
         state.current_values.clear();
         state.last_sequence = None;
+        *self.sequence_cache.lock() = SequenceCache::default();
     }
 
     /// Records a value that the session got from a sequence.
@@ -238,6 +264,22 @@ impl SessionHandle {
         let mut state = self.state();
         state.current_values.insert(sequence, value);
         state.last_sequence = Some(sequence);
+        self.effects.note_value(sequence, value);
+    }
+
+    /// Returns the values of `currval`, with that of `lastval` at the end.
+    pub fn current_values(&self) -> Vec<(Oid, i64)> {
+        let state = self.state();
+        let mut values = Vec::from_iter(state.current_values.clone());
+        values.sort_by_key(|it| Some(it.0) == state.last_sequence);
+        values
+    }
+
+    /// Returns to earlier `current_values`.
+    pub fn restore_current_values(&self, values: Vec<(Oid, i64)>) {
+        let mut state = self.state();
+        state.last_sequence = values.last().map(|it| it.0);
+        state.current_values = values.into_iter().collect();
     }
 
     /// Fails with 25006 in a read-only transaction, unless the sequence is temporary.
@@ -256,12 +298,6 @@ impl SessionHandle {
         }
         Ok(())
     }
-
-    /// Returns the shard that stores a sequence, which is its schema's home shard.
-    pub fn sequence_shard(&self, sequence: &Sequence) -> ShardId {
-        let catalog = self.state().catalog.clone();
-        catalog.schemas.get(&sequence.schema).map_or(ShardId::HOME, |schema| schema.home)
-    }
 }
 
 impl SessionFunctions for SessionHandle {
@@ -275,19 +311,30 @@ impl SessionFunctions for SessionHandle {
         args: &[Datum],
         stop: &Stop,
     ) -> Result<Datum, ValueError> {
-        match (signature.split_once('(').map_or(signature, |it| it.0), args.first()) {
+        let name = signature.split_once('(').map_or(signature, |it| it.0);
+        self.effects.check_function(name, self.gateway.is_delegate)?;
+        match (name, args.first()) {
             (name @ ("nextval" | "setval"), Some(Datum::Oid(sequence))) => {
                 self.check_sequence_privilege(name, Oid(*sequence))?;
                 self.check_sequence_write(name, Oid(*sequence))?;
+                let cached = || {
+                    let catalog = self.catalog();
+                    self.sequence_cache.lock().take(catalog.sequences.get(&Oid(*sequence))?)
+                };
+                if name == "setval" {
+                    self.sequence_cache.lock().forget(Oid(*sequence));
+                } else if let Some(value) = self.effects.take_spare(Oid(*sequence)).or_else(cached)
+                {
+                    self.note_sequence_value(Oid(*sequence), value);
+                    return Ok(Datum::Int8(value));
+                }
             }
             (
                 name @ ("currval" | "pg_sequence_last_value" | "cortex_sequence_state"),
                 Some(Datum::Oid(sequence)),
             ) => self.check_sequence_privilege(name, Oid(*sequence))?,
             ("pg_trigger_depth", _) => {
-                return Ok(Datum::Int4(
-                    self.trigger_depth.load(std::sync::atomic::Ordering::Relaxed),
-                ));
+                return Ok(Datum::Int4(self.trigger_depth.load(Ordering::Relaxed)));
             }
             _ if cortex_functions::registry::is_routine(signature) => {
                 return Err(ValueError::new(
@@ -412,6 +459,10 @@ impl SessionInfo for SessionHandle {
 
     fn remember_value(&self, sequence: Oid, value: i64) {
         self.note_sequence_value(sequence, value);
+    }
+
+    fn cache_values(&self, sequence: &Sequence, values: SequenceValues) {
+        self.sequence_cache.lock().add(sequence, values);
     }
 
     fn advisory_locks(&self) -> BoxFuture<'_, Vec<AdvisoryEntry>> {

@@ -16,6 +16,8 @@ mod run;
 
 pub(crate) mod functions;
 
+pub(crate) mod sequence_cache;
+
 pub(crate) mod shared;
 
 pub mod gateway;
@@ -112,6 +114,7 @@ pub(crate) struct Session {
     /// The slot in which a running COPY FROM returns the transaction.
     lent: Option<Returned>,
     pub(crate) routines: super::routines::Routines,
+    pub(crate) delegation: super::delegation::Delegation,
 }
 
 impl Session {
@@ -168,6 +171,7 @@ impl Session {
             at_least: Position::new(),
             lent: None,
             routines: Default::default(),
+            delegation: Default::default(),
         }
     }
 
@@ -189,6 +193,7 @@ impl Session {
             transaction: self.transaction.as_ref(),
             ddl: self.ddl.as_ref(),
             command: &self.command,
+            functions: &self.functions,
             statement_micros: self.statement_micros,
             readers: self.readers.as_ref(),
             observed: self.observed.as_ref(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cortex_cluster::Shards;
 use cortex_shard_api::client::RequestContext;
 
-use super::{scope::request_base, shared::Gateway};
+use super::{functions::SessionHandle, scope::request_base, shared::Gateway};
 use crate::{
     catalog::CatalogTransaction,
     command::CommandState,
@@ -20,6 +20,7 @@ pub(crate) struct Reads<'s> {
     pub transaction: Option<&'s Transaction>,
     pub ddl: Option<&'s CatalogTransaction>,
     pub command: &'s CommandState,
+    pub functions: &'s SessionHandle,
     pub statement_micros: i64,
     pub(super) readers: Option<&'s Shards>,
     pub(super) observed: Option<&'s Shards>,

@@ -54,6 +54,7 @@ use crate::{
         online_placement::abandon_unfinished_change,
         run_schema_changes,
     },
+    delegation::{run_ahead, run_or_delegate, take_result},
     notifications::poll_delivery,
     plans::{
         explain::run_explain,
@@ -77,6 +78,7 @@ use crate::{
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
     routines,
+    session::sequence_cache::sequence_of,
     session::{Session, privileges::hide_values},
     settings::PlanCache,
     transaction::{
@@ -179,10 +181,29 @@ impl SqlSession for Session {
     ) -> Result<Execution, PgError> {
         self.reclaim();
         self.recorder.begin(PreparedPlan::of(prepared)?, &self.settings);
-        let execution =
-            self.run(prepared, parameters, autocommit).await.map_err(|it| self.hide_values(it))?;
+        let execution = match take_result(self, prepared) {
+            Some(result) => {
+                self.begin_statement(&PreparedPlan::of(prepared)?.parsed.sql);
+                result
+            }
+            None => self.run(prepared, parameters, autocommit).await,
+        };
+        let execution = execution.map_err(|it| self.hide_values(it))?;
         await_followers(self).await?;
         Ok(execution)
+    }
+
+    fn runs_ahead(&self) -> bool {
+        self.gateway.store.cluster().has_shard_processes()
+    }
+
+    async fn run_ahead(
+        &mut self,
+        statements: &[(Arc<Prepared>, Vec<Datum>)],
+        is_whole: bool,
+    ) -> Result<usize, PgError> {
+        self.reclaim();
+        run_ahead(self, statements, is_whole).await
     }
 
     fn limit_rows(&mut self, n_rows: u64) {
@@ -278,6 +299,8 @@ impl SqlSession for Session {
     async fn failed(&mut self) {
         self.reclaim();
         routines::abandon(self);
+        self.delegation.abandon();
+        self.functions.effects.end();
         self.show(|activity| activity.awaits_followers = false);
         self.note_changed_shards();
         // The error also undoes the statement's calls of `set_config`.
@@ -495,7 +518,7 @@ impl Session {
         self.begin_statement(&plan.parsed.sql);
         share_read_tables(&self.gateway, self.transaction.as_ref(), self.advisory(), plan);
         choose_readers(self, &plan.plan, &plan.parsed.ast).await;
-        let execution = self.dispatch(&prepared, plan, parameters, autocommit).await?;
+        let execution = run_or_delegate(self, (&prepared, plan), parameters, autocommit).await?;
         let transaction = self.transaction.as_mut();
         if let Some(transaction) = transaction.filter(|it| it.block == Block::Implicit)
             && autocommit
@@ -507,6 +530,23 @@ impl Session {
             }
         }
         Ok(execution)
+    }
+
+    /// Runs a statement in a delegate, inside the transaction of its gateway.
+    pub(crate) async fn run_delegated(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        parameters: Arc<[Datum]>,
+        started_micros: i64,
+    ) -> Result<Execution, PgError> {
+        let plan = PreparedPlan::of(prepared)?;
+        self.look_at_catalog();
+        check_parameters(prepared, &parameters)?;
+        self.begin_statement(&plan.parsed.sql);
+        self.statement_micros = started_micros;
+        share_read_tables(&self.gateway, self.transaction.as_ref(), self.advisory(), plan);
+        choose_readers(self, &plan.plan, &plan.parsed.ast).await;
+        self.dispatch(prepared, plan, parameters, false).await
     }
 
     /// Outside of a block, the statements up to Sync are one transaction.
@@ -581,6 +621,10 @@ impl Session {
         // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
         Box::pin(async move {
             match self.dispatch_once(prepared, plan, parameters.clone(), autocommit).await {
+                // Only the gateway waits for a new catalog.
+                Err(error) if error.is_stale && self.gateway.is_delegate => {
+                    self.require_gateway().and(Err(error))
+                }
                 Err(error) if error.is_stale && self.snapshot().is_some() => Err(schema_changed()),
                 Err(error) if error.is_stale && plan.plan.can_run_again() => {
                     Box::pin(self.run_again(prepared, parameters, autocommit, error)).await
@@ -613,6 +657,7 @@ impl Session {
         plan: &PreparedPlan,
         parameters: Arc<[Datum]>,
     ) -> Result<Execution, PgError> {
+        self.require_gateway()?;
         let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
         self.routines.moves_rows = true;
         let bound = with_row_parameters(&self.routines, &prepared.rows, || {
@@ -636,6 +681,7 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
+        self.check_runs_here(&plan.plan)?;
         plan.access.check(&self.environment())?;
         crate::ddl::outdated_tables::refuse_outdated(&self.environment(), plan)?;
         self.routines.code = plan.access.code;
@@ -678,7 +724,10 @@ impl Session {
         let types = &plan.parameters;
         match &*plan.plan {
             Plan::Call(call) => routines::run_call(self, call, &parameters).await,
-            Plan::FastRow(fast) if plan.access.code.calls => {
+            Plan::FastRow(fast)
+                if plan.access.code.calls
+                    || fast.projection.iter().any(|it| sequence_of(it).is_some()) =>
+            {
                 Box::pin(crate::read::fast::run_calling_row(self, fast, &parameters)).await
             }
             Plan::FastRow(fast) => run_fast_row(&self.environment(), fast, &parameters),

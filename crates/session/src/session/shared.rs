@@ -18,7 +18,7 @@ use cortex_cluster::{
 };
 use cortex_planner::catalog::Catalog;
 use cortex_session_api::statement::Connections;
-use cortex_shard_api::{Oid, TxnId, ValueError, ValueErrorKind};
+use cortex_shard_api::{Oid, TxnId, ValueError, ValueErrorKind, client::ShardClient};
 use cortex_system_catalog::{
     monitoring::{Monitoring, activity::Activities},
     statistics::StatisticsCache,
@@ -48,7 +48,10 @@ pub(crate) fn needs_upgrade(statement: &str) -> ValueError {
 /// The gateway as its sessions see it.
 #[derive(Debug)]
 pub struct Gateway {
+    /// The shards on which sessions read, lock and write. A delegate has only one.
     pub(crate) shards: Shards,
+    /// True in a shard's process, for the statements of another gateway (docs/adr/0050).
+    pub(crate) is_delegate: bool,
     pub(crate) followers: Followers,
     pub store: Arc<CatalogStore>,
     pub(crate) activities: Arc<Activities>,
@@ -82,7 +85,6 @@ impl Gateway {
 
     /// Creates a gateway with custom timing for shard moves.
     pub fn with_timing(store: Arc<CatalogStore>, queries: Handle, timing: Timing) -> Gateway {
-        let cluster = store.cluster();
         let catalog = store.current();
         let outdated = catalog.outdated_indexes();
         let names: Vec<&str> = outdated
@@ -94,11 +96,38 @@ impl Gateway {
                 "indexes use functions whose behavior has changed and are ignored until REINDEX"
             );
         }
-        let activities = Arc::<Activities>::default();
-        let gateway = Gateway {
+        let gateway = Gateway::without_tasks(Moves::start(store.clone(), timing), store, queries);
+        tokio::spawn(sweep_periodically(Arc::downgrade(&gateway.store), gateway.next_txn()));
+        tokio::spawn(Copies::refresh_periodically(Arc::downgrade(&gateway.copies)));
+        gateway
+    }
+
+    /// Creates the gateway of the delegates on one shard.
+    pub(crate) fn of_delegate(
+        store: Arc<CatalogStore>,
+        shard: Arc<dyn ShardClient>,
+        queries: Handle,
+    ) -> Gateway {
+        Gateway {
+            copies: Arc::new(Copies::of_delegate(store.clone(), shard.id())),
+            statistics: StatisticsCache::of_shard(shard.clone()),
+            shards: Shards::new([shard]),
+            is_delegate: true,
+            ..Gateway::without_tasks(
+                Moves::passive(store.clone(), Timing::default()),
+                store,
+                queries,
+            )
+        }
+    }
+
+    fn without_tasks(moves: Arc<Moves>, store: Arc<CatalogStore>, queries: Handle) -> Gateway {
+        let (cluster, activities) = (store.cluster(), Arc::<Activities>::default());
+        Gateway {
+            is_delegate: false,
             directories: Directories::default(),
             monitoring: Arc::new(Monitoring::new(store.clone(), activities.clone())),
-            moves: Moves::start(store.clone(), timing),
+            moves,
             copies: Arc::new(Copies::new(store.clone())),
             advisory: store.advisory().clone(),
             shards: cluster.shards.clone(),
@@ -117,9 +146,7 @@ impl Gateway {
             recovery: std::sync::Once::new(),
             catalog_txn: Mutex::default(),
             started_micros: now_micros(),
-        };
-        tokio::spawn(sweep_periodically(Arc::downgrade(&gateway.store), gateway.next_txn()));
-        gateway
+        }
     }
 
     /// Starts the tasks that finish the work of failed gateways, unless they run.

@@ -122,6 +122,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("cortex.language", "auto", Kind::Enum(&["auto", "sql", "cortexql"]), "Sets the statement language; auto detects it from the first words of each statement."),
     setting("cortex.max_lag", "0", TIMEOUT, "Sets the maximum lag of a replica that serves reads; 0 disables the limit."),
     setting("cortex.multi_shard_reads", "allow", Kind::Enum(&["allow", "strict"]), "Sets whether a statement may read several shards."),
+    setting("cortex.delegation", "on", Kind::Bool, "Sets whether a statement on one shard may run in the process of that shard."),
     setting("cortex.multi_shard_writes", "best_effort", Kind::Enum(&["best_effort", "strict", "unordered"]), "Sets whether a transaction may write on several shards."),
     setting("cortex.partial_reads", "refuse", Kind::Enum(&["refuse", "allow"]), "Sets whether a multi-shard SELECT may skip unreachable shards."),
     setting("cortex.row_executor", "auto", Kind::Enum(&["auto", "always", "off"]), "Sets which statements run on the row executor instead of DataFusion."),

@@ -4,6 +4,7 @@
 //! report. The code that a setting affects reads it by name or through a typed accessor.
 
 mod definitions;
+mod delegated;
 mod modes;
 mod roles;
 

@@ -129,7 +129,7 @@ impl Session {
         if !transaction.checks.is_empty() {
             return Err(PgError::internal("a commit before the checks on other shards"));
         }
-        if transaction.needs_order() && self.gateway.shards.data().len() > 1 {
+        if transaction.needs_order() && self.gateway.store.data_shards().len() > 1 {
             transaction.choose_order(self.settings.allows_any_commit_order())?;
         }
         if transaction.relied_on.is_empty() {
@@ -165,9 +165,25 @@ impl Session {
         notifications.prepare(self, transaction, has_ddl).await
     }
 
-    /// Closes the snapshots of a transaction that has ended. Shards keep old versions for them.
+    /// Closes the snapshots of a transaction that has ended, for which shards keep old versions, and
+    /// drops the sequence values of its undone attempts.
     fn forget_snapshots(&mut self) {
         (self.readers, self.observed) = (None, None);
+        if !self.gateway.is_delegate {
+            self.functions.effects.settle(false);
+        }
+    }
+
+    /// Runs deferred triggers and checks ahead of `commit`.
+    pub(crate) async fn finish_deferred(&mut self) -> Result<(), PgError> {
+        match self
+            .transaction
+            .as_ref()
+            .is_none_or(|it| it.put_off.is_empty() && it.triggers.is_empty())
+        {
+            true => Ok(()),
+            false => Box::pin(self.finish_statements(&[])).await,
+        }
     }
 
     /// Runs the work that statements deferred to the end of the transaction.
@@ -207,7 +223,10 @@ impl Session {
         let limit = self.settings.statement_timeout();
         let committed = match &mut ddl {
             Some(ddl) => Box::pin(transaction.commit_with(&self.gateway, limit, ddl)).await,
-            None => transaction.commit(&self.gateway, limit, None).await,
+            None => {
+                let committed = transaction.commit(&self.gateway, limit, None);
+                futures::future::join(committed, self.advisory().end_reads()).await.0
+            }
         };
         // Record this for any outcome: a reader of a copy must see the changes if they committed.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
@@ -223,6 +242,16 @@ impl Session {
             (committed, None) => committed,
         };
         self.gateway.store.locks().release(txn);
+        let has_committed =
+            result.as_ref().err().is_none_or(|it| it.code == SqlState::PARTIAL_COMMIT);
+        if has_committed
+            && !transaction.references().is_empty()
+            && !Box::pin(self.gateway.copies.publish(transaction.references())).await
+        {
+            let message = "a copy of the changed reference tables and the meta service are unreachable: \
+                 gateways that still reach both may briefly read the old rows";
+            self.notices.warning(SqlState::WARNING.0, message);
+        }
         result
     }
 

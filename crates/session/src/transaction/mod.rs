@@ -11,6 +11,8 @@ pub(crate) mod commit;
 
 pub(crate) mod constraints;
 
+pub(crate) mod delegated;
+
 mod participants;
 
 pub(crate) mod receipts;
@@ -39,7 +41,7 @@ use cortex_planner::catalog::Deferral;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, StorageId, TxnId,
     client::{OnConflict, ShardClient, WriteOp},
-    commits::{ParticipantRecord, RekeyedRow},
+    commits::{CommitNote, ParticipantRecord, RekeyedRow},
     isolation::Base,
 };
 use futures::future::join_all;
@@ -142,6 +144,10 @@ pub(crate) struct Transaction {
     pub cursor_moves: Vec<(u32, bytes::Bytes, Option<bytes::Bytes>)>,
     /// Set by `choose_order`.
     hub: Option<Hub>,
+    /// In a delegate, true if the gateway has also written or locked on other shards.
+    pub has_other_shards: bool,
+    /// In a delegate, the gateway's receipt for the commit.
+    pub note: Option<CommitNote>,
 }
 
 /// A savepoint. A rollback to it undoes the writes with its mark or a later one.
@@ -169,7 +175,7 @@ pub(crate) struct SavepointState {
 }
 
 /// The modes that SET CONSTRAINTS has set in a transaction.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ConstraintModes {
     /// The mode from SET CONSTRAINTS ALL. True means deferred.
     all: Option<bool>,
@@ -225,6 +231,8 @@ impl Transaction {
             saved_rows: Vec::new(),
             cursor_moves: Vec::new(),
             hub: None,
+            has_other_shards: false,
+            note: None,
         }
     }
 
@@ -287,7 +295,7 @@ impl Transaction {
     /// because no other session waits for them.
     pub fn touches_another(&self, shard: ShardId) -> bool {
         let is_other = |touched: &ShardId| *touched != shard && *touched != ShardId::TEMPORARY;
-        shard != ShardId::TEMPORARY && self.touched.iter().any(is_other)
+        shard != ShardId::TEMPORARY && (self.has_other_shards || self.touched.iter().any(is_other))
     }
 
     /// Registers a shard. Called before the first write or lock on it.
@@ -631,9 +639,10 @@ impl Transaction {
         has_ddl: bool,
     ) -> Result<(), ShardError> {
         let record = record.filter(|it| it.participants.iter().any(|it| it.0 == client.id()));
-        match self.depends_on(client.id(), has_ddl) {
-            true => receipts::commit(gateway, client, self.id, record.cloned()).await,
-            false => client.commit(self.id).await.map(drop),
+        match (self.depends_on(client.id(), has_ddl), &self.note) {
+            (true, Some(note)) => client.commit_noted(self.id, note.clone()).await.map(drop),
+            (true, None) => receipts::commit(gateway, client, self.id, record.cloned()).await,
+            (false, _) => client.commit(self.id).await.map(drop),
         }
     }
 

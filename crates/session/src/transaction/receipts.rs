@@ -121,7 +121,7 @@ pub(super) async fn commit(
     let held = HeldReceipt::new(gateway, client);
     let committed = match held.as_ref().map(|it| it.receipt) {
         None if record.is_none() => client.commit(txn).await,
-        receipt => client.commit_noted(txn, CommitNote { receipt, record }).await,
+        receipt => client.commit_noted(txn, CommitNote { receipt, record, answer: None }).await,
     };
     let (&Err(ShardError::OutcomeUnknown { shard }), Some(held)) = (&committed, held) else {
         return committed.map(drop);

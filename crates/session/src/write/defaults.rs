@@ -4,15 +4,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_errors::PgError;
 use cortex_functions::{effects::Calls, scalar, session::EvalContext};
-use cortex_planner::catalog::Sequence;
-use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType,
-    client::{Row, SequenceValues},
-};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, client::Row};
 use cortex_system_catalog::session_info::SessionInfo;
 
 use super::request::WriteRun;
-use crate::{cross_shard::local_keys::localize, session::functions::SessionHandle};
+use crate::{
+    cross_shard::local_keys::localize,
+    session::{functions::SessionHandle, sequence_cache::sequence_of},
+};
 
 /// Maximum number of values reserved in one request. It fits the counter's integer type and covers
 /// any reasonable statement.
@@ -47,22 +46,19 @@ impl RowMaker {
                 break;
             }
         }
+        // The values of an undone attempt come first.
+        wanted.retain(|_, _| !functions.effects.has_spare());
         let mut reserved = BTreeMap::new();
         let catalog = functions.catalog();
         for (oid, count) in wanted {
-            // Leave a missing sequence, or one that must not pass its limit, to `nextval`, which
-            // reports the error.
+            // `nextval` reports a missing sequence.
             let Some(sequence) = catalog.sequences.get(&oid) else { continue };
-            // `nextval` blocks its thread, so it cannot wait long for a synchronous follower.
-            let least = if functions.standbys().is_some() { 1 } else { 2 };
-            if !(least..=RESERVE_MAX).contains(&count) || sequence.spec.cycle {
-                continue;
-            }
-            functions.check_sequence_privilege("nextval", oid)?;
-            functions.check_sequence_write("nextval", oid)?;
-            if let Ok(values) = reserve(functions, sequence, count).await {
-                let increment = sequence.spec.increment;
-                let left = values.count;
+            let count = count.min(RESERVE_MAX);
+            if sequence.cache > 1 {
+                functions.prefetch(sequence, count).await?;
+            } else if !sequence.spec.cycle {
+                let values = functions.reserve(sequence, count).await?;
+                let (increment, left) = (sequence.spec.increment, values.count);
                 reserved.insert(oid, Reserved { next: values.first, increment, left });
             }
         }
@@ -89,15 +85,7 @@ impl RowMaker {
         parameters: &[Datum],
         eval: &EvalContext,
     ) -> Result<Row, PgError> {
-        // Constants come first: one that does not fit its column must not use up a sequence value.
-        let is_constant = |expr: &ScalarExpr| {
-            matches!(expr, ScalarExpr::Cast { arg, .. }
-                if matches!(**arg, ScalarExpr::Literal { .. } | ScalarExpr::Parameter { .. }))
-        };
-        let mut row = vec![Datum::Null; exprs.len()];
-        for (value, expr) in row.iter_mut().zip(exprs).filter(|(_, expr)| is_constant(expr)) {
-            *value = scalar::evaluate(expr, source, parameters, eval)?;
-        }
+        let mut row = constants(exprs, parameters, eval)?;
         for (value, expr) in row.iter_mut().zip(exprs).filter(|(_, expr)| !is_constant(expr)) {
             *value = match self.next_value(expr) {
                 Some(value) => value,
@@ -125,40 +113,37 @@ impl RowMaker {
     }
 }
 
-async fn reserve(
+/// Evaluates a new row without a `RowMaker`. An error uses up no values of later columns.
+pub(crate) async fn single_row(
     functions: &SessionHandle,
-    sequence: &Sequence,
-    count: u32,
-) -> Result<SequenceValues, PgError> {
-    let shard = functions.gateway.shards.get(functions.sequence_shard(sequence))?;
-    let (cluster, standbys) = (functions.gateway.store.cluster(), functions.standbys());
-    // Like a synchronous commit, this waits until the statement is cancelled.
-    loop {
-        let values = cluster.sequence_values(&*shard, &sequence.spec, count, standbys.as_deref());
-        if let Some(values) = values.await? {
-            return Ok(values);
-        }
+    exprs: &[ScalarExpr],
+    source: &[Datum],
+    run: &WriteRun,
+) -> Result<Row, PgError> {
+    let mut row = constants(exprs, &run.parameters, &run.eval)?;
+    for (value, expr) in row.iter_mut().zip(exprs).filter(|(_, expr)| !is_constant(expr)) {
+        *value = functions.evaluate(expr, source, &run.parameters, &run.eval).await?;
     }
+    localize(&run.table, exprs.iter().enumerate(), &mut row, &run.eval)?;
+    Ok(row)
 }
 
-/// Returns the sequence that a default such as `nextval('t_id_seq'::regclass)` reads, looking
-/// through a cast to the column's type.
-fn sequence_of(expr: &ScalarExpr) -> Option<Oid> {
-    match expr {
-        ScalarExpr::Cast { arg, .. } => sequence_of(arg),
-        ScalarExpr::Call { function, args, .. } if function.starts_with("nextval(") => {
-            match &args[..] {
-                [ScalarExpr::Literal { value: Datum::Oid(oid), .. }] => Some(Oid(*oid)),
-                _ => None,
-            }
-        }
-        // Integer casts may be calls of their own, e.g. `int4(int8)`.
-        ScalarExpr::Call { args, function, .. } if function.starts_with("int") => match &args[..] {
-            [arg] => sequence_of(arg),
-            _ => None,
-        },
-        _ => None,
-    }
+fn is_constant(expr: &ScalarExpr) -> bool {
+    matches!(expr, ScalarExpr::Cast { arg, .. }
+        if matches!(**arg, ScalarExpr::Literal { .. } | ScalarExpr::Parameter { .. }))
+}
+
+/// Constants come first: one that does not fit its column must not use up a sequence value.
+fn constants(
+    exprs: &[ScalarExpr],
+    parameters: &[Datum],
+    eval: &EvalContext,
+) -> Result<Row, PgError> {
+    let value = |expr| match is_constant(expr) {
+        true => Ok(scalar::evaluate(expr, &[], parameters, eval)?),
+        false => Ok(Datum::Null),
+    };
+    exprs.iter().map(value).collect()
 }
 
 /// The integer type that the value is cast to.

@@ -16,7 +16,7 @@ use cortex_shard_api::{
 use futures::{StreamExt, future::BoxFuture, poll, stream::FuturesOrdered};
 
 use super::{
-    defaults::RowMaker,
+    defaults::{RowMaker, single_row},
     outgoing::Outgoing,
     request::{Attempt, Part, WriteRun, Written},
     source::source,
@@ -45,6 +45,10 @@ pub(super) async fn attempt_insert(
         sender.for_each_row = Some(bound.clone());
     }
     match &insert.source {
+        InsertSource::Values(exprs) if let [only] = &exprs[..] => {
+            let row = std::iter::once(single_row(&session.functions, only, &[], run).await);
+            push_rows(session, insert.policy_check.as_deref(), run, &mut sender, row).await?;
+        }
         InsertSource::Values(exprs) => {
             let mut maker =
                 RowMaker::new(&session.functions, exprs.iter().map(Vec::as_slice)).await?;

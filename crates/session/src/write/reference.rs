@@ -28,6 +28,10 @@ impl Scope<'_> {
         op: &WriteOp,
     ) -> Result<(), PgError> {
         if run.table.primary_copy().is_some() {
+            // The gateway's commit waits for the copies.
+            if self.gateway.is_delegate {
+                return Err(crate::delegation::elsewhere());
+            }
             if !self.gateway.supports(cross_shard::SINCE) {
                 keep_parents(run, shard, op)?;
             }

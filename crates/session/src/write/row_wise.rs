@@ -29,7 +29,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    defaults::RowMaker,
+    defaults::{RowMaker, single_row},
     key_set::KeySet,
     merge::checked_action,
     policy::check_rows,
@@ -450,14 +450,15 @@ impl Inserter<'_> {
         rows: Vec<(&[ScalarExpr], Row)>,
     ) -> Result<(), PgError> {
         // Other code may use the same sequence, so values are reserved only for whole batches.
-        let reserves = writer.is_batched && self.upsert.is_none();
+        let reserves = writer.is_batched && self.upsert.is_none() && rows.len() > 1;
         let batched: Vec<&[ScalarExpr]> = rows.iter().map(|it| it.0).filter(|_| reserves).collect();
         let mut maker = RowMaker::new(&session.functions, batched.into_iter()).await?;
         for (exprs, source) in rows {
             let run = &writer.run;
             let new = match exprs.iter().any(needs_session) {
                 true => evaluate_all(session, exprs, &source, &run.parameters, &run.eval).await?,
-                false => maker.new_row(exprs, &source, run)?,
+                false if reserves => maker.new_row(exprs, &source, run)?,
+                false => single_row(&session.functions, exprs, &source, run).await?,
             };
             let mut event = Event {
                 new: Some(new),

@@ -122,7 +122,7 @@ pub(crate) fn share_read_tables(
         let is_known = store.locks().is_held(transaction.id, *table);
         store.locks().try_lock(transaction.id, *table, lock) && !is_known
     });
-    if !fresh.is_empty() && store.cluster().has_other_gateways() {
+    if !fresh.is_empty() && !gateway.is_delegate && store.cluster().has_other_gateways() {
         advisory.share_tables_soon(fresh);
     }
 }

@@ -16,6 +16,7 @@ use cortex_shard_api::{
     commits::CommitNote,
     copies::{Changes, ChangesRequest},
     cross_shard::{ProbeRequest, Probed, RemoteChecks},
+    delegation::{DelegateAnswer, DelegateRequest},
     descriptor::Fence,
     moves::{ApplyMoving, MovingFrom, MovingRequest, MovingRows, RangeChecksum, TableRanges},
     notifications::Notification,
@@ -233,6 +234,31 @@ pub async fn write(
         shared.forget(txn);
     }
     Ok(outcome)
+}
+
+pub async fn delegate(
+    shared: &Arc<Shared>,
+    request: DelegateRequest,
+) -> Result<DelegateAnswer, ShardError> {
+    let DelegateRequest { context, is_open, query_memory, body } = request;
+    let build = |tables: &mut Tables<'_>| {
+        Ok(Call::Delegate {
+            context: shared.context(&context, tables.epoch)?,
+            is_open,
+            query_memory,
+            body,
+        })
+    };
+    let sent = context.until_canceled(shared.send(build)).await??;
+    let mut sent = sent.ok_or_else(|| shared.nobody_asked())?;
+    let answer: DelegateAnswer = match &context.cancel {
+        Some(cancel) => sent.outcome(cancel).await?,
+        None => sent.answer().await?,
+    };
+    if let Some(txn) = context.txn.filter(|_| !answer.is_open) {
+        shared.forget(txn);
+    }
+    Ok(answer)
 }
 
 pub async fn check_deferred(

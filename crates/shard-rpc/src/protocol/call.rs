@@ -189,6 +189,12 @@ pub(crate) enum Call {
         table: TableNumber,
         probe: Probe,
     },
+    Delegate {
+        context: RequestContext,
+        is_open: bool,
+        query_memory: u64,
+        body: Bytes,
+    },
 }
 
 /// The effect of a request on its transaction.
@@ -222,6 +228,7 @@ impl Call {
             | Call::CheckDeferredLocally { context, .. }
             | Call::Probe { context, .. }
             | Call::RunProgram { context, .. }
+            | Call::Delegate { context, .. }
             | Call::Notify { context, .. }
             | Call::Nearest { context, .. } => Some(context),
             Call::RollbackTo { .. }
@@ -256,6 +263,7 @@ impl Call {
         match self {
             Call::Commit(_) | Call::CommitNoted(..) | Call::MetaWrite { .. } => true,
             Call::Write { commit, .. } => *commit,
+            Call::Delegate { context, .. } => context.receipt.is_some(),
             Call::Fence { context, .. } => context.txn.is_none(),
             _ => false,
         }
@@ -271,7 +279,7 @@ impl Call {
 
     /// Returns true if the request evaluates expressions, whose cost no size predicts.
     pub fn evaluates(&self) -> bool {
-        matches!(self, Call::Write { .. } | Call::RunProgram { .. })
+        matches!(self, Call::Write { .. } | Call::RunProgram { .. } | Call::Delegate { .. })
     }
 
     /// Returns true if running the request on the connection's task would delay other requests too
@@ -295,7 +303,7 @@ impl Call {
             // Some searches take 50 microseconds, but that cannot be predicted.
             Call::Nearest { .. } => true,
             // A long program yields on its own.
-            Call::RunProgram { .. } => false,
+            Call::RunProgram { .. } | Call::Delegate { .. } => false,
             Call::OpenSnapshot { .. }
             | Call::LockTable { .. }
             | Call::RollbackTo { .. }

@@ -11,6 +11,7 @@ use cortex_shard_api::{
     },
     copies::ChangesRequest,
     cross_shard::ProbeRequest,
+    delegation::DelegateRequest,
     ids::{NodeId, Term},
     moves::{ApplyMoving, HoldRanges, MovingFrom, MovingRequest, TableRanges},
     notifications::QueuePosition,
@@ -158,6 +159,9 @@ pub(super) fn work(
         Call::Probe { context, waiter, table, probe } => {
             shard!(probe(it = ProbeRequest { context, waiter, table: tables.get(table)?, probe }))
         }
+        Call::Delegate { context, is_open, query_memory, body } => {
+            delegate(session, DelegateRequest { context, is_open, query_memory, body })
+        }
         Call::RollbackTo { txn, mark } => shard!(rollback_to(txn, mark)),
         Call::Validate(txn) => shard!(validate(txn)),
         Call::Commit(txn) => shard!(commit(txn)),
@@ -238,6 +242,20 @@ fn write(session: &Arc<Session>, request: WriteRequest) -> Result<Work, Defect> 
         }
         Ok(outcome)
     }))
+}
+
+fn delegate(session: &Arc<Session>, request: DelegateRequest) -> Work {
+    let (owner, txn) = (session.clone(), request.context.txn);
+    ask(session, move |shard| async move {
+        let answer = match owner.delegate() {
+            Some(delegate) => delegate.run(request).await?,
+            None => shard.delegate(request).await?,
+        };
+        if let Some(txn) = txn.filter(|_| !answer.is_open) {
+            owner.end_txn(txn);
+        }
+        Ok(answer)
+    })
 }
 
 fn meta_scan(session: &Session, prefix: Vec<u8>) -> Work {

@@ -19,7 +19,7 @@ use std::{
 };
 
 use arrow_flight::flight_service_server::FlightServiceServer;
-use cortex_shard_api::{ShardId, client::ShardClient, version::Versions};
+use cortex_shard_api::{ShardId, client::ShardClient, delegation::Delegates, version::Versions};
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use parking_lot::{Mutex, RwLock};
@@ -140,6 +140,7 @@ pub(crate) struct Shared {
     queries: Handle,
     /// Held by the rollbacks and commits that outlive their session.
     leftovers: watch::Sender<()>,
+    delegates: Arc<std::sync::OnceLock<Arc<dyn Delegates>>>,
 }
 
 impl Shared {
@@ -165,6 +166,12 @@ impl std::fmt::Debug for Shards {
 }
 
 impl Shards {
+    /// Lets all shards run delegated statements. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_delegates(&self, delegates: Arc<dyn Delegates>) {
+        let _ = self.0.delegates.set(delegates);
+    }
+
     /// Adds a shard. It replaces a shard with the same ID, whose connections are closed.
     pub fn add(&self, shard: Arc<dyn ShardClient>) {
         let id = shard.id();
@@ -209,6 +216,7 @@ impl Server {
             background: Handle::current(),
             queries: Handle::current(),
             leftovers: watch::Sender::new(()),
+            delegates: Arc::default(),
         };
         Ok(Server { listener, address, config, shared: Arc::new(shared), services: HashMap::new() })
     }

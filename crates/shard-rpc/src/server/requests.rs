@@ -59,15 +59,17 @@ pub(super) fn start(
         false => CancelledBy::Dropping,
     };
     let mut cancel = None;
-    if let Call::Write { context, commit: true, .. } = &mut call {
+    let commits = call.commits();
+    if commits && let Call::Write { context, .. } | Call::Delegate { context, .. } = &mut call {
         let token = CancellationToken::new();
         context.cancel = Some(token.clone());
         cancelled_by = CancelledBy::Token(token.clone());
         cancel = Some(token);
     }
-    let (commits, has_own_task) = (call.commits(), call.is_long() || call.evaluates());
+    let has_own_task = call.is_long() || call.evaluates();
     let budget = match &call {
-        Call::Execute { query_memory: Some(bytes), .. } => {
+        Call::Execute { query_memory: Some(bytes), .. }
+        | Call::Delegate { query_memory: bytes, .. } => {
             usize::try_from(*bytes).unwrap_or(usize::MAX)
         }
         _ => Monitor::DEFAULT_BUDGET,

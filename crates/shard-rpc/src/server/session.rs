@@ -13,7 +13,7 @@ use std::{
     collections::{HashMap, HashSet},
     future::Future,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -23,6 +23,7 @@ use cortex_limits::{Interrupt, Monitor};
 use cortex_shard_api::{
     ShardError, SnapshotId, TxnId,
     client::{BatchStream, ShardClient},
+    delegation::{Delegate, Delegates},
     report::FragmentReport,
 };
 use futures::{FutureExt, Stream, future::BoxFuture, task::noop_waker};
@@ -86,6 +87,8 @@ pub(crate) struct Session {
     /// The connection's own thread, for all other work.
     lane: Handle,
     leftovers: watch::Sender<()>,
+    delegates: Arc<OnceLock<Arc<dyn Delegates>>>,
+    delegate: OnceLock<Arc<dyn Delegate>>,
 }
 
 #[derive(Default)]
@@ -166,6 +169,12 @@ impl Session {
         if let Some(waker) = waker {
             waker.wake();
         }
+    }
+
+    /// Returns the runner of delegated statements, if the process has one.
+    pub fn delegate(&self) -> Option<&Arc<dyn Delegate>> {
+        let delegates = self.delegates.get()?;
+        Some(self.delegate.get_or_init(|| delegates.clone().open(self.shard.clone())))
     }
 
     /// The turn of a transaction that begins here.
@@ -411,6 +420,8 @@ pub(super) fn accept(shared: &Shared, hello: &[u8]) -> Result<Arc<Session>, Refu
         lane: Handle::current(),
         queries: shared.queries.clone(),
         leftovers: shared.leftovers.clone(),
+        delegates: shared.delegates.clone(),
+        delegate: OnceLock::new(),
     });
     sessions.insert(id, Arc::downgrade(&session));
     Ok(session)

@@ -40,6 +40,8 @@ mod waiting;
 
 pub mod advisory;
 
+#[doc(hidden)]
+pub use sequences::reserve_values;
 pub use waiting::wait_for;
 
 type Result<T> = std::result::Result<T, ValueError>;
@@ -336,10 +338,12 @@ fn ask<T: Send + 'static>(
     limit: Duration,
     answer: impl Future<Output = std::result::Result<T, ShardError>> + Send + 'static,
 ) -> std::result::Result<T, ShardError> {
-    wait_for(answer, Some(limit), &Stop::default()).unwrap_or_else(|| {
-        let reason = format!("it did not answer within {} s", limit.as_secs());
-        Err(ShardError::Unavailable { shard, reason })
-    })
+    wait_for(answer, Some(limit), &Stop::default()).unwrap_or_else(|| Err(silent(shard, limit)))
+}
+
+fn silent(shard: ShardId, limit: Duration) -> ShardError {
+    let reason = format!("it did not answer within {} s", limit.as_secs());
+    ShardError::Unavailable { shard, reason }
 }
 
 /// Converts a shard error to a function error.

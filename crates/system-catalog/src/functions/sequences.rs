@@ -5,18 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cortex_cluster::{catalog::CatalogStore, standby_names::Standbys};
 use cortex_errors::{PgError, client::LOST_QUORUM_HINT};
 use cortex_planner::catalog::Sequence;
 use cortex_shard_api::{
-    Datum, ShardError, ShardId, SqlType, ValueError, ValueErrorKind,
-    client::{SequenceSpec, SequenceState, ShardClient},
+    Datum, Oid, ShardError, ShardId, SqlType, ValueError, ValueErrorKind,
+    client::{SequenceSpec, SequenceState, SequenceValues, ShardClient},
     value::ArrayValue,
 };
 
-use super::{Call, Result, ask, shard_error};
+use super::{Call, Result, ask, shard_error, silent};
 
-/// Wait limit for a sequence's shard. It normally answers in milliseconds, and the wait blocks a
-/// thread.
+/// Wait limit for a sequence's shard. It normally answers in milliseconds.
 const SEQUENCE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Pause while a moved sequence has left its old shard but the catalog does not name the new one
@@ -55,58 +55,24 @@ impl Call<'_> {
         let began = Instant::now();
         let mut home = sequence.home;
         loop {
-            let shard = self.session.store().shard(home).map_err(|error| {
-                ValueError::new(ValueErrorKind::ShardUnavailable, error.message.clone())
-            })?;
-            match ask(home, SEQUENCE_WAIT_MAX, call(shard, sequence.spec.clone())) {
-                Err(ShardError::StaleEpoch { .. } | ShardError::NotLeader { .. })
-                    if began.elapsed() < SEQUENCE_WAIT_MAX =>
-                {
-                    home = self.home_now(sequence)?;
-                }
-                Err(ShardError::Unavailable { .. })
-                    if began.elapsed() < SEQUENCE_WAIT_MAX
-                        && self.session.store().cluster().elects(home)
-                        && self.session.store().cluster().missing_voters(home).is_none() =>
-                {
-                    home = self.home_now(sequence)?;
-                }
-                Err(error @ ShardError::Unavailable { .. }) => {
-                    let lost = self.session.store().cluster().lost_quorum(home);
-                    return Err(match lost {
-                        Some(lost) => ValueError::new(ValueErrorKind::ShardUnavailable, lost)
-                            .with_hint(LOST_QUORUM_HINT),
-                        None => failed(sequence, error),
-                    });
-                }
-                answer => return answer.map_err(|error| failed(sequence, error)),
+            let store = self.session.store();
+            let asked = call(client(store, home)?, sequence.spec.clone());
+            match ask(home, SEQUENCE_WAIT_MAX, asked) {
+                Ok(answer) => return Ok(answer),
+                Err(error) => check_retry(store, (sequence, home), error, began)?,
             }
+            let found = home_now(store.clone(), sequence.oid, sequence.home);
+            home = ask(ShardId::META, SEQUENCE_WAIT_MAX, found).map_err(shard_error)?;
         }
-    }
-
-    /// Returns the current shard of a moved sequence after a pause, because the move may not be
-    /// published yet.
-    fn home_now(&self, sequence: &Sequence) -> Result<ShardId> {
-        let store = self.session.store().clone();
-        let refreshed = async move {
-            let before = store.version();
-            store.changed(before, MOVE_PAUSE).await;
-            let unavailable = |error: PgError| ShardError::Unavailable {
-                shard: ShardId::META,
-                reason: error.message.clone(),
-            };
-            store.refresh_if_reachable().await.map_err(unavailable)
-        };
-        let catalog = ask(ShardId::META, SEQUENCE_WAIT_MAX, refreshed).map_err(shard_error)?;
-        Ok(catalog.sequences.get(&sequence.oid).map_or(sequence.home, |found| found.home))
     }
 
     pub(super) fn nextval(&self) -> Result<Datum> {
         let sequence = self.sequence()?;
+        let count = sequence.cache.max(1).try_into().unwrap_or(u32::MAX);
         let values = self.ask(&sequence, |shard, spec| {
             let (cluster, standbys) =
                 (self.session.store().cluster().clone(), self.session.standbys());
-            async move { cluster.sequence_values(&*shard, &spec, 1, standbys.as_deref()).await }
+            async move { cluster.sequence_values(&*shard, &spec, count, standbys.as_deref()).await }
         })?;
         let Some(values) = values else {
             let message = format!(
@@ -116,6 +82,10 @@ impl Call<'_> {
             return Err(ValueError::new(ValueErrorKind::ShardUnavailable, message)
                 .with_hint("Start the followers, or change synchronous_standby_names."));
         };
+        if values.count > 1 {
+            let (first, count) = (values.first + sequence.spec.increment, values.count - 1);
+            self.session.cache_values(&sequence, SequenceValues { first, count });
+        }
         self.session.remember_value(sequence.oid, values.first);
         Ok(Datum::Int8(values.first))
     }
@@ -193,6 +163,75 @@ impl Call<'_> {
         let called = state.filter(|state| state.is_called);
         Ok(called.map_or(Datum::Null, |state| Datum::Int8(state.last_value)))
     }
+}
+
+/// Returns between one and `count` values without blocking a thread. Like a synchronous commit, it
+/// waits for the followers until the statement is cancelled.
+pub async fn reserve_values(
+    store: &Arc<CatalogStore>,
+    sequence: &Sequence,
+    count: u32,
+    standbys: Option<Arc<Standbys>>,
+) -> Result<SequenceValues> {
+    let (mut began, mut home) = (Instant::now(), sequence.home);
+    loop {
+        let shard = client(store, home)?;
+        let asked =
+            store.cluster().sequence_values(&*shard, &sequence.spec, count, standbys.as_deref());
+        let answer = tokio::time::timeout(SEQUENCE_WAIT_MAX, asked).await;
+        match answer.unwrap_or_else(|_| Err(silent(home, SEQUENCE_WAIT_MAX))) {
+            Ok(Some(values)) => return Ok(values),
+            Ok(None) => began = Instant::now(),
+            Err(error) => {
+                check_retry(store, (sequence, home), error, began)?;
+                let found = home_now(store.clone(), sequence.oid, sequence.home);
+                home = found.await.map_err(shard_error)?;
+            }
+        }
+    }
+}
+
+fn client(store: &CatalogStore, home: ShardId) -> Result<Arc<dyn ShardClient>> {
+    let unavailable =
+        |it: PgError| ValueError::new(ValueErrorKind::ShardUnavailable, it.message.clone());
+    store.shard(home).map_err(unavailable)
+}
+
+/// Succeeds if the sequence has moved or its shard elects a leader, and time is left.
+fn check_retry(
+    store: &CatalogStore,
+    (sequence, home): (&Sequence, ShardId),
+    error: ShardError,
+    began: Instant,
+) -> Result<()> {
+    let (cluster, has_time) = (store.cluster(), began.elapsed() < SEQUENCE_WAIT_MAX);
+    match error {
+        ShardError::StaleEpoch { .. } | ShardError::NotLeader { .. } if has_time => Ok(()),
+        ShardError::Unavailable { .. }
+            if has_time && cluster.elects(home) && cluster.missing_voters(home).is_none() =>
+        {
+            Ok(())
+        }
+        ShardError::Unavailable { .. } if let Some(lost) = cluster.lost_quorum(home) => {
+            Err(ValueError::new(ValueErrorKind::ShardUnavailable, lost).with_hint(LOST_QUORUM_HINT))
+        }
+        error => Err(failed(sequence, error)),
+    }
+}
+
+/// Returns the current shard of a moved sequence after a pause, because the move may not be
+/// published yet.
+async fn home_now(
+    store: Arc<CatalogStore>,
+    sequence: Oid,
+    known: ShardId,
+) -> std::result::Result<ShardId, ShardError> {
+    store.changed(store.version(), MOVE_PAUSE).await;
+    let catalog = store.refresh_if_reachable().await.map_err(|error| ShardError::Unavailable {
+        shard: ShardId::META,
+        reason: error.message.clone(),
+    })?;
+    Ok(catalog.sequences.get(&sequence).map_or(known, |found| found.home))
 }
 
 /// Converts a shard error, using PostgreSQL's wording.

@@ -157,6 +157,13 @@ fn add_statements(out: &mut Samples, monitoring: &Monitoring) {
             count.total(),
         );
     }
+    for (outcome, count) in [("run", &totals.delegated), ("declined", &totals.declined)] {
+        out.add_count(
+            counter("cortexdb_delegated_statements_total", "Statements sent to a shard's process."),
+            &[("outcome", &outcome)],
+            count.total(),
+        );
+    }
     let mut errors = totals.errors.lock().clone();
     // An alert needs the zero to see the first error of these classes.
     for class in ["40", "53", "58", "CX", "XX"] {

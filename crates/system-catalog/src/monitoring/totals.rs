@@ -76,6 +76,9 @@ pub struct Totals {
     pub times: SharedHistogram,
     /// By SQLSTATE class.
     pub errors: Mutex<BTreeMap<&'static str, u64>>,
+    /// Statements that a shard's process has run, and those that it has declined.
+    pub delegated: Counter,
+    pub declined: Counter,
     databases: Mutex<BTreeMap<Oid, Arc<DatabaseTotals>>>,
 }
 

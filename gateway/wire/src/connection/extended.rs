@@ -3,7 +3,7 @@
 //! Responses are buffered and sent at Sync or Flush. A statement whose next message is Sync may
 //! autocommit. In a longer pipeline, the statements share the implicit transaction that Sync ends.
 
-use std::mem;
+use std::{mem, sync::Arc};
 
 use bytes::Bytes;
 use cortex_errors::{PgError, SqlState};
@@ -13,7 +13,7 @@ use cortex_session_api::{
     encode::EmptyMessage,
     message::{Bind, Execute, Parse, Target, invalid_bytes, read, utf8},
     names::{Portal, PortalState, Statement},
-    statement::{Execution, TransactionStatus},
+    statement::{Execution, Prepared, TransactionStatus},
 };
 use cortex_shard_api::{
     Datum, SqlType,
@@ -63,10 +63,22 @@ impl Connection {
         let statement = self.names.statement_to_run(&message.statement.read(encoding)?)?;
         let name = message.portal.read(encoding)?;
         self.names.check_new_portal(&name)?;
-        let prepared = statement.prepared.as_ref();
+        let state = PortalState::Bound(self.parameters(&message, statement.prepared.as_ref())?);
+        let portal = Portal::new(statement.prepared, statement.sql, message.result_formats, state);
+        self.names.open_portal(&name, portal)?;
+        encode::bare(&mut self.wire.out, EmptyMessage::BindComplete);
+        Ok(())
+    }
+
+    pub(super) fn parameters(
+        &self,
+        message: &Bind,
+        prepared: Option<&Arc<Prepared>>,
+    ) -> Result<Vec<Datum>, PgError> {
+        let encoding = self.wire.encoding();
         let types = prepared.map_or(&[][..], |prepared| prepared.parameters.as_slice());
         let columns = prepared.and_then(|p| p.columns.as_ref()).map(|columns| columns.len());
-        check_counts(&message, types.len(), columns, encoding)?;
+        check_counts(message, types.len(), columns, encoding)?;
         let settings = self.sql.value_settings();
         let mut parameters = Vec::with_capacity(types.len());
         for (index, (bytes, ty)) in message.parameters.iter().zip(types).enumerate() {
@@ -90,11 +102,7 @@ impl Connection {
                 Some(bytes) => decode_text(*ty, &read(bytes, encoding)?, &settings)?,
             });
         }
-        let state = PortalState::Bound(parameters);
-        let portal = Portal::new(statement.prepared, statement.sql, message.result_formats, state);
-        self.names.open_portal(&name, portal)?;
-        encode::bare(&mut self.wire.out, EmptyMessage::BindComplete);
-        Ok(())
+        Ok(parameters)
     }
 
     /// Parses an object given as an OID, or as a name that the catalog resolves.
@@ -166,10 +174,13 @@ impl Connection {
         let cursor = match mem::replace(&mut portal.state, PortalState::Done) {
             PortalState::Bound(parameters) => {
                 let autocommit = !self.implicit_open && self.wire.next_is_sync();
-                self.implicit_open |= !autocommit;
-                if rows_max > 0 {
-                    self.sql.limit_rows(rows_max);
+                match self.n_ahead.checked_sub(1) {
+                    Some(n_left) => self.n_ahead = n_left,
+                    None if rows_max > 0 => self.sql.limit_rows(rows_max),
+                    None if autocommit => {}
+                    None => self.run_ahead(prepared, &parameters).await?,
                 }
+                self.implicit_open |= !autocommit;
                 let work = self.sql.execute(prepared, parameters, autocommit);
                 let execution = self.guard.run(&mut self.wire, work).await;
                 let suspended = self.sql.take_suspended();
@@ -245,7 +256,7 @@ impl Connection {
     }
 
     pub(super) async fn sync(&mut self) -> Result<(), PgError> {
-        self.skips_to_sync = false;
+        (self.skips_to_sync, self.n_ahead, self.look_ahead) = (false, 0, Default::default());
         self.drop_portals_outside_transaction();
         if let Err(error) = self.end_implicit().await {
             if error.is_fatal() {

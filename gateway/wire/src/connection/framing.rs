@@ -212,6 +212,18 @@ impl Wire {
         self.inbound.starts_with(&[b'S', 0, 0, 0, 4])
     }
 
+    /// Returns the kind and the body of each complete message in the input buffer.
+    pub(crate) fn buffered(&self) -> impl Iterator<Item = (u8, &[u8])> {
+        let mut rest = &self.inbound[..];
+        std::iter::from_fn(move || {
+            let (&kind, after) = rest.split_first()?;
+            let length = usize::try_from(i32::from_be_bytes(*after.first_chunk()?)).ok()?;
+            let (message, next) = after.split_at_checked(length)?;
+            rest = next;
+            Some((kind, message.get(4..)?))
+        })
+    }
+
     /// Takes the next message from the input buffer. Returns `None` if it is incomplete.
     pub(crate) fn take_frame(&mut self, phase: Phase) -> Result<Option<Frame>, PgError> {
         let Some(&kind) = self.inbound.first() else { return Ok(None) };

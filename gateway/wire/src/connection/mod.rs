@@ -35,6 +35,7 @@ pub mod framing;
 
 mod log;
 
+mod pipeline;
 mod portal;
 
 pub(crate) mod registry;
@@ -70,6 +71,9 @@ struct Connection {
     skips_to_sync: bool,
     /// A statement ran since the last Sync and left the implicit transaction open.
     implicit_open: bool,
+    /// The number of coming Execute messages whose statements have already run.
+    n_ahead: usize,
+    look_ahead: pipeline::LookAhead,
     /// An error waits in the buffer; the client may want to read it before it sends Sync.
     flushes_when_idle: bool,
     log: SessionLog,
@@ -179,6 +183,8 @@ async fn serve(
         sql,
         skips_to_sync: false,
         implicit_open: false,
+        n_ahead: 0,
+        look_ahead: Default::default(),
         flushes_when_idle: false,
         log,
         is_ready: true,

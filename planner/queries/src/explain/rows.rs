@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 pub use cortex_row_executor::StepCounts;
+use cortex_row_executor::operators::Operator;
 use cortex_shard_api::{ShardId, client::Access, descriptor::Placement};
 
 use super::{Actual, Explain, Node, costs::NodeEstimate};
@@ -98,11 +99,32 @@ impl Tree<'_> {
             top.known.rows = Some(block.estimate.result.rows.max(1.0));
             self.add_subqueries(&mut top, block.limit.iter().chain(&block.offset));
         }
-        if let Outputs::Computed(outputs) = &block.outputs {
-            self.add_subqueries(&mut top, outputs);
-        }
+        top = self.outputs(top, &block.outputs);
         top.known.width = Some(block.estimate.result.width);
         top
+    }
+
+    fn outputs(&mut self, mut top: Node, outputs: &Outputs) -> Node {
+        let combined = match outputs {
+            Outputs::Saved(_) => return top,
+            Outputs::Computed(outputs) => {
+                self.add_subqueries(&mut top, outputs);
+                return top;
+            }
+            Outputs::Combined(combined) => combined,
+        };
+        let (name, node_type) = match combined.operator {
+            Operator::Append => ("Union", "Append"),
+            Operator::Match { keeps_matches: true, .. } => ("Intersect", "SetOp"),
+            Operator::Match { .. } => ("Except", "SetOp"),
+            Operator::FirstOfEach(_) => ("DistinctOn", "Unique"),
+            Operator::Windows(_) => ("Window", "WindowAgg"),
+            Operator::Recursion { .. } => ("RecursiveUnion", "Recursive Union"),
+            Operator::LastRows(_) => return node("WorkTable", "WorkTable Scan", Vec::new()),
+        };
+        let mut inputs = vec![self.outputs(top, &combined.outputs)];
+        inputs.extend(combined.other.as_ref().map(|it| self.block(it)));
+        node(name, node_type, inputs)
     }
 
     fn step(&mut self, step: &Step) -> Node {

@@ -143,9 +143,8 @@ impl Clauses {
     }
 
     /// Adds the other clauses to the shape of FROM.
-    fn shape(&mut self, mut shape: Shape) -> Option<Shape> {
-        let has_sets = self.groups.as_ref().is_some_and(|groups| groups.sets.len() > 1);
-        if has_sets || matches!(self.distinct, StageDistinct::On(_)) {
+    fn shape(&mut self, mut shape: Shape, binder: &mut Binder<'_>) -> Option<Shape> {
+        if self.groups.as_ref().is_some_and(|groups| groups.sets.len() > 1) {
             return None;
         }
         shape.groups = self.is_grouped().then(Vec::new);
@@ -158,7 +157,13 @@ impl Clauses {
         shape.is_distinct = matches!(self.distinct, StageDistinct::All);
         let keys = self.order_by.iter().map(|key| compared_key(&self.items, key));
         shape.order_by = keys.collect::<Option<_>>()?;
-        shape.checked()
+        let targets =
+            if let StageDistinct::On(targets) = &self.distinct { &targets[..] } else { &[] };
+        let distinct_on = targets.iter().map(|target| match target {
+            SortTarget::Output(index) => self.items[*index].expr.clone(),
+            SortTarget::Expr(expr) => expr.clone(),
+        });
+        binder.shape_with_operators(shape.checked()?, distinct_on.collect())
     }
 }
 
@@ -174,7 +179,7 @@ impl Binder<'_> {
         // Bind all clauses before grouping, because any clause may make the query an aggregate.
         let mut clauses = self.bind_clauses(select, order_by, identity)?;
         let shape = self.shape_of_from(&select.from, &clauses.scope, None);
-        let shape = shape.and_then(|from| clauses.shape(from));
+        let shape = shape.and_then(|from| clauses.shape(from, self));
         // Then follow SQL's evaluation order. Each step replaces what it computed by columns, so
         // the next step sees aggregates, window functions and sets as plain values.
         let is_grouped = self.group(&mut clauses)?;

@@ -5,6 +5,8 @@
 //! joins in which NULL equals NULL. With ALL, the n-th duplicate of a row matches the n-th
 //! duplicate on the other side.
 
+use std::sync::Arc;
+
 use cortex_functions::lower as functions;
 use datafusion::{
     common::{Column, JoinType, NullEquality, TableReference},
@@ -16,15 +18,16 @@ use super::{
     Identity, PlanColumn, Relational, engine_error,
     finish::{check_groupable, row_number},
     project,
-    select::{Item, SortTarget, Stage, StageDistinct},
+    select::{Item, SortTarget, Stage, StageDistinct, StageSort},
 };
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Scope,
         collation::{Collated, contradictory, unclear},
-        typed::{Kind, TypedExpr},
+        typed::{Kind, SortKey, TypedExpr},
     },
+    rows::Shape,
 };
 
 impl Binder<'_> {
@@ -47,8 +50,10 @@ impl Binder<'_> {
         let mut stage = match body {
             SetExpr::Select(select) => return self.bind_select(select, order_by, identity),
             SetExpr::Query(query) => {
-                let relational = self.bind_subselect(query)?;
-                stage_of(relational, None)
+                let mut relational = self.bind_subselect(query)?;
+                let shape = relational.shape.take().filter(|_| identity == Identity::Without);
+                let shape = shape.and_then(|it| self.shape_around(Arc::unwrap_or_clone(it)));
+                Stage { shape, ..stage_of(relational, None) }
             }
             SetExpr::SetOperation { left, op, set_quantifier, right } => {
                 self.bind_set_operation(left, *op, *set_quantifier, right)?
@@ -63,6 +68,15 @@ impl Binder<'_> {
             }
         };
         stage.order_by = self.bind_order_by_outputs(order_by, &stage.items, body)?;
+        stage.shape = stage.shape.and_then(|shape| {
+            let key = |key: &StageSort| {
+                let SortTarget::Output(index) = key.target else { return None };
+                let expr = key.compared(shape.items.get(index)?.clone()).ok()?;
+                Some(SortKey { expr, ascending: key.ascending, nulls_first: key.nulls_first })
+            };
+            let order_by = stage.order_by.iter().map(key).collect::<Option<_>>()?;
+            Some(Shape { order_by, ..shape })
+        });
         Ok(stage)
     }
 
@@ -72,7 +86,7 @@ impl Binder<'_> {
         order_by: Option<&OrderBy>,
         items: &[Item],
         body: &SetExpr,
-    ) -> Result<Vec<super::select::StageSort>, PlanError> {
+    ) -> Result<Vec<StageSort>, PlanError> {
         let scope = Scope {
             visible: items
                 .iter()
@@ -102,7 +116,15 @@ impl Binder<'_> {
 
     pub(super) fn bind_body_finished(&mut self, body: &SetExpr) -> Result<Relational, PlanError> {
         let stage = self.bind_body(body, None, Identity::Without)?;
-        self.finish(stage, None, false)
+        self.finish_side(stage)
+    }
+
+    /// Finishes a side of a set operation, whose items may have been converted.
+    pub(super) fn finish_side(&mut self, mut stage: Stage) -> Result<Relational, PlanError> {
+        let shape = stage.shape.take();
+        let relational = self.finish(stage, None, false)?;
+        let shape = self.shape_of_side(shape, relational.columns.iter().map(|it| it.ty));
+        Ok(Relational { shape: shape.map(Arc::new), ..relational })
     }
 
     fn bind_table_body(&mut self, table: &sqlparser::ast::Table) -> Result<Stage, PlanError> {
@@ -181,8 +203,12 @@ impl Binder<'_> {
                 item.expr = expr;
             }
         }
-        let left = self.finish(left, None, false)?;
-        let right = self.finish(right, None, false)?;
+        let (mut left, mut right) = (self.finish_side(left)?, self.finish_side(right)?);
+        let sides = [&mut left, &mut right].map(|it| it.shape.take().map(Arc::unwrap_or_clone));
+        let shape = match sides {
+            [Some(left), Some(right)] => self.shape_of_set_operation((left, right), op, all),
+            _ => None,
+        };
         if !(all && op == SetOperator::Union) {
             for column in &left.columns {
                 check_groupable(&TypedExpr::new(
@@ -198,7 +224,7 @@ impl Binder<'_> {
         for (column, collated) in relational.columns.iter_mut().zip(collated) {
             column.collated = collated;
         }
-        Ok(stage_of(relational, Some("UNION/INTERSECT/EXCEPT")))
+        Ok(Stage { shape, ..stage_of(relational, Some("UNION/INTERSECT/EXCEPT")) })
     }
 
     pub(super) fn union(

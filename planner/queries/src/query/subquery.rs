@@ -206,7 +206,7 @@ impl Binder<'_> {
             kind: SubqueryKind::Array,
             plan: Arc::new(plan),
             outer: nested.outer,
-            shape: None,
+            shape: nested.relational.shape,
         };
         let ty = TypeMod { ty: array, typmod: ty.typmod };
         let value = TypedExpr::new(Kind::Subquery(Box::new(subquery)), ty);

@@ -161,7 +161,9 @@ impl Binder<'_> {
             .zip(scan.schema().columns())
             .map(|(column, plan)| PlanColumn { column: plan, source: (0, 0), ..column.clone() })
             .collect();
-        let own = Relational { plan: scan, columns, rows: None, constants: None, shape: None };
+        let id = self.next_instance();
+        let shape = Some(Arc::new(Self::shape_of_last_rows(id, columns.iter().map(|it| it.ty))));
+        let own = Relational { plan: scan, columns, rows: None, constants: None, shape };
         self.add_cte(name.to_owned(), own);
         let step = self.bind_step(name, recursion.step, &start.columns)?;
         let all = recursion.all;
@@ -174,6 +176,13 @@ impl Binder<'_> {
                 ));
             }
         }
+        let sides = [start.shape, step.shape].map(|it| it.map(Arc::unwrap_or_clone));
+        let shape = match sides {
+            [Some(start), Some(step)] => {
+                self.shape_of_recursion((start, step), id, all).map(Arc::new)
+            }
+            _ => None,
+        };
         let step_plan = under_names(step.plan, Some(&start.plan))?;
         let start_columns = start.columns;
         let plan = LogicalPlanBuilder::from(start.plan)
@@ -187,7 +196,7 @@ impl Binder<'_> {
             .zip(plan.schema().columns())
             .map(|(column, plan)| PlanColumn { column: plan, source: (0, 0), ..column })
             .collect();
-        Ok(Relational { plan, columns, rows: None, constants: None, shape: None })
+        Ok(Relational { plan, columns, rows: None, constants: None, shape })
     }
 
     /// Binds the recursive term, whose columns must fit into those of the non-recursive term.
@@ -246,7 +255,7 @@ impl Binder<'_> {
             }
             item.expr = pair.swap_remove(1);
         }
-        self.finish(step, None, false)
+        self.finish_side(step)
     }
 
     /// Finds a WITH query in scope by name.

@@ -1,7 +1,8 @@
 //! The aggregates of the row executor, expressed by the scalar operators of their types.
 
-use cortex_functions::registry::resolve_operator;
-use cortex_shard_api::{ScalarExpr, SqlType, TypeMod};
+use cortex_functions::registry::{resolve_function, resolve_operator};
+use cortex_row_executor::plan::{List, ListKind};
+use cortex_shard_api::{ScalarExpr, SqlType, TypeMod, version::is_spoken_by_all};
 
 use super::{Function, is_keyed};
 use crate::bind::typed::AggregateCall;
@@ -40,8 +41,41 @@ pub(super) fn function(call: &AggregateCall) -> Option<Function> {
 pub(super) fn argument(call: &AggregateCall, function: &Function, value: ScalarExpr) -> ScalarExpr {
     match function {
         Function::Sum { .. } => converted(value, call.call.returns),
-        Function::Count | Function::Least | Function::Greatest => value,
+        Function::Count | Function::Least | Function::Greatest | Function::List(_) => value,
     }
+}
+
+/// Returns the kind of an aggregate that lists its rows.
+pub(super) fn list_kind(call: &AggregateCall) -> Option<ListKind> {
+    let (name, _) = call.call.signature.split_once('(')?;
+    // Only DataFusion's values carry the fields of a record.
+    let is_plain =
+        |ty: SqlType| !matches!(ty.element().unwrap_or(ty), SqlType::Record | SqlType::Unknown);
+    let fits = call.args.iter().all(|it| is_plain(it.ty.ty)) && is_spoken_by_all(List::SINCE);
+    ListKind::of(name).filter(|_| fits)
+}
+
+/// Converts the argument of a list at a position, as `accumulate::prepare` does for DataFusion.
+pub(super) fn list_argument(
+    call: &AggregateCall,
+    position: usize,
+    value: ScalarExpr,
+) -> Option<ScalarExpr> {
+    let ty = *call.call.arg_types.get(position)?;
+    let converted = match call.call.returns {
+        SqlType::Json | SqlType::Jsonb if position + 1 < call.args.len() => {
+            // A cast of inet to text would add the prefix length.
+            let to = if ty == SqlType::Inet { SqlType::Name } else { SqlType::Text };
+            ScalarExpr::Cast { arg: Box::new(value), to: TypeMod::plain(to), explicit: true }
+        }
+        returns @ (SqlType::Json | SqlType::Jsonb) => {
+            let name = if returns == SqlType::Json { "to_json" } else { "to_jsonb" };
+            let function = resolve_function(name, &[ty]).ok()?.signature;
+            ScalarExpr::Call { function, args: vec![value], ty: TypeMod::plain(returns) }
+        }
+        _ => value,
+    };
+    (!call.distinct || is_keyed(converted.ty().ty)).then_some(converted)
 }
 
 /// Returns an operator of the type `left` over the two columns of a row.

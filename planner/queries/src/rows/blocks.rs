@@ -12,6 +12,7 @@ use cortex_functions::{
     registry::compared_with_any,
     scalar::{children, children_mut, columns_of, is_volatile, repeated::is_again, runs_in_shard},
 };
+use cortex_row_executor::operators::Combined;
 use cortex_shard_api::{ScalarExpr, key::KeyOrder};
 
 use super::{
@@ -101,6 +102,11 @@ fn can_travel(expr: &ScalarExpr) -> bool {
 
 /// True unless the outermost loop reads a whole table.
 fn is_selective(block: &Block) -> bool {
+    if let Outputs::Combined(combined) = &block.outputs
+        && combined.other.as_ref().is_some_and(|it| !is_selective(it))
+    {
+        return false;
+    }
     block.steps.first().is_none_or(|step| match &step.source {
         Source::Table(access) => access.extent != Extent::Whole,
         Source::Query { block, .. } => is_selective(block),
@@ -177,9 +183,19 @@ impl Planner {
         }
         let sort = if is_ordered { &[] } else { &select.order_by[..] };
         let sort = sort.iter().map(|(key, order)| (self.expr(key), *order)).collect();
-        let (saved, outputs, locks) = self.outputs(select);
+        let (saved, mut outputs, locks) = self.outputs(select);
+        let mut estimate = self.estimate_block(select, &steps, is_ordered);
+        if let Some((operator, other)) = select.then.clone() {
+            let other = other.map(|it| self.block(&it.select));
+            if let Some(added) = other.as_ref().map(|it| it.estimate.result) {
+                estimate.result.rows += added.rows;
+                estimate.result.work += added.work;
+                estimate.result.is_too_large |= added.is_too_large;
+            }
+            outputs = Outputs::Combined(Box::new(Combined { outputs, operator, other }));
+        }
         Block {
-            estimate: self.estimate_block(select, &steps, is_ordered),
+            estimate,
             filter,
             steps,
             grouping: select.groups.as_ref().map(|keys| self.grouping(select, keys)),
@@ -227,6 +243,7 @@ impl Planner {
             outputs: select.outputs.clone(),
             limit: select.limit.clone(),
             offset: select.offset.clone(),
+            then: select.then.clone(),
             ..Select::default()
         })
     }
@@ -432,9 +449,14 @@ impl Planner {
     fn grouping(&mut self, select: &Select, keys: &[ScalarExpr]) -> Grouping {
         let mut aggregates = Vec::new();
         for Aggregate { register, function, argument, filter, is_distinct } in &select.aggregates {
+            let mut function = function.clone();
+            if let Function::List(list) = &mut function {
+                let keys = list.order.iter_mut().map(|it| &mut it.0);
+                list.second.iter_mut().chain(keys).for_each(|it| self.extract_constants(it));
+            }
             aggregates.push(Aggregate {
                 register: *register,
-                function: function.clone(),
+                function,
                 argument: argument.as_ref().map(|argument| self.expr(argument)),
                 filter: filter.as_ref().map(|filter| self.expr(filter)),
                 is_distinct: *is_distinct,

@@ -19,6 +19,7 @@ mod aggregates;
 mod blocks;
 mod conditions;
 mod estimate;
+mod operators;
 mod resolve;
 pub(crate) mod shape;
 

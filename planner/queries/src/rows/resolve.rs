@@ -8,14 +8,22 @@ use std::{
 };
 
 use cortex_functions::{registry::Volatility, scalar::columns_of};
-use cortex_shard_api::{Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod, key::KeyOrder};
+use cortex_row_executor::{
+    operators::{Combined, Operator},
+    plan::{List, ListKind},
+};
+use cortex_shard_api::{
+    Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod, key::KeyOrder, version::is_spoken_by_all,
+};
 use datafusion::common::Column;
 
 use super::{
-    Aggregate, Lock, SubqueryResult, aggregates, is_keyed,
+    Aggregate, Function, Lock, SubqueryResult, aggregates, is_keyed,
     shape::{RELATIONS_MAX, Shape, ShapeSource, is_shallow},
 };
-use crate::bind::typed::{AggregateCall, ColumnRef, Kind, SubqueryExpr, SubqueryKind, TypedExpr};
+use crate::bind::typed::{
+    AggregateCall, ColumnRef, Kind, SortKey, SubqueryExpr, SubqueryKind, TypedExpr,
+};
 
 /// Nested queries at most; the executor recurses once for each.
 const NESTING_MAX: usize = 8;
@@ -38,6 +46,7 @@ pub(super) struct Select {
     pub offset: Option<ScalarExpr>,
     /// Here `Lock::key` is the register of the row key.
     pub locks: Vec<Lock>,
+    pub then: Option<(Operator, Option<Arc<Nested>>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -85,6 +94,7 @@ impl Subqueries {
         exprs.extend(select.order_by.iter().map(|(expr, _)| expr));
         exprs.extend(select.limit.iter().chain(&select.offset));
         exprs.extend(select.aggregates.iter().flat_map(|it| it.argument.iter().chain(&it.filter)));
+        exprs.extend(select.aggregates.iter().flat_map(|it| it.function.inputs()));
         for relation in &select.relations {
             exprs.extend(relation.outer_on.iter().flatten());
             if let Rows::Query(nested) = &relation.rows {
@@ -93,6 +103,15 @@ impl Subqueries {
         }
         free.extend(exprs.into_iter().flat_map(|expr| self.inputs(expr)));
         free.retain(|register| !select.fills(*register));
+        if let Some((operator, other)) = &select.then {
+            free.extend(other.iter().flat_map(|it| &it.free));
+            // A query that reads the last rows of a recursion must run again for each step.
+            match operator {
+                Operator::LastRows(register) => free.extend([register]),
+                Operator::Recursion { register, .. } => free.retain(|it| it != register),
+                _ => {}
+            }
+        }
         Arc::new(Nested { select, free })
     }
 }
@@ -144,6 +163,8 @@ struct Resolver {
     columns: HashMap<usize, Columns>,
     /// The aggregates of the query that is being resolved.
     aggregates: Vec<Aggregate<ScalarExpr>>,
+    /// The register of each enclosing recursion, by its ID.
+    recursions: HashMap<usize, usize>,
     allows_effects: bool,
     nesting: usize,
     n_nodes: usize,
@@ -173,10 +194,7 @@ impl Resolver {
             select.groups = Some(groups.iter().map(|it| self.key(it)).collect::<Option<_>>()?);
         }
         select.having = self.terms(&shape.having)?;
-        for key in &shape.order_by {
-            let order = KeyOrder { descending: !key.ascending, nulls_first: key.nulls_first };
-            select.order_by.push((self.key(&key.expr)?, order));
-        }
+        select.order_by = self.order(&shape.order_by)?;
         select.limit = self.optional(shape.limit.as_ref())?;
         select.offset = self.optional(shape.offset.as_ref())?;
         if shape.is_target {
@@ -190,7 +208,29 @@ impl Resolver {
         }
         self.allows_effects = false;
         select.aggregates = std::mem::replace(&mut self.aggregates, around);
+        if let Some((operator, other)) = &shape.then {
+            select.then = Some(self.operator(operator.clone(), other.as_deref())?);
+        }
         Some(select)
+    }
+
+    fn operator(
+        &mut self,
+        mut operator: Operator,
+        other: Option<&Shape>,
+    ) -> Option<(Operator, Option<Arc<Nested>>)> {
+        is_spoken_by_all(Combined::SINCE).then_some(())?;
+        match &mut operator {
+            Operator::Recursion { register, .. } => {
+                let id = std::mem::replace(register, self.allocate(1).start);
+                self.recursions.insert(id, *register);
+            }
+            Operator::LastRows(id) => *id = *self.recursions.get(id)?,
+            _ => {}
+        }
+        let Some(other) = other else { return Some((operator, None)) };
+        let other = self.nested(|this| this.select(other))?;
+        Some((operator, Some(self.resolved.subqueries.nest(other))))
     }
 
     /// Returns the row key in the register `key` and the version after it.
@@ -216,7 +256,7 @@ impl Resolver {
                 ShapeSource::Query(query) => {
                     let inner = self.nested(|this| this.select(query))?;
                     let rows = Rows::Query(self.resolved.subqueries.nest(inner));
-                    (self.allocate(query.items.len()), rows)
+                    (self.allocate(query.n_columns()), rows)
                 }
                 ShapeSource::Table(table) => {
                     let table = table.descriptor.clone();
@@ -333,13 +373,49 @@ impl Resolver {
     }
 
     fn aggregate(&mut self, call: &AggregateCall) -> Option<usize> {
-        let function = aggregates::function(call)?;
-        let argument = self.optional(call.args.first())?;
-        let argument = argument.map(|value| aggregates::argument(call, &function, value));
+        let (function, argument) = match aggregates::list_kind(call) {
+            Some(kind) => self.list(call, kind)?,
+            None => {
+                let function = aggregates::function(call)?;
+                let argument = self.optional(call.args.first())?;
+                let argument = argument.map(|value| aggregates::argument(call, &function, value));
+                (function, argument)
+            }
+        };
         let filter = self.optional(call.filter.as_ref())?;
         let (register, is_distinct) = (self.allocate(1).start, call.distinct);
         self.aggregates.push(Aggregate { register, function, argument, filter, is_distinct });
         Some(register)
+    }
+
+    /// Returns the function of a list, and its first argument.
+    fn list(
+        &mut self,
+        call: &AggregateCall,
+        kind: ListKind,
+    ) -> Option<(Function, Option<ScalarExpr>)> {
+        let mut args = Vec::new();
+        for (position, arg) in call.args.iter().enumerate() {
+            let typed = self.typed(arg)?;
+            let converted = aggregates::list_argument(call, position, typed.to_row_scalar()?)?;
+            self.resolved.expressions.push(converted.clone());
+            args.push(converted);
+        }
+        let (mut args, order) = (args.into_iter(), self.order(&call.order_by)?);
+        let (first, second, returns) = (args.next(), args.next(), call.call.returns);
+        let function = Function::List(Box::new(List { kind, returns, second, order }));
+        let mut registers = function.inputs().into_iter().flat_map(columns_of);
+        let has_subquery = registers.any(|it| self.resolved.subqueries.0.contains_key(&it));
+        drop(registers);
+        (!has_subquery).then_some((function, first))
+    }
+
+    fn order(&mut self, keys: &[SortKey]) -> Option<Vec<(ScalarExpr, KeyOrder)>> {
+        let resolved = keys.iter().map(|key| {
+            let order = KeyOrder { descending: !key.ascending, nulls_first: key.nulls_first };
+            Some((self.key(&key.expr)?, order))
+        });
+        resolved.collect()
     }
 
     fn subquery(&mut self, subquery: &SubqueryExpr) -> Option<Kind> {
@@ -376,7 +452,12 @@ impl Resolver {
                     all: *all,
                 })
             }
-            SubqueryKind::Array | SubqueryKind::Field(_) => None,
+            SubqueryKind::Array => {
+                let element = shape.items.first()?.ty.ty;
+                let is_flat = element.element().is_none() && element != SqlType::Record;
+                self.add_subquery(SubqueryResult::Array(element), Some(shape).filter(|_| is_flat)?)
+            }
+            SubqueryKind::Field(_) => None,
         }
     }
 
@@ -399,6 +480,7 @@ pub(super) fn one_row() -> ScalarExpr {
 /// True if a subquery of FROM only joins, filters and projects.
 fn can_merge(query: &Shape) -> bool {
     query.groups.is_none()
+        && query.then.is_none()
         && !query.is_distinct
         && query.order_by.is_empty()
         && query.limit.is_none()
@@ -420,8 +502,12 @@ fn with_item(mut expr: TypedExpr, item: &TypedExpr) -> TypedExpr {
 
 /// Returns a column that `TypedExpr::to_scalar` turns into a register.
 fn register(position: usize) -> Kind {
+    column_of(usize::MAX, position)
+}
+
+pub(super) fn column_of(instance: usize, position: usize) -> Kind {
     let column = ColumnRef {
-        instance: usize::MAX,
+        instance,
         position,
         relation: String::new(),
         name: String::new(),

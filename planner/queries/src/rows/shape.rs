@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
+use cortex_row_executor::operators::Operator;
 use cortex_shard_api::SqlType;
 use datafusion::common::JoinType;
 use sqlparser::ast::{JoinConstraint, JoinOperator, TableFactor, TableWithJoins};
@@ -39,6 +40,8 @@ pub struct Shape {
     pub(crate) offset: Option<TypedExpr>,
     /// True for UPDATE and DELETE: the row key and version of the first relation precede the items.
     pub(crate) is_target: bool,
+    /// An operator over the finished rows, with its other side. See `operators`.
+    pub(crate) then: Option<(Operator, Option<Arc<Shape>>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -58,6 +61,14 @@ pub(crate) enum ShapeSource {
 }
 
 impl Shape {
+    /// Returns the number of columns of its rows.
+    pub(super) fn n_columns(&self) -> usize {
+        match &self.then {
+            Some((Operator::Windows(windows), _)) => self.items.len() + windows.len(),
+            _ => self.items.len(),
+        }
+    }
+
     /// Returns the shape, unless an expression is nested too deeply.
     pub(crate) fn checked(self) -> Option<Shape> {
         let outer = self.from.iter().flat_map(|it| it.outer_on.iter().flatten());

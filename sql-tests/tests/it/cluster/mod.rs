@@ -7,6 +7,7 @@ mod backup_order;
 mod chaos;
 mod commit_index;
 mod damage;
+mod delegation;
 mod directories;
 mod drain;
 mod failover;

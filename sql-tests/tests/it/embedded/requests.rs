@@ -127,8 +127,9 @@ fn row_executor_sends_a_plan_to_remote_shards_in_one_request() -> Result<()> {
         ),
         ("SELECT min(parent), max(id) FROM h", 1, false),
         ("SELECT w FROM t JOIN u USING (id) WHERE t.id BETWEEN 1 AND 40", ALL, false),
-        // The rows of several shards have to be counted together.
-        ("SELECT count(w) FROM t JOIN u USING (id) WHERE t.id BETWEEN 1 AND 40", 0, true),
+        ("SELECT count(w) FROM t JOIN u USING (id) WHERE t.id BETWEEN 1 AND 40", ALL, false),
+        // The values of several shards have to be compared.
+        ("SELECT count(DISTINCT w) FROM t JOIN u USING (id) WHERE t.id BETWEEN 1 AND 40", 0, true),
         // The join is not co-located, so the shards decline.
         ("SELECT w FROM t JOIN u ON u.id = t.id + 50 WHERE t.id BETWEEN 1 AND 20", ALL, true),
         // Only the gateway knows the session's time zone.

@@ -7,7 +7,7 @@
 use std::{env, fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use cortex_sql_tests::{Client, CortexServer, postgres::Postgres};
+use cortex_sql_tests::{Client, ClusterServer, CortexServer, postgres::Postgres};
 
 use super::{
     session::{Outcome, Session, compare},
@@ -32,6 +32,7 @@ const EXPLAIN_INTERVAL: u64 = 8;
 enum Server {
     Embedded(Database),
     Process(CortexServer),
+    Cluster(Box<ClusterServer>),
 }
 
 impl Server {
@@ -46,6 +47,7 @@ impl Server {
         match self {
             Server::Embedded(database) => database.connect(),
             Server::Process(server) => server.connect(),
+            Server::Cluster(cluster) => cluster.connect(1),
         }
     }
 
@@ -53,7 +55,7 @@ impl Server {
     fn analytic_plans(&self) -> Option<u64> {
         match self {
             Server::Embedded(database) => Some(database.counters.analytic_plans()),
-            Server::Process(_) => None,
+            Server::Process(_) | Server::Cluster(_) => None,
         }
     }
 }
@@ -201,17 +203,29 @@ impl Round<'_> {
 #[test]
 fn generated_statements_return_the_same_rows_on_both_executors() -> Result<()> {
     let seed = number("CORTEX_TEST_SEED").unwrap_or(20_261_226);
-    check_rounds(seed, number("CORTEX_TEST_STATEMENTS").unwrap_or(STATEMENTS))
+    check_rounds(Server::start()?, seed, number("CORTEX_TEST_STATEMENTS").unwrap_or(STATEMENTS))
 }
 
 /// The tables of an odd seed are large enough for plans by cost.
 #[test]
 fn statistics_do_not_change_any_rows() -> Result<()> {
-    check_rounds(number("CORTEX_TEST_SEED").unwrap_or(20_261_226) | 1, STATEMENTS / 2)
+    check_rounds(
+        Server::start()?,
+        number("CORTEX_TEST_SEED").unwrap_or(20_261_226) | 1,
+        STATEMENTS / 2,
+    )
 }
 
-fn check_rounds(mut seed: u64, n_statements: u64) -> Result<()> {
-    let (server, postgres) = (Server::start()?, Postgres::find()?);
+/// Only shard processes run parts of plans and delegated statements.
+#[test]
+fn shard_processes_return_the_same_rows() -> Result<()> {
+    let cluster = Server::Cluster(Box::new(ClusterServer::start(4, 1)?));
+    let n_statements = number("CORTEX_TEST_STATEMENTS").unwrap_or(STATEMENTS / 2);
+    check_rounds(cluster, number("CORTEX_TEST_SEED").unwrap_or(20_261_228), n_statements)
+}
+
+fn check_rounds(server: Server, mut seed: u64, n_statements: u64) -> Result<()> {
+    let postgres = Postgres::find()?;
     let (mut total, mut differences) = (Counts::default(), Vec::new());
     while total.statements < n_statements {
         let mut round = Round {

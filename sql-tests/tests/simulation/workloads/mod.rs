@@ -3,6 +3,7 @@
 pub mod administration;
 mod advisory_locks;
 pub mod constraints;
+pub mod delegation;
 mod ledger;
 pub mod membership;
 pub mod migrations;
@@ -58,6 +59,7 @@ pub fn of(layout: Layout) -> Vec<Box<dyn Workload>> {
         Box::new(administration::Administration),
         Box::<advisory_locks::AdvisoryLocks>::default(),
         Box::new(constraints::Constraints),
+        Box::<delegation::Delegation>::default(),
         Box::new(membership::Membership),
         Box::<migrations::Migrations>::default(),
         Box::<moves::Moves>::default(),

@@ -53,6 +53,8 @@ pub(super) struct Network {
     blocked: BTreeMap<(usize, usize), Duration>,
     /// Until when the Raft connections of a data shard are blocked at a process.
     blocked_raft: BTreeMap<(ShardId, usize), Duration>,
+    /// If set, packets have no random delays. Those from or to these processes take this long.
+    latency: Option<(Vec<usize>, Duration)>,
 }
 
 struct Socket {
@@ -108,6 +110,12 @@ fn raft_handshake(bytes: &[u8]) -> Option<ShardId> {
     Some(ShardId(found[0].into()))
 }
 
+/// Gives all packets from or to some processes one delay, and the others none.
+pub fn set_latency(processes: &[&Process], time: Duration) {
+    let indexes = processes.iter().map(|it| it.index).collect();
+    with_network(|network| network.latency = Some((indexes, time)));
+}
+
 /// Opens all paths.
 pub fn heal() {
     with_network(|network| {
@@ -145,7 +153,7 @@ impl Socket {
 
 impl Network {
     fn send(&mut self, id: usize, packet: Packet) {
-        let now = clock::now();
+        let ends = [id, id ^ 1].map(|it| self.sockets[it].process.index);
         let socket = &mut self.sockets[id];
         socket.n_sent += 1;
         if let Packet::Data(bytes) = &packet
@@ -153,9 +161,12 @@ impl Network {
         {
             socket.raft_shard = socket.raft_shard.or_else(|| raft_handshake(bytes));
         }
-        let is_delayed = random::one_in(DELAYED_ONE_IN);
-        let due = if is_delayed { now + random::millis(DELAY) } else { now };
-        socket.outgoing.push_back((due, packet));
+        let delay = match &self.latency {
+            Some((slow, time)) if ends.iter().any(|it| slow.contains(it)) => *time,
+            None if random::one_in(DELAYED_ONE_IN) => random::millis(DELAY),
+            _ => Duration::ZERO,
+        };
+        socket.outgoing.push_back((clock::now() + delay, packet));
         if !self.sending.contains(&id) {
             self.sending.push(id);
         }

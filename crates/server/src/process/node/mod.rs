@@ -114,7 +114,7 @@ impl Node {
         formation.cluster.get_or_init(|| id);
 
         let (leader_slot, known) = (LeaderSlot::default(), formation.clone());
-        let server = server.with_cluster(id.to_string()).with_queries(queries);
+        let server = server.with_cluster(id.to_string()).with_queries(queries.clone());
         let locks = LockHandover::new(id, client_config(config.tls.as_ref()));
         let server =
             add_services(server, config, id, &address, move || known.members.get().cloned())
@@ -162,7 +162,7 @@ impl Node {
         for shard in open {
             host.lead_if_alone(&shard).await?;
         }
-        member.serve(&host);
+        member.serve(&host, queries);
         formation.registered.get_or_init(|| (cluster.clone(), host.node));
         open_port::record(config, listen, &directory)?;
         say(format_args!("node {name} (ID {}) of cluster {id} on {address}", host.node));

@@ -1,6 +1,7 @@
 //! Generates indexed tables with skewed data, and statements that can use their indexes.
 
 mod literals;
+mod operators;
 mod pages;
 mod transactions;
 mod writes;
@@ -356,14 +357,15 @@ impl Generator {
         {
             return Statement { template: self.redraw(&last.template), ..last };
         }
-        let (kind, template) = match self.random.random_range(0..28) {
+        let (kind, template) = match self.random.random_range(0..34) {
             0..5 => (Kind::Write, self.write()),
             5..9 => (Kind::OrderedQuery, self.ordered()),
             9..15 => (Kind::OrderedQuery, self.page()),
             15..19 => (Kind::Query, self.of_one_table()),
             19..23 => (Kind::Query, self.join()),
             23 => (Kind::Query, self.lateral_page()),
-            _ => (Kind::Query, self.with_subquery()),
+            24..28 => (Kind::Query, self.with_subquery()),
+            _ => (Kind::Query, self.with_operator()),
         };
         let parameter_variant = self.one_in(3).then(|| self.random.random_range(0..12));
         let statement =

@@ -1,0 +1,389 @@
+//! The gateway's side of delegation: lends its transaction, and takes over the results.
+
+use std::{
+    borrow::Cow,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+    time::Instant,
+};
+
+use cortex_errors::PgError;
+use cortex_session_api::{
+    parse::IsolationLevel,
+    statement::{Execution, Prepared, RowSource, RowsTag},
+};
+use cortex_shard_api::{
+    Datum, ShardError, ShardId, TableMode,
+    client::{RequestContext, ShardClient, TableLock, WriteOutcome},
+    delegation::{self, DelegateAnswer, DelegateRequest},
+};
+
+use super::{
+    Search,
+    effects::SequenceValues,
+    message::{self, Answer, Done, Error, Request, SessionSettings, Statement, Tag},
+    route::{Target, calls_routines, can_travel, takes_several_requests, target},
+};
+use crate::{
+    command::Checkpoint,
+    plans::{plan::PreparedPlan, prepare::refreshed},
+    routines,
+    session::Session,
+    transaction::{Block, receipts::HeldReceipt},
+};
+
+/// Statements whose refusals a session remembers.
+const DECLINED_MAX: usize = 256;
+
+/// A statement with its parameters.
+type Call<'a> = (&'a Arc<Prepared>, &'a [Datum]);
+
+/// The result of a delegated statement.
+pub(super) struct Sent {
+    result: Result<Done, PgError>,
+    notices: Vec<Error>,
+}
+
+impl Sent {
+    fn deliver(self, session: &mut Session, prepared: &Prepared) -> Result<Execution, PgError> {
+        session.notices.extend(self.notices.into_iter().map(Error::into_notice));
+        execution(prepared, self.result?)
+    }
+}
+
+/// Returns the settings to send, unless the session's state rules delegation out.
+fn usable_settings(session: &mut Session) -> Option<Arc<SessionSettings>> {
+    let gateway = &session.gateway;
+    let is_usable = gateway.store.cluster().has_shard_processes()
+        && session.settings.modes().isolation == IsolationLevel::ReadCommitted
+        && !session.settings.modes().deferrable
+        && session.ddl.is_none()
+        && session.temporary.is_empty()
+        && !session.routines.is_running()
+        && session.routines.suspension.n_rows.is_none()
+        && session.transaction.as_ref().is_none_or(|it| it.references().is_empty() && !it.failed)
+        && gateway.supports(delegation::SINCE)
+        // A delegate's statements would overtake a schema change that waits here.
+        && !gateway.store.locks().has_waiters();
+    if !is_usable {
+        return None;
+    }
+    let version = session.settings.version_of_all();
+    let cached = &mut session.delegation.settings;
+    if cached.as_ref().is_none_or(|it| it.0 != version) {
+        *cached = Some((version, session.settings.for_delegate().map(Arc::new)));
+    }
+    cached.as_ref()?.1.clone()
+}
+
+fn text_hash(plan: &PreparedPlan) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(&plan.bound_sql)
+}
+
+/// False while the session avoids a statement that was declined.
+fn is_due(session: &Session, plan: &PreparedPlan) -> bool {
+    let declined = &session.delegation.declined;
+    declined.is_empty() || declined.get(&text_hash(plan)).is_none_or(|it| it.is_due())
+}
+
+fn record(session: &mut Session, plan: &PreparedPlan, is_declined: bool) {
+    let declined = &mut session.delegation.declined;
+    if declined.len() >= DECLINED_MAX {
+        declined.clear();
+    }
+    if is_declined {
+        declined.entry(text_hash(plan)).or_default().record(true);
+    } else if !declined.is_empty() {
+        declined.remove(&text_hash(plan));
+    }
+}
+
+/// Runs a client's statement, in the process of its shard if that saves round trips.
+pub(crate) async fn run_or_delegate(
+    session: &mut Session,
+    (prepared, plan): (&Arc<Prepared>, &PreparedPlan),
+    parameters: Arc<[Datum]>,
+    autocommit: bool,
+) -> Result<Execution, PgError> {
+    let settings = takes_several_requests(plan).then(|| usable_settings(session)).flatten();
+    match settings.filter(|_| can_travel(prepared, plan) && is_due(session, plan)) {
+        Some(settings) => {
+            let result = Box::pin(try_delegate(
+                session,
+                (prepared, plan),
+                parameters,
+                autocommit,
+                &settings,
+            ))
+            .await;
+            // The deferred triggers of an implicit transaction may still need the spare values.
+            let is_implicit =
+                session.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
+            session.functions.effects.settle(is_implicit);
+            result
+        }
+        None => session.dispatch(prepared, plan, parameters, autocommit).await,
+    }
+}
+
+async fn try_delegate(
+    session: &mut Session,
+    (prepared, plan): (&Arc<Prepared>, &PreparedPlan),
+    parameters: Arc<[Datum]>,
+    autocommit: bool,
+    settings: &SessionSettings,
+) -> Result<Execution, PgError> {
+    // The route must not reveal anything to a role without the privileges.
+    plan.access.check(&session.environment())?;
+    let (shard, mut spare) = match target(session, &plan.plan, &parameters).await {
+        Target::Shard(shard) => (shard, session.functions.effects.end()),
+        Target::Any if calls_routines(plan) => {
+            let checkpoint = Checkpoint::new(session)?;
+            let current_values = session.functions.current_values();
+            session.functions.effects.begin(session.functions.effects.end());
+            session.delegation.search = Search::Since(Instant::now());
+            let result = session.dispatch(prepared, plan, parameters.clone(), autocommit).await;
+            let Search::Found(shard) = std::mem::take(&mut session.delegation.search) else {
+                return result;
+            };
+            routines::abandon(session);
+            checkpoint.forget_attempt(session)?;
+            session.functions.restore_current_values(current_values);
+            (shard, session.functions.effects.end())
+        }
+        Target::Any | Target::Gateway => {
+            return session.dispatch(prepared, plan, parameters, autocommit).await;
+        }
+    };
+    let calls = [(prepared, &parameters[..])];
+    if let Some(sent) =
+        send(session, shard, &calls, (settings, &mut spare), autocommit).await?.pop()
+    {
+        return sent.deliver(session, prepared);
+    }
+    session.functions.effects.set_spare(spare);
+    session.dispatch(prepared, plan, parameters, autocommit).await
+}
+
+/// Sends the first statements of a pipeline together, as far as they have one shard. `take_result`
+/// then returns their results. `is_whole` is true if they are a whole implicit transaction.
+pub(crate) async fn run_ahead(
+    session: &mut Session,
+    statements: &[(Arc<Prepared>, Vec<Datum>)],
+    is_whole: bool,
+) -> Result<usize, PgError> {
+    session.take_setting_changes()?;
+    let Some(settings) = usable_settings(session) else { return Ok(0) };
+    session.look_at_catalog();
+    let (mut shard, mut bound) = (None, Vec::new());
+    for (prepared, parameters) in statements {
+        // The statement reports an error when its turn comes.
+        let Ok(prepared) = refreshed(&session.environment(), prepared) else { break };
+        let plan = PreparedPlan::of(&prepared)?;
+        let is_repeated = bound.last().is_some_and(|last| Arc::ptr_eq(last, &prepared));
+        let may_send = is_repeated
+            || can_travel(&prepared, plan)
+                && plan.access.check(&session.environment()).is_ok()
+                && is_due(session, plan);
+        if !may_send {
+            break;
+        }
+        match target(session, &plan.plan, parameters).await {
+            Target::Shard(its) if *shard.get_or_insert(its) == its => {}
+            Target::Any if !calls_routines(plan) => {}
+            _ => break,
+        }
+        bound.push(prepared);
+    }
+    let Some(shard) = shard.filter(|_| bound.len() > 1) else { return Ok(0) };
+    let calls =
+        Vec::from_iter(bound.iter().zip(statements).map(|(it, (_, values))| (it, &values[..])));
+    session.begin_statement(&PreparedPlan::of(&bound[0])?.parsed.sql);
+    let commits = is_whole && calls.len() == statements.len();
+    session.advisory().check()?;
+    let mut spare = session.functions.effects.end();
+    let results = send(session, shard, &calls, (&settings, &mut spare), commits).await?;
+    session.functions.effects.set_spare(spare);
+    let own = statements.iter().map(|it| it.0.clone());
+    session.delegation.results = own.zip(results).collect();
+    Ok(session.delegation.results.len())
+}
+
+/// Returns the result of a statement that `run_ahead` has run.
+pub(crate) fn take_result(
+    session: &mut Session,
+    prepared: &Arc<Prepared>,
+) -> Option<Result<Execution, PgError>> {
+    let (expected, sent) = session.delegation.results.pop_front()?;
+    if !Arc::ptr_eq(&expected, prepared) {
+        return Some(Err(PgError::internal("a pipeline has run another statement")));
+    }
+    if session.delegation.has_committed {
+        session.shield.settle();
+    }
+    Some(sent.deliver(session, prepared))
+}
+
+/// Returns the results of the statements that have run, up to the first error. `spare` has the
+/// sequence values for the next attempt.
+async fn send(
+    session: &mut Session,
+    shard: ShardId,
+    calls: &[Call<'_>],
+    (settings, spare): (&SessionSettings, &mut SequenceValues),
+    ends_transaction: bool,
+) -> Result<Vec<Sent>, PgError> {
+    let gateway = session.gateway.clone();
+    let client = gateway.shards.get(shard)?;
+    let is_strict = session.settings.refuses_several_shards();
+    let crosses = session.transaction.as_ref().is_some_and(|it| it.touches_another(shard));
+    if is_strict && crosses || !gateway.copies.are_current_on(shard).await {
+        return Ok(Vec::new());
+    }
+    session.functions.note_shard(shard);
+    // The gateway's commit has checks and steps of its own for these.
+    let is_plain = session.functions.outbox.is_empty()
+        && !session.advisory().holds_any()
+        && session.names().holdable().is_empty();
+    let transaction = session.ensure_transaction();
+    let commits = ends_transaction
+        && is_plain
+        && transaction.block == Block::Implicit
+        && transaction.is_untouched();
+    transaction.has_read = true;
+    let (txn, lent) = (transaction.id, transaction.lend_to(shard));
+    let is_open = transaction.touched().contains(&shard);
+    // Without an answer, it is unknown which of these values are used.
+    let mut sequence_cache = std::mem::take(&mut *session.functions.sequence_cache.lock());
+    let body = message::encode(&Request {
+        catalog_version: PreparedPlan::of(calls[0].0)?.catalog_version,
+        database: session.database,
+        settings: Cow::Borrowed(settings),
+        is_read_only: session.settings.modes().read_only,
+        transaction: lent,
+        spare_values: spare.clone(),
+        sequence_cache: Cow::Borrowed(&sequence_cache),
+        statements: statements(calls)?,
+    })?;
+    let receipt = commits.then(|| HeldReceipt::new(&gateway, &*client)).flatten();
+    let (_shield, cancel) = receipt.as_ref().map(|_| session.shield.raise_cancellable()).unzip();
+    let context = RequestContext {
+        txn: Some(txn),
+        receipt: receipt.as_ref().map(|it| it.receipt),
+        cancel,
+        ..session.request_base()
+    };
+    let unconfirmed = session.scope().to_confirm([shard]);
+    // A cancellation must find the shard.
+    session.ensure_transaction().touch(shard);
+    let query_memory = session.settings.query_memory() as u64;
+    let request = DelegateRequest { context: context.clone(), is_open, query_memory, body };
+    let DelegateAnswer { is_open, body } = match (client.delegate(request).await, &receipt) {
+        (Err(ShardError::OutcomeUnknown { .. }), Some(receipt)) => {
+            Box::pin(stored_answer(receipt, &*client, &context)).await?
+        }
+        (answer, _) => answer?,
+    };
+    // A process of another release, or without this catalog version, runs nothing.
+    let mut answer = match body.is_empty() {
+        true => None,
+        false => Some(message::decode::<Answer>(&body).ok_or_else(unreadable)?),
+    };
+    answer.iter_mut().for_each(|it| sequence_cache.apply(std::mem::take(&mut it.cache_changes)));
+    *session.functions.sequence_cache.lock() = sequence_cache;
+    let totals = &gateway.monitoring.totals;
+    let Some(answer) = answer else {
+        totals.declined.add(1);
+        session.ensure_transaction().take_back(shard, is_open, Default::default());
+        return Ok(Vec::new());
+    };
+    session.delegation.has_committed = answer.has_committed;
+    if answer.has_committed {
+        session.shield.settle();
+        session.unconfirmed.extend(unconfirmed);
+    }
+    totals.delegated.add(answer.results.len() as u64 + u64::from(answer.error.is_some()));
+    if answer.error.is_none() {
+        let (next, _) = calls[answer.results.len().min(calls.len() - 1)];
+        let is_declined = answer.results.len() < calls.len();
+        totals.declined.add(is_declined.into());
+        record(session, PreparedPlan::of(next)?, is_declined);
+    }
+    session.ensure_transaction().take_back(shard, is_open, answer.transaction);
+    keep_locks(session, answer.table_locks);
+    for (sequence, value) in answer.current_values {
+        session.functions.note_sequence_value(sequence, value);
+    }
+    *spare = answer.spare_values;
+    let done = answer
+        .results
+        .into_iter()
+        .map(|mut done| Sent { notices: std::mem::take(&mut done.notices), result: Ok(done) });
+    let failed =
+        answer.error.map(|(error, notices)| Sent { result: Err(error.into_error()), notices });
+    Ok(done.chain(failed).collect())
+}
+
+fn statements<'a>(calls: &[Call<'a>]) -> Result<Vec<Statement<'a>>, PgError> {
+    let mut statements = Vec::with_capacity(calls.len());
+    for (at, &(prepared, parameters)) in calls.iter().enumerate() {
+        let parameters = Cow::Borrowed(parameters);
+        statements.push(match at > 0 && Arc::ptr_eq(calls[at - 1].0, prepared) {
+            true => Statement { sql: "", types: Vec::new(), parameters },
+            false => Statement {
+                sql: &PreparedPlan::of(prepared)?.bound_sql,
+                types: prepared.parameters.iter().map(|it| it.oid()).collect(),
+                parameters,
+            },
+        });
+    }
+    Ok(statements)
+}
+
+/// Returns the answer that a commit has stored in its receipt.
+async fn stored_answer(
+    receipt: &HeldReceipt<'_>,
+    client: &dyn ShardClient,
+    context: &RequestContext,
+) -> Result<DelegateAnswer, PgError> {
+    let outcome = receipt.resolve_write(client, context).await?;
+    let WriteOutcome::Done { rows, .. } = outcome else { return Err(unreadable()) };
+    match rows.into_iter().flatten().next() {
+        Some(Datum::Bytea(body)) => Ok(DelegateAnswer { is_open: false, body: body.into() }),
+        _ => Err(unreadable()),
+    }
+}
+
+fn unreadable() -> PgError {
+    PgError::internal("could not decode the result of a delegated statement")
+}
+
+/// Makes schema changes wait for the transaction as if its statements had run here.
+fn keep_locks(session: &mut Session, locks: Vec<(cortex_shard_api::Oid, TableLock)>) {
+    let (txn, store) = (session.ensure_transaction().id, session.gateway.store.clone());
+    let mut read = std::collections::BTreeSet::new();
+    for (table, lock) in locks {
+        if lock != TableLock::Mode(TableMode::AccessShare) {
+            store.locks().adopt(txn, table, lock);
+        } else if !store.locks().is_held(txn, table) && store.locks().try_lock(txn, table, lock) {
+            read.insert(table);
+        }
+    }
+    if !read.is_empty() && store.cluster().has_other_gateways() {
+        session.advisory().share_tables_soon(read);
+    }
+}
+
+fn execution(prepared: &Prepared, Done { tag, rows, .. }: Done) -> Result<Execution, PgError> {
+    let tag = match tag {
+        Tag::Command(tag) => return Ok(Execution::Command(tag)),
+        Tag::Select => RowsTag::Select,
+        Tag::Call => RowsTag::Word("CALL"),
+        Tag::Counted(verb, count) => {
+            let mut verbs = ["INSERT 0", "UPDATE", "DELETE", "MERGE"].into_iter();
+            RowsTag::Counted(verbs.find(|it| *it == verb).ok_or_else(unreadable)?, count)
+        }
+    };
+    let columns = prepared.columns.clone().ok_or_else(unreadable)?;
+    Ok(Execution::Rows { columns, rows: RowSource::Rows(rows.into_iter()), tag })
+}

@@ -1,0 +1,236 @@
+//! Shapes for set operations, DISTINCT ON, windows and recursion.
+//!
+//! Each becomes a subquery with an `Operator` over its rows, inside a query that has the remaining
+//! clauses. The planning of joins therefore needs to know none of them.
+
+use std::sync::Arc;
+
+use cortex_row_executor::{
+    operators::{Column, Operator},
+    windows::{Edge, Window, WindowFunction},
+};
+use cortex_shard_api::{Datum, SqlType, TypeMod, key::KeyOrder};
+use sqlparser::ast::SetOperator;
+
+use super::{
+    Function, aggregates, is_keyed,
+    resolve::column_of,
+    shape::{Shape, ShapeRelation, ShapeSource},
+};
+use crate::bind::{
+    Binder,
+    typed::{AggregateCall, FrameBound, FrameUnits, Kind, TypedExpr, WindowCall},
+};
+
+/// Moves expressions into the select list of a subquery.
+struct Lifted {
+    instance: usize,
+    items: Vec<TypedExpr>,
+    windows: Vec<Window>,
+}
+
+/// The results of windows have positions from this one on, until the number of items is known.
+const FIRST_WINDOW: usize = usize::MAX / 2;
+
+impl Lifted {
+    fn add(&mut self, expr: TypedExpr) -> Option<Column> {
+        let ty = expr.ty.ty;
+        self.items.push(expr);
+        (!matches!(ty, SqlType::Unknown | SqlType::Record)).then_some((self.items.len() - 1, ty))
+    }
+
+    fn add_key(&mut self, expr: &TypedExpr) -> Option<Column> {
+        self.add(expr.clone()).filter(|it| is_keyed(it.1))
+    }
+
+    /// Makes an expression read the subquery's columns.
+    fn lift(&mut self, expr: &mut TypedExpr) -> Option<()> {
+        let position = match &expr.kind {
+            // Its type may still be open.
+            Kind::Literal(_) | Kind::Parameter(_) => return Some(()),
+            Kind::Window(call) => {
+                let window = self.window(call)?;
+                self.windows.push(window);
+                FIRST_WINDOW + self.windows.len() - 1
+            }
+            _ if !expr.has_window() => self.add(expr.clone())?.0,
+            Kind::Subquery(_) | Kind::Once { .. } => return None,
+            _ => return expr.children_mut().into_iter().try_for_each(|it| self.lift(it)),
+        };
+        expr.kind = column_of(self.instance, position);
+        Some(())
+    }
+
+    /// Gives the results of windows their positions after the items.
+    fn settle(&self, expr: &mut TypedExpr) {
+        match &expr.kind {
+            Kind::Column { column, .. } if column.position >= FIRST_WINDOW => {
+                let position = self.items.len() + (column.position - FIRST_WINDOW);
+                expr.kind = column_of(self.instance, position);
+            }
+            _ => expr.children_mut().into_iter().for_each(|it| self.settle(it)),
+        }
+    }
+
+    fn window(&mut self, window: &WindowCall) -> Option<Window> {
+        let WindowCall { call, args, filter: None, partition_by, order_by, frame } = window else {
+            return None;
+        };
+        let mut args = args.clone();
+        let function = match call.signature.split_once('(')?.0 {
+            "row_number" => WindowFunction::RowNumber,
+            "rank" => WindowFunction::Rank,
+            "dense_rank" => WindowFunction::DenseRank,
+            "lag" => WindowFunction::Lag,
+            "lead" => WindowFunction::Lead,
+            "first_value" => WindowFunction::FirstValue,
+            "last_value" => WindowFunction::LastValue,
+            _ => {
+                let (direct, order_by) = (Vec::new(), Vec::new());
+                let (call, args) = (call.clone(), args.clone());
+                let call =
+                    AggregateCall { call, args, direct, distinct: false, filter: None, order_by };
+                WindowFunction::Aggregate(aggregates::function(&call)?)
+            }
+        };
+        if let (WindowFunction::Aggregate(Function::Sum { .. }), [arg]) = (&function, &mut args[..])
+            && arg.ty.ty != call.returns
+        {
+            let cast = Kind::Cast { arg: Box::new(arg.clone()), explicit: false };
+            *arg = TypedExpr::new(cast, call.returns);
+        }
+        let edge = |bound: &FrameBound| match (bound, frame.units) {
+            _ if frame.exclusion.is_some() => None,
+            (FrameBound::UnboundedPreceding | FrameBound::UnboundedFollowing, _) => {
+                Some(Edge::Partition)
+            }
+            (FrameBound::CurrentRow, FrameUnits::Rows) => Some(Edge::Rows(0)),
+            (FrameBound::CurrentRow, _) => Some(Edge::Peers),
+            (FrameBound::Preceding(Datum::Int8(n @ 0..)), FrameUnits::Rows) => Some(Edge::Rows(-n)),
+            (FrameBound::Following(Datum::Int8(n @ 0..)), FrameUnits::Rows) => Some(Edge::Rows(*n)),
+            _ => None,
+        };
+        let order = order_by.iter().map(|key| {
+            let order = KeyOrder { descending: !key.ascending, nulls_first: key.nulls_first };
+            Some((self.add_key(&key.expr)?, order))
+        });
+        Some(Window {
+            function,
+            order: order.collect::<Option<_>>()?,
+            partition: partition_by.iter().map(|it| self.add_key(it)).collect::<Option<_>>()?,
+            args: args.into_iter().map(|it| self.add(it)).collect::<Option<_>>()?,
+            frame: [edge(&frame.start)?, edge(&frame.end)?],
+        })
+    }
+}
+
+impl Shape {
+    /// Returns a query without items over the rows of this one.
+    fn inside(self, instance: usize) -> Option<Shape> {
+        let source = ShapeSource::Query(Arc::new(self.checked()?));
+        let relation = ShapeRelation { instance, source, outer_on: None, lock: None };
+        Some(Shape { from: vec![relation], ..Shape::default() })
+    }
+
+    /// Returns all columns, unless one has no key.
+    fn whole_key(&self) -> Option<Vec<Column>> {
+        let columns = Vec::from_iter(self.items.iter().map(|it| it.ty.ty).enumerate());
+        columns.iter().all(|it| is_keyed(it.1)).then_some(columns)
+    }
+}
+
+impl Binder<'_> {
+    fn lifted(&mut self) -> Lifted {
+        Lifted { instance: self.next_instance(), items: Vec::new(), windows: Vec::new() }
+    }
+
+    /// Returns `SELECT * FROM (shape)`, to which other clauses can be added.
+    pub(crate) fn shape_around(&mut self, shape: Shape) -> Option<Shape> {
+        let instance = self.next_instance();
+        let items = shape.items.iter().enumerate().map(|(position, item)| TypedExpr {
+            kind: column_of(instance, position),
+            ..item.clone()
+        });
+        Some(Shape { items: items.collect(), ..shape.inside(instance)? })
+    }
+
+    /// Moves the window functions and DISTINCT ON of a SELECT into subqueries.
+    pub(crate) fn shape_with_operators(
+        &mut self,
+        mut shape: Shape,
+        mut distinct_on: Vec<TypedExpr>,
+    ) -> Option<Shape> {
+        let keys = shape.order_by.iter().map(|it| &it.expr);
+        if shape.items.iter().chain(keys).chain(&distinct_on).any(TypedExpr::has_window) {
+            let mut lifted = self.lifted();
+            let (mut items, mut order_by) =
+                (std::mem::take(&mut shape.items), std::mem::take(&mut shape.order_by));
+            let keys = order_by.iter_mut().map(|it| &mut it.expr);
+            let mut exprs = Vec::from_iter(items.iter_mut().chain(keys).chain(&mut distinct_on));
+            exprs.iter_mut().try_for_each(|it| lifted.lift(it))?;
+            exprs.into_iter().for_each(|it| lifted.settle(it));
+            let is_distinct = std::mem::take(&mut shape.is_distinct);
+            shape.then = Some((Operator::Windows(lifted.windows), None));
+            shape.items = lifted.items;
+            shape = Shape { items, order_by, is_distinct, ..shape.inside(lifted.instance)? };
+        }
+        if !distinct_on.is_empty() {
+            let (mut lifted, mut items) = (self.lifted(), std::mem::take(&mut shape.items));
+            items.iter_mut().try_for_each(|it| lifted.lift(it))?;
+            let key = distinct_on.iter().map(|it| lifted.add_key(it)).collect::<Option<_>>()?;
+            shape.then = Some((Operator::FirstOfEach(key), None));
+            shape.items = lifted.items;
+            shape = Shape { items, ..shape.inside(lifted.instance)? };
+        }
+        shape.checked()
+    }
+
+    /// Converts the items of a set operation's side to the common types.
+    pub(crate) fn shape_of_side(
+        &mut self,
+        shape: Option<Shape>,
+        types: impl Iterator<Item = TypeMod>,
+    ) -> Option<Shape> {
+        let mut shape = shape?;
+        for (item, ty) in shape.items.iter_mut().zip(types) {
+            if item.ty.ty != ty.ty {
+                let other = TypedExpr::new(column_of(0, 0), ty);
+                *item = self.unify(vec![item.clone(), other], "UNION").ok()?.0.swap_remove(0);
+            }
+            (item.ty.ty == ty.ty && ty.ty != SqlType::Record).then_some(())?;
+        }
+        shape.checked()
+    }
+
+    pub(crate) fn shape_of_set_operation(
+        &mut self,
+        (left, right): (Shape, Shape),
+        operator: SetOperator,
+        all: bool,
+    ) -> Option<Shape> {
+        let keeps_matches = operator == SetOperator::Intersect;
+        let operator = match operator {
+            SetOperator::Union => Operator::Append,
+            _ => Operator::Match { key: left.whole_key()?, keeps_matches, pairs: all },
+        };
+        let shape = Shape { then: Some((operator, Some(Arc::new(right)))), ..left };
+        Some(Shape { is_distinct: !all, ..self.shape_around(shape)? })
+    }
+
+    /// Returns the rows that a recursive term reads. `id` names the recursion.
+    pub(crate) fn shape_of_last_rows(id: usize, types: impl Iterator<Item = TypeMod>) -> Shape {
+        let items = types.map(|ty| TypedExpr::new(Kind::Literal(Datum::Null), ty)).collect();
+        Shape { items, then: Some((Operator::LastRows(id), None)), ..Shape::default() }
+    }
+
+    pub(crate) fn shape_of_recursion(
+        &mut self,
+        (start, step): (Shape, Shape),
+        id: usize,
+        all: bool,
+    ) -> Option<Shape> {
+        let key = if all { None } else { Some(start.whole_key()?) };
+        let then = Some((Operator::Recursion { register: id, key }, Some(Arc::new(step))));
+        self.shape_around(Shape { then, ..start })
+    }
+}

@@ -1,0 +1,180 @@
+//! Counts the sequential round trips of operations, on a network where only packets take time.
+//!
+//! Even seeds keep Raft, whose commits need one more round trip. Odd ones have asynchronous followers.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cortex_shard_api::ShardId;
+
+use crate::{
+    client::{Client, integers},
+    cluster::{DATA_SHARDS, eventually},
+    runner::SEED,
+    world::{
+        clock::{self, millis},
+        network,
+        process::{self, Kind, Process},
+        tasks::sleep,
+    },
+};
+
+/// Much longer than the steps of the simulation, and much shorter than a leader's lease.
+const LATENCY: Duration = millis(100);
+
+const SCHEMA: [&str; 15] = [
+    "CREATE TABLE goods (id int PRIMARY KEY, price int) WITH (shard_by = 'reference')",
+    "CREATE TABLE shops (shop int PRIMARY KEY, sold int) WITH (shard_by = 'hash(shop)')",
+    "CREATE TABLE sales (shop int REFERENCES shops, id int, good int REFERENCES goods, n int,
+        PRIMARY KEY (shop, id)) WITH (shard_by = 'hash(shop)')",
+    "CREATE INDEX ON sales (shop, good)",
+    "CREATE INDEX ON sales (n)",
+    "CREATE TABLE tills (shop int PRIMARY KEY, cash int) WITH (shard_by = 'hash(shop)')",
+    "CREATE TABLE audit (shop int, cash int) WITH (shard_by = 'hash(shop)')",
+    "CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO audit VALUES (NEW.shop, NEW.cash); RETURN NULL; END $$",
+    "CREATE TRIGGER audit AFTER UPDATE ON tills FOR EACH ROW EXECUTE FUNCTION audit()",
+    "CREATE FUNCTION sell(s int, sale int) RETURNS int LANGUAGE plpgsql AS $$
+        DECLARE cost int; BEGIN
+        PERFORM FROM shops WHERE shop = s FOR UPDATE;
+        SELECT price INTO cost FROM goods WHERE id = 1;
+        INSERT INTO sales VALUES (s, sale, 1, 1);
+        UPDATE tills SET cash = cash + cost WHERE shop = s;
+        RETURN cost; END $$",
+    "CREATE TABLE visits (shop int, id int GENERATED ALWAYS AS IDENTITY (CACHE 100))
+        WITH (shard_by = 'hash(shop)')",
+    "INSERT INTO goods VALUES (1, 10), (2, 20)",
+    "INSERT INTO shops SELECT shop, 0 FROM generate_series(1, 8) AS shop",
+    "INSERT INTO tills SELECT shop, 0 FROM shops",
+    "INSERT INTO sales SELECT shop, -n, 1, n FROM shops, generate_series(1, 5) AS n",
+];
+
+/// The round trips without Raft, whether the operation commits a write, and its statements. `$shop`
+/// is a tenant outside the home shard, and `$n` a new number. A semicolon makes a pipeline.
+type Operation = (u32, bool, &'static [&'static str]);
+
+const OF_ONE_TENANT: &[Operation] = &[
+    (1, true, &["INSERT INTO sales VALUES ($shop, $n, 1, 1)"]),
+    (1, true, &["INSERT INTO visits VALUES ($shop)"]),
+    (1, false, &["SELECT sold FROM shops WHERE shop = $shop"]),
+    (1, false, &["SELECT price FROM sales s JOIN goods g ON g.id = good WHERE shop = $shop"]),
+    (
+        1,
+        false,
+        &[
+            "SELECT sold, json_agg(n ORDER BY id) FROM shops JOIN sales s USING (shop) WHERE shop = $shop GROUP BY 1",
+        ],
+    ),
+    (1, false, &["SELECT id, rank() OVER (ORDER BY n) FROM sales WHERE shop = $shop"]),
+    (1, false, &["SELECT DISTINCT ON (good) id FROM sales WHERE shop = $shop ORDER BY good, n"]),
+    (
+        1,
+        false,
+        &[
+            "SELECT n FROM sales WHERE shop = $shop EXCEPT SELECT cash FROM tills WHERE shop = $shop",
+        ],
+    ),
+    (
+        1,
+        false,
+        &["WITH RECURSIVE r AS (SELECT id FROM sales WHERE shop = $shop AND id = -1 UNION
+        SELECT s.id FROM r JOIN sales s ON s.shop = $shop AND s.id = r.id - 1) SELECT * FROM r"],
+    ),
+    (1, true, &["UPDATE shops SET sold = sold + 1 WHERE shop = $shop"]),
+    (1, true, &["UPDATE sales SET n = n + 1 WHERE shop = $shop AND good = 1"]),
+    (1, true, &["UPDATE tills SET cash = cash + 1 WHERE shop = $shop"]),
+    (1, true, &["SELECT sell($shop, $n)"]),
+    (1, false, &["SELECT * FROM shops WHERE shop = $shop; SELECT * FROM tills WHERE shop = $shop"]),
+    (1, true, &["INSERT INTO audit VALUES ($shop, 1); INSERT INTO sales VALUES ($shop, $n, 2, 1)"]),
+    (
+        4,
+        true,
+        &[
+            "BEGIN",
+            "SELECT sold FROM shops WHERE shop = $shop FOR UPDATE",
+            "SELECT price FROM goods WHERE id = 2",
+            "UPDATE tills SET cash = 0 WHERE shop = $shop",
+            "COMMIT",
+        ],
+    ),
+];
+
+const OF_ALL_SHARDS: [&str; 3] = [
+    "SELECT s.id, t.cash FROM sales s JOIN tills t ON t.shop = s.shop WHERE s.n > 0 ORDER BY s.n DESC LIMIT 20",
+    "SELECT count(*) FROM sales WHERE n > 0",
+    "SELECT good, sum(cash) FROM sales s JOIN tills t ON t.shop = s.shop WHERE n = 1 GROUP BY good",
+];
+
+struct Meter {
+    client: Client,
+    shop: i64,
+    n_operations: u32,
+}
+
+impl Meter {
+    /// Returns the round trips to some processes. The first runs fill the caches.
+    async fn count(&mut self, statements: &[&str], slow: &[&Process]) -> Result<u32> {
+        network::set_latency(slow, LATENCY);
+        let mut shortest = Duration::MAX;
+        for _ in 0..4 {
+            self.n_operations += 1;
+            let (shop, n) = (self.shop.to_string(), self.n_operations.to_string());
+            let begun = clock::now();
+            for sql in statements {
+                self.client.run(sql.replace("$shop", &shop).replace("$n", &n)).await?;
+            }
+            shortest = shortest.min(clock::now() - begun);
+        }
+        Ok(shortest.div_duration_f32(2 * LATENCY) as u32)
+    }
+}
+
+pub async fn run() -> Result<()> {
+    let is_raft = SEED.get().is_multiple_of(2);
+    network::set_latency(&[], LATENCY);
+    let mut client = Client::new("meter", process::of_kind(Kind::Gateway)[0]);
+    let nodes = process::of_kind(Kind::Shard);
+    for (shard, node) in DATA_SHARDS.into_iter().zip(&nodes) {
+        let promote = format!("SELECT cortex.promote({shard}, {shard})");
+        eventually("separate the leaders", async || {
+            let leader = process::leader_of(shard).context("the shard has no leader")?;
+            if leader.index != node.index {
+                client.run(&promote).await?;
+            }
+            Ok(())
+        })
+        .await?;
+        if !is_raft {
+            client.run(format!("SELECT cortex.set_replication({shard}, 'async')")).await?;
+        }
+    }
+    for sql in SCHEMA {
+        client.run(sql).await?;
+    }
+    let mut shop = 1;
+    let locate = |shop| format!("SELECT shard_id FROM cortex.locate_tenant('shops', '{shop}')");
+    while integers(&client.run(locate(shop)).await?, 0) != [2] {
+        shop += 1;
+    }
+    sleep(Duration::from_secs(2)).await;
+
+    let mut meter = Meter { client, shop, n_operations: 0 };
+    let all = Vec::from_iter(process::all());
+    let own = process::leader_of(ShardId(2)).context("shard 2 has no leader")?;
+    let is_other = |it: &&Process| it.index != own.index && it.index != meter.client.gateway.index;
+    let others = Vec::from_iter(process::all().iter().filter(is_other));
+    let mut wrong = Vec::new();
+    for &(needed, commits, statements) in OF_ONE_TENANT {
+        let replicating = u32::from(is_raft && commits);
+        let found = (meter.count(statements, &all).await?, meter.count(statements, &others).await?);
+        if found != (needed + replicating, replicating) {
+            wrong.push(format!("{statements:?} takes {found:?} in all and to other processes"));
+        }
+    }
+    for sql in OF_ALL_SHARDS {
+        let found = meter.count(&[sql], &all).await?;
+        wrong.extend((found != 1).then(|| format!("{sql} takes {found}")));
+    }
+    ensure!(wrong.is_empty(), "unexpected round trips: {}", wrong.join("; "));
+    Ok(())
+}
