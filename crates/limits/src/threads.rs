@@ -29,6 +29,10 @@ const HANDOVER_WAIT: Duration = Duration::from_millis(2);
 const PAUSE_STEP: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// On a busy core, long work still gets about a quarter of the time.
+#[cfg(target_os = "linux")]
+const LONG_WORK_NICENESS: i32 = 5;
+
 static N_LONG_POLLS: AtomicUsize = AtomicUsize::new(0);
 
 /// Functions that every thread of a runtime calls first and last.
@@ -48,6 +52,31 @@ pub fn runtime(name: impl Into<String>) -> Builder {
         builder.on_thread_start(start).on_thread_stop(stop);
     }
     builder
+}
+
+/// Like `runtime`, for long work. On Linux, the threads of other runtimes go first.
+#[doc(hidden)]
+pub fn low_priority_runtime(name: impl Into<String>) -> Builder {
+    let mut builder = runtime(name);
+    builder.on_thread_start(|| {
+        HOOKS.get().inspect(|[start, _]| start());
+        lower_priority();
+    });
+    builder
+}
+
+/// Only Linux has a priority for each thread. A new thread inherits it, so this sets an absolute one.
+#[cfg_attr(
+    target_os = "linux",
+    expect(unsafe_code, reason = "the standard library has no priorities")
+)]
+fn lower_priority() {
+    // SAFETY: the calls take no pointers. A failure leaves the thread at its normal priority.
+    #[cfg(target_os = "linux")]
+    unsafe {
+        let normal = libc::getpriority(libc::PRIO_PROCESS, std::process::id());
+        libc::setpriority(libc::PRIO_PROCESS, 0, normal + LONG_WORK_NICENESS);
+    }
 }
 
 /// Makes another thread the worker, before a long step that has no checks.

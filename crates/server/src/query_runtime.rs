@@ -36,6 +36,6 @@ pub fn query_runtime() -> Result<Queries> {
     if cortex_limits::simulation::system().is_some() {
         return Ok(Queries { handle: Handle::current(), runtime: None });
     }
-    let runtime = cortex_limits::threads::runtime("cortexdb-query").build()?;
+    let runtime = cortex_limits::threads::low_priority_runtime("cortexdb-query").build()?;
     Ok(Queries { handle: runtime.handle().clone(), runtime: Some(runtime) })
 }
