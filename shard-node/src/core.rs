@@ -70,6 +70,8 @@ pub(crate) struct Core {
     pub applied: watch::Sender<LogIndex>,
     /// The published positions of the copies of reference tables.
     pub copies: watch::Sender<Positions>,
+    /// The shards whose changes of reference tables a caller has waited for.
+    pub awaited_sources: watch::Sender<std::collections::BTreeSet<ShardId>>,
     /// The newest link in the purged part of the log, or a later one; see `reference_copies`.
     pub purged_link: AtomicU64,
     /// The newest entry that changed keys written by `meta_write`, or a later one.

@@ -45,8 +45,25 @@ impl Drop for Follower {
 impl Shard {
     /// Keeps this shard's copies of the reference tables of `source` up to date. One follower for each source.
     pub fn follow(self: &Arc<Shard>, source: Arc<dyn ShardClient>) -> Follower {
+        self.start_follower(source, false)
+    }
+
+    /// Like `follow`, but contacts the source only once it is known to have reference tables. Most
+    /// shards have none, and connections between all pairs would grow quadratically.
+    #[doc(hidden)]
+    pub fn follow_on_demand(self: &Arc<Shard>, source: Arc<dyn ShardClient>) -> Follower {
+        let is_known = self.core.copies.borrow().contains_key(&source.id());
+        self.start_follower(source, !is_known)
+    }
+
+    fn start_follower(self: &Arc<Shard>, source: Arc<dyn ShardClient>, waits: bool) -> Follower {
         let copy = self.clone();
         Follower(tokio::spawn(async move {
+            if waits {
+                let mut awaited = copy.core.awaited_sources.subscribe();
+                // The sender lives as long as `copy`.
+                let _ = awaited.wait_for(|it| it.contains(&source.id())).await;
+            }
             let mut pause = PAUSE_MIN;
             let mut is_logged = false;
             loop {
@@ -272,6 +289,9 @@ pub(crate) async fn wait_for(
     at_least: LogIndex,
     wait: Duration,
 ) -> LogIndex {
+    if at_least > LogIndex(0) {
+        shard.core.awaited_sources.send_if_modified(|awaited| awaited.insert(source));
+    }
     let mut copies = shard.core.copies.subscribe();
     let position = |copies: &super::Positions| copies.get(&source).copied().unwrap_or_default();
     let reached = copies.wait_for(|copies| position(copies) >= at_least);

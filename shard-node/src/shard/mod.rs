@@ -217,6 +217,7 @@ impl Shard {
             space: Space::new(id, &config.directory),
             applied: watch::Sender::new(applied),
             copies: watch::Sender::new(copies),
+            awaited_sources: watch::Sender::default(),
             purged_link: AtomicU64::new(recovered.linked.0),
             meta_changed: watch::Sender::new(applied),
             poison: OnceLock::new(),

@@ -261,7 +261,7 @@ impl Host {
         let id = shard.id();
         let others = RemoteShards::new(self.cluster, format!("shard {id}"), self.tls.as_ref());
         let mut copies: BTreeMap<ShardId, Follower> = BTreeMap::new();
-        let _sweeper = shard.sweep();
+        let (_sweeper, mut followed) = (shard.sweep(), None);
         loop {
             let known = members.borrow_and_update().clone();
             let duty = Assignment::of(&known, id, self.node);
@@ -305,11 +305,19 @@ impl Host {
                     }
                 }
             }
-            others.follow(&without(&known, id));
-            let sources = others.shards.all();
-            copies.retain(|id, _| sources.contains_key(id));
-            for (id, source) in sources.iter() {
-                copies.entry(*id).or_insert_with(|| shard.follow(source.clone()));
+            let is_new = followed.replace(known.clone()).is_none_or(|it| !Arc::ptr_eq(&it, &known));
+            if is_new || copies.is_empty() {
+                others.follow(&without(&known, id));
+                let sources = others.shards.all();
+                copies.retain(|id, _| sources.contains_key(id));
+                // The first shard usually has the primary copies.
+                let first = known.shards().map(|it| ShardId(it.id)).min();
+                for (id, source) in sources.iter() {
+                    copies.entry(*id).or_insert_with(|| match Some(*id) == first {
+                        true => shard.follow(source.clone()),
+                        false => shard.follow_on_demand(source.clone()),
+                    });
+                }
             }
             let newcomers: Vec<NodeId> =
                 followers.iter().copied().filter(|it| votes && !voters.contains(it)).collect();
