@@ -277,6 +277,7 @@ impl SessionLocks {
     /// Releases the transaction's announcements of table reads, which its commit does not need.
     #[doc(hidden)]
     pub async fn end_reads(&self) {
+        self.n_ended.fetch_add(1, Ordering::SeqCst);
         let is_read = |lock: &AdvisoryLock| lock.is_shared && objects::relation(lock).is_some();
         self.change_some(is_read, |held| held.transaction = None).await;
     }
