@@ -86,6 +86,12 @@ pub enum Lifetime {
 }
 
 impl Portal {
+    /// Returns the value that `Names::opened_portals` had after this portal was opened.
+    #[doc(hidden)]
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
     pub fn new(
         prepared: Option<Arc<Prepared>>,
         sql: Arc<str>,
@@ -328,6 +334,15 @@ impl Names {
     /// Returns true if an open cursor has moved since `fetches` returned this number.
     pub fn has_moved_since(&self, fetches: u64) -> bool {
         self.0.lock().portals.named.values().any(|portal| portal.fetched > fetches)
+    }
+
+    /// Returns true if the statement of a named, open cursor meets the condition.
+    #[doc(hidden)]
+    pub fn has_cursor(&self, is_wanted: impl Fn(&Prepared) -> bool) -> bool {
+        let inner = self.0.lock();
+        let mut open =
+            inner.portals.named.values().filter(|it| matches!(it.state, PortalState::Open(_)));
+        open.any(|it| it.prepared.as_deref().is_some_and(&is_wanted))
     }
 
     /// Removes a portal so that the caller can close it.

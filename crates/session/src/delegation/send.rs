@@ -63,6 +63,8 @@ fn usable_settings(session: &mut Session) -> Option<Arc<SessionSettings>> {
         && session.routines.suspension.n_rows.is_none()
         && session.transaction.as_ref().is_none_or(|it| it.references().is_empty() && !it.failed)
         && gateway.supports(delegation::SINCE)
+        // A cursor must learn of the row keys that change.
+        && !session.names().has_cursor(|_| true)
         // A delegate's statements would overtake a schema change that waits here.
         && !gateway.store.locks().has_waiters();
     if !is_usable {

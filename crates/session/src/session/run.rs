@@ -88,6 +88,7 @@ use crate::{
     },
     utility::run_utility,
     write::{
+        cursor_moves::may_move_cursor_rows,
         parts::run_parts,
         run_write,
         table_lock::{await_tables, share_read_tables},
@@ -643,6 +644,9 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
+        if may_move_cursor_rows(self, &plan.plan) {
+            return Box::pin(self.run_moving_rows(prepared, plan, parameters)).await;
+        }
         match self.run_bound(prepared, plan, parameters.clone(), autocommit).await {
             Err(error) if error.is_stale && error.moves_rows => {
                 Box::pin(self.run_moving_rows(prepared, plan, parameters)).await

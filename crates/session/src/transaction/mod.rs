@@ -55,6 +55,7 @@ use crate::{
         PendingChecks,
         order::{CommitOrder, Hub, Place},
     },
+    write::cursor_moves::CursorMoves,
 };
 
 /// How long a shard may be silent while it validates a multi-shard commit. Then no shard commits.
@@ -140,8 +141,9 @@ pub(crate) struct Transaction {
     order_of_moves: CommitOrder,
     /// The rows of `save_row`, each with its mark and with the total size up to it.
     saved_rows: Vec<(u32, usize, RekeyedRow)>,
-    /// The rows of cursors that have changed their shard key: the mark, the old and the new row key.
-    pub cursor_moves: Vec<(u32, bytes::Bytes, Option<bytes::Bytes>)>,
+    pub cursor_moves: CursorMoves,
+    /// See `Session::own_part`.
+    pub part_on: Option<ShardId>,
     /// Set by `choose_order`.
     hub: Option<Hub>,
     /// In a delegate, true if the gateway has also written or locked on other shards.
@@ -229,7 +231,8 @@ impl Transaction {
             preferred_order: CommitOrder::default(),
             order_of_moves: CommitOrder::default(),
             saved_rows: Vec::new(),
-            cursor_moves: Vec::new(),
+            cursor_moves: CursorMoves::default(),
+            part_on: None,
             hub: None,
             has_other_shards: false,
             note: None,
@@ -281,7 +284,7 @@ impl Transaction {
         self.order.undo(mark);
         self.preferred_order.undo(mark);
         self.order_of_moves.undo(mark);
-        self.cursor_moves.retain(|it| it.0 < mark);
+        self.cursor_moves.undo(mark);
         self.saved_rows.retain(|it| it.0 < mark);
     }
 

@@ -33,11 +33,6 @@ pub(crate) struct CurrentRow {
 }
 
 impl SessionHandle {
-    /// True if this is the row of the last statement with WHERE CURRENT OF.
-    pub(super) fn is_current_row(&self, key: &Key) -> bool {
-        self.current_row.lock().as_ref().is_some_and(|it| it.key == *key)
-    }
-
     /// Runs `cortex_current_of`. Returns NULL if the row no longer exists.
     pub(crate) fn current_of(&self, args: &[Datum]) -> Result<Datum, ValueError> {
         let current = self.current_row.lock();
@@ -60,19 +55,17 @@ pub(super) async fn find_current_row(
     table: &Arc<TableDescriptor>,
 ) -> Result<(), PgError> {
     let mut portal = env.functions.names.portal_to_run(name).ok_or_else(|| missing(name))?;
-    let key = current_key(&mut portal, name, table);
+    let (key, number) = (current_key(&mut portal, name, table), portal.number());
     env.functions.names.return_portal(name, portal);
     let mut current = None;
     if let Some(mut key) = key? {
-        for (_, old, new) in env.reads.transaction.map_or(&[][..], |it| &it.cursor_moves) {
-            if *old == key {
-                key = new.clone().ok_or_else(|| {
-                    PgError::unsupported(
-                        format!("cannot use cursor \"{name}\": its row has changed its shard key"),
-                        "Give the table a primary key, or change the shard key last.",
-                    )
-                })?;
-            }
+        if let Some(transaction) = env.reads.transaction {
+            key = transaction.cursor_moves.follow(key, number).ok_or_else(|| {
+                PgError::unsupported(
+                    format!("cannot use cursor \"{name}\": its row has changed its shard key"),
+                    "Give the table a primary key, or change the shard key last.",
+                )
+            })?;
         }
         if !key.starts_with(&key::storage_prefix(table.storage)) {
             let message = format!(

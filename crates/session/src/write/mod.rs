@@ -13,6 +13,7 @@ pub(crate) mod row_wise;
 mod row_writer;
 
 pub(crate) mod current_of;
+pub(crate) mod cursor_moves;
 
 pub(crate) mod global_conflict;
 

@@ -19,7 +19,7 @@ use cortex_planner::{
     query::{LockStrength, LockWait},
 };
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, ShardId,
+    Datum, Oid, ScalarExpr, ShardId, TableDescriptor,
     client::{
         LockedRow, OnConflict, RequestContext, Row, RowUpdate, StoredRow, WriteOp, WriteOutcome,
     },
@@ -33,6 +33,7 @@ use cortex_sql_parser::plpgsql::Op;
 
 use super::{
     cascade::{Cascade, without_actions},
+    cursor_moves::{Move, has_cursor_on},
     global_conflict::{Proposed, global_arbiters},
     parts::Parts,
     policy::check_assigned,
@@ -389,6 +390,9 @@ impl RowWriter {
             Box::pin(self.move_rows(session, pending, &moved, &mut results)).await?;
             self.run.unreturned = unreturned;
         }
+        if has_cursor_on(session, table.oid) {
+            note_moves(session, &table, pending)?;
+        }
         Ok(results)
     }
 
@@ -442,12 +446,6 @@ impl RowWriter {
                 if is_unread(table, &new, at) {
                     new[at] = old[at].clone();
                 }
-            }
-            let stored = pending[*place].stored.as_ref().map(|it| &it.key);
-            if let Some(old) = stored.filter(|it| session.functions.is_current_row(it)) {
-                let (transaction, new) =
-                    (session.ensure_transaction(), key::row_key(table, &new, None).ok());
-                transaction.cursor_moves.push((transaction.mark, old.clone(), new));
             }
             let [old_place, new_place] = [old, &new].map(|row| Place {
                 shard: key::shard_of_row(table, row),
@@ -566,4 +564,30 @@ pub(super) fn already_modified(event: TriggerEvent) -> PgError {
         "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to \
          other rows.",
     )
+}
+
+/// Records the changed row keys for the session's cursors.
+fn note_moves(
+    session: &mut Session,
+    table: &TableDescriptor,
+    pending: &[Pending],
+) -> Result<(), PgError> {
+    let (command, n_portals) =
+        (running(&session.command)?.number, session.names().opened_portals());
+    let transaction = session.ensure_transaction();
+    for Pending { event, stored, .. } in pending {
+        let (Some(stored), Some(old), Some(new)) = (stored, &event.old, &event.new) else {
+            continue;
+        };
+        let to = key::row_key(table, new, None).ok();
+        let has_moved = match &to {
+            Some(to) => *to != stored.key,
+            None => key::changed_shard_key(table, old, new).is_some(),
+        };
+        if has_moved {
+            let moved = Move { mark: transaction.mark, command, n_portals, to };
+            transaction.cursor_moves.add(stored.key.clone(), moved);
+        }
+    }
+    Ok(())
 }

@@ -1,0 +1,82 @@
+//! Lets WHERE CURRENT OF follow a row whose key has changed under an open cursor.
+
+use std::collections::HashMap;
+
+use cortex_planner::bind::write::{BoundConflict, BoundWrite};
+use cortex_shard_api::{Oid, client::Key};
+
+use super::parts::PartPlan;
+use crate::{
+    plans::plan::{Plan, PreparedPlan},
+    session::Session,
+};
+
+/// The changes of row keys in a transaction, by the old key.
+#[derive(Debug, Default)]
+pub(crate) struct CursorMoves(HashMap<Key, Vec<Move>>);
+
+#[derive(Debug)]
+pub(crate) struct Move {
+    pub mark: u32,
+    /// The statement's command number. It moves a row only once.
+    pub command: u32,
+    /// The number of portals that were opened before.
+    pub n_portals: u64,
+    /// `None` if only the shard knows the new key.
+    pub to: Option<Key>,
+}
+
+impl CursorMoves {
+    pub fn add(&mut self, from: Key, moved: Move) {
+        self.0.entry(from).or_default().push(moved);
+    }
+
+    pub fn undo(&mut self, mark: u32) {
+        self.0.values_mut().for_each(|moves| moves.retain(|it| it.mark < mark));
+    }
+
+    /// Returns the key of the row that had `key` when a portal was opened.
+    pub fn follow(&self, mut key: Key, portal: u64) -> Option<Key> {
+        let (mut mark, mut commands) = (0, Vec::new());
+        while let Some(next) =
+            self.0.get(&key).into_iter().flatten().find(|it| {
+                it.n_portals >= portal && it.mark >= mark && !commands.contains(&it.command)
+            })
+        {
+            commands.push(next.command);
+            (mark, key) = (next.mark, next.to.clone()?);
+        }
+        Some(key)
+    }
+}
+
+pub(super) fn has_cursor_on(session: &Session, table: Oid) -> bool {
+    let reads = |plan: &PreparedPlan| plan.plan.tables_read().contains(&table);
+    session.names().has_cursor(|it| PreparedPlan::of(it).is_ok_and(reads))
+}
+
+/// True if the statement must write its rows one by one, so that their new keys become known.
+pub(crate) fn may_move_cursor_rows(session: &Session, plan: &Plan) -> bool {
+    let may_move = |write: &BoundWrite| {
+        may_change_key(write) && has_cursor_on(session, write.table().descriptor.oid)
+    };
+    match plan {
+        Plan::Write(write) => may_move(&write.bound),
+        Plan::Parts(plan) => {
+            plan.parts.iter().any(|it| matches!(it, PartPlan::Write(it) if may_move(&it.bound)))
+        }
+        _ => false,
+    }
+}
+
+fn may_change_key(write: &BoundWrite) -> bool {
+    let is_key = |at: usize| write.table().descriptor.locating_columns().any(|it| it == at);
+    match write {
+        BoundWrite::Update(update) => update.assigned.iter().any(|it| is_key(*it)),
+        BoundWrite::UpdateByKey(update) => update.assignments.iter().any(|it| is_key(it.0)),
+        BoundWrite::Insert(insert) => matches!(&insert.on_conflict,
+            BoundConflict::DoUpdate { assignments, .. } if assignments.iter().any(|it| is_key(it.0))),
+        BoundWrite::Merge(_) => true,
+        BoundWrite::Delete(_) | BoundWrite::DeleteByKey(_) => false,
+    }
+}
