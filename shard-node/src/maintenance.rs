@@ -101,6 +101,7 @@ impl Maintenance {
                 // Rewrites the small files, and secures the commits of a damaged log.
                 block_on(self.checkpoint_or_warn());
             }
+            self.core.published.trim_recent();
             self.core.storage.tick();
             self.core.followers.forget_abandoned_copies();
             block_on(self.follow_layout());

@@ -75,6 +75,9 @@ pub mod quorum_reads;
 
 pub mod snapshot_reads;
 
+#[doc(hidden)]
+pub mod late_snapshots;
+
 pub mod observed_reads;
 
 pub mod statement_reads;

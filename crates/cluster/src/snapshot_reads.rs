@@ -18,7 +18,7 @@ use cortex_shard_api::{
 };
 use futures::future::join_all;
 
-use super::Shards;
+use super::{Shards, late_snapshots::LateSnapshots};
 
 /// Limit on tables whose versions a shard checks in advance, which is the limit of one request. The
 /// first read checks any other table.
@@ -26,15 +26,25 @@ const TABLES_MAX: usize = 1000;
 
 /// A shard with the transaction's snapshot, which is closed when the last reader is dropped.
 #[derive(Debug)]
-struct SnapshotShard {
+pub(crate) struct SnapshotShard {
     shard: Arc<dyn ShardClient>,
-    snapshot: SnapshotId,
+    snapshot: Source,
     shows_writes: bool,
+}
+
+#[derive(Debug)]
+enum Source {
+    Owned(SnapshotId),
+    /// Another process closes it.
+    Borrowed(SnapshotId),
+    Late(Arc<LateSnapshots>),
 }
 
 impl Drop for SnapshotShard {
     fn drop(&mut self) {
-        self.shard.close_snapshot(self.snapshot);
+        if let Source::Owned(snapshot) = self.snapshot {
+            self.shard.close_snapshot(snapshot);
+        }
     }
 }
 
@@ -77,25 +87,55 @@ pub async fn open(
     let opened = join_all(data.map(async |(id, shard)| -> Result<_, ShardError> {
         let tables = checked.get(id).map_or(&[][..], Vec::as_slice);
         let snapshot = shard.open_snapshot(context, tables).await?;
-        Ok(SnapshotShard { shard: shard.clone(), snapshot, shows_writes })
+        Ok(SnapshotShard { shard: shard.clone(), snapshot: Source::Owned(snapshot), shows_writes })
     }));
     let opened = opened.await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let ids = opened.iter().map(|it| (it.id(), it.snapshot)).collect();
+    let ids = opened.iter().filter_map(|it| Some((it.id(), it.known_id()?))).collect();
     let clients = opened.into_iter().map(|it| -> Arc<dyn ShardClient> { Arc::new(it) });
     Ok(Held { shards: shards.reached_by(clients.chain(all.get(&ShardId::META).cloned())), ids })
 }
 
+/// Returns the client of a snapshot that its gateway has opened, for a delegate.
+#[doc(hidden)]
+pub fn borrowed(shard: Arc<dyn ShardClient>, snapshot: SnapshotId) -> Shards {
+    let client = SnapshotShard { shard, snapshot: Source::Borrowed(snapshot), shows_writes: true };
+    Shards::new([Arc::new(client) as _])
+}
+
 impl SnapshotShard {
+    pub(crate) fn late(
+        shard: &Arc<dyn ShardClient>,
+        late: &Arc<LateSnapshots>,
+    ) -> Arc<dyn ShardClient> {
+        let snapshot = Source::Late(late.clone());
+        Arc::new(SnapshotShard { shard: shard.clone(), snapshot, shows_writes: true })
+    }
+
+    fn known_id(&self) -> Option<SnapshotId> {
+        match &self.snapshot {
+            Source::Owned(snapshot) | Source::Borrowed(snapshot) => Some(*snapshot),
+            Source::Late(late) => late.known_id(self.id()),
+        }
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotId, ShardError> {
+        match &self.snapshot {
+            Source::Owned(snapshot) | Source::Borrowed(snapshot) => Ok(*snapshot),
+            Source::Late(late) => late.id_on(self.id()).await,
+        }
+    }
+
     fn has_writes(&self, context: &RequestContext) -> bool {
         self.shows_writes && context.txn.is_some()
     }
 
-    fn at_snapshot(&self, context: RequestContext) -> RequestContext {
+    async fn at_snapshot(&self, context: RequestContext) -> Result<RequestContext, ShardError> {
+        let snapshot = self.snapshot().await?;
         if self.has_writes(&context) {
-            let base = Some(Base { snapshot: self.snapshot, validates: false });
-            return RequestContext { base, ..context };
+            let base = Some(Base { snapshot, validates: false });
+            return Ok(RequestContext { base, ..context });
         }
-        RequestContext { snapshot: Some(self.snapshot), ..context }
+        Ok(RequestContext { snapshot: Some(snapshot), ..context })
     }
 
     /// The snapshot ends with its connection, so only a new transaction can succeed.
@@ -126,39 +166,40 @@ impl ShardClient for SnapshotShard {
         tables: &[Arc<TableDescriptor>],
     ) -> Result<SnapshotId, ShardError> {
         if !self.has_writes(context) {
-            return Ok(self.snapshot);
+            return self.snapshot().await;
         }
-        self.explain(self.shard.open_snapshot(&self.at_snapshot(context.clone()), tables).await)
+        let context = self.at_snapshot(context.clone()).await?;
+        self.explain(self.shard.open_snapshot(&context, tables).await)
     }
 
     fn close_snapshot(&self, snapshot: SnapshotId) {
-        if snapshot != self.snapshot {
+        if Some(snapshot) != self.known_id() {
             self.shard.close_snapshot(snapshot);
         }
     }
 
     async fn get(&self, request: GetRequest) -> Result<Vec<Option<StoredRow>>, ShardError> {
-        let context = self.at_snapshot(request.context);
+        let context = self.at_snapshot(request.context).await?;
         self.explain(self.shard.get(GetRequest { context, ..request }).await)
     }
 
     async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
-        let context = self.at_snapshot(request.context);
+        let context = self.at_snapshot(request.context).await?;
         self.explain(self.shard.scan_rows(ScanRowsRequest { context, ..request }).await)
     }
 
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {
-        let context = self.at_snapshot(request.context);
+        let context = self.at_snapshot(request.context).await?;
         self.explain(self.shard.execute(FragmentRequest { context, ..request }).await)
     }
 
     async fn run_program(&self, request: ProgramRequest) -> Result<ProgramOutcome, ShardError> {
-        let context = self.at_snapshot(request.context);
+        let context = self.at_snapshot(request.context).await?;
         self.explain(self.shard.run_program(ProgramRequest { context, ..request }).await)
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
-        let context = self.at_snapshot(request.context);
+        let context = self.at_snapshot(request.context).await?;
         self.explain(self.shard.nearest(NearestRequest { context, ..request }).await)
     }
 }

@@ -1,11 +1,32 @@
 //! The parts of requests that transactions above READ COMMITTED add.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LogIndex, SnapshotId};
+use crate::ids::{LogIndex, ShardId, SnapshotId};
 
 /// First protocol version in which these transactions can write.
 pub const SINCE: u32 = 13;
+
+/// First protocol version with `ShardClient::open_recent`.
+pub const RECENT_SINCE: u32 = 14;
+
+/// How long a shard keeps a superseded state for `open_recent`.
+pub const RECENT_AGE_MAX: Duration = Duration::from_secs(3);
+
+/// How long after the last `open_recent` it goes on keeping them.
+pub const RECENT_KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// The answer to `ShardClient::open_recent`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RecentSnapshot {
+    pub id: SnapshotId,
+    /// The time since its state was published.
+    pub age: Duration,
+    /// Its version of the reference tables, by the shard of their primary copies.
+    pub copies: Vec<(ShardId, CopyVersion)>,
+}
 
 /// The snapshot that all statements of a transaction read on one shard.
 ///

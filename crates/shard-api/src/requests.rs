@@ -20,6 +20,10 @@ macro_rules! shard_requests {
             /// valid until it is closed.
             fn open_snapshot(context: &RequestContext, tables: &[Arc<TableDescriptor>]) -> SnapshotId;
 
+            /// Like `open_snapshot`, for the state that was the newest `age` ago, or else the oldest
+            /// one that the leader has kept. It keeps states only for a while after this request.
+            fn open_recent(context: &RequestContext, age: Duration) -> $crate::isolation::RecentSnapshot;
+
             fn get(request: GetRequest) -> Vec<Option<StoredRow>>;
 
             /// Returns at most `spec.limit` and `SCAN_ROWS_MAX` whole stored rows, ignoring

@@ -23,6 +23,7 @@ use cortex_shard_api::{
     expiry::{EXPIRING_TABLES_MAX, ExpiryStatus},
     ids::{NodeId, Term},
     isolation::CopyVersion,
+    isolation::RecentSnapshot,
     moves::{
         ApplyMoving, HoldRanges, MovePosition, MovingRequest, MovingRows, RangeChecksum,
         TableRanges,
@@ -359,6 +360,14 @@ impl Admitted<'_> {
         tables: &[Arc<TableDescriptor>],
     ) -> Result<SnapshotId, ShardError> {
         self.open_lease(context, tables)
+    }
+
+    pub(super) async fn open_recent(
+        &self,
+        context: &RequestContext,
+        age: Duration,
+    ) -> Result<RecentSnapshot, ShardError> {
+        self.open_recent_lease(context, age)
     }
 
     pub(super) async fn read_copies(

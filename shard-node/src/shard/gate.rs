@@ -92,6 +92,9 @@ macro_rules! access {
     (nearest $request:ident) => {
         Access::read(&$request.context, Access::Leader)
     };
+    (open_recent $($_:ident)*) => {
+        Access::LeaderEffect
+    };
     (open_snapshot $context:ident $_tables:ident) => {
         Access::read($context, Access::LeaderEffect)
     };

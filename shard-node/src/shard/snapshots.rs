@@ -1,14 +1,15 @@
 //! Open snapshots, and the view that each request reads.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SnapshotId, TableDescriptor,
     client::RequestContext,
-    isolation::{Base, CopyVersion},
+    isolation::{Base, CopyVersion, RecentSnapshot},
 };
 
 use super::{SNAPSHOTS_MAX, Shard};
@@ -42,6 +43,24 @@ impl Shard {
         for table in tables {
             self.check_version(&view, table)?;
         }
+        self.add_lease(view, tenure)
+    }
+
+    pub(super) fn open_recent_lease(
+        &self,
+        context: &RequestContext,
+        age: Duration,
+    ) -> Result<RecentSnapshot, ShardError> {
+        self.check_open()?;
+        self.core.expiring.hear(context.statement_micros);
+        let tenure = self.core.replica_state.tenure();
+        let (published, age) = self.core.published.recent(tenure, age);
+        let view = ReadView::pin(published, None, context.statement_micros);
+        let copies = self.copy_versions(&view)?.into_iter().collect();
+        Ok(RecentSnapshot { id: self.add_lease(view, tenure)?, age, copies })
+    }
+
+    fn add_lease(&self, view: ReadView, tenure: u64) -> Result<SnapshotId, ShardError> {
         let mut leases = self.leases.lock();
         if leases.len() >= SNAPSHOTS_MAX {
             return Err(Shard::limit("number of open snapshots", SNAPSHOTS_MAX));
@@ -132,9 +151,18 @@ impl Shard {
             view.begin_reading(table)?;
             view.note_table(table);
         }
+        let unchanged = CopyVersion { first: LogIndex(0), last: LogIndex(0) };
+        Ok(self.copy_versions(&view)?.remove(&source).unwrap_or(unchanged))
+    }
+
+    fn copy_versions(&self, view: &ReadView) -> Result<BTreeMap<ShardId, CopyVersion>, ShardError> {
         let positions = reference_copies::positions(self.core.id, view.committed());
-        let positions = positions.map_err(|error| self.core.storage_error(error))?;
-        let first = positions.get(&source).copied().unwrap_or(LogIndex(0));
-        Ok(CopyVersion { first, last: if source == self.core.id { view.applied() } else { first } })
+        let mut positions = positions.map_err(|error| self.core.storage_error(error))?;
+        positions.entry(self.core.id).or_default();
+        let versions = positions.into_iter().map(|(source, first)| {
+            let last = if source == self.core.id { view.applied() } else { first };
+            (source, CopyVersion { first, last })
+        });
+        Ok(versions.collect())
     }
 }

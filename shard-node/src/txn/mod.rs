@@ -24,6 +24,7 @@ pub(crate) mod read_set;
 
 pub(crate) mod receipts;
 
+mod recent;
 pub(crate) mod records;
 
 pub(crate) mod request;

@@ -7,6 +7,7 @@
 use std::{
     collections::VecDeque,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -23,6 +24,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{
     read_set::{ReadSet, TrackedScan},
+    recent::Recent,
     write_set::{NEWEST, Visibility, WriteCursor, WriteSet},
 };
 use crate::{
@@ -56,6 +58,7 @@ impl Published {
 pub(crate) struct Readers {
     newest: ArcSwap<Published>,
     states: Mutex<States>,
+    recent: Mutex<Recent<Arc<Published>>>,
 }
 
 struct State {
@@ -74,8 +77,9 @@ struct States {
 
 impl Readers {
     pub(crate) fn new(published: Published) -> Readers {
-        let readers =
-            Readers { newest: ArcSwap::from_pointee(published), states: Mutex::default() };
+        let published = Arc::new(published);
+        let recent = Mutex::new(Recent::new(published.clone()));
+        let readers = Readers { newest: ArcSwap::new(published), states: Mutex::default(), recent };
         readers.states.lock().note(&readers.newest.load_full());
         readers
     }
@@ -91,7 +95,21 @@ impl Readers {
     /// Publishes the state that new snapshots read.
     pub(crate) fn store(&self, published: Arc<Published>) {
         self.states.lock().note(&published);
-        self.newest.store(published);
+        let mut recent = self.recent.lock();
+        self.newest.store(published.clone());
+        recent.push(published);
+    }
+
+    /// Returns the state for `open_recent`, and its age.
+    pub(crate) fn recent(&self, tenure: u64, age: Duration) -> (Arc<Published>, Duration) {
+        let mut recent = self.recent.lock();
+        let (state, age) = recent.at(tenure, age);
+        (state.clone(), age)
+    }
+
+    /// Releases the recent states of a shard that publishes no more.
+    pub(crate) fn trim_recent(&self) {
+        self.recent.lock().trim();
     }
 
     /// Returns an index such that no current or future reader uses an earlier state.
@@ -102,7 +120,11 @@ impl Readers {
     /// Returns the time at which the oldest state in use was superseded, in microseconds
     /// since 1970. Returns `None` if only the newest state is in use.
     pub(crate) fn read_since(&self) -> Option<i64> {
-        self.states.lock().forget_unread().get(1).map(|state| state.published_micros)
+        let kept_from = self.recent.lock().oldest().applied;
+        let is_unread =
+            |it: &&State| it.state.strong_count() <= usize::from(it.applied >= kept_from);
+        let mut states = self.states.lock();
+        states.forget_unread().iter().skip_while(is_unread).nth(1).map(|it| it.published_micros)
     }
 }
 

@@ -83,6 +83,15 @@ fn delegated_statements_commit_once_under_faults() -> Result<()> {
 }
 
 #[test]
+fn snapshots_of_late_shards_show_no_later_commit_under_faults() -> Result<()> {
+    async fn alone() -> Result<()> {
+        let workload = Box::<workloads::late_snapshots::LateSnapshots>::default();
+        scenario::run_workloads(vec![workload], async |_| Ok(())).await
+    }
+    check(alone, &seeds(0..4)?)
+}
+
+#[test]
 fn statements_take_the_expected_round_trips() -> Result<()> {
     check(round_trips::run, &seeds(0..2)?)
 }

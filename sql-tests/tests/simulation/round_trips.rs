@@ -15,6 +15,7 @@ use crate::{
         clock::{self, millis},
         network,
         process::{self, Kind, Process},
+        random,
         tasks::sleep,
     },
 };
@@ -97,12 +98,30 @@ const OF_ONE_TENANT: &[Operation] = &[
             "COMMIT",
         ],
     ),
+    // One more than needed, to open the snapshot.
+    (
+        5,
+        true,
+        &[
+            "BEGIN ISOLATION LEVEL REPEATABLE READ",
+            "SELECT sold FROM shops WHERE shop = $shop",
+            "SELECT price FROM goods WHERE id = 2",
+            "UPDATE tills SET cash = 0 WHERE shop = $shop",
+            "COMMIT",
+        ],
+    ),
 ];
 
 const OF_ALL_SHARDS: [&str; 3] = [
     "SELECT s.id, t.cash FROM sales s JOIN tills t ON t.shop = s.shop WHERE s.n > 0 ORDER BY s.n DESC LIMIT 20",
     "SELECT count(*) FROM sales WHERE n > 0",
     "SELECT good, sum(cash) FROM sales s JOIN tills t ON t.shop = s.shop WHERE n = 1 GROUP BY good",
+];
+
+const IN_BULK: [&str; 3] = [
+    "INSERT INTO audit SELECT shop, n FROM sales",
+    "UPDATE sales SET n = n + 1",
+    "DELETE FROM sales WHERE n > 0",
 ];
 
 struct Meter {
@@ -116,7 +135,9 @@ impl Meter {
     async fn count(&mut self, statements: &[&str], slow: &[&Process]) -> Result<u32> {
         network::set_latency(slow, LATENCY);
         let mut shortest = Duration::MAX;
-        for _ in 0..4 {
+        for _ in 0..5 {
+            // A commit that always meets a follower's heartbeat would always wait for it.
+            sleep(random::millis(0..200)).await;
             self.n_operations += 1;
             let (shop, n) = (self.shop.to_string(), self.n_operations.to_string());
             let begun = clock::now();
@@ -174,6 +195,12 @@ pub async fn run() -> Result<()> {
     for sql in OF_ALL_SHARDS {
         let found = meter.count(&[sql], &all).await?;
         wrong.extend((found != 1).then(|| format!("{sql} takes {found}")));
+    }
+    // Without the row executor, small tables take the path of large ones.
+    meter.client.run("SET cortex.row_executor = off").await?;
+    for sql in IN_BULK {
+        let found = meter.count(&["BEGIN", sql, "ROLLBACK"], &all).await?;
+        wrong.extend((found != 2).then(|| format!("{sql} and its rollback take {found}")));
     }
     ensure!(wrong.is_empty(), "unexpected round trips: {}", wrong.join("; "));
     Ok(())

@@ -5,8 +5,10 @@
 //!
 //! - `route` chooses the statements and their shard.
 //! - `send` is the gateway's side, and `serve` and `host` are the shard's.
+//! - `bulk` sends a large write to all of its shards, each of which runs its own part.
 //! - `message` has what they exchange, and `effects` what an undone attempt leaves behind.
 
+mod bulk;
 pub(crate) mod effects;
 pub mod host;
 pub(crate) mod message;
@@ -24,11 +26,12 @@ use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Prepared;
 use cortex_shard_api::ShardId;
 
-use self::{message::SessionSettings, send::Sent};
 pub(crate) use self::{
+    bulk::write_in_shards,
     route::{before_nested, names_time},
     send::{run_ahead, run_or_delegate, take_result},
 };
+use self::{message::SessionSettings, send::Sent};
 use crate::{plans::plan::Plan, row_executor::compiled::Backoff, session::Session};
 
 type SettingsVersion = (u64, usize);
@@ -41,6 +44,8 @@ pub(crate) struct Delegation {
     /// The statements that were declined recently, by a hash of their text.
     declined: HashMap<u64, Backoff>,
     search: Search,
+    /// The running statement, if it may run in parts once it proves to be large.
+    bulk: Option<(Arc<Prepared>, Arc<SessionSettings>)>,
     /// The results of a pipeline that the client has not fetched yet.
     results: VecDeque<(Arc<Prepared>, Sent)>,
     /// True if the transaction of those results has committed.
@@ -63,9 +68,15 @@ impl std::fmt::Debug for Delegation {
 }
 
 impl Delegation {
+    /// True if `write_in_shards` may run the current statement.
+    pub fn has_parts(&self) -> bool {
+        self.bulk.is_some()
+    }
+
     /// Forgets the statements that an error or a cancellation has interrupted.
     pub fn abandon(&mut self) {
         self.results.clear();
+        self.bulk = None;
         (self.search, self.has_committed) = (Search::Off, false);
     }
 }
@@ -90,6 +101,11 @@ impl Session {
         self.functions.effects.require_gateway(self.gateway.is_delegate).map_err(PgError::from)
     }
 
+    /// Returns a delegate's shard, if the statement must ignore the rows of all others.
+    pub(crate) fn own_part(&self) -> Option<ShardId> {
+        self.transaction.as_ref()?.part_on
+    }
+
     /// Like `require_gateway`, unless the plan only reads and writes rows.
     pub(crate) fn check_runs_here(&self, plan: &Plan) -> Result<(), PgError> {
         if route::is_portable(plan) { Ok(()) } else { self.require_gateway() }
@@ -97,7 +113,10 @@ impl Session {
 
     /// True if this error ends the attempt in this process, so that no handler may catch it.
     pub(crate) fn is_leaving(&self, error: &PgError) -> bool {
+        let is_wait =
+            [SqlState::LOCK_NOT_AVAILABLE, SqlState::DEADLOCK_DETECTED].contains(&error.code);
         match self.gateway.is_delegate {
+            true if is_wait && self.own_part().is_some() => true,
             true => self.functions.effects.needs_gateway() || !is_own_error(error),
             false => matches!(self.delegation.search, Search::Found(_)),
         }

@@ -20,6 +20,7 @@ use cortex_shard_api::{
 
 use super::{
     Search,
+    bulk::can_run_in_parts,
     effects::SequenceValues,
     message::{self, Answer, Done, Error, Request, SessionSettings, Statement, Tag},
     route::{Target, calls_routines, can_travel, takes_several_requests, target},
@@ -27,6 +28,7 @@ use super::{
 use crate::{
     command::Checkpoint,
     plans::{plan::PreparedPlan, prepare::refreshed},
+    read::copies::may_read_copies,
     routines,
     session::Session,
     transaction::{Block, receipts::HeldReceipt},
@@ -36,7 +38,7 @@ use crate::{
 const DECLINED_MAX: usize = 256;
 
 /// A statement with its parameters.
-type Call<'a> = (&'a Arc<Prepared>, &'a [Datum]);
+pub(super) type Call<'a> = (&'a Arc<Prepared>, &'a [Datum]);
 
 /// The result of a delegated statement.
 pub(super) struct Sent {
@@ -55,7 +57,7 @@ impl Sent {
 fn usable_settings(session: &mut Session) -> Option<Arc<SessionSettings>> {
     let gateway = &session.gateway;
     let is_usable = gateway.store.cluster().has_shard_processes()
-        && session.settings.modes().isolation == IsolationLevel::ReadCommitted
+        && has_portable_level(session)
         && !session.settings.modes().deferrable
         && session.ddl.is_none()
         && session.temporary.is_empty()
@@ -78,6 +80,17 @@ fn usable_settings(session: &mut Session) -> Option<Arc<SessionSettings>> {
     cached.as_ref()?.1.clone()
 }
 
+/// A delegate has only the newest catalog, and cannot add to the footprint of SERIALIZABLE.
+fn has_portable_level(session: &Session) -> bool {
+    match session.settings.modes().isolation {
+        IsolationLevel::ReadCommitted => true,
+        IsolationLevel::RepeatableRead => session.snapshot().is_some_and(|it| {
+            it.late.is_some() && it.catalog.version == session.gateway.store.version()
+        }),
+        _ => false,
+    }
+}
+
 fn text_hash(plan: &PreparedPlan) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(&plan.bound_sql)
 }
@@ -88,7 +101,7 @@ fn is_due(session: &Session, plan: &PreparedPlan) -> bool {
     declined.is_empty() || declined.get(&text_hash(plan)).is_none_or(|it| it.is_due())
 }
 
-fn record(session: &mut Session, plan: &PreparedPlan, is_declined: bool) {
+pub(super) fn record(session: &mut Session, plan: &PreparedPlan, is_declined: bool) {
     let declined = &mut session.delegation.declined;
     if declined.len() >= DECLINED_MAX {
         declined.clear();
@@ -133,7 +146,7 @@ async fn try_delegate(
     (prepared, plan): (&Arc<Prepared>, &PreparedPlan),
     parameters: Arc<[Datum]>,
     autocommit: bool,
-    settings: &SessionSettings,
+    settings: &Arc<SessionSettings>,
 ) -> Result<Execution, PgError> {
     // The route must not reveal anything to a role without the privileges.
     plan.access.check(&session.environment())?;
@@ -154,7 +167,11 @@ async fn try_delegate(
             (shard, session.functions.effects.end())
         }
         Target::Any | Target::Gateway => {
-            return session.dispatch(prepared, plan, parameters, autocommit).await;
+            let is_bulk = can_run_in_parts(session, plan);
+            session.delegation.bulk = is_bulk.then(|| (prepared.clone(), settings.clone()));
+            let result = session.dispatch(prepared, plan, parameters, autocommit).await;
+            session.delegation.bulk = None;
+            return result;
         }
     };
     let calls = [(prepared, &parameters[..])];
@@ -239,9 +256,10 @@ async fn send(
     let client = gateway.shards.get(shard)?;
     let is_strict = session.settings.refuses_several_shards();
     let crosses = session.transaction.as_ref().is_some_and(|it| it.touches_another(shard));
-    if is_strict && crosses || !gateway.copies.are_current_on(shard).await {
+    if is_strict && crosses || !may_read_copies(&session.reads(), shard).await {
         return Ok(Vec::new());
     }
+    let base = session.ensure_transaction().base_on(shard).await?;
     session.functions.note_shard(shard);
     // The gateway's commit has checks and steps of its own for these.
     let is_plain = session.functions.outbox.is_empty()
@@ -273,6 +291,7 @@ async fn send(
         txn: Some(txn),
         receipt: receipt.as_ref().map(|it| it.receipt),
         cancel,
+        base,
         ..session.request_base()
     };
     let unconfirmed = session.scope().to_confirm([shard]);
@@ -326,7 +345,7 @@ async fn send(
     Ok(done.chain(failed).collect())
 }
 
-fn statements<'a>(calls: &[Call<'a>]) -> Result<Vec<Statement<'a>>, PgError> {
+pub(super) fn statements<'a>(calls: &[Call<'a>]) -> Result<Vec<Statement<'a>>, PgError> {
     let mut statements = Vec::with_capacity(calls.len());
     for (at, &(prepared, parameters)) in calls.iter().enumerate() {
         let parameters = Cow::Borrowed(parameters);
@@ -356,12 +375,12 @@ async fn stored_answer(
     }
 }
 
-fn unreadable() -> PgError {
+pub(super) fn unreadable() -> PgError {
     PgError::internal("could not decode the result of a delegated statement")
 }
 
 /// Makes schema changes wait for the transaction as if its statements had run here.
-fn keep_locks(session: &mut Session, locks: Vec<(cortex_shard_api::Oid, TableLock)>) {
+pub(super) fn keep_locks(session: &mut Session, locks: Vec<(cortex_shard_api::Oid, TableLock)>) {
     let (txn, store) = (session.ensure_transaction().id, session.gateway.store.clone());
     let mut read = std::collections::BTreeSet::new();
     for (table, lock) in locks {

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use cortex_cluster::catalog::CatalogStore;
+use cortex_cluster::{catalog::CatalogStore, snapshot_reads::borrowed};
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::{
-    parse,
+    parse::{self, IsolationLevel},
     statement::{Execution, Prepared, RowsTag},
 };
 use cortex_shard_api::{
@@ -29,7 +29,7 @@ use crate::{
     },
     routines::{self, nested::Rows},
     session::Session,
-    transaction::Transaction,
+    transaction::{Transaction, snapshots::new_snapshot},
     write::undo_from,
 };
 
@@ -79,7 +79,11 @@ pub(super) async fn serve(
     } = request;
     let session = &mut pooled.session;
     let locks = TableLocks(session.gateway.store.clone(), txn);
-    if session.settings.begin_delegated(&settings.custom, is_read_only) {
+    let isolation = match context.base {
+        Some(_) => IsolationLevel::RepeatableRead,
+        None => IsolationLevel::ReadCommitted,
+    };
+    if session.settings.begin_delegated(&settings.custom, isolation, is_read_only) {
         session.sync_settings();
     }
     session.functions.discard();
@@ -88,6 +92,11 @@ pub(super) async fn serve(
     let identity = (txn, context.mark, context.now_micros);
     session.transaction =
         Some(Transaction::borrowed(transaction, was_open.then(|| shard.id()), identity));
+    if let Some(base) = context.base {
+        let shards = borrowed(session.gateway.shards.client(shard.id())?, base.snapshot);
+        let snapshot = new_snapshot(session, session.gateway.catalog_of(session.database), shards);
+        session.ensure_transaction().snapshot = Some(Arc::new(snapshot));
+    }
 
     let mut answer = Answer::default();
     let ran = context.until_canceled(run_all(pooled, context, statements, &mut answer)).await?;
@@ -120,7 +129,8 @@ pub(super) async fn serve(
     let is_touched = transaction.as_ref().is_some_and(|it| !it.touched().is_empty());
     let is_open = was_open || is_touched && !is_undone;
     if is_undone {
-        let transaction = transaction.as_ref().map(Transaction::undone).unwrap_or_default();
+        let transaction =
+            transaction.as_ref().map(|it| it.to_return().undone()).unwrap_or_default();
         answer = Answer { transaction, cache_changes: answer.cache_changes, ..Answer::default() };
     } else {
         answer.transaction = transaction.as_ref().map(Transaction::to_return).unwrap_or_default();

@@ -16,7 +16,9 @@ use std::{
 
 use cortex_async_impl::async_impl;
 use cortex_catalog::links::Link;
-use cortex_cluster::{catalog::CatalogStore, copy_lease::CopiesEpoch};
+use cortex_cluster::{
+    catalog::CatalogStore, copy_lease::CopiesEpoch, late_snapshots::LateSnapshots,
+};
 use cortex_planner::operators;
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, TableDescriptor, client::ShardClient, cluster::MemberState,
@@ -101,7 +103,7 @@ impl Copies {
     }
 
     /// Returns true if all copies on a shard may be read now. That usually needs no request.
-    pub(crate) async fn are_current_on(&self, copy: ShardId) -> bool {
+    async fn are_current_on(&self, copy: ShardId) -> bool {
         if self.checked.is_some() {
             return self.checked == Some(copy);
         }
@@ -276,7 +278,10 @@ pub(crate) async fn nearest_copy(reads: &Reads<'_>, table: &TableDescriptor) -> 
     if copies.checked.is_some() || !cluster.has_shard_processes() {
         return copies.checked.filter(|it| all.contains(it));
     }
-    if reads_primary_only(reads) || reads.read_base().any_replica || !copies.caches() {
+    let late = late_snapshots(reads);
+    if late.is_none() && (reads_primary_only(reads) || reads.read_base().any_replica)
+        || !copies.caches()
+    {
         return None;
     }
     let members = cluster.members();
@@ -285,10 +290,36 @@ pub(crate) async fn nearest_copy(reads: &Reads<'_>, table: &TableDescriptor) -> 
             && members.shards().any(|it| it.id == shard.0 && it.state == MemberState::Up)
     };
     let touched = reads.transaction.into_iter().flat_map(|it| it.touched().iter().copied());
+    let touched = late.and_then(LateSnapshots::nearest).into_iter().chain(touched);
     let spread = all.iter().copied().cycle().skip(reads.functions.process_id as usize % all.len());
     let near = touched.chain(reads.functions.last_shard()).chain(spread.take(all.len()));
     let copy = near.into_iter().find(is_up).filter(|it| Some(*it) != table.primary_copy())?;
-    copies.are_current_on(copy).await.then_some(copy)
+    may_read_copies(reads, copy).await.then_some(copy)
+}
+
+/// Returns the transaction's snapshots, if they can show another copy than the primary one.
+pub(crate) fn late_snapshots<'s>(reads: &Reads<'s>) -> Option<&'s LateSnapshots> {
+    let is_plain = reads.ddl.is_none() && reads.transaction?.references().is_empty();
+    reads.snapshot()?.late.as_deref().filter(|_| is_plain)
+}
+
+/// True if a statement may read all reference tables on a shard.
+pub(crate) async fn may_read_copies(reads: &Reads<'_>, copy: ShardId) -> bool {
+    let copies = &reads.gateway.copies;
+    if reads.snapshot().is_none() || copies.checked.is_some() {
+        return copies.are_current_on(copy).await;
+    }
+    for source in copies.primaries().iter().filter(|it| **it != copy) {
+        let Some(late) = late_snapshots(reads).filter(|_| copies.caches()) else { return false };
+        let Ok(Ok(required)) = Box::pin(timeout(WRITER_WAIT, copies.required(*source))).await
+        else {
+            return false;
+        };
+        if !late.take_copy(copy, *source, required).await {
+            return false;
+        }
+    }
+    true
 }
 
 /// One statement's view of `Copies`.

@@ -438,7 +438,7 @@ pub(crate) async fn request_locks(
     rows: Vec<(Key, LogIndex)>,
     (strength, wait): (LockStrength, LockWait),
 ) -> Result<Vec<LockedRow>, PgError> {
-    let mut context = session.scope().write_context(shard)?;
+    let mut context = session.scope().write_context(shard).await?;
     context.skipped_columns = skipped;
     if let Some(command) = &session.command.running {
         // Locks with the first mark outlast the undo before a retry.

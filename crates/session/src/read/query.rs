@@ -233,10 +233,10 @@ pub(crate) fn query_run_without(
 
 pub(crate) fn reads_primary_only(reads: &Reads<'_>) -> bool {
     let wrote = reads.transaction.is_some_and(|it| !it.references().is_empty());
-    // In a snapshot, copies on other shards may lag the primary copy. A delegate's snapshots are
-    // newer than the check of its copies.
-    let is_pinned = reads.command.is_pinned && !reads.gateway.is_delegate;
-    wrote || reads.ddl.is_some() || reads.snapshot().is_some() || is_pinned
+    // In a snapshot, copies on other shards may lag the primary copy. The gateway has checked the
+    // copies of a delegate.
+    let is_pinned = reads.command.is_pinned || reads.snapshot().is_some();
+    wrote || reads.ddl.is_some() || is_pinned && !reads.gateway.is_delegate
 }
 
 /// Chooses the copies to read. A transaction sees its own changes of reference tables only on

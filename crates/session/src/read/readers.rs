@@ -55,7 +55,7 @@ fn observe(session: &mut Session, observer: Arc<dyn ReadObserver>) {
 }
 
 async fn choose_replicas(session: &mut Session, plan: &Plan, ast: &Ast) {
-    session.readers = session.snapshot().map(|snapshot| snapshot.held.shards.clone());
+    session.readers = session.snapshot().map(|snapshot| snapshot.shards.clone());
     if session.readers.is_some() {
         return;
     }

@@ -140,11 +140,7 @@ impl Frame {
             session.settings.continue_modes(modes);
             session.sync_settings();
         }
-        crate::transaction::snapshots::take_snapshots(
-            session,
-            &cortex_session_api::parse::Ast::Checkpoint,
-        )
-        .await?;
+        crate::transaction::snapshots::take_snapshots(session, None).await?;
         self.follow_session(session)
     }
 }

@@ -20,7 +20,10 @@ use super::{
     host::{InGateway, Stop, row_statement},
 };
 use crate::{
-    read::query::reads_primary_only,
+    read::{
+        copies::{late_snapshots, may_read_copies},
+        query::reads_primary_only,
+    },
     session::{Session, reads::Reads},
 };
 
@@ -124,6 +127,11 @@ pub(super) async fn first_shards(
 
 /// True if the statement may read the plan's reference tables from the copies on a shard.
 async fn has_new_copies(reads: &Reads<'_>, plan: &RowPlan, shard: ShardId) -> bool {
+    if let Some(late) = late_snapshots(reads) {
+        return plan.tables.iter().any(|it| it.primary_copy().is_some())
+            && late.nearest() == Some(shard)
+            && may_read_copies(reads, shard).await;
+    }
     if reads_primary_only(reads) || reads.read_base().any_replica {
         return false;
     }

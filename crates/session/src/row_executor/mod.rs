@@ -122,8 +122,15 @@ pub(crate) async fn shard_of_query(
     query: &QueryPlan,
     parameters: &[Datum],
 ) -> Option<ShardId> {
+    first_shard(session, &query.rows.as_ref()?.plan, parameters).await
+}
+
+async fn first_shard(
+    session: &mut Session,
+    plan: &RowPlan,
+    parameters: &[Datum],
+) -> Option<ShardId> {
     // The constants of a plan with effects must be evaluated only once.
-    let plan = &query.rows.as_ref()?.plan;
     if plan.constants.iter().any(|it| scalar::is_volatile(&it.1) || scalar::calls_routine(&it.1)) {
         return None;
     }
@@ -205,6 +212,12 @@ async fn run_variant(
         ..Options::default()
     };
     if let Some(table) = plan.tables.iter().find(|it| it.primary_copy().is_some()) {
+        // A snapshot keeps its first copy, so that must not be a guess.
+        if session.snapshot().is_some()
+            && let Some(shard) = Box::pin(first_shard(session, plan, parameters)).await
+        {
+            session.functions.note_shard(shard);
+        }
         options.copies_on = Box::pin(nearest_copy(&session.reads(), table)).await;
     }
     let saves_requests = options.opens_snapshots || block.grouping.is_some();

@@ -83,7 +83,10 @@ use crate::{
     settings::PlanCache,
     transaction::{
         Block,
-        snapshots::{schema_changed, take_snapshots},
+        snapshots::{
+            needs_new_snapshot, run_on_new_snapshot, schema_changed, settle_snapshot,
+            take_snapshots,
+        },
         standbys::await_followers,
     },
     utility::run_utility,
@@ -442,7 +445,15 @@ impl Session {
         let is_first = self.transaction.as_ref().is_none_or(|it| it.touched().is_empty());
         let is_alone = self.transaction.is_none();
         let version = self.gateway.store.version();
-        match self.run_once(prepared, parameters.clone(), autocommit).await {
+        let mut result = self.run_once(prepared, parameters.clone(), autocommit).await;
+        if let Err(error) = &result
+            && needs_new_snapshot(self, error)
+            && PreparedPlan::of(prepared)?.plan.can_run_again()
+        {
+            let run = Rerun { prepared, parameters: parameters.clone(), autocommit, is_alone };
+            result = Box::pin(run_on_new_snapshot(self, run, error.clone())).await;
+        }
+        let result = match result {
             // Names in strings, as in `nextval('s')`, are looked up only now.
             Err(error)
                 if is_first
@@ -470,7 +481,9 @@ impl Session {
                 Box::pin(run_after_conflict(self, run, error)).await
             }
             done => done,
-        }
+        };
+        settle_snapshot(self).await;
+        result
     }
 
     /// Runs a statement again if this gateway has missed a schema change since `version`.
@@ -500,7 +513,7 @@ impl Session {
         self.check_not_failed(&unrefreshed.parsed.ast)?;
         self.see_published()?;
         self.enter_implicit_transaction(unrefreshed, autocommit).await?;
-        take_snapshots(self, &unrefreshed.parsed.ast).await?;
+        take_snapshots(self, Some(unrefreshed)).await?;
         self.look_at_catalog();
         if self.temporary.has_dependencies() {
             let bound = refreshed(&self.environment(), prepared)?;
@@ -626,6 +639,7 @@ impl Session {
                 Err(error) if error.is_stale && self.gateway.is_delegate => {
                     self.require_gateway().and(Err(error))
                 }
+                Err(error) if needs_new_snapshot(self, &error) => Err(schema_changed().stale()),
                 Err(error) if error.is_stale && self.snapshot().is_some() => Err(schema_changed()),
                 Err(error) if error.is_stale && plan.plan.can_run_again() => {
                     Box::pin(self.run_again(prepared, parameters, autocommit, error)).await

@@ -19,6 +19,10 @@ use crate::{
     transaction::{Block, Transaction},
 };
 
+/// The parts of a statement lock in no order, so one that waits longer gives up. The gateway then
+/// runs the statement.
+const PART_WAIT: std::time::Duration = std::time::Duration::from_millis(250);
+
 /// A borrowed view of the session for building shard requests.
 pub(crate) struct Scope<'s> {
     pub gateway: &'s Arc<Gateway>,
@@ -73,17 +77,19 @@ impl<'s> Scope<'s> {
 
     /// Returns the context for a write or lock. Begins a transaction if there is none, and
     /// registers the shard with it.
-    pub fn write_context(&mut self, shard: ShardId) -> Result<RequestContext, PgError> {
+    pub async fn write_context(&mut self, shard: ShardId) -> Result<RequestContext, PgError> {
         let is_strict = self.settings.refuses_several_shards();
         let transaction = self.ensure_transaction();
         let crosses = transaction.touches_another(shard);
         if is_strict && crosses {
             return Err(several_shards());
         }
-        let base = transaction.base_on(shard)?;
+        let base = transaction.base_on(shard).await?;
         transaction.touch(shard);
-        let (txn, mark) = (transaction.id, transaction.mark);
-        let lock_timeout = self.settings.lock_limit(crosses);
+        let (txn, mark, is_part) =
+            (transaction.id, transaction.mark, transaction.part_on.is_some());
+        let lock_timeout =
+            if is_part { Some(PART_WAIT) } else { self.settings.lock_limit(crosses) };
         Ok(RequestContext { txn: Some(txn), mark, lock_timeout, base, ..self.request_base() })
     }
 

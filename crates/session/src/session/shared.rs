@@ -14,6 +14,7 @@ use cortex_cluster::{
     catalog::CatalogStore,
     clock::now_micros,
     followers::Followers,
+    late_snapshots::RecentStates,
     moves::{Moves, driver::Timing},
 };
 use cortex_planner::catalog::Catalog;
@@ -72,6 +73,7 @@ pub struct Gateway {
     made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
     /// The snapshots that transactions have exported.
     pub(crate) snapshots: Exported,
+    pub(crate) recent_states: Arc<RecentStates>,
     recovery: std::sync::Once,
     pub(crate) listeners: Arc<Hub>,
     /// A catalog version, and the next transaction ID at the time of the first request for it.
@@ -143,6 +145,7 @@ impl Gateway {
             counters: Arc::default(),
             made: Mutex::default(),
             snapshots: Exported::default(),
+            recent_states: Arc::default(),
             recovery: std::sync::Once::new(),
             catalog_txn: Mutex::default(),
             started_micros: now_micros(),

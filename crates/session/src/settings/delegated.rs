@@ -40,8 +40,13 @@ impl Settings {
     }
 
     /// Takes over the other values of the next request. Returns true if anything has changed.
-    pub(crate) fn begin_delegated(&mut self, custom: &[(String, String)], read_only: bool) -> bool {
-        let (before, isolation) = (self.chosen_modes(), IsolationLevel::ReadCommitted);
+    pub(crate) fn begin_delegated(
+        &mut self,
+        custom: &[(String, String)],
+        isolation: IsolationLevel,
+        read_only: bool,
+    ) -> bool {
+        let before = self.chosen_modes();
         self.running = Some(Modes { isolation, read_only, ..before });
         let is_same = self.custom.len() == custom.len()
             && custom.iter().all(|(name, value)| self.values.get(name) == Some(value));

@@ -230,7 +230,7 @@ async fn check_on_shards(
         reach_copies(&session.gateway, &session.settings, tables, shard).await?;
         let Some(transaction) = &session.transaction else { return Ok(waiting) };
         let context = RequestContext {
-            base: transaction.base_on(shard)?,
+            base: transaction.base_on(shard).await?,
             txn: Some(transaction.id),
             // The statements around a command are unfinished, and check their rows when they end.
             command: session.command.running.as_ref().map(|it| it.number),

@@ -12,6 +12,7 @@ use super::{Block, ConstraintModes, Transaction};
 pub(crate) struct LentTransaction {
     is_explicit: bool,
     has_other_shards: bool,
+    pub part_on: Option<ShardId>,
     has_undone: bool,
     constraints: ConstraintModes,
 }
@@ -27,11 +28,19 @@ pub(crate) struct ReturnedTransaction {
     deleted: Vec<StorageId>,
 }
 
+impl ReturnedTransaction {
+    /// Keeps only the marks of an attempt that is undone.
+    pub(crate) fn undone(self) -> ReturnedTransaction {
+        ReturnedTransaction { mark: self.mark, has_undone: true, ..ReturnedTransaction::default() }
+    }
+}
+
 impl Transaction {
     pub(crate) fn lend_to(&self, shard: ShardId) -> LentTransaction {
         LentTransaction {
             is_explicit: self.block == Block::Explicit,
             has_other_shards: self.touches_another(shard),
+            part_on: None,
             has_undone: self.has_undone,
             constraints: self.constraints.clone(),
         }
@@ -49,6 +58,7 @@ impl Transaction {
             mark,
             touched: touched.into_iter().collect(),
             has_other_shards: lent.has_other_shards,
+            part_on: lent.part_on,
             has_undone: lent.has_undone,
             constraints: lent.constraints,
             ..Transaction::new(id, block, started_micros)
@@ -78,11 +88,6 @@ impl Transaction {
             updated: storages(&self.updated_on),
             deleted: storages(&self.deleted_on),
         }
-    }
-
-    /// Returns only the marks of an attempt that is undone.
-    pub(crate) fn undone(&self) -> ReturnedTransaction {
-        ReturnedTransaction { mark: self.mark, has_undone: true, ..ReturnedTransaction::default() }
     }
 
     /// `is_open` is false if the shard no longer knows the transaction.

@@ -5,17 +5,20 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use cortex_cluster::snapshot_reads::Held;
+use cortex_cluster::{Shards, late_snapshots::LateSnapshots};
 use cortex_errors::PgError;
 use cortex_planner::catalog::Catalog;
-use cortex_shard_api::{ShardId, SnapshotId};
+use cortex_shard_api::{ShardId, SnapshotId, client::RequestContext};
 use parking_lot::Mutex;
 
 /// The shard snapshots and catalog version that a transaction reads from its first statement on.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub catalog: Arc<Catalog>,
-    pub held: Held,
+    /// Clients that read the snapshots, and keep them open.
+    pub shards: Shards,
+    /// Set if the snapshots are opened on demand.
+    pub late: Option<Arc<LateSnapshots>>,
     /// False while a process of an earlier release runs.
     pub allows_writes: bool,
     /// True if tables take the versions that REVOKE has given them, which writes need.
@@ -50,11 +53,17 @@ impl Snapshot {
             .clone()
     }
 
+    /// True during the first statement, if a repetition of it may take a new snapshot.
+    pub fn is_unsettled(&self) -> bool {
+        self.late.as_ref().is_some_and(|it| !it.is_settled())
+    }
+
     /// Fails with 40001 for a shard that was added later.
-    pub fn id_on(&self, shard: ShardId) -> Result<SnapshotId, PgError> {
+    pub async fn id_on(&self, shard: ShardId) -> Result<SnapshotId, PgError> {
         let added =
-            || PgError::schema_changed(format!("Shard {shard} is newer than the snapshot."));
-        self.held.ids.get(&shard).copied().ok_or_else(added)
+            |_| PgError::schema_changed(format!("Shard {shard} is newer than the snapshot."));
+        let client = self.shards.client(shard).map_err(added)?;
+        Ok(client.open_snapshot(&RequestContext::default(), &[]).await?)
     }
 }
 

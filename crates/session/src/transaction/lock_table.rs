@@ -141,7 +141,7 @@ async fn lock_on_shard(
     lock: &LockTable,
 ) -> Result<(), PgError> {
     let client = scope.gateway.shards.get(shard)?;
-    let mut context = scope.write_context(shard)?;
+    let mut context = scope.write_context(shard).await?;
     if lock.nowait {
         context.lock_timeout = Some(Duration::ZERO);
     }

@@ -357,11 +357,12 @@ impl Transaction {
 
     /// Returns the snapshot that writes and locks on a shard build on. No other transaction changes
     /// temporary tables, so they need none.
-    pub fn base_on(&self, shard: ShardId) -> Result<Option<Base>, PgError> {
+    pub async fn base_on(&self, shard: ShardId) -> Result<Option<Base>, PgError> {
         let snapshot =
             self.snapshot.as_ref().filter(|it| it.allows_writes && shard != ShardId::TEMPORARY);
         let validates = self.footprint.as_ref().is_some_and(|it| !it.is_imported);
-        snapshot.map(|it| Ok(Base { snapshot: it.id_on(shard)?, validates })).transpose()
+        let Some(snapshot) = snapshot else { return Ok(None) };
+        Ok(Some(Base { snapshot: Box::pin(snapshot.id_on(shard)).await?, validates }))
     }
 
     /// Chooses and registers the shard that logs the notifications. On a shard that the transaction
@@ -421,6 +422,7 @@ impl Transaction {
         self.triggers.clear();
         self.undo_checks(0);
         self.relied_on = Dependencies::default();
+        self.snapshot.take_if(|it| it.is_unsettled());
         true
     }
 

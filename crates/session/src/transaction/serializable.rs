@@ -107,8 +107,9 @@ impl Footprint {
                 return Err(second_shard(read, written).into());
             }
             let (reader, writer) = (shards.get(read)?, shards.get(written)?);
-            let seen = reader.read_copies(held.id_on(read)?, source, Vec::new()).await?;
-            if !seen.is_same(writer.read_copies(held.id_on(written)?, source, tables).await?) {
+            let seen = reader.read_copies(held.id_on(read).await?, source, Vec::new()).await?;
+            let snapshot = held.id_on(written).await?;
+            if !seen.is_same(writer.read_copies(snapshot, source, tables).await?) {
                 return Err(ShardError::ReadConflict { table }.into());
             }
         }

@@ -3,9 +3,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use cortex_cluster::{clock::now_micros, snapshot_reads};
+use cortex_cluster::{Shards, clock::now_micros, late_snapshots::LateSnapshots, snapshot_reads};
 use cortex_errors::{PgError, SqlState};
-use cortex_session_api::parse::{Ast, IsolationLevel};
+use cortex_planner::catalog::Catalog;
+use cortex_session_api::{
+    parse::{Ast, IsolationLevel},
+    statement::Execution,
+};
 use cortex_shard_api::{
     Datum, ShardError, ValueError, ValueErrorKind, client::RequestContext, isolation,
 };
@@ -13,6 +17,8 @@ use cortex_shard_api::{
 use super::{exported::Snapshot, serializable::Footprint};
 use crate::{
     catalog::transaction::PRIVILEGE_FENCES_SINCE,
+    plans::plan::PreparedPlan,
+    retry::election::{Rerun, take_back},
     session::{Session, functions::SessionHandle},
     settings::Settings,
     transaction::Transaction,
@@ -24,13 +30,18 @@ const ATTEMPTS: u32 = 20;
 /// Pause between attempts. A schema change completes on all shards within milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Opens the transaction's snapshots before a statement runs, if it needs them and has none.
-pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(), PgError> {
+/// Takes the transaction's snapshot before a statement runs, if it needs one and has none. A routine
+/// that has begun a new transaction passes no statement.
+pub(crate) async fn take_snapshots(
+    session: &mut Session,
+    statement: Option<&PreparedPlan>,
+) -> Result<(), PgError> {
     session
         .functions
         .show_snapshot(session.transaction.as_ref().and_then(|it| it.snapshot.as_ref()));
-    let modes = session.settings.modes();
-    let Some(transaction) = session.transaction.as_mut().filter(|_| reads(ast)) else {
+    let (modes, is_reading) =
+        (session.settings.modes(), statement.is_none_or(|it| reads(&it.parsed.ast)));
+    let Some(transaction) = session.transaction.as_mut().filter(|_| is_reading) else {
         return Ok(());
     };
     transaction.has_read = true;
@@ -41,6 +52,15 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
     let allows_writes = session.gateway.supports(isolation::SINCE);
     let tracks_reads =
         allows_writes && may_need_validation(&session.settings, session.transaction.as_ref());
+    // A dump begins without a table, and must have the newest catalog and all shards.
+    let is_late = statement.is_some_and(|it| !modes.read_only || !it.plan.tables_read().is_empty())
+        && !tracks_reads
+        && session.gateway.supports(isolation::RECENT_SINCE)
+        && session.gateway.store.cluster().has_shard_processes()
+        && !session.settings.is_standby();
+    if is_late {
+        return take_late(session).await;
+    }
     for _ in 0..ATTEMPTS {
         let store = &session.gateway.store;
         let catalog = store.seen_from(session.database, store.refresh_or_confirm().await?);
@@ -52,15 +72,9 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
         match snapshot_reads::open(&session.gateway.shards, &context, &tables, allows_writes).await
         {
             Ok(held) => {
-                let snapshot = Arc::new(Snapshot {
-                    catalog,
-                    held,
-                    allows_writes,
-                    follows_revocations: !modes.read_only
-                        && session.gateway.supports(PRIVILEGE_FENCES_SINCE),
-                    governed: Default::default(),
-                });
-                keep_snapshot(session, snapshot, tracks_reads.then(Footprint::default));
+                let snapshot =
+                    Snapshot { allows_writes, ..new_snapshot(session, catalog, held.shards) };
+                keep_snapshot(session, Arc::new(snapshot), tracks_reads.then(Footprint::default));
                 return Ok(());
             }
             Err(ShardError::StaleEpoch { .. }) => tokio::time::sleep(PAUSE).await,
@@ -68,6 +82,65 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
         }
     }
     Err(schema_changed())
+}
+
+pub(crate) fn new_snapshot(session: &Session, catalog: Arc<Catalog>, shards: Shards) -> Snapshot {
+    let follows_revocations =
+        !session.settings.modes().read_only && session.gateway.supports(PRIVILEGE_FENCES_SINCE);
+    let governed = Default::default();
+    Snapshot { catalog, shards, late: None, allows_writes: true, follows_revocations, governed }
+}
+
+/// Takes a snapshot that usually contacts a shard only when a statement needs it (docs/adr/0051).
+async fn take_late(session: &mut Session) -> Result<(), PgError> {
+    let (store, states) = (&session.gateway.store, &session.gateway.recent_states);
+    let revision = store.cluster().members().revision;
+    // Without a lease, the gateway may have missed schema changes.
+    let is_ready = states.are_kept(revision) && store.cluster().copies_epoch().is_some();
+    let catalog = if is_ready { store.current() } else { store.refresh_or_confirm().await? };
+    let context = RequestContext { statement_micros: now_micros(), ..RequestContext::default() };
+    let (late, shards) = LateSnapshots::begin(&session.gateway.shards, states.clone(), context);
+    if !is_ready {
+        late.open_all().await;
+        states.note_asked(revision);
+    }
+    let snapshot = new_snapshot(session, store.seen_from(session.database, catalog), shards);
+    keep_snapshot(session, Arc::new(Snapshot { late: Some(late), ..snapshot }), None);
+    Ok(())
+}
+
+/// Ends the time in which the first statement may replace the snapshot.
+pub(crate) async fn settle_snapshot(session: &mut Session) {
+    if let Some(late) = session.snapshot().and_then(|it| it.late.as_ref()) {
+        late.settle().await;
+    }
+}
+
+/// Runs a transaction's first statement again on a new snapshot, because the catalog of the last one
+/// did not match a shard.
+pub(crate) async fn run_on_new_snapshot(
+    session: &mut Session,
+    run: Rerun<'_>,
+    mut error: PgError,
+) -> Result<Execution, PgError> {
+    for _ in 0..ATTEMPTS {
+        let version = session.gateway.store.version();
+        if !needs_new_snapshot(session, &error) || !take_back(session, run.is_alone).await {
+            break;
+        }
+        if !session.gateway.store.reload_after(version).await {
+            session.gateway.store.changed(version, PAUSE).await;
+        }
+        match session.run_once(run.prepared, run.parameters.clone(), run.autocommit).await {
+            Err(again) => error = again,
+            done => return done,
+        }
+    }
+    Err(error)
+}
+
+pub(crate) fn needs_new_snapshot(session: &Session, error: &PgError) -> bool {
+    session.snapshot().is_some_and(Snapshot::is_unsettled) && error.is_stale
 }
 
 /// True for SERIALIZABLE, unless the transaction is read-only. That cannot change after its first

@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 
 use super::{
     request::{Attempt, Part, WriteRun, Written},
-    source::{Source, source},
+    source::source,
     update::delete_found,
 };
 use crate::{plans::plan::QueryPlan, row_executor::key_ranges, session::Session};
@@ -35,12 +35,13 @@ pub(super) async fn attempt_delete(
     while is_plain && first.len() < ROWS_MIN {
         match found.next_rows(session).await? {
             Some(rows) => first.extend(rows),
-            None => return delete_found(session, (first, Source::Rows(None)), run).await,
+            None => return delete_found(session, (first, found), run).await,
         }
     }
     let ranges =
         if is_plain { Box::pin(key_ranges(session, query, &run.parameters)).await } else { None };
-    let Some(ranges) = ranges else { return delete_found(session, (first, found), run).await };
+    let Some(mut ranges) = ranges else { return delete_found(session, (first, found), run).await };
+    ranges.retain(|shard, _| session.own_part().is_none_or(|own| own == *shard));
     drop(found);
     let context = RequestContext { skipped_columns: SkippedColumns::ALL, ..session.read_base() };
     let reads = run

@@ -57,6 +57,9 @@ pub(super) async fn attempt_insert(
         }
         InsertSource::Query { row, .. } => {
             let mut found = source(session, plan.read()?, run, false).await?;
+            if let Some(done) = found.outcome() {
+                return Ok(done);
+            }
             while let Some(rows) = found.next_rows(session).await? {
                 let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
                 let mut maker = RowMaker::new(&session.functions, exprs).await?;

@@ -226,7 +226,7 @@ impl Scope<'_> {
         }
         let mut context = match commit {
             true => RequestContext { process_id: self.activity.process_id, ..self.request_base() },
-            false => self.write_context(shard)?,
+            false => self.write_context(shard).await?,
         };
         if let Some(reads) = &run.reads {
             Box::pin(reads.pin(shard)).await?;

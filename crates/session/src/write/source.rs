@@ -1,15 +1,19 @@
 //! Reads the rows of a query as values, for a write or a subplan.
 
+use std::collections::BTreeSet;
+
 use cortex_errors::PgError;
-use cortex_shard_api::{Datum, SqlType, client::Row};
+use cortex_planner::operators::independent_shards;
+use cortex_shard_api::{Datum, ShardId, SqlType, client::Row};
 use futures::TryStreamExt;
 
-use super::request::WriteRun;
+use super::request::{Attempt, WriteRun, Written};
 use crate::{
+    delegation::write_in_shards,
     plans::plan::QueryPlan,
     read::{
         locking::locked_rows,
-        query::{Batches, physical_plan, query_run},
+        query::{Batches, physical_plan, query_run_without},
         rows::BatchRows,
     },
     routines::served::ServedQuery,
@@ -20,6 +24,8 @@ use crate::{
 pub(crate) enum Source {
     /// All rows, from the row executor; `None` once they are taken.
     Rows(Option<Vec<Row>>),
+    /// The shards have run the whole write, and have changed this many rows.
+    Written(u64),
     Batches {
         batches: Producer,
         types: Vec<SqlType>,
@@ -46,7 +52,10 @@ impl Source {
     ) -> Result<Source, PgError> {
         let code = session.routines.code;
         let has_effects = code.is_any() && query.has_effects();
-        if !has_effects && let Some(rows) = try_rows(session, query, parameters).await? {
+        if !has_effects
+            && session.own_part().is_none()
+            && let Some(rows) = try_rows(session, query, parameters).await?
+        {
             return Ok(Source::Rows(Some(rows)));
         }
         let batches = if query.locks_rows() {
@@ -54,20 +63,35 @@ impl Source {
         } else if code.calls || has_effects {
             Producer::OnDemand(ServedQuery::new(session, query, types, parameters).await?)
         } else {
-            let run = query_run(&session.environment(), session.read_base())?;
-            Producer::Ahead(
-                run.stream(Box::pin(physical_plan(&run, query, types, parameters)).await?),
-            )
+            let run =
+                query_run_without(&session.environment(), session.read_base(), others(session))?;
+            let physical = Box::pin(physical_plan(&run, query, types, parameters)).await?;
+            if session.delegation.has_parts()
+                && let Some(shards) = independent_shards(&query.bound.plan, &physical)
+                && shards.len() > 1
+                && let Some(n_rows) =
+                    Box::pin(write_in_shards(session, &shards, parameters)).await?
+            {
+                return Ok(Source::Written(n_rows));
+            }
+            Producer::Ahead(run.stream(physical))
         };
         let identity = [SqlType::Bytea, SqlType::Int8].into_iter().filter(|_| has_identity);
         let types = identity.chain(query.columns.iter().map(|column| column.ty.ty)).collect();
         Ok(Source::Batches { batches, types, has_identity })
     }
 
+    /// Returns the outcome of a write that needs no rows.
+    pub fn outcome(&self) -> Option<Attempt> {
+        let Source::Written(affected) = *self else { return None };
+        Some(Attempt::Done(Written { affected, ..Written::default() }))
+    }
+
     /// Returns some more rows, or `None` at the end.
     pub async fn next_rows(&mut self, session: &mut Session) -> Result<Option<Vec<Row>>, PgError> {
         let (batches, types, has_identity) = match self {
             Source::Rows(rows) => return Ok(rows.take()),
+            Source::Written(_) => return Ok(None),
             Source::Batches { batches, types, has_identity } => (batches, types, *has_identity),
         };
         let batch = match batches {
@@ -88,6 +112,12 @@ impl Source {
         };
         (0..batch.num_rows()).map(row).collect::<Result<_, _>>().map(Some)
     }
+}
+
+/// Returns the shards that one part of a write ignores.
+fn others(session: &Session) -> BTreeSet<ShardId> {
+    let Some(own) = session.own_part() else { return BTreeSet::new() };
+    session.gateway.store.data_shards().into_iter().filter(|it| *it != own).collect()
 }
 
 /// Starts the query of a write.

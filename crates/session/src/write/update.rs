@@ -15,6 +15,7 @@ use cortex_shard_api::{
     key,
     row::apart::SkippedColumns,
 };
+use futures::future::join_all;
 
 use super::{
     key_set::KeySet,
@@ -122,6 +123,9 @@ async fn write_found<T: Item>(
     to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
     to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
 ) -> Result<Attempt, PgError> {
+    if let Some(done) = source.outcome() {
+        return Ok(done);
+    }
     let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
     let mut seen_keys = KeySet::default();
     let mut written = Written::default();
@@ -217,12 +221,28 @@ async fn send_last<T: Item>(
     scope.refuse_several(pending.keys().copied())?;
     let only = pending.len() == 1 && scope.transaction.is_none();
     let part = if only { Part::Only } else { Part::Last };
-    for (shard, found) in pending {
-        if !send_found(scope, run, shard, found, &to_op, part, &mut written).await? {
-            return Ok(Attempt::Retry);
-        }
+    let mut pending = pending.into_iter();
+    // On a transaction's first shard, a lock wait has no time limit, so that request goes alone.
+    if let Some((shard, found)) = pending.next()
+        && !send_found(scope, run, shard, found, &to_op, part, &mut written).await?
+    {
+        return Ok(Attempt::Retry);
     }
-    Ok(Attempt::Done(written))
+    let mut sent = Vec::new();
+    for (shard, mut found) in pending {
+        found.sort_by_key();
+        let request = scope.write_request(run, shard, to_op(found.items), part).await?;
+        let (client, joined) = (scope.gateway.shards.get(shard)?, found.joined);
+        sent.push(
+            async move { (shard, request.context.clone(), joined, client.write(request).await) },
+        );
+    }
+    let mut is_done = true;
+    for (shard, context, joined, outcome) in join_all(sent).await {
+        let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
+        is_done &= written.add(with_joined(run, scope.note_outcome(run, shard, outcome), joined)?);
+    }
+    Ok(if is_done { Attempt::Done(written) } else { Attempt::Retry })
 }
 
 /// Sends one request. Returns false if the statement must be retried.
@@ -240,20 +260,29 @@ async fn send_found<T: Item>(
         found.sort_by_key();
     }
     let op = to_op(found.items);
-    let mut outcome = scope.send_request(run, shard, op, part).await?;
+    let outcome = scope.send_request(run, shard, op, part).await?;
+    Ok(written.add(with_joined(run, outcome, found.joined)?))
+}
+
+/// Appends the values of joined tables to the returned rows.
+fn with_joined(
+    run: &WriteRun,
+    mut outcome: WriteOutcome,
+    joined: Vec<Vec<Datum>>,
+) -> Result<WriteOutcome, PgError> {
     if let (WriteOutcome::Done { rows, .. }, true) = (&mut outcome, run.joined > 0) {
-        if rows.len() != found.joined.len() && run.parts.is_some() {
+        if rows.len() != joined.len() && run.parts.is_some() {
             return Err(PgError::unsupported(
                 "a row was already changed by ON CONFLICT in another part of the statement",
                 "Change each row in only one part.",
             ));
-        } else if rows.len() != found.joined.len() {
+        } else if rows.len() != joined.len() {
             return Err(PgError::internal("a shard returned other rows than it was sent"));
         }
-        for (row, joined) in rows.iter_mut().zip(found.joined) {
+        for (row, joined) in rows.iter_mut().zip(joined) {
             row.resize(run.table.columns.len(), Datum::Null);
             row.extend(joined);
         }
     }
-    Ok(written.add(outcome))
+    Ok(outcome)
 }

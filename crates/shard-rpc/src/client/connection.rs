@@ -17,7 +17,9 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes};
-use cortex_shard_api::{ShardError, ShardId, SnapshotId, TableDescriptor};
+use cortex_shard_api::{
+    ShardError, ShardId, SnapshotId, TableDescriptor, isolation::RecentSnapshot,
+};
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -299,7 +301,7 @@ impl Connection {
             id,
             answer,
             commits: call.commits(),
-            opens_snapshot: matches!(call, Call::OpenSnapshot { .. }),
+            opens_snapshot: matches!(call, Call::OpenSnapshot { .. } | Call::OpenRecent { .. }),
             is_answered: false,
         }))
     }
@@ -332,7 +334,10 @@ impl Connection {
 
     /// Closes the snapshot that an answer names.
     fn close_opened(&self, answer: &[u8]) {
-        let opened = frame::decode::<Result<SnapshotId, ShardError>>(self.version, answer);
+        let recent = frame::decode::<Result<RecentSnapshot, ShardError>>(self.version, answer);
+        let opened = recent
+            .map(|it| it.map(|it| it.id))
+            .or_else(|_| frame::decode::<Result<SnapshotId, ShardError>>(self.version, answer));
         if let Ok(Ok(snapshot)) = opened {
             self.close_snapshot(snapshot);
         }

@@ -3,7 +3,7 @@
 //! Transactions and snapshots belong to a connection, so each of these requests has its own code.
 //! All others are generated from the table of requests (`calls`).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use cortex_shard_api::{
@@ -18,6 +18,7 @@ use cortex_shard_api::{
     cross_shard::{ProbeRequest, Probed, RemoteChecks},
     delegation::{DelegateAnswer, DelegateRequest},
     descriptor::Fence,
+    isolation::RecentSnapshot,
     moves::{ApplyMoving, MovingFrom, MovingRequest, MovingRows, RangeChecksum, TableRanges},
     notifications::Notification,
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
@@ -97,7 +98,25 @@ pub async fn open_snapshot(
         let tables = tables.iter().map(|table| numbers.number(table));
         Ok(Call::OpenSnapshot { context, tables: tables.collect::<Result<_, _>>()? })
     };
-    let snapshot: SnapshotId = shared.call(build).await?;
+    let snapshot = shared.call(build).await?;
+    opened_in(shared, snapshot, epoch)
+}
+
+pub async fn open_recent(
+    shared: &Arc<Shared>,
+    context: &RequestContext,
+    age: Duration,
+) -> Result<RecentSnapshot, ShardError> {
+    let mut epoch = 0;
+    let build = |tables: &mut Tables<'_>| {
+        epoch = tables.epoch;
+        Ok(Call::OpenRecent { context: shared.reading(context, epoch)?, age })
+    };
+    let opened: RecentSnapshot = shared.call(build).await?;
+    Ok(RecentSnapshot { id: opened_in(shared, opened.id, epoch)?, ..opened })
+}
+
+fn opened_in(shared: &Shared, snapshot: SnapshotId, epoch: u64) -> Result<SnapshotId, ShardError> {
     local_snapshot(snapshot, epoch).ok_or_else(|| ShardError::Internal {
         shard: shared.endpoint.shard,
         what: format!("snapshot {snapshot} is out of bounds"),

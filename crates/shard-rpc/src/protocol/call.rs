@@ -1,7 +1,7 @@
 //! The wire form of `ShardClient` requests. Tables are per-connection numbers, and snapshots are
 //! the server's IDs.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use cortex_shard_api::{
@@ -195,6 +195,10 @@ pub(crate) enum Call {
         query_memory: u64,
         body: Bytes,
     },
+    OpenRecent {
+        context: RequestContext,
+        age: Duration,
+    },
 }
 
 /// The effect of a request on its transaction.
@@ -214,6 +218,7 @@ impl Call {
     pub fn context(&self) -> Option<&RequestContext> {
         match self {
             Call::OpenSnapshot { context, .. }
+            | Call::OpenRecent { context, .. }
             | Call::Get { context, .. }
             | Call::ScanRows { context, .. }
             | Call::Execute { context, .. }
@@ -305,6 +310,7 @@ impl Call {
             // A long program yields on its own.
             Call::RunProgram { .. } | Call::Delegate { .. } => false,
             Call::OpenSnapshot { .. }
+            | Call::OpenRecent { .. }
             | Call::LockTable { .. }
             | Call::RollbackTo { .. }
             | Call::Validate(_)

@@ -162,6 +162,14 @@ pub(super) fn work(
         Call::Delegate { context, is_open, query_memory, body } => {
             delegate(session, DelegateRequest { context, is_open, query_memory, body })
         }
+        Call::OpenRecent { context, age } => {
+            let owner = session.clone();
+            ask(session, move |shard| async move {
+                let opened = shard.open_recent(&context, age).await?;
+                owner.keep_snapshot(opened.id);
+                Ok(opened)
+            })
+        }
         Call::RollbackTo { txn, mark } => shard!(rollback_to(txn, mark)),
         Call::Validate(txn) => shard!(validate(txn)),
         Call::Commit(txn) => shard!(commit(txn)),
@@ -205,7 +213,7 @@ fn validate(session: &Session, tables: &Tables, call: &Call) -> Result<(), NotSt
         Call::VectorIndex { table, index } | Call::BuildIndex { table, index, .. } => {
             check::index(&*tables.get(*table)?, *index)?
         }
-        Call::OpenSnapshot { .. } if !session.has_room() => {
+        Call::OpenSnapshot { .. } | Call::OpenRecent { .. } if !session.has_room() => {
             return Err(NotStarted::Refused(ShardError::LimitExceeded {
                 what: "number of open snapshots".to_owned(),
                 limit: "a connection's".to_owned(),

@@ -406,6 +406,7 @@ fn shapes() -> String {
     shapes.add::<cortex_shard_api::client::ProgramOutcome>();
     shapes.add::<cortex_shard_api::cross_shard::Probed>();
     shapes.add::<cortex_shard_api::delegation::DelegateAnswer>();
+    shapes.add::<cortex_shard_api::isolation::RecentSnapshot>();
     shapes.add::<(Call, TableDescriptor)>();
     shapes.add::<(Join, Report, ClusterLock, ReplicaChange, LeaseRenewal, AdvisoryRequest)>();
     let answers = answers.iter().map(|(name, answer)| format!("  {name}: {answer}\n"));

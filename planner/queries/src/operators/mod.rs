@@ -38,6 +38,8 @@ pub mod partial;
 
 pub mod part_rows;
 
+mod shard_local;
+
 pub(crate) mod shuffle;
 
 /// Opening of a plan's reads on all shards.
@@ -72,6 +74,8 @@ pub use scatter::ShardFragmentExec;
 pub use session::{
     runtime, session_config, session_state, task_context, with_shuffles, without_shards,
 };
+#[doc(hidden)]
+pub use shard_local::independent_shards;
 pub use statement::{Copies, CopyUse, StatementContext};
 pub use table::{IDENTITY_KEY, IDENTITY_VERSION, has_joins, provider, tables_read};
 pub(crate) use table::{estimated_size, scanned_table};

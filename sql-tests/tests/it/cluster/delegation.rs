@@ -169,6 +169,36 @@ fn tenant_works_without_the_home_shard_and_never_reads_an_old_reference_row() ->
 
     await_value(&mut client, &format!("SELECT sell({shop}, 1)"), "19")?;
     cluster.kill(Node::Shard(1))?;
+    for _ in 0..2 {
+        let script = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ
+            SELECT count(*) FROM sales WHERE shop = {shop} AND price = 21 -> 1
+            SELECT price FROM goods WHERE id = 2 -> 21
+            {}
+            COMMIT",
+            sell(1, 19)
+        );
+        run(&mut client, &script)?;
+    }
     run(&mut client, &sell(2, 21))?;
     run(&mut client, &format!("INSERT INTO sales VALUES ({shop}, 1, 0) RETURNING good -> 1"))
+}
+
+#[test]
+fn bulk_write_that_meets_a_lock_waits_in_the_gateway() -> Result<()> {
+    let _alone = super::alone();
+    let cluster = ClusterServer::start(3, 2)?;
+    let (mut client, mut holder) = (cluster.connect(1)?, cluster.connect(1)?);
+    run(&mut client, SHOP)?;
+    client.simple("INSERT INTO sales SELECT n % 30, 1, n FROM generate_series(1, 30000) n")?;
+    warm_up(&mut client, &mut holder, ["sales", "shop", "price"])?;
+    let declined = counts(&mut holder)?.remove(0);
+    holder.simple("BEGIN; UPDATE sales SET price = 100 WHERE price = 1")?;
+    client.simple("SET cortex.cross_shard_lock_timeout = '1min'")?;
+    client.send_query("UPDATE sales SET price = price + 1")?;
+    let changed = format!("SELECT ({COUNTS} LIMIT 1) > {}", declined.unwrap_or_default());
+    await_value(&mut cluster.connect(1)?, &changed, "t")?;
+    holder.simple("COMMIT")?;
+    ensure!(client.answer()?.tag == "UPDATE 30000");
+    run(&mut client, "SELECT sum(price) FROM sales -> 450045099")
 }

@@ -4,6 +4,7 @@ pub mod administration;
 mod advisory_locks;
 pub mod constraints;
 pub mod delegation;
+pub mod late_snapshots;
 mod ledger;
 pub mod membership;
 pub mod migrations;
@@ -60,6 +61,7 @@ pub fn of(layout: Layout) -> Vec<Box<dyn Workload>> {
         Box::<advisory_locks::AdvisoryLocks>::default(),
         Box::new(constraints::Constraints),
         Box::<delegation::Delegation>::default(),
+        Box::<late_snapshots::LateSnapshots>::default(),
         Box::new(membership::Membership),
         Box::<migrations::Migrations>::default(),
         Box::<moves::Moves>::default(),

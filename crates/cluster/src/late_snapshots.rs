@@ -1,0 +1,254 @@
+//! Opens a transaction's snapshot on each shard when it is first needed, in the state that the shard
+//! had when the transaction began (docs/adr/0051).
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use cortex_shard_api::{
+    LogIndex, ShardError, ShardId, SnapshotId,
+    client::{RequestContext, ShardClient},
+    isolation::{CopyVersion, RECENT_KEPT_FOR, RecentSnapshot},
+};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OnceCell, oneshot},
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{Shards, snapshot_reads::SnapshotShard};
+
+/// Clocks are assumed to run at the same rate within one part in this many.
+const DRIFT_PARTS: u32 = 2000;
+
+/// A transaction opens its remaining snapshots at an age in this range, before the shards forget
+/// the states or the drift exceeds a quarter of its first statement.
+const AGE_MIN: Duration = Duration::from_millis(100);
+const AGE_MAX: Duration = Duration::from_secs(1);
+
+/// Requests for one snapshot, while each arrives too late to identify the state.
+const ATTEMPTS_MAX: usize = 16;
+
+/// The fastest of fewer round trips says too little about the distance of a shard.
+const SAMPLES_MIN: u32 = 4;
+
+/// What a gateway knows about the recent states that its shards keep.
+#[derive(Debug, Default)]
+pub struct RecentStates(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The revision of the members and the time at which all shards were last asked.
+    asked: Option<(u64, Instant)>,
+    /// The fastest round trip to each shard, and the number of samples.
+    distances: BTreeMap<ShardId, (Duration, u32)>,
+}
+
+impl RecentStates {
+    /// False if a transaction must open all snapshots, which makes the shards keep their states.
+    pub fn are_kept(&self, revision: u64) -> bool {
+        let asked = self.0.lock().asked;
+        asked.is_some_and(|it| it.0 == revision && it.1.elapsed() < RECENT_KEPT_FOR / 2)
+    }
+
+    pub fn note_asked(&self, revision: u64) {
+        let mut known = self.0.lock();
+        if known.asked.is_some_and(|it| it.0 != revision) {
+            known.distances.clear();
+        }
+        known.asked = Some((revision, Instant::now()));
+    }
+
+    /// Makes the next transaction open all snapshots.
+    pub fn distrust(&self) {
+        self.0.lock().asked = None;
+    }
+
+    /// Adds a sample, and returns the time that any round trip to the shard takes.
+    fn distance(&self, shard: ShardId, sample: Duration) -> Duration {
+        let mut known = self.0.lock();
+        let (fastest, n_samples) = known.distances.entry(shard).or_insert((sample, 0));
+        (*fastest, *n_samples) = (sample.min(*fastest), n_samples.saturating_add(1));
+        if *n_samples < SAMPLES_MIN { Duration::ZERO } else { *fastest }
+    }
+}
+
+/// The snapshots of one transaction.
+#[derive(Debug)]
+pub struct LateSnapshots {
+    states: Arc<RecentStates>,
+    context: RequestContext,
+    begun: Instant,
+    /// The end of the first statement. No commit that begins later may be visible.
+    settled: OnceLock<Instant>,
+    shards: BTreeMap<ShardId, Slot>,
+    copies: Mutex<CopyUse>,
+    /// Ends the task of `open_later` when it is dropped.
+    _is_alive: oneshot::Sender<()>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    client: Arc<dyn ShardClient>,
+    opened: OnceCell<RecentSnapshot>,
+}
+
+/// Reference tables must show one version, so a transaction reads at most one other copy.
+#[derive(Debug, Default)]
+struct CopyUse {
+    /// The shard of that copy, and the shards of the primary copies that it has replaced.
+    read: Option<(ShardId, Vec<ShardId>)>,
+    /// The shards that statements have used, in their order.
+    used: Vec<ShardId>,
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.opened.get().inspect(|it| self.client.close_snapshot(it.id));
+    }
+}
+
+fn version_of(snapshot: &RecentSnapshot, source: ShardId) -> CopyVersion {
+    let found = snapshot.copies.iter().find(|it| it.0 == source);
+    found.map_or(CopyVersion { first: LogIndex(0), last: LogIndex(0) }, |it| it.1)
+}
+
+impl LateSnapshots {
+    /// Returns the snapshots as of now, and clients that read them. It sends no request.
+    pub fn begin(
+        shards: &Shards,
+        states: Arc<RecentStates>,
+        context: RequestContext,
+    ) -> (Arc<LateSnapshots>, Shards) {
+        let (all, (is_alive, ended)) = (shards.all(), oneshot::channel());
+        let data = all.iter().filter(|it| *it.0 != ShardId::META);
+        let slots =
+            data.map(|(id, it)| (*id, Slot { client: it.clone(), opened: OnceCell::new() }));
+        let late = Arc::new(LateSnapshots {
+            states,
+            context,
+            begun: Instant::now(),
+            settled: OnceLock::new(),
+            shards: slots.collect(),
+            copies: Mutex::default(),
+            _is_alive: is_alive,
+        });
+        tokio::spawn(open_later(Arc::downgrade(&late), ended));
+        let clients = late.shards.values().map(|it| SnapshotShard::late(&it.client, &late));
+        let clients = shards.reached_by(clients.chain(all.get(&ShardId::META).cloned()));
+        (late, clients)
+    }
+
+    /// Opens all snapshots. It waits only briefly for a shard that does not answer, and a statement
+    /// that needs such a shard reports its error.
+    pub async fn open_all(&self) {
+        let opened = join_all(self.shards.keys().map(|shard| self.open(*shard)));
+        let _ = timeout(AGE_MAX, opened).await;
+    }
+
+    pub fn is_settled(&self) -> bool {
+        self.settled.get().is_some()
+    }
+
+    /// Called before the first statement returns.
+    pub async fn settle(&self) {
+        if !self.is_settled() && !self.shards.values().any(|it| it.opened.initialized()) {
+            // Later requests need some time between `begun` and `settled` to aim at.
+            sleep(Duration::from_millis(1)).await;
+        }
+        self.settled.get_or_init(Instant::now);
+    }
+
+    pub(crate) fn known_id(&self, shard: ShardId) -> Option<SnapshotId> {
+        Some(self.shards.get(&shard)?.opened.get()?.id)
+    }
+
+    /// Returns a shard's snapshot for a statement.
+    pub(crate) async fn id_on(&self, shard: ShardId) -> Result<SnapshotId, ShardError> {
+        let copy = {
+            let mut copies = self.copies.lock();
+            if !copies.used.contains(&shard) {
+                copies.used.push(shard);
+            }
+            copies.read.as_ref().filter(|it| it.1.contains(&shard)).map(|it| it.0)
+        };
+        let opened = self.open(shard).await?;
+        if let Some(copy) = copy
+            && !version_of(self.open(copy).await?, shard).is_same(version_of(opened, shard))
+        {
+            let reason = "a concurrent change of a reference table".to_owned();
+            return Err(ShardError::Conflict { reason });
+        }
+        Ok(opened.id)
+    }
+
+    /// Returns the shard whose copies the transaction has read, or else the first one that it used.
+    pub fn nearest(&self) -> Option<ShardId> {
+        let copies = self.copies.lock();
+        copies.read.as_ref().map(|it| it.0).or(copies.used.first().copied())
+    }
+
+    /// True if the transaction may read the copies on a shard instead of the primary copies on
+    /// `source`. They must have the changes up to `required`.
+    pub async fn take_copy(&self, copy: ShardId, source: ShardId, required: LogIndex) -> bool {
+        let may_take = |copies: &CopyUse| match &copies.read {
+            Some((read, sources)) if sources.contains(&source) => Some(*read == copy),
+            Some((read, _)) if *read != copy => Some(false),
+            _ => copies.used.contains(&source).then_some(false),
+        };
+        if let Some(may) = may_take(&self.copies.lock()) {
+            return may;
+        }
+        if !self.open(copy).await.is_ok_and(|it| version_of(it, source).last >= required) {
+            return false;
+        }
+        let mut copies = self.copies.lock();
+        may_take(&copies).unwrap_or_else(|| {
+            copies.read.get_or_insert((copy, Vec::new())).1.push(source);
+            true
+        })
+    }
+
+    async fn open(&self, shard: ShardId) -> Result<&RecentSnapshot, ShardError> {
+        let slot = self.shards.get(&shard).ok_or(ShardError::TransactionLost { shard })?;
+        slot.opened.get_or_try_init(|| Box::pin(self.request(&*slot.client))).await
+    }
+
+    /// The request's delay only makes the state newer, so it has all commits from before `begun`.
+    async fn request(&self, client: &dyn ShardClient) -> Result<RecentSnapshot, ShardError> {
+        let shard = client.id();
+        for _ in 0..ATTEMPTS_MAX {
+            let sent = Instant::now();
+            let age = sent - self.begun;
+            let opened = client.open_recent(&self.context, age - age / DRIFT_PARTS).await?;
+            // A commit that the first statement's answer has caused must travel to the shard too.
+            let lag = opened.age + self.states.distance(shard, sent.elapsed());
+            if self.settled.get().is_none_or(|settled| settled.elapsed() <= lag) {
+                return Ok(opened);
+            }
+            client.close_snapshot(opened.id);
+        }
+        self.states.distrust();
+        let reason = format!("changes on shard {shard} since the transaction began");
+        Err(ShardError::Conflict { reason })
+    }
+}
+
+/// Opens the remaining snapshots of a long transaction.
+async fn open_later(late: Weak<LateSnapshots>, ended: oneshot::Receiver<()>) {
+    if timeout(AGE_MIN, ended).await.is_ok() {
+        return;
+    }
+    let window = late.upgrade().and_then(|it| Some(*it.settled.get()? - it.begun));
+    let age = window.map_or(AGE_MAX, |it| (it * (DRIFT_PARTS / 4)).clamp(AGE_MIN, AGE_MAX));
+    sleep(age - AGE_MIN).await;
+    let Some(late) = late.upgrade() else { return };
+    let mut opened = FuturesUnordered::from_iter(late.shards.keys().map(|it| late.open(*it)));
+    // A shard that does not answer must not keep the other snapshots open after the transaction.
+    while Arc::strong_count(&late) > 1 && !matches!(timeout(AGE_MIN, opened.next()).await, Ok(None))
+    {
+    }
+}
