@@ -65,6 +65,17 @@ pub struct LogRequest {
     /// Renews the leader's lease and asks for no entries: the follower is still storing some.
     #[serde(with = "Since::<11>")]
     pub is_heartbeat: bool,
+    /// Asks for the entries after those of earlier answers, which may still be on their way.
+    #[serde(default, with = "Since::<14>")]
+    pub is_pipelined: bool,
+}
+
+/// The entry that precedes those of an answer. A follower must have it at the end of its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogPipeline {
+    pub after: LogIndex,
+    /// The leader incarnation that wrote it.
+    pub opening: u64,
 }
 
 /// A log entry in its stored form.
@@ -92,6 +103,9 @@ pub enum LogAnswer {
         /// Some replica may still need the log after this position, so followers retain it too.
         #[serde(with = "Since::<11>")]
         retained: Option<Place>,
+        /// Set while the leader wants pipelined requests.
+        #[serde(default, with = "Since::<14>")]
+        pipeline: Option<LogPipeline>,
     },
     /// The leader's log does not contain the follower's position: that part was purged, or the logs
     /// have diverged.

@@ -13,8 +13,11 @@ use cortex_shard_api::{
     LogIndex, ShardError,
     client::ShardClient,
     ids::{NodeId, Term},
-    replica::{LeaderSeen, LogAnswer, LogRecord, LogRequest, ReplicaRole, SILENCE_MIN},
+    replica::{
+        LeaderSeen, LogAnswer, LogPipeline, LogRecord, LogRequest, ReplicaRole, SILENCE_MIN,
+    },
 };
+use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -22,7 +25,12 @@ use crate::{
     core::Core,
     log::Entry,
     now_micros,
-    replica::{diverged, quorum::HEARTBEAT, tail::LogEnd},
+    replica::{
+        diverged,
+        pipeline::{GROUPS_MAX, REQUESTS_MAX},
+        quorum::HEARTBEAT,
+        tail::LogEnd,
+    },
     shard::Shard,
 };
 
@@ -178,6 +186,7 @@ pub(crate) fn request(core: &Core, node: NodeId, wait: Duration) -> (LogRequest,
         committed: Some(core.tail.commit_index()),
         last_term: end.term,
         is_heartbeat: false,
+        is_pipelined: false,
         term: core.replica_state.term(),
     };
     (request, end)
@@ -192,13 +201,67 @@ pub(crate) async fn fetch(
 ) -> Result<bool, ShardError> {
     let core = replica.core.clone();
     let (request, end) = request(&core, node, wait);
-    let LogAnswer::Entries { term, entries, leader: place, number, committed, retained } =
-        leader.read_log(request).await?
-    else {
+    let answer = leader.read_log(request).await?;
+    let LogAnswer::Entries { pipeline, .. } = answer else {
         let status = leader.replica_status().await?;
         let truncate = move || diverged::truncate(&core, node, &status);
         return crate::blocking(truncate).await.map_err(|_| replica.stopped())?;
     };
+    accept(replica, end, answer).await?;
+    if pipeline.is_some() && !wait.is_zero() {
+        Box::pin(fetch_pipelined(replica, node, leader)).await?;
+    }
+    Ok(true)
+}
+
+/// Keeps several requests open, for as long as the leader wants that and its answers continue this
+/// log. The next plain request fetches whatever is dropped here.
+async fn fetch_pipelined(
+    replica: &Shard,
+    node: NodeId,
+    leader: &dyn ShardClient,
+) -> Result<(), ShardError> {
+    let (core, begun) = (&replica.core, Instant::now());
+    let (mut open, mut early) = (FuturesUnordered::new(), Vec::new());
+    // The caller has periodic work.
+    while !replica.is_closed() && begun.elapsed() < INDEXES_PAUSE {
+        let end = core.tail.flushed();
+        let next = Some(LogPipeline { after: end.place.index, opening: end.opening });
+        let follows =
+            |it: &LogAnswer| matches!(it, LogAnswer::Entries { pipeline, .. } if *pipeline == next);
+        if let Some(at) = early.iter().position(follows) {
+            accept(replica, end, early.remove(at)).await?;
+            // With nothing to acknowledge, the next request should report the apply.
+            if core.tail.commit_index() >= core.tail.flushed().place.index {
+                let _ = tokio::time::timeout(APPLY_WAIT, core.tail.applied()).await;
+            }
+        } else if early.len() >= GROUPS_MAX {
+            break;
+        } else {
+            while open.len() + early.len() < REQUESTS_MAX {
+                let (request, _) = request(core, node, QUESTION_WAIT);
+                open.push(leader.read_log(LogRequest { is_pipelined: true, ..request }));
+            }
+            match open.next().await.transpose()? {
+                // A later answer has overtaken this one.
+                Some(LogAnswer::Entries { pipeline: Some(at), ref entries, .. })
+                    if at.after < end.place.index && entries.is_empty() => {}
+                Some(answer @ LogAnswer::Entries { pipeline: Some(_), .. }) => early.push(answer),
+                _ => break,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Stores an answer whose entries follow `end`.
+async fn accept(replica: &Shard, end: LogEnd, answer: LogAnswer) -> Result<(), ShardError> {
+    let LogAnswer::Entries { term, entries, leader: place, number, committed, retained, .. } =
+        answer
+    else {
+        return Ok(());
+    };
+    let core = replica.core.clone();
     *core.leader.lock() = Some(LeaderSeen { place, seen_micros: now_micros() });
     core.quorum.hear_answer(number);
     if let Some(retained) = retained.filter(|_| replica.role() == ReplicaRole::Follower) {
@@ -212,7 +275,7 @@ pub(crate) async fn fetch(
         let store = move || store(&core, term, end, entries, committed);
         crate::blocking(store).await.map_err(|_| replica.stopped())??;
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Appends a leader's entries after `end`, durably, and raises the commit index.

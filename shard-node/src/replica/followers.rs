@@ -19,7 +19,11 @@ use tokio::sync::watch;
 
 use crate::{
     now_micros,
-    replica::{clock::Clock, pacing::Pacing},
+    replica::{
+        clock::Clock,
+        pacing::Pacing,
+        pipeline::{Pipeline, REQUESTS_MAX},
+    },
     txn::snapshot::Published,
 };
 
@@ -41,7 +45,7 @@ const TICKS_MAX: usize = 4096;
 const AWAY_AFTER: Duration = Duration::from_secs(12);
 
 /// Answers to one follower that can be in flight: entries and heartbeats overlap.
-const ANSWERS_MAX: usize = 4;
+const ANSWERS_MAX: usize = REQUESTS_MAX + 4;
 
 /// Progress of the other replicas.
 #[derive(Default)]
@@ -52,6 +56,7 @@ pub(crate) struct Followers {
     /// Counts the reports of followers.
     heard: watch::Sender<u64>,
     pub pacing: Pacing,
+    pub pipeline: Pipeline,
 }
 
 #[derive(Default)]
@@ -163,8 +168,9 @@ impl Followers {
             promised: None,
         });
         (follower.seen, follower.seen_micros) = (seen, seen_micros);
-        // A heartbeat can arrive after the acknowledgement that followed it.
-        if !request.is_heartbeat {
+        // A heartbeat or a pipelined request can arrive after the acknowledgement that followed it.
+        let is_overtaken = request.is_pipelined && progress.flushed.index < follower.needs.index;
+        if !request.is_heartbeat && !is_overtaken {
             (follower.progress, follower.needs) = (progress, progress.flushed);
             follower.is_new &= end.0.saturating_sub(progress.flushed.lsn.0) >= NEAR_BYTES;
         }
@@ -373,6 +379,7 @@ mod tests {
             committed: None,
             last_term: Term(1),
             is_heartbeat: false,
+            is_pipelined: false,
         };
         followers.hear(&request, place.lsn, || true);
     }

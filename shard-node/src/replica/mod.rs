@@ -36,6 +36,8 @@ pub(crate) mod logged_meta;
 
 pub(crate) mod pacing;
 
+pub(crate) mod pipeline;
+
 pub(crate) mod quorum;
 
 mod log_part;

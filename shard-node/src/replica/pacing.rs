@@ -52,6 +52,15 @@ impl Pacing {
         Waiter(self)
     }
 
+    pub(crate) fn is_suspended(&self) -> bool {
+        *self.n_waiters.borrow() > 0
+    }
+
+    pub(crate) async fn suspended(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.n_waiters.subscribe().wait_for(|n| *n > 0).await;
+    }
+
     /// Records an acknowledgement, and returns whether the follower is a spare. `by_majority` is
     /// the last entry that a majority had stored before this acknowledgement.
     pub(crate) fn acknowledge(
@@ -72,8 +81,7 @@ impl Pacing {
     /// Delays the answer to a spare that lacks `n_bytes` of the log.
     pub(crate) async fn delay_spare(&self, n_bytes: u64) {
         if n_bytes < BATCH_BYTES {
-            let mut n_waiters = self.n_waiters.subscribe();
-            let _ = tokio::time::timeout(BATCH_INTERVAL, n_waiters.wait_for(|n| *n > 0)).await;
+            let _ = tokio::time::timeout(BATCH_INTERVAL, self.suspended()).await;
         }
     }
 
@@ -81,8 +89,8 @@ impl Pacing {
     pub(crate) fn is_commit_due(&self, node: NodeId) -> bool {
         let mut followers = self.followers.lock();
         let sent = &mut followers.entry(node).or_default().commit_sent;
-        let is_due = sent.is_none_or(|sent| sent.elapsed() >= BATCH_INTERVAL)
-            || *self.n_waiters.borrow() > 0;
+        let is_due =
+            sent.is_none_or(|sent| sent.elapsed() >= BATCH_INTERVAL) || self.is_suspended();
         if is_due {
             *sent = Some(Instant::now());
         }

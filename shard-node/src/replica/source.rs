@@ -7,8 +7,8 @@ use cortex_shard_api::{
     LogIndex, ShardError,
     ids::NodeId,
     replica::{
-        ConfirmRequest, CopyStart, LOG_BYTES, LogAnswer, LogRecord, LogRequest, Page, PageRequest,
-        Progress, ReplicaRole, ReplicaStatus, StateChecksum,
+        ConfirmRequest, CopyStart, LOG_BYTES, LogAnswer, LogPipeline, LogRecord, LogRequest, Page,
+        PageRequest, Progress, ReplicaRole, ReplicaStatus, StateChecksum,
     },
 };
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ use crate::{
     apply::dropping,
     core::Core,
     log::{LogError, LogId},
-    replica::{log_part, quorum::HEARTBEAT},
+    replica::{log_part, pipeline::Sent, quorum::HEARTBEAT},
     shard::Shard,
     stats::storage_of,
     storage::{KeyRange, Keyspace, after},
@@ -33,7 +33,10 @@ const DISK_POLL: Duration = Duration::from_millis(10);
 const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 /// Answers `read_log`.
-pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAnswer, ShardError> {
+pub(crate) async fn read_log(
+    shard: &Shard,
+    mut request: LogRequest,
+) -> Result<LogAnswer, ShardError> {
     let core = &shard.core;
     if request.term > core.replica_state.term() {
         tracing::warn!(
@@ -65,7 +68,9 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
         return Ok(LogAnswer::Apart);
     }
     let pacing = &core.followers.pacing;
+    let is_overtaken = request.is_pipelined && after < core.followers.flushed(request.follower);
     let is_spare = !request.is_heartbeat
+        && !is_overtaken
         && core.quorum.majority(&core.followers).is_some_and(|(by_majority, _)| {
             pacing.acknowledge(request.follower, after, by_majority)
         });
@@ -74,9 +79,15 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
         core.barrier.follow(followed);
     }
     let wait = if core.quorum.is_on() { request.wait.min(HEARTBEAT) } else { request.wait };
+    let (pipeline, mut after, mut turn) = (&core.followers.pipeline, after, None);
+    if request.is_pipelined {
+        let sent = turn.insert(pipeline.sent_to(request.follower).lock_owned().await);
+        after = after.max(sent.last.min(core.tail.offered()));
+        request.committed = request.committed.max(sent.committed);
+    }
     if !request.is_heartbeat {
         // After a timeout the answer is a heartbeat.
-        let _ = tokio::time::timeout(wait, await_news(core, &request, is_spare)).await;
+        let _ = tokio::time::timeout(wait, await_news(core, &request, after, is_spare)).await;
     }
     await_disk(core, wait).await?;
     let leader = core.published.load().place();
@@ -104,6 +115,9 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
             read.await.map_err(|_| shard.stopped())?
         }
     };
+    let is_wanted =
+        core.quorum.is_on() && !is_spare && !pacing.is_suspended() && pipeline.wants_requests();
+    let position = is_wanted.then(|| LogPipeline { after, opening: core.incarnations.of(after) });
     check_leading()?;
     let entries = match entries {
         Ok(entries) => entries,
@@ -115,15 +129,28 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
         Err(error) => return Err(error.into_shard_error(core.id)),
     };
     let record = |it: crate::log::Entry| LogRecord { term: it.term, payload: it.payload };
-    let entries = entries.into_iter().map(record).collect();
+    let entries: Vec<_> = entries.into_iter().map(record).collect();
+    let sent = Sent { last: LogIndex(after.0 + entries.len() as u64), committed };
+    match &mut turn {
+        Some(turn) => **turn = sent,
+        None if is_wanted && !request.is_heartbeat => pipeline.restart(request.follower, sent),
+        None => {}
+    }
     let number = LogId::random().0 as u64;
     let retained = Some(core.followers.answered(request.follower, number, leader));
-    Ok(LogAnswer::Entries { term, entries, leader, number, committed, retained })
+    Ok(LogAnswer::Entries {
+        term,
+        entries,
+        leader,
+        number,
+        committed,
+        retained,
+        pipeline: position,
+    })
 }
 
 /// Waits until there is something to send to a follower.
-async fn await_news(core: &Core, request: &LogRequest, is_spare: bool) {
-    let after = request.progress.flushed.index;
+async fn await_news(core: &Core, request: &LogRequest, after: LogIndex, is_spare: bool) {
     let is_raft = core.quorum.is_on();
     let mut newest = if is_raft { core.tail.logged.subscribe() } else { core.applied.subscribe() };
     let commit = async {
@@ -151,6 +178,8 @@ async fn await_news(core: &Core, request: &LogRequest, is_spare: bool) {
         () = news => {}
         () = core.quorum.switched() => {}
         () = core.barrier.wanted_since(answered) => {}
+        // Only a plain request follows the apply, which the caller may wait for.
+        () = core.followers.pacing.suspended(), if request.is_pipelined => {}
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cortex_shard_api::ShardId;
+use futures::future::try_join_all;
 
 use crate::{
     client::{Client, integers},
@@ -13,7 +14,7 @@ use crate::{
     runner::SEED,
     world::{
         clock::{self, millis},
-        network,
+        disk, network,
         process::{self, Kind, Process},
         random,
         tasks::sleep,
@@ -150,9 +151,32 @@ impl Meter {
     }
 }
 
+/// Returns the mean round trips to the followers while many clients commit. With one group in flight
+/// it is at least 1.5.
+async fn crowded_commit(meter: &Meter, others: &[&Process]) -> Result<f32> {
+    const N_CLIENTS: u32 = 8;
+    const N_COMMITS: u32 = 20;
+    network::set_latency(others, LATENCY);
+    let totals = try_join_all((0..N_CLIENTS).map(async |n| -> Result<Duration> {
+        let mut client = Client::new(&format!("crowd-{n}"), meter.client.gateway);
+        let mut total = Duration::ZERO;
+        for id in (10_000 + n * N_COMMITS..).take(N_COMMITS as usize) {
+            sleep(random::millis(0..400)).await;
+            let begun = clock::now();
+            client.run(format!("INSERT INTO sales VALUES ({}, {id}, 1, 0)", meter.shop)).await?;
+            total += clock::now() - begun;
+        }
+        Ok(total)
+    }));
+    let total: Duration = totals.await?.into_iter().sum();
+    Ok(total.div_duration_f32(2 * LATENCY * N_CLIENTS * N_COMMITS))
+}
+
 pub async fn run() -> Result<()> {
     let is_raft = SEED.get().is_multiple_of(2);
     network::set_latency(&[], LATENCY);
+    // A staged commit takes more round trips.
+    disk::end_slow_syncs();
     let mut client = Client::new("meter", process::of_kind(Kind::Gateway)[0]);
     let nodes = process::of_kind(Kind::Shard);
     for (shard, node) in DATA_SHARDS.into_iter().zip(&nodes) {
@@ -195,6 +219,10 @@ pub async fn run() -> Result<()> {
     for sql in OF_ALL_SHARDS {
         let found = meter.count(&[sql], &all).await?;
         wrong.extend((found != 1).then(|| format!("{sql} takes {found}")));
+    }
+    if is_raft {
+        let found = crowded_commit(&meter, &others).await?;
+        wrong.extend((found > 1.4).then(|| format!("a commit among others takes {found:.2}")));
     }
     // Without the row executor, small tables take the path of large ones.
     meter.client.run("SET cortex.row_executor = off").await?;

@@ -6,7 +6,7 @@
 //! what the previous one wrote.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -92,7 +92,7 @@ pub(crate) struct Sequencer {
     stages: Stages,
 }
 
-/// Entries of the group that is being made.
+/// The requests that are taken and not yet published.
 #[derive(Default)]
 struct Group {
     /// Not yet in the log.
@@ -110,9 +110,11 @@ struct Group {
     /// The group's changes to the move state, for later requests in the group.
     moves: Vec<MoveChange>,
     /// The changes of its first commits, which a later one has been validated against.
-    changes: Vec<Changes>,
+    changes: VecDeque<Changes>,
     /// The queue of notifications after its commits, if they add any.
     queue: Option<Head>,
+    /// Requests that run after the group.
+    afterwards: Vec<Request>,
 }
 
 impl Sequencer {
@@ -177,83 +179,87 @@ impl Sequencer {
                 () = staging::next_check(), if self.stages.any_open() => continue,
             };
             let Some(first) = first else { return };
-            let mut requests = vec![first];
-            while requests.len() < GROUP_REQUESTS_MAX
-                && let Ok(request) = self.requests.try_recv()
-            {
-                requests.push(request);
-            }
-            if !self.serve(requests).await {
+            if !self.serve(first).await {
                 return;
             }
         }
     }
 
-    /// Runs one group; false ends the thread.
-    async fn serve(&mut self, requests: Vec<Request>) -> bool {
+    /// Runs a request and those that arrive with it; false ends the thread.
+    async fn serve(&mut self, first: Request) -> bool {
         let mut group = Group::default();
-        let mut goes_on = true;
-        let mut afterwards = Vec::new();
-        for request in requests {
-            match request {
-                Request::Commit { txn, reply } => self.take_commit(&mut group, txn, reply),
-                Request::Stage { tenure, entries, owner, reply } => {
-                    self.take_staged(&mut group, tenure, (entries, owner), reply);
-                }
-                Request::Write { tenure, guard, ops, reply } => {
-                    self.take_write(&mut group, tenure, guard, ops, reply);
-                }
-                Request::Fence { fences, reply } => self.take_fences(&mut group, fences, reply),
-                Request::Abort { tenure, receipt, reply } => {
-                    self.take_abort(&mut group, tenure, receipt, reply)
-                }
-                Request::Barrier { reply } => self.take_barrier(&mut group, reply),
-                Request::Open { reply } => {
-                    if self.core.replica_state.role() == ReplicaRole::Follower {
-                        let _ = reply.send(Err(ShardError::NotLeader { shard: self.core.id }));
-                        continue;
-                    }
-                    self.open(&mut group);
-                    if group.to_apply.is_empty() {
-                        // A separate entry: a replica that has it has all earlier entries.
-                        self.push(&mut group, OpWriter::batch(&[]).finish());
-                    }
-                    self.take_barrier(&mut group, reply);
-                }
-                Request::EndMove { id, tables, reply } => {
-                    self.end_move(&mut group, id, tables, reply);
-                }
-                Request::CleanRanges { id, deletes, reply } => {
-                    let payload = self.deletion(id, &deletes);
-                    self.take_payload(&mut group, payload, reply);
-                }
-                Request::Cleaned { id, reply } => {
-                    let mut writer = OpWriter::batch(&[]);
-                    writer.put(&moves::cleaned_op(id));
-                    group.moves.push(MoveChange::Cleaned(id));
-                    self.take_payload(&mut group, writer.finish(), reply);
-                }
-                Request::Drop { storages, reply } => {
-                    self.take_payload(&mut group, entry::drop_storages(&storages), reply);
-                }
-                Request::Dropped { storage, reply } => {
-                    self.take_payload(&mut group, entry::dropped(storage), reply);
-                }
-                Request::Stop => goes_on = false,
-                other @ (Request::Clean { .. }
-                | Request::Delay { .. }
-                | Request::BeginCheckpoint { .. }
-                | Request::Purge { .. }
-                | Request::Lead { .. }
-                | Request::BeginCopy { .. }) => afterwards.push(other),
-            }
-        }
-        self.finish(group).await;
+        self.take_waiting(&mut group, first);
+        self.finish_pipelined(&mut group).await;
         self.evict_receipts().await;
-        for request in afterwards {
+        let goes_on = !group.afterwards.iter().any(|it| matches!(it, Request::Stop));
+        for request in group.afterwards {
             self.serve_alone(request).await;
         }
         goes_on
+    }
+
+    /// Adds a request and those in the queue to the group.
+    fn take_waiting(&mut self, group: &mut Group, first: Request) {
+        let waiting = std::iter::from_fn(|| self.requests.try_recv().ok());
+        let waiting = Vec::from_iter(waiting.take(GROUP_REQUESTS_MAX - 1));
+        for request in [first].into_iter().chain(waiting) {
+            self.take(group, request);
+        }
+    }
+
+    fn take(&mut self, group: &mut Group, request: Request) {
+        match request {
+            Request::Commit { txn, reply } => self.take_commit(group, txn, reply),
+            Request::Stage { tenure, entries, owner, reply } => {
+                self.take_staged(group, tenure, (entries, owner), reply);
+            }
+            Request::Write { tenure, guard, ops, reply } => {
+                self.take_write(group, tenure, guard, ops, reply);
+            }
+            Request::Fence { fences, reply } => self.take_fences(group, fences, reply),
+            Request::Abort { tenure, receipt, reply } => {
+                self.take_abort(group, tenure, receipt, reply)
+            }
+            Request::Barrier { reply } => self.take_barrier(group, reply),
+            Request::Open { reply } => {
+                if self.core.replica_state.role() == ReplicaRole::Follower {
+                    let _ = reply.send(Err(ShardError::NotLeader { shard: self.core.id }));
+                    return;
+                }
+                self.open(group);
+                if group.to_apply.is_empty() {
+                    // A separate entry: a replica that has it has all earlier entries.
+                    self.push(group, OpWriter::batch(&[]).finish());
+                }
+                self.take_barrier(group, reply);
+            }
+            Request::EndMove { id, tables, reply } => {
+                self.end_move(group, id, tables, reply);
+            }
+            Request::CleanRanges { id, deletes, reply } => {
+                let payload = self.deletion(id, &deletes);
+                self.take_payload(group, payload, reply);
+            }
+            Request::Cleaned { id, reply } => {
+                let mut writer = OpWriter::batch(&[]);
+                writer.put(&moves::cleaned_op(id));
+                group.moves.push(MoveChange::Cleaned(id));
+                self.take_payload(group, writer.finish(), reply);
+            }
+            Request::Drop { storages, reply } => {
+                self.take_payload(group, entry::drop_storages(&storages), reply);
+            }
+            Request::Dropped { storage, reply } => {
+                self.take_payload(group, entry::dropped(storage), reply);
+            }
+            other @ (Request::Stop
+            | Request::Clean { .. }
+            | Request::Delay { .. }
+            | Request::BeginCheckpoint { .. }
+            | Request::Purge { .. }
+            | Request::Lead { .. }
+            | Request::BeginCopy { .. }) => group.afterwards.push(other),
+        }
     }
 
     fn take_commit(&mut self, group: &mut Group, txn: Arc<Txn>, reply: Reply<LogIndex>) {
@@ -286,7 +292,7 @@ impl Sequencer {
         }
         let queue = self.add_notifications(group, &left, &mut others)?;
         if let Some(follows) = &left.follows {
-            self.check_position(follows)?;
+            self.check_position(group, follows)?;
         }
         if let Some(receipt) = left.note.receipt {
             others.push(self.receipt_op(receipt, &left.response)?);
@@ -338,7 +344,7 @@ impl Sequencer {
         });
         let missing = commits.skip(group.changes.len());
         group.changes.extend(missing.map(|(txn, index)| Changes::of(txn, index)));
-        history::validate(&self.core, reads, &group.changes, &group.fences)
+        history::validate(&self.core, reads, group.changes.make_contiguous(), &group.fences)
     }
 
     /// Adds the operations that enqueue a commit's notifications. Returns the next `Group::queue`.
@@ -531,9 +537,12 @@ impl Sequencer {
 
     /// Checks that a copy continues from its current position, which fails if another task has
     /// advanced it.
-    fn check_position(&self, follows: &Follows) -> Result<(), ShardError> {
+    fn check_position(&self, group: &Group, follows: &Follows) -> Result<(), ShardError> {
         let position = self.core.copies.borrow().get(&follows.source).copied().unwrap_or_default();
-        if position == follows.from {
+        let advances =
+            |txn: &Txn| txn.state.lock().follows.is_some_and(|it| it.source == follows.source);
+        let is_pending = |it: &Answer| matches!(it, Answer::Commit { txn, .. } if advances(txn));
+        if position == follows.from && !group.answers.iter().any(is_pending) {
             return Ok(());
         }
         let reason = format!("another follower of shard {}", follows.source);
