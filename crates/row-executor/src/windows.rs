@@ -22,6 +22,8 @@ use crate::{
 pub struct Window {
     pub function: WindowFunction,
     pub args: Vec<Column>,
+    /// An aggregate skips the rows in which this column is not true.
+    pub filter: Option<usize>,
     pub partition: Vec<Column>,
     pub order: Vec<(Column, KeyOrder)>,
     /// The first and the last row of the frame.
@@ -33,10 +35,14 @@ pub enum WindowFunction {
     RowNumber,
     Rank,
     DenseRank,
+    PercentRank,
+    CumeDist,
+    Ntile,
     Lag,
     Lead,
     FirstValue,
     LastValue,
+    NthValue,
     Aggregate(Function),
 }
 
@@ -61,6 +67,14 @@ struct Place {
 struct Running {
     rows: Range<usize>,
     state: State,
+}
+
+/// DataFusion handles any other count.
+fn positive(count: Option<Datum>) -> Result<usize, Halt> {
+    match count {
+        Some(Datum::Int4(count @ 1..)) => Ok(count as usize),
+        _ => Err(Halt::Invalid),
+    }
 }
 
 impl Window {
@@ -111,6 +125,23 @@ impl Window {
             WindowFunction::RowNumber => number(place.at),
             WindowFunction::Rank => number(place.peers.start),
             WindowFunction::DenseRank => Datum::Int8(place.dense_rank),
+            WindowFunction::PercentRank => {
+                Datum::Float8(place.peers.start as f64 / (partition.len() - 1).max(1) as f64)
+            }
+            WindowFunction::CumeDist => {
+                Datum::Float8(place.peers.end as f64 / partition.len() as f64)
+            }
+            WindowFunction::Ntile => {
+                let n_tiles = positive(arg(&partition[0], 0))?;
+                // The first tiles have one more row.
+                let (size, n_larger) = (partition.len() / n_tiles, partition.len() % n_tiles);
+                let tile = match place.at < n_larger * (size + 1) {
+                    true => place.at / (size + 1),
+                    false => (place.at - n_larger) / size,
+                };
+                Datum::Int4(tile as i32 + 1)
+            }
+            WindowFunction::NthValue => value_of(partition[frame].get(positive(arg(own, 1))? - 1)),
             WindowFunction::Lag | WindowFunction::Lead => {
                 let distance = match arg(own, 1) {
                     None => 1,
@@ -135,7 +166,9 @@ impl Window {
                 for row in &partition[running.rows.end..frame.end] {
                     run.charge(1)?;
                     let value = arg(row, 0);
-                    if !matches!(value, Some(Datum::Null)) {
+                    let is_wanted =
+                        self.filter.is_none_or(|at| matches!(row[at], Datum::Bool(true)));
+                    if is_wanted && !matches!(value, Some(Datum::Null)) {
                         running.state.combine(
                             (function, ty),
                             (value.unwrap_or_default(), 1),

@@ -20,16 +20,15 @@ pub(super) fn function(call: &AggregateCall) -> Option<Function> {
         _ => return None,
     };
     let is_ordered = argument.ty.ty == returns && matches!(argument.order(), Ok(None));
-    // DataFusion adds floats in another order, so the last digits could depend on the executor.
-    let is_exact = matches!(returns, SqlType::Int8 | SqlType::Numeric);
+    let is_number = matches!(returns, SqlType::Int8 | SqlType::Numeric | SqlType::Float8);
     match name {
         "count" => Some(Function::Count),
         "min" | "bool_and" | "every" if is_ordered => Some(Function::Least),
         "max" | "bool_or" if is_ordered => Some(Function::Greatest),
-        "sum" if is_exact => {
+        "sum" if is_number || returns == SqlType::Interval => {
             Some(Function::Sum { add: operation("+", returns, returns)?, divide: None })
         }
-        "avg" if is_exact => Some(Function::Sum {
+        "avg" if is_number => Some(Function::Sum {
             add: operation("+", returns, returns)?,
             divide: Some(operation("/", returns, SqlType::Int8)?),
         }),

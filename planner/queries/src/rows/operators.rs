@@ -73,14 +73,16 @@ impl Lifted {
     }
 
     fn window(&mut self, window: &WindowCall) -> Option<Window> {
-        let WindowCall { call, args, filter: None, partition_by, order_by, frame } = window else {
-            return None;
-        };
+        let WindowCall { call, args, filter, partition_by, order_by, frame } = window;
         let mut args = args.clone();
         let function = match call.signature.split_once('(')?.0 {
             "row_number" => WindowFunction::RowNumber,
             "rank" => WindowFunction::Rank,
             "dense_rank" => WindowFunction::DenseRank,
+            "percent_rank" => WindowFunction::PercentRank,
+            "cume_dist" => WindowFunction::CumeDist,
+            "ntile" => WindowFunction::Ntile,
+            "nth_value" => WindowFunction::NthValue,
             "lag" => WindowFunction::Lag,
             "lead" => WindowFunction::Lead,
             "first_value" => WindowFunction::FirstValue,
@@ -110,12 +112,21 @@ impl Lifted {
             (FrameBound::Following(Datum::Int8(n @ 0..)), FrameUnits::Rows) => Some(Edge::Rows(*n)),
             _ => None,
         };
+        let filter = match filter {
+            // The arguments are computed for all rows, so they must not fail in a skipped one.
+            Some(_) if !window.args.iter().all(|it| matches!(it.kind, Kind::Column { .. })) => {
+                return None;
+            }
+            Some(filter) => Some(self.add(TypedExpr::clone(filter))?.0),
+            None => None,
+        };
         let order = order_by.iter().map(|key| {
             let order = KeyOrder { descending: !key.ascending, nulls_first: key.nulls_first };
             Some((self.add_key(&key.expr)?, order))
         });
         Some(Window {
             function,
+            filter,
             order: order.collect::<Option<_>>()?,
             partition: partition_by.iter().map(|it| self.add_key(it)).collect::<Option<_>>()?,
             args: args.into_iter().map(|it| self.add(it)).collect::<Option<_>>()?,

@@ -69,7 +69,15 @@ impl Generator {
     fn window(&mut self) -> String {
         let partition = self.pick(&["", "PARTITION BY t.f", "PARTITION BY t.b % 2, t.f"]);
         let order = format!("{partition} ORDER BY {}", self.order("t").1);
-        let aggregate = self.pick(&["count(*)", "count(t.a)", "sum(t.a)", "avg(t.d)", "min(t.s)"]);
+        let aggregate = self.pick(&[
+            "count(*)",
+            "count(t.a)",
+            "sum(t.a)",
+            "avg(t.d)",
+            "min(t.s)",
+            "sum(t.a) FILTER (WHERE t.f)",
+            "avg(t.b::float8)",
+        ]);
         let frames = [
             "2 PRECEDING AND 1 FOLLOWING",
             "UNBOUNDED PRECEDING AND 1 PRECEDING",
@@ -77,9 +85,19 @@ impl Generator {
             "2 FOLLOWING AND 3 FOLLOWING",
         ];
         let frame = format!("{order}, t.id ROWS BETWEEN {}", self.pick(&frames));
-        let by_row = ["row_number()", "lag(t.s)", "lead(t.a, 2, -1)", "lag(t.day, t.b % 3)"];
+        let by_row = [
+            "row_number()",
+            "lag(t.s)",
+            "lead(t.a, 2, -1)",
+            "lag(t.day, t.b % 3)",
+            "ntile(3)",
+            "nth_value(t.s, 2)",
+        ];
         match self.random.random_range(0..5) {
-            0 => format!("{} OVER ({order})", self.pick(&["rank()", "dense_rank()", aggregate])),
+            0 => format!(
+                "{} OVER ({order})",
+                self.pick(&["rank()", "dense_rank()", "percent_rank()", "cume_dist()", aggregate])
+            ),
             1 => format!("{} OVER ({order}, t.id)", self.pick(&by_row)),
             2 => format!("{aggregate} OVER ({partition})"),
             3 => format!("{aggregate} OVER ({frame})"),
