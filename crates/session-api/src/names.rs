@@ -336,12 +336,13 @@ impl Names {
         self.0.lock().portals.named.values().any(|portal| portal.fetched > fetches)
     }
 
-    /// Returns true if the statement of a named, open cursor meets the condition.
+    /// Returns true if the statement of a named, open cursor of this transaction meets the condition.
     #[doc(hidden)]
     pub fn has_cursor(&self, is_wanted: impl Fn(&Prepared) -> bool) -> bool {
         let inner = self.0.lock();
-        let mut open =
-            inner.portals.named.values().filter(|it| matches!(it.state, PortalState::Open(_)));
+        let mut open = inner.portals.named.values().filter(|it| {
+            matches!(it.state, PortalState::Open(_)) && it.lifetime != Lifetime::Session
+        });
         open.any(|it| it.prepared.as_deref().is_some_and(&is_wanted))
     }
 

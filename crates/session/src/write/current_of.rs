@@ -19,6 +19,7 @@ use cortex_shard_api::{
 };
 use sqlparser::ast::{SetExpr, Statement, TableFactor};
 
+use super::cursor_moves::Fate;
 use crate::{
     plans::plan::PreparedPlan,
     read::{cursor::missing, rows::BatchRows},
@@ -58,15 +59,17 @@ pub(super) async fn find_current_row(
     let (key, number) = (current_key(&mut portal, name, table), portal.number());
     env.functions.names.return_portal(name, portal);
     let mut current = None;
-    if let Some(mut key) = key? {
-        if let Some(transaction) = env.reads.transaction {
-            key = transaction.cursor_moves.follow(key, number).ok_or_else(|| {
-                PgError::unsupported(
-                    format!("cannot use cursor \"{name}\": its row has changed its shard key"),
-                    "Give the table a primary key, or change the shard key last.",
-                )
-            })?;
-        }
+    let fate = match (key?, env.reads.transaction) {
+        (Some(key), Some(transaction)) => transaction.cursor_moves.follow(key, number),
+        (key, _) => key.map_or(Fate::Deleted, Fate::At),
+    };
+    if let Fate::Unknown = fate {
+        return Err(PgError::unsupported(
+            format!("cannot use cursor \"{name}\": its row has changed its shard key"),
+            "Give the table a primary key, or change the shard key last.",
+        ));
+    }
+    if let Fate::At(key) = fate {
         if !key.starts_with(&key::storage_prefix(table.storage)) {
             let message = format!(
                 "cannot use cursor \"{name}\": table \"{}\" was truncated or rewritten",

@@ -1,4 +1,4 @@
-//! Lets WHERE CURRENT OF follow a row whose key has changed under an open cursor.
+//! Lets WHERE CURRENT OF follow a row that was deleted, or got a new key, under an open cursor.
 
 use std::collections::HashMap;
 
@@ -16,37 +16,52 @@ use crate::{
 pub(crate) struct CursorMoves(HashMap<Key, Vec<Move>>);
 
 #[derive(Debug)]
-pub(crate) struct Move {
-    pub mark: u32,
-    /// The statement's command number. It moves a row only once.
-    pub command: u32,
+struct Move {
+    mark: u32,
+    /// The statement's first mark. It moves a row only once.
+    command: u32,
     /// The number of portals that were opened before.
-    pub n_portals: u64,
-    /// `None` if only the shard knows the new key.
-    pub to: Option<Key>,
+    n_portals: u64,
+    to: Fate,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Fate {
+    At(Key),
+    /// Only the shard knows the new key.
+    Unknown,
+    Deleted,
 }
 
 impl CursorMoves {
-    pub fn add(&mut self, from: Key, moved: Move) {
-        self.0.entry(from).or_default().push(moved);
-    }
-
     pub fn undo(&mut self, mark: u32) {
         self.0.values_mut().for_each(|moves| moves.retain(|it| it.mark < mark));
     }
 
-    /// Returns the key of the row that had `key` when a portal was opened.
-    pub fn follow(&self, mut key: Key, portal: u64) -> Option<Key> {
+    /// Returns the fate of the row that had `key` when a portal was opened.
+    pub fn follow(&self, mut key: Key, portal: u64) -> Fate {
         let (mut mark, mut commands) = (0, Vec::new());
         while let Some(next) =
             self.0.get(&key).into_iter().flatten().find(|it| {
                 it.n_portals >= portal && it.mark >= mark && !commands.contains(&it.command)
             })
         {
+            let Fate::At(to) = &next.to else { return next.to.clone() };
             commands.push(next.command);
-            (mark, key) = (next.mark, next.to.clone()?);
+            (mark, key) = (next.mark, to.clone());
         }
-        Some(key)
+        Fate::At(key)
+    }
+}
+
+/// Records what the running statement has done to the row with this key.
+pub(super) fn note_fate(session: &mut Session, key: Key, to: Fate) {
+    let n_portals = session.names().opened_portals();
+    let command = session.command.running.as_ref().map(|it| it.number);
+    // A cursor that outlives its transaction identifies no rows.
+    if let Some(transaction) = &mut session.transaction {
+        let (mark, moves) = (transaction.mark, transaction.cursor_moves.0.entry(key).or_default());
+        moves.push(Move { mark, command: command.unwrap_or(mark), n_portals, to });
     }
 }
 

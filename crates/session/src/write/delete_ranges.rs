@@ -12,6 +12,7 @@ use cortex_shard_api::{
 use futures::future::try_join_all;
 
 use super::{
+    cursor_moves::has_cursor_on,
     request::{Attempt, Part, WriteRun, Written},
     source::source,
     update::delete_found,
@@ -31,6 +32,7 @@ pub(super) async fn attempt_delete(
         && run.parts.is_none()
         && run.table.referenced_by.is_empty()
         && session.readers.is_none()
+        && !has_cursor_on(session, run.table.oid)
         && is_spoken_by_all(WriteOp::DELETE_RANGES_SINCE);
     while is_plain && first.len() < ROWS_MIN {
         match found.next_rows(session).await? {

@@ -306,9 +306,7 @@ async fn attempt(
         BoundWrite::UpdateByKey(update) => {
             attempt_update_by_key(&mut session.scope(), update, run).await
         }
-        BoundWrite::DeleteByKey(delete) => {
-            attempt_delete_by_key(&mut session.scope(), delete, run).await
-        }
+        BoundWrite::DeleteByKey(delete) => attempt_delete_by_key(session, delete, run).await,
     }
 }
 

@@ -33,7 +33,7 @@ use cortex_sql_parser::plpgsql::Op;
 
 use super::{
     cascade::{Cascade, without_actions},
-    cursor_moves::{Move, has_cursor_on},
+    cursor_moves::{Fate, has_cursor_on, note_fate},
     global_conflict::{Proposed, global_arbiters},
     parts::Parts,
     policy::check_assigned,
@@ -391,7 +391,7 @@ impl RowWriter {
             self.run.unreturned = unreturned;
         }
         if has_cursor_on(session, table.oid) {
-            note_moves(session, &table, pending)?;
+            note_moves(session, &table, pending);
         }
         Ok(results)
     }
@@ -566,28 +566,18 @@ pub(super) fn already_modified(event: TriggerEvent) -> PgError {
     )
 }
 
-/// Records the changed row keys for the session's cursors.
-fn note_moves(
-    session: &mut Session,
-    table: &TableDescriptor,
-    pending: &[Pending],
-) -> Result<(), PgError> {
-    let (command, n_portals) =
-        (running(&session.command)?.number, session.names().opened_portals());
-    let transaction = session.ensure_transaction();
+/// Records the deleted rows and the changed row keys for the session's cursors.
+fn note_moves(session: &mut Session, table: &TableDescriptor, pending: &[Pending]) {
     for Pending { event, stored, .. } in pending {
-        let (Some(stored), Some(old), Some(new)) = (stored, &event.old, &event.new) else {
-            continue;
+        let (Some(stored), Some(old)) = (stored, &event.old) else { continue };
+        let fate = match event.new.as_ref().map(|new| (new, key::row_key(table, new, None))) {
+            None => Fate::Deleted,
+            Some((_, Ok(to))) if to != stored.key => Fate::At(to),
+            Some((new, Err(_))) if key::changed_shard_key(table, old, new).is_some() => {
+                Fate::Unknown
+            }
+            Some(_) => continue,
         };
-        let to = key::row_key(table, new, None).ok();
-        let has_moved = match &to {
-            Some(to) => *to != stored.key,
-            None => key::changed_shard_key(table, old, new).is_some(),
-        };
-        if has_moved {
-            let moved = Move { mark: transaction.mark, command, n_portals, to };
-            transaction.cursor_moves.add(stored.key.clone(), moved);
-        }
+        note_fate(session, stored.key.clone(), fate);
     }
-    Ok(())
 }

@@ -18,6 +18,7 @@ use cortex_shard_api::{
 use futures::future::join_all;
 
 use super::{
+    cursor_moves::{Fate, has_cursor_on, note_fate},
     key_set::KeySet,
     outgoing::{Item, Outgoing},
     request::{Attempt, Part, WriteRun, Written},
@@ -47,7 +48,7 @@ pub(super) async fn attempt_update_by_key(
 }
 
 pub(super) async fn attempt_delete_by_key(
-    scope: &mut Scope<'_>,
+    session: &mut Session,
     delete: &BoundDeleteByKey,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
@@ -56,11 +57,17 @@ pub(super) async fn attempt_delete_by_key(
     };
     let shard = key::shard_of_key(&run.table, &key);
     let op = WriteOp::DeleteByKey {
-        key,
+        key: key.clone(),
         predicate: delete.predicate.as_ref().map(|it| run.settle(it)),
         parameters: run.parameters.clone(),
     };
-    one_request(scope, run, shard, op).await
+    let attempt = one_request(&mut session.scope(), run, shard, op).await?;
+    if matches!(&attempt, Attempt::Done(it) if it.affected > 0)
+        && has_cursor_on(session, run.table.oid)
+    {
+        note_fate(session, key, Fate::Deleted);
+    }
+    Ok(attempt)
 }
 
 async fn one_request(
@@ -128,6 +135,8 @@ async fn write_found<T: Item>(
     }
     let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
     let mut seen_keys = KeySet::default();
+    let notes_deletes = matches!(to_op(Vec::new()), WriteOp::Delete { .. })
+        && has_cursor_on(session, run.table.oid);
     let mut written = Written::default();
     while let Some(rows) = match first.is_empty() {
         true => source.next_rows(session).await?,
@@ -145,6 +154,9 @@ async fn write_found<T: Item>(
                 || !run.parts.as_ref().map_or(Ok(true), |parts| parts.claim(&key))?
             {
                 continue;
+            }
+            if notes_deletes {
+                note_fate(session, key.clone(), Fate::Deleted);
             }
             let shard = key::shard_of_key(&run.table, &key);
             let found = pending.entry(shard).or_default();
