@@ -95,7 +95,11 @@ impl Environment<'_> {
                 ..self.settings.value_settings().clone()
             },
             transaction_micros: now,
-            statement_micros: self.reads.statement_micros,
+            // Only a routine can begin a transaction after its statement's start.
+            statement_micros: match self.routines.is_running() {
+                true => self.reads.statement_micros,
+                false => self.reads.statement_micros.max(now),
+            },
             session: Some(self.statement_functions()),
             stop: Stop::default(),
         }
