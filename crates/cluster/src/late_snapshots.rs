@@ -35,36 +35,48 @@ const ATTEMPTS_MAX: usize = 16;
 /// The fastest of fewer round trips says too little about the distance of a shard.
 const SAMPLES_MIN: u32 = 4;
 
+const COPIES_AVOIDED_FOR: Duration = Duration::from_secs(600);
+
 /// What a gateway knows about the recent states that its shards keep.
 #[derive(Debug, Default)]
 pub struct RecentStates(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The revision of the members and the time at which all shards were last asked.
-    asked: Option<(u64, Instant)>,
+    /// The revision of the members, for which the other fields hold.
+    revision: u64,
+    /// The time at which all shards were last asked.
+    asked: Option<Instant>,
     /// The fastest round trip to each shard, and the number of samples.
     distances: BTreeMap<ShardId, (Duration, u32)>,
+    /// The last time that a copy and its primary copy have shown a transaction different rows.
+    copies_differed: Option<Instant>,
 }
 
 impl RecentStates {
     /// False if a transaction must open all snapshots, which makes the shards keep their states.
     pub fn are_kept(&self, revision: u64) -> bool {
-        let asked = self.0.lock().asked;
-        asked.is_some_and(|it| it.0 == revision && it.1.elapsed() < RECENT_KEPT_FOR / 2)
+        let known = self.0.lock();
+        known.revision == revision
+            && known.asked.is_some_and(|it| it.elapsed() < RECENT_KEPT_FOR / 2)
     }
 
     pub fn note_asked(&self, revision: u64) {
         let mut known = self.0.lock();
-        if known.asked.is_some_and(|it| it.0 != revision) {
-            known.distances.clear();
+        if known.revision != revision {
+            *known = Known { revision, ..Known::default() };
         }
-        known.asked = Some((revision, Instant::now()));
+        known.asked = Some(Instant::now());
     }
 
     /// Makes the next transaction open all snapshots.
     pub fn distrust(&self) {
         self.0.lock().asked = None;
+    }
+
+    /// True while transactions read only primary copies, because a reference table changes often.
+    fn avoids_copies(&self) -> bool {
+        self.0.lock().copies_differed.is_some_and(|it| it.elapsed() < COPIES_AVOIDED_FOR)
     }
 
     /// Adds a sample, and returns the time that any round trip to the shard takes.
@@ -101,8 +113,10 @@ struct Slot {
 struct CopyUse {
     /// The shard of that copy, and the shards of the primary copies that it has replaced.
     read: Option<(ShardId, Vec<ShardId>)>,
-    /// The shards that statements have used, in their order.
+    /// The shards on which statements may have used reference tables.
     used: Vec<ShardId>,
+    /// The first shard of any request.
+    first: Option<ShardId>,
 }
 
 impl Drop for Slot {
@@ -166,19 +180,29 @@ impl LateSnapshots {
         Some(self.shards.get(&shard)?.opened.get()?.id)
     }
 
-    /// Returns a shard's snapshot for a statement.
-    pub(crate) async fn id_on(&self, shard: ShardId) -> Result<SnapshotId, ShardError> {
+    /// Returns a shard's snapshot for a request, which may use reference tables.
+    pub async fn id_on(
+        &self,
+        shard: ShardId,
+        uses_references: bool,
+    ) -> Result<SnapshotId, ShardError> {
         let copy = {
             let mut copies = self.copies.lock();
-            if !copies.used.contains(&shard) {
+            copies.first.get_or_insert(shard);
+            if uses_references && !copies.used.contains(&shard) {
                 copies.used.push(shard);
             }
-            copies.read.as_ref().filter(|it| it.1.contains(&shard)).map(|it| it.0)
+            copies
+                .read
+                .as_ref()
+                .filter(|it| uses_references && it.1.contains(&shard))
+                .map(|it| it.0)
         };
         let opened = self.open(shard).await?;
         if let Some(copy) = copy
             && !version_of(self.open(copy).await?, shard).is_same(version_of(opened, shard))
         {
+            self.states.0.lock().copies_differed = Some(Instant::now());
             let reason = "a concurrent change of a reference table".to_owned();
             return Err(ShardError::Conflict { reason });
         }
@@ -188,7 +212,7 @@ impl LateSnapshots {
     /// Returns the shard whose copies the transaction has read, or else the first one that it used.
     pub fn nearest(&self) -> Option<ShardId> {
         let copies = self.copies.lock();
-        copies.read.as_ref().map(|it| it.0).or(copies.used.first().copied())
+        copies.read.as_ref().map(|it| it.0).or(copies.first)
     }
 
     /// True if the transaction may read the copies on a shard instead of the primary copies on
@@ -202,7 +226,9 @@ impl LateSnapshots {
         if let Some(may) = may_take(&self.copies.lock()) {
             return may;
         }
-        if !self.open(copy).await.is_ok_and(|it| version_of(it, source).last >= required) {
+        if self.states.avoids_copies()
+            || !self.open(copy).await.is_ok_and(|it| version_of(it, source).last >= required)
+        {
             return false;
         }
         let mut copies = self.copies.lock();

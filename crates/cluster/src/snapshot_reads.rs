@@ -4,14 +4,14 @@
 //! cluster-wide snapshot. The shards' snapshots are opened together, but a multi-shard commit may
 //! be visible in only some of them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, slice::from_ref, sync::Arc};
 
 use cortex_async_impl::async_impl;
 use cortex_shard_api::{
     ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
-        BatchStream, FragmentRequest, GetRequest, ProgramOutcome, ProgramRequest, RequestContext,
-        ScanRowsRequest, ShardClient, StoredRow,
+        BatchStream, Fragment, FragmentRequest, GetRequest, ProgramOutcome, ProgramRequest,
+        RequestContext, ScanRowsRequest, ShardClient, StoredRow,
     },
     isolation::Base,
     vector::{NearestRequest, NearestRows},
@@ -118,10 +118,10 @@ impl SnapshotShard {
         }
     }
 
-    async fn snapshot(&self) -> Result<SnapshotId, ShardError> {
+    async fn snapshot(&self, uses_references: bool) -> Result<SnapshotId, ShardError> {
         match &self.snapshot {
             Source::Owned(snapshot) | Source::Borrowed(snapshot) => Ok(*snapshot),
-            Source::Late(late) => late.id_on(self.id()).await,
+            Source::Late(late) => late.id_on(self.id(), uses_references).await,
         }
     }
 
@@ -129,8 +129,14 @@ impl SnapshotShard {
         self.shows_writes && context.txn.is_some()
     }
 
-    async fn at_snapshot(&self, context: RequestContext) -> Result<RequestContext, ShardError> {
-        let snapshot = self.snapshot().await?;
+    /// `tables` is `None` if the request may read any.
+    async fn at_snapshot(
+        &self,
+        context: RequestContext,
+        tables: Option<&[Arc<TableDescriptor>]>,
+    ) -> Result<RequestContext, ShardError> {
+        let is_reference = |it: &Arc<TableDescriptor>| it.primary_copy().is_some();
+        let snapshot = self.snapshot(tables.is_none_or(|it| it.iter().any(is_reference))).await?;
         if self.has_writes(&context) {
             let base = Some(Base { snapshot, validates: false });
             return Ok(RequestContext { base, ..context });
@@ -166,9 +172,9 @@ impl ShardClient for SnapshotShard {
         tables: &[Arc<TableDescriptor>],
     ) -> Result<SnapshotId, ShardError> {
         if !self.has_writes(context) {
-            return self.snapshot().await;
+            return self.snapshot(tables.iter().any(|it| it.primary_copy().is_some())).await;
         }
-        let context = self.at_snapshot(context.clone()).await?;
+        let context = self.at_snapshot(context.clone(), Some(tables)).await?;
         self.explain(self.shard.open_snapshot(&context, tables).await)
     }
 
@@ -179,27 +185,32 @@ impl ShardClient for SnapshotShard {
     }
 
     async fn get(&self, request: GetRequest) -> Result<Vec<Option<StoredRow>>, ShardError> {
-        let context = self.at_snapshot(request.context).await?;
+        let context = self.at_snapshot(request.context, Some(from_ref(&request.table))).await?;
         self.explain(self.shard.get(GetRequest { context, ..request }).await)
     }
 
     async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
-        let context = self.at_snapshot(request.context).await?;
+        let context =
+            self.at_snapshot(request.context, Some(from_ref(&request.spec.table))).await?;
         self.explain(self.shard.scan_rows(ScanRowsRequest { context, ..request }).await)
     }
 
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {
-        let context = self.at_snapshot(request.context).await?;
+        let tables = match &request.fragment {
+            Fragment::Plan(plan) => plan.tables(),
+            Fragment::Bytes { .. } => None,
+        };
+        let context = self.at_snapshot(request.context, tables.as_deref()).await?;
         self.explain(self.shard.execute(FragmentRequest { context, ..request }).await)
     }
 
     async fn run_program(&self, request: ProgramRequest) -> Result<ProgramOutcome, ShardError> {
-        let context = self.at_snapshot(request.context).await?;
+        let context = self.at_snapshot(request.context, Some(&request.tables)).await?;
         self.explain(self.shard.run_program(ProgramRequest { context, ..request }).await)
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
-        let context = self.at_snapshot(request.context).await?;
+        let context = self.at_snapshot(request.context, Some(from_ref(&request.table))).await?;
         self.explain(self.shard.nearest(NearestRequest { context, ..request }).await)
     }
 }

@@ -535,7 +535,11 @@ impl CatalogStore {
     pub async fn await_gateways(&self, version: u64) {
         match self.cluster.meta().await_catalog(version, GATEWAYS_WAIT).await {
             Ok(slow) if slow.is_empty() => {}
-            Ok(slow) => tracing::warn!(?slow, version, "gateways have not loaded the catalog yet"),
+            Ok(slow) => {
+                tracing::warn!(?slow, version, "gateways have not loaded the catalog yet");
+                // Under its lease, a gateway begins snapshot transactions with the cached catalog.
+                self.cluster.revoke_copy_leases().await;
+            }
             Err(error) => tracing::debug!(%error, "could not wait for the other gateways"),
         }
     }

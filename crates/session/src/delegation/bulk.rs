@@ -95,7 +95,8 @@ pub(crate) async fn write_in_shards(
 ) -> Result<Option<u64>, PgError> {
     let Some((prepared, settings)) = session.delegation.bulk.take() else { return Ok(None) };
     let (gateway, plan) = (session.gateway.clone(), PreparedPlan::of(&prepared)?);
-    let mut parts = Vec::new();
+    // A rollback to this mark also releases the locks of the parts, which use later ones.
+    let (mark, mut parts) = (session.ensure_transaction().next_mark(), Vec::new());
     for &shard in shards {
         if !may_read_copies(&session.reads(), shard).await {
             return Ok(None);
@@ -122,7 +123,7 @@ pub(crate) async fn write_in_shards(
         ));
     }
     let transaction = session.ensure_transaction();
-    let (txn, mark) = (transaction.id, transaction.mark);
+    let txn = transaction.id;
     let were_open = Vec::from_iter(parts.iter().map(|it| it.1.is_open));
     // A cancellation must find the shards.
     shards.iter().for_each(|shard| transaction.touch(*shard));
@@ -141,13 +142,13 @@ pub(crate) async fn write_in_shards(
     record(session, plan, is_declined);
     let totals = &gateway.monitoring.totals;
     if is_declined { &totals.declined } else { &totals.delegated }.add(1);
-    let mut n_rows = 0;
+    let (mut n_rows, mut values) = (0, Vec::new());
     for ((&shard, was_open), (mut is_open, mut answer)) in shards.iter().zip(were_open).zip(answers)
     {
         if is_declined {
             let client = gateway.shards.get(shard)?;
             match (was_open, is_open) {
-                (true, _) => client.rollback_to(txn, mark + 1).await?,
+                (true, _) => client.rollback_to(txn, mark).await?,
                 (false, true) => client.rollback(txn).await?,
                 (false, false) => {}
             }
@@ -158,14 +159,21 @@ pub(crate) async fn write_in_shards(
         }
         session.ensure_transaction().take_back(shard, is_open, answer.transaction);
         keep_locks(session, answer.table_locks);
-        for (sequence, value) in answer.current_values {
-            session.functions.note_sequence_value(sequence, value);
-        }
+        values.extend(answer.current_values);
         for done in answer.results {
             let Tag::Command(tag) = done.tag else { return Err(unreadable()) };
             let count = tag.rsplit(' ').next().and_then(|it| it.parse::<u64>().ok());
             n_rows += count.ok_or_else(unreadable)?;
             session.notices.extend(done.notices.into_iter().map(message::Error::into_notice));
+        }
+    }
+    for (sequence, _) in &values {
+        // `currval` is the value that was taken last, by any part.
+        let ascends =
+            session.catalog().sequences.get(sequence).is_none_or(|it| it.spec.increment > 0);
+        let taken = values.iter().filter(|it| it.0 == *sequence).map(|it| it.1);
+        if let Some(last) = if ascends { taken.max() } else { taken.min() } {
+            session.functions.note_sequence_value(*sequence, last);
         }
     }
     match error {

@@ -259,7 +259,8 @@ async fn send(
     if is_strict && crosses || !may_read_copies(&session.reads(), shard).await {
         return Ok(Vec::new());
     }
-    let base = session.ensure_transaction().base_on(shard).await?;
+    // The statement may not need what has failed.
+    let Ok(base) = session.ensure_transaction().base_on(shard).await else { return Ok(Vec::new()) };
     session.functions.note_shard(shard);
     // The gateway's commit has checks and steps of its own for these.
     let is_plain = session.functions.outbox.is_empty()

@@ -448,7 +448,6 @@ impl Session {
         let mut result = self.run_once(prepared, parameters.clone(), autocommit).await;
         if let Err(error) = &result
             && needs_new_snapshot(self, error)
-            && PreparedPlan::of(prepared)?.plan.can_run_again()
         {
             let run = Rerun { prepared, parameters: parameters.clone(), autocommit, is_alone };
             result = Box::pin(run_on_new_snapshot(self, run, error.clone())).await;

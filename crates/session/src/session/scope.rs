@@ -78,6 +78,8 @@ impl<'s> Scope<'s> {
     /// Returns the context for a write or lock. Begins a transaction if there is none, and
     /// registers the shard with it.
     pub async fn write_context(&mut self, shard: ShardId) -> Result<RequestContext, PgError> {
+        // A delegate must decline another shard before its snapshot is found to be missing.
+        self.gateway.shards.get(shard)?;
         let is_strict = self.settings.refuses_several_shards();
         let transaction = self.ensure_transaction();
         let crosses = transaction.touches_another(shard);

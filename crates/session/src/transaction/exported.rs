@@ -63,7 +63,11 @@ impl Snapshot {
         let added =
             |_| PgError::schema_changed(format!("Shard {shard} is newer than the snapshot."));
         let client = self.shards.client(shard).map_err(added)?;
-        Ok(client.open_snapshot(&RequestContext::default(), &[]).await?)
+        Ok(match &self.late {
+            // Writes and delegates may use any table.
+            Some(late) => late.id_on(shard, true).await?,
+            None => client.open_snapshot(&RequestContext::default(), &[]).await?,
+        })
     }
 }
 

@@ -142,6 +142,8 @@ pub(crate) struct Transaction {
     /// The rows of `save_row`, each with its mark and with the total size up to it.
     saved_rows: Vec<(u32, usize, RekeyedRow)>,
     pub cursor_moves: CursorMoves,
+    /// True once a request that was sent beside others has met a concurrent writer.
+    pub has_met_lock: bool,
     /// See `Session::own_part`.
     pub part_on: Option<ShardId>,
     /// Set by `choose_order`.
@@ -232,6 +234,7 @@ impl Transaction {
             order_of_moves: CommitOrder::default(),
             saved_rows: Vec::new(),
             cursor_moves: CursorMoves::default(),
+            has_met_lock: false,
             part_on: None,
             hub: None,
             has_other_shards: false,

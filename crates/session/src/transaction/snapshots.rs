@@ -54,7 +54,10 @@ pub(crate) async fn take_snapshots(
         allows_writes && may_need_validation(&session.settings, session.transaction.as_ref());
     // A dump begins without a table, and must have the newest catalog and all shards.
     let is_late = statement.is_some_and(|it| !modes.read_only || !it.plan.tables_read().is_empty())
-        && !tracks_reads
+        // The statement may have to run again, which would also release earlier table locks.
+        && statement.is_some_and(|it| it.plan.can_run_again())
+        && session.transaction.as_ref().is_some_and(|it| it.touched().is_empty())
+        && modes.isolation == IsolationLevel::RepeatableRead
         && session.gateway.supports(isolation::RECENT_SINCE)
         && session.gateway.store.cluster().has_shard_processes()
         && !session.settings.is_standby();

@@ -1,7 +1,7 @@
 //! UPDATE and DELETE. If the key is known, the shard runs the statement under the row lock.
 //! Otherwise a query finds the rows.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use cortex_errors::PgError;
 use cortex_planner::{
@@ -10,7 +10,7 @@ use cortex_planner::{
 };
 use cortex_row_executor::identity;
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId,
+    Datum, LogIndex, ShardError, ShardId,
     client::{Key, Row, RowUpdate, WriteOp, WriteOutcome},
     key,
     row::apart::SkippedColumns,
@@ -173,7 +173,10 @@ async fn write_found<T: Item>(
         }
     }
     drop(source);
-    send_last(&mut session.scope(), run, pending, to_op, written).await
+    // The requests need a new mark, and the statement must be able to start again.
+    let may_overlap =
+        written.affected == 0 && session.command.running.is_none() && run.parts.is_none();
+    send_last(&mut session.scope(), run, (pending, may_overlap), to_op, written).await
 }
 
 /// Locks the rows that an attempt has not reached. Otherwise a large statement on a busy table would
@@ -225,7 +228,7 @@ async fn send_if_full<T: Item>(
 async fn send_last<T: Item>(
     scope: &mut Scope<'_>,
     run: &WriteRun,
-    mut pending: BTreeMap<ShardId, Outgoing<T>>,
+    (mut pending, may_overlap): (BTreeMap<ShardId, Outgoing<T>>, bool),
     to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
     mut written: Written,
 ) -> Result<Attempt, PgError> {
@@ -233,17 +236,36 @@ async fn send_last<T: Item>(
     scope.refuse_several(pending.keys().copied())?;
     let only = pending.len() == 1 && scope.transaction.is_none();
     let part = if only { Part::Only } else { Part::Last };
+    let has_waited = scope.transaction.as_ref().is_some_and(|it| it.has_met_lock);
+    let n_alone = if may_overlap && !has_waited && pending.len() > 2 { 1 } else { pending.len() };
     let mut pending = pending.into_iter();
-    // On a transaction's first shard, a lock wait has no time limit, so that request goes alone.
-    if let Some((shard, found)) = pending.next()
-        && !send_found(scope, run, shard, found, &to_op, part, &mut written).await?
-    {
-        return Ok(Attempt::Retry);
+    for (shard, found) in pending.by_ref().take(n_alone) {
+        if !send_found(scope, run, shard, found, &to_op, part, &mut written).await? {
+            return Ok(Attempt::Retry);
+        }
     }
+    if pending.len() == 0 {
+        return Ok(Attempt::Done(written));
+    }
+    Box::pin(send_together(scope, run, pending.collect(), to_op, written)).await
+}
+
+/// Sends final requests to several shards at once. They wait for no lock, because statements avoid
+/// deadlocks by locking the shards in order. The next attempt does that.
+async fn send_together<T: Item>(
+    scope: &mut Scope<'_>,
+    run: &WriteRun,
+    pending: Vec<(ShardId, Outgoing<T>)>,
+    to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
+    mut written: Written,
+) -> Result<Attempt, PgError> {
+    // The undo before a retry releases the locks of a later mark.
+    scope.ensure_transaction().next_mark();
     let mut sent = Vec::new();
     for (shard, mut found) in pending {
         found.sort_by_key();
-        let request = scope.write_request(run, shard, to_op(found.items), part).await?;
+        let mut request = scope.write_request(run, shard, to_op(found.items), Part::Last).await?;
+        request.context.lock_timeout = Some(Duration::ZERO);
         let (client, joined) = (scope.gateway.shards.get(shard)?, found.joined);
         sent.push(
             async move { (shard, request.context.clone(), joined, client.write(request).await) },
@@ -251,6 +273,10 @@ async fn send_last<T: Item>(
     }
     let mut is_done = true;
     for (shard, context, joined, outcome) in join_all(sent).await {
+        if matches!(outcome, Err(ShardError::LockNotAvailable { .. }) | Ok(WriteOutcome::Retry)) {
+            (scope.ensure_transaction().has_met_lock, is_done) = (true, false);
+            continue;
+        }
         let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
         is_done &= written.add(with_joined(run, scope.note_outcome(run, shard, outcome), joined)?);
     }

@@ -202,3 +202,31 @@ fn bulk_write_that_meets_a_lock_waits_in_the_gateway() -> Result<()> {
     ensure!(client.answer()?.tag == "UPDATE 30000");
     run(&mut client, "SELECT sum(price) FROM sales -> 450045099")
 }
+
+#[test]
+fn update_of_several_shards_locks_no_later_shard_while_it_waits() -> Result<()> {
+    let _alone = super::alone();
+    let cluster = ClusterServer::start(3, 1)?;
+    let (mut client, mut holder) = (cluster.connect(1)?, cluster.connect(1)?);
+    run(
+        &mut client,
+        "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (shard_by = 'hash(id)')
+        INSERT INTO t SELECT generate_series(1, 30), 0
+        SET cortex.cross_shard_lock_timeout = '1min'",
+    )?;
+    let mut ids = std::collections::BTreeMap::new();
+    for id in 1..=30 {
+        let sql = format!("SELECT shard_id FROM cortex.locate_tenant('t', '{id}')");
+        ids.insert(client.simple(&sql)?.text(), id.to_string());
+    }
+    let ids = Vec::from_iter(ids.into_values());
+    let update =
+        |ids: &[String]| format!("UPDATE t SET n = n + 1 WHERE id IN ({})", ids.join(", "));
+    holder.simple(&format!("BEGIN; {}", update(&ids[1..2])))?;
+    client.send_query(&update(&ids))?;
+    let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    await_value(&mut cluster.connect(1)?, waits, "1")?;
+    holder.simple(&format!("{}; COMMIT", update(&ids[2..])))?;
+    ensure!(client.answer()?.tag == "UPDATE 3");
+    run(&mut client, "SELECT sum(n) FROM t -> 5")
+}
