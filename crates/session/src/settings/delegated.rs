@@ -1,5 +1,7 @@
 //! Carries a session's settings to a delegate (docs/adr/0050).
 
+use std::collections::BTreeMap;
+
 use cortex_session_api::parse::IsolationLevel;
 
 use super::{Modes, Settings, is_custom};
@@ -33,7 +35,7 @@ impl Settings {
     /// Decodes `SessionSettings::planning`.
     pub(crate) fn of_delegate(planning: &[u8]) -> Option<Settings> {
         let mut settings = Settings::new("", &[]).ok()?;
-        settings.values = postcard::from_bytes(planning).ok()?;
+        settings.values = postcard::from_bytes::<BTreeMap<_, _>>(planning).ok()?.into();
         settings.initial.clone_from(&settings.values);
         settings.refresh();
         Some(settings)
@@ -53,7 +55,7 @@ impl Settings {
         if !is_same {
             self.values.retain(|name, _| !is_only_shown(name));
             self.values.extend(custom.iter().cloned());
-            self.custom = custom.iter().map(|it| it.0.clone()).collect();
+            *self.custom = custom.iter().map(|it| it.0.clone()).collect();
         }
         !is_same || (before.isolation, before.read_only) != (isolation, read_only)
     }

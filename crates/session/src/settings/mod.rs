@@ -9,6 +9,7 @@ mod modes;
 mod roles;
 
 mod rows;
+mod shared;
 mod values;
 mod vector;
 
@@ -41,6 +42,7 @@ use cortex_shard_api::value::{
 };
 use cortexql::Preference;
 
+use self::shared::Shared;
 use self::{
     definitions::MESSAGE_LEVELS,
     values::{accept, parse_milliseconds, split_list},
@@ -59,22 +61,22 @@ const CUSTOM_MAX: usize = 1_000;
 /// The values of one session, by lower-case name. A missing entry has its definition's default.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    values: BTreeMap<String, String>,
+    values: Shared<BTreeMap<String, String>>,
     /// The values at session start (startup options), which RESET restores.
-    initial: BTreeMap<String, String>,
+    initial: Shared<BTreeMap<String, String>>,
     /// Custom settings that were ever set. Once their value is undone they are empty, not unknown.
-    custom: BTreeSet<String>,
+    custom: Shared<BTreeSet<String>>,
     /// The source of each initial value that the client did not supply.
-    sources: BTreeMap<String, &'static str>,
+    sources: Shared<BTreeMap<String, &'static str>>,
     /// Values at the start of the transaction, to which ROLLBACK returns.
-    before_transaction: Option<BTreeMap<String, String>>,
+    before_transaction: Option<Shared<BTreeMap<String, String>>>,
     /// The values that COMMIT restores after SET LOCAL.
     before_local: BTreeMap<String, Option<String>>,
     /// The modes of the open transaction.
     running: Option<Modes>,
     /// Reported settings changed since they were last sent.
     changed: Vec<&'static Definition>,
-    cached: Cached,
+    cached: Shared<Cached>,
     /// The number of changes so far.
     version: u64,
     /// True if every transaction is read-only, regardless of the settings.
@@ -135,7 +137,7 @@ pub(crate) enum PlanCache {
 /// A snapshot of the settings, for rollback to a savepoint.
 #[derive(Clone, Debug)]
 pub struct Mark {
-    values: BTreeMap<String, String>,
+    values: Shared<BTreeMap<String, String>>,
     before_local: BTreeMap<String, Option<String>>,
     modes: Option<Modes>,
 }
@@ -154,15 +156,15 @@ impl Settings {
         options: &[(String, String)],
     ) -> Result<Settings, PgError> {
         let mut settings = Settings {
-            values: BTreeMap::new(),
-            initial: BTreeMap::new(),
-            custom: BTreeSet::new(),
-            sources: BTreeMap::new(),
+            values: Shared::default(),
+            initial: Shared::default(),
+            custom: Shared::default(),
+            sources: Shared::default(),
             before_transaction: None,
             before_local: BTreeMap::new(),
             running: None,
             changed: Vec::new(),
-            cached: Cached::default(),
+            cached: Shared::default(),
             version: 0,
             is_standby: false,
         };
@@ -374,7 +376,7 @@ impl Settings {
         let is_kept = |name: &String| roles::KEPT_BY_RESET.contains(&name.as_str());
         let (mut values, mut before_local) = (self.initial.clone(), self.before_local.clone());
         values.retain(|name, _| !is_kept(name));
-        values.extend(self.values.clone().into_iter().filter(|(name, _)| is_kept(name)));
+        values.extend(BTreeMap::clone(&self.values).into_iter().filter(|(name, _)| is_kept(name)));
         before_local.retain(|name, _| is_kept(name));
         self.return_to(Mark { values, before_local, modes: self.running });
     }
@@ -401,6 +403,9 @@ impl Settings {
         self.running = mark.modes;
         self.before_local = mark.before_local;
         let before = mark.values;
+        if std::ptr::eq(&*before, &*self.values) {
+            return;
+        }
         let names: Vec<String> = self.values.keys().chain(before.keys()).cloned().collect();
         for name in names {
             if self.values.get(&name) != before.get(&name) {
@@ -630,7 +635,7 @@ impl Settings {
         let timeout = |ms: u64| (ms > 0).then(|| Duration::from_millis(ms));
         let date_style = self.get("DateStyle").unwrap_or_default();
         let zone = zone::by_name(&self.get("TimeZone").unwrap_or_default());
-        self.cached = Cached {
+        *self.cached = Cached {
             values: ValueSettings {
                 time_zone: match zone {
                     Some(Zone::Named(zone)) => zone,
