@@ -524,11 +524,16 @@ pub(super) struct Outgoing {
     connection: Arc<Connection>,
     /// True after yielding once to other tasks that may have requests.
     has_gathered: bool,
+    /// The number of messages since two requests were last open together.
+    n_alone: u32,
 }
+
+/// After this many single requests, a connection sends each one at once.
+const ALONE_MAX: u32 = 4;
 
 impl Outgoing {
     pub fn new(connection: Arc<Connection>) -> Outgoing {
-        Outgoing { connection, has_gathered: false }
+        Outgoing { connection, has_gathered: false, n_alone: 0 }
     }
 }
 
@@ -537,13 +542,14 @@ impl Stream for Outgoing {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let this = self.get_mut();
+        let is_busy = this.connection.pending.lock().len() > 1;
         let mut out = this.connection.out.lock();
         if out.closed.is_some() {
             return Poll::Ready(None);
         }
-        if out.frames.len() > 0 && !this.has_gathered {
+        if out.frames.len() > 0 && !this.has_gathered && (is_busy || this.n_alone < ALONE_MAX) {
             // Yield to runnable tasks, which may have requests too. A batched message costs little
-            // more than a single request.
+            // more than a single request. But the yield also wakes another thread.
             this.has_gathered = true;
             drop(out);
             context.waker().wake_by_ref();
@@ -555,6 +561,7 @@ impl Stream for Outgoing {
             out.waker = Some(context.waker().clone());
             return Poll::Pending;
         };
+        this.n_alone = if is_busy { 0 } else { this.n_alone.saturating_add(1) };
         out.taken_id = out.last_id;
         if was_full && out.frames.len() < OUT_BYTES_MAX {
             this.connection.drained.notify_waiters();
