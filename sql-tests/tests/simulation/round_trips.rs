@@ -220,6 +220,12 @@ pub async fn run() -> Result<()> {
         let found = meter.count(&[sql], &all).await?;
         wrong.extend((found != 1).then(|| format!("{sql} takes {found}")));
     }
+    let batch =
+        Vec::from_iter((1..=8).map(|shop| format!("INSERT INTO sales VALUES ({shop}, $n, 1, 0)")));
+    let found = meter.count(&["BEGIN", &batch.join("; "), "ROLLBACK"], &all).await?;
+    wrong.extend(
+        (found != 2).then(|| format!("a batch for all shards and its rollback take {found}")),
+    );
     if is_raft {
         let found = crowded_commit(&meter, &others).await?;
         wrong.extend((found > 1.4).then(|| format!("a commit among others takes {found:.2}")));

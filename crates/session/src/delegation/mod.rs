@@ -5,13 +5,15 @@
 //!
 //! - `route` chooses the statements and their shard.
 //! - `send` is the gateway's side, and `serve` and `host` are the shard's.
-//! - `bulk` sends a large write to all of its shards, each of which runs its own part.
+//! - `pipeline` and `bulk` send many statements or a large write, through `parts` to several shards.
 //! - `message` has what they exchange, and `effects` what an undone attempt leaves behind.
 
 mod bulk;
 pub(crate) mod effects;
 pub mod host;
 pub(crate) mod message;
+mod parts;
+mod pipeline;
 mod route;
 mod send;
 mod serve;
@@ -28,11 +30,15 @@ use cortex_shard_api::ShardId;
 
 pub(crate) use self::{
     bulk::write_in_shards,
+    pipeline::{run_ahead, take_result},
     route::{before_nested, names_time},
-    send::{run_ahead, run_or_delegate, take_result},
+    send::run_or_delegate,
 };
 use self::{message::SessionSettings, send::Sent};
-use crate::{plans::plan::Plan, row_executor::compiled::Backoff, session::Session};
+use crate::{
+    plans::plan::Plan, row_executor::compiled::Backoff, session::Session,
+    transaction::delegated::Part,
+};
 
 type SettingsVersion = (u64, usize);
 
@@ -103,7 +109,10 @@ impl Session {
 
     /// Returns a delegate's shard, if the statement must ignore the rows of all others.
     pub(crate) fn own_part(&self) -> Option<ShardId> {
-        self.transaction.as_ref()?.part_on
+        match self.transaction.as_ref()?.part? {
+            Part::OfRows(shard) => Some(shard),
+            Part::OfPipeline => None,
+        }
     }
 
     /// Like `require_gateway`, unless the plan only reads and writes rows.
@@ -116,7 +125,9 @@ impl Session {
         let is_wait =
             [SqlState::LOCK_NOT_AVAILABLE, SqlState::DEADLOCK_DETECTED].contains(&error.code);
         match self.gateway.is_delegate {
-            true if is_wait && self.own_part().is_some() => true,
+            true if is_wait && self.transaction.as_ref().is_some_and(|it| it.part.is_some()) => {
+                true
+            }
             true => self.functions.effects.needs_gateway() || !is_own_error(error),
             false => matches!(self.delegation.search, Search::Found(_)),
         }

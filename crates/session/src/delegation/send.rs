@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     command::Checkpoint,
-    plans::{plan::PreparedPlan, prepare::refreshed},
+    plans::plan::PreparedPlan,
     read::copies::may_read_copies,
     routines,
     session::Session,
@@ -47,14 +47,27 @@ pub(super) struct Sent {
 }
 
 impl Sent {
-    fn deliver(self, session: &mut Session, prepared: &Prepared) -> Result<Execution, PgError> {
+    pub fn all(results: Vec<Done>, error: Option<(Error, Vec<Error>)>) -> Vec<Sent> {
+        let done = results
+            .into_iter()
+            .map(|mut done| Sent { notices: std::mem::take(&mut done.notices), result: Ok(done) });
+        let failed =
+            error.map(|(error, notices)| Sent { result: Err(error.into_error()), notices });
+        done.chain(failed).collect()
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.result.is_err()
+    }
+
+    pub fn deliver(self, session: &mut Session, prepared: &Prepared) -> Result<Execution, PgError> {
         session.notices.extend(self.notices.into_iter().map(Error::into_notice));
         execution(prepared, self.result?)
     }
 }
 
 /// Returns the settings to send, unless the session's state rules delegation out.
-fn usable_settings(session: &mut Session) -> Option<Arc<SessionSettings>> {
+pub(super) fn usable_settings(session: &mut Session) -> Option<Arc<SessionSettings>> {
     let gateway = &session.gateway;
     let is_usable = gateway.store.cluster().has_shard_processes()
         && has_portable_level(session)
@@ -96,7 +109,7 @@ fn text_hash(plan: &PreparedPlan) -> u64 {
 }
 
 /// False while the session avoids a statement that was declined.
-fn is_due(session: &Session, plan: &PreparedPlan) -> bool {
+pub(super) fn is_due(session: &Session, plan: &PreparedPlan) -> bool {
     let declined = &session.delegation.declined;
     declined.is_empty() || declined.get(&text_hash(plan)).is_none_or(|it| it.is_due())
 }
@@ -184,68 +197,9 @@ async fn try_delegate(
     session.dispatch(prepared, plan, parameters, autocommit).await
 }
 
-/// Sends the first statements of a pipeline together, as far as they have one shard. `take_result`
-/// then returns their results. `is_whole` is true if they are a whole implicit transaction.
-pub(crate) async fn run_ahead(
-    session: &mut Session,
-    statements: &[(Arc<Prepared>, Vec<Datum>)],
-    is_whole: bool,
-) -> Result<usize, PgError> {
-    session.take_setting_changes()?;
-    let Some(settings) = usable_settings(session) else { return Ok(0) };
-    session.look_at_catalog();
-    let (mut shard, mut bound) = (None, Vec::new());
-    for (prepared, parameters) in statements {
-        // The statement reports an error when its turn comes.
-        let Ok(prepared) = refreshed(&session.environment(), prepared) else { break };
-        let plan = PreparedPlan::of(&prepared)?;
-        let is_repeated = bound.last().is_some_and(|last| Arc::ptr_eq(last, &prepared));
-        let may_send = is_repeated
-            || can_travel(&prepared, plan)
-                && plan.access.check(&session.environment()).is_ok()
-                && is_due(session, plan);
-        if !may_send {
-            break;
-        }
-        match target(session, &plan.plan, parameters).await {
-            Target::Shard(its) if *shard.get_or_insert(its) == its => {}
-            Target::Any if !calls_routines(plan) => {}
-            _ => break,
-        }
-        bound.push(prepared);
-    }
-    let Some(shard) = shard.filter(|_| bound.len() > 1) else { return Ok(0) };
-    let calls =
-        Vec::from_iter(bound.iter().zip(statements).map(|(it, (_, values))| (it, &values[..])));
-    session.begin_statement(&PreparedPlan::of(&bound[0])?.parsed.sql);
-    let commits = is_whole && calls.len() == statements.len();
-    session.advisory().check()?;
-    let mut spare = session.functions.effects.end();
-    let results = send(session, shard, &calls, (&settings, &mut spare), commits).await?;
-    session.functions.effects.set_spare(spare);
-    let own = statements.iter().map(|it| it.0.clone());
-    session.delegation.results = own.zip(results).collect();
-    Ok(session.delegation.results.len())
-}
-
-/// Returns the result of a statement that `run_ahead` has run.
-pub(crate) fn take_result(
-    session: &mut Session,
-    prepared: &Arc<Prepared>,
-) -> Option<Result<Execution, PgError>> {
-    let (expected, sent) = session.delegation.results.pop_front()?;
-    if !Arc::ptr_eq(&expected, prepared) {
-        return Some(Err(PgError::internal("a pipeline has run another statement")));
-    }
-    if session.delegation.has_committed {
-        session.shield.settle();
-    }
-    Some(sent.deliver(session, prepared))
-}
-
 /// Returns the results of the statements that have run, up to the first error. `spare` has the
 /// sequence values for the next attempt.
-async fn send(
+pub(super) async fn send(
     session: &mut Session,
     shard: ShardId,
     calls: &[Call<'_>],
@@ -337,13 +291,7 @@ async fn send(
         session.functions.note_sequence_value(sequence, value);
     }
     *spare = answer.spare_values;
-    let done = answer
-        .results
-        .into_iter()
-        .map(|mut done| Sent { notices: std::mem::take(&mut done.notices), result: Ok(done) });
-    let failed =
-        answer.error.map(|(error, notices)| Sent { result: Err(error.into_error()), notices });
-    Ok(done.chain(failed).collect())
+    Ok(Sent::all(answer.results, answer.error))
 }
 
 pub(super) fn statements<'a>(calls: &[Call<'a>]) -> Result<Vec<Statement<'a>>, PgError> {

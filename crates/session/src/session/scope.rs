@@ -19,8 +19,8 @@ use crate::{
     transaction::{Block, Transaction},
 };
 
-/// The parts of a statement lock in no order, so one that waits longer gives up. The gateway then
-/// runs the statement.
+/// Delegates on several shards lock in no order, so one that waits longer gives up. The gateway then
+/// runs the statements.
 const PART_WAIT: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// A borrowed view of the session for building shard requests.
@@ -88,8 +88,7 @@ impl<'s> Scope<'s> {
         }
         let base = transaction.base_on(shard).await?;
         transaction.touch(shard);
-        let (txn, mark, is_part) =
-            (transaction.id, transaction.mark, transaction.part_on.is_some());
+        let (txn, mark, is_part) = (transaction.id, transaction.mark, transaction.part.is_some());
         let lock_timeout =
             if is_part { Some(PART_WAIT) } else { self.settings.lock_limit(crosses) };
         Ok(RequestContext { txn: Some(txn), mark, lock_timeout, base, ..self.request_base() })

@@ -12,9 +12,17 @@ use super::{Block, ConstraintModes, Transaction};
 pub(crate) struct LentTransaction {
     is_explicit: bool,
     has_other_shards: bool,
-    pub part_on: Option<ShardId>,
+    part: Option<Part>,
     has_undone: bool,
     constraints: ConstraintModes,
+}
+
+/// The work of a delegate that runs beside those of other shards.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Part {
+    /// One statement, which ignores the rows of all other shards.
+    OfRows(ShardId),
+    OfPipeline,
 }
 
 /// What a delegate has added to the transaction.
@@ -40,10 +48,14 @@ impl Transaction {
         LentTransaction {
             is_explicit: self.block == Block::Explicit,
             has_other_shards: self.touches_another(shard),
-            part_on: None,
+            part: None,
             has_undone: self.has_undone,
             constraints: self.constraints.clone(),
         }
+    }
+
+    pub(crate) fn lend_part(&self, shard: ShardId, part: Part) -> LentTransaction {
+        LentTransaction { part: Some(part), has_other_shards: true, ..self.lend_to(shard) }
     }
 
     /// Returns the transaction as a delegate sees it. `touched` is its shard, if that knows the
@@ -58,7 +70,7 @@ impl Transaction {
             mark,
             touched: touched.into_iter().collect(),
             has_other_shards: lent.has_other_shards,
-            part_on: lent.part_on,
+            part: lent.part,
             has_undone: lent.has_undone,
             constraints: lent.constraints,
             ..Transaction::new(id, block, started_micros)

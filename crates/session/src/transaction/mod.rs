@@ -144,8 +144,8 @@ pub(crate) struct Transaction {
     pub cursor_moves: CursorMoves,
     /// True once a request that was sent beside others has met a concurrent writer.
     pub has_met_lock: bool,
-    /// See `Session::own_part`.
-    pub part_on: Option<ShardId>,
+    /// Set in a delegate that runs beside others.
+    pub part: Option<delegated::Part>,
     /// Set by `choose_order`.
     hub: Option<Hub>,
     /// In a delegate, true if the gateway has also written or locked on other shards.
@@ -235,7 +235,7 @@ impl Transaction {
             saved_rows: Vec::new(),
             cursor_moves: CursorMoves::default(),
             has_met_lock: false,
-            part_on: None,
+            part: None,
             hub: None,
             has_other_shards: false,
             note: None,

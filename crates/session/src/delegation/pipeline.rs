@@ -1,0 +1,155 @@
+//! Sends the statements of a pipeline together.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use cortex_errors::PgError;
+use cortex_functions::effects::Calls;
+use cortex_planner::bind::write::{BoundConflict, BoundWrite, InsertSource};
+use cortex_session_api::statement::{Execution, Prepared};
+use cortex_shard_api::{Datum, ScalarExpr, ShardId};
+
+use super::{
+    message::SessionSettings,
+    parts::{has_local_constraints, send_parts},
+    route::{Target, calls_routines, can_travel, target},
+    send::{Call, Sent, is_due, send, usable_settings},
+};
+use crate::{
+    plans::{
+        plan::{Plan, PreparedPlan},
+        prepare::refreshed,
+    },
+    session::Session,
+    transaction::delegated::Part,
+};
+
+/// For fewer statements, one request for each costs as much.
+const SPREAD_MIN: usize = 3;
+
+/// Sends the first statements of a pipeline together, as far as they have one shard or are independent
+/// writes. `take_result` then returns their results. `is_whole` is true if they are a whole implicit
+/// transaction.
+pub(crate) async fn run_ahead(
+    session: &mut Session,
+    statements: &[(Arc<Prepared>, Vec<Datum>)],
+    is_whole: bool,
+) -> Result<usize, PgError> {
+    session.take_setting_changes()?;
+    let Some(settings) = usable_settings(session) else { return Ok(0) };
+    session.look_at_catalog();
+    let (mut bound, mut shards) = (Vec::new(), Vec::new());
+    let (mut may_spread, mut is_spread) = (!session.settings.refuses_several_shards(), false);
+    for (prepared, parameters) in statements {
+        // The statement reports an error when its turn comes.
+        let Ok(prepared) = refreshed(&session.environment(), prepared) else { break };
+        let plan = PreparedPlan::of(&prepared)?;
+        if !bound.last().is_some_and(|last| Arc::ptr_eq(last, &prepared)) {
+            let may_send = can_travel(&prepared, plan)
+                && plan.access.check(&session.environment()).is_ok()
+                && is_due(session, plan);
+            may_spread = may_spread && is_independent(session, plan);
+            if !may_send || is_spread && !may_spread {
+                break;
+            }
+        }
+        match target(session, &plan.plan, parameters).await {
+            Target::Shard(shard) if shards.first().is_none_or(|it| *it == shard) => {
+                shards.push(shard)
+            }
+            Target::Shard(shard) if may_spread => {
+                is_spread = true;
+                shards.push(shard);
+            }
+            Target::Any if !calls_routines(plan) && !may_spread => {}
+            _ => break,
+        }
+        bound.push(prepared);
+    }
+    if shards.is_empty() || bound.len() < if is_spread { SPREAD_MIN } else { 2 } {
+        return Ok(0);
+    }
+    let calls =
+        Vec::from_iter(bound.iter().zip(statements).map(|(it, (_, values))| (it, &values[..])));
+    session.begin_statement(&PreparedPlan::of(&bound[0])?.parsed.sql);
+    session.advisory().check()?;
+    let results = if is_spread {
+        send_spread(session, &calls, &shards, &settings).await?
+    } else {
+        let commits = is_whole && calls.len() == statements.len();
+        let mut spare = session.functions.effects.end();
+        let results = send(session, shards[0], &calls, (&settings, &mut spare), commits).await?;
+        session.functions.effects.set_spare(spare);
+        results
+    };
+    let own = statements.iter().map(|it| it.0.clone());
+    session.delegation.results = own.zip(results).collect();
+    Ok(session.delegation.results.len())
+}
+
+/// True for a write by key that may run before or after those on other shards.
+fn is_independent(session: &Session, plan: &PreparedPlan) -> bool {
+    let Plan::Write(write) = &*plan.plan else { return false };
+    let exprs: Vec<&ScalarExpr> = match &write.bound {
+        BoundWrite::Insert(insert) if let InsertSource::Values(rows) = &insert.source => {
+            let mut exprs = Vec::from_iter(rows.iter().flatten());
+            if let BoundConflict::DoUpdate { assignments, predicate, .. } = &insert.on_conflict {
+                exprs.extend(assignments.iter().map(|it| &it.1).chain(predicate));
+            }
+            exprs
+        }
+        BoundWrite::UpdateByKey(it) => {
+            it.assignments.iter().map(|it| &it.1).chain(&it.predicate).collect()
+        }
+        BoundWrite::DeleteByKey(it) => it.predicate.iter().collect(),
+        _ => return false,
+    };
+    !exprs.into_iter().any(|it| Calls::WithEffects.in_scalar(it))
+        && !plan.access.code.is_any()
+        && plan.access.command.is_none()
+        && has_local_constraints(session, write.bound.table())
+}
+
+/// Sends each statement to its shard. Returns the results in their order, up to the first error.
+async fn send_spread(
+    session: &mut Session,
+    calls: &[Call<'_>],
+    shards: &[ShardId],
+    settings: &SessionSettings,
+) -> Result<Vec<Sent>, PgError> {
+    let mut by_shard: BTreeMap<ShardId, Vec<Call<'_>>> = BTreeMap::new();
+    for (shard, call) in shards.iter().zip(calls) {
+        by_shard.entry(*shard).or_default().push(*call);
+    }
+    let mut parts =
+        Vec::from_iter(by_shard.iter().map(|(shard, it)| (*shard, Part::OfPipeline, &it[..])));
+    // A refusal is recorded for the first statement.
+    parts.sort_by_key(|it| it.0 != shards[0]);
+    session.delegation.has_committed = false;
+    let Some(answers) = send_parts(session, &parts, settings).await? else { return Ok(Vec::new()) };
+    let sent = answers.into_iter().map(|it| Sent::all(it.results, it.error).into_iter());
+    let mut sent = BTreeMap::from_iter(parts.iter().map(|it| it.0).zip(sent));
+    let mut results = Vec::new();
+    for result in shards.iter().map_while(|shard| sent.get_mut(shard)?.next()) {
+        let has_failed = result.has_failed();
+        results.push(result);
+        if has_failed {
+            break;
+        }
+    }
+    Ok(results)
+}
+
+/// Returns the result of a statement that `run_ahead` has run.
+pub(crate) fn take_result(
+    session: &mut Session,
+    prepared: &Arc<Prepared>,
+) -> Option<Result<Execution, PgError>> {
+    let (expected, sent) = session.delegation.results.pop_front()?;
+    if !Arc::ptr_eq(&expected, prepared) {
+        return Some(Err(PgError::internal("a pipeline has run another statement")));
+    }
+    if session.delegation.has_committed {
+        session.shield.settle();
+    }
+    Some(sent.deliver(session, prepared))
+}
