@@ -35,7 +35,7 @@ use cortex_planner::{
 };
 use cortex_session_api::statement::{Execution, Notice, RowSource, RowsTag};
 use cortex_shard_api::{Datum, ShardId, SqlType, client::RequestContext};
-use cortex_system_catalog::relations::narrow_scans;
+use cortex_system_catalog::{relations::narrow_scans, session_info::SessionInfo};
 use datafusion::{
     common::ParamValues,
     execution::{SendableRecordBatchStream, SessionState, TaskContext, runtime_env::RuntimeEnv},
@@ -46,7 +46,11 @@ use futures::{Stream, StreamExt, stream};
 use tokio::{runtime::Handle, sync::mpsc, task::JoinHandle};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{copies::StatementCopies, locking::run_locking_query, partial::run_partially};
+use super::{
+    copies::{StatementCopies, nearest_copy},
+    locking::run_locking_query,
+    partial::run_partially,
+};
 use crate::{
     command::{CommandState, snapshot::open_everywhere},
     plans::{counters::Counters, plan::QueryPlan},
@@ -284,17 +288,44 @@ pub(crate) async fn run_query(
     } else if session.settings.allows_partial_reads() {
         run_partially(session, query, types, parameters).await?
     } else {
-        let run = query_run(&session.environment(), session.read_base())?;
-        let physical = physical_plan(&run, query, types, parameters).await?;
-        let batches = run.first_answers(physical).await?;
-        session.notices.extend(run.cut_short());
-        batches
+        let near = Box::pin(copy_for(&session.reads(), query)).await;
+        match start_query(session, (query, near), types, parameters).await {
+            Err(error) if near.is_some() && error.down.is_some() && !query.has_effects() => {
+                Box::pin(start_query(session, (query, None), types, parameters)).await?
+            }
+            started => started?,
+        }
     };
     Ok(Execution::Rows {
         columns: query.columns.clone(),
         rows: RowSource::Batches(batches),
         tag: RowsTag::Select,
     })
+}
+
+/// Returns the shard on which a query reads reference tables, if not the one of their primary copies.
+async fn copy_for(reads: &Reads<'_>, query: &QueryPlan) -> Option<ShardId> {
+    let catalog = reads.functions.catalog();
+    let mut tables = query.tables_read().iter().filter_map(|oid| catalog.tables.get(oid));
+    let table =
+        tables.find(|it| it.descriptor.primary_copy().is_some() && !reads_primary_only(reads))?;
+    nearest_copy(reads, &table.descriptor).await
+}
+
+async fn start_query(
+    session: &mut Session,
+    (query, near): (&QueryPlan, Option<ShardId>),
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Batches, PgError> {
+    let run = query_run(&session.environment(), session.read_base())?;
+    if let Some(shard) = near {
+        run.context.near_copy.get_or_init(|| shard);
+    }
+    let physical = physical_plan(&run, query, types, parameters).await?;
+    let batches = run.first_answers(physical).await?;
+    session.notices.extend(run.cut_short());
+    Ok(batches)
 }
 
 /// The gateway's end of a running query. Dropping it stops the query.

@@ -73,6 +73,9 @@ pub struct StatementContext {
     copies: CopyUse,
     /// Skipped shards. They receive no requests and contribute no rows.
     left_out: BTreeSet<ShardId>,
+    /// The shard on which a reference table is read, if no other table decides that.
+    #[doc(hidden)]
+    pub near_copy: std::sync::OnceLock<ShardId>,
     /// Copies that the plan may read, with the shard of the primary one: known before the first snapshot is opened.
     planned: Mutex<BTreeSet<(ShardId, ShardId)>>,
     /// Shards with primary copies that are left out and could not be asked for their latest changes.
@@ -116,6 +119,7 @@ impl StatementContext {
             base,
             copies: CopyUse::Any,
             left_out: BTreeSet::new(),
+            near_copy: Default::default(),
             planned: Mutex::default(),
             unasked: Mutex::default(),
             snapshots: Mutex::default(),

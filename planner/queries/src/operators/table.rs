@@ -243,6 +243,9 @@ impl ShardedTable {
         }
         if let Some(statement) = statement {
             statement.plan_copies(&route.replicas);
+            if let Some(near) = statement.near_copy.get() {
+                route.use_other_copy(|shard| shard != *near);
+            }
             // If the primary copy's shard is skipped, use any other copy. The statement reports
             // that it may be stale.
             route.use_other_copy(|shard| statement.is_left_out(shard));

@@ -181,6 +181,7 @@ fn tenant_works_without_the_home_shard_and_never_reads_an_old_reference_row() ->
         run(&mut client, &script)?;
     }
     run(&mut client, &sell(2, 21))?;
+    run(&mut client, "SELECT sum(price) FROM goods -> 40")?;
     run(&mut client, &format!("INSERT INTO sales VALUES ({shop}, 1, 0) RETURNING good -> 1"))
 }
 
