@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use cortex_shard_api::cluster::Members;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
 use crate::Cluster;
 
@@ -26,16 +29,24 @@ pub struct CopiesEpoch {
     promotions: u64,
 }
 
-/// The epoch of the last answer, and the time at which its request was sent.
 #[derive(Debug, Default)]
-pub(crate) struct CopyLease(Mutex<Option<(CopiesEpoch, Instant)>>);
+pub(crate) struct CopyLease {
+    /// The epoch of the last answer, and the time at which its request was sent.
+    last: Mutex<Option<(CopiesEpoch, Instant)>>,
+    /// The time at which this gateway last saw a revocation.
+    pub revoked: watch::Sender<Option<Instant>>,
+}
 
 impl CopyLease {
     pub(crate) fn renew(&self, members: &Members, asked: Instant) {
         let promoted = members.replicas.iter().filter(|it| it.leads && !it.votes);
         let promotions = promoted.fold(0, |sum: u64, it| sum.wrapping_add(it.term.0));
         let epoch = CopiesEpoch { revocations: members.copies_epoch, promotions };
-        *self.0.lock() = (members.version >= SINCE).then_some((epoch, asked));
+        let lease = (members.version >= SINCE).then_some((epoch, asked));
+        let before = std::mem::replace(&mut *self.last.lock(), lease);
+        if before.is_some_and(|it| it.0.revocations != epoch.revocations) {
+            self.revoked.send_replace(Some(Instant::now()));
+        }
     }
 }
 
@@ -43,7 +54,7 @@ impl Cluster {
     /// Returns the epoch while the gateway has a lease. Every write that was acknowledged since the
     /// epoch began is on all copies.
     pub fn copies_epoch(&self) -> Option<CopiesEpoch> {
-        let (epoch, asked) = (*self.copy_lease.0.lock())?;
+        let (epoch, asked) = (*self.copy_lease.last.lock())?;
         let is_valid = asked.elapsed() < LEASE - DRIFT_MAX;
         (is_valid && self.has_shard_processes() && !self.is_standby()).then_some(epoch)
     }
@@ -55,7 +66,7 @@ impl Cluster {
             return true;
         }
         let revoked = self.ask_meta_service(|| self.meta().revoke_copy_leases()).await;
-        let asked = self.copy_lease.0.lock().map(|it| it.1);
+        let asked = self.copy_lease.last.lock().map(|it| it.1);
         if let (Err(_), Some(asked)) = (&revoked, asked) {
             // Another gateway's last poll may be newer than this one's.
             sleep_until(asked + 2 * LEASE).await;

@@ -7,6 +7,8 @@
 
 mod lease;
 
+mod readers;
+
 pub mod session;
 
 pub mod objects;

@@ -4,13 +4,12 @@
 //! involve both kinds. `catalog::objects` decides which objects a command locks.
 
 use std::{
-    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use cortex_errors::{PgError, SqlState};
-use cortex_shard_api::{Oid, ValueError, advisory::AdvisoryLock};
+use cortex_shard_api::{ValueError, advisory::AdvisoryLock};
 
 use super::{
     AdvisoryLocks, NotTaken, Wait,
@@ -56,32 +55,6 @@ impl SessionLocks {
             Err(NotTaken::InTime) => Ok(()),
             tried => tried.map_err(|error| ValueError::from(error).into()),
         }
-    }
-}
-
-/// Delay before a transaction announces its table reads to other gateways. Most transactions end
-/// sooner and cost the meta process nothing.
-const READ_REPORT_DELAY: Duration = Duration::from_millis(20);
-
-/// Delay before a schema change, so that transactions already reading the table have announced it.
-pub(crate) const READERS_KNOWN_AFTER: Duration = Duration::from_millis(30);
-
-impl SessionLocks {
-    /// Makes schema changes on other gateways wait for this transaction's reads of `tables`, unless
-    /// the transaction ends first. A table that is already being changed is read in its old
-    /// version.
-    pub fn share_tables_soon(self: &Arc<Self>, tables: BTreeSet<Oid>) {
-        let (reading, session) = (self.running(), Arc::downgrade(self));
-        self.gateway.runtime.spawn(async move {
-            tokio::time::sleep(READ_REPORT_DELAY).await;
-            for table in tables {
-                let Some(session) = session.upgrade() else { return };
-                let lock = AdvisoryLock { is_shared: true, ..objects::table(table) };
-                if !session.lock_within(reading, lock).await {
-                    return;
-                }
-            }
-        });
     }
 }
 

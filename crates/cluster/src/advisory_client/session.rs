@@ -232,11 +232,15 @@ impl SessionLocks {
         Running { n_ended: self.n_ended.load(Ordering::SeqCst), mark }
     }
 
+    pub(super) fn has_ended(&self, running: Running) -> bool {
+        self.n_ended.load(Ordering::SeqCst) != running.n_ended
+    }
+
     /// Acquires a free lock for a transaction without blocking the session. Returns false if the
     /// transaction has ended or the lock is unavailable.
     pub(super) async fn lock_within(&self, running: Running, lock: AdvisoryLock) -> bool {
         self.is_used.store(true, Ordering::SeqCst);
-        let is_over = || self.n_ended.load(Ordering::SeqCst) != running.n_ended;
+        let is_over = || self.has_ended(running);
         if is_over() {
             return false;
         }

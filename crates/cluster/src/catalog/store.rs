@@ -39,10 +39,7 @@ use super::{
 };
 use crate::{
     Cluster, ClusterGuard,
-    advisory_client::{
-        AdvisoryLocks,
-        objects::{ObjectsHeld, READERS_KNOWN_AFTER},
-    },
+    advisory_client::{AdvisoryLocks, objects::ObjectsHeld},
     catalog::TableLocks,
     clock::ANSWER_WAIT,
     elections::{RetryingMeta, is_failover},
@@ -379,7 +376,7 @@ impl CatalogStore {
     /// Waits until transactions that are reading a table on other gateways have taken its lock.
     pub async fn await_news_of_readers(&self) {
         if self.cluster.has_other_gateways() {
-            tokio::time::sleep(READERS_KNOWN_AFTER).await;
+            self.cluster.await_readers().await;
         }
     }
 

@@ -57,6 +57,7 @@ pub(super) async fn lock_all(
     timeout: Option<Duration>,
 ) -> Result<(), PgError> {
     let (txn, store) = (session.ensure_transaction().id, session.gateway.store.clone());
+    store.await_news_of_readers().await;
     begin_schema_change(session).await?;
     let mut last = 0;
     let locked = async {

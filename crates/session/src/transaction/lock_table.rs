@@ -122,6 +122,7 @@ async fn lock_table(
             if lock.mode == TableMode::AccessExclusive
                 && session.gateway.store.cluster().has_other_gateways()
             {
+                session.gateway.store.await_news_of_readers().await;
                 // Later readers on other gateways must not delay a schema change: they may also be
                 // writers that wait for this lock. If the attempt fails, only that protection is lost.
                 drop(session.advisory().try_object(objects::table(oid)).await);
