@@ -112,7 +112,8 @@ fn disturb(
         Fault::Cut(_) => network.cut(node, None)?,
         Fault::HandOver => {}
     }
-    let lagging = "SELECT count(*) FROM cortex.replicas WHERE lag_bytes > 0 OR lag_bytes IS NULL \
+    // Under load, followers apply in batches, so all of them may never be current together.
+    let lagging = "SELECT count(*) FROM cortex.replicas WHERE lag_seconds > 0.3 OR lag_bytes IS NULL \
                    AND role = 'follower' OR state <> 'up'";
     let since = Instant::now();
     await_value(&mut client, lagging, "0")?;
