@@ -14,15 +14,12 @@ use cortex_shard_api::{
 
 use crate::{
     cross_shard::{
-        lookups::{ARRIVAL_WAIT, Lookup},
+        lookups::{ARRIVAL_WAIT, RECHECKED_MAX},
         prober::Prober,
     },
     read::locking::lock_rows,
     session::{Session, environment::Environment, reads::Reads},
 };
-
-/// The lookups of a statement without rows that are checked for a moved row.
-const RECHECKED_MAX: usize = 4;
 
 /// Reason why a variant of a plan gives no rows.
 #[derive(Debug)]
@@ -108,16 +105,10 @@ async fn locate(
     }
     let (gateway, prober) = (reads.gateway, reader(&reads, None));
     let directory = gateway.directories.get(&gateway.catalog(), table, index)?;
-    let located = directory.locate(&prober, keys).await?;
+    let (located, listed) = directory.look_up(&prober, keys).await?;
     let mut lookups = functions.lookups.lock();
-    let listed = keys.iter().zip(&located).filter(|it| !it.1.is_empty());
-    for (key, shards) in listed.take(RECHECKED_MAX.saturating_sub(lookups.len())) {
-        lookups.push(Lookup {
-            directory: directory.clone(),
-            key: key.clone(),
-            shards: shards.clone(),
-        });
-    }
+    lookups.extend(listed);
+    lookups.truncate(RECHECKED_MAX);
     drop(lookups);
     Ok(Some(located))
 }
@@ -129,8 +120,8 @@ fn reader(reads: &Reads<'_>, lock_timeout: Option<Duration>) -> Prober {
     Prober::new(reads.gateway.store.clone(), base, txn).within(reads.transaction)
 }
 
-/// Returns the keys of the rows that the last attempt may have missed because they moved.
-pub(super) async fn moved_rows(session: &mut Session) -> Result<Vec<Key>, PgError> {
+/// Returns the rows that the last attempt may have missed because they moved.
+pub(super) async fn moved_rows(session: &mut Session) -> Result<Vec<(Key, LogIndex)>, PgError> {
     let lookups = std::mem::take(&mut *session.functions.lookups.lock());
     let (prober, mut moved) = (reader(&session.reads(), Some(ARRIVAL_WAIT)), Vec::new());
     for lookup in lookups {

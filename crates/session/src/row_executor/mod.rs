@@ -103,7 +103,7 @@ pub(crate) async fn try_rows(
         if !is_empty || session.functions.lookups.lock().is_empty() || query.has_effects() {
             break answer;
         }
-        // A row with the same key before and after an attempt has failed a filter.
+        // A row with the same key and entry before and after an attempt has failed a filter.
         let keys = Box::pin(host::moved_rows(session)).await?;
         if keys.is_empty() || keys == moved {
             break answer;
