@@ -104,7 +104,11 @@ async fn replace_meta_leader_during_outage() -> Result<[&'static Process; 3]> {
     }
     let transfer = eventually("transfer the meta leadership", async || {
         let node = *cluster::nodes(&mut client, &voter).await?.first().context("no new voter")?;
-        Ok(client.run(format!("SELECT cortex.transfer(0, {node})")).await?)
+        // The decommission may already have made it the leader.
+        if process::leader_of(ShardId::META).is_none_or(|it| it.index != spare.index) {
+            client.run(format!("SELECT cortex.transfer(0, {node})")).await?;
+        }
+        Ok(())
     });
     join(operator.run(&decommission), transfer).await.1?;
     // The open connections of the absent node time out, and lose their packets.

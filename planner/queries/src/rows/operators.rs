@@ -81,7 +81,9 @@ impl Lifted {
             "dense_rank" => WindowFunction::DenseRank,
             "percent_rank" => WindowFunction::PercentRank,
             "cume_dist" => WindowFunction::CumeDist,
-            "ntile" => WindowFunction::Ntile,
+            "ntile" if matches!(args.first()?.kind, Kind::Literal(_) | Kind::Parameter(_)) => {
+                WindowFunction::Ntile
+            }
             "nth_value" => WindowFunction::NthValue,
             "lag" => WindowFunction::Lag,
             "lead" => WindowFunction::Lead,
