@@ -150,6 +150,8 @@ mod usage;
 
 mod tenant_usage;
 
+mod rekeys;
+
 /// Samples of tables for the planner.
 mod statistics;
 

@@ -160,6 +160,19 @@ impl Cluster {
         self.unless_meta_quorum_is_lost(retry(ELECTION_WAIT, request, is_transient)).await?
     }
 
+    /// Like `ask_meta_service`, for the meta shard.
+    pub(super) async fn ask_meta_shard<T, F>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T, ShardError>
+    where
+        F: Future<Output = Result<T, ShardError>>,
+    {
+        let is_transient = |error: &ShardError| self.expects_leader(ShardId::META, error);
+        let retried = retry(ELECTION_WAIT, request, is_transient);
+        self.unless_meta_quorum_is_lost(retried).await?.map_err(after_waiting)
+    }
+
     /// Returns the client of a shard once its leader serves. Schema changes call this first,
     /// because they cannot be retried like other statements.
     pub async fn led_shard(&self, shard: ShardId) -> Result<Arc<dyn ShardClient>, PgError> {
@@ -248,15 +261,6 @@ impl RetryingMeta {
         let meta = cluster.shards.get(ShardId::META)?;
         Ok(Arc::new(RetryingMeta { cluster: cluster.clone(), meta }))
     }
-
-    async fn retried<T, F>(&self, request: impl Fn() -> F) -> Result<T, ShardError>
-    where
-        F: Future<Output = Result<T, ShardError>>,
-    {
-        let is_transient = |error: &ShardError| self.cluster.expects_leader(ShardId::META, error);
-        let retried = retry(ELECTION_WAIT, request, is_transient);
-        self.cluster.unless_meta_quorum_is_lost(retried).await?.map_err(after_waiting)
-    }
 }
 
 #[async_impl]
@@ -270,7 +274,7 @@ impl ShardClient for RetryingMeta {
     }
 
     async fn meta_scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ShardError> {
-        self.retried(|| self.meta.meta_scan(prefix)).await
+        self.cluster.ask_meta_shard(|| self.meta.meta_scan(prefix)).await
     }
 
     /// Retries only errors after which nothing was written.
@@ -289,7 +293,7 @@ impl ShardClient for RetryingMeta {
                 written
             }
         };
-        match self.retried(write).await {
+        match self.cluster.ask_meta_shard(write).await {
             Err(_) if is_in_flight.load(Ordering::Relaxed) => {
                 Err(ShardError::OutcomeUnknown { shard: ShardId::META })
             }

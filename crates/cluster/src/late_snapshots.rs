@@ -11,6 +11,7 @@ use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SnapshotId,
     client::{RequestContext, ShardClient},
     isolation::{CopyVersion, RECENT_KEPT_FOR, RecentSnapshot},
+    rekeys::Ticket,
 };
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -37,6 +38,9 @@ const SAMPLES_MIN: u32 = 4;
 
 const COPIES_AVOIDED_FOR: Duration = Duration::from_secs(600);
 
+/// After a transaction has met a rekey, later ones open all snapshots in a pause for this long.
+const REKEYS_AVOIDED_FOR: Duration = Duration::from_secs(60);
+
 /// What a gateway knows about the recent states that its shards keep.
 #[derive(Debug, Default)]
 pub struct RecentStates(Mutex<Known>);
@@ -51,6 +55,8 @@ struct Known {
     distances: BTreeMap<ShardId, (Duration, u32)>,
     /// The last time that a copy and its primary copy have shown a transaction different rows.
     copies_differed: Option<Instant>,
+    /// The last rekey that a transaction has met, with the time.
+    rekey: Option<(Ticket, Instant)>,
 }
 
 impl RecentStates {
@@ -64,7 +70,7 @@ impl RecentStates {
     pub fn note_asked(&self, revision: u64) {
         let mut known = self.0.lock();
         if known.revision != revision {
-            *known = Known { revision, ..Known::default() };
+            *known = Known { revision, rekey: known.rekey, ..Known::default() };
         }
         known.asked = Some(Instant::now());
     }
@@ -72,6 +78,11 @@ impl RecentStates {
     /// Makes the next transaction open all snapshots.
     pub fn distrust(&self) {
         self.0.lock().asked = None;
+    }
+
+    /// Returns the rekey that has recently failed a transaction.
+    pub fn met_rekey(&self) -> Option<Ticket> {
+        self.0.lock().rekey.filter(|it| it.1.elapsed() < REKEYS_AVOIDED_FOR).map(|it| it.0)
     }
 
     /// True while transactions read only primary copies, because a reference table changes often.
@@ -98,6 +109,7 @@ pub struct LateSnapshots {
     settled: OnceLock<Instant>,
     shards: BTreeMap<ShardId, Slot>,
     copies: Mutex<CopyUse>,
+    rekeys: Mutex<UsedRekeys>,
     /// Ends the task of `open_later` when it is dropped.
     _is_alive: oneshot::Sender<()>,
 }
@@ -117,6 +129,14 @@ struct CopyUse {
     used: Vec<ShardId>,
     /// The first shard of any request.
     first: Option<ShardId>,
+}
+
+/// The rekeys that the used snapshots show. Only a second shard can contradict the first.
+#[derive(Debug, Default)]
+struct UsedRekeys {
+    first: Option<ShardId>,
+    has_several: bool,
+    newest: Option<Ticket>,
 }
 
 impl Drop for Slot {
@@ -148,6 +168,7 @@ impl LateSnapshots {
             settled: OnceLock::new(),
             shards: slots.collect(),
             copies: Mutex::default(),
+            rekeys: Mutex::default(),
             _is_alive: is_alive,
         });
         tokio::spawn(open_later(Arc::downgrade(&late), ended));
@@ -206,7 +227,21 @@ impl LateSnapshots {
             let reason = "a concurrent change of a reference table".to_owned();
             return Err(ShardError::Conflict { reason });
         }
+        self.check_rekeys(shard, opened)?;
         Ok(opened.id)
+    }
+
+    fn check_rekeys(&self, shard: ShardId, opened: &RecentSnapshot) -> Result<(), ShardError> {
+        let mut used = self.rekeys.lock();
+        used.has_several |= *used.first.get_or_insert(shard) != shard;
+        used.newest = used.newest.max(opened.rekey);
+        match used.newest.zip(self.context.rekey_check) {
+            Some((ticket, check)) if used.has_several && ticket >= check.horizon => {
+                self.states.0.lock().rekey = Some((ticket, Instant::now()));
+                Err(ShardError::Rekeyed { ticket })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the shard whose copies the transaction has read, or else the first one that it used.

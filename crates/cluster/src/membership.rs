@@ -8,7 +8,7 @@ use std::{
     fmt,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -61,6 +61,7 @@ pub struct Cluster {
     unrecorded: Arc<UnrecordedLeaders>,
     pub(super) contact: MetaContact,
     pub(super) copy_lease: crate::copy_lease::CopyLease,
+    pub(super) rekey_horizon: AtomicU64,
     pub(super) sequence_queues: crate::sequence_queue::SequenceQueues,
     pub(super) reservations: crate::sequences::StoredReservations,
     /// Cache of the last read; `None` unless the cluster consists of nodes.
@@ -171,6 +172,7 @@ impl Cluster {
         Arc::new(Cluster {
             contact,
             copy_lease: Default::default(),
+            rekey_horizon: AtomicU64::new(0),
             sequence_queues: Default::default(),
             reservations: Default::default(),
             topology: ArcSwapOption::empty(),
@@ -254,6 +256,7 @@ impl Cluster {
         let cluster: Weak<Cluster> = Arc::downgrade(self);
         let mut known = self.members().revision;
         let mut stands_by = self.is_standby();
+        self.watch_rekeys();
         tokio::spawn(async move {
             // The first answer comes at once, and grants the lease on copies.
             let mut wait = Duration::ZERO;

@@ -66,7 +66,14 @@ impl PinnedShard {
 
     async fn at_snapshot(&self, context: RequestContext) -> Result<RequestContext, ShardError> {
         let any_replica = self.context.any_replica;
-        Ok(RequestContext { snapshot: Some(self.snapshot().await?), any_replica, ..context })
+        // The horizon must be older than all of the snapshots.
+        let rekey_check = context.rekey_check.and(self.context.rekey_check);
+        Ok(RequestContext {
+            snapshot: Some(self.snapshot().await?),
+            any_replica,
+            rekey_check,
+            ..context
+        })
     }
 }
 

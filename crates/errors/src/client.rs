@@ -222,6 +222,8 @@ pub struct ErrorFields {
     pub is_stale: bool,
     /// True if the statement has changed a shard key, and must be bound again to move the row.
     pub moves_rows: bool,
+    /// The rekey of another transaction that a read has met.
+    pub rekey: Option<cortex_shard_api::rekeys::Ticket>,
     /// The unreachable shard that caused the error, if any.
     pub down: Option<ShardId>,
     /// The shard that temporarily has no leader. Nothing was written there.
@@ -271,6 +273,7 @@ impl PgError {
             context: None,
             is_stale: false,
             moves_rows: false,
+            rekey: None,
             down: None,
             leaderless: None,
             raised: Location::caller(),
@@ -602,6 +605,11 @@ impl From<ShardError> for PgError {
                         "Another transaction changed {what} that this one had read."
                     ))
                     .with_hint("The transaction might succeed if retried.")
+            }
+            ShardError::Rekeyed { ticket } => {
+                let mut out = with(SqlState::SERIALIZATION_FAILURE).stale();
+                out.rekey = Some(ticket);
+                out.with_hint("The transaction might succeed if retried.")
             }
             ShardError::StaleEpoch { shard, current: _ } => {
                 let detail =

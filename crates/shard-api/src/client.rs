@@ -112,6 +112,9 @@ pub struct RequestContext {
     /// only the transaction knows an index.
     #[serde(default, with = "Since::<14>")]
     pub lists_keys: bool,
+    /// Set for a read that the caller combines with reads of other shards.
+    #[serde(default, with = "Since::<14>")]
+    pub rekey_check: Option<crate::rekeys::RekeyCheck>,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.

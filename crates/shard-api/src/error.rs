@@ -134,6 +134,10 @@ pub enum ShardError {
     /// snapshot.
     #[error("could not serialize access due to read/write dependencies among transactions")]
     ReadConflict { table: Option<String> },
+
+    /// SQLSTATE 40001, unless the gateway retries: `RequestContext::rekey_check` has failed.
+    #[error("could not serialize access due to a concurrent change of a shard key")]
+    Rekeyed { ticket: crate::rekeys::Ticket },
 }
 
 impl ShardError {
@@ -144,6 +148,7 @@ impl ShardError {
             ShardError::Deadlock { .. }
                 | ShardError::Conflict { .. }
                 | ShardError::ReadConflict { .. }
+                | ShardError::Rekeyed { .. }
                 | ShardError::StaleEpoch { .. }
                 | ShardError::TransactionLost { .. }
                 | ShardError::MetaConflict

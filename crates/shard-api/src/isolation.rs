@@ -26,6 +26,8 @@ pub struct RecentSnapshot {
     pub age: Duration,
     /// Its version of the reference tables, by the shard of their primary copies.
     pub copies: Vec<(ShardId, CopyVersion)>,
+    /// The newest rekey that it may show.
+    pub rekey: Option<crate::rekeys::Ticket>,
 }
 
 /// The snapshot that all statements of a transaction read on one shard.

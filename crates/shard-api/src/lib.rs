@@ -33,6 +33,9 @@ pub mod client;
 pub mod commits;
 
 #[doc(hidden)]
+pub mod rekeys;
+
+#[doc(hidden)]
 pub mod cross_shard;
 
 #[doc(hidden)]

@@ -344,6 +344,10 @@ macro_rules! shard_requests {
 
                 /// Returns the busiest shard keys of the last one to two minutes.
                 TenantUsage = long fn tenant_usage() -> Vec<$crate::usage::TenantUsage>;
+
+                /// On the meta shard, orders rekeys and their readers. New tickets are at least
+                /// `known`, which may come from an earlier leader.
+                QueueRekey = quick fn queue_rekey(request: $crate::rekeys::QueueRequest, known: $crate::rekeys::Ticket) -> $crate::rekeys::QueueAnswer;
             }
         }
     };

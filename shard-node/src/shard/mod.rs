@@ -176,7 +176,12 @@ impl Shard {
                 error: error.to_string(),
             })?;
         let applied = recovered.end.applied;
-        let published = Published { snapshot, applied, lsn: recovered.end.applied_lsn };
+        let published = Published {
+            snapshot,
+            applied,
+            lsn: recovered.end.applied_lsn,
+            rekeys: Default::default(),
+        };
         let vote = recovered.log.vote().unwrap_or_default().term;
         let last = recovered.log.last_point();
         let term = vote.max(last.term);
@@ -199,6 +204,8 @@ impl Shard {
             locks: LockManager::new(id, config.directory.join("spill")),
             validated: Default::default(),
             history: Default::default(),
+            rekeys: Mutex::default(),
+            rekey_queue: Default::default(),
             // A shard that opens as the leader is no part of a cluster.
             is_upgraded: AtomicBool::new(role == ReplicaRole::Leader || cfg!(test)),
             notified: watch::Sender::new(()),

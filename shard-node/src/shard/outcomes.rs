@@ -6,6 +6,7 @@ use cortex_shard_api::{
     commits::{
         CommitNote, ParticipantRecord, Receipt, RecordHead, RecordState, Resolution, TableWrites,
     },
+    rekeys::{QueueAnswer, QueueRequest, Ticket},
     row::apart::SkippedColumns,
 };
 
@@ -19,6 +20,9 @@ impl Admitted<'_> {
         note: CommitNote,
     ) -> Result<LogIndex, ShardError> {
         let found = self.forget(txn).ok_or(ShardError::TransactionLost { shard: self.core.id })?;
+        if let Some(rekey) = &note.rekey {
+            self.core.rekeys.lock().add(rekey);
+        }
         let response = note.answer.as_ref().map(|answer| {
             let rows = vec![vec![Datum::Bytea(answer[..].into())]];
             receipts::encode_response(
@@ -31,6 +35,15 @@ impl Admitted<'_> {
             (state.note, state.response) = (note, response.unwrap_or_default());
         }
         self.commit_txn(found, &Default::default()).await
+    }
+
+    pub(super) async fn queue_rekey(
+        &self,
+        request: QueueRequest,
+        known: Ticket,
+    ) -> Result<QueueAnswer, ShardError> {
+        self.check_open()?;
+        Ok(self.core.rekey_queue.serve(self.tenure, request, known).await)
     }
 
     pub(super) async fn resolve_receipt(&self, receipt: Receipt) -> Result<Resolution, ShardError> {

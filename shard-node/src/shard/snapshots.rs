@@ -38,12 +38,14 @@ impl Shard {
         if context.tracks_reads {
             let (published, watch) = self.core.history.watch(&self.core.published);
             view = ReadView::pin(published, None, context.statement_micros)
-                .tracked_in(ReadSet::new(watch));
+                .tracked_in(ReadSet::new(watch))
+                .checking(context.rekey_check);
         }
         for table in tables {
             self.check_version(&view, table)?;
+            view.check_rekeys(table)?;
         }
-        self.add_lease(view, tenure)
+        self.add_lease(view.checking(None), tenure)
     }
 
     pub(super) fn open_recent_lease(
@@ -55,9 +57,10 @@ impl Shard {
         self.core.expiring.hear(context.statement_micros);
         let tenure = self.core.replica_state.tenure();
         let (published, age) = self.core.published.recent(tenure, age);
+        let rekey = published.rekeys.newest();
         let view = ReadView::pin(published, None, context.statement_micros);
         let copies = self.copy_versions(&view)?.into_iter().collect();
-        Ok(RecentSnapshot { id: self.add_lease(view, tenure)?, age, copies })
+        Ok(RecentSnapshot { id: self.add_lease(view, tenure)?, age, copies, rekey })
     }
 
     fn add_lease(&self, view: ReadView, tenure: u64) -> Result<SnapshotId, ShardError> {
@@ -78,6 +81,10 @@ impl Shard {
 
     /// Returns the view that the request reads.
     pub(crate) fn view(&self, context: &RequestContext) -> Result<ReadView, ShardError> {
+        Ok(self.unchecked_view(context)?.checking(context.rekey_check))
+    }
+
+    fn unchecked_view(&self, context: &RequestContext) -> Result<ReadView, ShardError> {
         self.check_open()?;
         if context.any_replica {
             self.core.check_consistent()?;

@@ -17,6 +17,7 @@ use cortex_shard_api::{
     client::StoredRow,
     ids::Lsn,
     key,
+    rekeys::RekeyCheck,
     replica::Place,
     row::apart::{self, SkippedColumns},
 };
@@ -31,6 +32,7 @@ use crate::{
     expiry::{Expiry, has_expired},
     large_values::ValueReader,
     now_micros,
+    rekeys::SeenRekeys,
     storage::{Entries, KeyRange, Keyspace, StorageError, StorageSnapshot, Visitor, after},
 };
 
@@ -41,11 +43,13 @@ const SCANNED_KEYS_MIN: usize = 32;
 const SCANNED_ROWS_PER_KEY: usize = 8;
 
 /// The state after an applied group.
+#[derive(Clone)]
 pub(crate) struct Published {
     pub snapshot: Arc<dyn StorageSnapshot>,
     pub applied: LogIndex,
     /// The LSN after that entry.
     pub lsn: Lsn,
+    pub rekeys: SeenRekeys,
 }
 
 impl Published {
@@ -164,6 +168,7 @@ pub(crate) struct ReadView {
     excluded: Option<Arc<[Oid]>>,
     /// Rows lack the large values of these columns.
     skipped: SkippedColumns,
+    rekey_check: Option<RekeyCheck>,
 }
 
 impl ReadView {
@@ -186,6 +191,7 @@ impl ReadView {
             reads: None,
             excluded: None,
             skipped: SkippedColumns::NONE,
+            rekey_check: None,
         }
     }
 
@@ -243,6 +249,14 @@ impl ReadView {
         self.reads.as_deref()
     }
 
+    pub(crate) fn checking(self, rekey_check: Option<RekeyCheck>) -> ReadView {
+        ReadView { rekey_check, ..self }
+    }
+
+    pub(crate) fn check_rekeys(&self, table: &TableDescriptor) -> Result<(), ShardError> {
+        self.rekey_check.map_or(Ok(()), |check| self.published.rekeys.check(check, table.oid))
+    }
+
     /// Called before a request reads a table.
     pub(crate) fn begin_reading(&self, table: &Arc<TableDescriptor>) -> Result<(), ShardError> {
         if self.excluded.as_ref().is_some_and(|tables| tables.contains(&table.oid)) {
@@ -253,7 +267,7 @@ impl ReadView {
             return Err(ShardError::Conflict { reason });
         }
         self.reads().inspect(|reads| reads.add_table(table));
-        Ok(())
+        self.check_rekeys(table)
     }
 
     /// Records a range that is read in another way than through this view.

@@ -19,6 +19,7 @@ mod lost_meta_entries;
 mod nodes;
 mod partial_partitions;
 mod promotions;
+mod rekeys;
 mod round_trips;
 mod runner;
 mod scenario;
@@ -89,6 +90,11 @@ fn snapshots_of_late_shards_show_no_later_commit_under_faults() -> Result<()> {
         scenario::run_workloads(vec![workload], async |_| Ok(())).await
     }
     check(alone, &seeds(0..4)?)
+}
+
+#[test]
+fn statements_see_each_row_once_while_shard_keys_change() -> Result<()> {
+    check(rekeys::run, &seeds(0..2)?)
 }
 
 #[test]

@@ -18,17 +18,18 @@ use std::{
 use cortex_errors::PgError;
 use cortex_planner::{operators::part_rows::PartRows, query::LockWait};
 use cortex_session_api::statement::Execution;
-use cortex_shard_api::{Datum, Oid, SqlType, client::LockedRow};
+use cortex_shard_api::{Datum, Oid, ShardError, SqlType, client::LockedRow};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use self::{
-    snapshot::StatementSnapshot,
+    snapshot::{StatementSnapshot, open_snapshot},
     subplans::{SubplanQuery, Subplans},
 };
 use super::{
     plans::{access::Access, plan::Plan},
     read::locking::RECHECKS_MAX,
+    retry::rekey::RekeyRetries,
     routines::{served::CallQueue, triggers::with_triggers},
     session::Session,
     transaction::{
@@ -222,10 +223,21 @@ pub(crate) fn run_command<'a>(
 ) -> BoxFuture<'a, Result<Execution, PgError>> {
     Box::pin(async move {
         session.routines.code = access.code;
-        let Some(command) = &access.command else { return run(session, &&()).await };
+        let mut rekeys = RekeyRetries::default();
+        let Some(command) = &access.command else {
+            loop {
+                match run(session, &&()).await {
+                    Err(error) => rekeys.after(session, error).await?,
+                    done => return done,
+                }
+            }
+        };
         for attempt in 0..RETRIES_MAX {
             let checkpoint = Checkpoint::new(session)?;
             let outer = begin_command(session, command, parameters.clone(), attempt);
+            if rekeys.has_retried() {
+                Box::pin(open_snapshot(&session.reads())).await;
+            }
             let run = &*run;
             let result = match plan.trigger_events(access.code) {
                 Some(events) => {
@@ -233,11 +245,16 @@ pub(crate) fn run_command<'a>(
                 }
                 None => run(session, &&()).await,
             };
+            let result = match session.command.snapshot.as_ref().and_then(|it| it.met_rekey.get()) {
+                Some(&ticket) => Err(ShardError::Rekeyed { ticket }.into()),
+                None => result,
+            };
             let is_outdated = end_command(session, outer);
             match result {
                 Err(_) if is_outdated => checkpoint.restore(session).await?,
                 Err(error) if error.is_stale => {
-                    return checkpoint.restore(session).await.and(Err(error));
+                    checkpoint.restore(session).await?;
+                    rekeys.after(session, error).await?;
                 }
                 result => return result,
             }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use cortex_cluster::statement_reads::StatementReads;
-use cortex_shard_api::client::RequestContext;
+use cortex_shard_api::{client::RequestContext, rekeys::Ticket};
 use futures::future::join_all;
 
 use super::CommandState;
@@ -27,6 +27,8 @@ pub(crate) struct StatementSnapshot {
     pub command: u32,
     reads: OnceLock<Arc<StatementReads>>,
     is_open_everywhere: AtomicBool,
+    /// Set if a STABLE function has failed on a rekey. A handler may have caught the error.
+    pub met_rekey: OnceLock<Ticket>,
 }
 
 impl StatementSnapshot {
@@ -35,6 +37,7 @@ impl StatementSnapshot {
             command,
             reads: OnceLock::new(),
             is_open_everywhere: AtomicBool::new(false),
+            met_rekey: OnceLock::new(),
         })
     }
 
@@ -76,8 +79,15 @@ impl CommandState {
 /// Opens the snapshot on all shards before a call with effects. The call may wait for another
 /// session, whose commit the rest of the statement must not see.
 pub(crate) async fn open_everywhere(reads: &Reads<'_>) {
+    if reads.command.is_pinned {
+        open_snapshot(reads).await;
+    }
+}
+
+/// Like `open_everywhere`, also if only STABLE functions read the snapshot.
+pub(super) async fn open_snapshot(reads: &Reads<'_>) {
     let is_needed = reads.snapshot().is_none() && !reads.settings.reads_one_shard();
-    let Some(snapshot) = reads.command.pinned().filter(|_| is_needed) else { return };
+    let Some(snapshot) = reads.command.snapshot.as_ref().filter(|_| is_needed) else { return };
     if snapshot.is_open_everywhere.swap(true, Ordering::Relaxed) {
         return;
     }

@@ -7,7 +7,6 @@
 pub(crate) mod directory;
 pub(crate) mod fill;
 pub(crate) mod local_keys;
-pub(crate) mod lookups;
 pub(crate) mod order;
 pub(crate) mod prober;
 mod references;

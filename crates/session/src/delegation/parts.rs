@@ -43,6 +43,7 @@ pub(super) async fn send_parts(
     let (gateway, plan) = (session.gateway.clone(), PreparedPlan::of(parts[0].2[0].0)?);
     // A rollback to this mark also releases the locks of the parts, which use later ones.
     let (mark, mut requests) = (session.ensure_transaction().next_mark(), Vec::new());
+    let rekey_check = session.reads().rekey_check();
     for &(shard, part, calls) in parts {
         if !may_read_copies(&session.reads(), shard).await {
             return Ok(None);
@@ -60,7 +61,8 @@ pub(super) async fn send_parts(
             sequence_cache: Cow::Owned(Default::default()),
             statements: statements(calls)?,
         })?;
-        let context = RequestContext { txn: Some(txn), base, ..session.request_base() };
+        let context =
+            RequestContext { txn: Some(txn), base, rekey_check, ..session.request_base() };
         let query_memory = session.settings.query_memory() as u64;
         let request = DelegateRequest { context, is_open, query_memory, body };
         requests.push((gateway.shards.get(shard)?, request));

@@ -247,6 +247,7 @@ pub(super) async fn send(
         receipt: receipt.as_ref().map(|it| it.receipt),
         cancel,
         base,
+        rekey_check: session.reads().rekey_check(),
         ..session.request_base()
     };
     let unconfirmed = session.scope().to_confirm([shard]);

@@ -92,6 +92,7 @@ pub(super) async fn serve(
     let identity = (txn, context.mark, context.now_micros);
     session.transaction =
         Some(Transaction::borrowed(transaction, was_open.then(|| shard.id()), identity));
+    session.ensure_transaction().lent_rekey_check = context.rekey_check;
     if let Some(base) = context.base {
         let shards = borrowed(session.gateway.shards.client(shard.id())?, base.snapshot);
         let snapshot = new_snapshot(session, session.gateway.catalog_of(session.database), shards);
@@ -273,7 +274,11 @@ async fn commit(
         answer.has_committed = false;
         return Ok(None);
     }
-    let note = CommitNote { receipt: context.receipt, record: None, answer: Some(body.clone()) };
+    let note = CommitNote {
+        receipt: context.receipt,
+        answer: Some(body.clone()),
+        ..CommitNote::default()
+    };
     session.ensure_transaction().note = Some(note);
     // A cancellation must not interrupt the commit.
     session.commit().await?;

@@ -21,7 +21,10 @@ use super::{
 };
 use crate::{
     plans::{plan::QueryPlan, prepare::refreshed},
-    retry::schema_change::{Attempts, next_attempt},
+    retry::{
+        rekey::RekeyRetries,
+        schema_change::{Attempts, next_attempt},
+    },
     routines::served::ServedQuery,
     session::Session,
     transaction::snapshots::schema_changed,
@@ -89,6 +92,7 @@ impl CursorLocks {
         session: &mut Session,
         keys: &Keys,
     ) -> Result<Vec<RecordBatch>, PgError> {
+        let mut rekeys = RekeyRetries::default();
         for _ in 0..RETRIES_MAX {
             if let Some(newer) = &mut self.newer {
                 let rows = newer.remove(keys).unwrap_or_default();
@@ -102,6 +106,9 @@ impl CursorLocks {
             let read = self.read_again(session, keys).await;
             session.command = own;
             match read {
+                Err(error) if let Some(ticket) = error.rekey => {
+                    rekeys.pause(&session.gateway, ticket).await
+                }
                 Err(error) if error.is_stale => self.rebind(session).await?,
                 read => read?,
             }

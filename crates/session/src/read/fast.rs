@@ -75,8 +75,11 @@ async fn get_row(
         }
     };
     let skipped = SkippedColumns::ALL.except_inputs(fast.projection.iter().chain(&fast.predicate));
-    let mut request =
-        GetRequest { context: session.read_base(), table: table.clone(), keys: vec![key] };
+    let mut request = GetRequest {
+        context: session.reads().unchecked_read_base(),
+        table: table.clone(),
+        keys: vec![key],
+    };
     request.context.skipped_columns = skipped;
     // Only a reference table can be read from another shard.
     let again = table.primary_copy().map(|_| request.clone());

@@ -120,6 +120,7 @@ pub(crate) async fn find_nearest(
 ) -> Result<Vec<Found>, PgError> {
     let (mut context, shards) = (reads.read_base(), reads.readers());
     context.skipped_columns = skipped;
+    context.rekey_check.take_if(|_| wanted.shards.len() == 1);
     let ask = |shard: ShardId, search: NearestSearch| {
         let (context, table) = (context.clone(), table.clone());
         async move {

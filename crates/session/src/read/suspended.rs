@@ -134,7 +134,7 @@ pub(crate) fn resume<'a>(
         choose_readers(session, &plan.plan, &plan.parsed.ast).await;
         let rows = suspended.fetch(session, n_rows).await;
         (session.readers, session.observed) = outer;
-        cursor.source = rows.map_err(|error| match error.is_stale {
+        cursor.source = rows.map_err(|error| match error.is_stale && error.rekey.is_none() {
             true => schema_changed(),
             false => session.functions.hide_values(error),
         })?;

@@ -5,3 +5,5 @@ pub(crate) mod schema_change;
 pub(crate) mod election;
 
 pub(crate) mod conflict;
+
+pub(crate) mod rekey;

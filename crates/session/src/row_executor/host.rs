@@ -1,6 +1,6 @@
 //! The session as the host of the row executor.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_async_impl::async_impl;
 use cortex_errors::PgError;
@@ -9,16 +9,13 @@ use cortex_planner::rows::{Lock, RowPlan};
 use cortex_row_executor::{Halt, Host, Statement};
 use cortex_shard_api::{
     Datum, LogIndex, ShardId, TableDescriptor, TxnId,
-    client::{Key, LockedRow, RequestContext, ShardClient},
+    client::{Key, LockedRow, ShardClient},
 };
 
 use crate::{
-    cross_shard::{
-        lookups::{ARRIVAL_WAIT, RECHECKED_MAX},
-        prober::Prober,
-    },
+    cross_shard::prober::Prober,
     read::locking::lock_rows,
-    session::{Session, environment::Environment, reads::Reads},
+    session::{Session, environment::Environment},
 };
 
 /// Reason why a variant of a plan gives no rows.
@@ -41,11 +38,22 @@ pub(super) struct InGateway<'a> {
     session: &'a mut Session,
     /// The reason for `Halt::Host`.
     error: Option<Box<PgError>>,
+    /// The error of an attempt that has met a rekey. It stands if this one needs a second shard.
+    met_rekey: Option<PgError>,
+    first_shard: Option<ShardId>,
 }
 
 impl InGateway<'_> {
     pub fn new(session: &mut Session) -> InGateway<'_> {
-        InGateway { session, error: None }
+        InGateway::after(session, None)
+    }
+
+    pub fn after(session: &mut Session, met_rekey: Option<PgError>) -> InGateway<'_> {
+        InGateway { session, error: None, met_rekey, first_shard: None }
+    }
+
+    fn allow_several_shards(&mut self) -> Result<(), Halt> {
+        self.met_rekey.clone().map_or(Ok(()), |error| Err(self.refuse(error)))
     }
 
     pub fn stop(self, halt: Halt) -> Stop {
@@ -67,6 +75,9 @@ impl InGateway<'_> {
 #[async_impl]
 impl Host for InGateway<'_> {
     fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
+        if *self.first_shard.get_or_insert(shard) != shard {
+            self.allow_several_shards()?;
+        }
         self.session.readers().get(shard).map_err(|error| self.refuse(error))
     }
 
@@ -86,6 +97,7 @@ impl Host for InGateway<'_> {
         index: usize,
         keys: &[Key],
     ) -> Result<Option<Vec<Vec<ShardId>>>, Halt> {
+        self.allow_several_shards()?;
         let located = locate(self.session, table, index, keys).await;
         located.map_err(|error| self.refuse(error))
     }
@@ -98,36 +110,17 @@ async fn locate(
     index: usize,
     keys: &[Key],
 ) -> Result<Option<Vec<Vec<ShardId>>>, PgError> {
-    let (functions, reads) = (session.functions.clone(), session.reads());
+    let reads = session.reads();
     let is_older = reads.snapshot().is_some() || reads.command.pinned().is_some();
     if is_older || reads.read_base().any_replica || table.shards().len() == 1 {
         return Ok(None);
     }
-    let (gateway, prober) = (reads.gateway, reader(&reads, None));
-    let directory = gateway.directories.get(&gateway.catalog(), table, index)?;
-    let (located, listed) = directory.look_up(&prober, keys).await?;
-    let mut lookups = functions.lookups.lock();
-    lookups.extend(listed);
-    lookups.truncate(RECHECKED_MAX);
-    drop(lookups);
-    Ok(Some(located))
-}
-
-fn reader(reads: &Reads<'_>, lock_timeout: Option<Duration>) -> Prober {
-    let txn = reads.transaction.map(|it| (it.id, it.touched().clone()));
+    let (gateway, txn) = (reads.gateway, reads.transaction.map(|it| (it.id, it.touched().clone())));
     let txn = txn.unwrap_or((TxnId(0), BTreeSet::new()));
-    let base = RequestContext { lock_timeout, ..reads.request_base() };
-    Prober::new(reads.gateway.store.clone(), base, txn).within(reads.transaction)
-}
-
-/// Returns the rows that the last attempt may have missed because they moved.
-pub(super) async fn moved_rows(session: &mut Session) -> Result<Vec<(Key, LogIndex)>, PgError> {
-    let lookups = std::mem::take(&mut *session.functions.lookups.lock());
-    let (prober, mut moved) = (reader(&session.reads(), Some(ARRIVAL_WAIT)), Vec::new());
-    for lookup in lookups {
-        moved.extend(lookup.find_moved(&prober).await?);
-    }
-    Ok(moved)
+    let prober =
+        Prober::new(gateway.store.clone(), reads.request_base(), txn).within(reads.transaction);
+    let directory = gateway.directories.get(&gateway.catalog(), table, index)?;
+    Ok(Some(directory.locate(&prober, keys).await?))
 }
 
 /// Returns the inputs of an attempt, with the plan's constants in their registers.

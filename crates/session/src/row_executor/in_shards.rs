@@ -53,6 +53,8 @@ pub(super) async fn run_in_shards(
         return Ok(None);
     };
     let can_split = block.is_separable() || block.is_mergeable() && is_spoken_by_all(MERGES_SINCE);
+    // The horizon must be older than the directory entries that select the shards.
+    let rekey_check = session.reads().rekey_check();
     let shards = match first_shards(session, (plan, block), parameters, options.copies_on).await {
         Some(shards) if shards.len() == 1 || shards.len() > 1 && can_split => shards,
         Some(_) => return Ok(None),
@@ -64,11 +66,13 @@ pub(super) async fn run_in_shards(
     if let [shard] = shards[..] {
         session.functions.note_shard(shard);
     }
-    let statement = row_statement(&session.environment(), plan, parameters)?;
+    let mut statement = row_statement(&session.environment(), plan, parameters)?;
     // The shard does not know that the directory has excluded the others.
     let has_global_index = block.steps.first().is_some_and(|step| {
         matches!(&step.source, Source::Table(it) if it.table.global_indexes().next().is_some())
     });
+    let is_part = shards.len() > 1 || has_global_index;
+    statement.base.rekey_check = rekey_check.filter(|_| is_part);
     let is_merged = shards.len() > 1 && !block.is_separable();
     let mut answers = Vec::with_capacity(shards.len());
     for shard in &shards {
@@ -76,7 +80,7 @@ pub(super) async fn run_in_shards(
             program: program.clone(),
             registers: statement.registers.clone(),
             parameters: parameters.to_vec(),
-            is_part: shards.len() > 1 || has_global_index,
+            is_part,
             reads_copies: has_new_copies(&session.reads(), plan, *shard).await,
             is_forced: options.is_forced,
             is_merged,
@@ -87,10 +91,11 @@ pub(super) async fn run_in_shards(
             async move { client.run_program(ProgramRequest { context, tables, call }).await },
         );
     }
-    let outcomes = try_join_all(answers).await.map_err(|error| match error {
-        ShardError::LimitExceeded { .. } => Stop::TooLarge,
-        error => PgError::from(error).into(),
-    })?;
+    let outcomes = match try_join_all(answers).await {
+        Err(ShardError::LimitExceeded { .. }) => return Err(Stop::TooLarge),
+        Err(ShardError::Rekeyed { .. }) if shards.len() == 1 => return Ok(None),
+        outcomes => outcomes.map_err(PgError::from)?,
+    };
     let mut rows = Vec::new();
     for outcome in outcomes {
         match outcome {

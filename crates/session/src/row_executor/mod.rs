@@ -20,7 +20,7 @@ use cortex_functions::scalar;
 use cortex_planner::rows::RowPlan;
 use cortex_row_executor::{Halt, Options, Run, StepCounts};
 use cortex_shard_api::{
-    Datum, ShardId,
+    Datum, ShardError, ShardId,
     client::{Key, Row},
     descriptor::Placement,
 };
@@ -94,22 +94,8 @@ pub(crate) async fn try_rows(
         session.refuse_in_read_only("SELECT FOR UPDATE")?;
         session.ensure_transaction();
     }
-    let mut moved = Vec::new();
-    let answer = loop {
-        session.functions.lookups.lock().clear();
-        // Boxed, so that the futures of all other statements stay small.
-        let answer = Box::pin(run_variants(session, &attempts, parameters, false)).await?;
-        let is_empty = answer.as_ref().is_some_and(|it| it.rows.is_empty());
-        if !is_empty || session.functions.lookups.lock().is_empty() || query.has_effects() {
-            break answer;
-        }
-        // A row with the same key and entry before and after an attempt has failed a filter.
-        let keys = Box::pin(host::moved_rows(session)).await?;
-        if keys.is_empty() || keys == moved {
-            break answer;
-        }
-        moved = keys;
-    };
+    // Boxed, so that the futures of all other statements stay small.
+    let answer = Box::pin(run_variants(session, &attempts, parameters, false)).await?;
     if answer.is_some() {
         session.gateway.counters.count_fast_statement();
     }
@@ -227,11 +213,12 @@ async fn run_variant(
             return Ok((rows, StepCounts::new()));
         }
     }
-    let mut n_retries = 0;
+    let (mut n_retries, mut met_rekey) = (0, None);
     while n_retries < RETRIES_MAX {
         options.skips_changed = n_retries >= RECHECKS_MAX;
-        let statement = row_statement(&session.environment(), plan, parameters)?;
-        let mut host = InGateway::new(session);
+        let mut statement = row_statement(&session.environment(), plan, parameters)?;
+        statement.base.rekey_check.take_if(|_| met_rekey.is_some());
+        let mut host = InGateway::after(session, met_rekey.clone());
         let mut run = Run::new(&mut host, statement, options);
         let rows = run.rows(block, plan.has_effects).await;
         // A plan that runs in a shard has no locks and no effects, so it can safely run again.
@@ -248,6 +235,12 @@ async fn run_variant(
                 options.opens_snapshots = true;
             }
             Err(Halt::Changed) => n_retries += 1,
+            // A plan that stays on one shard need not wait for the rekey's other shards.
+            Err(Halt::Shard(error))
+                if matches!(*error, ShardError::Rekeyed { .. }) && met_rekey.is_none() =>
+            {
+                met_rekey = Some(PgError::from(*error));
+            }
             Err(halt) => return Err(host.stop(halt)),
         }
     }

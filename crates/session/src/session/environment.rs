@@ -113,7 +113,7 @@ impl Environment<'_> {
                 self.functions.clone(),
                 self.catalog(),
                 self.reads.readers().clone(),
-                self.reads.read_base(),
+                self.reads.unchecked_read_base(),
             )),
             false => self.functions.clone(),
         }

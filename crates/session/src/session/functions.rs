@@ -60,8 +60,6 @@ pub(crate) struct SessionHandle {
     /// The ID of the shard that `last_shard` returns, or 0.
     last_shard: AtomicU32,
     pub current_row: Mutex<Option<CurrentRow>>,
-    /// The first lookups by global keys of the running row plan.
-    pub lookups: Mutex<Vec<crate::cross_shard::lookups::Lookup>>,
     /// The shard error behind a failed function, which decides whether the statement is retried.
     pub shard_error: Mutex<Option<PgError>>,
     pub names: Arc<Names>,
@@ -123,7 +121,6 @@ impl SessionHandle {
             trigger_depth: Default::default(),
             last_shard: AtomicU32::new(0),
             current_row: Mutex::default(),
-            lookups: Mutex::default(),
             shard_error: Mutex::default(),
             running: Mutex::default(),
             state: Mutex::new(state),

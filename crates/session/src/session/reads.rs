@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cortex_cluster::Shards;
-use cortex_shard_api::client::RequestContext;
+use cortex_shard_api::{client::RequestContext, rekeys::RekeyCheck};
 
 use super::{functions::SessionHandle, scope::request_base, shared::Gateway};
 use crate::{
@@ -39,7 +39,26 @@ impl<'s> Reads<'s> {
         let txn = self.transaction.filter(|it| !it.touched().is_empty()).map(|it| it.id);
         let any_replica = self.readers.is_some() || self.settings.is_standby();
         let command = self.command.snapshot.as_ref().map(|it| it.command);
-        RequestContext { txn, any_replica, command, ..self.request_base() }
+        let rekey_check = self.rekey_check();
+        RequestContext { txn, any_replica, command, rekey_check, ..self.request_base() }
+    }
+
+    /// Like `read_base`, for a read that a row's change of shards cannot falsify.
+    #[inline]
+    pub fn unchecked_read_base(&self) -> RequestContext {
+        RequestContext { rekey_check: None, ..self.read_base() }
+    }
+
+    /// Returns the check for all reads of a query that begins now. The snapshots of a transaction
+    /// are checked when they are opened.
+    #[inline]
+    pub fn rekey_check(&self) -> Option<RekeyCheck> {
+        if self.gateway.is_delegate {
+            return self.transaction?.lent_rekey_check;
+        }
+        let horizon = self.gateway.store.cluster().rekey_horizon();
+        (self.snapshot().is_none() && !self.settings.is_standby())
+            .then_some(RekeyCheck { horizon, covers_all_tables: false })
     }
 
     /// Clients of the shards that the running statement reads from.

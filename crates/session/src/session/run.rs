@@ -75,6 +75,7 @@ use crate::{
     retry::{
         conflict::{is_conflict, run_after_conflict},
         election::{Rerun, awaited_leader, failover_error, run_when_led, take_back},
+        rekey::RekeyRetries,
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
     routines,
@@ -657,14 +658,18 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
-        if may_move_cursor_rows(self, &plan.plan) {
-            return Box::pin(self.run_moving_rows(prepared, plan, parameters)).await;
-        }
-        match self.run_bound(prepared, plan, parameters.clone(), autocommit).await {
-            Err(error) if error.is_stale && error.moves_rows => {
-                Box::pin(self.run_moving_rows(prepared, plan, parameters)).await
+        let mut moves_rows = may_move_cursor_rows(self, &plan.plan);
+        let mut rekeys = RekeyRetries::default();
+        loop {
+            let result = match moves_rows {
+                true => Box::pin(self.run_moving_rows(prepared, plan, parameters.clone())).await,
+                false => self.run_bound(prepared, plan, parameters.clone(), autocommit).await,
+            };
+            match result {
+                Err(error) if error.is_stale && error.moves_rows => moves_rows = true,
+                Err(error) if plan.plan.can_run_again() => rekeys.after(self, error).await?,
+                done => return done,
             }
-            done => done,
         }
     }
 

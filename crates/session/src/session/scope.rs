@@ -142,6 +142,7 @@ pub(crate) fn request_base(
         receipt: None,
         checks_remotely: false,
         lists_keys: false,
+        rekey_check: None,
         cancel: None,
     }
 }

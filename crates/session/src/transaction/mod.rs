@@ -39,10 +39,11 @@ use cortex_cluster::{
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::Deferral;
 use cortex_shard_api::{
-    Oid, ShardError, ShardId, StorageId, TxnId,
+    Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId,
     client::{OnConflict, ShardClient, WriteOp},
     commits::{CommitNote, ParticipantRecord, RekeyedRow},
     isolation::Base,
+    rekeys::{Rekey, RekeyCheck},
 };
 use futures::future::join_all;
 use tokio::task::JoinHandle;
@@ -141,6 +142,10 @@ pub(crate) struct Transaction {
     order_of_moves: CommitOrder,
     /// The rows of `save_row`, each with its mark and with the total size up to it.
     saved_rows: Vec<(u32, usize, RekeyedRow)>,
+    /// The tables in which rows have changed shards, each with the mark of the first such write.
+    rekeyed: BTreeMap<Oid, u32>,
+    /// In a delegate, the check that the parts on other shards use too.
+    pub lent_rekey_check: Option<RekeyCheck>,
     pub cursor_moves: CursorMoves,
     /// True once a request that was sent beside others has met a concurrent writer.
     pub has_met_lock: bool,
@@ -233,6 +238,8 @@ impl Transaction {
             preferred_order: CommitOrder::default(),
             order_of_moves: CommitOrder::default(),
             saved_rows: Vec::new(),
+            rekeyed: BTreeMap::new(),
+            lent_rekey_check: None,
             cursor_moves: CursorMoves::default(),
             has_met_lock: false,
             part: None,
@@ -250,8 +257,11 @@ impl Transaction {
 
     /// Requires a moved row to commit in its new tenant before it is deleted from the old one. For a
     /// row of `save_row`, that is only preferred.
-    pub fn note_move(&mut self, [old, new]: [Place; 2], table: &str, is_saved: bool) {
-        let reason = || format!("rows of table \"{table}\" that change their shard key");
+    pub fn note_move(&mut self, [old, new]: [Place; 2], table: &TableDescriptor, is_saved: bool) {
+        if old.shard != new.shard {
+            self.rekeyed.entry(table.oid).or_insert(self.mark);
+        }
+        let reason = || format!("rows of table \"{}\" that change their shard key", table.name);
         if is_saved {
             return self.preferred_order.add(self.mark, new, old, reason);
         }
@@ -288,6 +298,7 @@ impl Transaction {
         self.preferred_order.undo(mark);
         self.order_of_moves.undo(mark);
         self.cursor_moves.undo(mark);
+        self.rekeyed.retain(|_, first| *first < mark);
         self.saved_rows.retain(|it| it.0 < mark);
     }
 
@@ -557,8 +568,11 @@ impl Transaction {
     ) -> Result<(), PgError> {
         let (shards, has_ddl) = (&gateway.shards, ddl.is_some());
         let clients = self.clients(shards)?;
+        if clients.is_empty() {
+            return Ok(());
+        }
         if let [client] = &clients[..] {
-            return match self.commit_on(gateway, &**client, None, has_ddl).await {
+            return match self.commit_on(gateway, &**client, CommitNote::default(), has_ddl).await {
                 Ok(()) => Ok(()),
                 Err(error) => {
                     // Best effort. The shard has already rolled back, is unreachable, or never
@@ -573,8 +587,34 @@ impl Transaction {
                 }
             };
         }
-        // Validate on every shard before any shard commits, so that a rejection leaves nothing
-        // committed.
+        let commit = |rekey| Box::pin(self.commit_several(gateway, clients, timeout, ddl, rekey));
+        if self.rekeyed.is_empty() {
+            return commit(None).await;
+        }
+        match Box::pin(gateway.store.cluster().begin_rekey()).await {
+            Ok(turn) => {
+                let tables = self.rekeyed.keys().copied().collect();
+                let committed = commit(Some(Rekey { ticket: turn.ticket, tables }));
+                Box::pin(turn.during(committed)).await
+            }
+            Err(error) => {
+                self.rollback(shards).await;
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Validates on every shard before any shard commits, so that a rejection leaves nothing
+    /// committed.
+    async fn commit_several(
+        &self,
+        gateway: &Gateway,
+        clients: Vec<Arc<dyn ShardClient>>,
+        timeout: Option<Duration>,
+        ddl: Option<&CatalogTransaction>,
+        rekey: Option<Rekey>,
+    ) -> Result<(), PgError> {
+        let (shards, has_ddl) = (&gateway.shards, ddl.is_some());
         let timeout = timeout.filter(|timeout| *timeout < VALIDATE_WAIT_MAX);
         let validate = || {
             join_all(clients.iter().map(|client| async move {
@@ -605,7 +645,8 @@ impl Transaction {
                 return Err(error);
             }
         };
-        let outcomes = self.commit_in_stages(gateway, clients, record.clone(), ddl).await;
+        let note = CommitNote { record: record.clone(), rekey, ..CommitNote::default() };
+        let outcomes = self.commit_in_stages(gateway, clients, note, ddl).await;
         let Some(error) = outcomes.iter().find_map(|(_, it)| it.clone().err()) else {
             return Ok(());
         };
@@ -643,13 +684,13 @@ impl Transaction {
         &self,
         gateway: &Gateway,
         client: &dyn ShardClient,
-        record: Option<&Arc<ParticipantRecord>>,
+        mut note: CommitNote,
         has_ddl: bool,
     ) -> Result<(), ShardError> {
-        let record = record.filter(|it| it.participants.iter().any(|it| it.0 == client.id()));
+        note.record.take_if(|it| it.participants.iter().all(|it| it.0 != client.id()));
         match (self.depends_on(client.id(), has_ddl), &self.note) {
             (true, Some(note)) => client.commit_noted(self.id, note.clone()).await.map(drop),
-            (true, None) => receipts::commit(gateway, client, self.id, record.cloned()).await,
+            (true, None) => receipts::commit(gateway, client, self.id, note).await,
             (false, _) => client.commit(self.id).await.map(drop),
         }
     }
@@ -674,7 +715,7 @@ impl Transaction {
         &self,
         gateway: &Gateway,
         mut clients: Vec<Arc<dyn ShardClient>>,
-        record: Option<Arc<ParticipantRecord>>,
+        note: CommitNote,
         ddl: Option<&CatalogTransaction>,
     ) -> Vec<(ShardId, Result<(), ShardError>)> {
         let has_ddl = ddl.is_some();
@@ -696,7 +737,7 @@ impl Transaction {
             }
             let shards: Vec<_> = shards.collect();
             let commits =
-                clients.iter().map(|it| self.commit_on(gateway, &**it, record.as_ref(), has_ddl));
+                clients.iter().map(|it| self.commit_on(gateway, &**it, note.clone(), has_ddl));
             // Without Raft, a promotion must not lose the first stage and keep the second.
             let is_awaited =
                 |it: &&ShardId| self.hub.is_some() && !later.is_empty() && self.has_writes_on(**it);

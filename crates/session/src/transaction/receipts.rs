@@ -2,7 +2,6 @@
 
 use std::{
     hash::{BuildHasher, RandomState},
-    sync::Arc,
     time::Duration,
 };
 
@@ -10,7 +9,7 @@ use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
     ShardError, TxnId,
     client::{RequestContext, ShardClient, WriteOutcome},
-    commits::{self, CommitNote, ParticipantRecord, Receipt, Resolution},
+    commits::{self, CommitNote, Receipt, Resolution},
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -116,12 +115,12 @@ pub(super) async fn commit(
     gateway: &Gateway,
     client: &dyn ShardClient,
     txn: TxnId,
-    record: Option<Arc<ParticipantRecord>>,
+    note: CommitNote,
 ) -> Result<(), ShardError> {
     let held = HeldReceipt::new(gateway, client);
     let committed = match held.as_ref().map(|it| it.receipt) {
-        None if record.is_none() => client.commit(txn).await,
-        receipt => client.commit_noted(txn, CommitNote { receipt, record, answer: None }).await,
+        None if note.record.is_none() => client.commit(txn).await,
+        receipt => client.commit_noted(txn, CommitNote { receipt, ..note }).await,
     };
     let (&Err(ShardError::OutcomeUnknown { shard }), Some(held)) = (&committed, held) else {
         return committed.map(drop);

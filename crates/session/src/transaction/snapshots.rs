@@ -3,7 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use cortex_cluster::{Shards, clock::now_micros, late_snapshots::LateSnapshots, snapshot_reads};
+use cortex_cluster::{
+    Shards, clock::now_micros, late_snapshots::LateSnapshots, rekeys::Turn, snapshot_reads,
+};
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::Catalog;
 use cortex_session_api::{
@@ -11,7 +13,10 @@ use cortex_session_api::{
     statement::Execution,
 };
 use cortex_shard_api::{
-    Datum, ShardError, ValueError, ValueErrorKind, client::RequestContext, isolation,
+    Datum, ShardError, ValueError, ValueErrorKind,
+    client::RequestContext,
+    isolation,
+    rekeys::{RekeyCheck, Ticket},
 };
 
 use super::{exported::Snapshot, serializable::Footprint};
@@ -19,7 +24,7 @@ use crate::{
     catalog::transaction::PRIVILEGE_FENCES_SINCE,
     plans::plan::PreparedPlan,
     retry::election::{Rerun, take_back},
-    session::{Session, functions::SessionHandle},
+    session::{Session, functions::SessionHandle, shared::Gateway},
     settings::Settings,
     transaction::Transaction,
 };
@@ -29,6 +34,9 @@ const ATTEMPTS: u32 = 20;
 
 /// Pause between attempts. A schema change completes on all shards within milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// Longest delay of rekeys while the snapshots are opened, which waits for no lock.
+const REKEY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Takes the transaction's snapshot before a statement runs, if it needs one and has none. A routine
 /// that has begun a new transaction passes no statement.
@@ -64,14 +72,21 @@ pub(crate) async fn take_snapshots(
     if is_late {
         return take_late(session).await;
     }
+    let mut met_rekey = None;
     for _ in 0..ATTEMPTS {
+        let _pause = pause_rekeys(&session.gateway, met_rekey).await;
         let store = &session.gateway.store;
         let catalog = store.seen_from(session.database, store.refresh_or_confirm().await?);
         let tables: Vec<_> = catalog.tables.values().map(|it| it.descriptor.clone()).collect();
         // Rows that have expired by now stay invisible.
         let statement_micros = now_micros();
-        let context =
-            RequestContext { txn: None, tracks_reads, statement_micros, ..session.read_base() };
+        let context = RequestContext {
+            txn: None,
+            tracks_reads,
+            statement_micros,
+            rekey_check: rekey_check(session),
+            ..session.read_base()
+        };
         match snapshot_reads::open(&session.gateway.shards, &context, &tables, allows_writes).await
         {
             Ok(held) => {
@@ -80,11 +95,20 @@ pub(crate) async fn take_snapshots(
                 keep_snapshot(session, Arc::new(snapshot), tracks_reads.then(Footprint::default));
                 return Ok(());
             }
+            Err(ShardError::Rekeyed { ticket }) => met_rekey = Some(ticket),
             Err(ShardError::StaleEpoch { .. }) => tokio::time::sleep(PAUSE).await,
             Err(error) => return Err(error.into()),
         }
     }
     Err(schema_changed())
+}
+
+async fn pause_rekeys(gateway: &Gateway, met: Option<Ticket>) -> Option<Turn> {
+    Box::pin(gateway.store.cluster().pause_rekeys(met?, REKEY_PAUSE_MAX)).await
+}
+
+fn rekey_check(session: &Session) -> Option<RekeyCheck> {
+    session.reads().rekey_check().map(|it| RekeyCheck { covers_all_tables: true, ..it })
 }
 
 pub(crate) fn new_snapshot(session: &Session, catalog: Arc<Catalog>, shards: Shards) -> Snapshot {
@@ -101,9 +125,14 @@ async fn take_late(session: &mut Session) -> Result<(), PgError> {
     // Without a lease, the gateway may have missed schema changes.
     let is_ready = states.are_kept(revision) && store.cluster().copies_epoch().is_some();
     let catalog = if is_ready { store.current() } else { store.refresh_or_confirm().await? };
-    let context = RequestContext { statement_micros: now_micros(), ..RequestContext::default() };
+    let pause = pause_rekeys(&session.gateway, states.met_rekey()).await;
+    let context = RequestContext {
+        statement_micros: now_micros(),
+        rekey_check: rekey_check(session),
+        ..RequestContext::default()
+    };
     let (late, shards) = LateSnapshots::begin(&session.gateway.shards, states.clone(), context);
-    if !is_ready {
+    if !is_ready || pause.is_some() {
         late.open_all().await;
         states.note_asked(revision);
     }

@@ -80,7 +80,7 @@ pub(super) async fn find_current_row(
             ));
         }
         let shard = env.reads.readers().get(key::shard_of_key(table, &key))?;
-        let (context, keys) = (env.reads.read_base(), vec![key.clone()]);
+        let (context, keys) = (env.reads.unchecked_read_base(), vec![key.clone()]);
         let found = shard.get(GetRequest { context, table: table.clone(), keys }).await?;
         if let Some(Some(stored)) = found.first() {
             // The function must not reveal other columns, which the role may not be allowed to read.

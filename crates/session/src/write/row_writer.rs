@@ -470,7 +470,7 @@ impl RowWriter {
                 };
                 transaction.save_row(row, cortex_shard_api::row::encode(table, old).len())
             };
-            transaction.note_move([old_place, new_place], &table.name, is_saved);
+            transaction.note_move([old_place, new_place], table, is_saved);
         }
         for (shard, (places, rows)) in targets {
             let op = WriteOp::Insert { rows, on_conflict: OnConflict::Fail };

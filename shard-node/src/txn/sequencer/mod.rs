@@ -646,7 +646,8 @@ impl Sequencer {
                     // Readers go on with the old state; new ones see the keys gone.
                     let before = core.published.load_full();
                     let snapshot = core.storage.snapshot();
-                    core.published.store(Arc::new(Published { snapshot, ..*before }));
+                    core.published
+                        .store(Arc::new(Published { snapshot, ..Published::clone(&before) }));
                     Ok(())
                 });
                 let _ = reply.send(result);

@@ -162,7 +162,8 @@ impl Sequencer {
         feed.hand_over();
         columns.hand_over();
         let snapshot = storage.snapshot();
-        core.published.store(Arc::new(Published { snapshot, applied, lsn }));
+        let rekeys = core.rekeys.lock().clone();
+        core.published.store(Arc::new(Published { snapshot, applied, lsn, rekeys }));
         feed.published();
         core.followers.published(lsn);
         Ok(effects)

@@ -191,29 +191,48 @@ fn locking_query_without_waiting_sees_the_writers_of_children() -> Result<()> {
     Ok(())
 }
 
+/// Each returns 1 while the first row of `parents` changes its shard key.
+const BESIDE_REKEYS: [&str; 9] = [
+    "SELECT id FROM parents WHERE id = 1",
+    "UPDATE parents SET id = id WHERE id = 1 RETURNING id",
+    "SELECT count(*) FROM parents WHERE id + 0 = 1",
+    "SELECT id FROM parents WHERE id + 0 = 1 FOR SHARE",
+    "WITH u AS (UPDATE parents SET id = id WHERE id < 2 RETURNING id) SELECT count(*) FROM u",
+    "SELECT stable_count()",
+    "SELECT min(stable_count()) FROM shared WHERE id < 3",
+    "SELECT volatile_count()",
+    "SELECT copied_count()",
+];
+
 #[test]
-fn statement_by_a_global_key_finds_a_row_that_changes_shards() -> Result<()> {
-    let (_cluster, [mut mover, mut writer, mut reader]) = start()?;
-    let is_done = AtomicBool::new(false);
-    let repeat = |client: &mut Client, sql: &str| {
-        while !is_done.load(Ordering::Relaxed) {
-            ensure!(client.simple(sql)?.n_rows() == 1, "{sql} has missed the row");
-            thread::sleep(Duration::from_millis(2));
+fn statement_finds_a_row_that_changes_shards_once() -> Result<()> {
+    let (_cluster, [mut mover, mut other, mut same]) = start()?;
+    for volatility in ["stable", "volatile"] {
+        mover.simple(&format!(
+            "CREATE FUNCTION {volatility}_count() RETURNS int {volatility} LANGUAGE plpgsql AS $$ BEGIN
+                RETURN (SELECT count(*) FROM parents WHERE id < 2);
+                EXCEPTION WHEN others THEN RETURN -1; END $$"
+        ))?;
+    }
+    mover.simple(
+        "CREATE FUNCTION copied_count() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+            CREATE TEMP TABLE copied ON COMMIT DROP AS SELECT id FROM parents WHERE id < 2;
+            RETURN (SELECT count(*) FROM copied); END $$",
+    )?;
+    let read = |client: &mut Client| {
+        for sql in BESIDE_REKEYS.repeat(8) {
+            let found = value(client, sql).context(sql)?;
+            ensure!(found == "1", "{sql} returns {found:?}");
         }
         Ok(())
     };
     thread::scope(|scope| {
-        let users = [
-            scope.spawn(|| repeat(&mut writer, "UPDATE parents SET id = id WHERE id = 1")),
-            scope.spawn(|| repeat(&mut reader, "SELECT FROM parents WHERE id = 1")),
-        ];
-        let moved = (2..40).try_for_each(|tenant| {
+        let readers = [&mut other, &mut same].map(|client| scope.spawn(|| read(client)));
+        while !readers.iter().all(|it| it.is_finished()) {
+            mover.simple("UPDATE parents SET tenant = tenant + 1 WHERE id = 1")?;
             thread::sleep(Duration::from_millis(20));
-            mover.simple(&format!("UPDATE parents SET tenant = {tenant} WHERE id = 1")).map(drop)
-        });
-        is_done.store(true, Ordering::Relaxed);
-        users.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)?;
-        Ok(moved?)
+        }
+        readers.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)
     })
 }
 
