@@ -119,7 +119,8 @@ impl Cluster {
         let cluster = Arc::downgrade(self);
         let next_poll = |cluster: Arc<Cluster>| {
             // A single process has the version 0.
-let is_served = !(1..rekeys::SINCE).contains(&cluster.members().version) && !cluster.is_standby();
+            let is_served =
+                !(1..rekeys::SINCE).contains(&cluster.members().version) && !cluster.is_standby();
             let meta = cluster.shards.client(ShardId::META).ok().filter(|_| is_served);
             let known = cluster.rekey_horizon();
             async move { meta?.queue_rekey(QueueRequest::Watch(WATCH_WAIT), known).await.ok() }

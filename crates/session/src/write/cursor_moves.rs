@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use cortex_planner::bind::write::{BoundConflict, BoundWrite};
+use cortex_planner::bind::write::{BoundConflict, BoundWrite, cascades_to};
 use cortex_shard_api::{Oid, client::Key};
 
 use super::parts::PartPlan;
@@ -73,7 +73,17 @@ pub(super) fn has_cursor_on(session: &Session, table: Oid) -> bool {
 /// True if the statement must write its rows one by one, so that their new keys become known.
 pub(crate) fn may_move_cursor_rows(session: &Session, plan: &Plan) -> bool {
     let may_move = |write: &BoundWrite| {
-        may_change_key(write) && has_cursor_on(session, write.table().descriptor.oid)
+        let (table, has_cursor) = (&write.table().descriptor, |it| has_cursor_on(session, it));
+        let is_key = |at| table.locating_columns().any(|it| it == at);
+        if may_assign(write, &is_key) && has_cursor(table.oid) {
+            return true;
+        }
+        // A shard would run the actions of foreign keys, and not report their rows.
+        !table.referenced_by.is_empty()
+            && session.names().has_cursor(|_| true)
+            && (matches!(write, BoundWrite::Delete(_) | BoundWrite::DeleteByKey(_))
+                || may_assign(write, &|_| true))
+            && cascades_to(&session.catalog(), write.table(), &has_cursor)
     };
     match plan {
         Plan::Write(write) => may_move(&write.bound),
@@ -84,8 +94,7 @@ pub(crate) fn may_move_cursor_rows(session: &Session, plan: &Plan) -> bool {
     }
 }
 
-fn may_change_key(write: &BoundWrite) -> bool {
-    let is_key = |at: usize| write.table().descriptor.locating_columns().any(|it| it == at);
+fn may_assign(write: &BoundWrite, is_key: &dyn Fn(usize) -> bool) -> bool {
     match write {
         BoundWrite::Update(update) => update.assigned.iter().any(|it| is_key(*it)),
         BoundWrite::UpdateByKey(update) => update.assignments.iter().any(|it| is_key(it.0)),

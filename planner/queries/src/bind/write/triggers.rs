@@ -27,6 +27,12 @@ pub fn cascades_across_shards(catalog: &Catalog, table: &Table) -> bool {
     })
 }
 
+/// True if a change of the table's rows can cascade to a table that passes the test.
+#[doc(hidden)]
+pub fn cascades_to(catalog: &Catalog, table: &Table, test: &dyn Fn(Oid) -> bool) -> bool {
+    any_action(catalog, table, |child, _, _| test(child.descriptor.oid))
+}
+
 /// Tests the foreign keys with actions that a change can reach, each with its child and its parent.
 fn any_action(
     catalog: &Catalog,
