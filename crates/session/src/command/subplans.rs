@@ -104,7 +104,7 @@ pub(crate) fn run_subplan<'a>(
         let types: Vec<SqlType> =
             plan.types.iter().copied().chain(call.args[1..].iter().map(|it| it.ty)).collect();
         let parameters = [&parameters[..], &args[1..]].concat();
-        let mut rows = Source::open(session, query, &types, &parameters, false).await?;
+        let mut rows = Source::open(session, query, (&types, &parameters), false, None).await?;
         let (mut values, mut has_null) = (Vec::new(), false);
         while let Some(rows) = rows.next_rows(session).await? {
             for value in rows.into_iter().flatten() {

@@ -2,13 +2,16 @@
 //!
 //! Every delegate runs the whole statement, and ignores the other shards.
 
+use std::sync::Arc;
+
 use cortex_catalog::{Catalog, edit::Grouped};
 use cortex_errors::PgError;
 use cortex_planner::bind::write::{BoundWrite, InsertSource};
+use cortex_session_api::statement::Prepared;
 use cortex_shard_api::{Datum, Oid, ScalarExpr, ShardId, TableDescriptor};
 
 use super::{
-    message::{self, Tag},
+    message::{self, SessionSettings, Tag},
     parts::{has_local_constraints, send_parts},
     send::unreadable,
 };
@@ -65,38 +68,49 @@ fn copies_shard_key(
     })
 }
 
-/// Returns the number of written rows, or `None` if the gateway must run the statement. Its query
-/// must be independent on each of the shards.
-pub(crate) async fn write_in_shards(
-    session: &mut Session,
-    shards: &[ShardId],
-    parameters: &[Datum],
-) -> Result<Option<u64>, PgError> {
-    let Some((prepared, settings)) = session.delegation.bulk.take() else { return Ok(None) };
-    let calls = [(&prepared, parameters)];
-    let parts = Vec::from_iter(shards.iter().map(|it| (*it, Part::OfRows(*it), &calls[..])));
-    let Some(answers) = send_parts(session, &parts, &settings).await? else { return Ok(None) };
-    let (mut n_rows, mut values) = (0, Vec::new());
-    for answer in answers {
-        if let Some((error, _)) = answer.error {
-            return Err(error.into_error());
+/// A statement that `can_run_in_parts`.
+#[derive(Debug)]
+pub(crate) struct BulkWrite {
+    pub(super) prepared: Arc<Prepared>,
+    pub(super) settings: Arc<SessionSettings>,
+}
+
+impl BulkWrite {
+    /// Returns the number of written rows, or `None` if the gateway must run the statement. Its query
+    /// must be independent on each of the shards.
+    pub async fn run(
+        self,
+        session: &mut Session,
+        shards: &[ShardId],
+        parameters: &[Datum],
+    ) -> Result<Option<u64>, PgError> {
+        let calls = [(&self.prepared, parameters)];
+        let parts = Vec::from_iter(shards.iter().map(|it| (*it, Part::OfRows(*it), &calls[..])));
+        let Some(answers) = send_parts(session, &parts, &self.settings).await? else {
+            return Ok(None);
+        };
+        let (mut n_rows, mut values) = (0, Vec::new());
+        for answer in answers {
+            if let Some((error, _)) = answer.error {
+                return Err(error.into_error());
+            }
+            values.extend(answer.current_values);
+            for done in answer.results {
+                let Tag::Command(tag) = done.tag else { return Err(unreadable()) };
+                let count = tag.rsplit(' ').next().and_then(|it| it.parse::<u64>().ok());
+                n_rows += count.ok_or_else(unreadable)?;
+                session.notices.extend(done.notices.into_iter().map(message::Error::into_notice));
+            }
         }
-        values.extend(answer.current_values);
-        for done in answer.results {
-            let Tag::Command(tag) = done.tag else { return Err(unreadable()) };
-            let count = tag.rsplit(' ').next().and_then(|it| it.parse::<u64>().ok());
-            n_rows += count.ok_or_else(unreadable)?;
-            session.notices.extend(done.notices.into_iter().map(message::Error::into_notice));
+        for (sequence, _) in &values {
+            // `currval` is the value that was taken last, by any part.
+            let ascends =
+                session.catalog().sequences.get(sequence).is_none_or(|it| it.spec.increment > 0);
+            let taken = values.iter().filter(|it| it.0 == *sequence).map(|it| it.1);
+            if let Some(last) = if ascends { taken.max() } else { taken.min() } {
+                session.functions.note_sequence_value(*sequence, last);
+            }
         }
+        Ok(Some(n_rows))
     }
-    for (sequence, _) in &values {
-        // `currval` is the value that was taken last, by any part.
-        let ascends =
-            session.catalog().sequences.get(sequence).is_none_or(|it| it.spec.increment > 0);
-        let taken = values.iter().filter(|it| it.0 == *sequence).map(|it| it.1);
-        if let Some(last) = if ascends { taken.max() } else { taken.min() } {
-            session.functions.note_sequence_value(*sequence, last);
-        }
-    }
-    Ok(Some(n_rows))
 }

@@ -29,7 +29,7 @@ use cortex_session_api::statement::Prepared;
 use cortex_shard_api::ShardId;
 
 pub(crate) use self::{
-    bulk::write_in_shards,
+    bulk::BulkWrite,
     pipeline::{run_ahead, take_result},
     route::{before_nested, names_time},
     send::run_or_delegate,
@@ -51,7 +51,7 @@ pub(crate) struct Delegation {
     declined: HashMap<u64, Backoff>,
     search: Search,
     /// The running statement, if it may run in parts once it proves to be large.
-    bulk: Option<(Arc<Prepared>, Arc<SessionSettings>)>,
+    pub bulk: Option<BulkWrite>,
     /// The results of a pipeline that the client has not fetched yet.
     results: VecDeque<(Arc<Prepared>, Sent)>,
     /// True if the transaction of those results has committed.
@@ -74,11 +74,6 @@ impl std::fmt::Debug for Delegation {
 }
 
 impl Delegation {
-    /// True if `write_in_shards` may run the current statement.
-    pub fn has_parts(&self) -> bool {
-        self.bulk.is_some()
-    }
-
     /// Forgets the statements that an error or a cancellation has interrupted.
     pub fn abandon(&mut self) {
         self.results.clear();

@@ -1,7 +1,5 @@
 //! Delegates statements to several shards at once. If one shard declines, all parts are undone.
 
-use std::borrow::Cow;
-
 use cortex_errors::PgError;
 use cortex_planner::catalog::Table;
 use cortex_shard_api::{
@@ -13,8 +11,8 @@ use cortex_shard_api::{
 use futures::future::join_all;
 
 use super::{
-    message::{self, Answer, Request, SessionSettings},
-    send::{Call, keep_locks, record, statements, unreadable},
+    message::{self, Answer, SessionSettings},
+    send::{Call, decode_answer, keep_locks, record, request},
 };
 use crate::{
     plans::plan::PreparedPlan, read::copies::may_read_copies, session::Session,
@@ -51,16 +49,7 @@ pub(super) async fn send_parts(
         let transaction = session.ensure_transaction();
         let (base, lent) = (transaction.base_on(shard).await?, transaction.lend_part(shard, part));
         let (txn, is_open) = (transaction.id, transaction.touched().contains(&shard));
-        let body = message::encode(&Request {
-            catalog_version: plan.catalog_version,
-            database: session.database,
-            settings: Cow::Borrowed(settings),
-            is_read_only: session.settings.modes().read_only,
-            transaction: lent,
-            spare_values: Vec::new(),
-            sequence_cache: Cow::Owned(Default::default()),
-            statements: statements(calls)?,
-        })?;
+        let body = message::encode(&request(session, settings, lent, calls)?)?;
         let context =
             RequestContext { txn: Some(txn), base, rekey_check, ..session.request_base() };
         let query_memory = session.settings.query_memory() as u64;
@@ -76,10 +65,7 @@ pub(super) async fn send_parts(
     let mut answers = Vec::new();
     for answer in join_all(sent).await {
         let DelegateAnswer { is_open, body } = answer?;
-        answers.push(match body.is_empty() {
-            true => (is_open, Answer::default()),
-            false => (is_open, message::decode(&body).ok_or_else(unreadable)?),
-        });
+        answers.push((is_open, decode_answer(&body)?.unwrap_or_default()));
     }
 
     let is_declined = answers

@@ -20,7 +20,7 @@ use cortex_shard_api::{
 
 use super::{
     Search,
-    bulk::can_run_in_parts,
+    bulk::{BulkWrite, can_run_in_parts},
     effects::SequenceValues,
     message::{self, Answer, Done, Error, Request, SessionSettings, Statement, Tag},
     route::{Target, calls_routines, can_travel, takes_several_requests, target},
@@ -31,7 +31,7 @@ use crate::{
     read::copies::may_read_copies,
     routines,
     session::Session,
-    transaction::{Block, receipts::HeldReceipt},
+    transaction::{Block, delegated::LentTransaction, receipts::HeldReceipt},
 };
 
 /// Statements whose refusals a session remembers.
@@ -181,7 +181,8 @@ async fn try_delegate(
         }
         Target::Any | Target::Gateway => {
             let is_bulk = can_run_in_parts(session, plan);
-            session.delegation.bulk = is_bulk.then(|| (prepared.clone(), settings.clone()));
+            session.delegation.bulk = is_bulk
+                .then(|| BulkWrite { prepared: prepared.clone(), settings: settings.clone() });
             let result = session.dispatch(prepared, plan, parameters, autocommit).await;
             session.delegation.bulk = None;
             return result;
@@ -231,14 +232,9 @@ pub(super) async fn send(
     // Without an answer, it is unknown which of these values are used.
     let mut sequence_cache = std::mem::take(&mut *session.functions.sequence_cache.lock());
     let body = message::encode(&Request {
-        catalog_version: PreparedPlan::of(calls[0].0)?.catalog_version,
-        database: session.database,
-        settings: Cow::Borrowed(settings),
-        is_read_only: session.settings.modes().read_only,
-        transaction: lent,
         spare_values: spare.clone(),
         sequence_cache: Cow::Borrowed(&sequence_cache),
-        statements: statements(calls)?,
+        ..request(session, settings, lent, calls)?
     })?;
     let receipt = commits.then(|| HeldReceipt::new(&gateway, &*client)).flatten();
     let (_shield, cancel) = receipt.as_ref().map(|_| session.shield.raise_cancellable()).unzip();
@@ -261,11 +257,7 @@ pub(super) async fn send(
         }
         (answer, _) => answer?,
     };
-    // A process of another release, or without this catalog version, runs nothing.
-    let mut answer = match body.is_empty() {
-        true => None,
-        false => Some(message::decode::<Answer>(&body).ok_or_else(unreadable)?),
-    };
+    let mut answer = decode_answer(&body)?;
     answer.iter_mut().for_each(|it| sequence_cache.apply(std::mem::take(&mut it.cache_changes)));
     *session.functions.sequence_cache.lock() = sequence_cache;
     let totals = &gateway.monitoring.totals;
@@ -295,7 +287,31 @@ pub(super) async fn send(
     Ok(Sent::all(answer.results, answer.error))
 }
 
-pub(super) fn statements<'a>(calls: &[Call<'a>]) -> Result<Vec<Statement<'a>>, PgError> {
+/// Returns a request without sequence values.
+pub(super) fn request<'a>(
+    session: &Session,
+    settings: &'a SessionSettings,
+    transaction: LentTransaction,
+    calls: &[Call<'a>],
+) -> Result<Request<'a>, PgError> {
+    Ok(Request {
+        catalog_version: PreparedPlan::of(calls[0].0)?.catalog_version,
+        database: session.database,
+        settings: Cow::Borrowed(settings),
+        is_read_only: session.settings.modes().read_only,
+        transaction,
+        spare_values: Vec::new(),
+        sequence_cache: Cow::default(),
+        statements: statements(calls)?,
+    })
+}
+
+/// Returns `None` if the process has run nothing: it has another release, or lacks the catalog version.
+pub(super) fn decode_answer(body: &[u8]) -> Result<Option<Answer>, PgError> {
+    (!body.is_empty()).then(|| message::decode(body).ok_or_else(unreadable)).transpose()
+}
+
+fn statements<'a>(calls: &[Call<'a>]) -> Result<Vec<Statement<'a>>, PgError> {
     let mut statements = Vec::with_capacity(calls.len());
     for (at, &(prepared, parameters)) in calls.iter().enumerate() {
         let parameters = Cow::Borrowed(parameters);

@@ -9,7 +9,7 @@ use futures::TryStreamExt;
 
 use super::request::{Attempt, WriteRun, Written};
 use crate::{
-    delegation::write_in_shards,
+    delegation::BulkWrite,
     plans::plan::QueryPlan,
     read::{
         locking::locked_rows,
@@ -42,13 +42,14 @@ pub(crate) enum Producer {
 
 impl Source {
     /// Starts a query. It reads each shard as it is before the first row is written. With
-    /// `has_identity`, each row begins with its key and its version.
+    /// `has_identity`, each row begins with its key and its version. With `bulk`, the shards may run
+    /// that write instead.
     pub async fn open(
         session: &mut Session,
         query: &QueryPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
+        (types, parameters): (&[SqlType], &[Datum]),
         has_identity: bool,
+        bulk: Option<BulkWrite>,
     ) -> Result<Source, PgError> {
         let code = session.routines.code;
         let has_effects = code.is_any() && query.has_effects();
@@ -66,11 +67,10 @@ impl Source {
             let run =
                 query_run_without(&session.environment(), session.read_base(), others(session))?;
             let physical = Box::pin(physical_plan(&run, query, types, parameters)).await?;
-            if session.delegation.has_parts()
+            if let Some(bulk) = bulk
                 && let Some(shards) = independent_shards(&query.bound.plan, &physical)
                 && shards.len() > 1
-                && let Some(n_rows) =
-                    Box::pin(write_in_shards(session, &shards, parameters)).await?
+                && let Some(n_rows) = Box::pin(bulk.run(session, &shards, parameters)).await?
             {
                 return Ok(Source::Written(n_rows));
             }
@@ -127,5 +127,6 @@ pub(super) async fn source(
     run: &WriteRun,
     has_identity: bool,
 ) -> Result<Source, PgError> {
-    Source::open(session, query, &run.types, &run.parameters, has_identity).await
+    let bulk = session.delegation.bulk.take();
+    Source::open(session, query, (&run.types, &run.parameters), has_identity, bulk).await
 }
