@@ -60,16 +60,7 @@ pub(crate) async fn take_snapshots(
     let allows_writes = session.gateway.supports(isolation::SINCE);
     let tracks_reads =
         allows_writes && may_need_validation(&session.settings, session.transaction.as_ref());
-    // A dump begins without a table, and must have the newest catalog and all shards.
-    let is_late = statement.is_some_and(|it| !modes.read_only || !it.plan.tables_read().is_empty())
-        // The statement may have to run again, which would also release earlier table locks.
-        && statement.is_some_and(|it| it.plan.can_run_again())
-        && session.transaction.as_ref().is_some_and(|it| it.touched().is_empty())
-        && modes.isolation == IsolationLevel::RepeatableRead
-        && session.gateway.supports(isolation::RECENT_SINCE)
-        && session.gateway.store.cluster().has_shard_processes()
-        && !session.settings.is_standby();
-    if is_late {
+    if statement.is_some_and(|it| can_open_late(session, it)) {
         return take_late(session).await;
     }
     let mut met_rekey = None;
@@ -101,6 +92,20 @@ pub(crate) async fn take_snapshots(
         }
     }
     Err(schema_changed())
+}
+
+/// True if a transaction that begins with this statement can open its snapshots on demand.
+fn can_open_late(session: &Session, statement: &PreparedPlan) -> bool {
+    let modes = session.settings.modes();
+    // A dump begins without a table, and must have the newest catalog and all shards.
+    (!modes.read_only || !statement.plan.tables_read().is_empty())
+        // The statement may have to run again, which would also release earlier table locks.
+        && statement.plan.can_run_again()
+        && session.transaction.as_ref().is_some_and(|it| it.touched().is_empty())
+        && modes.isolation == IsolationLevel::RepeatableRead
+        && session.gateway.supports(isolation::RECENT_SINCE)
+        && session.gateway.store.cluster().has_shard_processes()
+        && !session.settings.is_standby()
 }
 
 async fn pause_rekeys(gateway: &Gateway, met: Option<Ticket>) -> Option<Turn> {

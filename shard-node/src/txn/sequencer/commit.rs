@@ -24,23 +24,40 @@ const STAGES_CHECK: Duration = Duration::from_secs(5);
 /// that their checks see all changes that are not published yet.
 struct Synced {
     last: Place,
-    /// The part's items in `to_apply`, `answers`, `kv` and `moves`.
-    lengths: [usize; 4],
+    lengths: Lengths,
     begun: Instant,
     synced: Instant,
     /// The time that later parts have taken to sync. It must not make the quorum look slow.
     busy: Duration,
 }
 
+/// Numbers of items in the lists of a `Group`.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Lengths {
+    n_entries: usize,
+    n_answers: usize,
+    n_kv: usize,
+    n_moves: usize,
+}
+
 impl Group {
-    fn lengths(&self) -> [usize; 4] {
-        [self.to_apply.len(), self.answers.len(), self.kv.len(), self.moves.len()]
+    fn lengths(&self) -> Lengths {
+        Lengths {
+            n_entries: self.to_apply.len(),
+            n_answers: self.answers.len(),
+            n_kv: self.kv.len(),
+            n_moves: self.moves.len(),
+        }
     }
 
     /// Returns the numbers of the items after these parts.
-    fn lengths_after(&self, parts: &VecDeque<Synced>) -> [usize; 4] {
-        let synced = |at: usize| parts.iter().map(|it| it.lengths[at]).sum::<usize>();
-        std::array::from_fn(|at| self.lengths()[at] - synced(at))
+    fn lengths_after(&self, parts: &VecDeque<Synced>) -> Lengths {
+        parts.iter().map(|it| it.lengths).fold(self.lengths(), |left, part| Lengths {
+            n_entries: left.n_entries - part.n_entries,
+            n_answers: left.n_answers - part.n_answers,
+            n_kv: left.n_kv - part.n_kv,
+            n_moves: left.n_moves - part.n_moves,
+        })
     }
 }
 
@@ -83,7 +100,7 @@ impl Sequencer {
     }
 
     /// Makes the group's new entries durable here, and offers them to the followers.
-    async fn sync(&mut self, group: &mut Group, lengths: [usize; 4]) -> Result<Synced, ShardError> {
+    async fn sync(&mut self, group: &mut Group, lengths: Lengths) -> Result<Synced, ShardError> {
         // An entry that reached the log can still be committed, by a restart or a later leader.
         let unknown = || ShardError::OutcomeUnknown { shard: self.core.id };
         match self.write_out(group) {
@@ -160,7 +177,7 @@ impl Sequencer {
                 };
                 self.take_waiting(group, request);
                 let lengths = group.lengths_after(&parts);
-                if lengths != [0; 4] {
+                if lengths != Lengths::default() {
                     let part = self.sync(group, lengths).await?;
                     parts.iter_mut().for_each(|it| it.busy += part.synced - part.begun);
                     parts.push_back(part);
@@ -189,7 +206,7 @@ impl Sequencer {
     fn complete(
         &mut self,
         group: &mut Group,
-        [n_entries, n_answers, n_kv, n_moves]: [usize; 4],
+        Lengths { n_entries, n_answers, n_kv, n_moves }: Lengths,
         committed: Result<Place, ShardError>,
     ) {
         let entries = Vec::from_iter(group.to_apply.drain(..n_entries));
