@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Bytes of a value that count as one unit of work each time the value is copied.
-pub(super) const BYTES_PER_UNIT: usize = 512;
+const BYTES_PER_UNIT: usize = 512;
 
 /// The position of a step within its relation.
 struct Cursor<'p> {

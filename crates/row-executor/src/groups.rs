@@ -1,6 +1,6 @@
 //! GROUP BY and aggregates.
 
-use cortex_kernels::scalar;
+use cortex_kernels::{aggregates, scalar};
 use cortex_shard_api::{
     Datum, SqlType,
     client::Row,
@@ -10,8 +10,8 @@ use hashbrown::{HashMap, HashSet};
 
 use crate::{
     Halt,
-    block::{BYTES_PER_UNIT, copy_work},
-    plan::{Aggregate, Block, Expr, Function, Grouping, List},
+    block::copy_work,
+    plan::{Aggregate, Block, Expr, Function, General, Grouping},
     run::Run,
     scan::Scan,
 };
@@ -30,14 +30,14 @@ pub(super) struct Group {
 }
 
 /// The values of one aggregate so far.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct State {
     value: Datum,
     count: i64,
     /// Used for DISTINCT.
     seen: HashSet<Vec<u8>>,
-    /// The arguments of a list, each after its sort key.
-    rows: Vec<(Vec<u8>, Row)>,
+    /// The state of a `Function::General`, after its first row.
+    general: Option<Box<dyn aggregates::State>>,
 }
 
 impl<'p> Groups<'p> {
@@ -50,7 +50,7 @@ impl<'p> Groups<'p> {
     }
 
     fn push(&mut self, saved: Row) {
-        let states = vec![State::default(); self.grouping.aggregates.len()];
+        let states = self.grouping.aggregates.iter().map(|_| State::default()).collect();
         self.groups.push(Group { saved, states });
     }
 
@@ -103,7 +103,7 @@ impl<'p> Groups<'p> {
             keys[position] = Datum::Bytea(key.into());
         }
         let rows = keys.into_iter().zip(self.groups).map(|(key, Group { saved, states })| {
-            let states = states.into_iter().flat_map(|it| [it.value, Datum::Int8(it.count)]);
+            let states = states.into_iter().flat_map(State::into_part);
             std::iter::once(key).chain(saved).chain(states).collect()
         });
         rows.collect()
@@ -113,7 +113,7 @@ impl<'p> Groups<'p> {
     pub fn merge(&mut self, run: &mut Run<'_>, rows: Vec<Row>) -> Result<(), Halt> {
         let grouping = self.grouping;
         for mut row in rows {
-            run.charge(1 + grouping.aggregates.len())?;
+            run.charge(1 + grouping.aggregates.len() + copy_work(&row))?;
             let n_leading = row.len().checked_sub(2 * grouping.aggregates.len());
             let mut values = row.split_off(n_leading.ok_or(Halt::Invalid)?).into_iter();
             let mut position = 0;
@@ -144,8 +144,8 @@ impl Group {
     /// Puts the group's first row and its aggregates into the registers.
     pub fn load(self, run: &mut Run<'_>, grouping: &Grouping) -> Result<(), Halt> {
         run.restore(&grouping.saved, self.saved);
-        for (aggregate, state) in grouping.aggregates.iter().zip(self.states) {
-            run.registers[aggregate.register] = state.finish(signature(aggregate), run)?;
+        for (aggregate, mut state) in grouping.aggregates.iter().zip(self.states) {
+            run.registers[aggregate.register] = state.finish(&aggregate.function, run)?;
         }
         Ok(())
     }
@@ -158,8 +158,8 @@ impl State {
             return Ok(());
         };
         let (value, ty) = (run.value(argument).await?, argument.scalar.ty().ty);
-        if let Function::List(list) = &aggregate.function {
-            return self.add_to_list((aggregate, list), (value, ty), run);
+        if let Function::General(general) = &aggregate.function {
+            return self.add_row(general, &general.arguments(value, run)?, run);
         }
         if matches!(value, Datum::Null) {
             return Ok(());
@@ -187,7 +187,11 @@ impl State {
         let Some(ty) = ty else { return Ok(()) };
         let known = std::mem::take(&mut self.value);
         self.value = match function {
-            Function::Count | Function::List(_) => known,
+            Function::Count => known,
+            Function::General(general) => {
+                let Datum::Bytea(saved) = value else { return Err(Halt::Invalid) };
+                return Ok(self.state_of(general)?.merge(&mut &saved[..])?);
+            }
             _ if self.count == count => value,
             Function::Sum { .. }
                 if let (Datum::Int8(known), Datum::Int8(value)) = (&known, &value)
@@ -203,51 +207,56 @@ impl State {
         Ok(())
     }
 
-    fn add_to_list(
-        &mut self,
-        (aggregate, list): (&Aggregate<Expr>, &List),
-        (first, ty): (Datum, SqlType),
-        run: &mut Run<'_>,
-    ) -> Result<(), Halt> {
-        let (mut key, mut row) = (Vec::new(), vec![first]);
-        row.extend(list.second.as_ref().map(|it| run.evaluate(it)).transpose()?);
-        for (expr, order) in &list.order {
-            encode_datum(&mut key, &run.evaluate(expr)?, expr.ty().ty, *order);
-        }
-        run.charge(2 + copy_work(&row) + key.len() / BYTES_PER_UNIT)?;
-        if aggregate.is_distinct {
-            let mut identity = Vec::new();
-            for (value, ty) in
-                row.iter().zip([ty].into_iter().chain(list.second.iter().map(|it| it.ty().ty)))
-            {
-                encode_datum(&mut identity, value, ty, KeyOrder::default());
-            }
-            // As in PostgreSQL, DISTINCT also sorts the values.
-            key.extend(&identity);
-            if !self.seen.insert(identity) {
-                return Ok(());
-            }
-        }
-        if list.kind.accepts(&row)? {
-            self.rows.push((key, row));
-        }
-        Ok(())
+    fn state_of(&mut self, general: &General) -> Result<&mut Box<dyn aggregates::State>, Halt> {
+        let state = self.general.take().or_else(|| general.spec.state());
+        Ok(self.general.insert(state.ok_or(Halt::Invalid)?))
     }
 
-    pub fn finish(mut self, (function, ty): Signature<'_>, run: &Run<'_>) -> Result<Datum, Halt> {
-        let count = Datum::Int8(self.count);
+    pub fn add_row(
+        &mut self,
+        general: &General,
+        row: &[Datum],
+        run: &mut Run<'_>,
+    ) -> Result<(), Halt> {
+        self.count += 1;
+        run.charge(2 + copy_work(row))?;
+        Ok(self.state_of(general)?.update(row)?)
+    }
+
+    /// Returns the arguments of `combine`.
+    fn into_part(self) -> [Datum; 2] {
+        let value = self.general.map_or(self.value, |state| {
+            let mut saved = Vec::new();
+            state.save(&mut saved);
+            Datum::Bytea(saved.into())
+        });
+        [value, Datum::Int8(self.count)]
+    }
+
+    /// Returns the result so far.
+    pub fn finish(&mut self, function: &Function, run: &Run<'_>) -> Result<Datum, Halt> {
+        let (value, count) = (self.value.clone(), Datum::Int8(self.count));
         Ok(match function {
             Function::Count => count,
             Function::Sum { divide: Some(divide), .. } => {
-                scalar::evaluate(divide, &[self.value, count], &[], &run.eval)?
+                scalar::evaluate(divide, &[value, count], &[], &run.eval)?
             }
-            Function::Sum { .. } | Function::Least | Function::Greatest => self.value,
-            Function::List(list) => {
-                self.rows.sort_by(|left, right| left.0.cmp(&right.0));
-                let rows = Vec::from_iter(self.rows.into_iter().map(|it| it.1));
-                list.kind.finish(&rows, ty.ok_or(Halt::Invalid)?, list.returns)?
-            }
+            Function::Sum { .. } | Function::Least | Function::Greatest => value,
+            Function::General(general) => self.state_of(general)?.finish()?,
         })
+    }
+}
+
+impl General {
+    /// Returns the arguments of the current row, followed by its sort key.
+    fn arguments(&self, first: Datum, run: &Run<'_>) -> Result<Row, Halt> {
+        let (mut key, mut row) = (Vec::new(), vec![first]);
+        row.extend(self.second.as_ref().map(|it| run.evaluate(it)).transpose()?);
+        for (expr, order) in &self.order {
+            encode_datum(&mut key, &run.evaluate(expr)?, expr.ty().ty, *order);
+        }
+        row.push(Datum::Bytea(key.into()));
+        Ok(row)
     }
 }
 

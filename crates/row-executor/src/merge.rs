@@ -42,7 +42,7 @@ impl Block {
                     && later.all(is_plain)
                     && self.direction().is_none()
                     && aggregates
-                        .all(|it| !it.is_distinct && !matches!(it.function, Function::List(_)))
+                        .all(|it| !it.is_distinct || matches!(it.function, Function::General(_)))
             }
             // A plain scan is merged page by page, which reads fewer rows.
             None => {

@@ -8,7 +8,7 @@
 use std::{ops::Range, sync::Arc};
 
 #[doc(hidden)]
-pub use cortex_kernels::kernels::lists::ListKind;
+pub use cortex_kernels::aggregates::{OrderedBy, Spec};
 use cortex_kernels::terms::TermPlan;
 use cortex_shard_api::{
     ScalarExpr, ShardId, SqlType, TableDescriptor, client::RowLock, key::KeyOrder,
@@ -288,29 +288,28 @@ pub enum Function {
         add: ScalarExpr,
         divide: Option<ScalarExpr>,
     },
-    List(Box<List>),
+    General(Box<General>),
 }
 
 impl Function {
     /// Returns the expressions that the function evaluates besides `Aggregate::argument`.
     #[doc(hidden)]
     pub fn inputs(&self) -> Vec<&ScalarExpr> {
-        let Function::List(list) = self else { return Vec::new() };
-        list.second.iter().chain(list.order.iter().map(|it| &it.0)).collect()
+        let Function::General(general) = self else { return Vec::new() };
+        general.second.iter().chain(general.order.iter().map(|it| &it.0)).collect()
     }
 }
 
-/// An aggregate such as `array_agg`, which also sees NULL. Its expressions have no subqueries.
+/// Any other aggregate, with the state that DataFusion uses too. Its expressions have no subqueries.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct List {
-    pub kind: ListKind,
-    pub returns: SqlType,
+pub struct General {
+    pub spec: Spec,
     /// The second argument.
     pub second: Option<ScalarExpr>,
     pub order: Vec<(ScalarExpr, KeyOrder)>,
 }
 
-impl List {
+impl General {
     /// First protocol version with these aggregates in programs.
     pub const SINCE: u32 = 14;
 }

@@ -28,6 +28,9 @@ pub struct Window {
     pub order: Vec<(Column, KeyOrder)>,
     /// The first and the last row of the frame.
     pub frame: [Edge; 2],
+    pub excludes_row: bool,
+    /// True if the frame lacks the other rows with the same sort key.
+    pub excludes_ties: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,8 +52,13 @@ pub enum WindowFunction {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Edge {
     Partition,
-    /// The edge of the rows with the same sort key.
-    Peers,
+    /// So many groups of equal sort keys after the current one.
+    Groups(i64),
+    /// The rows whose sort key, in the column `key`, reaches the current row's `bound`.
+    Range {
+        key: Column,
+        bound: Column,
+    },
     /// So many rows after the current one.
     Rows(i64),
 }
@@ -59,7 +67,9 @@ pub enum Edge {
 struct Place {
     at: usize,
     peers: Range<usize>,
-    dense_rank: i64,
+    /// The number of groups of peers before it.
+    group: usize,
+    frame: Range<usize>,
 }
 
 /// An aggregate over some rows of a partition. A frame that only grows reuses it.
@@ -95,11 +105,18 @@ impl Window {
         for keys in keys.chunk_by(|left, right| left.0 == right.0) {
             let (partition, mut running) =
                 (&rows[values.len()..][..keys.len()], Running::default());
-            let mut peers = 0..0;
-            for (group, dense_rank) in keys.chunk_by(|left, right| left.1 == right.1).zip(1..) {
-                peers = peers.end..peers.end + group.len();
+            let mut starts = vec![0];
+            for peers in keys.chunk_by(|left, right| left.1 == right.1) {
+                starts.push(starts[starts.len() - 1] + peers.len());
+            }
+            let mut edges = [0, 0];
+            for (group, peers) in starts.windows(2).map(|it| it[0]..it[1]).enumerate() {
                 for at in peers.clone() {
-                    let place = Place { at, peers: peers.clone(), dense_rank };
+                    // As in PostgreSQL, no edge moves back, although months and days vary in length.
+                    edges = [0, 1]
+                        .map(|end| edges[end].max(self.edge(end, partition, &starts, (at, group))));
+                    let frame = edges[0]..edges[1].max(edges[0]);
+                    let place = Place { at, peers: peers.clone(), group, frame };
                     let value = self.value(partition, &place, &mut running, run)?;
                     run.charge(copy_work(std::slice::from_ref(&value)))?;
                     values.push(value);
@@ -120,11 +137,19 @@ impl Window {
         let arg = |row: &Row, at: usize| self.args.get(at).map(|it| row[it.0].clone());
         let value_of = |row: Option<&Row>| row.and_then(|it| arg(it, 0)).unwrap_or_default();
         let number = |at: usize| Datum::Int8(at as i64 + 1);
-        let (own, frame) = (&partition[place.at], self.frame_of(place, partition.len()));
+        let (own, frame) = (&partition[place.at], place.frame.clone());
+        let has_gaps = self.excludes_row || self.excludes_ties;
+        run.charge(if has_gaps { frame.len() } else { 0 })?;
+        let is_excluded = |at: &usize| match *at == place.at {
+            true => self.excludes_row,
+            false => self.excludes_ties && place.peers.contains(at),
+        };
+        let rows_in =
+            |range: Range<usize>| range.filter(|at| !is_excluded(at)).map(|at| &partition[at]);
         Ok(match &self.function {
             WindowFunction::RowNumber => number(place.at),
             WindowFunction::Rank => number(place.peers.start),
-            WindowFunction::DenseRank => Datum::Int8(place.dense_rank),
+            WindowFunction::DenseRank => number(place.group),
             WindowFunction::PercentRank => {
                 Datum::Float8(place.peers.start as f64 / (partition.len() - 1).max(1) as f64)
             }
@@ -141,7 +166,14 @@ impl Window {
                 };
                 Datum::Int4(tile as i32 + 1)
             }
-            WindowFunction::NthValue => value_of(partition[frame].get(positive(arg(own, 1))? - 1)),
+            WindowFunction::NthValue => {
+                let n_before = positive(arg(own, 1))? - 1;
+                value_of(if has_gaps {
+                    rows_in(frame).nth(n_before)
+                } else {
+                    partition[frame].get(n_before)
+                })
+            }
             WindowFunction::Lag | WindowFunction::Lead => {
                 let distance = match arg(own, 1) {
                     None => 1,
@@ -156,44 +188,70 @@ impl Window {
                     None => arg(own, 2).unwrap_or_default(),
                 }
             }
-            WindowFunction::FirstValue => value_of(partition[frame].first()),
-            WindowFunction::LastValue => value_of(partition[frame].last()),
+            WindowFunction::FirstValue => value_of(rows_in(frame).next()),
+            WindowFunction::LastValue => value_of(rows_in(frame).next_back()),
             WindowFunction::Aggregate(function) => {
-                if frame.start != running.rows.start || frame.end < running.rows.end {
+                if has_gaps || frame.start != running.rows.start {
                     *running = Running { rows: frame.start..frame.start, state: State::default() };
                 }
-                let ty = self.args.first().map(|it| it.1);
-                for row in &partition[running.rows.end..frame.end] {
-                    run.charge(1)?;
-                    let value = arg(row, 0);
-                    let is_wanted =
-                        self.filter.is_none_or(|at| matches!(row[at], Datum::Bool(true)));
-                    if is_wanted && !matches!(value, Some(Datum::Null)) {
-                        running.state.combine(
-                            (function, ty),
-                            (value.unwrap_or_default(), 1),
-                            run,
-                        )?;
-                    }
+                for row in rows_in(running.rows.end..frame.end) {
+                    self.add(&mut running.state, function, row, run)?;
                 }
                 running.rows.end = frame.end;
-                running.state.clone().finish((function, ty), run)?
+                running.state.finish(function, run)?
             }
         })
     }
 
-    fn frame_of(&self, place: &Place, n_rows: usize) -> Range<usize> {
-        let moved = |at: usize, by: i64| at.saturating_add_signed(by as isize).min(n_rows);
-        let start = match self.frame[0] {
-            Edge::Partition => 0,
-            Edge::Peers => place.peers.start,
-            Edge::Rows(by) => moved(place.at, by),
-        };
-        let end = match self.frame[1] {
-            Edge::Partition => n_rows,
-            Edge::Peers => place.peers.end,
-            Edge::Rows(by) => moved(place.at + 1, by),
-        };
-        start..end.max(start)
+    fn add(
+        &self,
+        state: &mut State,
+        function: &Function,
+        row: &Row,
+        run: &mut Run<'_>,
+    ) -> Result<(), Halt> {
+        run.charge(1)?;
+        if self.filter.is_some_and(|at| !matches!(row[at], Datum::Bool(true))) {
+            return Ok(());
+        }
+        match (function, self.args.first()) {
+            (Function::General(general), _) => state.add_row(
+                general,
+                &Vec::from_iter(self.args.iter().map(|it| row[it.0].clone())),
+                run,
+            ),
+            (_, Some((at, _))) if row[*at].is_null() => Ok(()),
+            (_, Some((at, ty))) => state.combine((function, Some(*ty)), (row[*at].clone(), 1), run),
+            (_, None) => state.combine((function, None), (Datum::Null, 1), run),
+        }
+    }
+
+    /// Returns the start of a row's frame if `end` is 0, and its exclusive end if `end` is 1. `starts`
+    /// has the first row of each group of peers, and then the number of rows.
+    fn edge(
+        &self,
+        end: usize,
+        partition: &[Row],
+        starts: &[usize],
+        (at, group): (usize, usize),
+    ) -> usize {
+        let moved = |from: usize, by: i64| (from + end).saturating_add_signed(by as isize);
+        match self.frame[end] {
+            Edge::Partition => end * partition.len(),
+            Edge::Rows(by) => moved(at, by).min(partition.len()),
+            Edge::Groups(by) => starts.get(moved(group, by)).copied().unwrap_or(partition.len()),
+            Edge::Range { key, bound } => {
+                let encoded = |row: &Row, (at, ty): Column| {
+                    let mut bytes = Vec::new();
+                    encode_datum(&mut bytes, &row[at], ty, self.order[0].1);
+                    bytes
+                };
+                let bound = encoded(&partition[at], bound);
+                partition.partition_point(|row| match end {
+                    0 => encoded(row, key) < bound,
+                    _ => encoded(row, key) <= bound,
+                })
+            }
+        }
     }
 }

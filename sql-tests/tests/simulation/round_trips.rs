@@ -67,6 +67,19 @@ const OF_ONE_TENANT: &[Operation] = &[
             "SELECT sold, json_agg(n ORDER BY id) FROM shops JOIN sales s USING (shop) WHERE shop = $shop GROUP BY 1",
         ],
     ),
+    (1, false, &["SELECT json_agg(s) FROM shops JOIN sales s USING (shop) WHERE shop = $shop"]),
+    (
+        1,
+        false,
+        &["SELECT stddev(n), mode() WITHIN GROUP (ORDER BY n) FROM sales WHERE shop = $shop"],
+    ),
+    (
+        1,
+        false,
+        &[
+            "SELECT array_agg(n) OVER (ORDER BY n RANGE 1 PRECEDING EXCLUDE TIES) FROM sales WHERE shop = $shop",
+        ],
+    ),
     (1, false, &["SELECT id, rank() OVER (ORDER BY n) FROM sales WHERE shop = $shop"]),
     (1, false, &["SELECT DISTINCT ON (good) id FROM sales WHERE shop = $shop ORDER BY good, n"]),
     (
@@ -113,7 +126,8 @@ const OF_ONE_TENANT: &[Operation] = &[
     ),
 ];
 
-const OF_ALL_SHARDS: [&str; 3] = [
+const OF_ALL_SHARDS: [&str; 4] = [
+    "SELECT array_agg(cash ORDER BY s.shop) FROM sales s JOIN tills t ON t.shop = s.shop WHERE n = 1",
     "SELECT s.id, t.cash FROM sales s JOIN tills t ON t.shop = s.shop WHERE s.n > 0 ORDER BY s.n DESC LIMIT 20",
     "SELECT count(*) FROM sales WHERE n > 0",
     "SELECT good, sum(cash) FROM sales s JOIN tills t ON t.shop = s.shop WHERE n = 1 GROUP BY good",

@@ -9,6 +9,9 @@ pub mod version;
 
 pub mod kernels;
 
+#[doc(hidden)]
+pub mod aggregates;
+
 pub mod distance;
 
 pub mod document;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cortex_errors::PgError;
 use cortex_functions::scalar;
 use cortex_planner::bind::write::{BoundWrite, InsertSource};
+use cortex_planner::rows::RowPlan;
 use cortex_session_api::statement::Prepared;
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, SqlType, TableDescriptor, descriptor::Placement, key,
@@ -84,7 +85,11 @@ pub(crate) fn names_time(sql: &str) -> bool {
 pub(super) fn takes_several_requests(plan: &PreparedPlan) -> bool {
     match &*plan.plan {
         _ if plan.access.code.is_any() || plan.access.command.is_some() => true,
-        Plan::Query(query) => query.locks_rows(),
+        Plan::Query(query) => {
+            // A row plan that needs the session cannot be sent as a program.
+            let stays = |it: &RowPlan| it.is_promising && !it.runs_in_shard && !it.is_one_lookup;
+            query.locks_rows() || query.rows.as_ref().is_some_and(|it| stays(&it.plan))
+        }
         Plan::Write(write) => write.read().is_ok(),
         Plan::Parts(_) | Plan::Call(_) => true,
         _ => false,

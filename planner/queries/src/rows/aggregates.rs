@@ -1,13 +1,15 @@
 //! The aggregates of the row executor, expressed by the scalar operators of their types.
 
+use std::sync::Arc;
+
 use cortex_functions::registry::{resolve_function, resolve_operator};
-use cortex_row_executor::plan::{List, ListKind};
+use cortex_row_executor::plan::{General, OrderedBy, Spec};
 use cortex_shard_api::{ScalarExpr, SqlType, TypeMod, version::is_spoken_by_all};
 
 use super::{Function, is_keyed};
-use crate::bind::typed::AggregateCall;
+use crate::bind::typed::{AggregateCall, Kind, TypedExpr};
 
-/// Returns `None` for an aggregate that only DataFusion computes.
+/// Returns `None` unless scalar operators can compute the aggregate.
 pub(super) fn function(call: &AggregateCall) -> Option<Function> {
     let (name, _) = call.call.signature.split_once('(')?;
     let returns = call.call.returns;
@@ -28,7 +30,7 @@ pub(super) fn function(call: &AggregateCall) -> Option<Function> {
         "sum" if is_number || returns == SqlType::Interval => {
             Some(Function::Sum { add: operation("+", returns, returns)?, divide: None })
         }
-        "avg" if is_number => Some(Function::Sum {
+        "avg" if is_number || returns == SqlType::Interval => Some(Function::Sum {
             add: operation("+", returns, returns)?,
             divide: Some(operation("/", returns, SqlType::Int8)?),
         }),
@@ -40,48 +42,56 @@ pub(super) fn function(call: &AggregateCall) -> Option<Function> {
 pub(super) fn argument(call: &AggregateCall, function: &Function, value: ScalarExpr) -> ScalarExpr {
     match function {
         Function::Sum { .. } => converted(value, call.call.returns),
-        Function::Count | Function::Least | Function::Greatest | Function::List(_) => value,
+        Function::Count | Function::Least | Function::Greatest | Function::General(_) => value,
     }
 }
 
-/// Returns the kind of an aggregate that lists its rows.
-pub(super) fn list_kind(call: &AggregateCall) -> Option<ListKind> {
-    let (name, _) = call.call.signature.split_once('(')?;
-    // Only DataFusion's values carry the fields of a record.
-    let is_plain =
-        |ty: SqlType| !matches!(ty.element().unwrap_or(ty), SqlType::Record | SqlType::Unknown);
-    let fits = call.args.iter().all(|it| is_plain(it.ty.ty)) && is_spoken_by_all(List::SINCE);
-    ListKind::of(name).filter(|_| fits)
+/// Returns the state and the arguments of any other aggregate.
+pub(super) fn general(call: &AggregateCall) -> Option<(Spec, Vec<TypedExpr>)> {
+    let args = (0..call.args.len()).map(|position| general_argument(call, position));
+    let args: Vec<TypedExpr> = args.collect::<Option<_>>()?;
+    let order = call.order_by.iter();
+    let order = order.map(|it| OrderedBy { ascending: it.ascending, nulls_first: it.nulls_first });
+    let spec = Spec {
+        name: call.call.signature.split_once('(')?.0.to_owned(),
+        args: args.iter().map(|it| it.ty.ty).collect(),
+        returns: call.call.returns,
+        distinct: call.distinct,
+        order: order.collect(),
+        ordered_set: call.call.ordered_set,
+    };
+    let fits = matches!(args.len(), 1 | 2) && is_spoken_by_all(General::SINCE);
+    (fits && spec.state().is_some()).then_some((spec, args))
 }
 
-/// Converts the argument of a list at a position, as `accumulate::prepare` does for DataFusion.
-pub(super) fn list_argument(
-    call: &AggregateCall,
-    position: usize,
-    value: ScalarExpr,
-) -> Option<ScalarExpr> {
+/// Converts the argument at a position, as `accumulate::prepare` does for DataFusion.
+fn general_argument(call: &AggregateCall, position: usize) -> Option<TypedExpr> {
+    let (value, returns) = (call.args[position].clone(), call.call.returns);
+    // Only DataFusion's values carry the fields of a record.
+    if matches!(value.ty.ty.element().unwrap_or(value.ty.ty), SqlType::Record | SqlType::Unknown) {
+        return None;
+    }
     let ty = *call.call.arg_types.get(position)?;
-    let converted = match call.call.returns {
-        SqlType::Json | SqlType::Jsonb if position + 1 < call.args.len() => {
-            // A cast of inet to text would add the prefix length.
-            let to = if ty == SqlType::Inet { SqlType::Name } else { SqlType::Text };
-            ScalarExpr::Cast { arg: Box::new(value), to: TypeMod::plain(to), explicit: true }
-        }
-        returns @ (SqlType::Json | SqlType::Jsonb) => {
-            let name = if returns == SqlType::Json { "to_json" } else { "to_jsonb" };
-            let function = resolve_function(name, &[ty]).ok()?.signature;
-            ScalarExpr::Call { function, args: vec![value], ty: TypeMod::plain(returns) }
-        }
-        _ => value,
+    let converted = if !call.call.signature.starts_with("json") {
+        value
+    } else if position + 1 < call.args.len() {
+        // A cast of inet to text would add the prefix length.
+        let to = if ty == SqlType::Inet { SqlType::Name } else { SqlType::Text };
+        TypedExpr::new(Kind::Cast { arg: Box::new(value), explicit: true }, to)
+    } else {
+        let name = if returns == SqlType::Json { "to_json" } else { "to_jsonb" };
+        let call = Arc::new(resolve_function(name, &[ty]).ok()?);
+        TypedExpr::new(Kind::Call { call, args: vec![value] }, returns)
     };
-    (!call.distinct || is_keyed(converted.ty().ty)).then_some(converted)
+    (!call.distinct || is_keyed(converted.ty.ty)).then_some(converted)
 }
 
 /// Returns an operator of the type `left` over the two columns of a row.
 fn operation(operator: &str, left: SqlType, right: SqlType) -> Option<ScalarExpr> {
-    let call = resolve_operator(operator, Some(left), left).ok()?;
+    let operand = if left == SqlType::Interval && right != left { SqlType::Float8 } else { left };
+    let call = resolve_operator(operator, Some(left), operand).ok()?;
     let column = |position, ty| ScalarExpr::Column { position, ty: TypeMod::plain(ty) };
-    let args = vec![column(0, left), converted(column(1, right), left)];
+    let args = vec![column(0, left), converted(column(1, right), operand)];
     Some(ScalarExpr::Call { function: call.signature, args, ty: TypeMod::plain(left) })
 }
 

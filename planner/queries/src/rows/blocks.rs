@@ -450,9 +450,9 @@ impl Planner {
         let mut aggregates = Vec::new();
         for Aggregate { register, function, argument, filter, is_distinct } in &select.aggregates {
             let mut function = function.clone();
-            if let Function::List(list) = &mut function {
-                let keys = list.order.iter_mut().map(|it| &mut it.0);
-                list.second.iter_mut().chain(keys).for_each(|it| self.extract_constants(it));
+            if let Function::General(general) = &mut function {
+                let keys = general.order.iter_mut().map(|it| &mut it.0);
+                general.second.iter_mut().chain(keys).for_each(|it| self.extract_constants(it));
             }
             aggregates.push(Aggregate {
                 register: *register,

@@ -5,8 +5,10 @@
 
 use std::sync::Arc;
 
+use cortex_functions::registry::resolve_operator;
 use cortex_row_executor::{
     operators::{Column, Operator},
+    plan::General,
     windows::{Edge, Window, WindowFunction},
 };
 use cortex_shard_api::{Datum, SqlType, TypeMod, key::KeyOrder};
@@ -19,7 +21,7 @@ use super::{
 };
 use crate::bind::{
     Binder,
-    typed::{AggregateCall, FrameBound, FrameUnits, Kind, TypedExpr, WindowCall},
+    typed::{AggregateCall, Exclusion, FrameBound, FrameUnits, Kind, TypedExpr, WindowCall},
 };
 
 /// Moves expressions into the select list of a subquery.
@@ -40,7 +42,24 @@ impl Lifted {
     }
 
     fn add_key(&mut self, expr: &TypedExpr) -> Option<Column> {
-        self.add(expr.clone()).filter(|it| is_keyed(it.1))
+        let known = self.items.iter().position(|it| it.same(expr)).map(|at| (at, expr.ty.ty));
+        known.or_else(|| self.add(expr.clone())).filter(|it| is_keyed(it.1))
+    }
+
+    /// Makes windows with one ordering adjacent, so that they see peers in the same order. Returns
+    /// the new place of each.
+    fn group_windows(&mut self) -> Vec<usize> {
+        let old = std::mem::take(&mut self.windows);
+        let mut sorted = Vec::from_iter(old.iter().enumerate());
+        sorted.sort_by_cached_key(|(_, own)| {
+            old.iter().position(|it| it.partition == own.partition && it.order == own.order)
+        });
+        let mut places = vec![0; old.len()];
+        for (from, window) in sorted {
+            places[from] = self.windows.len();
+            self.windows.push(window.clone());
+        }
+        places
     }
 
     /// Makes an expression read the subquery's columns.
@@ -62,13 +81,13 @@ impl Lifted {
     }
 
     /// Gives the results of windows their positions after the items.
-    fn settle(&self, expr: &mut TypedExpr) {
+    fn settle(&self, expr: &mut TypedExpr, places: &[usize]) {
         match &expr.kind {
             Kind::Column { column, .. } if column.position >= FIRST_WINDOW => {
-                let position = self.items.len() + (column.position - FIRST_WINDOW);
+                let position = self.items.len() + places[column.position - FIRST_WINDOW];
                 expr.kind = column_of(self.instance, position);
             }
-            _ => expr.children_mut().into_iter().for_each(|it| self.settle(it)),
+            _ => expr.children_mut().into_iter().for_each(|it| self.settle(it, places)),
         }
     }
 
@@ -91,29 +110,29 @@ impl Lifted {
             "last_value" => WindowFunction::LastValue,
             _ => {
                 let (direct, order_by) = (Vec::new(), Vec::new());
-                let (call, args) = (call.clone(), args.clone());
-                let call =
-                    AggregateCall { call, args, direct, distinct: false, filter: None, order_by };
-                WindowFunction::Aggregate(aggregates::function(&call)?)
+                let call = AggregateCall {
+                    call: call.clone(),
+                    args: args.clone(),
+                    direct,
+                    distinct: false,
+                    filter: None,
+                    order_by,
+                };
+                WindowFunction::Aggregate(aggregates::function(&call).or_else(|| {
+                    let (spec, converted) = aggregates::general(&call)?;
+                    args = converted;
+                    Some(Function::General(Box::new(General {
+                        spec,
+                        second: None,
+                        order: Vec::new(),
+                    })))
+                })?)
             }
         };
         if let (WindowFunction::Aggregate(Function::Sum { .. }), [arg]) = (&function, &mut args[..])
-            && arg.ty.ty != call.returns
         {
-            let cast = Kind::Cast { arg: Box::new(arg.clone()), explicit: false };
-            *arg = TypedExpr::new(cast, call.returns);
+            *arg = converted(arg.clone(), call.returns);
         }
-        let edge = |bound: &FrameBound| match (bound, frame.units) {
-            _ if frame.exclusion.is_some() => None,
-            (FrameBound::UnboundedPreceding | FrameBound::UnboundedFollowing, _) => {
-                Some(Edge::Partition)
-            }
-            (FrameBound::CurrentRow, FrameUnits::Rows) => Some(Edge::Rows(0)),
-            (FrameBound::CurrentRow, _) => Some(Edge::Peers),
-            (FrameBound::Preceding(Datum::Int8(n @ 0..)), FrameUnits::Rows) => Some(Edge::Rows(-n)),
-            (FrameBound::Following(Datum::Int8(n @ 0..)), FrameUnits::Rows) => Some(Edge::Rows(*n)),
-            _ => None,
-        };
         let filter = match filter {
             // The arguments are computed for all rows, so they must not fail in a skipped one.
             Some(_) if !window.args.iter().all(|it| matches!(it.kind, Kind::Column { .. })) => {
@@ -132,8 +151,56 @@ impl Lifted {
             order: order.collect::<Option<_>>()?,
             partition: partition_by.iter().map(|it| self.add_key(it)).collect::<Option<_>>()?,
             args: args.into_iter().map(|it| self.add(it)).collect::<Option<_>>()?,
-            frame: [edge(&frame.start)?, edge(&frame.end)?],
+            frame: [self.edge(window, &frame.start)?, self.edge(window, &frame.end)?],
+            excludes_row: matches!(frame.exclusion, Some(Exclusion::CurrentRow | Exclusion::Group)),
+            excludes_ties: matches!(frame.exclusion, Some(Exclusion::Ties | Exclusion::Group)),
         })
+    }
+
+    fn edge(&mut self, window: &WindowCall, bound: &FrameBound) -> Option<Edge> {
+        let (offset, sign) = match (bound, window.frame.units) {
+            (FrameBound::UnboundedPreceding | FrameBound::UnboundedFollowing, _) => {
+                return Some(Edge::Partition);
+            }
+            (FrameBound::CurrentRow, FrameUnits::Rows) => return Some(Edge::Rows(0)),
+            (FrameBound::CurrentRow, _) => return Some(Edge::Groups(0)),
+            (FrameBound::Preceding(offset), _) => (offset, -1),
+            (FrameBound::Following(offset), _) => (offset, 1),
+        };
+        match (window.frame.units, offset, &window.order_by[..]) {
+            (FrameUnits::Rows, Datum::Int8(n @ 0..), _) => Some(Edge::Rows(sign * n)),
+            (FrameUnits::Groups, Datum::Int8(n @ 0..), _) => Some(Edge::Groups(sign * n)),
+            (FrameUnits::Range, _, [key]) => {
+                let operator = if key.ascending == (sign > 0) { "+" } else { "-" };
+                self.range_edge(&key.expr, operator, offset)
+            }
+            _ => None,
+        }
+    }
+
+    /// If the bound overflows in a row, DataFusion runs the statement.
+    fn range_edge(&mut self, key: &TypedExpr, operator: &str, offset: &Datum) -> Option<Edge> {
+        let (ty, step) = match (offset, key.ty.ty) {
+            (Datum::Int8(_), _) => (SqlType::Int8, SqlType::Int8),
+            (Datum::Float8(_), _) => (SqlType::Float8, SqlType::Float8),
+            (Datum::Numeric(_), _) => (SqlType::Numeric, SqlType::Numeric),
+            (_, SqlType::Date | SqlType::Timestamp) => (SqlType::Timestamp, SqlType::Interval),
+            (_, ty @ (SqlType::Timestamptz | SqlType::Interval)) => (ty, SqlType::Interval),
+            // The operators of times wrap around at midnight, and a frame does not.
+            _ => return None,
+        };
+        let call = Arc::new(resolve_operator(operator, Some(ty), step).ok()?);
+        let key = converted(key.clone(), ty);
+        let args = vec![key.clone(), TypedExpr::literal(offset.clone(), step)];
+        let bound = self.add(TypedExpr::new(Kind::Call { call, args }, ty))?;
+        Some(Edge::Range { key: self.add(key)?, bound })
+    }
+}
+
+fn converted(value: TypedExpr, to: SqlType) -> TypedExpr {
+    match value.ty.ty == to {
+        true => value,
+        false => TypedExpr::new(Kind::Cast { arg: Box::new(value), explicit: false }, to),
     }
 }
 
@@ -181,7 +248,8 @@ impl Binder<'_> {
             let keys = order_by.iter_mut().map(|it| &mut it.expr);
             let mut exprs = Vec::from_iter(items.iter_mut().chain(keys).chain(&mut distinct_on));
             exprs.iter_mut().try_for_each(|it| lifted.lift(it))?;
-            exprs.into_iter().for_each(|it| lifted.settle(it));
+            let places = lifted.group_windows();
+            exprs.into_iter().for_each(|it| lifted.settle(it, &places));
             let is_distinct = std::mem::take(&mut shape.is_distinct);
             shape.then = Some((Operator::Windows(lifted.windows), None));
             shape.items = lifted.items;

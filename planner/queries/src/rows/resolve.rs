@@ -10,7 +10,7 @@ use std::{
 use cortex_functions::{registry::Volatility, scalar::columns_of};
 use cortex_row_executor::{
     operators::{Combined, Operator},
-    plan::{List, ListKind},
+    plan::General,
 };
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod, key::KeyOrder, version::is_spoken_by_all,
@@ -373,10 +373,9 @@ impl Resolver {
     }
 
     fn aggregate(&mut self, call: &AggregateCall) -> Option<usize> {
-        let (function, argument) = match aggregates::list_kind(call) {
-            Some(kind) => self.list(call, kind)?,
-            None => {
-                let function = aggregates::function(call)?;
+        let (function, argument) = match aggregates::function(call) {
+            None => self.general(call)?,
+            Some(function) => {
                 let argument = self.optional(call.args.first())?;
                 let argument = argument.map(|value| aggregates::argument(call, &function, value));
                 (function, argument)
@@ -388,22 +387,13 @@ impl Resolver {
         Some(register)
     }
 
-    /// Returns the function of a list, and its first argument.
-    fn list(
-        &mut self,
-        call: &AggregateCall,
-        kind: ListKind,
-    ) -> Option<(Function, Option<ScalarExpr>)> {
-        let mut args = Vec::new();
-        for (position, arg) in call.args.iter().enumerate() {
-            let typed = self.typed(arg)?;
-            let converted = aggregates::list_argument(call, position, typed.to_row_scalar()?)?;
-            self.resolved.expressions.push(converted.clone());
-            args.push(converted);
-        }
-        let (mut args, order) = (args.into_iter(), self.order(&call.order_by)?);
-        let (first, second, returns) = (args.next(), args.next(), call.call.returns);
-        let function = Function::List(Box::new(List { kind, returns, second, order }));
+    /// Returns the function of `aggregates::general`, and its first argument.
+    fn general(&mut self, call: &AggregateCall) -> Option<(Function, Option<ScalarExpr>)> {
+        let (spec, args) = aggregates::general(call)?;
+        let (first, second) = (self.optional(args.first())?, self.optional(args.get(1))?);
+        // The state of an ordered-set aggregate sorts its last argument.
+        let order = if spec.ordered_set { Vec::new() } else { self.order(&call.order_by)? };
+        let function = Function::General(Box::new(General { spec, second, order }));
         let mut registers = function.inputs().into_iter().flat_map(columns_of);
         let has_subquery = registers.any(|it| self.resolved.subqueries.0.contains_key(&it));
         drop(registers);

@@ -36,8 +36,6 @@ pub(crate) mod hstore;
 pub(crate) mod inet;
 pub mod json;
 mod json_fields;
-#[doc(hidden)]
-pub mod lists;
 pub(crate) mod macaddr;
 pub(crate) mod math;
 pub mod money;

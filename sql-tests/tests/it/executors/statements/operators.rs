@@ -54,7 +54,11 @@ impl Generator {
 
     fn list(&mut self, order: &str) -> String {
         let order = format!("ORDER BY {order}, t.id");
-        match self.random.random_range(0..6) {
+        match self.random.random_range(0..9) {
+            6 => "stddev(t.a), var_pop(DISTINCT t.d), regr_count(t.a, t.b), bit_xor(t.b)".to_owned(),
+            7 => "percentile_cont(0.5) WITHIN GROUP (ORDER BY t.b), mode() WITHIN GROUP (ORDER BY t.s), \
+                  percentile_disc(ARRAY[0.1, 0.9]) WITHIN GROUP (ORDER BY t.day DESC)".to_owned(),
+            8 => "sum((t.b % 9)::real), avg(t.id * interval '1 day'), max(ARRAY[t.b])".to_owned(),
             0 => format!("array_agg(t.d {order})"),
             1 => format!("string_agg(t.s, t.code {order}) FILTER (WHERE t.id % 3 > 0)"),
             2 => "array_agg(DISTINCT t.b), string_agg(DISTINCT t.s, ',' ORDER BY t.s DESC)"
@@ -77,6 +81,7 @@ impl Generator {
             "min(t.s)",
             "sum(t.a) FILTER (WHERE t.f)",
             "avg(t.b::float8)",
+            "var_samp(t.a)",
         ]);
         let frames = [
             "2 PRECEDING AND 1 FOLLOWING",
@@ -84,7 +89,10 @@ impl Generator {
             "CURRENT ROW AND UNBOUNDED FOLLOWING",
             "2 FOLLOWING AND 3 FOLLOWING",
         ];
-        let frame = format!("{order}, t.id ROWS BETWEEN {}", self.pick(&frames));
+        let exclusion =
+            self.pick(&["", "", "EXCLUDE CURRENT ROW", "EXCLUDE GROUP", "EXCLUDE TIES"]);
+        let between = format!("BETWEEN {} {exclusion}", self.pick(&frames));
+        let frame = format!("{order}, t.id ROWS {between}");
         let by_row = [
             "row_number()",
             "lag(t.s)",
@@ -93,7 +101,15 @@ impl Generator {
             "ntile(3)",
             "nth_value(t.s, 2)",
         ];
-        match self.random.random_range(0..5) {
+        match self.random.random_range(0..9) {
+            5 => format!("{aggregate} OVER ({order} GROUPS {between})"),
+            6 => {
+                let key =
+                    self.pick(&["t.a", "t.b DESC", "t.d NULLS FIRST", "t.b::real DESC NULLS LAST"]);
+                format!("{aggregate} OVER ({partition} ORDER BY {key} RANGE {between})")
+            }
+            7 => format!("{aggregate} OVER (ORDER BY t.day RANGE '3 days' PRECEDING {exclusion})"),
+            8 => format!("{} OVER ({frame})", self.pick(&["array_agg(t.b)", "jsonb_agg(t.s)"])),
             0 => format!(
                 "{} OVER ({order})",
                 self.pick(&["rank()", "dense_rank()", "percent_rank()", "cume_dist()", aggregate])

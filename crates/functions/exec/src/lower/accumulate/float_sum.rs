@@ -3,39 +3,25 @@
 //! Float addition has no inverse: subtracting a value that leaves the frame does not remove its
 //! rounding error, an infinity or a NaN. As in PostgreSQL, the frame is summed again in row order.
 
-use std::{collections::VecDeque, mem::size_of_val, ops::Add};
+use std::{collections::VecDeque, mem::size_of_val};
 
 use arrow::{
     array::{ArrayRef, AsArray},
     compute::cast,
     datatypes::{DataType, Float64Type},
 };
-use cortex_shard_api::{SqlType, ValueError, ValueErrorKind};
+use cortex_shard_api::SqlType;
 use datafusion::{
     common::{ScalarValue, internal_err},
     error::Result,
     logical_expr::Accumulator,
 };
 
-use super::Spec;
+use super::{Spec, add_floats};
 use crate::failure::external;
 
 pub(super) fn is_for(spec: &Spec) -> bool {
     spec.name == "sum" && matches!(spec.args[..], [SqlType::Float4 | SqlType::Float8])
-}
-
-/// The error for an infinite result of finite inputs.
-pub(crate) fn overflow() -> ValueError {
-    ValueError::new(ValueErrorKind::OutOfRange, "value out of range: overflow")
-}
-
-/// Adds two floats in their own precision. Fails with 22003 on overflow.
-pub(crate) fn add_floats<F: Copy + Add<Output = F> + Into<f64>>(
-    left: F,
-    right: F,
-) -> Result<F, ValueError> {
-    let (sum, is_finite) = (left + right, |value: F| f64::is_finite(value.into()));
-    if !is_finite(sum) && is_finite(left) && is_finite(right) { Err(overflow()) } else { Ok(sum) }
 }
 
 /// Sum of the values of a moving frame.

@@ -1,9 +1,4 @@
-//! Aggregates that DataFusion lacks or computes differently. Each group has a state that can be
-//! serialized and merged, so shards compute partial states and the gateway merges them.
-//!
-//! DISTINCT and ORDER BY inside an aggregate are also implemented here (`collect`). The state holds
-//! the rows with their sort keys, so the result does not depend on the arrival order of partial
-//! states.
+//! Runs the aggregates of `cortex_kernels::aggregates` in DataFusion.
 
 use std::sync::Arc;
 
@@ -11,38 +6,12 @@ use cortex_kernels::registry::{aggregates::ORDERED_SET, resolve_function};
 use cortex_shard_api::{SqlType, TypeMod};
 use datafusion::logical_expr::{AggregateUDF, Expr};
 
-mod collect;
 mod float_sum;
-mod lists;
-mod moments;
 mod numeric_sum;
-mod ordered_set;
-mod saved;
-mod simple;
 mod udaf;
-mod vectors;
 
-pub(super) use float_sum::{add_floats, overflow};
+pub(crate) use cortex_kernels::aggregates::{OrderedBy, Spec, add_floats, overflow};
 pub(crate) use udaf::StateUdaf;
-
-/// One key of ORDER BY inside an aggregate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct OrderedBy {
-    pub ascending: bool,
-    pub nulls_first: bool,
-}
-
-/// What an accumulator computes; also the identity of its function in plans.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Spec {
-    pub name: String,
-    pub args: Vec<SqlType>,
-    pub returns: SqlType,
-    pub distinct: bool,
-    /// Sort keys, which follow the arguments; for ordered-set aggregates the one order of the last argument.
-    pub order: Vec<OrderedBy>,
-    pub ordered_set: bool,
-}
 
 /// Converts the arguments for the state. JSON aggregates convert values to JSON first, while the
 /// session's settings are available.
@@ -90,6 +59,6 @@ pub(crate) fn function(
         ordered_set: ORDERED_SET.contains(&name),
     };
     // If the state cannot be created now, it cannot be created later either.
-    collect::state(&spec)?;
+    spec.state()?;
     Some(Arc::new(AggregateUDF::from(udaf::StateUdaf::new(spec))))
 }

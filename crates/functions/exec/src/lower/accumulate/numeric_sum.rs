@@ -6,6 +6,7 @@
 use std::{mem::size_of_val, sync::Arc};
 
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray};
+use cortex_kernels::aggregates::{Spec, put_datum, take_datum};
 use cortex_shard_api::{
     Datum, SqlType,
     value::{Numeric, arrow::array_from_datums},
@@ -16,10 +17,6 @@ use datafusion::{
     logical_expr::{Accumulator, EmitTo, GroupsAccumulator},
 };
 
-use super::{
-    Spec,
-    saved::{put_datum, take_datum},
-};
 use crate::{
     failure::external,
     lower::numeric::{numbers, read},

@@ -13,6 +13,7 @@ use arrow::{
     datatypes::{DataType, Field, FieldRef},
     row::{RowConverter, SortField},
 };
+use cortex_kernels::aggregates::{Spec, State};
 use cortex_shard_api::{
     Datum,
     value::arrow::{array_from_datums, arrow_type, datum_at},
@@ -28,10 +29,8 @@ use datafusion::{
 };
 
 use super::{
-    Spec, collect,
     float_sum::{self, SlidingFloatSum},
     numeric_sum::{self, NumericSum, NumericSums},
-    saved::State,
 };
 use crate::{
     bounded::guard,
@@ -158,7 +157,7 @@ impl StateUdaf {
 }
 
 fn fresh(spec: &Spec) -> Result<Box<dyn State>> {
-    match collect::state(spec) {
+    match spec.state() {
         Some(state) => Ok(state),
         None => internal_err!("no state for the aggregate {}", spec.name),
     }
@@ -177,7 +176,7 @@ impl Reader {
     }
 
     fn rows(&mut self, values: &[ArrayRef]) -> Result<Vec<Vec<Datum>>> {
-        let types = collect::value_types(&self.spec);
+        let types = &self.spec.args;
         let columns = values
             .iter()
             .zip(types)

@@ -2,7 +2,7 @@
 //! by buffering the rows.
 
 use cortex_shard_api::{
-    Datum, SqlType, ValueError,
+    Datum, ValueError,
     key::{KeyOrder, encode_datum},
 };
 
@@ -153,9 +153,4 @@ impl State for Rows {
     fn size(&self) -> usize {
         self.bytes + self.rows.capacity() * size_of::<(Vec<u8>, Vec<Datum>)>()
     }
-}
-
-/// Types that arguments and keys have, in order: what the accumulator reads from its columns.
-pub(super) fn value_types(spec: &Spec) -> &[SqlType] {
-    &spec.args
 }

@@ -1,15 +1,15 @@
 //! Aggregates whose state is one value: sums, min, max, boolean and bit aggregates. NULLs are
 //! ignored.
 
-use cortex_kernels::{
-    kernels::{bits::fold, datetime::add_intervals},
-    scalar::compare,
-};
 use cortex_shard_api::{Datum, SqlType, ValueError};
 
 use super::{
     Spec, add_floats,
     saved::{State, heap_size, put_datum, take_datum},
+};
+use crate::{
+    kernels::{bits::fold, datetime::add_intervals},
+    scalar::compare,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -78,10 +78,10 @@ impl Folded {
                 Datum::Interval(add_intervals(*sum, *next)?)
             }
             (Step::Sum, Datum::Money(sum), Datum::Money(next)) => {
-                cortex_kernels::kernels::money::add(*sum, *next)?
+                crate::kernels::money::add(*sum, *next)?
             }
             (Step::Sum, sum, next) if self.ty.is_vector() => {
-                cortex_kernels::kernels::vector::add(sum, next)?
+                crate::kernels::vector::add(sum, next)?
             }
             (Step::BitAnd, Datum::Bit(a), Datum::Bit(b)) => fold("bit_and", a, b)?,
             (Step::BitOr, Datum::Bit(a), Datum::Bit(b)) => fold("bit_or", a, b)?,
@@ -98,16 +98,14 @@ impl Folded {
     }
 
     fn bits(&self, left: &Datum, right: &Datum) -> Result<Datum, ValueError> {
-        let (left, right) = (
-            cortex_kernels::kernels::values::int(left)?,
-            cortex_kernels::kernels::values::int(right)?,
-        );
+        let (left, right) =
+            (crate::kernels::values::int(left)?, crate::kernels::values::int(right)?);
         let bits = match self.step {
             Step::BitAnd => left & right,
             Step::BitOr => left | right,
             _ => left ^ right,
         };
-        cortex_kernels::kernels::values::make_int(bits, self.ty)
+        crate::kernels::values::make_int(bits, self.ty)
     }
 }
 
@@ -152,7 +150,7 @@ impl NumberSum {
 impl State for NumberSum {
     fn update(&mut self, args: &[Datum]) -> Result<(), ValueError> {
         let context = crate::session::EvalContext::default();
-        self.sum.fold(cortex_kernels::scalar::cast_value(
+        self.sum.fold(crate::scalar::cast_value(
             args[0].clone(),
             self.ty,
             SqlType::Numeric,
@@ -171,7 +169,7 @@ impl State for NumberSum {
 
     fn finish(&self) -> Result<Datum, ValueError> {
         let context = crate::session::EvalContext::default();
-        cortex_kernels::scalar::cast_value(
+        crate::scalar::cast_value(
             self.sum.value.clone(),
             SqlType::Numeric,
             self.returns,

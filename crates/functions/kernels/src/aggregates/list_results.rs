@@ -4,12 +4,11 @@ use cortex_shard_api::{
     Datum, SqlType, ValueError, ValueErrorKind,
     value::{ArrayValue, json},
 };
-use serde::{Deserialize, Serialize};
 
-use super::{json::build::quote, values, values::make_text};
+use crate::kernels::{json::build::quote, values, values::make_text};
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum ListKind {
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ListKind {
     Array,
     /// Concatenates the values, each except the first preceded by its delimiter.
     String,

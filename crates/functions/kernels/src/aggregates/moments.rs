@@ -1,18 +1,17 @@
 //! Variance and regression. Integers and numerics exactly, in numeric; floats by Youngs and Cramer's updates, as PostgreSQL 12 and
 //! later, so that the last digits agree.
 
-use cortex_kernels::{kernels::values::float, scalar::cast_value};
 use cortex_shard_api::{Datum, SqlType, ValueError, value::Numeric};
 use num_bigint::BigInt;
 
 use super::{
-    Spec,
-    float_sum::overflow,
+    Spec, overflow,
     saved::{
         State, put_bytes, put_datum, put_f64, put_u64, take_bytes, take_datum, take_f64, take_u64,
     },
 };
 use crate::session::EvalContext;
+use crate::{kernels::values::float, scalar::cast_value};
 
 pub(super) fn state(spec: &Spec) -> Option<Box<dyn State>> {
     let name = spec.name.as_str();

@@ -1,17 +1,17 @@
 //! Ordered-set aggregates: percentile_cont, percentile_disc, mode. The last argument is what WITHIN GROUP orders.
 
-use cortex_kernels::{
-    kernels::{
-        datetime::{add_intervals, multiply_interval},
-        values::float,
-    },
-    scalar::compare,
-};
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::Interval};
 
 use super::{
     Spec,
     saved::{State, heap_size, put_datum, put_u64, take_datum, take_u64},
+};
+use crate::{
+    kernels::{
+        datetime::{add_intervals, multiply_interval},
+        values::float,
+    },
+    scalar::compare,
 };
 
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use cortex_shard_api::{
 type Result<T> = std::result::Result<T, ValueError>;
 
 /// The state of an aggregate for one group.
-pub(super) trait State: std::fmt::Debug + Send + Sync {
+pub trait State: std::fmt::Debug + Send + Sync {
     fn update(&mut self, args: &[Datum]) -> Result<()>;
     fn save(&self, out: &mut Vec<u8>);
     fn merge(&mut self, saved: &mut &[u8]) -> Result<()>;
@@ -59,7 +59,7 @@ pub(super) fn take_bytes<'a>(saved: &mut &'a [u8]) -> Result<&'a [u8]> {
 }
 
 /// A value and whether there is one; the type is known to the state.
-pub(super) fn put_datum(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
+pub fn put_datum(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
     match value {
         Datum::Null => out.push(0),
         value => {
@@ -74,7 +74,7 @@ pub(super) fn put_datum(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
     }
 }
 
-pub(super) fn take_datum(saved: &mut &[u8], ty: SqlType) -> Result<Datum> {
+pub fn take_datum(saved: &mut &[u8], ty: SqlType) -> Result<Datum> {
     match take(saved, 1)? {
         [0] => Ok(Datum::Null),
         _ => match has_places(ty) {

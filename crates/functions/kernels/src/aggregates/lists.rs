@@ -1,12 +1,13 @@
 //! States that are lists: array_agg, string_agg and the JSON aggregates.
 
-use cortex_kernels::kernels::{call::STRING_BYTES_MAX, lists::ListKind};
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
 
 use super::{
     Spec,
+    list_results::ListKind,
     saved::{State, heap_size, put_datum, put_u64, take_datum, take_u64},
 };
+use crate::kernels::call::STRING_BYTES_MAX;
 
 pub(super) fn state(spec: &Spec) -> Option<Box<dyn State>> {
     Some(Box::new(List {
