@@ -48,6 +48,12 @@ pub trait Host: Send {
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt>;
 
+    /// True if the host sends requests together, so that each costs less than a round trip.
+    #[doc(hidden)]
+    fn batches_requests(&self) -> bool {
+        false
+    }
+
     /// Returns the shards that may have each key of a global index, or `None` for all shards.
     async fn locate(
         &mut self,

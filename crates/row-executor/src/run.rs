@@ -34,6 +34,9 @@ const REQUEST_WORK: usize = 12;
 /// Work of waiting for another process. DataFusion joins more rows in fewer round trips.
 const ROUND_TRIP_WORK: usize = 400;
 
+/// Work of a request to another process that shares its round trip.
+const BATCHED_WORK: usize = 60;
+
 /// Expression nodes, or array elements, that count as one unit.
 const NODES_PER_UNIT: usize = 8;
 
@@ -56,6 +59,7 @@ pub struct Options {
 }
 
 /// The inputs of an attempt for one execution of a statement.
+#[derive(Clone)]
 pub struct Statement<'a> {
     pub registers: Vec<Datum>,
     pub parameters: &'a [Datum],
@@ -242,7 +246,8 @@ impl<'a> Run<'a> {
 
     /// Charges for requests that are sent together.
     pub(crate) fn charge_round_trip(&mut self, client: &dyn ShardClient) -> Result<(), Halt> {
-        self.charge(if client.is_remote() { ROUND_TRIP_WORK } else { 0 })
+        let work = if self.host.batches_requests() { BATCHED_WORK } else { ROUND_TRIP_WORK };
+        self.charge(if client.is_remote() { work } else { 0 })
     }
 
     pub(crate) fn evaluate(&self, expr: &ScalarExpr) -> Result<Datum, Halt> {

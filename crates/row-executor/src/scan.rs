@@ -249,8 +249,9 @@ impl<'p> Scan<'p> {
         }
         let (client, context) = run.reach(stream.shard).await?;
         run.charge_round_trip(&*client)?;
-        // If this shortens the limit and the shard reaches it, `charge` fails below.
-        let limit = limit.min(run.work_left().saturating_add(1));
+        // If this shortens the limit and the shard reaches it, `charge` fails below. The limit is
+        // rounded, so that a host's cached answer still fits after slightly more work.
+        let limit = limit.min((run.work_left().min(limit) + 1).next_power_of_two());
         let keys = Access::Count { index: stream.path.index, ranges };
         let rows = client.scan_rows(stream.request(self.access, keys, limit, context)).await?;
         let counted = Counted::from_rows(rows).filter(|it| it.n_keys <= limit as u64);

@@ -133,6 +133,12 @@ const OF_ALL_SHARDS: [&str; 4] = [
     "SELECT good, sum(cash) FROM sales s JOIN tills t ON t.shop = s.shop WHERE n = 1 GROUP BY good",
 ];
 
+/// Each looks up other tenants for 20 rows. It opens the snapshots, and then reads each table once.
+const WITH_LOOKUPS: [&str; 2] = [
+    "SELECT t.cash FROM sales s JOIN tills t ON t.shop = 9 - s.shop WHERE s.n > 0 ORDER BY s.n LIMIT 20",
+    "SELECT (SELECT count(*) FROM sales o WHERE o.shop = 9 - s.shop AND o.id < s.id) FROM sales s WHERE n IN (2, 3, 4)",
+];
+
 const IN_BULK: [&str; 3] = [
     "INSERT INTO audit SELECT shop, n FROM sales",
     "UPDATE sales SET n = n + 1",
@@ -233,6 +239,10 @@ pub async fn run() -> Result<()> {
     for sql in OF_ALL_SHARDS {
         let found = meter.count(&[sql], &all).await?;
         wrong.extend((found != 1).then(|| format!("{sql} takes {found}")));
+    }
+    for sql in WITH_LOOKUPS {
+        let found = meter.count(&[sql], &all).await?;
+        wrong.extend((found > 3).then(|| format!("{sql} takes {found}")));
     }
     let batch =
         Vec::from_iter((1..=8).map(|shop| format!("INSERT INTO sales VALUES ({shop}, $n, 1, 0)")));

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_async_impl::async_impl;
+use cortex_cluster::Shards;
 use cortex_errors::PgError;
 use cortex_functions::scalar;
 use cortex_planner::rows::{Lock, RowPlan};
@@ -50,6 +51,10 @@ impl InGateway<'_> {
 
     pub fn after(session: &mut Session, met_rekey: Option<PgError>) -> InGateway<'_> {
         InGateway { session, error: None, met_rekey, first_shard: None }
+    }
+
+    pub fn readers(&self) -> &Shards {
+        self.session.readers()
     }
 
     fn allow_several_shards(&mut self) -> Result<(), Halt> {

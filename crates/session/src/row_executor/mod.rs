@@ -9,6 +9,7 @@ mod costed;
 pub(crate) mod explain;
 mod host;
 mod in_shards;
+mod rounds;
 
 use std::{
     collections::BTreeMap,
@@ -31,6 +32,7 @@ use self::{
     costed::costed_plan,
     host::{InGateway, Stop, row_statement},
     in_shards::{first_shards, run_in_shards, sends_programs},
+    rounds::run_in_rounds,
 };
 use super::{
     plans::plan::QueryPlan,
@@ -45,6 +47,7 @@ use crate::{session::environment::Environment, settings::Settings};
 struct Attempts<'q> {
     fixed: &'q Compiled,
     costed: Option<Arc<Costed>>,
+    locks_rows: bool,
 }
 
 impl Attempts<'_> {
@@ -77,7 +80,7 @@ fn row_attempts<'q>(
     let costed = costed_plan(env, query.costed.as_ref()?, &fixed.plan, parameters);
     let first = costed.as_ref().map_or(fixed, |it| &it.compiled);
     let is_tried = first.plan.is_promising || mode == RowExecutor::Always;
-    is_tried.then_some(Attempts { fixed, costed })
+    is_tried.then_some(Attempts { fixed, costed, locks_rows: query.locks_rows() })
 }
 
 /// Returns the rows of a query, or `None` if DataFusion has to run it. The rows of an UPDATE or
@@ -157,7 +160,9 @@ async fn run_variants(
         if !backoff.is_due() {
             continue;
         }
-        let result = run_variant(session, compiled, variant, parameters, explains).await;
+        let has_rounds = !explains && !attempts.locks_rows && needs_rounds(session, plan);
+        let result =
+            run_variant(session, compiled, variant, parameters, (explains, has_rounds)).await;
         backoff.record(matches!(result, Err(Stop::TooLarge)));
         match result {
             Ok((rows, counts)) => return Ok(Some(Answer { rows, attempt, counts })),
@@ -182,13 +187,22 @@ fn can_avoid_shard(settings: &Settings, plan: &RowPlan) -> bool {
         })
 }
 
+/// True if the plan has lookups in other processes, and nothing shows that it reads ahead.
+fn needs_rounds(session: &Session, plan: &RowPlan) -> bool {
+    plan.tables.len() > 1
+        && !plan.has_effects
+        && session.observed.is_none()
+        && !session.gateway.is_delegate
+        && session.gateway.store.cluster().has_shard_processes()
+}
+
 /// Runs one variant until no row changes before it is locked.
 async fn run_variant(
     session: &mut Session,
     Compiled { plan, n_with_snapshots, programs, .. }: &Compiled,
     variant: usize,
     parameters: &[Datum],
-    explains: bool,
+    (explains, has_rounds): (bool, bool),
 ) -> Result<(Vec<Row>, StepCounts), Stop> {
     let block = &plan.variants[variant];
     let mut options = Options {
@@ -219,17 +233,24 @@ async fn run_variant(
         let mut statement = row_statement(&session.environment(), plan, parameters)?;
         statement.base.rekey_check.take_if(|_| met_rekey.is_some());
         let mut host = InGateway::after(session, met_rekey.clone());
-        let mut run = Run::new(&mut host, statement, options);
-        let rows = run.rows(block, plan.has_effects).await;
-        // A plan that runs in a shard has no locks and no effects, so it can safely run again.
-        if options.opens_snapshots && plan.runs_in_shard && rows.is_ok() {
-            let n_left = n_with_snapshots.load(Ordering::Relaxed).saturating_sub(1);
-            let n_left = if run.has_revisited() { SNAPSHOT_RUNS } else { n_left };
-            n_with_snapshots.store(n_left, Ordering::Relaxed);
-        }
-        let counts = run.into_counts();
+        let (rows, counts) = if has_rounds && options.opens_snapshots && met_rekey.is_none() {
+            let rows = Box::pin(run_in_rounds(&mut host, statement, block, options));
+            (rows.await, StepCounts::new())
+        } else {
+            let mut run = Run::new(&mut host, statement, options);
+            let rows = run.rows(block, plan.has_effects).await;
+            (rows.map(|rows| (rows, run.has_revisited())), run.into_counts())
+        };
         match rows {
-            Ok(rows) => return Ok((rows, counts)),
+            Ok((rows, has_revisited)) => {
+                // A plan that runs in a shard has no locks and no effects, so it can safely run again.
+                if options.opens_snapshots && plan.runs_in_shard {
+                    let n_left = n_with_snapshots.load(Ordering::Relaxed).saturating_sub(1);
+                    let n_left = if has_revisited { SNAPSHOT_RUNS } else { n_left };
+                    n_with_snapshots.store(n_left, Ordering::Relaxed);
+                }
+                return Ok((rows, counts));
+            }
             Err(Halt::NeedsSnapshots) => {
                 n_with_snapshots.store(SNAPSHOT_RUNS, Ordering::Relaxed);
                 options.opens_snapshots = true;

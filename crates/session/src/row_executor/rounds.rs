@@ -1,0 +1,233 @@
+//! Batches the lookups of a plan that runs in the gateway (docs/adr/0019).
+//!
+//! A round runs the plan on cached answers, and takes each missing answer as empty. Its result counts
+//! only if it has missed nothing. Otherwise the missing requests are sent together.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use cortex_async_impl::async_impl;
+use cortex_cluster::statement_reads::StatementReads;
+use cortex_planner::rows::{Block, Lock};
+use cortex_row_executor::{Halt, Host, Options, Run, Statement};
+use cortex_shard_api::{
+    LogIndex, Oid, ShardError, ShardId, SnapshotId, TableDescriptor,
+    client::{
+        Access, Counted, GetRequest, Key, LockedRow, RequestContext, Row, SCAN_BYTES_MAX,
+        ScanRowsRequest, ShardClient, StoredRow,
+    },
+};
+use futures::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use super::host::InGateway;
+
+/// Each round repeats the work of the earlier ones, so DataFusion runs a deeper plan.
+const ROUNDS_MAX: usize = 64;
+
+/// A round ends at this many misses. Under a LIMIT, it cannot know how many lookups it needs.
+const MISSES_MAX: usize = 128;
+
+/// The shard and the encoded arguments of a request.
+type RequestKey = (ShardId, Vec<u8>);
+
+/// An error counts only if the last round needs the answer.
+type Answer = Result<Vec<Option<StoredRow>>, ShardError>;
+
+#[derive(Default)]
+struct Cache {
+    answers: BTreeMap<RequestKey, Answer>,
+    missing: BTreeMap<RequestKey, BoxFuture<'static, Answer>>,
+    n_bytes: usize,
+}
+
+/// The directory entries of one global index.
+struct Located {
+    table: Arc<TableDescriptor>,
+    shards: BTreeMap<Key, Vec<ShardId>>,
+    missing: BTreeSet<Key>,
+}
+
+struct Rounds {
+    reads: StatementReads,
+    cache: Arc<Mutex<Cache>>,
+    located: BTreeMap<(Oid, usize), Located>,
+}
+
+/// Runs a block without locks or effects. Also returns `Run::has_revisited`.
+pub(super) async fn run_in_rounds(
+    host: &mut InGateway<'_>,
+    statement: Statement<'_>,
+    block: &Block,
+    options: Options,
+) -> Result<(Vec<Row>, bool), Halt> {
+    let reads = StatementReads::new(host.readers(), &statement.base);
+    let mut rounds = Rounds { reads, cache: Arc::default(), located: BTreeMap::new() };
+    for _ in 0..ROUNDS_MAX {
+        let mut run = Run::new(&mut rounds, statement.clone(), options);
+        let result = run.rows(block, false).await.map(|rows| (rows, run.has_revisited()));
+        drop(run);
+        let (has_located, has_read) =
+            (rounds.locate_missing(host).await?, rounds.read_missing().await?);
+        if !has_located && !has_read {
+            return result;
+        }
+    }
+    Err(Halt::TooLarge)
+}
+
+impl Rounds {
+    /// Returns false if nothing was missing.
+    async fn read_missing(&mut self) -> Result<bool, Halt> {
+        let (mut sent, mut pins) = (FuturesUnordered::new(), BTreeMap::new());
+        for (key, request) in std::mem::take(&mut self.cache.lock().missing) {
+            // Each request would otherwise wait in turn for an unreachable shard.
+            let pin = pins.entry(key.0).or_insert_with(|| self.reads.pin(key.0).boxed().shared());
+            sent.push(pin.clone().and_then(|()| request).map(|answer| (key, answer)));
+        }
+        let has_missed = !sent.is_empty();
+        while let Some((key, answer)) = sent.next().await {
+            let (mut cache, rows) = (self.cache.lock(), answer.iter().flatten().flatten());
+            cache.n_bytes +=
+                rows.map(|it| size_of_val(it) + it.key.len() + it.value.len()).sum::<usize>();
+            if cache.n_bytes > SCAN_BYTES_MAX {
+                return Err(Halt::TooLarge);
+            }
+            cache.answers.insert(key, answer);
+        }
+        Ok(has_missed)
+    }
+
+    /// Like `read_missing`, for directory entries.
+    async fn locate_missing(&mut self, host: &mut InGateway<'_>) -> Result<bool, Halt> {
+        let mut has_missed = false;
+        for ((_, index), located) in &mut self.located {
+            let keys = Vec::from_iter(std::mem::take(&mut located.missing));
+            if !keys.is_empty() {
+                let shards = host.locate(&located.table, *index, &keys).await?;
+                let shards = shards.unwrap_or_else(|| vec![located.table.shards(); keys.len()]);
+                located.shards.extend(keys.into_iter().zip(shards));
+                has_missed = true;
+            }
+        }
+        Ok(has_missed)
+    }
+}
+
+#[async_impl]
+impl Host for Rounds {
+    fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
+        Ok(Arc::new(CachedShard {
+            shard: self.reads.shards.client(shard)?,
+            cache: self.cache.clone(),
+        }))
+    }
+
+    fn batches_requests(&self) -> bool {
+        true
+    }
+
+    async fn lock_rows(
+        &mut self,
+        _: ShardId,
+        _: &Lock,
+        _: Vec<(Key, LogIndex)>,
+    ) -> Result<Vec<LockedRow>, Halt> {
+        Err(Halt::Invalid)
+    }
+
+    async fn locate(
+        &mut self,
+        table: &Arc<TableDescriptor>,
+        index: usize,
+        keys: &[Key],
+    ) -> Result<Option<Vec<Vec<ShardId>>>, Halt> {
+        let Located { shards, missing, .. } =
+            self.located.entry((table.oid, index)).or_insert_with(|| Located {
+                table: table.clone(),
+                shards: BTreeMap::new(),
+                missing: BTreeSet::new(),
+            });
+        missing.extend(keys.iter().filter(|it| !shards.contains_key(*it)).cloned());
+        if missing.len() >= MISSES_MAX {
+            return Err(Halt::Invalid);
+        }
+        Ok(Some(keys.iter().map(|it| shards.get(it).cloned().unwrap_or_default()).collect()))
+    }
+}
+
+struct CachedShard {
+    shard: Arc<dyn ShardClient>,
+    cache: Arc<Mutex<Cache>>,
+}
+
+impl CachedShard {
+    fn key(&self, arguments: &impl Serialize) -> Result<RequestKey, ShardError> {
+        let (shard, encoded) = (self.id(), postcard::to_stdvec(arguments));
+        Ok((shard, encoded.map_err(|it| ShardError::Internal { shard, what: it.to_string() })?))
+    }
+
+    /// Returns no rows for a request that has not been sent yet.
+    fn answer(
+        &self,
+        key: RequestKey,
+        request: impl Future<Output = Answer> + Send + 'static,
+    ) -> Answer {
+        let mut cache = self.cache.lock();
+        if let Some(answer) = cache.answers.get(&key) {
+            return answer.clone();
+        }
+        cache.missing.insert(key, request.boxed());
+        if cache.missing.len() < MISSES_MAX { Ok(Vec::new()) } else { Err(ShardError::Canceled) }
+    }
+}
+
+#[async_impl]
+impl ShardClient for CachedShard {
+    fn id(&self) -> ShardId {
+        self.shard.id()
+    }
+
+    fn behind(&self) -> Option<&dyn ShardClient> {
+        Some(&*self.shard)
+    }
+
+    /// The first request that is sent opens the real snapshot, beside those of other shards.
+    async fn open_snapshot(
+        &self,
+        _: &RequestContext,
+        _: &[Arc<TableDescriptor>],
+    ) -> Result<SnapshotId, ShardError> {
+        Ok(SnapshotId(0))
+    }
+
+    async fn get(&self, request: GetRequest) -> Result<Vec<Option<StoredRow>>, ShardError> {
+        let key = self.key(&("get", request.context.skipped_columns, &request.keys))?;
+        let shard = self.shard.clone();
+        self.answer(key, async move { shard.get(request).await })
+    }
+
+    async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
+        let ScanRowsRequest { context, spec, reverse } = &request;
+        let columns = (context.skipped_columns, &spec.columns, spec.with_identity);
+        let key =
+            self.key(&("scan", spec.table.oid, columns, &spec.access, spec.limit, reverse))?;
+        let (shard, is_count) = (self.shard.clone(), matches!(spec.access, Access::Count { .. }));
+        let rows = self.answer(key, async move {
+            Ok(shard.scan_rows(request).await?.into_iter().map(Some).collect())
+        })?;
+        Ok(match is_count && rows.is_empty() {
+            true => vec![Counted::default().into()],
+            false => rows.into_iter().flatten().collect(),
+        })
+    }
+}
+
+impl std::fmt::Debug for CachedShard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CachedShard").field("shard", &self.id()).finish_non_exhaustive()
+    }
+}
