@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use tempfile::TempDir;
 
 use crate::{Client, KillAtEnd, client::Target, ports::free_port, server::binary};
@@ -79,8 +79,11 @@ impl Nodes {
             running: BTreeMap::new(),
             directory: tempfile::Builder::new().prefix("cortex-nodes").tempdir()?,
         };
-        test(&mut nodes)
-            .with_context(|| HOSTS.map(|it| format!("--- {it}\n{}", nodes.log(it))).concat())
+        // The cause comes first, because a summary shows only the first lines.
+        test(&mut nodes).map_err(|error| {
+            let logs = HOSTS.map(|it| format!("--- {it}\n{}", nodes.log(it)));
+            anyhow!("{error:#}\n{}", logs.concat())
+        })
     }
 
     /// Starts `a`, `b` and `c`, and initializes their cluster.

@@ -7,7 +7,8 @@ use std::{
 
 use cortex_shard_api::{
     ShardId,
-    cluster::{MemberState, Members, Role},
+    cluster::{MemberState, Members, Process, Role},
+    ids::NodeId,
 };
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -55,9 +56,19 @@ async fn probe_members(cluster: &Cluster) -> Members {
         });
     }
     let down = BTreeSet::from_iter(join_all(probes).await.into_iter().flatten());
-    let nodes = members.processes.iter().filter(|it| down.contains(&it.address));
-    let gateways = nodes.filter_map(|it| cluster.topology()?.nodes.get(&it.node)?.gateway);
-    for id in gateways {
+    mark_down(&mut members, &down, |node| cluster.topology()?.nodes.get(&node)?.gateway);
+    members
+}
+
+/// Marks the members at these addresses as down, and the gateways of all nodes that are down.
+fn mark_down(
+    members: &mut Members,
+    down: &BTreeSet<String>,
+    gateway_of: impl Fn(NodeId) -> Option<u32>,
+) {
+    // A gateway has its own connection, whose end the meta service may not have reported yet.
+    let is_down = |it: &&Process| it.state == MemberState::Down || down.contains(&it.address);
+    for id in members.processes.iter().filter(is_down).filter_map(|it| gateway_of(it.node)) {
         let listed = members.members.iter_mut().map(|it| (it.role, it.id, &mut it.state));
         listed
             .chain(members.speakers.iter_mut().map(|it| (it.role, it.id, &mut it.state)))
@@ -74,5 +85,24 @@ async fn probe_members(cluster: &Cluster) -> Members {
     states
         .filter(|(address, _)| down.contains(*address))
         .for_each(|(_, state)| *state = MemberState::Down);
-    members
+}
+
+#[cfg(test)]
+mod tests {
+    use cortex_shard_api::cluster::Speaker;
+
+    use super::*;
+
+    #[test]
+    fn gateway_is_down_with_its_node_whether_that_was_reported_or_probed() {
+        use MemberState::{Down, Up};
+        let mut members = Members::default();
+        for (id, state) in [(1, Down), (2, Up), (3, Up)] {
+            members.processes.push(Process { node: NodeId(id), address: format!("n{id}"), state });
+            let (role, address) = (Role::Gateway, String::new());
+            members.speakers.push(Speaker { role, id, address, state: Up, speaks: None });
+        }
+        mark_down(&mut members, &["n2".to_owned()].into(), |node| Some(node.0));
+        assert_eq!(Vec::from_iter(members.speakers.iter().map(|it| it.state)), [Down, Down, Up]);
+    }
 }
