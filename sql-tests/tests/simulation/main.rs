@@ -18,6 +18,7 @@ mod forced_promotions;
 mod lost_meta_entries;
 mod nodes;
 mod partial_partitions;
+mod pipelines;
 mod promotions;
 mod rekeys;
 mod round_trips;
@@ -95,6 +96,11 @@ fn snapshots_of_late_shards_show_no_later_commit_under_faults() -> Result<()> {
 #[test]
 fn statements_see_each_row_once_while_shard_keys_change() -> Result<()> {
     check(rekeys::run, &seeds(0..2)?)
+}
+
+#[test]
+fn first_pipeline_waits_for_an_election() -> Result<()> {
+    check(pipelines::run, &seeds(0..2)?)
 }
 
 #[test]

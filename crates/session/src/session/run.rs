@@ -208,7 +208,15 @@ impl SqlSession for Session {
         is_whole: bool,
     ) -> Result<usize, PgError> {
         self.reclaim();
-        run_ahead(self, statements, is_whole).await
+        let is_first = self.transaction.as_ref().is_none_or(|it| it.touched().is_empty());
+        let is_alone = self.transaction.is_none();
+        match run_ahead(self, statements, is_whole).await {
+            // The first statement then runs alone, and waits for the next leader.
+            Err(error) if is_first && awaited_leader(&self.gateway, &error).is_some() => {
+                Box::pin(take_back(self, is_alone)).await.then_some(0).ok_or(error)
+            }
+            result => result,
+        }
     }
 
     fn limit_rows(&mut self, n_rows: u64) {
