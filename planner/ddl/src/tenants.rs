@@ -28,7 +28,7 @@ use super::{
 pub struct PlannedTable {
     /// The table with its planned placement. Its shard map has no shards.
     pub table: TableDescriptor,
-    /// The storage parameters to set. Empty if the table keeps the placement that its owner chose.
+    /// The storage parameters to set. Empty if the table keeps its placement.
     pub options: Vec<(String, String)>,
     pub reason: String,
 }
@@ -266,7 +266,7 @@ impl<'c> SchemaPlanner<'c> {
         most_common(uses.cloned()).unwrap_or_else(|| key.iter().map(guessed).collect())
     }
 
-    fn add(&mut self, oid: Oid, options: Vec<(String, String)>, reason: String) {
+    fn add(&mut self, oid: Oid, options: Vec<(String, String)>, mut reason: String) {
         let Some(current) = self.tables.remove(&oid) else { return };
         let mut table = TableDescriptor::clone(&current.descriptor);
         let home = self.catalog.schemas.get(&current.schema).map_or(ShardId::HOME, |it| it.home);
@@ -276,11 +276,13 @@ impl<'c> SchemaPlanner<'c> {
                 let root = &self.root.descriptor;
                 let theirs = key_types(root, &self.keys[&root.oid]);
                 let is_beside = hash_alike(&key_types(&table, key), &theirs);
+                if !is_beside {
+                    reason += ", but with another type, so it is not co-located";
+                }
                 let group = chosen_key(self.root).and(root.group()).unwrap_or(root.oid);
                 hashed(key, if is_beside { group } else { oid })
             }
-            (Some("reference"), None) => Placement::Reference(vec![home]),
-            (Some(_), None) => Placement::Home(home),
+            (Some(_), None) => Placement::Reference(vec![home]),
         };
         self.planned.push(PlannedTable { table, options, reason });
     }
@@ -322,7 +324,7 @@ impl<'c> SchemaPlanner<'c> {
                 if let Err(error) = check_hashed(table, &columns) {
                     self.add(
                         table.oid,
-                        unsharded("none"),
+                        Vec::new(),
                         format!("cannot be sharded: {}", error.message),
                     );
                     continue;
@@ -370,7 +372,8 @@ impl<'c> SchemaPlanner<'c> {
             let child = table.referenced_by.iter().find(|it| self.keys.contains_key(it));
             others.push(match (child, parents.find(|it| self.keys.contains_key(it))) {
                 (Some(child), _) => {
-                    (table.oid, "reference", format!("is shared: {} references it", name(child)))
+                    let options = vec![("shard_by".to_owned(), "reference".to_owned())];
+                    (table.oid, options, format!("is shared: {} references it", name(child)))
                 }
                 (None, Some(parent)) => {
                     let key_of = |it: &Table| self.keys.get(&it.descriptor.oid).cloned();
@@ -380,19 +383,16 @@ impl<'c> SchemaPlanner<'c> {
                         }
                         None => "has no tenant column, so its rows cannot follow its parent",
                     };
-                    (table.oid, "none", format!("{reason} {}", name(parent)))
+                    (table.oid, Vec::new(), format!("{reason} {}", name(parent)))
                 }
-                (None, None) => (table.oid, "none", "has no relation to a tenant".to_owned()),
+                (None, None) => (table.oid, Vec::new(), "has no relation to a tenant".to_owned()),
             });
         }
-        for (table, placement, reason) in others {
-            self.add(table, unsharded(placement), reason);
+        // A home table gets no `shard_by`, so that it can follow a later foreign key.
+        for (table, options, reason) in others {
+            self.add(table, options, reason);
         }
     }
-}
-
-fn unsharded(placement: &str) -> Vec<(String, String)> {
-    vec![("shard_by".to_owned(), placement.to_owned())]
 }
 
 fn most_common<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
