@@ -39,7 +39,7 @@ pub fn can_fail(expr: &Expr) -> bool {
     let constant = |arg: &Expr| match arg {
         Expr::Literal(value, _) => Some(value.clone()),
         // Some value that is the same for every row, as parameters and `now()` are.
-        _ => (!arg.any_column_refs()).then_some(ScalarValue::Null),
+        _ => (!arg.any_column_refs() && !arg.contains_outer()).then_some(ScalarValue::Null),
     };
     let mut found = false;
     let visited = expr.apply(|expr| {
