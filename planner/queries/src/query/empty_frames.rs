@@ -7,7 +7,7 @@
 use cortex_shard_api::{Datum, SqlType};
 use datafusion::physical_planner::is_window_frame_bound_valid;
 
-use super::{frame_exclusion::reads_frame, window::lower_frame};
+use super::{calendar_frames::CalendarFrame, frame_exclusion::reads_frame, window::lower_frame};
 use crate::{
     PlanError,
     bind::typed::{FrameBound, FrameUnits, Kind, TypedExpr},
@@ -20,21 +20,8 @@ pub(super) fn rewrite_empty_frames(expr: &mut TypedExpr) -> Result<(), PlanError
         return expr.children_mut().into_iter().try_for_each(rewrite_empty_frames);
     };
     let frame = lower_frame(&call.frame, &call.order_by).map_err(|error| error.at(position))?;
-    if is_window_frame_bound_valid(&frame) {
+    if is_window_frame_bound_valid(&frame) || CalendarFrame::of(call)?.is_some() {
         return Ok(());
-    }
-    let has_months = |bound: &FrameBound| match bound {
-        FrameBound::Preceding(Datum::Interval(offset))
-        | FrameBound::Following(Datum::Interval(offset)) => offset.months != 0,
-        _ => false,
-    };
-    if has_months(&call.frame.start) != has_months(&call.frame.end) {
-        // Whether the frame is empty depends on the row's month.
-        return Err(PlanError::unsupported(
-            "a RANGE frame with these offsets in months and days is not supported",
-            "Write both offsets in months, or both in days.",
-        )
-        .at(position));
     }
     let has_rows = match (call.frame.units, call.order_by.as_slice()) {
         (FrameUnits::Range, [key]) => TypedExpr::boolean(Kind::IsNull(Box::new(key.expr.clone()))),

@@ -36,6 +36,7 @@ use datafusion::{
 
 use super::{
     asked::Asked,
+    calendar_frames::CalendarFrame,
     engine_error,
     expr::{function_name, lower},
     filtered,
@@ -99,10 +100,11 @@ impl Binder<'_> {
         plan: LogicalPlan,
         calls: &[&WindowCall],
         spec: functions::WindowSpec,
+        calendar: Option<CalendarFrame>,
         ranks: Ranks,
         (units, exclusion): (FrameUnits, Exclusion),
     ) -> Result<(LogicalPlan, Vec<Expr>), PlanError> {
-        let (plan, numbers) = self.numbered(plan, units, spec, ranks)?;
+        let (plan, numbers) = self.numbered(plan, units, spec, calendar, ranks)?;
         // Both sides of the join must have the same numbers.
         let plan = Once { kept: Vec::new(), name: Some(self.fresh("rows")), input: plan };
         let plan = plan.into_plan();
@@ -116,6 +118,7 @@ impl Binder<'_> {
         plan: LogicalPlan,
         units: FrameUnits,
         mut spec: functions::WindowSpec,
+        calendar: Option<CalendarFrame>,
         Ranks([partition, place, peers]): Ranks,
     ) -> Result<(LogicalPlan, Numbers), PlanError> {
         let numbers = Numbers {
@@ -146,7 +149,10 @@ impl Binder<'_> {
                 },
             }))
         };
-        let ends = [(end(min_udaf()), &numbers.first), (end(max_udaf()), &numbers.last)];
+        let mut ends = [(end(min_udaf()), &numbers.first), (end(max_udaf()), &numbers.last)];
+        if let Some(calendar) = calendar {
+            ends.iter_mut().for_each(|(call, _)| calendar.apply(call));
+        }
         Ok((with_windows(plan, ends)?, numbers))
     }
 

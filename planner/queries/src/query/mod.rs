@@ -26,7 +26,10 @@ mod aggregate;
 mod input_order;
 
 /// Window functions.
-mod window;
+pub(crate) mod window;
+
+/// Window frames that depend on the calendar.
+pub(crate) mod calendar_frames;
 
 /// Window frames that end before they start.
 mod empty_frames;

@@ -11,7 +11,7 @@ use cortex_shard_api::{
     value::{TimeTz, ValueSettings, arrow::array_from_datums, text},
 };
 use datafusion::{
-    arrow::datatypes::{DataType, IntervalMonthDayNano, i256},
+    arrow::datatypes::{DataType, i256},
     common::{Column, ScalarValue},
     logical_expr::{
         Expr, LogicalPlan, LogicalPlanBuilder, SortExpr, WindowFrame as EngineFrame,
@@ -26,6 +26,7 @@ use sqlparser::ast::{
 };
 
 use super::{
+    calendar_frames::CalendarFrame,
     empty_frames::rewrite_empty_frames,
     engine_error,
     expr::{key, lower},
@@ -41,8 +42,7 @@ use crate::{
     },
 };
 
-const MICROS_PER_DAY: i64 = 86_400_000_000;
-const NANOS_PER_MICRO: i64 = 1000;
+pub(super) const MICROS_PER_DAY: i64 = 86_400_000_000;
 /// Days per month when intervals are compared.
 const DAYS_PER_MONTH: i128 = 30;
 
@@ -209,7 +209,8 @@ impl Binder<'_> {
         order_by: &[SortKey],
         scope: &Scope,
     ) -> Result<Datum, PlanError> {
-        let bound = self.bind_expr(offset, scope, Clause::Window)?;
+        let bound =
+            self.bind_expr(quoted_number(offset).unwrap_or(offset), scope, Clause::Window)?;
         let position = bound.position;
         if bound.has_column() {
             let units = format!("{units:?}").to_uppercase();
@@ -279,14 +280,19 @@ impl Binder<'_> {
             if is_stepped {
                 parts.project_sort_keys(self, &mut spec.order_by);
             }
+            let calendar = CalendarFrame::of(call)?;
             if let Some(exclusion) = call.frame.exclusion.filter(|_| reads_frame(call)) {
                 let kind = (call.frame.units, exclusion);
-                match excluding.iter_mut().find(|known| known.is_same(&spec, kind)) {
+                match excluding
+                    .iter_mut()
+                    .find(|known| known.is_same(&spec, kind) && known.calendar == calendar)
+                {
                     Some(window) => window.members.push((place, call)),
                     None => {
                         let ranks = self.add_ranks(&mut parts, &spec);
                         excluding.push(ExcludingWindow {
                             spec,
+                            calendar,
                             kind,
                             ranks,
                             members: vec![(place, call)],
@@ -295,15 +301,19 @@ impl Binder<'_> {
                 }
                 continue;
             }
-            let lowered = lower_window(call, spec).map_err(|error| error.at(expr.position))?;
+            let mut lowered = lower_window(call, spec).map_err(|error| error.at(expr.position))?;
+            if let Some(calendar) = calendar {
+                lowered.parts.iter_mut().for_each(|part| calendar.apply(part));
+            }
             let columns =
                 lowered.parts.iter().map(|part| Expr::Column(parts.add(self, part))).collect();
             finished[place] = lowered.finish(columns);
         }
         let mut plan = parts.plan(plan)?;
-        for ExcludingWindow { spec, kind, ranks, members } in excluding {
+        for ExcludingWindow { spec, calendar, kind, ranks, members } in excluding {
             let (places, calls): (Vec<usize>, Vec<&WindowCall>) = members.into_iter().unzip();
-            let (joined, values) = self.window_without(plan, &calls, spec, ranks, kind)?;
+            let (joined, values) =
+                self.window_without(plan, &calls, spec, calendar, ranks, kind)?;
             plan = joined;
             places.into_iter().zip(values).for_each(|(place, value)| finished[place] = value);
         }
@@ -317,6 +327,7 @@ impl Binder<'_> {
 /// A window whose frame has EXCLUDE.
 struct ExcludingWindow<'a> {
     spec: LoweredSpec,
+    calendar: Option<CalendarFrame>,
     kind: (FrameUnits, Exclusion),
     ranks: Ranks,
     /// The calls over the window, with their positions.
@@ -399,6 +410,15 @@ impl WindowParts {
         }
         Ok(input)
     }
+}
+
+/// Returns the literal of an offset such as `'1'`, which the parser takes for an interval.
+pub(crate) fn quoted_number(offset: &ast::Expr) -> Option<&ast::Expr> {
+    let ast::Expr::Interval(ast::Interval { value, leading_field: None, .. }) = offset else {
+        return None;
+    };
+    let ast::Expr::Value(literal) = &**value else { return None };
+    literal.value.clone().into_string()?.trim().parse::<f64>().is_ok().then_some(value)
 }
 
 /// Returns the value of an expression of literals and immutable functions.
@@ -619,6 +639,10 @@ fn offset(
     }
 }
 
+pub(super) fn stepped_micros(micros: i128) -> ScalarValue {
+    ScalarValue::Decimal128(Some(micros), 38, 0)
+}
+
 /// Returns the offset in the type of `stepped_key`, or `None` if it is negative.
 fn step(offset: &Datum, key: SqlType) -> Result<Option<ScalarValue>, PlanError> {
     let (ty, is_negative) = match (offset, key) {
@@ -635,23 +659,7 @@ fn step(offset: &Datum, key: SqlType) -> Result<Option<ScalarValue>, PlanError> 
         (Datum::Interval(offset), _) => {
             let days = i128::from(offset.months) * DAYS_PER_MONTH + i128::from(offset.days);
             let micros = days * i128::from(MICROS_PER_DAY) + i128::from(offset.micros);
-            if key == SqlType::Interval {
-                return Ok((micros >= 0).then(|| ScalarValue::Decimal128(Some(micros), 38, 0)));
-            }
-            if let (0, Ok(micros)) = (offset.months, i64::try_from(micros))
-                && (0..i64::MAX / NANOS_PER_MICRO).contains(&micros)
-            {
-                // Without days DataFusion can tell which end of a frame comes first.
-                let nanos = IntervalMonthDayNano::new(0, 0, micros * NANOS_PER_MICRO);
-                return Ok(Some(ScalarValue::IntervalMonthDayNano(Some(nanos))));
-            }
-            if offset.micros.checked_mul(NANOS_PER_MICRO).is_none() {
-                return Err(PlanError::unsupported(
-                    "a RANGE frame with an offset of more than 2,562,047 hours is not supported",
-                    "Write the offset in days.",
-                ));
-            }
-            (SqlType::Interval, micros < 0)
+            return Ok((micros >= 0).then(|| stepped_micros(micros)));
         }
         (Datum::Float8(offset), _) if *offset == f64::INFINITY => {
             return Err(PlanError::unsupported(
@@ -684,10 +692,13 @@ fn step(offset: &Datum, key: SqlType) -> Result<Option<ScalarValue>, PlanError> 
 /// offset, without overflow for small keys.
 fn stepped_key(expr: &TypedExpr) -> Result<Expr, PlanError> {
     let cast = |expr, from, to| functions::cast(expr, from, to, false);
+    // An infinite timestamp would overflow, and extend the frames of all later rows.
+    let micros = |at| native_cast(native_cast(at, DataType::Int64), DataType::Decimal128(38, 0));
     Ok(match expr.ty.ty {
         SqlType::Int2 | SqlType::Int4 | SqlType::Time => native_cast(key(expr)?, DataType::Int64),
         SqlType::Float4 => native_cast(key(expr)?, DataType::Float64),
-        SqlType::Date => cast(lower(expr)?, expr.ty, TypeMod::plain(SqlType::Timestamp)),
+        SqlType::Date => micros(cast(lower(expr)?, expr.ty, TypeMod::plain(SqlType::Timestamp))),
+        SqlType::Timestamp | SqlType::Timestamptz => micros(lower(expr)?),
         SqlType::Numeric => {
             // 22003 for more digits.
             let bounded = TypeMod { ty: SqlType::Numeric, typmod: NUMERIC_76_38 };

@@ -12,9 +12,11 @@ use datafusion::{
     physical_plan::ExecutionPlan,
 };
 
+use crate::query::calendar_frames::has_calendar_frame;
+
 /// Whether every expression that the operator itself evaluates may be evaluated in a shard.
 pub fn is_pushable(node: &dyn ExecutionPlan) -> Result<bool> {
-    let mut pushable = !is_filtered_window(node);
+    let mut pushable = !is_filtered_window(node) && !has_calendar_frame(node);
     node.apply_expressions(&mut |root| {
         pushable &= is_pushable_expr(root)?;
         Ok(if pushable { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })

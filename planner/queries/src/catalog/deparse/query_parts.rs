@@ -121,6 +121,9 @@ impl QueryPrinter<'_> {
                 WindowFrameBound::Following(offset) => (offset, " FOLLOWING"),
             };
             Some(match offset.as_deref() {
+                Some(offset) if let Some(number) = crate::query::window::quoted_number(offset) => {
+                    Text::from(number.to_string()).then(word)
+                }
                 // The parser reads a string without a type as this node.
                 Some(Expr::Interval(interval))
                     if let (Expr::Value(value), None) =
