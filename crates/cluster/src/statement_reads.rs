@@ -66,8 +66,8 @@ impl PinnedShard {
 
     async fn at_snapshot(&self, context: RequestContext) -> Result<RequestContext, ShardError> {
         let any_replica = self.context.any_replica;
-        // The horizon must be older than all of the snapshots.
-        let rekey_check = context.rekey_check.and(self.context.rekey_check);
+        // Also for a query on one shard: the statement's other queries can read other shards.
+        let rekey_check = self.context.rekey_check;
         Ok(RequestContext {
             snapshot: Some(self.snapshot().await?),
             any_replica,

@@ -18,7 +18,7 @@ use std::{
 use cortex_errors::PgError;
 use cortex_planner::{operators::part_rows::PartRows, query::LockWait};
 use cortex_session_api::statement::Execution;
-use cortex_shard_api::{Datum, Oid, ShardError, SqlType, client::LockedRow};
+use cortex_shard_api::{Datum, Oid, SqlType, client::LockedRow};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -236,6 +236,7 @@ pub(crate) fn run_command<'a>(
             let checkpoint = Checkpoint::new(session)?;
             let outer = begin_command(session, command, parameters.clone(), attempt);
             if rekeys.has_retried() {
+                session.command.is_pinned |= rekeys.pins(plan);
                 Box::pin(open_snapshot(&session.reads())).await;
             }
             let run = &*run;
@@ -245,10 +246,7 @@ pub(crate) fn run_command<'a>(
                 }
                 None => run(session, &&()).await,
             };
-            let result = match session.command.snapshot.as_ref().and_then(|it| it.met_rekey.get()) {
-                Some(&ticket) => Err(ShardError::Rekeyed { ticket }.into()),
-                None => result,
-            };
+            let result = session.command.check_rekeys().and(result);
             let is_outdated = end_command(session, outer);
             match result {
                 Err(_) if is_outdated => checkpoint.restore(session).await?,

@@ -12,7 +12,8 @@ use std::{
 };
 
 use cortex_cluster::statement_reads::StatementReads;
-use cortex_shard_api::{client::RequestContext, rekeys::Ticket};
+use cortex_errors::PgError;
+use cortex_shard_api::{ShardError, client::RequestContext, rekeys::Ticket};
 use futures::future::join_all;
 
 use super::CommandState;
@@ -27,8 +28,7 @@ pub(crate) struct StatementSnapshot {
     pub command: u32,
     reads: OnceLock<Arc<StatementReads>>,
     is_open_everywhere: AtomicBool,
-    /// Set if a STABLE function has failed on a rekey. A handler may have caught the error.
-    pub met_rekey: OnceLock<Ticket>,
+    met_rekey: OnceLock<Ticket>,
 }
 
 impl StatementSnapshot {
@@ -70,6 +70,21 @@ impl CommandState {
         self.snapshot = self.snapshot.as_ref().map(|it| StatementSnapshot::before(it.command));
     }
 
+    /// Tells the owner of the snapshot that a read has met a rekey. Only the owner can retry.
+    pub fn report_rekey(&self, error: &PgError) {
+        if let Some((snapshot, ticket)) = self.snapshot.as_ref().zip(error.rekey) {
+            snapshot.met_rekey.get_or_init(|| ticket);
+        }
+    }
+
+    /// Fails after `report_rekey`, also if a handler has caught the error.
+    pub fn check_rekeys(&self) -> Result<(), PgError> {
+        match self.snapshot.as_ref().and_then(|it| it.met_rekey.get()) {
+            Some(&ticket) => Err(ShardError::Rekeyed { ticket }.into()),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the snapshot that queries read.
     pub fn pinned(&self) -> Option<&StatementSnapshot> {
         self.snapshot.as_deref().filter(|_| self.is_pinned)
@@ -85,7 +100,7 @@ pub(crate) async fn open_everywhere(reads: &Reads<'_>) {
 }
 
 /// Like `open_everywhere`, also if only STABLE functions read the snapshot.
-pub(super) async fn open_snapshot(reads: &Reads<'_>) {
+pub(crate) async fn open_snapshot(reads: &Reads<'_>) {
     let is_needed = reads.snapshot().is_none() && !reads.settings.reads_one_shard();
     let Some(snapshot) = reads.command.snapshot.as_ref().filter(|_| is_needed) else { return };
     if snapshot.is_open_everywhere.swap(true, Ordering::Relaxed) {

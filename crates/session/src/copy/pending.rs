@@ -108,6 +108,7 @@ impl PendingCopy {
             ))
         })
         .await;
+        let n_rows = session.command.check_rekeys().and(n_rows);
         end_command(session, outer);
         n_rows
     }

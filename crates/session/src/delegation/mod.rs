@@ -93,7 +93,8 @@ fn is_own_error(error: &PgError) -> bool {
         ["08", "0A", "25", "26", "2D", "34", "3B", "55", "57", "58", "XX"];
     let is_wait = [SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED].contains(&error.code);
     let is_of_process = OF_PROCESS.iter().any(|class| error.code.0.starts_with(class));
-    (is_wait || !is_of_process) && error.down.is_none() && error.leaderless.is_none()
+    let is_retried = error.down.is_some() || error.leaderless.is_some() || error.rekey.is_some();
+    (is_wait || !is_of_process) && !is_retried
 }
 
 impl Session {

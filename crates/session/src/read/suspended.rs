@@ -161,6 +161,7 @@ impl SuspendedQuery {
         mem::swap(&mut session.command, &mut self.command);
         session.routines.commands.push(self.plan.clone());
         let rows = self.compute(session, usize::try_from(n_rows).unwrap_or(usize::MAX)).await;
+        let rows = session.command.check_rekeys().and(rows);
         session.routines.commands.pop();
         mem::swap(&mut session.command, &mut self.command);
         session.routines.code = outer_code;

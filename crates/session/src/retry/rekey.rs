@@ -7,6 +7,8 @@ use cortex_errors::PgError;
 use cortex_shard_api::rekeys::Ticket;
 
 use crate::{
+    command::{CommandState, snapshot::open_snapshot},
+    plans::plan::Plan,
     session::{Session, shared::Gateway},
     write::RETRIES_MAX,
 };
@@ -14,6 +16,12 @@ use crate::{
 /// Each pause is this much longer than the one before, until the reads fit into it. The first is
 /// short, because the statement may go on to wait for a row lock of a paused transaction.
 const PAUSE_STEP: Duration = Duration::from_millis(20);
+
+/// Most queries fit into their first pause.
+const UNPINNED_ATTEMPTS: u32 = 2;
+
+/// Opening snapshots waits for no row lock, so this pause can be long.
+const OPENING_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The retry state of a statement. Other transactions change no shard key while it has a pause.
 #[derive(Default)]
@@ -25,6 +33,23 @@ pub(crate) struct RekeyRetries {
 impl RekeyRetries {
     pub fn has_retried(&self) -> bool {
         self.n_retries > 0
+    }
+
+    /// Returns true if the next attempt must open its snapshots first. The query reads its tables
+    /// later than a pause lasts. A statement that locks rows needs new snapshots after each wait.
+    pub fn pins(&self, plan: &Plan) -> bool {
+        self.n_retries >= UNPINNED_ATTEMPTS && matches!(plan, Plan::Query(it) if !it.locks_rows())
+    }
+
+    /// Opens the snapshots of such an attempt, and ends the pause. Returns the state to restore.
+    pub async fn pin(&mut self, session: &mut Session) -> CommandState {
+        let cluster = session.gateway.store.cluster();
+        self.pause = None;
+        let _pause = cluster.pause_rekeys(Ticket(0), OPENING_PAUSE_MAX).await;
+        let command = CommandState::of_routine(session, false);
+        let outer = std::mem::replace(&mut session.command, command);
+        open_snapshot(&session.reads()).await;
+        outer
     }
 
     /// Prepares another attempt after a rekey. Returns any other error. The failed attempt must be
@@ -43,9 +68,8 @@ impl RekeyRetries {
             error.is_stale = snapshot.is_unsettled();
             return Err(error);
         }
-        let inherited = session.command.snapshot.as_ref();
-        inherited.inspect(|it| _ = it.met_rekey.set(ticket));
-        if inherited.is_some() || self.n_retries as usize == RETRIES_MAX {
+        session.command.report_rekey(&error);
+        if session.command.snapshot.is_some() || self.n_retries as usize == RETRIES_MAX {
             error.is_stale = false;
             return Err(error);
         }

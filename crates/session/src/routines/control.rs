@@ -68,6 +68,7 @@ impl Frame {
 
     /// Undoes the blocks up to one that handles the error, and continues with its handler.
     pub async fn catch(&mut self, session: &mut Session, error: PgError) -> Result<(), PgError> {
+        session.command.report_rekey(&error);
         while is_catchable(session.transaction.as_ref(), &error)
             && !session.is_leaving(&error)
             && let Some(control) = self.controls.pop()

@@ -26,11 +26,16 @@ use super::{
     values::{convert, shown},
 };
 use crate::{
+    command::{
+        Checkpoint,
+        snapshot::{StatementSnapshot, open_snapshot},
+    },
     plans::{
         access::Access,
         plan::{Plan, PreparedPlan},
         prepare::prepare_in,
     },
+    retry::rekey::RekeyRetries,
     session::{Session, environment::Environment},
     settings::Settings,
 };
@@ -227,11 +232,7 @@ impl Frame {
                 Form::Calling(expr, ty, access) => {
                     access.check(&session.environment())?;
                     session.routines.stack.push(self.caller(None));
-                    // The STABLE functions of one expression read one snapshot.
-                    let snapshot = crate::command::snapshot::StatementSnapshot::current(session);
-                    let outer = session.command.snapshot.replace(snapshot);
-                    let value = evaluate(session, expr, &[], &self.values, &self.eval).await;
-                    session.command.snapshot = outer;
+                    let value = self.evaluate_calls(session, expr).await;
                     session.routines.stack.pop();
                     self.follow_session(session)?;
                     Ok((value?, ty.clone()))
@@ -255,6 +256,31 @@ impl Frame {
                 }
             }
         })
+    }
+
+    /// Evaluates an expression whose STABLE functions share one snapshot.
+    async fn evaluate_calls(
+        &mut self,
+        session: &mut Session,
+        expr: &ScalarExpr,
+    ) -> Result<Datum, PgError> {
+        let mut rekeys = RekeyRetries::default();
+        loop {
+            let can_retry = session.command.snapshot.is_none() && !session.gateway.is_delegate;
+            let checkpoint = can_retry.then(|| Checkpoint::new(session)).transpose()?;
+            let snapshot = StatementSnapshot::current(session);
+            let outer = session.command.snapshot.replace(snapshot);
+            if rekeys.has_retried() {
+                Box::pin(open_snapshot(&session.reads())).await;
+            }
+            let value = evaluate(session, expr, &[], &self.values, &self.eval).await;
+            let checked = session.command.check_rekeys();
+            session.command.snapshot = outer;
+            let Err(error) = checked else { return value };
+            let Some(checkpoint) = checkpoint else { return Err(error) };
+            Box::pin(checkpoint.restore(session)).await?;
+            Box::pin(rekeys.after(session, error)).await?;
+        }
     }
 
     pub async fn value_as(

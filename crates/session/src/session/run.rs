@@ -671,6 +671,13 @@ impl Session {
         loop {
             let result = match moves_rows {
                 true => Box::pin(self.run_moving_rows(prepared, plan, parameters.clone())).await,
+                false if rekeys.pins(&plan.plan) && plan.access.command.is_none() => {
+                    let outer = Box::pin(rekeys.pin(self)).await;
+                    let run = self.run_bound(prepared, plan, parameters.clone(), autocommit);
+                    let result = Box::pin(run).await;
+                    self.command = outer;
+                    result
+                }
                 false => self.run_bound(prepared, plan, parameters.clone(), autocommit).await,
             };
             match result {

@@ -587,21 +587,7 @@ impl Transaction {
                 }
             };
         }
-        let commit = |rekey| Box::pin(self.commit_several(gateway, clients, timeout, ddl, rekey));
-        if self.rekeyed.is_empty() {
-            return commit(None).await;
-        }
-        match Box::pin(gateway.store.cluster().begin_rekey()).await {
-            Ok(turn) => {
-                let tables = self.rekeyed.keys().copied().collect();
-                let committed = commit(Some(Rekey { ticket: turn.ticket, tables }));
-                Box::pin(turn.during(committed)).await
-            }
-            Err(error) => {
-                self.rollback(shards).await;
-                Err(error.into())
-            }
-        }
+        Box::pin(self.commit_several(gateway, clients, timeout, ddl)).await
     }
 
     /// Validates on every shard before any shard commits, so that a rejection leaves nothing
@@ -612,7 +598,6 @@ impl Transaction {
         clients: Vec<Arc<dyn ShardClient>>,
         timeout: Option<Duration>,
         ddl: Option<&CatalogTransaction>,
-        rekey: Option<Rekey>,
     ) -> Result<(), PgError> {
         let (shards, has_ddl) = (&gateway.shards, ddl.is_some());
         let timeout = timeout.filter(|timeout| *timeout < VALIDATE_WAIT_MAX);
@@ -626,7 +611,7 @@ impl Transaction {
                 }
             }))
         };
-        let mut age_limits = VALIDATION_AGES_MAX.into_iter();
+        let (mut age_limits, mut turn) = (VALIDATION_AGES_MAX.into_iter(), None);
         let validated = loop {
             let Some(age_max) = age_limits.next() else {
                 let reason = "a validation that expired before the commit".to_owned();
@@ -634,6 +619,13 @@ impl Transaction {
             };
             let begun = tokio::time::Instant::now();
             let validated = validate().await;
+            // An open ticket delays readers, so it must not wait for a silent shard.
+            if turn.is_none() && !self.rekeyed.is_empty() && validated.iter().all(Result::is_ok) {
+                match Box::pin(gateway.store.cluster().begin_rekey()).await {
+                    Ok(granted) => turn = Some(granted),
+                    Err(error) => break vec![Err(error.into())],
+                }
+            }
             if begun.elapsed() <= age_max || validated.iter().any(Result::is_err) {
                 break validated;
             }
@@ -645,8 +637,14 @@ impl Transaction {
                 return Err(error);
             }
         };
+        let tables = self.rekeyed.keys().copied().collect();
+        let rekey = turn.as_ref().map(|it| Rekey { ticket: it.ticket, tables });
         let note = CommitNote { record: record.clone(), rekey, ..CommitNote::default() };
-        let outcomes = self.commit_in_stages(gateway, clients, note, ddl).await;
+        let commit = self.commit_in_stages(gateway, clients, note, ddl);
+        let outcomes = match turn {
+            Some(turn) => Box::pin(turn.during(commit)).await,
+            None => commit.await,
+        };
         let Some(error) = outcomes.iter().find_map(|(_, it)| it.clone().err()) else {
             return Ok(());
         };

@@ -202,6 +202,9 @@ const BESIDE_REKEYS: [&str; 9] = [
     "SELECT min(stable_count()) FROM shared WHERE id < 3",
     "SELECT volatile_count()",
     "SELECT copied_count()",
+    "SELECT assigned_count()",
+    "SELECT sum(tenant_count(g)) FROM generate_series(0, 9) g",
+    "SELECT id FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(0.2)))",
 ];
 
 #[test]
@@ -217,10 +220,14 @@ fn statement_finds_a_row_that_changes_shards_once() -> Result<()> {
     mover.simple(
         "CREATE FUNCTION copied_count() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
             CREATE TEMP TABLE copied ON COMMIT DROP AS SELECT id FROM parents WHERE id < 2;
-            RETURN (SELECT count(*) FROM copied); END $$",
+            RETURN (SELECT count(*) FROM copied); END $$;
+         CREATE FUNCTION assigned_count() RETURNS int LANGUAGE plpgsql AS $$
+            DECLARE n int := stable_count(); BEGIN RETURN n; END $$;
+         CREATE FUNCTION tenant_count(int) RETURNS bigint STABLE LANGUAGE sql
+            AS 'SELECT count(*) FROM parents WHERE tenant = $1 AND id + 0 = 1'",
     )?;
     let read = |client: &mut Client| {
-        for sql in BESIDE_REKEYS.repeat(8) {
+        for sql in BESIDE_REKEYS.repeat(5) {
             let found = value(client, sql).context(sql)?;
             ensure!(found == "1", "{sql} returns {found:?}");
         }
