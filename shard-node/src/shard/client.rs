@@ -562,6 +562,7 @@ impl Admitted<'_> {
                 wait: request.wait,
                 timeout: context.lock_timeout,
             };
+            let was_held = self.core.locks.holds(id, key)?;
             if self.core.locks.acquire(LockKey::Row(key.clone()), lock).await?.is_none() {
                 locked.push(LockedRow::Skipped);
                 continue;
@@ -571,7 +572,12 @@ impl Admitted<'_> {
             }
             self.core.locks.check_doomed(id)?;
             self.core.fences.check_now(self.core.id, &request.table)?;
-            locked.push(match (current()?, txn.base.get()) {
+            let newest = current()?;
+            // The lock of a deleted row would block a new row with its key.
+            if newest.is_none() && !was_held {
+                self.core.locks.release_newest(id, key);
+            }
+            locked.push(match (newest, txn.base.get()) {
                 (Some(row), _) if row.version == *seen => LockedRow::Same(row),
                 (newest, None) if context.snapshot.is_some() => {
                     let (view, locked) = (self.view(context)?, (&*request.table, request.lock));

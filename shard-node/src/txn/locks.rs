@@ -430,6 +430,18 @@ impl LockManager {
         }
     }
 
+    /// Releases a row, if the transaction's newest grant is its only one for that row.
+    pub(crate) fn release_newest(&self, txn: TxnId, key: &Bytes) {
+        let mut inner = self.inner.lock();
+        let is_first = |it: &mut Grant| it.before.is_none() && it.key == LockKey::Row(key.clone());
+        let newest = inner.held.get_mut(&txn).and_then(|grants| grants.pop_if(is_first));
+        let Some(Grant { key, .. }) = newest else { return };
+        if let Some(state) = inner.locks.get_mut(&key) {
+            state.holders.retain(|(holder, _)| *holder != txn);
+        }
+        inner.serve(&key);
+    }
+
     /// Returns the transactions that hold a lock in these tables' ranges or on a whole table. For a
     /// table marked `true`, returns every writer.
     pub(crate) fn holders_inside(

@@ -192,7 +192,7 @@ fn locking_query_without_waiting_sees_the_writers_of_children() -> Result<()> {
 }
 
 /// Each returns 1 while the first row of `parents` changes its shard key.
-const BESIDE_REKEYS: [&str; 9] = [
+const BESIDE_REKEYS: [&str; 12] = [
     "SELECT id FROM parents WHERE id = 1",
     "UPDATE parents SET id = id WHERE id = 1 RETURNING id",
     "SELECT count(*) FROM parents WHERE id + 0 = 1",
@@ -236,11 +236,24 @@ fn statement_finds_a_row_that_changes_shards_once() -> Result<()> {
     thread::scope(|scope| {
         let readers = [&mut other, &mut same].map(|client| scope.spawn(|| read(client)));
         while !readers.iter().all(|it| it.is_finished()) {
-            mover.simple("UPDATE parents SET tenant = tenant + 1 WHERE id = 1")?;
+            mover.simple("UPDATE parents SET tenant = (tenant + 1) % 10 WHERE id = 1")?;
             thread::sleep(Duration::from_millis(20));
         }
         readers.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)
     })
+}
+
+#[test]
+fn locking_query_keeps_no_lock_on_a_row_that_has_left() -> Result<()> {
+    let (_cluster, [mut mover, mut locker, _]) = start()?;
+    mover.simple("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")?;
+    mover.simple("BEGIN; UPDATE t SET id = 2")?;
+    locker.send_query("BEGIN; SELECT id FROM t FOR UPDATE")?;
+    await_value(&mut mover, IS_WAITING, "t")?;
+    mover.simple("COMMIT; SET lock_timeout = '10s'")?;
+    locker.answer()?;
+    ensure!(value(&mut mover, "INSERT INTO t VALUES (1) RETURNING id")? == "1");
+    Ok(())
 }
 
 #[test]
