@@ -10,7 +10,7 @@ use sqlparser::{
     tokenizer::Token,
 };
 
-use super::{Parsing, Words, is_any_word, query::order_by};
+use super::{Parsing, Words, query::order_by};
 use crate::marks::{self, Exclusion};
 
 pub(super) fn function(name: ObjectName, args: FunctionArguments) -> Function {
@@ -141,8 +141,9 @@ pub(super) fn window(parser: &mut Parser) -> Parsing<WindowSpec> {
 }
 
 fn frame_bound(parser: &mut Parser) -> Parsing<WindowFrameBound> {
-    // `UNBOUNDED PRECEDING`, `CURRENT ROW`, `'1 day' FOLLOWING`
-    if parser.at("current row") || is_any_word(parser.ahead(1), &["preceding", "following"]) {
+    // sqlparser would read any other quoted offset as an interval.
+    if ["current row", "unbounded preceding", "unbounded following"].iter().any(|it| parser.at(it))
+    {
         return parser.parse_window_frame_bound();
     }
     let offset = Some(Box::new(parser.parse_expr()?));

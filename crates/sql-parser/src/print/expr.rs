@@ -347,10 +347,6 @@ impl Printer {
         };
         match offset.as_deref() {
             None => self.text("UNBOUNDED"),
-            // The parser reads a string without a type as this node.
-            Some(Expr::Interval(interval)) if interval.leading_field.is_none() => {
-                self.expr(&interval.value)
-            }
             Some(offset) => self.expr(offset),
         }
         .text(direction)

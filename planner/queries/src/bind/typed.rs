@@ -17,7 +17,7 @@ use datafusion::{
 };
 
 use super::collation::{Collated, collated};
-use crate::catalog::Table;
+use crate::{PlanError, catalog::Table};
 
 /// An expression with its type and its 1-based character position in the statement.
 #[derive(Clone, Debug)]
@@ -236,6 +236,25 @@ impl TypedExpr {
 
     pub fn boolean(kind: Kind) -> TypedExpr {
         TypedExpr::new(kind, SqlType::Bool)
+    }
+
+    /// Adds an implicit cast, unless the value has the type.
+    pub(crate) fn converted(self, to: SqlType) -> TypedExpr {
+        match self.ty.ty == to {
+            true => self,
+            false => TypedExpr::new(Kind::Cast { arg: Box::new(self), explicit: false }, to),
+        }
+    }
+
+    /// Applies `+` or `-` to a sort key and the offset of a RANGE frame.
+    pub(crate) fn moved_by(
+        self,
+        operator: &str,
+        offset: TypedExpr,
+    ) -> Result<TypedExpr, PlanError> {
+        let ty = self.ty.ty;
+        let call = Arc::new(registry::resolve_operator(operator, Some(ty), offset.ty.ty)?);
+        Ok(TypedExpr::new(Kind::Call { call, args: vec![self, offset] }, ty))
     }
 
     pub fn negate(self) -> TypedExpr {

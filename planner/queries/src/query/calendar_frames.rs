@@ -5,7 +5,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use cortex_functions::registry::resolve_operator;
+use cortex_functions::window_filter::window_calls;
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::Interval};
 use datafusion::{
     arrow::{
@@ -29,7 +29,7 @@ use datafusion::{
     },
     physical_plan::{
         ExecutionPlan,
-        windows::{BoundedWindowAggExec, StandardWindowExpr, WindowAggExec, WindowUDFExpr},
+        windows::{StandardWindowExpr, WindowUDFExpr},
     },
 };
 
@@ -40,7 +40,7 @@ use super::{
 };
 use crate::{
     PlanError,
-    bind::typed::{FrameBound, Kind, TypedExpr, WindowCall},
+    bind::typed::{FrameBound, TypedExpr, WindowCall},
 };
 
 const NAME_SUFFIX: &str = "_by_calendar";
@@ -72,10 +72,7 @@ impl CalendarFrame {
     pub fn of(call: &WindowCall) -> Result<Option<CalendarFrame>, PlanError> {
         let ([sort], true) = (&call.order_by[..], reads_frame(call)) else { return Ok(None) };
         let key = match sort.expr.ty.ty {
-            SqlType::Date => {
-                let cast = Kind::Cast { arg: Box::new(sort.expr.clone()), explicit: false };
-                TypedExpr::new(cast, SqlType::Timestamp)
-            }
+            SqlType::Date => sort.expr.clone().converted(SqlType::Timestamp),
             SqlType::Timestamp | SqlType::Timestamptz => sort.expr.clone(),
             _ => return Ok(None),
         };
@@ -92,10 +89,8 @@ impl CalendarFrame {
         let key_at = |bound: &FrameBound| {
             let Some(offset) = offset_of(bound) else { return lower(&key) };
             let adds = sort.ascending == matches!(bound, FrameBound::Following(_));
-            let call = resolve_operator(if adds { "+" } else { "-" }, Some(ty), SqlType::Interval)?;
             let offset = TypedExpr::literal(Datum::Interval(offset), SqlType::Interval);
-            let args = vec![key.clone(), offset];
-            lower(&TypedExpr::new(Kind::Call { call: Arc::new(call), args }, ty))
+            lower(&key.clone().moved_by(if adds { "+" } else { "-" }, offset)?)
         };
         let reaches = offsets().map(|it| {
             let margin = if varies { MARGIN_DAYS } else { 0 };
@@ -143,9 +138,7 @@ impl CalendarFrame {
 
 /// Returns true for an operator with such a call, which shards cannot decode.
 pub(crate) fn has_calendar_frame(plan: &dyn ExecutionPlan) -> bool {
-    let calls = (plan.downcast_ref().map(WindowAggExec::window_expr))
-        .or_else(|| plan.downcast_ref().map(BoundedWindowAggExec::window_expr));
-    (calls.unwrap_or_default().iter())
+    (window_calls(plan).iter())
         .filter_map(|it| it.as_any().downcast_ref::<StandardWindowExpr>())
         .filter_map(|it| it.get_standard_func_expr().as_any().downcast_ref::<WindowUDFExpr>())
         .any(|it| it.fun().name().ends_with(NAME_SUFFIX))

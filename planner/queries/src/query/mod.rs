@@ -26,7 +26,7 @@ mod aggregate;
 mod input_order;
 
 /// Window functions.
-pub(crate) mod window;
+mod window;
 
 /// Window frames that depend on the calendar.
 pub(crate) mod calendar_frames;

@@ -209,8 +209,7 @@ impl Binder<'_> {
         order_by: &[SortKey],
         scope: &Scope,
     ) -> Result<Datum, PlanError> {
-        let bound =
-            self.bind_expr(quoted_number(offset).unwrap_or(offset), scope, Clause::Window)?;
+        let bound = self.bind_expr(offset, scope, Clause::Window)?;
         let position = bound.position;
         if bound.has_column() {
             let units = format!("{units:?}").to_uppercase();
@@ -410,15 +409,6 @@ impl WindowParts {
         }
         Ok(input)
     }
-}
-
-/// Returns the literal of an offset such as `'1'`, which the parser takes for an interval.
-pub(crate) fn quoted_number(offset: &ast::Expr) -> Option<&ast::Expr> {
-    let ast::Expr::Interval(ast::Interval { value, leading_field: None, .. }) = offset else {
-        return None;
-    };
-    let ast::Expr::Value(literal) = &**value else { return None };
-    literal.value.clone().into_string()?.trim().parse::<f64>().is_ok().then_some(value)
 }
 
 /// Returns the value of an expression of literals and immutable functions.

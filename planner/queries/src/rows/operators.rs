@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use cortex_functions::registry::resolve_operator;
 use cortex_row_executor::{
     operators::{Column, Operator},
     plan::General,
@@ -131,7 +130,7 @@ impl Lifted {
         };
         if let (WindowFunction::Aggregate(Function::Sum { .. }), [arg]) = (&function, &mut args[..])
         {
-            *arg = converted(arg.clone(), call.returns);
+            *arg = arg.clone().converted(call.returns);
         }
         let filter = match filter {
             // The arguments are computed for all rows, so they must not fail in a skipped one.
@@ -189,18 +188,9 @@ impl Lifted {
             // The operators of times wrap around at midnight, and a frame does not.
             _ => return None,
         };
-        let call = Arc::new(resolve_operator(operator, Some(ty), step).ok()?);
-        let key = converted(key.clone(), ty);
-        let args = vec![key.clone(), TypedExpr::literal(offset.clone(), step)];
-        let bound = self.add(TypedExpr::new(Kind::Call { call, args }, ty))?;
+        let (key, offset) = (key.clone().converted(ty), TypedExpr::literal(offset.clone(), step));
+        let bound = self.add(key.clone().moved_by(operator, offset).ok()?)?;
         Some(Edge::Range { key: self.add(key)?, bound })
-    }
-}
-
-fn converted(value: TypedExpr, to: SqlType) -> TypedExpr {
-    match value.ty.ty == to {
-        true => value,
-        false => TypedExpr::new(Kind::Cast { arg: Box::new(value), explicit: false }, to),
     }
 }
 

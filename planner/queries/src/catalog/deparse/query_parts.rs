@@ -114,6 +114,7 @@ impl QueryPrinter<'_> {
     }
 
     fn frame(&self, frame: &WindowFrame) -> Option<Text> {
+        let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
         let bound = |bound: &WindowFrameBound| {
             let (offset, word) = match bound {
                 WindowFrameBound::CurrentRow => return Some(Text::from("CURRENT ROW")),
@@ -121,15 +122,11 @@ impl QueryPrinter<'_> {
                 WindowFrameBound::Following(offset) => (offset, " FOLLOWING"),
             };
             Some(match offset.as_deref() {
-                Some(offset) if let Some(number) = crate::query::window::quoted_number(offset) => {
-                    Text::from(number.to_string()).then(word)
+                // The type of the sort key is not known here.
+                Some(Expr::Value(value)) if untyped_string(&value.value).is_some_and(is_number) => {
+                    Text::from(value.to_string()).then(word)
                 }
-                // The parser reads a string without a type as this node.
-                Some(Expr::Interval(interval))
-                    if let (Expr::Value(value), None) =
-                        (&*interval.value, &interval.leading_field)
-                        && let Some(text) = untyped_string(&value.value) =>
-                {
+                Some(Expr::Value(value)) if let Some(text) = untyped_string(&value.value) => {
                     self.print(self.constant(text, TypeMod::plain(SqlType::Interval))).then(word)
                 }
                 Some(offset) => self.expr(offset)?.then(word),
