@@ -419,14 +419,12 @@ impl LockManager {
     pub(crate) fn release_shared(&self, txn: TxnId, keys: &[Bytes]) {
         let mut inner = self.inner.lock();
         for key in keys {
-            let Some(state) = inner.locks.get_mut(&key[..]) else { continue };
-            if state.held_by(txn) != Some(LockMode::KeyShare) {
-                continue;
+            if inner.locks.get(&key[..]).and_then(|it| it.held_by(txn)) == Some(LockMode::KeyShare)
+            {
+                let key = LockKey::Row(key.clone());
+                inner.held.get_mut(&txn).into_iter().for_each(|it| it.retain(|it| it.key != key));
+                inner.weaken(txn, &key, None);
             }
-            state.holders.retain(|(holder, _)| *holder != txn);
-            let key = LockKey::Row(key.clone());
-            inner.held.get_mut(&txn).into_iter().for_each(|it| it.retain(|it| it.key != key));
-            inner.serve(&key);
         }
     }
 
@@ -435,11 +433,9 @@ impl LockManager {
         let mut inner = self.inner.lock();
         let is_first = |it: &mut Grant| it.before.is_none() && it.key == LockKey::Row(key.clone());
         let newest = inner.held.get_mut(&txn).and_then(|grants| grants.pop_if(is_first));
-        let Some(Grant { key, .. }) = newest else { return };
-        if let Some(state) = inner.locks.get_mut(&key) {
-            state.holders.retain(|(holder, _)| *holder != txn);
+        if let Some(Grant { key, .. }) = newest {
+            inner.weaken(txn, &key, None);
         }
-        inner.serve(&key);
     }
 
     /// Returns the transactions that hold a lock in these tables' ranges or on a whole table. For a
@@ -530,10 +526,7 @@ impl LockManager {
         let first = grants.iter().rposition(|grant| grant.mark <= mark).map_or(0, |last| last + 1);
         let released = grants.split_off(first);
         for Grant { key, before, .. } in released.into_iter().rev() {
-            let Some(state) = inner.locks.get_mut(&key) else { continue };
-            state.holders.retain(|(holder, _)| *holder != txn);
-            state.holders.extend(before.map(|mode| (txn, mode)));
-            inner.serve(&key);
+            inner.weaken(txn, &key, before);
             if let LockKey::Table(table) = key {
                 weakened(table, before);
             }
@@ -588,6 +581,15 @@ impl LockManager {
 }
 
 impl Inner {
+    /// Reduces a transaction's lock to the mode `left`, and serves the waiters.
+    fn weaken(&mut self, txn: TxnId, key: &LockKey, left: Option<LockMode>) {
+        if let Some(state) = self.locks.get_mut(key) {
+            state.holders.retain(|(holder, _)| *holder != txn);
+            state.holders.extend(left.map(|mode| (txn, mode)));
+            self.serve(key);
+        }
+    }
+
     fn attempt(
         &mut self,
         key: &LockKey,
