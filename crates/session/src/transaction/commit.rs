@@ -1,7 +1,6 @@
 //! Begins, commits and rolls back a session's transaction.
 //!
-//! `block` runs the SQL statements. The parent module determines the outcome of a multi-shard
-//! commit.
+//! `block` runs the SQL statements, and `shard_commits` sends the commit to the shards.
 
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{ShardId, client::RequestContext};
