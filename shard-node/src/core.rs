@@ -22,7 +22,7 @@ use crate::{
     log::ShardLog,
     moves::Moves,
     reference_copies::Positions,
-    rekeys::{SeenRekeys, queue::RekeyQueue},
+    rekeys::queue::RekeyQueue,
     replica::{
         ReplicaState, barrier::Barrier, election::Election, followers::Followers, quorum::Quorum,
         tail::Tail,
@@ -45,8 +45,6 @@ pub(crate) struct Core {
     pub locks: LockManager,
     pub validated: Validated,
     pub history: History,
-    /// The rekeys that the next published state may show.
-    pub rekeys: Mutex<SeenRekeys>,
     pub rekey_queue: RekeyQueue,
     /// True if every replica reads staged transactions, and rows whose values are stored apart.
     pub is_upgraded: AtomicBool,

@@ -13,6 +13,7 @@ use crate::{
     moves::{MoveChange, change_of},
     notifications,
     reference_copies::{Link, position_of},
+    rekeys::{self, SeenRekeys},
     storage::{Keyspace, Op, StorageError},
 };
 
@@ -29,6 +30,7 @@ pub(crate) struct Effects {
     meta: Option<LogIndex>,
     incarnations: Vec<Op>,
     has_notifications: bool,
+    pub rekeys: Option<SeenRekeys>,
     /// Storages that are to be deleted.
     pub dropped: Vec<(StorageId, LogIndex)>,
     error: Option<StorageError>,
@@ -67,6 +69,8 @@ impl Effects {
             self.missing.push((storage, op.value.is_some()));
         } else if op.key == notifications::HEAD_KEY {
             self.has_notifications = true;
+        } else if op.key == rekeys::KEY {
+            self.rekeys = Some(SeenRekeys::decode(op.value.as_deref())?);
         }
         Ok(())
     }

@@ -36,7 +36,6 @@ pub enum Resolution {
 pub struct CommitNote {
     pub receipt: Option<Receipt>,
     pub record: Option<Arc<ParticipantRecord>>,
-    /// Only the leader's memory keeps this part.
     pub rekey: Option<crate::rekeys::Rekey>,
     /// The answer of a delegate. The receipt stores it as the only value of one row.
     #[serde(skip)]

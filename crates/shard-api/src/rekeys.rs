@@ -12,6 +12,9 @@ pub const SINCE: u32 = 14;
 /// The meta shard ends a rekey that is not renewed within this time, because its gateway has failed.
 pub const LEASE: Duration = Duration::from_secs(5);
 
+/// Interval at which a gateway renews a rekey, also with a new leader of the meta shard.
+pub const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A position in the meta shard's queue. As a **horizon**, it states that all rekeys with lower
 /// tickets have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

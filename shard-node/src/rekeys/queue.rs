@@ -3,15 +3,23 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use cortex_shard_api::rekeys::{LEASE, QueueAnswer, QueueRequest, Ticket};
+use cortex_shard_api::rekeys::{LEASE, QueueAnswer, QueueRequest, RENEWAL_INTERVAL, Ticket};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout, timeout_at},
 };
 
+/// The entry that stands for the rekeys of earlier leaders, and holds back the horizon.
+const INHERITED: Ticket = Ticket(0);
+
+/// The time in which gateways find a new leader, and renew their rekeys with it.
+const TAKEOVER_TIME: Duration = RENEWAL_INTERVAL.saturating_mul(4);
+
 #[derive(Default)]
 pub(crate) struct RekeyQueue {
+    /// True if a rekey can outlast the leader that has granted it.
+    inherits_rekeys: bool,
     state: Mutex<State>,
     changed: Notify,
 }
@@ -40,6 +48,16 @@ impl State {
         self.after_rekeys = self.after_rekeys.max(known);
         self.next = self.next.max(known);
     }
+
+    fn add_rekey(&mut self, ticket: Ticket, limit: Duration) {
+        self.entries
+            .insert(ticket, Entry { is_rekey: true, expires: Some(Instant::now() + limit) });
+    }
+
+    fn remove_expired(&mut self) {
+        let now = Instant::now();
+        self.entries.retain(|_, it| it.expires.is_none_or(|expires| expires > now));
+    }
 }
 
 /// Removes the entry of a request that is canceled while it waits.
@@ -54,6 +72,10 @@ impl Drop for Waiting<'_> {
 }
 
 impl RekeyQueue {
+    pub(crate) fn new(inherits_rekeys: bool) -> RekeyQueue {
+        RekeyQueue { inherits_rekeys, ..RekeyQueue::default() }
+    }
+
     pub(crate) async fn serve(
         &self,
         tenure: u64,
@@ -66,13 +88,22 @@ impl RekeyQueue {
             // The clock puts the tickets of a new leader after those that no caller has reported.
             if state.tenure.replace(tenure) != Some(tenure) {
                 state.raise(Ticket(crate::now_micros().unsigned_abs()));
+                if self.inherits_rekeys {
+                    state.add_rekey(INHERITED, TAKEOVER_TIME);
+                }
             }
+            state.remove_expired();
         }
         let mut ticket = None;
         match request {
             QueueRequest::Rekey => ticket = Some(self.enter(true, LEASE).await),
             QueueRequest::Pause(limit) => ticket = Some(self.enter(false, limit.min(LEASE)).await),
-            QueueRequest::Renew(ticket) => self.expire_after(ticket, LEASE),
+            QueueRequest::Renew(ticket) => {
+                let mut state = self.state.lock();
+                if [ticket, INHERITED].iter().any(|it| state.entries.contains_key(it)) {
+                    state.add_rekey(ticket, LEASE);
+                }
+            }
             QueueRequest::End(ticket) => {
                 self.state.lock().entries.remove(&ticket);
                 self.changed.notify_waiters();
@@ -98,29 +129,25 @@ impl RekeyQueue {
         };
         let _waiting = Waiting(self, ticket);
         self.until(|state| state.entries.range(..ticket).all(|it| it.1.is_rekey == is_rekey)).await;
-        self.expire_after(ticket, limit);
-        ticket
-    }
-
-    fn expire_after(&self, ticket: Ticket, limit: Duration) {
         if let Some(entry) = self.state.lock().entries.get_mut(&ticket) {
             entry.expires = Some(Instant::now() + limit);
         }
+        ticket
     }
 
     /// Waits for a condition, and removes the entries that expire meanwhile.
     async fn until(&self, holds: impl Fn(&State) -> bool) {
         loop {
-            let (changed, now) = (self.changed.notified(), Instant::now());
+            let changed = self.changed.notified();
             let next_expiry = {
                 let mut state = self.state.lock();
-                state.entries.retain(|_, it| it.expires.is_none_or(|expires| expires > now));
+                state.remove_expired();
                 if holds(&state) {
                     return;
                 }
                 state.entries.values().filter_map(|it| it.expires).min()
             };
-            let _ = timeout_at(next_expiry.unwrap_or(now + LEASE), changed).await;
+            let _ = timeout_at(next_expiry.unwrap_or(Instant::now() + LEASE), changed).await;
         }
     }
 }
@@ -148,6 +175,19 @@ mod tests {
         let horizon = pause.await.horizon;
         assert_eq!((horizon > second, begun.elapsed()), (true, LEASE));
         assert_eq!((third.await.ticket, begun.elapsed()), (Some(horizon), LEASE + LIMIT));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_leader_keeps_the_horizon_below_a_renewed_rekey() {
+        let (queue, running) = (RekeyQueue::new(true), Ticket(7));
+        let ask = |request| queue.serve(1, request, running.next());
+        let begun = Instant::now();
+        assert!(ask(QueueRequest::Rekey).await.horizon <= running && begun.elapsed().is_zero());
+        tokio::time::advance(TAKEOVER_TIME - LIMIT).await;
+        assert!(ask(QueueRequest::Renew(running)).await.horizon <= running);
+        tokio::time::advance(TAKEOVER_TIME).await;
+        assert_eq!(ask(QueueRequest::Renew(Ticket(5))).await.horizon, running);
+        assert!(ask(QueueRequest::End(running)).await.horizon > running);
     }
 
     #[tokio::test(start_paused = true)]

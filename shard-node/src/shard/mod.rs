@@ -57,6 +57,7 @@ use crate::{
     moves::Moves,
     recovery::{self, OpenError, OpenReport, Parts, ShardConfig, recover},
     reference_copies::{self, Linked},
+    rekeys::{SeenRekeys, queue::RekeyQueue},
     replica::{
         ReplicaState,
         barrier::Barrier,
@@ -176,12 +177,8 @@ impl Shard {
                 error: error.to_string(),
             })?;
         let applied = recovered.end.applied;
-        let published = Published {
-            snapshot,
-            applied,
-            lsn: recovered.end.applied_lsn,
-            rekeys: Default::default(),
-        };
+        let rekeys = SeenRekeys::load(&*snapshot).map_err(corrupt)?;
+        let published = Published { snapshot, applied, lsn: recovered.end.applied_lsn, rekeys };
         let vote = recovered.log.vote().unwrap_or_default().term;
         let last = recovered.log.last_point();
         let term = vote.max(last.term);
@@ -204,9 +201,8 @@ impl Shard {
             locks: LockManager::new(id, config.directory.join("spill")),
             validated: Default::default(),
             history: Default::default(),
-            rekeys: Mutex::default(),
-            rekey_queue: Default::default(),
             // A shard that opens as the leader is no part of a cluster.
+            rekey_queue: RekeyQueue::new(role != ReplicaRole::Leader),
             is_upgraded: AtomicBool::new(role == ReplicaRole::Leader || cfg!(test)),
             notified: watch::Sender::new(()),
             counters: Mutex::new(recovered.counters),

@@ -20,9 +20,6 @@ impl Admitted<'_> {
         note: CommitNote,
     ) -> Result<LogIndex, ShardError> {
         let found = self.forget(txn).ok_or(ShardError::TransactionLost { shard: self.core.id })?;
-        if let Some(rekey) = &note.rekey {
-            self.core.rekeys.lock().add(rekey);
-        }
         let response = note.answer.as_ref().map(|answer| {
             let rows = vec![vec![Datum::Bytea(answer[..].into())]];
             receipts::encode_response(

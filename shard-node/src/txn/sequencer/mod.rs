@@ -52,6 +52,7 @@ use crate::{
     notifications::Head,
     recovery::End,
     reference_copies::Linked,
+    rekeys::SeenRekeys,
     stats::DeltaSum,
     storage::{Keyspace, Op},
 };
@@ -113,6 +114,8 @@ struct Group {
     changes: VecDeque<Changes>,
     /// The queue of notifications after its commits, if they add any.
     queue: Option<Head>,
+    /// The rekeys after its commits, if they add any.
+    rekeys: Option<SeenRekeys>,
     /// Requests that run after the group.
     afterwards: Vec<Request>,
 }
@@ -299,6 +302,12 @@ impl Sequencer {
         }
         if let Some(record) = &left.note.record {
             let op = records::commit_op(txn.id, record);
+            others.push(op.map_err(|error| self.core.storage_error(error))?);
+        }
+        if let Some(rekey) = &left.note.rekey {
+            let seen = group.rekeys.take();
+            let seen = seen.unwrap_or_else(|| self.core.published.load().rekeys.clone());
+            let op = group.rekeys.insert(seen.with(rekey)).op();
             others.push(op.map_err(|error| self.core.storage_error(error))?);
         }
         self.open(group);

@@ -162,7 +162,7 @@ impl Sequencer {
         feed.hand_over();
         columns.hand_over();
         let snapshot = storage.snapshot();
-        let rekeys = core.rekeys.lock().clone();
+        let rekeys = effects.rekeys.take().unwrap_or_else(|| core.published.load().rekeys.clone());
         core.published.store(Arc::new(Published { snapshot, applied, lsn, rekeys }));
         feed.published();
         core.followers.published(lsn);
