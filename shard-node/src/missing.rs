@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 use cortex_shard_api::{
     ShardError, ShardId, StorageId, TableDescriptor, ValueError, ValueErrorKind,
+    cross_shard::directory_mark,
 };
 use parking_lot::RwLock;
 
@@ -68,6 +69,16 @@ impl MissingStorages {
     #[cold]
     fn look_up(&self, shard: ShardId, table: &TableDescriptor) -> Result<(), ShardError> {
         let storages = self.storages.read();
+        let corrupted = |message, hint| {
+            Err(ValueError::new(ValueErrorKind::DataCorrupted, message).with_hint(hint).into())
+        };
+        if table.is_directory() && storages.contains(&directory_mark(table.oid)) {
+            let message = format!(
+                "could not check a global index: shard {shard} lost entries in a forced promotion"
+            );
+            let hint = "Repair the indexes in cortex.problems with cortex.confirm_recovery().";
+            return corrupted(message, hint);
+        }
         let (lost, hint) = if storages.contains(&table.storage) {
             let hint = "Truncate and reload the table, or accept the loss with \
                         cortex.confirm_recovery().";
@@ -81,6 +92,6 @@ impl MissingStorages {
             "could not access table \"{}\": shard {shard} lost {lost} in a forced promotion",
             table.qualified_name()
         );
-        Err(ValueError::new(ValueErrorKind::DataCorrupted, message).with_hint(hint).into())
+        corrupted(message, hint)
     }
 }

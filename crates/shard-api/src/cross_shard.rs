@@ -310,6 +310,12 @@ pub fn directory(table: &TableDescriptor, position: usize) -> Option<TableDescri
     })
 }
 
+/// Returns the ID under which a shard records that it has lost entries of an index's directory. No
+/// number is both an OID and a storage ID.
+pub fn directory_mark(index: Oid) -> crate::StorageId {
+    crate::StorageId(index.0)
+}
+
 /// Returns the row of a directory for a `unique_key`.
 pub fn entry_row(key: &[u8], slots: &[Slot]) -> Row {
     let slots = Vec::from_iter(slots.iter().flat_map(|slot| slot.0.to_be_bytes()));

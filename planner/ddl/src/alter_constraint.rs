@@ -9,6 +9,7 @@ use cortex_query_planner::{
 };
 use cortex_shard_api::{
     Oid,
+    cross_shard::crosses_shards,
     descriptor::{IndexDescriptor, Placement},
 };
 use cortex_sql_parser::ddl::{
@@ -380,10 +381,14 @@ impl Ddl<'_> {
         let mut is_due = |other: &str, oid: Oid| other == name && table.not_valid.remove(&oid);
         if let Some(position) = descriptor.checks.iter().position(|it| is_due(&it.name, it.oid)) {
             self.verify_check(&table, position);
-        } else if let Some(position) =
-            descriptor.foreign_keys.iter().position(|it| is_due(&it.name, it.oid))
+        } else if let Some(position) = descriptor.foreign_keys.iter().position(|it| it.name == name)
         {
-            self.verify_foreign_key(&table, position)?;
+            let key = &descriptor.foreign_keys[position];
+            let parent = self.table_by_oid(key.parent)?;
+            // A forced promotion or an unordered commit can break a valid key across shards.
+            if is_due(name, key.oid) || crosses_shards(&descriptor, key, &parent.descriptor) {
+                self.verify_foreign_key(&table, position)?;
+            }
         }
         self.catalog.put_table(table);
         Ok(())

@@ -3,13 +3,17 @@
 //! A shard's catalog mirror follows the data of its version in the log. So a replica can lack only
 //! storage and key ranges that the catalog has given its shard since that version.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cortex_catalog::{Catalog, format};
 use cortex_errors::PgError;
 use cortex_shard_api::{
-    ShardId, StorageId, TableDescriptor,
+    ShardError, ShardId, StorageId, TableDescriptor,
     client::ShardClient,
+    cross_shard::directory_mark,
     descriptor::{IndexDescriptor, Placement, RangeMap},
     key::range_of,
     version::is_spoken_by_all,
@@ -45,6 +49,8 @@ fn stored_tables(catalog: &Catalog) -> Result<Tables, PgError> {
 fn added_since(mirror: &Tables, tables: &Tables, shard: ShardId) -> Vec<StorageId> {
     let mut added = Vec::new();
     for new in tables.values().filter(|table| table.written_shards().contains(&shard)) {
+        // The lost commits may have listed rows that other shards still have.
+        added.extend(directory_marks(new));
         let Some(old) = mirror.get(&new.storage) else {
             added.push(new.storage);
             continue;
@@ -56,10 +62,25 @@ fn added_since(mirror: &Tables, tables: &Tables, shard: ShardId) -> Vec<StorageI
             !old.indexes.iter().any(|it| it.storage == index.storage && it.state == index.state)
         };
         added.extend(new.stored_indexes().map(|it| it.1).filter(is_new).map(|it| it.storage));
-        // The lost commits may have listed rows that other shards still have.
-        added.extend(new.global_indexes().map(|at| new.indexes[at].storage));
     }
     added
+}
+
+fn directory_marks(table: &TableDescriptor) -> impl Iterator<Item = StorageId> {
+    table.global_indexes().map(|at| directory_mark(table.indexes[at].oid))
+}
+
+/// Returns the first of these tables whose rows or directories a shard has lost.
+pub(crate) async fn first_incomplete<'t>(
+    shard: &dyn ShardClient,
+    tables: &'t [Arc<TableDescriptor>],
+) -> Result<Option<&'t Arc<TableDescriptor>>, ShardError> {
+    if !is_spoken_by_all(LOCKS_SINCE) {
+        return Ok(None);
+    }
+    let missing = shard.missing_storages().await?;
+    let is_missing = |storage| missing.contains(&storage);
+    Ok(tables.iter().find(|it| directory_marks(it).chain([it.storage]).any(is_missing)))
 }
 
 /// Returns true if a shard owns keys in `new` that it does not own in `old`.
@@ -106,24 +127,38 @@ impl CatalogStore {
         Ok(timeout(ANSWER_WAIT, client.missing_storages()).await.map_err(silent)??)
     }
 
-    /// Lets the shards serve their incomplete tables. `is_forced` skips unreachable shards, and
-    /// also accepts incomplete indexes.
-    pub(super) async fn accept_missing(&self, is_forced: bool) -> Result<(), PgError> {
+    /// Returns the missing storages of each shard. `is_forced` skips unreachable shards.
+    #[doc(hidden)]
+    pub async fn missing_by_shard(
+        &self,
+        is_forced: bool,
+    ) -> Result<Vec<(ShardId, Vec<StorageId>)>, PgError> {
         let mut found = Vec::new();
         for shard in self.data_shards() {
-            let mut missing = match self.missing_on(shard).await {
-                Ok(missing) => missing,
-                Err(_) if is_forced => continue,
+            match self.missing_on(shard).await {
+                Ok(missing) => found.push((shard, missing)),
+                Err(_) if is_forced => {}
                 Err(error) => return Err(blocked("confirm the recovery", &error)),
-            };
+            }
+        }
+        Ok(found)
+    }
+
+    /// Lets the shards serve their incomplete tables. `is_forced` skips unreachable shards, and
+    /// also accepts incomplete indexes. A directory stays marked until it is repaired.
+    pub(super) async fn accept_missing(&self, is_forced: bool) -> Result<(), PgError> {
+        let (mut found, catalog) = (self.missing_by_shard(is_forced).await?, self.current());
+        let stored = stored_tables(&catalog)?;
+        let directories = BTreeSet::from_iter(stored.values().flat_map(|it| directory_marks(it)));
+        for (_, missing) in &mut found {
             if !is_forced {
-                check_no_index(&self.current(), &missing)?;
+                check_no_index(&catalog, missing)?;
             }
             // The operator has not seen these losses. They show after `cortex.undrop`.
-            let catalog = self.current();
-            missing
-                .retain(|it| catalog.dropped.values().all(|record| !record.storages.contains(it)));
-            found.push((shard, missing));
+            let is_dropped = |it: &StorageId| {
+                catalog.dropped.values().any(|record| record.storages.contains(it))
+            };
+            missing.retain(|it| !is_dropped(it) && !directories.contains(it));
         }
         for (shard, missing) in found.into_iter().filter(|it| !it.1.is_empty()) {
             self.shard(shard)?.set_missing(missing, false).await?;

@@ -12,7 +12,7 @@ use std::{
 use cortex_catalog::Catalog;
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
-    LogIndex, ShardError, ShardId, SnapshotId, StorageId,
+    LogIndex, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor,
     client::{RequestContext, SequenceSpec, SequenceState, ShardClient},
     copies::CopyCursor,
     descriptor::Fence,
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     ClusterGuard,
-    catalog::{CatalogGuard, CatalogStore, mirror},
+    catalog::{CatalogGuard, CatalogStore, mirror, missing::first_incomplete},
     clock::now_micros,
     dependencies::{Dependencies, is_followed},
 };
@@ -180,6 +180,17 @@ impl From<PgError> for Failure {
         ];
         Failure { is_transient: transient.contains(&error.code), message: error.message.clone() }
     }
+}
+
+/// Fails if the source has lost data, because the target would serve the rest as complete.
+async fn check_complete(source: &dyn ShardClient, tables: &[Arc<TableDescriptor>]) -> Result<()> {
+    let Some(table) = first_incomplete(source, tables).await? else { return Ok(()) };
+    let message = format!(
+        "shard {} has lost data of table \"{}\"; call cortex.confirm_recovery() first",
+        source.id(),
+        table.name
+    );
+    Err(Failure { message, is_transient: false })
 }
 
 impl Driver {
@@ -334,6 +345,10 @@ impl Driver {
         if self.is_overtaken().await? {
             return Ok(Event::Overtaken);
         }
+        // A failure of this step ends the move, whereas a cutover is retried.
+        if matches!(record.phase, Phase::Planned | Phase::Following) && record.fenced.is_empty() {
+            check_complete(&*self.shard(record.from)?, &record.subject.tables(&catalog)).await?;
+        }
         let mut layout = subject::layout(&catalog, record);
         if record.phase == Phase::Planned {
             if record.began_micros != 0 {
@@ -350,6 +365,8 @@ impl Driver {
 
     /// Blocks writers of the moving rows.
     async fn hold(&mut self, record: &Record) -> Result<Event> {
+        let (source, moving) = (self.shard(record.from)?, record.subject.tables(&*self.locked()?));
+        check_complete(&*source, &moving).await?;
         self.held = Some(Instant::now());
         self.dependencies = Dependencies::on(self.store.cluster(), [record.from, record.to]);
         let tables = subject::parts(&*self.locked()?, record, Side::Source, false);

@@ -34,6 +34,8 @@ mod nodes;
 
 mod promotion;
 
+mod recovery;
+
 mod recall;
 
 mod backup;
@@ -236,7 +238,7 @@ async fn call_administration(
         }
         Administration::EndStandby => end_standby(&session.gateway, arguments).await,
         Administration::ConfirmRecovery => {
-            session.gateway.store.confirm_recovery(arguments.boolean(0)?).await.map(|()| void())
+            recovery::confirm_recovery(session, arguments.boolean(0)?).await.map(|()| void())
         }
         Administration::ClearPartialCommit => {
             partial_commits::clear(&session.gateway.store, arguments.int8(0)?)

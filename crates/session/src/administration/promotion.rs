@@ -12,10 +12,11 @@ use cortex_cluster::{
     promotion::{ANSWER_WAIT, GivenUp, LEAD_MAX, POLL, Promoted, not_now, promote_with},
 };
 use cortex_errors::{PgError, SqlState};
+use cortex_planner::catalog::Catalog;
 use cortex_session_api::statement::Notice;
 use cortex_shard_api::{
-    Datum, ShardId, SqlType, client::Row, cluster::Members, ids::NodeId, replica::ReplicaRole,
-    value,
+    Datum, ShardId, SqlType, client::Row, cluster::Members, cross_shard::crosses_shards,
+    ids::NodeId, replica::ReplicaRole, value,
 };
 use futures::future::join_all;
 
@@ -56,6 +57,7 @@ pub(super) async fn promote_replica(
             promoted.node,
             given_up,
         )]);
+        session.notices.extend(foreign_keys_warning(&session.gateway.catalog(), shard));
     }
     if !has_required {
         if let Err(error) = session.gateway.store.mark_missing_copies(shard).await {
@@ -66,8 +68,11 @@ pub(super) async fn promote_replica(
         session.notices.extend([Notice {
             severity: "WARNING",
             code: SqlState::WARNING.0,
-            message: format!("shard {shard} continues without a schema change or shard move"),
-            detail: Some("Rewritten tables, new indexes and moved rows may lack data.".to_owned()),
+            message: format!("shard {shard} continues without entries that tables depend on"),
+            detail: Some(
+                "Rewritten tables, new indexes, global indexes and moved rows may lack data."
+                    .to_owned(),
+            ),
             hint: Some(
                 "Repair the objects in cortex.problems, and call cortex.confirm_recovery()."
                     .to_owned(),
@@ -75,6 +80,33 @@ pub(super) async fn promote_replica(
         }]);
     }
     Ok(vec![vec![Datum::Int4(promoted.node.0 as i32)]])
+}
+
+/// Names the foreign keys that the commits of another shard may rely on.
+fn foreign_keys_warning(catalog: &Catalog, shard: ShardId) -> Option<Notice> {
+    const NAMES_MAX: usize = 20;
+    let mut names = Vec::new();
+    for child in catalog.tables.values().map(|table| &table.descriptor) {
+        for key in &child.foreign_keys {
+            let Some(parent) = catalog.tables.get(&key.parent).map(|it| &it.descriptor) else {
+                continue;
+            };
+            let is_affected = [child, parent].iter().any(|it| it.written_shards().contains(&shard));
+            if is_affected && crosses_shards(child, key, parent) {
+                names.push(format!("{} of {}", key.name, child.qualified_name()));
+            }
+        }
+    }
+    let n_keys = names.len();
+    names.truncate(NAMES_MAX);
+    let more = if n_keys > NAMES_MAX { ", and others" } else { "" };
+    (n_keys > 0).then(|| Notice {
+        severity: "WARNING",
+        code: SqlState::WARNING.0,
+        message: "rows may have lost the rows that they reference on another shard".to_owned(),
+        detail: Some(format!("These foreign keys cross shards: {}{more}.", names.join(", "))),
+        hint: Some("Check each one with ALTER TABLE ... VALIDATE CONSTRAINT.".to_owned()),
+    })
 }
 
 fn lost_commits_warning(

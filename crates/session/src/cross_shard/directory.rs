@@ -136,7 +136,7 @@ impl Directory {
     }
 
     /// Returns the shard that has the entry of a key.
-    fn shard_of(&self, key: &Key) -> ShardId {
+    pub(super) fn shard_of(&self, key: &Key) -> ShardId {
         key::shard_of_row(&self.entries, &entry_row(key, &[]))
     }
 

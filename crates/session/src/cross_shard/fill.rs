@@ -55,6 +55,22 @@ pub(crate) fn after(last: &[u8]) -> Bytes {
 impl Directory {
     /// Lists every row. Fails with 23505 if two shards have the same key. Writers may run meanwhile.
     pub(crate) async fn fill(&self, prober: &Prober) -> Result<(), PgError> {
+        self.list_rows(prober, None).await
+    }
+
+    /// Like `fill`, for the rows and the entries of shards that have lost commits.
+    pub(crate) async fn refill(
+        mut self,
+        prober: &Prober,
+        damaged: &[ShardId],
+    ) -> Result<(), PgError> {
+        // Those shards reject the requests for a directory, and serve it as an ordinary table.
+        let entries = Arc::make_mut(&mut self.entries);
+        entries.primary_key_name = Some(entries.name.clone());
+        self.list_rows(prober, Some(damaged)).await
+    }
+
+    async fn list_rows(&self, prober: &Prober, only: Option<&[ShardId]>) -> Result<(), PgError> {
         let mut table = TableDescriptor::clone(&self.table);
         // Shards scan only complete indexes, and their own entries are complete.
         table.indexes[self.position].state = IndexState::Public;
@@ -72,6 +88,11 @@ impl Directory {
                     let entry = stored.value.slice_ref(key::split_entry(index, &stored.value)?.0);
                     ranges[0].0 = after(&entry);
                     let Some(key) = key::columns_of_entry(&table, index, &entry)? else { continue };
+                    if only.is_some_and(|it| {
+                        !it.contains(&shard) && !it.contains(&self.shard_of(&key))
+                    }) {
+                        continue;
+                    }
                     let (slot, tenant) = (key::slot_of_row(&table, &stored.key).0, tenant.clone());
                     let (table, index) = (table.oid, self.position);
                     claims.push((shard, Claim { table, index, key, slot, tenant, freed_by: None }));

@@ -83,7 +83,7 @@ pub(super) async fn lock_all(
     locked.await.inspect_err(|_| tables[..=last].rotate_right(1))
 }
 
-pub(super) async fn lock_on_shard(
+pub(crate) async fn lock_on_shard(
     session: &mut Session,
     (shard, table): (ShardId, Oid),
     lock_timeout: Option<Duration>,

@@ -2,6 +2,7 @@
 
 use cortex_cluster::{catalog::CatalogStore, clock::ANSWER_WAIT, partial_commits};
 use cortex_planner::catalog::deparse::quote;
+use cortex_shard_api::cross_shard::directory_mark;
 use tokio::time::timeout;
 
 use super::{
@@ -46,8 +47,14 @@ async fn missing_data(store: &CatalogStore) -> Vec<Problem> {
                             cortex.confirm_recovery().";
                 add("table", &table.name, hint);
             }
-            for index in table.indexes.iter().filter(|it| storages.contains(&it.storage)) {
-                add("index", &index.name, "Drop the index, and create it again.");
+            for index in &table.indexes {
+                if storages.contains(&index.storage) {
+                    add("index", &index.name, "Drop the index, and create it again.");
+                } else if storages.contains(&directory_mark(index.oid)) {
+                    let key = table.primary_key_name.as_ref().filter(|_| index.is_key_order());
+                    let hint = "Repair the index with cortex.confirm_recovery().";
+                    add("global index", key.unwrap_or(&index.name), hint);
+                }
             }
         }
     }

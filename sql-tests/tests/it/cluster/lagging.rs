@@ -13,6 +13,7 @@ use super::{
     fencing::expect_error,
     recovery::{PATIENCE, follow_runbook, replicate, value},
 };
+use crate::undrop::run;
 
 const CREATE: &str = "CREATE TABLE t (id int PRIMARY KEY, v int); \
                       INSERT INTO t SELECT g, g FROM generate_series(1, 100) g";
@@ -88,6 +89,69 @@ fn forced_promotion_fails_lost_objects_until_they_are_repaired_or_accepted() -> 
         expect_error(client, "TABLE dropped", &["XX001"])?;
         Ok(())
     })
+}
+
+#[test]
+fn forced_promotion_keeps_global_keys_and_confirmation_repairs_them() -> Result<()> {
+    let _alone = super::alone();
+    let mut cluster = ClusterServer::start(3, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple(
+        "CREATE TABLE docs (id int PRIMARY KEY, tenant int, code text UNIQUE) WITH (shard_by = 'hash(tenant)');
+         CREATE TABLE notes (tenant int, doc int REFERENCES docs) WITH (shard_by = 'hash(tenant)')",
+    )?;
+    let mut tenant_on = |shard: &str| -> Result<i32> {
+        let locate = |it| format!("SELECT shard_id FROM cortex.locate_tenant('docs', '{it}')");
+        let found =
+            (1..100).find(|it| value(&mut client, &locate(*it)).is_ok_and(|it| it == shard));
+        found.context("the shard has no tenant")
+    };
+    let (lost, kept) = (tenant_on("1")?, tenant_on("2")?);
+    client.simple(&format!("INSERT INTO docs VALUES (0, {lost})"))?;
+    cluster.add_replica(1)?;
+    await_value(&mut client, "SELECT count(*) FROM cortex.verify_replicas(1) WHERE is_equal", "2")?;
+    cluster.kill(FOLLOWER)?;
+    await_value(&mut client, N_DOWN, "1")?;
+    insist(&mut client, "DELETE FROM docs", PATIENCE)?;
+    run(
+        &mut client,
+        &format!(
+            "INSERT INTO docs SELECT g, {kept}, g FROM generate_series(0, 29) g
+             INSERT INTO docs VALUES (-1, {lost})
+             INSERT INTO notes VALUES ({kept}, -1)"
+        ),
+    )?;
+    cluster.kill(Node::Shard(1))?;
+    cluster.restart(FOLLOWER)?;
+    await_value(&mut client, "SELECT state FROM cortex.replicas WHERE node_id = 4", "up")?;
+    expect_error(&mut client, "SELECT cortex.promote(1)", &["55000"])?;
+    client.simple("SELECT cortex.promote(1, force => true)")?;
+    let check_keys = |client: &mut Client, codes: &[&str]| {
+        (1..30).try_for_each(|id| {
+            let sql = format!("SELECT count(*) FROM docs WHERE id = {id} OR code = '{id}'");
+            ensure!(value(client, &sql)? == "1", "{sql}");
+            expect_error(client, &format!("INSERT INTO docs VALUES ({id}, {lost})"), codes)?;
+            let sql = format!("INSERT INTO docs VALUES (100 + {id}, {lost}, {id})");
+            expect_error(client, &sql, codes).map(drop)
+        })
+    };
+    check_keys(&mut client, &["23505", "XX001"])?;
+    let problems = "SELECT string_agg(subject, ', ' ORDER BY subject) FROM cortex.problems \
+                    WHERE kind = 'missing_data'";
+    let script = format!(
+        "{problems} -> global index public.docs_code_key, global index public.docs_pkey
+         SELECT cortex.move_slots('docs', 1, 2) -> 55000
+         SELECT cortex.abort(1)
+         SELECT cortex.confirm_recovery() -> 23505
+         DELETE FROM docs WHERE tenant = {lost} AND id = 0
+         SELECT cortex.confirm_recovery()
+         {problems} -> NULL
+         ALTER TABLE notes VALIDATE CONSTRAINT notes_doc_fkey -> 23503
+         INSERT INTO docs VALUES (-1, {lost})
+         ALTER TABLE notes VALIDATE CONSTRAINT notes_doc_fkey"
+    );
+    run(&mut client, &script).with_context(|| cluster.logs())?;
+    check_keys(&mut client, &["23505"])
 }
 
 #[test]
