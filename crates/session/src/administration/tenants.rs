@@ -110,19 +110,24 @@ fn sequence_rows(catalog: &Catalog, placed: &BTreeMap<Oid, &TableDescriptor>) ->
 /// Returns the statements of `pg_stat_statements` that would scatter, the most frequent first.
 fn statement_rows(
     env: &Environment<'_>,
-    catalog: &std::sync::Arc<Catalog>,
+    catalog: &Catalog,
     placed: &BTreeMap<Oid, &TableDescriptor>,
 ) -> Vec<Row> {
-    let (role, namespace) = (env.settings.current_role(), env.namespace_of(catalog));
+    let role = env.settings.current_role();
     let reads_all = catalog.authority(role).acts_as(predefined::READ_ALL_STATS);
     let mut recorded = env.gateway.monitoring.statements.list();
     recorded
         .retain(|(it, _)| it.key.database == env.database && (reads_all || it.key.role == role));
     recorded.sort_by_key(|(entry, figures)| (std::cmp::Reverse(figures.calls), entry.text.clone()));
+    let mut by_name: BTreeMap<&str, Vec<&TableDescriptor>> = BTreeMap::new();
+    placed.values().for_each(|table| by_name.entry(&table.name).or_default().push(table));
     let mut rows = Vec::new();
     for (entry, figures) in recorded.into_iter().filter(|it| it.1.calls > 0) {
+        // The statement's session may have another search path than this one.
         let find = |schema: Option<&str>, name: &str| {
-            placed.get(&namespace.relation_oid(schema, name)?).copied()
+            let mut named = by_name.get(name)?.iter().copied();
+            named
+                .find(|it| schema.is_none_or(|schema| schema == it.schema) && entry.may_use(it.oid))
         };
         for table in scattered_tables(&entry.text, &find) {
             let reason = format!(

@@ -58,12 +58,10 @@ impl Recorder {
 
     fn entry(&self, plan: &PreparedPlan, role: Oid) -> Arc<Entry> {
         let find = || {
-            self.monitoring.statements.entry(
-                &plan.parsed.sql,
-                kind_of(&plan.plan),
-                role,
-                self.database,
-            )
+            let (sql, kind) = (&plan.parsed.sql, kind_of(&plan.plan));
+            let entry = self.monitoring.statements.entry(sql, kind, role, self.database);
+            entry.add_tables(plan.plan.tables_used());
+            entry
         };
         let cached = plan.statistics.get_or_init(find);
         if cached.key.role == role { cached.clone() } else { find() }

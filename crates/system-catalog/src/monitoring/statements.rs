@@ -1,7 +1,7 @@
 //! The statistics of each distinct statement, for `pg_stat_statements`.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{AtomicI64, AtomicU64, Ordering},
@@ -20,6 +20,9 @@ use super::totals::StatementKind;
 /// The default of PostgreSQL's `pg_stat_statements.max`. Entries take at most 25 MB.
 const ENTRIES_MAX: usize = 5000;
 
+/// With a schema for each tenant, one statement uses any number of tables.
+const TABLES_MAX: usize = 64;
+
 /// The identity of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct StatementKey {
@@ -36,6 +39,25 @@ pub struct Entry {
     /// The first statement of this shape, without its constants.
     pub text: String,
     figures: Mutex<Figures>,
+    /// The tables of its plans, up to `TABLES_MAX`.
+    tables: Mutex<BTreeSet<Oid>>,
+}
+
+impl Entry {
+    pub fn add_tables(&self, added: impl IntoIterator<Item = Oid>) {
+        let mut tables = self.tables.lock();
+        for table in added {
+            if tables.len() < TABLES_MAX {
+                tables.insert(table);
+            }
+        }
+    }
+
+    /// Returns false if no plan of the statement has used the table.
+    pub fn may_use(&self, table: Oid) -> bool {
+        let tables = self.tables.lock();
+        tables.len() == TABLES_MAX || tables.contains(&table)
+    }
 }
 
 /// The measurements of the successful executions of a statement.
@@ -110,7 +132,8 @@ impl Statements {
         let key = StatementKey { role, database, query_id: xxh3_64(&found.shape).cast_signed() };
         let listed = self.entries.lock().get(&key).cloned();
         listed.unwrap_or_else(|| {
-            Arc::new(Entry { key, kind, text: found.text, figures: Mutex::default() })
+            let (figures, tables) = Default::default();
+            Arc::new(Entry { key, kind, text: found.text, figures, tables })
         })
     }
 
@@ -126,7 +149,10 @@ impl Statements {
             evict(&mut entries);
             self.n_evictions.fetch_add(1, Ordering::Relaxed);
         }
-        let mut figures = entries.entry(entry.key).or_insert_with(|| entry.clone()).figures.lock();
+        let listed = entries.entry(entry.key).or_insert_with(|| entry.clone());
+        let tables = entry.tables.lock().clone();
+        listed.add_tables(tables);
+        let mut figures = listed.figures.lock();
         figures.is_listed = true;
         change(&mut figures);
     }
