@@ -1,11 +1,11 @@
-//! Network access to shards: a gRPC `ShardClient`, and a server for any `ShardClient`.
+//! Network access to shards: a remote `ShardClient`, and a server for any `ShardClient`.
 //!
 //! The crate covers the wire format (docs/format/wire.md), connections and their failures, TLS, and
 //! a helper for other calls between nodes. The shard defines what a request means. Membership and
 //! shard addresses are in `cortex_cluster`.
 //!
 //! ```text
-//! RemoteShard ──► Link ──► Connection ═══ gRPC stream, batched both ways ═══► Session ──► Arc<dyn ShardClient>
+//! RemoteShard ──► Link ──► Connection ═══ messages, batched both ways ══════► Session ──► Arc<dyn ShardClient>
 //!      └──────────── execute: Arrow Flight DoGet, a connection of its own ═══► Flight ──────┘
 //! ```
 
@@ -31,8 +31,8 @@ const KEEP_ALIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2
 const HOST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(6);
 
 /// Interval of TCP keepalive probes on an idle connection. After a partition the peer may have
-/// closed the connection without a trace. HTTP/2 sends nothing while a ping is unanswered, so only
-/// a probe detects that before `KEEP_ALIVE_TIMEOUT`.
+/// closed the connection without a trace. HTTP/2 sends nothing while a ping is unanswered, so there
+/// only a probe detects that before `KEEP_ALIVE_TIMEOUT`.
 const PROBE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 pub use client::{ClientConfig, Endpoint, LinkState, RemoteShard};

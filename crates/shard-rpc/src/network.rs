@@ -1,4 +1,4 @@
-//! The byte streams below gRPC: TCP, or the network of a deterministic simulation.
+//! The byte streams of connections: TCP, or the network of a deterministic simulation.
 //!
 //! A simulation calls `enter` on its thread. Clients and servers that the thread creates open no
 //! sockets and start no threads. Everything above the byte streams is the same as over TCP, except
@@ -99,7 +99,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// An accepted connection of a simulation, in the form that tonic serves.
+/// An accepted connection, in the form that tonic serves.
 pub(crate) struct Accepted(pub Box<dyn ByteStream>);
 
 impl Connected for Accepted {
@@ -125,6 +125,18 @@ impl AsyncWrite for Accepted {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

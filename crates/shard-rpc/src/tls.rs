@@ -133,7 +133,7 @@ impl TlsConfig {
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
 
-    /// Like `client`, for probing a node without HTTP/2.
+    /// Like `client`, for connections without HTTP/2.
     pub(crate) fn connector(&self) -> Result<TlsConnector, String> {
         let (roots, own, key) = self.current().read()?;
         let config = ClientConfig::builder_with_provider(provider())

@@ -1,8 +1,8 @@
 //! Multiplexes requests over one connection: sends them in order and routes each answer to its
 //! caller.
 //!
-//! Callers write frames into a shared buffer under a lock. gRPC sends the buffer as one message
-//! whenever it can, so frames written during a send are batched. The reader passes the bodies to
+//! Callers write frames into a shared buffer under a lock. The buffer is sent as one message
+//! whenever possible, so frames written during a send are batched. The reader passes the bodies to
 //! the callers, which decode them.
 
 use std::{
@@ -64,7 +64,7 @@ pub(super) fn local_snapshot(snapshot: SnapshotId, epoch: u64) -> Option<Snapsho
     (snapshot.0 >> SNAPSHOT_BITS == 0).then_some(SnapshotId(epoch << SNAPSHOT_BITS | snapshot.0))
 }
 
-/// One gRPC stream with its pending requests.
+/// One stream of messages with its pending requests.
 pub(super) struct Connection {
     pub shard: ShardId,
     /// The sequence number of this connection within its `RemoteShard`, from 1.
@@ -128,7 +128,7 @@ struct Out {
     tables: HashMap<usize, KnownTable>,
     last_id: u64,
     last_sent: Option<Instant>,
-    /// Requests up to this ID have been passed to gRPC.
+    /// Requests up to this ID have been passed to the transport.
     taken_id: u64,
     closed: Option<Arc<str>>,
 }
@@ -519,7 +519,7 @@ impl InFlight {
     }
 }
 
-/// The requests of a connection, as gRPC sends them.
+/// The requests of a connection, as messages.
 pub(super) struct Outgoing {
     connection: Arc<Connection>,
     /// True after yielding once to other tasks that may have requests.

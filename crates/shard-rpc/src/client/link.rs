@@ -5,22 +5,21 @@ use std::{
     time::Duration,
 };
 
+use futures::StreamExt;
 use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::{sync::watch, time::Instant};
-use tonic::{client::Grpc, transport::Channel};
 
 use super::{
     ClientConfig, Shared, State,
     connection::{Connection, Outgoing, reason_of},
     flight_channels::FlightChannels,
     refused::refused,
+    transport::Transport,
 };
 use crate::{
     network::Connector,
     protocol::{
-        BEFORE_VERSIONS, CONNECT_PATH, Hello, MESSAGE_BYTES_MAX, Refusal, Welcome,
-        codec::{BytesCodec, Messages},
-        frame, no_common_version,
+        BEFORE_VERSIONS, Hello, Refusal, Welcome, codec::Messages, frame, no_common_version,
     },
     server::local::LocalServer,
 };
@@ -209,16 +208,12 @@ async fn connect(
         connection.local.get_or_init(|| session);
         return Ok((connection, answers));
     }
-    let endpoint = endpoint(address, &shared.config)?;
-    let channel = match endpoint.connect_with_connector(connector()).await {
-        Ok(channel) => channel,
-        Err(error) => return Err(why(shared, address, chain(&error)).await),
-    };
+    let mut transport = Transport::new(address, &shared.config)?;
     let versions = shared.config.versions;
     let mut version = versions.newest;
     loop {
         let connection = unopened(shared, address, epoch, version)?;
-        let reason = match open(channel.clone(), &connection).await {
+        let reason = match open(&mut transport, &connection).await {
             Ok(inbound) => return Ok((connection, inbound)),
             Err(NotOpened::Refused(Refusal::Protocol { ours }))
                 if ours < version && versions.has(ours) =>
@@ -249,19 +244,17 @@ impl From<String> for NotOpened {
     }
 }
 
-async fn open(channel: Channel, connection: &Arc<Connection>) -> Result<Messages, NotOpened> {
-    let mut grpc = Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    grpc.ready().await.map_err(|error| chain(&error))?;
-    let request = tonic::Request::new(Outgoing::new(connection.clone()));
-    let path = http::uri::PathAndQuery::from_static(CONNECT_PATH);
-    let response = grpc.streaming(request, path, BytesCodec).await;
-    let mut inbound = response.map_err(|status| reason_of(&status))?.into_inner();
-    let first = inbound.message().await.map_err(|status| reason_of(&status))?;
+async fn open(
+    transport: &mut Transport<'_>,
+    connection: &Arc<Connection>,
+) -> Result<Messages, NotOpened> {
+    let mut inbound = transport.exchange(Outgoing::new(connection.clone())).await?;
+    let first = inbound.next().await.transpose().map_err(|status| reason_of(&status))?;
     let first = first.ok_or_else(|| "it ended the connection during the handshake".to_owned())?;
     match frame::decode(BEFORE_VERSIONS, &first) {
         Ok(Welcome::Accepted { session }) => {
             connection.session.store(session, Ordering::Release);
-            Ok(Box::pin(inbound))
+            Ok(inbound)
         }
         Ok(Welcome::Refused(refusal)) => Err(NotOpened::Refused(refusal)),
         Err(_) => Err("could not decode its handshake: it runs another release".to_owned().into()),

@@ -33,6 +33,7 @@ mod flight_channels;
 mod link;
 mod refused;
 mod stateful;
+mod transport;
 
 pub(crate) use connection::reason_of;
 use connection::{Connection, InUse};

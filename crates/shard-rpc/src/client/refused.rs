@@ -2,7 +2,7 @@
 //!
 //! In TLS 1.3 a client learns that its certificate was rejected only after its own handshake.
 //! HTTP/2 has begun by then and loses the reason. If only one side uses TLS, both read garbage. So
-//! a failed attempt is followed by a probe that sends only a handshake.
+//! a failed attempt is followed by a probe that sends no request.
 
 use std::{io, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::tls::{NODE_NAME, TlsConfig, refusal};
 /// Timeout of the probe. A running node answers a handshake immediately.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The HTTP/2 preface, which a server without TLS answers.
+/// The HTTP/2 preface, which every node answers.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The record type of a TLS alert.
@@ -60,7 +60,11 @@ async fn look(address: &str, tls: Option<&TlsConfig>) -> Option<String> {
     };
     match connector.connect(name, stream).await {
         // The server's first byte shows whether it accepts our certificate.
-        Ok(mut stream) => stream.read_exact(&mut first).await.err().and_then(explained),
+        Ok(mut stream) => {
+            // After a rejection the write may fail, but only the read has the reason.
+            let _ = stream.write_all(PREFACE).await;
+            stream.read_exact(&mut first).await.err().and_then(explained)
+        }
         Err(error) => explained(error),
     }
 }

@@ -1,4 +1,4 @@
-//! The shard protocol, which runs over one bidirectional gRPC stream.
+//! The shard protocol, which runs over a `direct` connection or a bidirectional gRPC stream.
 //!
 //! This file defines the handshake, the method names and the limits. `frame` packs frames into
 //! messages, `call` lists the requests, and `check` validates them. docs/format/wire.md specifies
@@ -14,6 +14,8 @@ pub(crate) mod plain;
 pub(crate) mod check;
 
 pub(crate) mod codec;
+
+pub(crate) mod direct;
 
 pub(crate) mod frame;
 

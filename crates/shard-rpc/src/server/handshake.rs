@@ -5,7 +5,6 @@
 
 use std::{
     collections::HashMap,
-    io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
@@ -52,16 +51,9 @@ impl Handshakes {
     /// Returns the connections whose peers have a certificate of the cluster.
     pub fn over(
         self,
-        incoming: impl Stream<Item = io::Result<TcpStream>>,
-    ) -> impl Stream<Item = io::Result<TlsStream<TcpStream>>> {
-        let handshakes = incoming.map(move |accepted| {
-            let this = self.clone();
-            async move {
-                let stream = accepted
-                    .inspect_err(|error| tracing::warn!(%error, "could not accept a connection"));
-                this.one(stream.ok()?).await.map(Ok)
-            }
-        });
+        incoming: impl Stream<Item = TcpStream>,
+    ) -> impl Stream<Item = TlsStream<TcpStream>> {
+        let handshakes = incoming.map(move |stream| self.clone().one(stream));
         handshakes.buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready)
     }
 

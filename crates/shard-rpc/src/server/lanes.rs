@@ -4,7 +4,7 @@
 //! runtimes do that for each message. Here one thread that is already awake reads a request, runs
 //! it and sends the answer. Long requests move to the query runtime (see `session`).
 
-use std::{io, net::TcpStream, num::NonZero, thread, time::Duration};
+use std::{future::ready, io, net::TcpStream, num::NonZero, thread, time::Duration};
 
 use futures::{StreamExt, future::join_all};
 use socket2::{SockRef, TcpKeepalive};
@@ -13,12 +13,13 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
 };
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::TaskTracker;
 use tonic::transport;
 
-use super::{Dispatch, ServerError, handshake::Handshakes};
+use super::{Dispatch, ServerError, direct, handshake::Handshakes};
 use crate::{
     PROBE_INTERVAL,
-    network::{Accepted, Incoming},
+    network::{ByteStream, Incoming},
 };
 
 /// Threads at the most; a shard that has more cores needs them for queries.
@@ -97,14 +98,11 @@ impl Lanes {
 
     /// Starts one lane as a task that accepts the connections of a simulation.
     pub fn simulated(builder: transport::Server, dispatch: Dispatch, incoming: Incoming) -> Lanes {
-        let (is_stopping, mut stopping) = watch::channel(false);
+        let (is_stopping, stopping) = watch::channel(false);
         let (served, is_served) = oneshot::channel();
         let (ends, ended) = oneshot::channel();
         tokio::spawn(async move {
-            let incoming = incoming.map(Accepted).map(io::Result::Ok);
-            let signal = async move { drop(stopping.wait_for(|is_stopping| *is_stopping).await) };
-            let result = builder.serve_with_incoming_shutdown(dispatch, incoming, signal).await;
-            let _ = served.send(result);
+            let _ = served.send(serve(builder, dispatch, incoming, stopping).await);
             drop(ends);
         });
         let (connections, hold) = (mpsc::channel(1).0, oneshot::channel().0);
@@ -163,19 +161,40 @@ async fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
 
 /// One thread.
 async fn run(start: Start) {
-    let Start { builder, dispatch, handshakes, connections, mut is_stopping, served, hold } = start;
-    let incoming = ReceiverStream::new(connections).map(tokio::net::TcpStream::from_std);
+    let Start { builder, dispatch, handshakes, connections, is_stopping, served, hold } = start;
+    let sockets = ReceiverStream::new(connections).filter_map(|connection| {
+        let socket = tokio::net::TcpStream::from_std(connection);
+        let socket =
+            socket.inspect_err(|error| tracing::warn!(%error, "could not accept a connection"));
+        ready(socket.ok())
+    });
+    let incoming = match handshakes {
+        Some(handshakes) => handshakes.over(sockets).map(erased).boxed(),
+        None => sockets.map(erased).boxed(),
+    };
+    let _ = served.send(serve(builder, dispatch, incoming, is_stopping).await);
+    let _ = hold.await;
+}
+
+fn erased(socket: impl ByteStream + 'static) -> Box<dyn ByteStream> {
+    Box::new(socket)
+}
+
+/// Serves connections until the lane stops and they have ended.
+async fn serve(
+    builder: transport::Server,
+    dispatch: Dispatch,
+    incoming: Incoming,
+    mut is_stopping: watch::Receiver<bool>,
+) -> Result<(), transport::Error> {
     let signal = async move {
         // An error means that the sender was dropped, which also stops the lane.
         let _ = is_stopping.wait_for(|is_stopping| *is_stopping).await;
     };
-    let result = match handshakes {
-        Some(handshakes) => {
-            let incoming = handshakes.over(incoming);
-            builder.serve_with_incoming_shutdown(dispatch, incoming, signal).await
-        }
-        None => builder.serve_with_incoming_shutdown(dispatch, incoming, signal).await,
-    };
-    let _ = served.send(result);
-    let _ = hold.await;
+    let sessions = TaskTracker::new();
+    let others = direct::divert(incoming, dispatch.shared.clone(), sessions.clone());
+    builder.serve_with_incoming_shutdown(dispatch, others.boxed(), signal).await?;
+    sessions.close();
+    sessions.wait().await;
+    Ok(())
 }

@@ -29,11 +29,12 @@ use tonic::{Status, body::Body, codegen::Service as TowerService, server::Grpc};
 use crate::{
     KEEP_ALIVE_TIMEOUT,
     network::{self, Incoming},
-    protocol::{CONNECT_PATH, MESSAGE_BYTES_MAX, codec::BytesCodec},
+    protocol::{CONNECT_PATH, MESSAGE_BYTES_MAX, codec::BytesCodec, direct::KeepAlive},
     service::Service,
     tls::TlsConfig,
 };
 
+mod direct;
 mod dispatch;
 mod flight;
 mod fragments;
@@ -128,6 +129,7 @@ impl std::fmt::Debug for Server {
 pub(crate) struct Shared {
     cluster: String,
     versions: Versions,
+    keep_alive: KeepAlive,
     shards: RwLock<HashMap<ShardId, Arc<dyn ShardClient>>>,
     sessions: Mutex<HashMap<u64, Weak<Session>>>,
     /// Generates session IDs that other clients cannot guess.
@@ -208,6 +210,10 @@ impl Server {
         let shared = Shared {
             cluster: config.cluster.clone(),
             versions: config.versions,
+            keep_alive: KeepAlive {
+                interval: config.keep_alive_interval,
+                timeout: config.keep_alive_timeout,
+            },
             shards: RwLock::default(),
             sessions: Mutex::default(),
             random: RandomState::new(),

@@ -26,7 +26,7 @@ use cortex_shard_api::{
     delegation::{Delegate, Delegates},
     report::FragmentReport,
 };
-use futures::{FutureExt, Stream, future::BoxFuture, task::noop_waker};
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt, future::BoxFuture, task::noop_waker};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -50,7 +50,7 @@ use crate::protocol::{
 };
 
 /// Timeout for the client's first message.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests of a session under way; more are refused. Far more than a gateway has sessions.
 const RUNNING_MAX: usize = 1 << 15;
@@ -350,7 +350,7 @@ impl Drop for ForgetOnDrop<'_> {
     }
 }
 
-/// The gRPC method: takes the handshake, then is a `SessionStream`.
+/// The gRPC method, for clients that have no direct connection.
 pub(super) struct Connect(pub Arc<Shared>);
 
 impl StreamingService<Bytes> for Connect {
@@ -359,31 +359,27 @@ impl StreamingService<Bytes> for Connect {
     type Future = BoxFuture<'static, Result<tonic::Response<Answers>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let shared = self.0.clone();
-        let mut inbound = request.into_inner();
-        Box::pin(async move {
-            let hello = tokio::time::timeout(HELLO_TIMEOUT, inbound.message()).await;
-            let hello = hello.map_err(|_| Status::deadline_exceeded("no handshake"))??;
-            let hello = hello.ok_or_else(|| Status::invalid_argument("no handshake"))?;
-            let answers = match accept(&shared, &hello) {
-                Ok(session) => Answers::Session(Box::new(SessionStream::new(
-                    shared,
-                    session,
-                    Box::pin(inbound),
-                ))),
-                Err(refusal) => {
-                    // A client of a newer release retries with another version, and reports the
-                    // error if it cannot. Clients also poll for a replica that is being opened.
-                    if !matches!(refusal, Refusal::Protocol { .. } | Refusal::Shard { .. }) {
-                        tracing::warn!(%refusal, "refused a client");
-                    }
-                    let welcome = frame::encode(BEFORE_VERSIONS, &Welcome::Refused(refusal));
-                    let welcome = welcome.map_err(|error| Status::internal(error.to_string()))?;
-                    Answers::Refused(Some(welcome.freeze()))
-                }
-            };
-            Ok(tonic::Response::new(answers))
-        })
+        answer(self.0.clone(), request.into_inner().boxed()).map_ok(tonic::Response::new).boxed()
+    }
+}
+
+/// Takes the handshake, and returns the messages for the client.
+pub(super) async fn answer(shared: Arc<Shared>, mut inbound: Messages) -> Result<Answers, Status> {
+    let hello = tokio::time::timeout(HELLO_TIMEOUT, inbound.next()).await;
+    let hello = hello.map_err(|_| Status::deadline_exceeded("no handshake"))?;
+    let hello = hello.ok_or_else(|| Status::invalid_argument("no handshake"))??;
+    match accept(&shared, &hello) {
+        Ok(session) => Ok(Answers::Session(Box::new(SessionStream::new(shared, session, inbound)))),
+        Err(refusal) => {
+            // A client of a newer release retries with another version, and reports the error if
+            // it cannot. Clients also poll for a replica that is being opened.
+            if !matches!(refusal, Refusal::Protocol { .. } | Refusal::Shard { .. }) {
+                tracing::warn!(%refusal, "refused a client");
+            }
+            let welcome = frame::encode(BEFORE_VERSIONS, &Welcome::Refused(refusal));
+            let welcome = welcome.map_err(|error| Status::internal(error.to_string()))?;
+            Ok(Answers::Refused(Some(welcome.freeze())))
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the client and server over loopback, with a mock shard.
 
+mod direct;
 mod double;
 mod hostile;
 mod links;

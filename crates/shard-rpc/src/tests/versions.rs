@@ -25,7 +25,7 @@ fn versions(oldest: u32, newest: u32) -> Versions {
 }
 
 /// What a server and a client speak, and what they speak with each other.
-fn pairs() -> [(Versions, Versions, Option<u32>); 8] {
+fn pairs() -> [(Versions, Versions, Option<u32>); 11] {
     let (before, this, next) = (versions(8, 9), versions(9, 10), versions(10, 11));
     [
         (this, this, Some(10)),
@@ -36,6 +36,10 @@ fn pairs() -> [(Versions, Versions, Option<u32>); 8] {
         (versions(9, 9), this, Some(9)),
         (next, before, None),
         (before, next, None),
+        // Direct connections begin with version 14.
+        (versions(9, 13), versions(9, 14), Some(13)),
+        (versions(9, 14), versions(9, 13), Some(13)),
+        (versions(9, 14), versions(9, 15), Some(14)),
     ]
 }
 
