@@ -2,9 +2,14 @@
 //!
 //! The next request acknowledges the stored entries. It does not wait until they are applied,
 //! which the sequencer does once the commit index covers them.
+//!
+//! One thread reads the entries from its socket, stores them and acknowledges them. Heartbeats use
+//! another thread and connection, so that a slow disk does not end the leader's lease.
 
 use std::{
     convert::Infallible,
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -18,10 +23,14 @@ use cortex_shard_api::{
     },
 };
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::sync::watch;
+use tokio::{
+    runtime::{Handle, Runtime},
+    sync::{Notify, watch},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
+    blocking::IS_SIMULATED,
     core::Core,
     log::Entry,
     now_micros,
@@ -56,7 +65,31 @@ const INDEXES_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Replication {
     _task: AbortOnDropHandle<()>,
+    _thread: OwnThread,
     is_apart: watch::Receiver<bool>,
+}
+
+/// The thread that fetches and stores entries, if there is one.
+#[derive(Debug)]
+struct OwnThread(Option<Runtime>);
+
+impl Drop for OwnThread {
+    fn drop(&mut self) {
+        // Waiting for a running sync would block the caller's runtime.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// A follower's way to its leader's log.
+#[derive(Clone, Copy)]
+struct Fetcher<'a> {
+    replica: &'a Shard,
+    node: NodeId,
+    leader: &'a dyn ShardClient,
+    /// True if no other work runs on this thread.
+    may_block: bool,
 }
 
 impl Replication {
@@ -92,25 +125,64 @@ impl Shard {
         replica_state.follow(replica_state.term());
     }
 
-    /// Follows a leader as node `node`.
+    /// Follows a leader as node `node`, on the threads of the caller's runtime.
     pub fn replicate(self: &Arc<Shard>, node: NodeId, leader: Arc<dyn ShardClient>) -> Replication {
+        self.start_replication(node, leader.clone(), leader, OwnThread(None))
+    }
+
+    /// Follows a leader on a new thread, for which `connect` opens a second connection.
+    #[doc(hidden)]
+    pub fn replicate_on_thread(
+        self: &Arc<Shard>,
+        node: NodeId,
+        leader: Arc<dyn ShardClient>,
+        connect: &dyn Fn() -> Arc<dyn ShardClient>,
+    ) -> io::Result<Replication> {
+        if IS_SIMULATED.get() {
+            return Ok(self.start_replication(node, leader, connect(), OwnThread(None)));
+        }
+        let mut builder = cortex_limits::threads::runtime("cortexdb-follow");
+        let runtime = builder.worker_threads(1).build()?;
+        let source = {
+            let _entered = runtime.enter();
+            connect()
+        };
+        Ok(self.start_replication(node, leader, source, OwnThread(Some(runtime))))
+    }
+
+    /// Fetches the log from `source`, and sends all other requests to `leader`.
+    fn start_replication(
+        self: &Arc<Shard>,
+        node: NodeId,
+        leader: Arc<dyn ShardClient>,
+        source: Arc<dyn ShardClient>,
+        thread: OwnThread,
+    ) -> Replication {
         self.step_down();
+        let indexes_due = Arc::new(Notify::new());
+        let (replica, due, may_block) = (self.clone(), indexes_due.clone(), thread.0.is_some());
+        let runtime = thread.0.as_ref().map_or_else(Handle::current, |it| it.handle().clone());
+        let following = AbortOnDropHandle::new(runtime.spawn(async move {
+            follow(Fetcher { replica: &replica, node, leader: &*source, may_block }, &due).await
+        }));
         let (apart, is_apart) = watch::channel(false);
         let replica = self.clone();
         let task = tokio::spawn(async move {
             let is_apart = tokio::select! {
                 biased;
-                is_apart = follow(&replica, node, &*leader) => is_apart,
+                is_apart = following => is_apart.unwrap_or(false),
                 never = send_heartbeats(&replica, node, &*leader) => match never {},
+                never = keep_indexes(&replica, &*leader, &indexes_due) => match never {},
             };
             apart.send_replace(is_apart);
         });
-        Replication { _task: AbortOnDropHandle::new(task), is_apart }
+        Replication { _task: AbortOnDropHandle::new(task), _thread: thread, is_apart }
     }
 }
 
 /// Runs until the shard closes. Returns true earlier if the replica needs a full copy.
-async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool {
+async fn follow(fetcher: Fetcher<'_>, indexes_due: &Notify) -> bool {
+    let replica = fetcher.replica;
     let mut pause = PAUSE_MIN;
     let mut is_logged = false;
     let mut indexes_known: Option<Instant> = None;
@@ -119,7 +191,7 @@ async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool
         // The leader must not hold the request for long while there is progress to report.
         let wait = if tail.is_applying() { APPLY_WAIT } else { QUESTION_WAIT };
         let before = tail.flushed();
-        let error = match fetch(replica, node, leader, wait).await {
+        let error = match fetch(fetcher, wait).await {
             Ok(true) => {
                 let end = tail.flushed();
                 if end == before || tail.commit_index() >= end.place.index {
@@ -128,7 +200,7 @@ async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool
                 (pause, is_logged) = (PAUSE_MIN, false);
                 if indexes_known.is_none_or(|known| known.elapsed() > INDEXES_PAUSE) {
                     indexes_known = Some(Instant::now());
-                    copy_indexes(replica, leader).await;
+                    indexes_due.notify_one();
                 }
                 continue;
             }
@@ -193,12 +265,8 @@ pub(crate) fn request(core: &Core, node: NodeId, wait: Duration) -> (LogRequest,
 }
 
 /// Sends one request and stores the answer. Returns false if the replica needs a full copy.
-pub(crate) async fn fetch(
-    replica: &Shard,
-    node: NodeId,
-    leader: &dyn ShardClient,
-    wait: Duration,
-) -> Result<bool, ShardError> {
+async fn fetch(fetcher: Fetcher<'_>, wait: Duration) -> Result<bool, ShardError> {
+    let Fetcher { replica, node, leader, .. } = fetcher;
     let core = replica.core.clone();
     let (request, end) = request(&core, node, wait);
     let answer = leader.read_log(request).await?;
@@ -207,20 +275,17 @@ pub(crate) async fn fetch(
         let truncate = move || diverged::truncate(&core, node, &status);
         return crate::blocking(truncate).await.map_err(|_| replica.stopped())?;
     };
-    accept(replica, end, answer).await?;
+    accept(fetcher, end, answer).await?;
     if pipeline.is_some() && !wait.is_zero() {
-        Box::pin(fetch_pipelined(replica, node, leader)).await?;
+        Box::pin(fetch_pipelined(fetcher)).await?;
     }
     Ok(true)
 }
 
 /// Keeps several requests open, for as long as the leader wants that and its answers continue this
 /// log. The next plain request fetches whatever is dropped here.
-async fn fetch_pipelined(
-    replica: &Shard,
-    node: NodeId,
-    leader: &dyn ShardClient,
-) -> Result<(), ShardError> {
+async fn fetch_pipelined(fetcher: Fetcher<'_>) -> Result<(), ShardError> {
+    let Fetcher { replica, node, leader, .. } = fetcher;
     let (core, begun) = (&replica.core, Instant::now());
     let (mut open, mut early) = (FuturesUnordered::new(), Vec::new());
     // The caller has periodic work.
@@ -230,7 +295,7 @@ async fn fetch_pipelined(
         let follows =
             |it: &LogAnswer| matches!(it, LogAnswer::Entries { pipeline, .. } if *pipeline == next);
         if let Some(at) = early.iter().position(follows) {
-            accept(replica, end, early.remove(at)).await?;
+            accept(fetcher, end, early.remove(at)).await?;
             // With nothing to acknowledge, the next request should report the apply.
             if core.tail.commit_index() >= core.tail.flushed().place.index {
                 let _ = tokio::time::timeout(APPLY_WAIT, core.tail.applied()).await;
@@ -255,7 +320,8 @@ async fn fetch_pipelined(
 }
 
 /// Stores an answer whose entries follow `end`.
-async fn accept(replica: &Shard, end: LogEnd, answer: LogAnswer) -> Result<(), ShardError> {
+async fn accept(fetcher: Fetcher<'_>, end: LogEnd, answer: LogAnswer) -> Result<(), ShardError> {
+    let replica = fetcher.replica;
     let LogAnswer::Entries { term, entries, leader: place, number, committed, retained, .. } =
         answer
     else {
@@ -273,7 +339,11 @@ async fn accept(replica: &Shard, end: LogEnd, answer: LogAnswer) -> Result<(), S
     if !entries.is_empty() || committed > core.tail.commit_index() || term > core.tail.stored_term()
     {
         let store = move || store(&core, term, end, entries, committed);
-        crate::blocking(store).await.map_err(|_| replica.stopped())??;
+        let stored = match fetcher.may_block {
+            true => catch_unwind(AssertUnwindSafe(store)).ok(),
+            false => crate::blocking(store).await.ok(),
+        };
+        stored.ok_or_else(|| replica.stopped())??;
     }
     Ok(())
 }
@@ -322,10 +392,17 @@ pub(crate) async fn step(
     leader: &dyn ShardClient,
     wait: Duration,
 ) -> Result<bool, ShardError> {
-    let is_following = fetch(replica, node, leader, wait).await?;
+    let is_following = fetch(Fetcher { replica, node, leader, may_block: false }, wait).await?;
     let applied = tokio::time::timeout(Duration::from_secs(30), replica.core.tail.applied()).await;
     applied.map_err(|_| replica.stopped())?;
     Ok(is_following)
+}
+
+async fn keep_indexes(replica: &Shard, leader: &dyn ShardClient, due: &Notify) -> Infallible {
+    loop {
+        due.notified().await;
+        copy_indexes(replica, leader).await;
+    }
 }
 
 /// Starts building the vector indexes that the leader has. They are not logged, and must be ready

@@ -363,8 +363,9 @@ impl Host {
     ) -> Result<()> {
         let Assignment::Follow { leader: address, voters, .. } = duty else { return Ok(()) };
         let id = shard.id();
-        let leader = self.peers().client(id, address);
-        let replication = shard.replicate(self.node, leader.clone());
+        let connect = || self.peers().client(id, address) as Arc<dyn ShardClient>;
+        let leader = connect();
+        let replication = shard.replicate_on_thread(self.node, leader.clone(), &connect)?;
         self.set_voters(&shard, voters);
         let replicas: Vec<NodeId> = members.borrow().replicas_of(id).map(|it| it.node).collect();
         shard.keep_followers(
