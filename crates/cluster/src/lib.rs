@@ -124,6 +124,8 @@ pub mod partial_commits;
 
 mod meta_keys;
 
+#[doc(hidden)]
+pub use cortex_shard_rpc::client::scattered;
 pub use membership::{Cluster, ClusterGuard, Reach, new_gateway};
 pub use service::MetaService;
 pub use shards::Shards;

@@ -161,8 +161,8 @@ async fn run_variants(
             continue;
         }
         let has_rounds = !explains && !attempts.locks_rows && needs_rounds(session, plan);
-        let result =
-            run_variant(session, compiled, variant, parameters, (explains, has_rounds)).await;
+        let run = run_variant(session, compiled, variant, parameters, (explains, has_rounds));
+        let result = cortex_cluster::scattered(run).await;
         backoff.record(matches!(result, Err(Stop::TooLarge)));
         match result {
             Ok((rows, counts)) => return Ok(Some(Answer { rows, attempt, counts })),

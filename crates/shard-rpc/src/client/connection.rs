@@ -259,7 +259,7 @@ impl Connection {
             });
             written.map_err(|error| too_large(self.shard, error))?;
         }
-        let (shard, epoch, version) = (self.shard, self.epoch, self.version);
+        let (shard, epoch, version) = (shared.endpoint.shard, self.epoch, self.version);
         let tables = &mut Tables { out: &mut out, shard, epoch, version };
         let call = build(tables)?;
         if let Call::Plain(request) = &call
@@ -273,12 +273,16 @@ impl Connection {
         };
         let kind = match entered {
             Entered::Begins => Kind::Begin,
+            Entered::GoesOn if shard != self.shard => Kind::Sibling,
             Entered::GoesOn => Kind::Call,
             Entered::IsOver => return Ok(None),
         };
         let id = out.last_id + 1;
         let written = out.frames.push(id, |frame| {
             frame.put_u8(kind as u8);
+            if kind == Kind::Sibling {
+                frame.put_u32_le(shard.0);
+            }
             frame::write(frame, self.version, &call)
         });
         if let Err(error) = written {

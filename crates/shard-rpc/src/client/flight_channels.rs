@@ -23,7 +23,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const STREAMS_MAX: usize = (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES / 2) as usize;
 
 pub(super) struct FlightChannels {
-    address: String,
+    pub address: String,
     config: ClientConfig,
     channels: Mutex<Vec<Arc<Channel>>>,
 }

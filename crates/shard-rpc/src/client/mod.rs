@@ -32,6 +32,7 @@ mod execute;
 mod flight_channels;
 mod link;
 mod refused;
+mod scatter;
 mod stateful;
 mod transport;
 
@@ -39,6 +40,7 @@ pub(crate) use connection::reason_of;
 use connection::{Connection, InUse};
 pub(crate) use link::{chain, connector, endpoint};
 pub use refused::refused;
+pub use scatter::scattered;
 
 /// Identifies the shard, its address and the caller.
 #[derive(Clone, Debug)]

@@ -282,6 +282,12 @@ impl Call {
         )
     }
 
+    /// Returns true for a read that needs nothing of its session, so that any session can carry it.
+    pub fn is_stateless_read(&self) -> bool {
+        matches!(self, Call::Get { .. } | Call::ScanRows { .. } | Call::RunProgram { .. })
+            && self.context().is_some_and(is_stateless)
+    }
+
     /// Returns true if the request evaluates expressions, whose cost no size predicts.
     pub fn evaluates(&self) -> bool {
         matches!(self, Call::Write { .. } | Call::RunProgram { .. } | Call::Delegate { .. })
@@ -336,6 +342,11 @@ impl Call {
             | Call::MetaWrite { .. } => true,
         }
     }
+}
+
+/// Snapshots and transactions belong to a connection.
+pub(crate) fn is_stateless(context: &RequestContext) -> bool {
+    context.snapshot.is_none() && context.base.is_none() && context.txn.is_none()
 }
 
 /// Rows that are read or written at once, before other requests of the connection have their turn: some 100 microseconds.

@@ -35,6 +35,8 @@ pub(crate) enum Kind {
     Table = 4,
     /// Frees all table numbers. Has no answer.
     ForgetTables = 5,
+    /// A read of another shard (u32) of the process, without a transaction or a snapshot.
+    Sibling = 6,
 }
 
 impl Kind {
@@ -46,6 +48,7 @@ impl Kind {
             Kind::CloseSnapshot,
             Kind::Table,
             Kind::ForgetTables,
+            Kind::Sibling,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == byte)

@@ -48,14 +48,19 @@ impl From<Defect> for NotStarted {
     }
 }
 
-/// Calls the shard and encodes its response.
+/// Calls the shard of the session and encodes its response.
 fn ask<T, F>(session: &Session, call: impl FnOnce(Arc<dyn ShardClient>) -> F) -> Work
 where
     T: Serialize + 'static,
     F: Future<Output = Result<T, ShardError>> + Send + 'static,
 {
-    let from = Responder::of(session);
-    let answer = call(session.shard.clone());
+    encoded(Responder::of(session, &session.shard), call(session.shard.clone()))
+}
+
+fn encoded<T: Serialize + 'static>(
+    from: Responder,
+    answer: impl Future<Output = Result<T, ShardError>> + Send + 'static,
+) -> Work {
     Box::pin(async move { body(from, &answer.await) })
 }
 
@@ -91,19 +96,21 @@ shard_requests!(answer);
 /// Validates a request and returns its call of the shard.
 pub(super) fn work(
     session: &Arc<Session>,
+    target: &Arc<dyn ShardClient>,
     tables: &Tables,
     id: u64,
     call: Call,
 ) -> Result<Work, NotStarted> {
+    let (from, shard) = (Responder::of(session, target), target.clone());
     // The arguments are evaluated at once, so an invalid one fails the request before it waits.
     macro_rules! shard {
         ($method:ident($($name:ident $(= $value:expr)?),*)) => {{
             $($(let $name = $value;)?)*
-            ask(session, move |shard| async move { shard.$method($($name),*).await })
+            encoded(from, async move { shard.$method($($name),*).await })
         }};
         ($method:ident(&$first:ident $(, $name:ident $(= $value:expr)?)*)) => {{
             $($(let $name = $value;)?)*
-            ask(session, move |shard| async move { shard.$method(&$first $(, $name)*).await })
+            encoded(from, async move { shard.$method(&$first $(, $name)*).await })
         }};
     }
     validate(session, tables, &call)?;

@@ -1,7 +1,9 @@
 //! Encodes the response to a request.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
-use cortex_shard_api::{ShardError, ShardId};
+use cortex_shard_api::{ShardError, ShardId, client::ShardClient};
 use futures::future::BoxFuture;
 use serde::Serialize;
 
@@ -38,8 +40,8 @@ pub(super) struct Responder {
 }
 
 impl Responder {
-    pub fn of(session: &Session) -> Responder {
-        Responder { shard: session.shard.id(), version: session.version }
+    pub fn of(session: &Session, shard: &Arc<dyn ShardClient>) -> Responder {
+        Responder { shard: shard.id(), version: session.version }
     }
 }
 

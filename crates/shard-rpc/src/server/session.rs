@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use cortex_limits::{Interrupt, Monitor};
 use cortex_shard_api::{
-    ShardError, SnapshotId, TxnId,
+    ShardError, ShardId, SnapshotId, TxnId,
     client::{BatchStream, ShardClient},
     delegation::{Delegate, Delegates},
     report::FragmentReport,
@@ -442,6 +442,7 @@ impl Stream for Answers {
 
 /// Reads and starts requests, and sends their answers.
 pub(super) struct SessionStream {
+    shared: Arc<Shared>,
     session: Arc<Session>,
     inbound: Messages,
     /// The unread rest of a message.
@@ -450,6 +451,8 @@ pub(super) struct SessionStream {
     is_over: bool,
     /// True if answers must be sent before more is read. gRPC buffers until the stream is pending.
     must_flush: bool,
+    /// True if a read of another shard has got a task since the last message.
+    awaits_siblings: bool,
     /// The error to send at the end of the stream.
     failure: Option<Status>,
     ended: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -468,12 +471,14 @@ impl SessionStream {
         });
         SessionStream {
             ended: Box::pin(session.ended.clone().cancelled_owned()),
+            shared,
             session,
             inbound,
             message: Bytes::new(),
             tables: Tables::default(),
             is_over: false,
             must_flush: false,
+            awaits_siblings: false,
             failure: None,
         }
     }
@@ -508,6 +513,12 @@ impl SessionStream {
             }
         }
         let mut out = self.session.out.lock();
+        if out.frames.len() > 0 && std::mem::take(&mut self.awaits_siblings) {
+            // The other parts of a scatter are ready to run. Their answers can join this message.
+            drop(out);
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         if let Some(message) = out.frames.take() {
             self.must_flush = n_frames == FRAMES_PER_TURN;
             return Poll::Ready(Some(Ok(message)));
@@ -534,7 +545,20 @@ impl SessionStream {
         let kind = body.first().copied().and_then(Kind::of).ok_or(FrameError::Decode)?;
         let body = body.split_off(1);
         match kind {
-            Kind::Call | Kind::Begin => self.call(id, kind, &body),
+            Kind::Call | Kind::Begin => self.call(id, kind, None, &body),
+            Kind::Sibling => {
+                let (shard, body) = body.split_first_chunk().ok_or(FrameError::Decode)?;
+                let shard = ShardId(u32::from_le_bytes(*shard));
+                let found = self.shared.shards.read().get(&shard).cloned();
+                match found {
+                    Some(sibling) => self.call(id, kind, Some(&sibling), body),
+                    None => {
+                        let reason = Refusal::Shard { shard }.to_string();
+                        self.refuse(id, &ShardError::Unavailable { shard, reason });
+                        Ok(())
+                    }
+                }
+            }
             Kind::Cancel => {
                 self.session.cancel(id);
                 Ok(())
@@ -551,10 +575,16 @@ impl SessionStream {
         }
     }
 
-    fn call(&mut self, id: u64, kind: Kind, body: &[u8]) -> Result<(), FrameError> {
-        let call: Call = match frame::decode(self.session.version, body) {
-            Ok(call) => call,
-            Err(_) => {
+    fn call(
+        &mut self,
+        id: u64,
+        kind: Kind,
+        sibling: Option<&Arc<dyn ShardClient>>,
+        body: &[u8],
+    ) -> Result<(), FrameError> {
+        let call = match frame::decode::<Call>(self.session.version, body) {
+            Ok(call) if sibling.is_none() || call.is_stateless_read() => call,
+            _ => {
                 self.refuse(id, &response::unreadable(self.session.shard.id()));
                 return Ok(());
             }
@@ -569,8 +599,8 @@ impl SessionStream {
             self.refuse(id, &error);
             return Ok(());
         }
-        let begins = kind == Kind::Begin;
-        let started = requests::start(&self.session, &self.tables, id, begins, call);
+        let (shard, begins) = (sibling.unwrap_or(&self.session.shard), kind == Kind::Begin);
+        let started = requests::start(&self.session, shard, &self.tables, id, begins, call);
         let Started { mut work, cancelled_by, monitor } = match started {
             Ok(started) => started,
             Err(error) => {
@@ -585,6 +615,7 @@ impl SessionStream {
             self.session.answer(id, &body, false);
             return Ok(());
         }
+        self.awaits_siblings |= sibling.is_some();
         let session = self.session.clone();
         let leftover = is_uncancellable.then(|| session.leftovers.subscribe());
         let mut state = self.session.state.lock();

@@ -108,6 +108,7 @@ async fn torn_frames_end_the_connection_and_nothing_else() {
         Bytes::from_static(&[8, 0, 0, 0, 1, 1, 1, 1, 1, 1, 1, 1]),
         frames(&[(1, Kind::Table, vec![0xff; 9])]),
         frames(&[(1, Kind::CloseSnapshot, vec![])]),
+        frames(&[(1, Kind::Sibling, vec![7])]),
     ];
     for n in 1..40 {
         messages.push(noise(n, &mut random));
@@ -270,4 +271,26 @@ async fn a_request_larger_than_a_frame_is_refused_here() {
     assert!(matches!(error, ShardError::LimitExceeded { .. }), "{error:?}");
     assert!(served.shard.asked().is_empty());
     shard.status().await.expect("the connection lives on");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_stateless_reads_reach_a_sibling() {
+    let served = Served::start().await;
+    let get = |txn| {
+        let context = RequestContext { txn, ..RequestContext::default() };
+        Call::Get { context, table: TableNumber(0), keys: vec![] }
+    };
+    for (shard, call, expected) in [
+        (7u32, get(Some(TxnId(1))), "could not decode the request"),
+        (7, Call::Commit(TxnId(1)), "could not decode the request"),
+        (8, get(None), "does not serve shard 8"),
+    ] {
+        let body = [&shard.to_le_bytes()[..], &encoded(&call)].concat();
+        let messages = vec![hello(VERSION), frames(&[(1, Kind::Sibling, body)])];
+        let mut answers = talk(&served, messages).await.expect("an answer");
+        welcome(&mut answers).await;
+        let error = error_of(&mut answers, 1).await.to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(served.shard.asked(), [""; 0]);
 }

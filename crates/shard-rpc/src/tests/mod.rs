@@ -5,6 +5,7 @@ mod double;
 mod hostile;
 mod links;
 mod round_trip;
+mod scatter;
 mod services;
 mod shapes;
 mod speed;
