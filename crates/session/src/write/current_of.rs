@@ -14,7 +14,8 @@ use cortex_session_api::{
 };
 use cortex_shard_api::{
     Datum, TableDescriptor, ValueError,
-    client::{GetRequest, Key, Row},
+    client::{Arbiter, GetRequest, Key, Row},
+    cross_shard::partial_row,
     key, row,
 };
 use sqlparser::ast::{SetExpr, Statement, TableFactor};
@@ -59,7 +60,8 @@ pub(super) async fn find_current_row(
     let (key, number) = (current_key(&mut portal, name, table), portal.number());
     env.functions.names.return_portal(name, portal);
     let mut current = None;
-    let fate = match (key?, env.reads.transaction) {
+    let (key, shown) = key?;
+    let fate = match (key.clone(), env.reads.transaction) {
         (Some(key), Some(transaction)) => transaction.cursor_moves.follow(key, number),
         (key, _) => key.map_or(Fate::Deleted, Fate::At),
     };
@@ -69,7 +71,8 @@ pub(super) async fn find_current_row(
             "Give the table a primary key, or change the shard key last.",
         ));
     }
-    if let Fate::At(key) = fate {
+    if let Fate::At(now) = fate {
+        let (shown, key) = (shown.filter(|_| key.as_ref() == Some(&now)), now);
         if !key.starts_with(&key::storage_prefix(table.storage)) {
             let message = format!(
                 "cannot use cursor \"{name}\": table \"{}\" was truncated or rewritten",
@@ -82,9 +85,13 @@ pub(super) async fn find_current_row(
         let shard = env.reads.readers().get(key::shard_of_key(table, &key))?;
         let (context, keys) = (env.reads.unchecked_read_base(), vec![key.clone()]);
         let found = shard.get(GetRequest { context, table: table.clone(), keys }).await?;
-        if let Some(Some(stored)) = found.first() {
+        let stored = found.into_iter().flatten().next();
+        // Another transaction may have changed a shard key that is no part of the primary key.
+        let shown = shown.filter(|_| table.global_index(Arbiter::PrimaryKey).is_some());
+        if let Some(mut values) =
+            stored.map(|it| row::decode(table, &it.value)).transpose()?.or(shown)
+        {
             // The function must not reveal other columns, which the role may not be allowed to read.
-            let mut values = row::decode(table, &stored.value)?;
             let others =
                 values.iter_mut().enumerate().filter(|it| !table.primary_key.contains(&it.0));
             others.for_each(|(_, value)| *value = Datum::Null);
@@ -112,12 +119,13 @@ fn invalid(name: &str, problem: &str) -> PgError {
     PgError::new(SqlState::INVALID_CURSOR_STATE, format!("cursor \"{name}\" {problem}"))
 }
 
-/// Returns the key of the table's row at the cursor, or `None` on the NULL side of an outer join.
+/// Returns the key of the table's row at the cursor, or `None` on the NULL side of an outer join. A
+/// cursor without locks also has the row's key columns.
 fn current_key(
     portal: &mut Portal,
     name: &str,
     table: &TableDescriptor,
-) -> Result<Option<Key>, PgError> {
+) -> Result<(Option<Key>, Option<Row>), PgError> {
     if portal.lifetime == Lifetime::Session {
         return Err(invalid(name, "is held from a previous transaction"));
     }
@@ -125,7 +133,9 @@ fn current_key(
         return Err(invalid(name, "is not positioned on a row"));
     };
     if cursor.locked_keys.is_empty() {
-        return key_in_select_list(cursor, PreparedPlan::of(prepared)?, name, table).map(Some);
+        let values = key_in_select_list(cursor, PreparedPlan::of(prepared)?, name, table)?;
+        let row = partial_row(table, &Vec::from_iter(table.locating_columns()), &values);
+        return Ok((Some(key::row_key_from_primary_key(table, &values)), Some(row)));
     }
     let mut of_table = cursor.locked_keys.iter().filter(|(oid, _)| *oid == table.oid);
     let table = &table.name;
@@ -143,7 +153,7 @@ fn current_key(
     };
     let index = cursor.current_index().and_then(|index| usize::try_from(index).ok());
     let key = index.and_then(|index| keys.get(index).cloned());
-    key.ok_or_else(|| invalid(name, "is not positioned on a row"))
+    Ok((key.ok_or_else(|| invalid(name, "is not positioned on a row"))?, None))
 }
 
 fn key_in_select_list(
@@ -151,7 +161,7 @@ fn key_in_select_list(
     plan: &PreparedPlan,
     name: &str,
     table: &TableDescriptor,
-) -> Result<Key, PgError> {
+) -> Result<Vec<Datum>, PgError> {
     if !reads_one_relation(&plan.parsed.ast) || !plan.plan.tables_read().contains(&table.oid) {
         let problem = format!("is not a simply updatable scan of table \"{}\"", table.name);
         return Err(invalid(name, &problem));
@@ -172,8 +182,7 @@ fn key_in_select_list(
     };
     let types: Vec<_> = cursor.columns.iter().map(|column| column.ty.ty).collect();
     let values = BatchRows::new(&batch, &types).row(0)?;
-    let values: Vec<Datum> = places.into_iter().map(|place| values[place].clone()).collect();
-    Ok(key::row_key_from_primary_key(table, &values))
+    Ok(places.into_iter().map(|place| values[place].clone()).collect())
 }
 
 /// True for a SELECT from one relation, without grouping.
