@@ -13,7 +13,7 @@ use std::{
 
 use cortex_errors::PgError;
 use cortex_shard_api::{
-    LogIndex, ShardId,
+    LogIndex, ShardError, ShardId,
     client::ShardClient,
     cluster::{MemberState, Members},
     ids::NodeId,
@@ -22,6 +22,20 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::{Cluster, Shards, clock::ANSWER_WAIT};
+
+/// Interval between two requests for the position of a follower that is awaited.
+const POLL: Duration = Duration::from_millis(5);
+
+/// Waits until a follower has applied its leader's log up to `index`.
+pub(crate) async fn await_applied(
+    follower: &dyn ShardClient,
+    index: LogIndex,
+) -> Result<(), ShardError> {
+    while follower.status().await?.applied < index {
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
+}
 
 /// The minimum log position required of each shard.
 pub type Position = BTreeMap<ShardId, LogIndex>;
@@ -104,6 +118,17 @@ impl Followers {
         cluster.shards.reached_by(join_all(chosen).await)
     }
 
+    /// Raises `Cluster::follower_horizon` to the current horizon. Returns false if a follower that
+    /// this gateway reads has not caught up.
+    #[doc(hidden)]
+    pub async fn confirm(&self, cluster: &Cluster) -> bool {
+        if cluster.is_standby() {
+            return cluster.confirm_standby().await;
+        }
+        let selected = || self.0.lock().values().map(|it| it.client.clone()).collect();
+        cluster.confirm_followers(selected).await
+    }
+
     async fn follower_of(
         &self,
         cluster: &Cluster,
@@ -118,6 +143,7 @@ impl Followers {
         let followers: Vec<_> = followers.filter(|it| it.state == MemberState::Up).collect();
         let known = self.0.lock().get(&shard).cloned();
         let known = known.filter(|it| followers.iter().any(|there| there.address == it.address));
+        let is_new = known.is_none();
         let mut follower = match (known, followers.first()) {
             (Some(known), _) => known,
             (None, Some(first)) => Follower {
@@ -125,12 +151,19 @@ impl Followers {
                 client: cluster.replica(shard, &first.address)?,
                 state: State::default(),
             },
-            (None, None) => return Ok(None),
+            (None, None) => {
+                self.0.lock().remove(&shard);
+                return Ok(None);
+            }
         };
         if !follower.state.is_enough(shard, wanted) {
             let node = followers.iter().find(|it| it.address == follower.address);
             follower.ask(cluster, shard, node.map(|it| it.node), wanted.catalog).await?;
-            self.0.lock().insert(shard, follower.clone());
+            let mut selected = self.0.lock();
+            selected.insert(shard, follower.clone());
+            if is_new {
+                cluster.follower_horizon.reset();
+            }
         }
         Ok(follower.state.is_enough(shard, wanted).then_some(follower.client))
     }

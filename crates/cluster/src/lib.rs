@@ -15,7 +15,7 @@
 //! - `sequence_queue`: one request for the concurrent calls of a sequence.
 //! - `followers`, `quorum_reads`, `snapshot_reads`, `statement_reads`, `observed_reads`: shard
 //!   clients for the read modes.
-//! - `rekeys`: hiding the two commits of a shard key change from readers.
+//! - `rekeys`, `follower_horizon`: hiding the two commits of a shard key change from readers.
 //! - `partial_commits`: finding the transactions that only some of their shards committed.
 //! - `catalog`: loading, locking and publishing catalog versions.
 //! - `advisory_client`, `shield`: the locks of sessions, and ending a session that lost them.
@@ -94,6 +94,8 @@ pub mod copy_lease;
 
 #[doc(hidden)]
 pub mod rekeys;
+
+mod follower_horizon;
 
 pub mod membership;
 

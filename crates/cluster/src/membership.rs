@@ -30,8 +30,8 @@ use cortex_shard_api::{
 use futures::future::try_join;
 
 use super::{
-    MetaService, Shards, elections::MetaContact, leaders::UnrecordedLeaders, remote::RemoteMeta,
-    topology::Topology,
+    MetaService, Shards, elections::MetaContact, followers::await_applied,
+    leaders::UnrecordedLeaders, remote::RemoteMeta, topology::Topology,
 };
 
 /// Low bits of a transaction ID, which count the transactions of one gateway start. The other bits,
@@ -42,10 +42,8 @@ pub(crate) const TXN_BITS: u32 = 42;
 /// Duration of a long poll for membership changes.
 const QUESTION_WAIT: Duration = Duration::from_secs(2);
 
-/// How long a standby waits for its followers before it installs a new catalog, and how often it
-/// polls.
+/// How long a standby waits for its followers before it installs a new catalog.
 const LEADERS_WAIT: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(5);
 
 /// Pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -62,6 +60,7 @@ pub struct Cluster {
     pub(super) contact: MetaContact,
     pub(super) copy_lease: crate::copy_lease::CopyLease,
     pub(super) rekey_horizon: AtomicU64,
+    pub(super) follower_horizon: crate::follower_horizon::FollowerHorizon,
     pub(super) sequence_queues: crate::sequence_queue::SequenceQueues,
     pub(super) reservations: crate::sequences::StoredReservations,
     /// Cache of the last read; `None` unless the cluster consists of nodes.
@@ -173,6 +172,7 @@ impl Cluster {
             contact,
             copy_lease: Default::default(),
             rekey_horizon: AtomicU64::new(0),
+            follower_horizon: Default::default(),
             sequence_queues: Default::default(),
             reservations: Default::default(),
             topology: ArcSwapOption::empty(),
@@ -220,11 +220,7 @@ impl Cluster {
         let leaders = members.replicas.iter().filter(|it| it.leads && it.shard != ShardId::META);
         let caught_up = leaders.map(async |leader| {
             let theirs = self.replica(leader.shard, &leader.address)?.status().await?.applied;
-            let follower = self.shards.get(leader.shard)?;
-            while follower.status().await?.applied < theirs {
-                tokio::time::sleep(POLL).await;
-            }
-            Ok::<_, PgError>(())
+            Ok::<_, PgError>(await_applied(&*self.shards.get(leader.shard)?, theirs).await?)
         });
         for caught_up in
             futures::future::join_all(caught_up.map(|it| tokio::time::timeout(LEADERS_WAIT, it)))
@@ -272,6 +268,7 @@ impl Cluster {
                     None => {
                         let members = unrecorded.apply(Members::clone(&cluster.members()));
                         changed(&cluster, &members);
+                        cluster.follower_horizon.reset();
                         cluster.members.store(Arc::new(members));
                     }
                     Some(Ok(members)) => {
@@ -279,6 +276,7 @@ impl Cluster {
                         let now_stands_by = cluster.is_standby();
                         if members.revision != known || now_stands_by != stands_by {
                             changed(&cluster, &members);
+                            cluster.follower_horizon.reset();
                         }
                         stands_by = now_stands_by;
                         (known, wait) = (members.revision, QUESTION_WAIT);

@@ -6,8 +6,9 @@ use std::{
 };
 
 use cortex_shard_api::{
-    ShardError, ShardId,
-    rekeys::{self, LEASE, QueueRequest, Ticket},
+    ShardError, ShardId, TableDescriptor,
+    client::{GetRequest, RequestContext, ShardClient},
+    rekeys::{self, LEASE, QueueRequest, RENEWAL_INTERVAL, RekeyCheck, Ticket},
 };
 use tokio::{
     runtime::Handle,
@@ -19,7 +20,7 @@ use crate::Cluster;
 /// Duration of a long poll for the horizon.
 const WATCH_WAIT: Duration = Duration::from_secs(5);
 
-/// Pause after a failed request. A rekey that was under way ends within this time.
+/// Pause after a failed poll.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 
 /// A commit waits no longer for the end of its rekey, which only spares the next read a retry.
@@ -49,8 +50,9 @@ impl Turn {
         let ask = |request| self.cluster.ask_queue(request, self.ticket.next());
         let renewals = async {
             loop {
-                sleep(LEASE / 5).await;
-                let _ = ask(QueueRequest::Renew(self.ticket)).await;
+                sleep(RENEWAL_INTERVAL).await;
+                // The next request may reach a new leader.
+                let _ = timeout(RENEWAL_INTERVAL, ask(QueueRequest::Renew(self.ticket))).await;
             }
         };
         let outcome = tokio::select! {
@@ -83,12 +85,26 @@ impl Cluster {
     #[doc(hidden)]
     pub async fn pause_rekeys(self: &Arc<Self>, met: Ticket, limit: Duration) -> Option<Turn> {
         let turn = self.take_turn(QueueRequest::Pause(limit), met.next()).await.ok();
-        // Reads continue without the meta shard, while no rekey can begin.
+        // Reads continue without the meta shard, which would end the rekey after its lease too.
         if turn.is_none() && self.rekey_horizon() <= met {
-            sleep(FAILURE_PAUSE).await;
+            sleep(LEASE).await;
             self.raise_rekey_horizon(met.next());
         }
         turn
+    }
+
+    /// Waits for the end of the rekeys that a shard has committed, unless it cannot read `table`.
+    pub(crate) async fn await_rekeys(
+        self: &Arc<Self>,
+        shard: &dyn ShardClient,
+        table: Arc<TableDescriptor>,
+    ) {
+        let check = RekeyCheck { horizon: self.rekey_horizon(), covers_all_tables: true };
+        let context = RequestContext { rekey_check: Some(check), ..RequestContext::default() };
+        let answer = shard.get(GetRequest { context, table, keys: Vec::new() }).await;
+        if let Err(ShardError::Rekeyed { ticket }) = answer {
+            self.pause_rekeys(ticket, Duration::ZERO).await;
+        }
     }
 
     async fn take_turn(
@@ -119,8 +135,7 @@ impl Cluster {
         let cluster = Arc::downgrade(self);
         let next_poll = |cluster: Arc<Cluster>| {
             // A single process has the version 0.
-            let is_served =
-                !(1..rekeys::SINCE).contains(&cluster.members().version) && !cluster.is_standby();
+            let is_served = !(1..rekeys::SINCE).contains(&cluster.members().version);
             let meta = cluster.shards.client(ShardId::META).ok().filter(|_| is_served);
             let known = cluster.rekey_horizon();
             async move { meta?.queue_rekey(QueueRequest::Watch(WATCH_WAIT), known).await.ok() }
@@ -128,7 +143,13 @@ impl Cluster {
         tokio::spawn(async move {
             while let Some(poll) = cluster.upgrade().map(next_poll) {
                 match poll.await.zip(cluster.upgrade()) {
-                    Some((answer, cluster)) => cluster.raise_rekey_horizon(answer.horizon),
+                    Some((answer, cluster)) => {
+                        cluster.raise_rekey_horizon(answer.horizon);
+                        // A standby cannot confirm its followers once the leaders are unreachable.
+                        if cluster.is_standby() {
+                            cluster.confirm_standby().await;
+                        }
+                    }
                     None => sleep(FAILURE_PAUSE).await,
                 }
             }

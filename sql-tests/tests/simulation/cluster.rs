@@ -79,6 +79,21 @@ pub async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<
     }
 }
 
+/// Makes the first shard process lead the first shard, and the second one the second.
+pub async fn separate_leaders(client: &mut Client) -> Result<()> {
+    for (shard, node) in DATA_SHARDS.into_iter().zip(process::of_kind(Kind::Shard)) {
+        eventually("separate the leaders", async || {
+            let leader = process::leader_of(shard).context("the shard has no leader")?;
+            if leader.index != node.index {
+                client.run(format!("SELECT cortex.promote({shard}, {shard})")).await?;
+            }
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 /// Succeeds if a shard has one leader and all three replicas have the same log at this moment.
 pub fn check_converged(shard: ShardId) -> Result<()> {
     let mut statuses = Vec::new();

@@ -95,7 +95,7 @@ fn snapshots_of_late_shards_show_no_later_commit_under_faults() -> Result<()> {
 
 #[test]
 fn statements_see_each_row_once_while_shard_keys_change() -> Result<()> {
-    check(rekeys::run, &seeds(0..2)?)
+    check(rekeys::run, &seeds(0..rekeys::N_SCENARIOS)?)
 }
 
 #[test]

@@ -1,15 +1,20 @@
-//! Rows change their shard keys all the time. Each statement must see every row exactly once.
+//! Rows change their shard keys. Each statement must see every row exactly once.
 
 use std::cell::Cell;
 
 use anyhow::{Result, ensure};
-use futures::future::{try_join, try_join_all};
+use cortex_shard_api::ShardId;
+use futures::future::{try_join, try_join_all, try_join3};
 
 use crate::{
     client::{Client, integers},
+    cluster::{DATA_SHARDS, separate_leaders},
     runner::SEED,
-    world::{random, tasks::sleep},
+    scripts::{SETTLE, UNTIL_HEALED, at_next_entry, clients, leader_of},
+    world::{clock::millis, network, random, tasks::sleep},
 };
+
+pub const N_SCENARIOS: u64 = 5;
 
 const N_ROWS: i64 = 6;
 const N_ROUNDS: usize = 4;
@@ -50,10 +55,7 @@ async fn read(client: &mut Client, statements: &[&str]) -> Result<()> {
     Ok(())
 }
 
-pub async fn run() -> Result<()> {
-    // With a global key the delete commits first, and otherwise the insert.
-    let key = if SEED.get().is_multiple_of(2) { "id" } else { "tenant, id" };
-    let mut client = Client::of_any_gateway("reader");
+async fn create_tables(client: &mut Client, key: &str) -> Result<()> {
     for sql in [
         &format!(
             "CREATE TABLE moving (tenant int, id int, n int, e vector(1), PRIMARY KEY ({key}))
@@ -64,6 +66,94 @@ pub async fn run() -> Result<()> {
     ] {
         client.run(sql).await?;
     }
+    Ok(())
+}
+
+/// Returns a tenant of a shard that has no row yet.
+async fn new_tenant_on(client: &mut Client, shard: ShardId) -> Result<i64> {
+    let locate =
+        |tenant| format!("SELECT shard_id FROM cortex.locate_tenant('moving', '{tenant}')");
+    let mut tenant = 100;
+    while integers(&client.run(locate(tenant)).await?, 0) != [i64::from(shard.0)] {
+        tenant += 1;
+    }
+    Ok(tenant)
+}
+
+/// The seed selects the scenario.
+pub async fn run() -> Result<()> {
+    match SEED.get() % N_SCENARIOS {
+        // With a global key the delete commits first, and otherwise the insert.
+        0 => beside_movers("id").await,
+        1 => beside_movers("tenant, id").await,
+        2 => on_lagging_followers().await,
+        3 => during_failover(DATA_SHARDS[0]).await,
+        _ => during_failover(ShardId::META).await,
+    }
+}
+
+/// A follower has only its own shard's half of each change.
+async fn on_lagging_followers() -> Result<()> {
+    let [mut mover, mut reader] = clients();
+    create_tables(&mut mover, "id").await?;
+    let mut tenants = Vec::new();
+    for shard in DATA_SHARDS {
+        tenants.push(new_tenant_on(&mut mover, shard).await?);
+    }
+    reader.run("SET cortex.read_from = 'replica'").await?;
+    for follower in leader_of(DATA_SHARDS[1])?.peers() {
+        for tenant in &tenants {
+            sleep(SETTLE).await;
+            read(&mut reader, READS[0]).await?;
+            network::block_raft(follower, DATA_SHARDS[1], millis(3000));
+            mover.run(format!("UPDATE moving SET tenant = {tenant} WHERE id = 1")).await?;
+            sleep(millis(200)).await;
+            for statements in &READS[..6] {
+                read(&mut reader, statements).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The second commit is delayed until another replica has replaced the leader of `failed`.
+async fn during_failover(failed: ShardId) -> Result<()> {
+    let ([mut mover, mut reader], [first, second]) = (clients(), DATA_SHARDS);
+    create_tables(&mut mover, "tenant, id").await?;
+    separate_leaders(&mut mover).await?;
+    let new = new_tenant_on(&mut mover, first).await?;
+    let old = new_tenant_on(&mut mover, second).await?;
+    mover.run(format!("UPDATE moving SET tenant = {old} WHERE id = 1")).await?;
+    // The audit of that commit logs entries too.
+    sleep(3 * SETTLE).await;
+    mover.run("BEGIN").await?;
+    mover.run(format!("UPDATE moving SET tenant = {new} WHERE id = 1")).await?;
+    let (gateway, late, is_done) = (mover.gateway, leader_of(second)?, Cell::new(false));
+    let delay = at_next_entry(first, move || network::block(gateway, late, millis(5500)));
+    let commit = async {
+        let committed = mover.run("COMMIT").await;
+        is_done.set(true);
+        Ok(committed?)
+    };
+    let reads = async {
+        sleep(millis(500)).await;
+        for tenant in [old, new] {
+            let sql = format!("SELECT id FROM moving WHERE tenant = {tenant} AND id = 1");
+            ensure!(reader.run(sql).await?.len() == 1, "tenant {tenant} does not have the row");
+        }
+        leader_of(failed)?.kill(UNTIL_HEALED);
+        while !is_done.get() {
+            read(&mut reader, READS[0]).await?;
+            sleep(millis(100)).await;
+        }
+        Ok(())
+    };
+    try_join3(delay, commit, reads).await.map(drop)
+}
+
+async fn beside_movers(key: &str) -> Result<()> {
+    let mut client = Client::of_any_gateway("reader");
+    create_tables(&mut client, key).await?;
     let is_done = Cell::new(false);
     let movers = try_join_all((1..=3).map(async |id| -> Result<()> {
         let mut client = Client::of_any_gateway(&format!("mover-{id}"));

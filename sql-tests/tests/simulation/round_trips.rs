@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 
 use crate::{
     client::{Client, integers},
-    cluster::{DATA_SHARDS, eventually},
+    cluster::{DATA_SHARDS, separate_leaders},
     runner::SEED,
     world::{
         clock::{self, millis},
@@ -198,20 +198,9 @@ pub async fn run() -> Result<()> {
     // A staged commit takes more round trips.
     disk::end_slow_syncs();
     let mut client = Client::new("meter", process::of_kind(Kind::Gateway)[0]);
-    let nodes = process::of_kind(Kind::Shard);
-    for (shard, node) in DATA_SHARDS.into_iter().zip(&nodes) {
-        let promote = format!("SELECT cortex.promote({shard}, {shard})");
-        eventually("separate the leaders", async || {
-            let leader = process::leader_of(shard).context("the shard has no leader")?;
-            if leader.index != node.index {
-                client.run(&promote).await?;
-            }
-            Ok(())
-        })
-        .await?;
-        if !is_raft {
-            client.run(format!("SELECT cortex.set_replication({shard}, 'async')")).await?;
-        }
+    separate_leaders(&mut client).await?;
+    for shard in DATA_SHARDS.into_iter().filter(|_| !is_raft) {
+        client.run(format!("SELECT cortex.set_replication({shard}, 'async')")).await?;
     }
     for sql in SCHEMA {
         client.run(sql).await?;

@@ -372,7 +372,12 @@ impl Driver {
         let tables = subject::parts(&*self.locked()?, record, Side::Source, false);
         let (grace, limit) = (self.timing.grace, self.timing.hold_limit);
         let request = HoldRanges { id: record.attempt, tables, grace, limit };
-        Ok(Event::Held(self.shard(record.from)?.hold_ranges(request).await?))
+        let held = source.hold_ranges(request).await?;
+        // The target would show the source's half of a rekey, and reject no read.
+        if let Some(table) = moving.into_iter().find(|it| !it.shard_key().is_empty()) {
+            self.store.cluster().await_rekeys(&*source, table).await;
+        }
+        Ok(Event::Held(held))
     }
 
     /// Ensures that the moved rows and the fences would survive a promotion.

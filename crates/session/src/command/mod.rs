@@ -23,7 +23,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use self::{
-    snapshot::{StatementSnapshot, open_snapshot},
+    snapshot::StatementSnapshot,
     subplans::{SubplanQuery, Subplans},
 };
 use super::{
@@ -214,31 +214,31 @@ pub(crate) type RunPlan<'a> = dyn for<'s> Fn(&'s mut Session, &'s &'a ()) -> Box
     + 'a;
 
 /// Runs a statement with its triggers until no row changes concurrently. An attempt that meets a
-/// schema change is undone too, so that the caller can bind the statement again.
+/// schema change is undone too, so that the caller can bind the statement again. `rekeys` has the
+/// state after the caller's own attempts.
 pub(crate) fn run_command<'a>(
     session: &'a mut Session,
     (plan, access): (&'a Plan, &'a Access),
-    parameters: Arc<[Datum]>,
+    (parameters, mut rekeys): (Arc<[Datum]>, RekeyRetries),
     run: Box<RunPlan<'a>>,
 ) -> BoxFuture<'a, Result<Execution, PgError>> {
     Box::pin(async move {
         session.routines.code = access.code;
-        let mut rekeys = RekeyRetries::default();
-        let Some(command) = &access.command else {
-            loop {
+        let mut attempt = 0;
+        while attempt < RETRIES_MAX {
+            // A plain statement becomes a command only to be pinned.
+            let Some(command) =
+                access.command.clone().or_else(|| rekeys.is_pinned().then(Arc::default))
+            else {
                 match run(session, &&()).await {
                     Err(error) => rekeys.after(session, error).await?,
                     done => return done,
                 }
-            }
-        };
-        for attempt in 0..RETRIES_MAX {
+                continue;
+            };
             let checkpoint = Checkpoint::new(session)?;
-            let outer = begin_command(session, command, parameters.clone(), attempt);
-            if rekeys.has_retried() {
-                session.command.is_pinned |= rekeys.pins(plan);
-                Box::pin(open_snapshot(&session.reads())).await;
-            }
+            let outer = begin_command(session, &command, parameters.clone(), attempt);
+            rekeys.begin_attempt(session).await;
             let run = &*run;
             let result = match plan.trigger_events(access.code) {
                 Some(events) => {
@@ -249,13 +249,17 @@ pub(crate) fn run_command<'a>(
             let result = session.command.check_rekeys().and(result);
             let is_outdated = end_command(session, outer);
             match result {
-                Err(_) if is_outdated => checkpoint.restore(session).await?,
+                Err(_) if is_outdated => {
+                    checkpoint.restore(session).await?;
+                    rekeys.after_change(session)?;
+                }
                 Err(error) if error.is_stale => {
                     checkpoint.restore(session).await?;
                     rekeys.after(session, error).await?;
                 }
                 result => return result,
             }
+            attempt += 1;
         }
         Err(concurrent_update())
     })

@@ -134,7 +134,7 @@ async fn run_copied(
         let run = run_command(
             session,
             (plan, access),
-            Arc::default(),
+            Default::default(),
             Box::new(move |session, _| Box::pin(run_copied_once(session, plan, autocommit))),
         );
         match run_holding(held, attempts.hold_limit(), run).await {

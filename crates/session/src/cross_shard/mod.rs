@@ -7,6 +7,7 @@
 pub(crate) mod directory;
 pub(crate) mod fill;
 pub(crate) mod local_keys;
+pub(crate) mod lookup;
 pub(crate) mod order;
 pub(crate) mod prober;
 mod references;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use cortex_cluster::{catalog::CatalogStore, dependencies::Dependencies};
+use cortex_cluster::{Shards, catalog::CatalogStore, dependencies::Dependencies};
 use cortex_errors::PgError;
 use cortex_shard_api::{
     ShardError, ShardId, TableDescriptor, TxnId,
@@ -31,6 +31,8 @@ pub(crate) struct Prober {
     /// True in a delegate that cannot see all writes of the transaction.
     is_blind: bool,
     deadlock_timeout: Option<Duration>,
+    /// Replaces the clients of the leaders.
+    replicas: Option<Shards>,
     asked: Mutex<Dependencies>,
 }
 
@@ -48,6 +50,7 @@ impl Prober {
             touched,
             is_blind: false,
             deadlock_timeout: None,
+            replicas: None,
             asked: Mutex::default(),
         }
     }
@@ -58,6 +61,12 @@ impl Prober {
 
     pub fn detecting_deadlocks(self, after: Duration) -> Prober {
         Prober { deadlock_timeout: Some(after.max(SEARCH_INTERVAL_MIN)), ..self }
+    }
+
+    /// For reads whose answers are only hints.
+    pub fn on_replicas(self, replicas: Shards) -> Prober {
+        let base = RequestContext { any_replica: true, ..self.base };
+        Prober { base, replicas: Some(replicas), ..self }
     }
 
     pub fn has_touched(&self, shard: ShardId) -> bool {
@@ -74,7 +83,7 @@ impl Prober {
             return Err(elsewhere());
         }
         self.asked.lock().merge(Dependencies::on(self.store.cluster(), [shard]));
-        self.store.cluster().shards.get(shard)
+        self.replicas.as_ref().unwrap_or(&self.store.cluster().shards).get(shard)
     }
 
     /// Returns the shards whose state has decided a check.

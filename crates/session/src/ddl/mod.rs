@@ -463,7 +463,7 @@ async fn fill_table(
     let written = run_command(
         session,
         (plan, access),
-        parameters.clone(),
+        (parameters.clone(), Default::default()),
         Box::new(move |session, _| {
             Box::pin(run_write(session, write, types, parameters.clone(), false))
         }),

@@ -103,12 +103,11 @@ impl CursorLocks {
             }
             let own = session.command.clone();
             session.command.renew_snapshot();
+            rekeys.begin_attempt(session).await;
             let read = self.read_again(session, keys).await;
             session.command = own;
             match read {
-                Err(error) if let Some(ticket) = error.rekey => {
-                    rekeys.pause(&session.gateway, ticket).await
-                }
+                Err(error) if error.rekey.is_some() => rekeys.after_own(session, error).await?,
                 Err(error) if error.is_stale => self.rebind(session).await?,
                 read => read?,
             }

@@ -39,8 +39,19 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// Chooses the replicas to read from, before the statement runs.
 pub(crate) async fn choose_readers(session: &mut Session, plan: &Plan, ast: &Ast) {
-    session.observed = None;
     choose_replicas(session, plan, ast).await;
+    add_observers(session);
+}
+
+/// Makes the running statement read no more followers. A standby has no other clients.
+pub(crate) fn read_leaders(session: &mut Session) {
+    if session.readers.take().is_some() {
+        add_observers(session);
+    }
+}
+
+fn add_observers(session: &mut Session) {
+    session.observed = None;
     let footprint = session.transaction.as_ref().and_then(|it| it.footprint.clone());
     if let Some(footprint) = footprint {
         observe(session, footprint);
@@ -77,9 +88,8 @@ async fn choose_replicas(session: &mut Session, plan: &Plan, ast: &Ast) {
 /// Returns the replicas that may be read now, or `None` if the choice is already fixed or no
 /// replicas are available.
 async fn replicas(session: &Session) -> Option<Shards> {
-    let has_written = session.transaction.as_ref().is_some_and(|it| !it.touched().is_empty());
     let cluster = session.gateway.store.cluster();
-    if has_written || session.ddl.is_some() || cluster.is_standby() {
+    if session.has_touched_shards() || session.ddl.is_some() || cluster.is_standby() {
         return None;
     }
     let wanted = Wanted {

@@ -21,6 +21,7 @@ use super::{cursor::keep_locked_keys, cursor_locks::CursorLocks, readers::choose
 use crate::{
     command::{Checkpoint, CommandPlan, CommandState, begin_command, end_command, running},
     plans::plan::{Plan, PreparedPlan, QueryPlan},
+    retry::rekey::RekeyRetries,
     routines::served::ServedQuery,
     session::Session,
     transaction::snapshots::schema_changed,
@@ -91,28 +92,38 @@ pub(crate) fn run_suspended<'a>(
         if query.locks_rows() {
             session.refuse_in_read_only("SELECT FOR UPDATE")?;
         }
-        let checkpoint = Checkpoint::new(session)?;
-        let plan = plan.access.command.clone().unwrap_or_default();
-        let outer = begin_command(session, &plan, parameters.clone(), 0);
-        running(&session.command)?.forbid_retries();
-        let command = session.command.clone();
-        end_command(session, outer);
-        let mut suspended = Box::new(SuspendedQuery {
-            prepared: prepared.clone(),
-            locks: CursorLocks::new(prepared.clone(), parameters.clone()),
-            parameters,
-            plan,
-            command,
-            rows: None,
-            ahead: None,
-            is_over: false,
-        });
-        let rows = match suspended.fetch(session, n_rows).await {
-            Err(error) if error.is_stale => checkpoint.restore(session).await.and(Err(error))?,
-            rows => rows?,
-        };
-        *session.routines.suspension.query.get_mut() = suspended.unless_over();
-        Ok(Execution::Rows { columns: query.columns.clone(), rows, tag: RowsTag::Select })
+        let (plan, mut rekeys) =
+            (plan.access.command.clone().unwrap_or_default(), RekeyRetries::default());
+        loop {
+            let checkpoint = Checkpoint::new(session)?;
+            let outer = begin_command(session, &plan, parameters.clone(), 0);
+            running(&session.command)?.forbid_retries();
+            rekeys.begin_attempt(session).await;
+            let command = session.command.clone();
+            end_command(session, outer);
+            let mut suspended = Box::new(SuspendedQuery {
+                prepared: prepared.clone(),
+                locks: CursorLocks::new(prepared.clone(), parameters.clone()),
+                parameters: parameters.clone(),
+                plan: plan.clone(),
+                command,
+                rows: None,
+                ahead: None,
+                is_over: false,
+            });
+            match suspended.fetch(session, n_rows).await {
+                Err(error) if error.is_stale => {
+                    drop(suspended);
+                    checkpoint.restore(session).await?;
+                    rekeys.after(session, error).await?;
+                }
+                rows => {
+                    let (rows, columns) = (rows?, query.columns.clone());
+                    *session.routines.suspension.query.get_mut() = suspended.unless_over();
+                    return Ok(Execution::Rows { columns, rows, tag: RowsTag::Select });
+                }
+            }
+        }
     })
 }
 

@@ -2,54 +2,63 @@
 
 use std::time::Duration;
 
-use cortex_cluster::rekeys::Turn;
+use cortex_cluster::{clock::now_micros, rekeys::Turn};
 use cortex_errors::PgError;
 use cortex_shard_api::rekeys::Ticket;
+use tokio::time::Instant;
 
 use crate::{
-    command::{CommandState, snapshot::open_snapshot},
-    plans::plan::Plan,
-    session::{Session, shared::Gateway},
-    write::RETRIES_MAX,
+    command::snapshot::open_snapshot,
+    read::readers::read_leaders,
+    session::Session,
+    write::{RETRIES_MAX, concurrent_update},
 };
 
-/// Each pause is this much longer than the one before, until the reads fit into it. The first is
-/// short, because the statement may go on to wait for a row lock of a paused transaction.
-const PAUSE_STEP: Duration = Duration::from_millis(20);
+/// The pause for a whole attempt. It is short, because the attempt may go on to wait for a row lock
+/// of a paused transaction.
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(20);
 
-/// Most queries fit into their first pause.
-const UNPINNED_ATTEMPTS: u32 = 2;
+/// The pause in which snapshots are opened. That waits for no row lock.
+pub(crate) const OPENING_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Opening snapshots waits for no row lock, so this pause can be long.
-const OPENING_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// After a longer attempt, the next one is pinned at once.
+const SLOW_ATTEMPT: Duration = Duration::from_secs(1);
+
+/// A statement fails once it has exceeded both limits. No lock can keep a row in its place if it
+/// moves on before each attempt has found it.
+const PATIENT_RETRIES: usize = 5;
+const PATIENCE: Duration = Duration::from_secs(15);
 
 /// The retry state of a statement. Other transactions change no shard key while it has a pause.
+///
+/// The first retry runs in a pause. If that is too short, the next one is **pinned**: it opens its
+/// snapshots on all shards in a pause, and may then take any time.
 #[derive(Default)]
 pub(crate) struct RekeyRetries {
-    n_retries: u32,
+    n_retries: usize,
+    /// The times at which the first and the latest retry began.
+    begun: Option<(Instant, Instant)>,
+    is_pinned: bool,
     pause: Option<Turn>,
 }
 
 impl RekeyRetries {
-    pub fn has_retried(&self) -> bool {
-        self.n_retries > 0
+    /// Returns true if the next attempt must call `begin_attempt`.
+    pub fn is_pinned(&self) -> bool {
+        self.is_pinned
     }
 
-    /// Returns true if the next attempt must open its snapshots first. The query reads its tables
-    /// later than a pause lasts. A statement that locks rows needs new snapshots after each wait.
-    pub fn pins(&self, plan: &Plan) -> bool {
-        self.n_retries >= UNPINNED_ATTEMPTS && matches!(plan, Plan::Query(it) if !it.locks_rows())
-    }
-
-    /// Opens the snapshots of such an attempt, and ends the pause. Returns the state to restore.
-    pub async fn pin(&mut self, session: &mut Session) -> CommandState {
-        let cluster = session.gateway.store.cluster();
-        self.pause = None;
-        let _pause = cluster.pause_rekeys(Ticket(0), OPENING_PAUSE_MAX).await;
-        let command = CommandState::of_routine(session, false);
-        let outer = std::mem::replace(&mut session.command, command);
-        open_snapshot(&session.reads()).await;
-        outer
+    /// Called once an attempt has its own snapshot in `Session::command`.
+    pub async fn begin_attempt(&mut self, session: &mut Session) {
+        if self.is_pinned || self.pause.is_some() && session.command.is_pinned {
+            self.is_pinned = true;
+            session.command.is_pinned = true;
+            if self.pause.is_none() {
+                self.pause = Box::pin(pause_rekeys(session, Ticket(0), OPENING_PAUSE_MAX)).await;
+            }
+            Box::pin(open_snapshot(&session.reads())).await;
+            self.pause = None;
+        }
     }
 
     /// Prepares another attempt after a rekey. Returns any other error. The failed attempt must be
@@ -59,28 +68,75 @@ impl RekeyRetries {
         session: &mut Session,
         mut error: PgError,
     ) -> Result<(), PgError> {
-        let Some(ticket) = error.rekey.filter(|_| error.is_stale && !session.gateway.is_delegate)
-        else {
+        if error.rekey.is_none() || !error.is_stale || session.gateway.is_delegate {
             return Err(error);
-        };
+        }
         // Only the owner of a snapshot can replace it.
         if let Some(snapshot) = session.snapshot() {
             error.is_stale = snapshot.is_unsettled();
             return Err(error);
         }
         session.command.report_rekey(&error);
-        if session.command.snapshot.is_some() || self.n_retries as usize == RETRIES_MAX {
+        if session.command.snapshot.is_some() {
             error.is_stale = false;
             return Err(error);
         }
-        self.pause(&session.gateway, ticket).await;
+        self.after_own(session, error).await
+    }
+
+    /// Like `after`, for the owner of the session's snapshot.
+    pub async fn after_own(
+        &mut self,
+        session: &mut Session,
+        mut error: PgError,
+    ) -> Result<(), PgError> {
+        self.is_pinned |= self.pause.take().is_some() || self.was_slow(session);
+        let Some(met) = error.rekey.filter(|_| self.count_retry()) else {
+            error.is_stale = false;
+            return Err(error);
+        };
+        let limit = if self.is_pinned { OPENING_PAUSE_MAX } else { ATTEMPT_PAUSE };
+        self.pause = Box::pin(pause_rekeys(session, met, limit)).await;
         Ok(())
     }
 
-    /// Waits for the end of a rekey, and delays later ones.
-    pub async fn pause(&mut self, gateway: &Gateway, met: Ticket) {
-        (self.n_retries, self.pause) = (self.n_retries + 1, None);
-        let limit = PAUSE_STEP * self.n_retries;
-        self.pause = Box::pin(gateway.store.cluster().pause_rekeys(met, limit)).await;
+    /// Prepares another attempt after a row has changed before it was locked.
+    pub fn after_change(&mut self, session: &Session) -> Result<(), PgError> {
+        if self.begun.is_none() {
+            return Ok(());
+        }
+        // A fast attempt would lose the race for a moving row while it opens its snapshots.
+        (self.is_pinned, self.pause) = (self.was_slow(session), None);
+        if self.count_retry() { Ok(()) } else { Err(concurrent_update()) }
     }
+
+    fn was_slow(&self, session: &Session) -> bool {
+        let n_micros = || (now_micros() - session.reads().statement_micros).unsigned_abs();
+        let time =
+            self.begun.map_or_else(|| Duration::from_micros(n_micros()), |it| it.1.elapsed());
+        time > SLOW_ATTEMPT
+    }
+
+    /// Returns false if the statement must fail instead.
+    fn count_retry(&mut self) -> bool {
+        let now = Instant::now();
+        let first = self.begun.map_or(now, |it| it.0);
+        (self.n_retries, self.begun) = (self.n_retries + 1, Some((first, now)));
+        self.n_retries <= if now - first < PATIENCE { RETRIES_MAX } else { PATIENT_RETRIES }
+    }
+}
+
+/// Waits until the session's reads show all of the rekey `met`, and delays later rekeys by at most
+/// `limit`.
+pub(crate) async fn pause_rekeys(
+    session: &mut Session,
+    met: Ticket,
+    limit: Duration,
+) -> Option<Turn> {
+    let (gateway, reads_followers) = (&session.gateway, session.reads().reads_followers());
+    let pause = gateway.store.cluster().pause_rekeys(met, limit).await;
+    if reads_followers && !gateway.followers.confirm(gateway.store.cluster()).await {
+        read_leaders(session);
+    }
+    pause
 }

@@ -26,10 +26,7 @@ use super::{
     values::{convert, shown},
 };
 use crate::{
-    command::{
-        Checkpoint,
-        snapshot::{StatementSnapshot, open_snapshot},
-    },
+    command::{Checkpoint, snapshot::StatementSnapshot},
     plans::{
         access::Access,
         plan::{Plan, PreparedPlan},
@@ -269,13 +266,11 @@ impl Frame {
             let can_retry = session.command.snapshot.is_none() && !session.gateway.is_delegate;
             let checkpoint = can_retry.then(|| Checkpoint::new(session)).transpose()?;
             let snapshot = StatementSnapshot::current(session);
-            let outer = session.command.snapshot.replace(snapshot);
-            if rekeys.has_retried() {
-                Box::pin(open_snapshot(&session.reads())).await;
-            }
+            let outer = (session.command.snapshot.replace(snapshot), session.command.is_pinned);
+            rekeys.begin_attempt(session).await;
             let value = evaluate(session, expr, &[], &self.values, &self.eval).await;
             let checked = session.command.check_rekeys();
-            session.command.snapshot = outer;
+            (session.command.snapshot, session.command.is_pinned) = outer;
             let Err(error) = checked else { return value };
             let Some(checkpoint) = checkpoint else { return Err(error) };
             Box::pin(checkpoint.restore(session)).await?;

@@ -1,6 +1,6 @@
 //! The session as the host of the row executor.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use cortex_async_impl::async_impl;
 use cortex_cluster::Shards;
@@ -9,12 +9,12 @@ use cortex_functions::scalar;
 use cortex_planner::rows::{Lock, RowPlan};
 use cortex_row_executor::{Halt, Host, Statement};
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId, TableDescriptor, TxnId,
+    Datum, LogIndex, ShardId, TableDescriptor,
     client::{Key, LockedRow, ShardClient},
 };
 
 use crate::{
-    cross_shard::prober::Prober,
+    cross_shard::lookup::locate,
     read::locking::lock_rows,
     session::{Session, environment::Environment},
 };
@@ -103,29 +103,9 @@ impl Host for InGateway<'_> {
         keys: &[Key],
     ) -> Result<Option<Vec<Vec<ShardId>>>, Halt> {
         self.allow_several_shards()?;
-        let located = locate(self.session, table, index, keys).await;
+        let located = locate(&self.session.reads(), table, index, keys).await;
         located.map_err(|error| self.refuse(error))
     }
-}
-
-/// Asks the directory of a global index. It describes only the newest state of the leaders.
-async fn locate(
-    session: &mut Session,
-    table: &Arc<TableDescriptor>,
-    index: usize,
-    keys: &[Key],
-) -> Result<Option<Vec<Vec<ShardId>>>, PgError> {
-    let reads = session.reads();
-    let is_older = reads.snapshot().is_some() || reads.command.pinned().is_some();
-    if is_older || reads.read_base().any_replica || table.shards().len() == 1 {
-        return Ok(None);
-    }
-    let (gateway, txn) = (reads.gateway, reads.transaction.map(|it| (it.id, it.touched().clone())));
-    let txn = txn.unwrap_or((TxnId(0), BTreeSet::new()));
-    let prober =
-        Prober::new(gateway.store.clone(), reads.request_base(), txn).within(reads.transaction);
-    let directory = gateway.directories.get(&gateway.catalog(), table, index)?;
-    Ok(Some(directory.locate(&prober, keys).await?))
 }
 
 /// Returns the inputs of an attempt, with the plan's constants in their registers.

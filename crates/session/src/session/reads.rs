@@ -56,9 +56,21 @@ impl<'s> Reads<'s> {
         if self.gateway.is_delegate {
             return self.transaction?.lent_rekey_check;
         }
-        let horizon = self.gateway.store.cluster().rekey_horizon();
-        (self.snapshot().is_none() && !self.settings.is_standby())
-            .then_some(RekeyCheck { horizon, covers_all_tables: false })
+        let cluster = self.gateway.store.cluster();
+        self.snapshot().is_none().then(|| RekeyCheck {
+            horizon: match self.reads_followers() {
+                true => cluster.follower_horizon(),
+                false => cluster.rekey_horizon(),
+            },
+            covers_all_tables: false,
+        })
+    }
+
+    /// True if new snapshots may be opened on followers.
+    #[inline]
+    pub fn reads_followers(&self) -> bool {
+        self.settings.is_standby()
+            || self.readers.is_some() && self.snapshot().is_none() && !self.settings.reads_quorum()
     }
 
     /// Clients of the shards that the running statement reads from.
@@ -74,6 +86,11 @@ impl<'s> Reads<'s> {
 
     /// Like `readers`, without the snapshot that the queries of a command share.
     pub fn unpinned_readers(&self) -> &'s Shards {
-        self.observed.or(self.readers).unwrap_or(&self.gateway.shards)
+        self.observed.unwrap_or(self.replicas())
+    }
+
+    /// Like `unpinned_readers`, for reads that do not count as the statement's use of a shard.
+    pub fn replicas(&self) -> &'s Shards {
+        self.readers.unwrap_or(&self.gateway.shards)
     }
 }

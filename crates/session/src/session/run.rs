@@ -208,8 +208,7 @@ impl SqlSession for Session {
         is_whole: bool,
     ) -> Result<usize, PgError> {
         self.reclaim();
-        let is_first = self.transaction.as_ref().is_none_or(|it| it.touched().is_empty());
-        let is_alone = self.transaction.is_none();
+        let (is_first, is_alone) = (!self.has_touched_shards(), self.transaction.is_none());
         match run_ahead(self, statements, is_whole).await {
             // The first statement then runs alone, and waits for the next leader.
             Err(error) if is_first && awaited_leader(&self.gateway, &error).is_some() => {
@@ -451,8 +450,7 @@ impl Session {
         autocommit: bool,
     ) -> Result<Execution, PgError> {
         let parameters: Arc<[Datum]> = parameters.into();
-        let is_first = self.transaction.as_ref().is_none_or(|it| it.touched().is_empty());
-        let is_alone = self.transaction.is_none();
+        let (is_first, is_alone) = (!self.has_touched_shards(), self.transaction.is_none());
         let version = self.gateway.store.version();
         let mut result = self.run_once(prepared, parameters.clone(), autocommit).await;
         if let Err(error) = &result
@@ -533,9 +531,8 @@ impl Session {
         }
         let prepared = refreshed(&self.environment(), prepared)?;
         let plan = PreparedPlan::of(&prepared)?;
-        let open = self.transaction.as_ref();
-        let has_written = open.is_some_and(|transaction| !transaction.touched().is_empty());
-        self.advisory().begin_statement(open.map_or(0, |it| it.mark), has_written)?;
+        let mark = self.transaction.as_ref().map_or(0, |it| it.mark);
+        self.advisory().begin_statement(mark, self.has_touched_shards())?;
         check_parameters(&prepared, &parameters)?;
         self.begin_statement(&plan.parsed.sql);
         share_read_tables(&self.gateway, self.transaction.as_ref(), self.advisory(), plan);
@@ -666,26 +663,13 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
-        let mut moves_rows = may_move_cursor_rows(self, &plan.plan);
-        let mut rekeys = RekeyRetries::default();
-        loop {
-            let result = match moves_rows {
-                true => Box::pin(self.run_moving_rows(prepared, plan, parameters.clone())).await,
-                false if rekeys.pins(&plan.plan) && plan.access.command.is_none() => {
-                    let outer = Box::pin(rekeys.pin(self)).await;
-                    let run = self.run_bound(prepared, plan, parameters.clone(), autocommit);
-                    let result = Box::pin(run).await;
-                    self.command = outer;
-                    result
-                }
-                false => self.run_bound(prepared, plan, parameters.clone(), autocommit).await,
-            };
-            match result {
-                Err(error) if error.is_stale && error.moves_rows => moves_rows = true,
-                Err(error) if plan.plan.can_run_again() => rekeys.after(self, error).await?,
+        if !may_move_cursor_rows(self, &plan.plan) {
+            match self.run_bound(prepared, plan, parameters.clone(), autocommit).await {
+                Err(error) if error.is_stale && error.moves_rows => {}
                 done => return done,
             }
         }
+        Box::pin(self.run_moving_rows(prepared, plan, parameters)).await
     }
 
     async fn run_moving_rows(
@@ -722,33 +706,52 @@ impl Session {
         plan.access.check(&self.environment())?;
         crate::ddl::outdated_tables::refuse_outdated(&self.environment(), plan)?;
         self.routines.code = plan.access.code;
-        let running = match (&*plan.plan, &*plan.parsed.ast) {
-            (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,
-            (own, _) => own,
-        };
         // The limit applies to a retry, but not to nested statements.
         let n_rows = self.routines.suspension.n_rows.take();
         let result = if let Some(n_rows) = n_rows.filter(|_| is_suspendable(plan)) {
             run_suspended(self, prepared, parameters, n_rows).await
         } else if plan.access.command.is_some() {
-            let statement = (running, &plan.access);
-            run_command(
-                self,
-                statement,
-                parameters.clone(),
-                Box::new(move |session, _| {
-                    Box::pin(session.run_plan(prepared, plan, parameters.clone(), false))
-                }),
-            )
-            .await
+            self.run_as_command(prepared, plan, parameters, None).await
         } else {
-            self.run_plan(prepared, plan, parameters, autocommit).await
+            match self.run_plan(prepared, plan, parameters.clone(), autocommit).await {
+                Err(error) if error.rekey.is_some() && plan.plan.can_run_again() => {
+                    Box::pin(self.run_as_command(prepared, plan, parameters, Some(error))).await
+                }
+                done => done,
+            }
         };
         result.map_err(|error| {
             self.routines.suspension.n_rows = n_rows;
             let cause = self.functions.shard_error.lock().take();
             cause.filter(|it| it.message == error.message).unwrap_or(error)
         })
+    }
+
+    /// Runs a plan through `run_command`. `met_rekey` is the error of an earlier attempt.
+    async fn run_as_command(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        plan: &PreparedPlan,
+        parameters: Arc<[Datum]>,
+        met_rekey: Option<PgError>,
+    ) -> Result<Execution, PgError> {
+        let mut rekeys = RekeyRetries::default();
+        if let Some(error) = met_rekey {
+            Box::pin(rekeys.after(self, error)).await?;
+        }
+        let running = match (&*plan.plan, &*plan.parsed.ast) {
+            (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,
+            (own, _) => own,
+        };
+        run_command(
+            self,
+            (running, &plan.access),
+            (parameters.clone(), rekeys),
+            Box::new(move |session, _| {
+                Box::pin(session.run_plan(prepared, plan, parameters.clone(), false))
+            }),
+        )
+        .await
     }
 
     async fn run_plan(

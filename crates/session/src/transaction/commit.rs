@@ -21,6 +21,11 @@ impl Session {
         self.scope().into_transaction()
     }
 
+    /// True if the open transaction has written or locked anything.
+    pub(crate) fn has_touched_shards(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|it| !it.touched().is_empty())
+    }
+
     /// Commits the transaction.
     ///
     /// Steps that can reject the commit run first: deferred constraints, materializing cursors WITH

@@ -23,8 +23,11 @@ use super::{exported::Snapshot, serializable::Footprint};
 use crate::{
     catalog::transaction::PRIVILEGE_FENCES_SINCE,
     plans::plan::PreparedPlan,
-    retry::election::{Rerun, take_back},
-    session::{Session, functions::SessionHandle, shared::Gateway},
+    retry::{
+        election::{Rerun, take_back},
+        rekey::{OPENING_PAUSE_MAX, pause_rekeys},
+    },
+    session::{Session, functions::SessionHandle},
     settings::Settings,
     transaction::Transaction,
 };
@@ -34,9 +37,6 @@ const ATTEMPTS: u32 = 20;
 
 /// Pause between attempts. A schema change completes on all shards within milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// Longest delay of rekeys while the snapshots are opened, which waits for no lock.
-const REKEY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Takes the transaction's snapshot before a statement runs, if it needs one and has none. A routine
 /// that has begun a new transaction passes no statement.
@@ -63,9 +63,9 @@ pub(crate) async fn take_snapshots(
     if statement.is_some_and(|it| can_open_late(session, it)) {
         return take_late(session).await;
     }
-    let mut met_rekey = None;
+    let (mut met_rekey, mut cause) = (None, None);
     for _ in 0..ATTEMPTS {
-        let _pause = pause_rekeys(&session.gateway, met_rekey).await;
+        let _pause = pause_after(session, met_rekey).await;
         let store = &session.gateway.store;
         let catalog = store.seen_from(session.database, store.refresh_or_confirm().await?);
         let tables: Vec<_> = catalog.tables.values().map(|it| it.descriptor.clone()).collect();
@@ -86,12 +86,17 @@ pub(crate) async fn take_snapshots(
                 keep_snapshot(session, Arc::new(snapshot), tracks_reads.then(Footprint::default));
                 return Ok(());
             }
-            Err(ShardError::Rekeyed { ticket }) => met_rekey = Some(ticket),
-            Err(ShardError::StaleEpoch { .. }) => tokio::time::sleep(PAUSE).await,
+            Err(error @ ShardError::Rekeyed { ticket }) => {
+                (met_rekey, cause) = (Some(ticket), Some(error));
+            }
+            Err(ShardError::StaleEpoch { .. }) => {
+                cause = None;
+                tokio::time::sleep(PAUSE).await;
+            }
             Err(error) => return Err(error.into()),
         }
     }
-    Err(schema_changed())
+    Err(cause.map_or_else(schema_changed, PgError::from))
 }
 
 /// True if a transaction that begins with this statement can open its snapshots on demand.
@@ -108,8 +113,8 @@ fn can_open_late(session: &Session, statement: &PreparedPlan) -> bool {
         && !session.settings.is_standby()
 }
 
-async fn pause_rekeys(gateway: &Gateway, met: Option<Ticket>) -> Option<Turn> {
-    Box::pin(gateway.store.cluster().pause_rekeys(met?, REKEY_PAUSE_MAX)).await
+async fn pause_after(session: &mut Session, met: Option<Ticket>) -> Option<Turn> {
+    Box::pin(pause_rekeys(session, met?, OPENING_PAUSE_MAX)).await
 }
 
 fn rekey_check(session: &Session) -> Option<RekeyCheck> {
@@ -125,12 +130,12 @@ pub(crate) fn new_snapshot(session: &Session, catalog: Arc<Catalog>, shards: Sha
 
 /// Takes a snapshot that usually contacts a shard only when a statement needs it (docs/adr/0051).
 async fn take_late(session: &mut Session) -> Result<(), PgError> {
-    let (store, states) = (&session.gateway.store, &session.gateway.recent_states);
+    let (store, states) = (session.gateway.store.clone(), session.gateway.recent_states.clone());
     let revision = store.cluster().members().revision;
     // Without a lease, the gateway may have missed schema changes.
     let is_ready = states.are_kept(revision) && store.cluster().copies_epoch().is_some();
     let catalog = if is_ready { store.current() } else { store.refresh_or_confirm().await? };
-    let pause = pause_rekeys(&session.gateway, states.met_rekey()).await;
+    let pause = pause_after(session, states.met_rekey()).await;
     let context = RequestContext {
         statement_micros: now_micros(),
         rekey_check: rekey_check(session),

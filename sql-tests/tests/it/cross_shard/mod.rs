@@ -3,6 +3,7 @@
 mod generated;
 mod online;
 mod races;
+mod rekeys;
 
 use anyhow::Result;
 use cortex_sql_tests::{ClusterServer, CortexServer};

@@ -14,7 +14,7 @@ use crate::{
     locks::value,
 };
 
-const SCHEMA: &str = "
+pub(super) const SCHEMA: &str = "
     CREATE TABLE shared (id int PRIMARY KEY) WITH (shard_by = 'reference');
     CREATE TABLE parents (id int PRIMARY KEY, tenant int) WITH (shard_by = 'hash(tenant)');
     CREATE TABLE children (owner int, parent int REFERENCES parents, shared int REFERENCES shared)
@@ -74,11 +74,11 @@ const RACES: &[(&str, &str, [&str; 2])] = &[
     ),
 ];
 
-fn code(client: &mut Client, sql: &str) -> String {
+pub(super) fn code(client: &mut Client, sql: &str) -> String {
     client.simple(sql).err().map(|it| it.code().unwrap_or("lost").to_owned()).unwrap_or_default()
 }
 
-fn start() -> Result<(ClusterServer, [Client; 3])> {
+pub(super) fn start() -> Result<(ClusterServer, [Client; 3])> {
     let cluster = ClusterServer::start(3, 2)?;
     let mut clients = [cluster.connect(1)?, cluster.connect(2)?, cluster.connect(1)?];
     clients[0].simple(SCHEMA)?;
@@ -87,7 +87,7 @@ fn start() -> Result<(ClusterServer, [Client; 3])> {
     Ok((cluster, clients))
 }
 
-const IS_WAITING: &str = "SELECT count(*) > 0 FROM cortex.lock_waits";
+pub(super) const IS_WAITING: &str = "SELECT count(*) > 0 FROM cortex.lock_waits";
 
 #[test]
 fn second_writer_of_a_key_waits_for_the_outcome_of_the_first() -> Result<()> {
@@ -188,71 +188,6 @@ fn locking_query_without_waiting_sees_the_writers_of_children() -> Result<()> {
         let sql = format!("SELECT FROM parents WHERE id = {id} FOR UPDATE NOWAIT");
         ensure!(code(&mut second, &sql) == "55P03", "{sql}");
     }
-    Ok(())
-}
-
-/// Each returns 1 while the first row of `parents` changes its shard key.
-const BESIDE_REKEYS: [&str; 12] = [
-    "SELECT id FROM parents WHERE id = 1",
-    "UPDATE parents SET id = id WHERE id = 1 RETURNING id",
-    "SELECT count(*) FROM parents WHERE id + 0 = 1",
-    "SELECT id FROM parents WHERE id + 0 = 1 FOR SHARE",
-    "WITH u AS (UPDATE parents SET id = id WHERE id < 2 RETURNING id) SELECT count(*) FROM u",
-    "SELECT stable_count()",
-    "SELECT min(stable_count()) FROM shared WHERE id < 3",
-    "SELECT volatile_count()",
-    "SELECT copied_count()",
-    "SELECT assigned_count()",
-    "SELECT sum(tenant_count(g)) FROM generate_series(0, 9) g",
-    "SELECT id FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(0.2)))",
-];
-
-#[test]
-fn statement_finds_a_row_that_changes_shards_once() -> Result<()> {
-    let (_cluster, [mut mover, mut other, mut same]) = start()?;
-    for volatility in ["stable", "volatile"] {
-        mover.simple(&format!(
-            "CREATE FUNCTION {volatility}_count() RETURNS int {volatility} LANGUAGE plpgsql AS $$ BEGIN
-                RETURN (SELECT count(*) FROM parents WHERE id < 2);
-                EXCEPTION WHEN others THEN RETURN -1; END $$"
-        ))?;
-    }
-    mover.simple(
-        "CREATE FUNCTION copied_count() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
-            CREATE TEMP TABLE copied ON COMMIT DROP AS SELECT id FROM parents WHERE id < 2;
-            RETURN (SELECT count(*) FROM copied); END $$;
-         CREATE FUNCTION assigned_count() RETURNS int LANGUAGE plpgsql AS $$
-            DECLARE n int := stable_count(); BEGIN RETURN n; END $$;
-         CREATE FUNCTION tenant_count(int) RETURNS bigint STABLE LANGUAGE sql
-            AS 'SELECT count(*) FROM parents WHERE tenant = $1 AND id + 0 = 1'",
-    )?;
-    let read = |client: &mut Client| {
-        for sql in BESIDE_REKEYS.repeat(5) {
-            let found = value(client, sql).context(sql)?;
-            ensure!(found == "1", "{sql} returns {found:?}");
-        }
-        Ok(())
-    };
-    thread::scope(|scope| {
-        let readers = [&mut other, &mut same].map(|client| scope.spawn(|| read(client)));
-        while !readers.iter().all(|it| it.is_finished()) {
-            mover.simple("UPDATE parents SET tenant = (tenant + 1) % 10 WHERE id = 1")?;
-            thread::sleep(Duration::from_millis(20));
-        }
-        readers.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)
-    })
-}
-
-#[test]
-fn locking_query_keeps_no_lock_on_a_row_that_has_left() -> Result<()> {
-    let (_cluster, [mut mover, mut locker, _]) = start()?;
-    mover.simple("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")?;
-    mover.simple("BEGIN; UPDATE t SET id = 2")?;
-    locker.send_query("BEGIN; SELECT id FROM t FOR UPDATE")?;
-    await_value(&mut mover, IS_WAITING, "t")?;
-    mover.simple("COMMIT; SET lock_timeout = '10s'")?;
-    locker.answer()?;
-    ensure!(value(&mut mover, "INSERT INTO t VALUES (1) RETURNING id")? == "1");
     Ok(())
 }
 

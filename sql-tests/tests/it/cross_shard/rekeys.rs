@@ -1,0 +1,183 @@
+//! Statements meet a transaction that changes the shard key of a row.
+
+use std::{thread, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::{Client, ClusterServer, cluster::Node, patience::await_value};
+
+use super::races::{IS_WAITING, SCHEMA, code, start};
+use crate::locks::value;
+
+/// Runs `work` on each client, while the first row of `parents` keeps changing its tenant.
+fn beside_mover<const N: usize>(
+    mover: &mut Client,
+    clients: [&mut Client; N],
+    work: impl Fn(&mut Client) -> Result<()> + Sync,
+) -> Result<()> {
+    thread::scope(|scope| {
+        let workers = clients.map(|client| scope.spawn(|| work(client)));
+        while !workers.iter().all(|it| it.is_finished()) {
+            mover.simple("UPDATE parents SET tenant = (tenant + 1) % 10 WHERE id = 1")?;
+            thread::sleep(Duration::from_millis(20));
+        }
+        workers.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)
+    })
+}
+
+/// Each returns 1 while the first row of `parents` changes its shard key.
+const BESIDE_REKEYS: [&str; 12] = [
+    "SELECT id FROM parents WHERE id = 1",
+    "UPDATE parents SET id = id WHERE id = 1 RETURNING id",
+    "SELECT count(*) FROM parents WHERE id + 0 = 1",
+    "SELECT id FROM parents WHERE id + 0 = 1 FOR SHARE",
+    "WITH u AS (UPDATE parents SET id = id WHERE id < 2 RETURNING id) SELECT count(*) FROM u",
+    "SELECT stable_count()",
+    "SELECT min(stable_count()) FROM shared WHERE id < 3",
+    "SELECT volatile_count()",
+    "SELECT copied_count()",
+    "SELECT assigned_count()",
+    "SELECT sum(tenant_count(g)) FROM generate_series(0, 9) g",
+    "SELECT id FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(0.2)))",
+];
+
+#[test]
+fn statement_finds_a_row_that_changes_shards_once() -> Result<()> {
+    let (_cluster, [mut mover, mut other, mut same]) = start()?;
+    for volatility in ["stable", "volatile"] {
+        mover.simple(&format!(
+            "CREATE FUNCTION {volatility}_count() RETURNS int {volatility} LANGUAGE plpgsql AS $$ BEGIN
+                RETURN (SELECT count(*) FROM parents WHERE id < 2);
+                EXCEPTION WHEN others THEN RETURN -1; END $$"
+        ))?;
+    }
+    mover.simple(
+        "CREATE FUNCTION copied_count() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+            CREATE TEMP TABLE copied ON COMMIT DROP AS SELECT id FROM parents WHERE id < 2;
+            RETURN (SELECT count(*) FROM copied); END $$;
+         CREATE FUNCTION assigned_count() RETURNS int LANGUAGE plpgsql AS $$
+            DECLARE n int := stable_count(); BEGIN RETURN n; END $$;
+         CREATE FUNCTION tenant_count(int) RETURNS bigint STABLE LANGUAGE sql
+            AS 'SELECT count(*) FROM parents WHERE tenant = $1 AND id + 0 = 1'",
+    )?;
+    let read = |client: &mut Client| {
+        for sql in BESIDE_REKEYS.repeat(5) {
+            let found = value(client, sql).context(sql)?;
+            ensure!(found == "1", "{sql} returns {found:?}");
+        }
+        Ok(())
+    };
+    beside_mover(&mut mover, [&mut other, &mut same], read)
+}
+
+#[test]
+fn locking_query_keeps_no_lock_on_a_row_that_has_left() -> Result<()> {
+    let (_cluster, [mut mover, mut locker, _]) = start()?;
+    mover.simple("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")?;
+    mover.simple("BEGIN; UPDATE t SET id = 2")?;
+    locker.send_query("BEGIN; SELECT id FROM t FOR UPDATE")?;
+    await_value(&mut mover, IS_WAITING, "t")?;
+    mover.simple("COMMIT; SET lock_timeout = '10s'")?;
+    locker.answer()?;
+    ensure!(value(&mut mover, "INSERT INTO t VALUES (1) RETURNING id")? == "1");
+    Ok(())
+}
+
+#[test]
+fn slow_statement_needs_few_attempts_beside_shard_key_changes() -> Result<()> {
+    // One attempt for each further 20 ms of a pause would be 25.
+    const ATTEMPTS_MAX: u32 = 8;
+    const IS_SECOND: &str =
+        "id + 0 = ANY (ARRAY(SELECT 2 + 0 * nextval('attempts') FROM pg_sleep(0.5)))";
+    let (_cluster, [mut mover, mut other, _]) = start()?;
+    mover.simple("CREATE SEQUENCE attempts")?;
+    beside_mover(&mut mover, [&mut other], |client| {
+        for sql in [
+            "UPDATE parents SET id = id WHERE $ RETURNING id",
+            "SELECT id FROM parents WHERE $ FOR UPDATE",
+            "INSERT INTO children SELECT id FROM parents WHERE $ RETURNING owner",
+            "WITH d AS (DELETE FROM parents WHERE $ RETURNING id) SELECT id FROM d",
+        ] {
+            client.simple("SELECT setval('attempts', 1, false)")?;
+            ensure!(value(client, &sql.replace('$', IS_SECOND)).context(sql)? == "2", "{sql}");
+            let n_attempts: u32 = value(client, "SELECT last_value FROM attempts")?.parse()?;
+            ensure!(n_attempts <= ATTEMPTS_MAX, "{sql} took {n_attempts} attempts");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn slow_write_of_a_row_that_never_rests_fails_with_40001() -> Result<()> {
+    let (_cluster, [mut mover, mut other, _]) = start()?;
+    beside_mover(&mut mover, [&mut other], |client| {
+        client.simple("SET statement_timeout = '2min'")?;
+        let sql = "DELETE FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(3)))";
+        let found = code(client, sql);
+        ensure!(found == "40001", "{found:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn followers_show_a_row_that_changes_shards_once() -> Result<()> {
+    let mut cluster = ClusterServer::start(3, 1)?;
+    let (mut mover, mut reader) = (cluster.connect(1)?, cluster.connect(1)?);
+    mover.simple(&format!("{SCHEMA}; INSERT INTO parents VALUES (1, 1)"))?;
+    for shard in 1..=3 {
+        cluster.add_replica(shard)?;
+        let equal = format!("SELECT count(*) FROM cortex.verify_replicas({shard}) WHERE is_equal");
+        await_value(&mut mover, &equal, "2")?;
+    }
+    cluster.add_standby()?;
+    let mut standby = cluster.connect(2)?;
+    reader.simple("SET cortex.read_from = 'replica'")?;
+    let reads = [
+        "SELECT count(*) FROM parents",
+        "SELECT count(*) FROM parents WHERE id = 1",
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM parents",
+    ];
+    beside_mover(&mut mover, [&mut reader, &mut standby], |client| {
+        for sql in reads.repeat(60) {
+            let found = value(client, sql).context(sql)?;
+            ensure!(found == "1", "{sql} returns {found:?}");
+            client.simple("ROLLBACK")?;
+        }
+        Ok(())
+    })?;
+    // The standby outlives the leaders.
+    (1..=3).try_for_each(|shard| cluster.kill(Node::Shard(shard)))?;
+    await_value(&mut standby, reads[0], "1")
+}
+
+#[test]
+fn cursor_without_locks_follows_a_row_to_another_tenant() -> Result<()> {
+    let (_cluster, [mut mover, mut other, _]) = start()?;
+    for id in 1..=4 {
+        other.simple(&format!(
+            "BEGIN; DECLARE c CURSOR FOR SELECT * FROM parents WHERE id = {id}"
+        ))?;
+        other.simple("FETCH c")?;
+        mover.simple(&format!("UPDATE parents SET tenant = {id} + 1 WHERE id = {id}"))?;
+        let deleted = value(&mut other, "DELETE FROM parents WHERE CURRENT OF c RETURNING tenant")?;
+        ensure!(deleted == (id + 1).to_string(), "row {id}: {deleted:?}");
+        other.simple("COMMIT")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn snapshot_finds_a_global_key_in_the_tenant_that_it_had() -> Result<()> {
+    const TENANTS: &str = "SELECT string_agg(id || ':' || tenant, ' ' ORDER BY id) FROM parents \
+                           WHERE id IN (1, 2, 3, 4, 5, 6, -1, -2, -3)";
+    let (_cluster, [mut mover, mut other, _]) = start()?;
+    let before = value(&mut other, TENANTS)?;
+    other.simple("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM parents")?;
+    for id in 1..=3 {
+        mover.simple(&format!("UPDATE parents SET tenant = 1 + id WHERE id = {id}"))?;
+        mover.simple(&format!("INSERT INTO parents VALUES (-{id}, {id})"))?;
+    }
+    mover.simple("DELETE FROM parents WHERE id IN (4, 5)")?;
+    mover.simple("VACUUM parents")?;
+    ensure!(value(&mut other, TENANTS)? == before);
+    Ok(())
+}
