@@ -562,7 +562,7 @@ impl Admitted<'_> {
                 wait: request.wait,
                 timeout: context.lock_timeout,
             };
-            let was_held = self.core.locks.holds(id, key)?;
+            let n_earlier = self.core.locks.n_grants(id);
             if self.core.locks.acquire(LockKey::Row(key.clone()), lock).await?.is_none() {
                 locked.push(LockedRow::Skipped);
                 continue;
@@ -573,9 +573,8 @@ impl Admitted<'_> {
             self.core.locks.check_doomed(id)?;
             self.core.fences.check_now(self.core.id, &request.table)?;
             let newest = current()?;
-            // The lock of a deleted row would block a new row with its key.
-            if newest.is_none() && !was_held {
-                self.core.locks.release_newest(id, key);
+            if newest.is_none() {
+                self.core.locks.release_deleted((id, n_earlier), [key]);
             }
             locked.push(match (newest, txn.base.get()) {
                 (Some(row), _) if row.version == *seen => LockedRow::Same(row),

@@ -428,13 +428,26 @@ impl LockManager {
         }
     }
 
-    /// Releases a row, if the transaction's newest grant is its only one for that row.
-    pub(crate) fn release_newest(&self, txn: TxnId, key: &Bytes) {
+    /// Returns the number of a transaction's grants, for `release_deleted`.
+    pub(crate) fn n_grants(&self, txn: TxnId) -> usize {
+        self.inner.lock().held.get(&txn).map_or(0, Vec::len)
+    }
+
+    /// Undoes the grants after the first `n_earlier` for rows that have turned out to be deleted.
+    /// Their locks would block new rows with the same keys.
+    pub(crate) fn release_deleted<'k>(
+        &self,
+        (txn, n_earlier): (TxnId, usize),
+        rows: impl IntoIterator<Item = &'k Bytes>,
+    ) {
+        let rows = HashSet::<&Bytes>::from_iter(rows);
         let mut inner = self.inner.lock();
-        let is_first = |it: &mut Grant| it.before.is_none() && it.key == LockKey::Row(key.clone());
-        let newest = inner.held.get_mut(&txn).and_then(|grants| grants.pop_if(is_first));
-        if let Some(Grant { key, .. }) = newest {
-            inner.weaken(txn, &key, None);
+        let Some(grants) = inner.held.get_mut(&txn) else { return };
+        let is_deleted =
+            |it: &mut Grant| matches!(&it.key, LockKey::Row(key) if rows.contains(key));
+        let released = Vec::from_iter(grants.extract_if(n_earlier.min(grants.len()).., is_deleted));
+        for Grant { key, before, .. } in released.into_iter().rev() {
+            inner.weaken(txn, &key, before);
         }
     }
 

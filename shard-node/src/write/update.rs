@@ -99,10 +99,10 @@ impl Statement<'_> {
     ) -> Result<WriteOutcome, ShardError> {
         let keys = rows.iter().map(|row| (row.key.clone(), row.seen)).collect();
         let (rows, keys) = self.without_repeated(rows, keys)?;
-        self.lock_seen(table, &keys, LockMode::NoKeyUpdate).await?;
+        let n_earlier = self.lock_seen(table, &keys, LockMode::NoKeyUpdate).await?;
         let (mut updates, mut unread, mut returned) = (rows.into_iter(), &keys[..], Vec::new());
         while !unread.is_empty() {
-            let Seen::Rows(stored) = self.read_seen(table, &mut unread)? else {
+            let Seen::Rows(stored) = self.read_seen(table, &mut unread, n_earlier)? else {
                 return Ok(WriteOutcome::Retry);
             };
             let mut planned = Vec::with_capacity(stored.len());
@@ -200,18 +200,19 @@ impl Statement<'_> {
         Ok((kept, kept_keys))
     }
 
-    /// Locks the rows that the statement saw.
+    /// Locks the rows that the statement saw. Returns the number of earlier grants.
     async fn lock_seen(
         &self,
         table: &Arc<TableDescriptor>,
         rows: &[(Bytes, LogIndex)],
         mode: LockMode,
-    ) -> Result<(), ShardError> {
+    ) -> Result<usize, ShardError> {
         for (key, _) in rows {
             self.check_owner(table, key)?;
         }
         let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
-        self.lock_keys(table.oid, keys, mode).await
+        let n_earlier = self.shard.core.locks.n_grants(self.txn.id);
+        self.lock_keys(table.oid, keys, mode).await.map(|()| n_earlier)
     }
 
     /// Takes the first of these locked rows, and compares them with what the statement saw.
@@ -219,11 +220,16 @@ impl Statement<'_> {
         &self,
         table: &Arc<TableDescriptor>,
         rows: &mut &[SeenKey],
+        n_earlier: usize,
     ) -> Result<Seen, ShardError> {
         let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
         let found = self.storage(self.view_of_rows().rows_at(table, &keys, OLD_BYTES_MAX))?;
         let (read, unread) = rows.split_at(found.len());
         *rows = unread;
+        let deleted = found.iter().zip(read).filter(|it| it.0.is_none()).map(|(_, (key, _))| key);
+        if deleted.clone().next().is_some() {
+            self.shard.core.locks.release_deleted((self.txn.id, n_earlier), deleted);
+        }
         let mut stored = Vec::with_capacity(read.len());
         for (found, (_, seen)) in found.into_iter().zip(read) {
             match found {
@@ -342,10 +348,10 @@ impl Statement<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
         let (_, keys) = self.without_repeated(vec![(); rows.len()], rows)?;
-        self.lock_seen(table, &keys, LockMode::Update).await?;
+        let n_earlier = self.lock_seen(table, &keys, LockMode::Update).await?;
         let (mut unread, mut rows) = (&keys[..], Vec::new());
         while !unread.is_empty() {
-            let Seen::Rows(stored) = self.read_seen(table, &mut unread)? else {
+            let Seen::Rows(stored) = self.read_seen(table, &mut unread, n_earlier)? else {
                 return Ok(WriteOutcome::Retry);
             };
             rows.extend(self.delete_stored(table, stored, returning, effects).await?);
@@ -458,11 +464,18 @@ impl Statement<'_> {
                 // The row may be missing because it has just moved.
                 return self.shard.core.fences.check_now(self.shard.core.id, table).map(|()| None);
             };
+            let (locks, id) = (&self.shard.core.locks, self.txn.id);
+            let n_earlier = locks.n_grants(id);
             self.lock_keys(table.oid, vec![key.clone()], mode).await?;
             if self.shard.core.published.load().applied == before.applied() {
                 return Ok(Some(found));
             }
-            return self.read_if(&self.view_of_rows(), table, &key, predicate, parameters);
+            let view = self.view_of_rows();
+            let newest = self.read_if(&view, table, &key, predicate, parameters)?;
+            if newest.is_none() && self.read(&view, table, &key)?.is_none() {
+                locks.release_deleted((id, n_earlier), [&key]);
+            }
+            return Ok(newest);
         };
         base.begin_reading(table)?;
         let base = &base.clone().skipping(SkippedColumns::ALL);

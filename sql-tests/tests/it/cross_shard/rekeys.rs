@@ -70,15 +70,26 @@ fn statement_finds_a_row_that_changes_shards_once() -> Result<()> {
 }
 
 #[test]
-fn locking_query_keeps_no_lock_on_a_row_that_has_left() -> Result<()> {
+fn statement_keeps_no_lock_on_a_row_that_has_left() -> Result<()> {
     let (_cluster, [mut mover, mut locker, _]) = start()?;
-    mover.simple("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")?;
-    mover.simple("BEGIN; UPDATE t SET id = 2")?;
-    locker.send_query("BEGIN; SELECT id FROM t FOR UPDATE")?;
-    await_value(&mut mover, IS_WAITING, "t")?;
-    mover.simple("COMMIT; SET lock_timeout = '10s'")?;
-    locker.answer()?;
-    ensure!(value(&mut mover, "INSERT INTO t VALUES (1) RETURNING id")? == "1");
+    mover.simple("CREATE TABLE t (id int PRIMARY KEY, v int); SET lock_timeout = '10s'")?;
+    for sql in [
+        "SELECT id FROM t FOR UPDATE",
+        "UPDATE t SET v = 1 WHERE id = 1",
+        "DELETE FROM t WHERE id = 1",
+        "UPDATE t SET v = 1 FROM (VALUES (1)) s (n) WHERE id = n",
+        "DELETE FROM t USING (VALUES (1)) s (n) WHERE id = n",
+        "MERGE INTO t USING (SELECT 1 AS n) s ON id = n WHEN MATCHED THEN UPDATE SET v = 1",
+    ] {
+        mover.simple("DELETE FROM t; INSERT INTO t VALUES (1)")?;
+        mover.simple("BEGIN; UPDATE t SET id = 2")?;
+        locker.send_query(&format!("BEGIN; {sql}"))?;
+        await_value(&mut mover, IS_WAITING, "t")?;
+        mover.simple("COMMIT")?;
+        locker.answer()?;
+        ensure!(value(&mut mover, "INSERT INTO t VALUES (1) RETURNING id").context(sql)? == "1");
+        locker.simple("ROLLBACK")?;
+    }
     Ok(())
 }
 
