@@ -133,7 +133,8 @@ pub(crate) async fn take_back(session: &mut Session, is_alone: bool) -> bool {
     }
 }
 
-/// Waits until a shard has a leader. Returns false if it cannot get one.
+/// Waits until a shard has a leader, or until a standby reaches any replica. Returns false if the
+/// shard cannot get a leader.
 async fn await_leader(gateway: &Arc<Gateway>, shard: ShardId) -> bool {
     loop {
         // A replica that reports itself as leader may still reject writes, so always pause
@@ -141,7 +142,7 @@ async fn await_leader(gateway: &Arc<Gateway>, shard: ShardId) -> bool {
         tokio::time::sleep(POLL).await;
         if let Ok(client) = gateway.shards.get(shard)
             && let Ok(status) = client.replica_status().await
-            && status.role == ReplicaRole::Leader
+            && (status.role == ReplicaRole::Leader || gateway.store.cluster().is_standby())
         {
             return true;
         }

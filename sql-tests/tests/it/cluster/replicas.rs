@@ -497,3 +497,17 @@ fn a_read_only_gateway_is_a_standby() -> Result<()> {
     client.simple("SELECT cortex.remove_replica(1, 2)")?;
     await_value(&mut standby, "SELECT sum(w) FROM t", "200")
 }
+
+#[test]
+fn standby_continues_on_another_follower() -> Result<()> {
+    let _alone = super::alone();
+    let (mut cluster, mut client) = super::recovery::three_replicas()?;
+    client.simple("CREATE TABLE one AS SELECT 1 AS n")?;
+    cluster.add_standby()?;
+    let mut standby = cluster.connect(2)?;
+    await_value(&mut standby, "TABLE one", "1")?;
+    // A standby reads the first follower.
+    cluster.kill(Node::Replica(1))?;
+    ensure!(super::recovery::value(&mut standby, "TABLE one")? == "1");
+    Ok(())
+}
