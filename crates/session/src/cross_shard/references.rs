@@ -47,17 +47,38 @@ pub(crate) async fn find_everywhere(
     wanted: &[Wanted],
     how: (RowLock, bool),
 ) -> Result<Vec<Vec<(ShardId, Probed)>>, PgError> {
-    let shards = match table.global_index(index) {
-        Some(position) => {
-            let directory = gateway.directories.get(&gateway.catalog(), table, position)?;
-            directory.locate(prober, &Vec::from_iter(wanted.iter().map(|it| it.1.clone()))).await?
-        }
-        None => wanted.iter().map(|(shard, _)| vec![*shard]).collect(),
+    let Some(position) = table.global_index(index) else {
+        let found = prober.find_rows((table, index), wanted, how).await?;
+        return Ok(wanted.iter().zip(found).map(|(it, found)| vec![(it.0, found)]).collect());
     };
-    let each = wanted.iter().zip(&shards);
-    let each = Vec::from_iter(each.flat_map(|(it, all)| all.iter().map(|at| (*at, it.1.clone()))));
-    let mut found = prober.find_rows((table, index), &each, how).await?.into_iter();
-    Ok(shards.into_iter().map(|shards| shards.into_iter().zip(&mut found).collect()).collect())
+    let directory = gateway.directories.get(&gateway.catalog(), table, position)?;
+    let mut answers = Vec::from_iter(wanted.iter().map(|_| Vec::new()));
+    // Each open key has the version of the entry whose shards lacked its row.
+    let mut open = Vec::from_iter((0..wanted.len()).map(|at| (at, None)));
+    for _ in 0..RETRIES_MAX {
+        let keys = Vec::from_iter(open.iter().map(|it| wanted[it.0].1.clone()));
+        let entries = open.iter().zip(directory.read(prober, &keys).await?);
+        // A row that has moved on to another shard has changed its entry first.
+        let changed = Vec::from_iter(entries.filter_map(|((at, seen), entry)| {
+            Some((*at, entry.filter(|it| Some(it.version) != *seen)?))
+        }));
+        let each = changed.iter().flat_map(|(at, entry)| {
+            directory.owners(entry).into_iter().map(|shard| (shard, wanted[*at].1.clone()))
+        });
+        let mut found =
+            prober.find_rows((table, index), &Vec::from_iter(each), how).await?.into_iter();
+        open.clear();
+        for (at, entry) in changed {
+            answers[at] = Vec::from_iter(directory.owners(&entry).into_iter().zip(&mut found));
+            if answers[at].iter().all(|(_, it)| it.tenant.is_none() && !it.is_locked) {
+                open.push((at, Some(entry.version)));
+            }
+        }
+        if open.is_empty() {
+            return Ok(answers);
+        }
+    }
+    Err(concurrent_update())
 }
 
 impl Scope<'_> {

@@ -1,17 +1,32 @@
-//! Retries a single statement that lost a conflict above READ COMMITTED.
+//! Retries a single statement that lost a conflict above READ COMMITTED, or that deadlocked on a
+//! table with a global index.
 //!
 //! The statement is its whole transaction and the client has seen none of its rows. So it can run
-//! again on a new snapshot, and the client needs no retry loop.
+//! again, and the client needs no retry loop.
 
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Execution;
 
 use super::election::{Rerun, awaited_leader, run_when_led};
-use crate::{session::Session, settings::Settings, write::RETRIES_MAX};
+use crate::{
+    plans::plan::{Plan, PreparedPlan},
+    session::Session,
+    write::RETRIES_MAX,
+};
 
-/// True if a new snapshot may avoid the error.
-pub(crate) fn is_conflict(settings: &Settings, error: &PgError) -> bool {
-    error.code == SqlState::SERIALIZATION_FAILURE && settings.modes().keeps_snapshot()
+/// Each further deadlock costs another `cortex.cross_shard_lock_timeout`.
+const DEADLOCKS_MAX: usize = 4;
+
+/// True if another attempt may avoid the error.
+pub(crate) fn is_conflict(session: &Session, plan: &Plan, error: &PgError) -> bool {
+    if error.code == SqlState::DEADLOCK_DETECTED {
+        // A global key is locked on each shard that gets its row, so two writers of a single row
+        // can wait for each other.
+        let catalog = session.catalog();
+        let mut tables = plan.tables_used().into_iter().filter_map(|it| catalog.tables.get(&it));
+        return tables.any(|it| it.descriptor.global_indexes().next().is_some());
+    }
+    error.code == SqlState::SERIALIZATION_FAILURE && session.settings.modes().keeps_snapshot()
 }
 
 pub(crate) async fn run_after_conflict(
@@ -19,13 +34,18 @@ pub(crate) async fn run_after_conflict(
     run: Rerun<'_>,
     mut error: PgError,
 ) -> Result<Execution, PgError> {
+    let (plan, mut n_deadlocks) = (&PreparedPlan::of(run.prepared)?.plan, 0);
     for _ in 0..RETRIES_MAX {
+        n_deadlocks += usize::from(error.code == SqlState::DEADLOCK_DETECTED);
+        if n_deadlocks == DEADLOCKS_MAX {
+            break;
+        }
         session.rollback().await;
         match session.run_once(run.prepared, run.parameters.clone(), run.autocommit).await {
             Err(again) if awaited_leader(&session.gateway, &again).is_some() => {
                 return run_when_led(session, run, again).await;
             }
-            Err(again) if is_conflict(&session.settings, &again) => error = again,
+            Err(again) if is_conflict(session, plan, &again) => error = again,
             done => return done,
         }
     }

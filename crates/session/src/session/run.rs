@@ -480,7 +480,7 @@ impl Session {
             Err(error)
                 if is_alone
                     && autocommit
-                    && is_conflict(&self.settings, &error)
+                    && is_conflict(self, &PreparedPlan::of(prepared)?.plan, &error)
                     && PreparedPlan::of(prepared)?.plan.can_run_again() =>
             {
                 let run = Rerun { prepared, parameters, autocommit, is_alone };

@@ -8,7 +8,8 @@ use cortex_sql_tests::{Client, ClusterServer, cluster::Node, patience::await_val
 use super::races::{IS_WAITING, SCHEMA, code, start};
 use crate::locks::value;
 
-/// Runs `work` on each client, while the first row of `parents` keeps changing its tenant.
+/// Runs `work` on each client, while the first row of `parents` keeps changing its tenant. It
+/// cycles through the tenants below 10.
 fn beside_mover<const N: usize>(
     mover: &mut Client,
     clients: [&mut Client; N],
@@ -17,7 +18,9 @@ fn beside_mover<const N: usize>(
     thread::scope(|scope| {
         let workers = clients.map(|client| scope.spawn(|| work(client)));
         while !workers.iter().all(|it| it.is_finished()) {
-            mover.simple("UPDATE parents SET tenant = (tenant + 1) % 10 WHERE id = 1")?;
+            mover.simple(
+                "UPDATE parents SET tenant = coalesce(nullif(tenant + 1, 10), 0) WHERE id = 1",
+            )?;
             thread::sleep(Duration::from_millis(20));
         }
         workers.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)
@@ -94,6 +97,28 @@ fn statement_keeps_no_lock_on_a_row_that_has_left() -> Result<()> {
 }
 
 #[test]
+fn writers_of_a_key_meet_its_row_while_it_changes_shards() -> Result<()> {
+    let (_cluster, [mut mover, mut other, _]) = start()?;
+    mover.simple("ALTER TABLE parents ADD code int; UPDATE parents SET code = id")?;
+    mover.simple("CREATE UNIQUE INDEX ON parents (code)")?;
+    let writes = [
+        ("INSERT INTO parents VALUES (1, 1, 1) ON CONFLICT (id) DO NOTHING", "", 40),
+        ("INSERT INTO parents VALUES (1, 1, 1) ON CONFLICT (id) DO UPDATE SET code = 1", "", 40),
+        ("UPDATE parents SET code = 1 FROM (VALUES (1)) s (n) WHERE id = n", "", 20),
+        ("INSERT INTO parents VALUES (1, 5)", "23505", 20),
+    ];
+    beside_mover(&mut mover, [&mut other], |client| {
+        for (sql, expected, n_runs) in writes {
+            for _ in 0..n_runs {
+                let found = code(client, sql);
+                ensure!(found == expected, "{sql}: {found:?}");
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn slow_statement_needs_few_attempts_beside_shard_key_changes() -> Result<()> {
     // One attempt for each further 20 ms of a pause would be 25.
     const ATTEMPTS_MAX: u32 = 8;
@@ -120,6 +145,8 @@ fn slow_statement_needs_few_attempts_beside_shard_key_changes() -> Result<()> {
 #[test]
 fn slow_write_of_a_row_that_never_rests_fails_with_40001() -> Result<()> {
     let (_cluster, [mut mover, mut other, _]) = start()?;
+    // An attempt could lock a row that returns to a tenant, and the next one would succeed.
+    mover.simple("UPDATE parents SET tenant = 10 WHERE id = 1")?;
     beside_mover(&mut mover, [&mut other], |client| {
         client.simple("SET statement_timeout = '2min'")?;
         let sql = "DELETE FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(3)))";
