@@ -3,7 +3,10 @@
 //! A slot is listed before its row commits, so the directory lacks no committed row. It may list
 //! more, until `sweep` removes them. Each change is its own commit, guarded by the entry's version.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cortex_errors::PgError;
 use cortex_planner::catalog::Catalog;
@@ -24,6 +27,7 @@ use parking_lot::Mutex;
 use super::{
     order::Place,
     prober::{Prober, ask_by_shard, without_outcome},
+    restore::key_is_reserved,
 };
 use crate::write::{RETRIES_MAX, concurrent_update};
 
@@ -242,6 +246,19 @@ impl Directory {
                 freed.extend(
                     found.committed.into_iter().map(|tenant| (at, Place { shard, tenant })),
                 );
+            }
+            // A partial commit leaves the entry of a moved row with both shards, and without a row.
+            let is_own = BTreeSet::from_iter(freed.iter().map(|it| it.0));
+            let suspects = Vec::from_iter(existing.iter().filter(|(at, entry)| {
+                self.owners(entry).len() > 1
+                    && claims[**at].1.freed_by.is_none()
+                    && !is_own.contains(at)
+            }));
+            if prober.adds_rows && !suspects.is_empty() {
+                let reserved = Box::pin(self.reserved_keys(&prober.store)).await?;
+                if suspects.iter().any(|(_, entry)| reserved.contains(&entry.key)) {
+                    return Err(key_is_reserved(&self.table));
+                }
             }
             later.extend(self.take_over(prober, claims, &existing).await?);
             pending = later;

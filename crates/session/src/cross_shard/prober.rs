@@ -23,13 +23,15 @@ use crate::{delegation::elsewhere, transaction::Transaction};
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 pub(crate) struct Prober {
-    store: Arc<CatalogStore>,
+    pub(super) store: Arc<CatalogStore>,
     base: RequestContext,
     txn: TxnId,
     /// The shards on which the transaction has begun.
     touched: BTreeSet<ShardId>,
     /// True in a delegate that cannot see all writes of the transaction.
     is_blind: bool,
+    /// True if its claims are for new rows, which must leave the keys of missing rows alone.
+    pub(super) adds_rows: bool,
     deadlock_timeout: Option<Duration>,
     /// Replaces the clients of the leaders.
     replicas: Option<Shards>,
@@ -49,6 +51,7 @@ impl Prober {
             txn,
             touched,
             is_blind: false,
+            adds_rows: false,
             deadlock_timeout: None,
             replicas: None,
             asked: Mutex::default(),
@@ -56,7 +59,8 @@ impl Prober {
     }
 
     pub fn within(self, transaction: Option<&Transaction>) -> Prober {
-        Prober { is_blind: transaction.is_some_and(|it| it.has_other_shards), ..self }
+        let is_blind = transaction.is_some_and(|it| it.has_other_shards);
+        Prober { is_blind, adds_rows: transaction.is_some_and(|it| !it.is_restore), ..self }
     }
 
     pub fn detecting_deadlocks(self, after: Duration) -> Prober {

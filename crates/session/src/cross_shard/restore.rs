@@ -2,25 +2,33 @@
 //!
 //! A row cannot always reach its new shard first: two rows could then have one global key, or rows
 //! move in both directions. The commit record of the old shard has the row, and the audit copies it
-//! to the list of partial commits.
+//! to the list of partial commits. No other row may take its keys until it is back.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use cortex_cluster::partial_commits::{self, MissingRow};
+use cortex_cluster::{
+    catalog::CatalogStore,
+    clock::ANSWER_WAIT,
+    partial_commits::{self, MissingRow},
+};
 use cortex_errors::PgError;
 use cortex_planner::catalog::{Table, edit::SUPERUSER};
 use cortex_shard_api::{
-    client::{OnConflict, WriteOp},
+    TableDescriptor,
+    client::{Arbiter, Key, OnConflict, Row, WriteOp},
     key,
 };
+use tokio::time::timeout;
 
+use super::directory::Directory;
 use crate::{
     session::{Session, shared::Gateway},
     settings::Settings,
-    write::write_unbound,
+    write::{concurrent_update, global_conflict::key_of, write_unbound},
 };
 
 /// The gateway that finds missing rows restores them at once. Others take over if it fails.
@@ -38,7 +46,7 @@ pub(crate) async fn restore_periodically(gateway: Weak<Gateway>) {
     };
     let mut pause = RETRY_PAUSE;
     loop {
-        let is_due = tokio::time::timeout(pause, found.notified()).await.is_ok();
+        let is_due = timeout(pause, found.notified()).await.is_ok();
         let Some(gateway) = gateway.upgrade() else { return };
         let is_sharded = |it: &Arc<Table>| !it.descriptor.shard_key().is_empty();
         let may_miss = is_due || gateway.catalog().tables.values().any(is_sharded);
@@ -91,8 +99,7 @@ async fn restore(gateway: &Arc<Gateway>, missing: &MissingRow) -> Result<(), PgE
         let message = "the table was dropped or rewritten";
         return Err(PgError::new(cortex_errors::SqlState::UNDEFINED_TABLE, message));
     };
-    let added = table.descriptor.columns.iter().skip(missing.values.len());
-    let row = Vec::from_iter(missing.values.iter().chain(added.map(|it| &it.missing)).cloned());
+    let row = row_of(&table.descriptor, missing);
     let options = [
         ("lock_timeout", LOCK_TIMEOUT),
         ("default_transaction_isolation", "read committed"),
@@ -104,6 +111,7 @@ async fn restore(gateway: &Arc<Gateway>, missing: &MissingRow) -> Result<(), PgE
     let shard = key::shard_of_row(&table.descriptor, &row);
     let op = WriteOp::Insert { rows: vec![row], on_conflict: OnConflict::Fail };
     session.begin_statement(&Arc::from("restore a row of a partial commit"));
+    session.ensure_transaction().is_restore = true;
     match write_unbound(&mut session, table, shard, op).await {
         Ok(()) => session.commit().await,
         Err(error) => {
@@ -111,4 +119,41 @@ async fn restore(gateway: &Arc<Gateway>, missing: &MissingRow) -> Result<(), PgE
             Err(error)
         }
     }
+}
+
+fn row_of(table: &TableDescriptor, missing: &MissingRow) -> Row {
+    let added = table.columns.iter().skip(missing.values.len());
+    missing.values.iter().chain(added.map(|it| &it.missing)).cloned().collect()
+}
+
+impl Directory {
+    /// Returns the keys of the rows that await their restore. This asks every shard, so it is meant
+    /// for entries that list several shards, none of which has the row.
+    pub(super) async fn reserved_keys(
+        &self,
+        store: &CatalogStore,
+    ) -> Result<BTreeSet<Key>, PgError> {
+        partial_commits::audit_now(store).await;
+        // Writes continue without the meta shard. A row whose key they take stays in the list.
+        let listed = timeout(ANSWER_WAIT, partial_commits::list(store)).await;
+        let commits = listed.ok().and_then(Result::ok).unwrap_or_default();
+        let mut keys = BTreeSet::new();
+        for missing in commits.iter().flat_map(|it| &it.missing) {
+            if missing.storage == self.table.storage && missing.error.is_none() {
+                let row = row_of(&self.table, missing);
+                keys.extend(key_of(&self.table, Arbiter::Index(self.position), &row)?);
+                store.found_missing_rows.notify_one();
+            }
+        }
+        Ok(keys)
+    }
+}
+
+/// Returns the error for a new row that needs a reserved key.
+pub(super) fn key_is_reserved(table: &TableDescriptor) -> PgError {
+    let detail = format!(
+        "The key belongs to a row of \"{}\" that is being restored after a partial commit.",
+        table.name
+    );
+    concurrent_update().with_detail(detail)
 }

@@ -123,6 +123,10 @@ impl Directory {
                 shrunk.push((entry, slots));
             }
         }
+        if empty.iter().any(|entry| self.owners(entry).len() > 1) {
+            let reserved = Box::pin(self.reserved_keys(&prober.store)).await?;
+            empty.retain(|entry| !reserved.contains(&entry.key));
+        }
         if empty.is_empty() && shrunk.is_empty() {
             return Ok(());
         }

@@ -134,6 +134,8 @@ pub(crate) struct Transaction {
     pub cursor_moves: CursorMoves,
     /// True once a request that was sent beside others has met a concurrent writer.
     pub has_met_lock: bool,
+    /// True if it restores the row of a partial commit, whose keys are reserved for it.
+    pub is_restore: bool,
     /// Set in a delegate that runs beside others.
     pub part: Option<delegated::Part>,
     /// Set by `choose_order`.
@@ -227,6 +229,7 @@ impl Transaction {
             lent_rekey_check: None,
             cursor_moves: CursorMoves::default(),
             has_met_lock: false,
+            is_restore: false,
             part: None,
             hub: None,
             has_other_shards: false,

@@ -189,6 +189,14 @@ fn missing_row_stays_listed_if_its_parent_was_deleted() -> Result<()> {
     database.faults.plan([(2, Refuse)]);
     let code = client.simple("COMMIT").err().and_then(|it| it.code().map(str::to_owned));
     ensure!(code.as_deref() == Some("CX001"), "{code:?}");
+    // Its key stays reserved meanwhile, also against a sweep.
+    for sql in
+        ["INSERT INTO docs VALUES (4, 1)", "INSERT INTO docs VALUES (4, 2) ON CONFLICT DO NOTHING"]
+    {
+        let error = client.simple(sql).err();
+        ensure!(error.as_ref().and_then(|it| it.code()) == Some("40001"), "{sql}: {error:?}");
+        client.simple("VACUUM docs")?;
+    }
     other.simple("DELETE FROM tenants WHERE id = 4; COMMIT")?;
     await_value(
         &mut client,
