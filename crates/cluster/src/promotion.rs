@@ -284,9 +284,12 @@ pub async fn promote_with(
 
 fn lacks_required(shard: ShardId, node: NodeId) -> PgError {
     not_now(format!(
-        "could not promote node {node}: it lacks a schema change or shard move of shard {shard}"
+        "could not promote node {node}: it lacks entries of shard {shard} that tables depend on"
     ))
-    .with_detail("Rewritten tables, new indexes and moved rows would lose older data.")
+    .with_detail(
+        "It lacks a schema change, a shard move, or rows with constraints across shards. Rewritten \
+         tables, indexes and moved rows would lose older data.",
+    )
     .with_hint(format!(
         "Start the old leader. If it is permanently lost, restore a backup, or accept the loss \
              with cortex.promote({shard}, {node}, force => true)."

@@ -30,15 +30,17 @@ pub(super) async fn confirm_recovery(
             match repair(session, table, position, &damaged).await {
                 Ok(()) => {}
                 Err(error) if is_forced => {
-                    let (index, cause) = (&table.indexes[position].name, &error.message);
-                    let message = format!("could not repair global index \"{index}\": {cause}");
+                    let (table, cause) = (table.qualified_name(), &error.message);
+                    let message =
+                        format!("could not repair a global index of \"{table}\": {cause}");
                     session.notices.warning(SqlState::WARNING.0, message);
                 }
                 Err(error) if error.code == SqlState::UNIQUE_VIOLATION => {
-                    return Err(error.with_hint(
-                        "The promotion has restored a deleted row. Delete one of the rows with this \
-                         key, and call cortex.confirm_recovery again.",
-                    ));
+                    return Err(error.with_hint(format!(
+                        "The promotion has restored a deleted row of \"{}\". Delete one of the two \
+                         rows by its key and its shard key, and repeat the call.",
+                        table.qualified_name()
+                    )));
                 }
                 Err(error) => return Err(error),
             }
