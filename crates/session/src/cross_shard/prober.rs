@@ -155,9 +155,11 @@ impl Prober {
     /// Returns once the transaction is part of a cycle of waits that no single shard sees.
     async fn await_deadlock(&self) -> PgError {
         let Some(interval) = self.deadlock_timeout else { return std::future::pending().await };
-        let mut was_in_cycle = false;
+        // The probe should give way before the lock wait of the other transaction times out.
+        let first_pause = interval / 8;
+        let (mut was_in_cycle, mut pause) = (false, first_pause);
         loop {
-            sleep(interval).await;
+            sleep(pause).await;
             let clients = self.store.cluster().shards.all();
             let waits =
                 join_all(clients.values().map(|it| timeout(interval, it.lock_waits()))).await;
@@ -179,6 +181,7 @@ impl Prober {
                 return ShardError::Deadlock { detail: detail.to_owned() }.into();
             }
             was_in_cycle = is_in_cycle;
+            pause = if is_in_cycle { first_pause } else { (pause * 2).min(interval) };
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::Execution;
+use tokio::time::Instant;
 
 use super::election::{Rerun, awaited_leader, run_when_led};
 use crate::{
@@ -14,8 +15,8 @@ use crate::{
     write::RETRIES_MAX,
 };
 
-/// Each further deadlock costs another `cortex.cross_shard_lock_timeout`.
-const DEADLOCKS_MAX: usize = 4;
+/// Deadlocks are retried for this multiple of `cortex.cross_shard_lock_timeout`.
+const DEADLOCK_PATIENCE: u32 = 3;
 
 /// True if another attempt may avoid the error.
 pub(crate) fn is_conflict(session: &Session, plan: &Plan, error: &PgError) -> bool {
@@ -34,10 +35,10 @@ pub(crate) async fn run_after_conflict(
     run: Rerun<'_>,
     mut error: PgError,
 ) -> Result<Execution, PgError> {
-    let (plan, mut n_deadlocks) = (&PreparedPlan::of(run.prepared)?.plan, 0);
+    let (plan, begun) = (&PreparedPlan::of(run.prepared)?.plan, Instant::now());
+    let patience = session.settings.cross_shard_lock_timeout() * DEADLOCK_PATIENCE;
     for _ in 0..RETRIES_MAX {
-        n_deadlocks += usize::from(error.code == SqlState::DEADLOCK_DETECTED);
-        if n_deadlocks == DEADLOCKS_MAX {
+        if error.code == SqlState::DEADLOCK_DETECTED && begun.elapsed() > patience {
             break;
         }
         session.rollback().await;
