@@ -319,10 +319,12 @@ impl Directory {
             let replaced = |at: &usize| {
                 let (at, entry) = existing[*at];
                 let (own_shard, claim) = &claims[*at];
-                // A rollback restores the rows that the transaction has deleted.
+                // A rollback restores the rows that the transaction has deleted. The restore of a
+                // missing row can fail too, and its key stays reserved only with both shards.
                 let may_return = |slot: &Slot| {
                     let owner = self.owner(*slot);
-                    *slot != claim.slot && (owner == *own_shard || prober.has_touched(owner))
+                    *slot != claim.slot
+                        && (owner == *own_shard || prober.has_touched(owner) || !prober.adds_rows)
                 };
                 (
                     entry,

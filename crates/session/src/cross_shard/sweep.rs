@@ -112,10 +112,15 @@ impl Directory {
             prober.find_rows(index, &wanted, (RowLock::Share, false)).await?.into_iter();
         let (mut empty, mut shrunk) = (Vec::new(), Vec::new());
         for entry in &entries {
-            let mut slots = entry.slots.clone();
+            let (mut slots, mut is_locked) = (entry.slots.clone(), false);
             for (owner, found) in self.owners(entry).into_iter().zip(&mut found) {
                 let used = found.row.map(|row| key::slot_of_row(&self.table, &row.key).0);
-                slots.retain(|it| found.is_locked || self.owner(*it) != owner || Some(*it) == used);
+                slots.retain(|it| self.owner(*it) != owner || Some(*it) == used);
+                is_locked |= found.is_locked;
+            }
+            // The writer may be a restore, which needs all slots in case it fails.
+            if is_locked {
+                continue;
             }
             if slots.is_empty() {
                 empty.push(entry);

@@ -189,7 +189,14 @@ fn missing_row_stays_listed_if_its_parent_was_deleted() -> Result<()> {
     database.faults.plan([(2, Refuse)]);
     let code = client.simple("COMMIT").err().and_then(|it| it.code().map(str::to_owned));
     ensure!(code.as_deref() == Some("CX001"), "{code:?}");
-    // Its key stays reserved meanwhile, also against a sweep.
+    // Its key stays reserved, also after a sweep and after a failed attempt to restore it.
+    await_value(
+        &mut client,
+        "SELECT sum(cardinality(missing_rows)) FROM cortex.partial_commits",
+        "1",
+    )?;
+    await_value(&mut client, "SELECT count(*) > 0 FROM cortex.lock_waits", "t")?;
+    client.simple("VACUUM docs")?;
     for sql in
         ["INSERT INTO docs VALUES (4, 1)", "INSERT INTO docs VALUES (4, 2) ON CONFLICT DO NOTHING"]
     {
