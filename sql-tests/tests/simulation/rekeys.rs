@@ -4,17 +4,23 @@ use std::cell::Cell;
 
 use anyhow::{Result, ensure};
 use cortex_shard_api::ShardId;
-use futures::future::{try_join, try_join_all, try_join3};
+use futures::future::{join, try_join, try_join_all, try_join3};
 
 use crate::{
     client::{Client, integers},
-    cluster::{DATA_SHARDS, separate_leaders},
+    cluster::{DATA_SHARDS, eventually, separate_leaders},
     runner::SEED,
-    scripts::{SETTLE, UNTIL_HEALED, at_next_entry, clients, leader_of},
-    world::{clock::millis, network, random, tasks::sleep},
+    scripts::{self, SETTLE, UNTIL_HEALED, at_next_entry, clients, leader_of},
+    world::{
+        clock::millis,
+        network,
+        process::{self, Kind, Process},
+        random,
+        tasks::sleep,
+    },
 };
 
-pub const N_SCENARIOS: u64 = 5;
+pub const N_SCENARIOS: u64 = 7;
 
 const N_ROWS: i64 = 6;
 const N_ROUNDS: usize = 4;
@@ -88,7 +94,9 @@ pub async fn run() -> Result<()> {
         1 => beside_movers("tenant, id").await,
         2 => on_lagging_followers().await,
         3 => during_failover(DATA_SHARDS[0]).await,
-        _ => during_failover(ShardId::META).await,
+        4 => during_failover(ShardId::META).await,
+        5 => after_partial_commit(&[]).await,
+        _ => after_partial_commit(&process::of_kind(Kind::Meta)).await,
     }
 }
 
@@ -149,6 +157,28 @@ async fn during_failover(failed: ShardId) -> Result<()> {
         Ok(())
     };
     try_join3(delay, commit, reads).await.map(drop)
+}
+
+/// Only the delete commits, and these processes fail with the gateway. No new row may take the key.
+async fn after_partial_commit(failed: &[&'static Process]) -> Result<()> {
+    let ([mut mover, mut rival], [first, second]) = (clients(), DATA_SHARDS);
+    create_tables(&mut mover, "id").await?;
+    let old = new_tenant_on(&mut mover, first).await?;
+    let new = new_tenant_on(&mut mover, second).await?;
+    let insert = format!("INSERT INTO moving VALUES ({new}, 0, -1) ON CONFLICT DO NOTHING");
+    mover.run(format!("INSERT INTO moving VALUES ({old}, 0, 0)")).await?;
+    rival.run(&insert).await?;
+    sleep(SETTLE).await;
+    mover.run("BEGIN").await?;
+    mover.run(format!("UPDATE moving SET tenant = {new} WHERE id = 0")).await?;
+    let failed = [failed, &[mover.gateway]].concat();
+    let crash = at_next_entry(first, move || failed.iter().for_each(|it| it.kill(4 * SETTLE)));
+    join(crash, mover.run("COMMIT")).await.0?;
+    // Without an error, the insert has found a row or added one.
+    eventually("insert the key", async || Ok(rival.run(&insert).await?)).await?;
+    let found = scripts::read(&mut rival, "SELECT tenant FROM moving WHERE id = 0").await?;
+    ensure!(found == [old], "the key belongs to the tenants {found:?} instead of {old}");
+    Ok(())
 }
 
 async fn beside_movers(key: &str) -> Result<()> {

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
     ShardError, ShardId, TxnId,
     client::ShardClient,
@@ -37,7 +38,8 @@ pub(crate) fn audit_periodically(store: &Arc<CatalogStore>) {
         loop {
             sleep(INTERVAL.mul_f64(rand::random_range(0.5..1.5)) * n_gateways).await;
             let Some(store) = store.upgrade() else { return };
-            Audit::run(&store, true).await;
+            // The next audit continues.
+            let _ = Audit::run(&store, true).await;
             let members = store.cluster().members();
             n_gateways =
                 members.gateways().filter(|it| it.state == MemberState::Up).count().max(1) as u32;
@@ -45,9 +47,21 @@ pub(crate) fn audit_periodically(store: &Arc<CatalogStore>) {
     });
 }
 
-/// Adds the partial commits whose shards answer to the list.
-pub async fn audit_now(store: &CatalogStore) {
-    Audit::run(store, false).await;
+/// Adds the partial commits whose shards answer to the list. Fails if the list may still lack a
+/// missing row.
+pub async fn audit_now(store: &CatalogStore) -> Result<(), PgError> {
+    Audit::run(store, false).await
+}
+
+/// Returns the error for a shard that has not answered within `ANSWER_WAIT`.
+pub(super) fn no_answer(shard: ShardId) -> ShardError {
+    let reason = format!("it did not answer within {} s", ANSWER_WAIT.as_secs());
+    ShardError::Unavailable { shard, reason }
+}
+
+fn unfinished_commit(txn: TxnId) -> PgError {
+    let message = format!("could not serialize access due to unfinished transaction {}", txn.0);
+    PgError::new(SqlState::SERIALIZATION_FAILURE, message).with_hint("Retry the transaction.")
 }
 
 type States = Vec<(ShardId, RecordState)>;
@@ -67,19 +81,27 @@ struct Audit<'a> {
     reachable: BTreeSet<ShardId>,
     /// The asynchronous shards whose followers lack entries.
     unfollowed: BTreeSet<ShardId>,
+    /// The first reason why a missing row may have stayed unlisted.
+    failure: Option<PgError>,
 }
 
 impl Audit<'_> {
-    async fn run(store: &CatalogStore, cleans_up: bool) {
+    async fn run(store: &CatalogStore, cleans_up: bool) -> Result<(), PgError> {
         if store.cluster().is_standby() || !is_spoken_by_all(commits::SINCE) {
-            return;
+            return Ok(());
         }
-        let reachable = store.data_shards().into_iter().collect();
-        let mut audit = Audit { store, cleans_up, reachable, unfollowed: BTreeSet::new() };
+        let (reachable, unfollowed) = (store.data_shards().into_iter().collect(), BTreeSet::new());
+        let mut audit = Audit { store, cleans_up, reachable, unfollowed, failure: None };
         let mut next = Some(TxnId(0));
         while let Some(first) = next {
             next = audit.audit_page(first).await;
         }
+        audit.failure.map_or(Ok(()), Err)
+    }
+
+    /// Returns `None` for an error, and keeps the first one.
+    fn succeeded<T>(&mut self, result: Result<T, impl Into<PgError>>) -> Option<T> {
+        result.map_err(|error| _ = self.failure.get_or_insert(error.into())).ok()
     }
 
     /// Sends a request to each reachable one of these shards, and returns the responses.
@@ -95,9 +117,13 @@ impl Audit<'_> {
         let mut sent = Vec::new();
         for client in shards.into_iter().filter_map(|shard| self.store.shard(shard).ok()) {
             let (shard, response) = (client.id(), timeout(ANSWER_WAIT, request(client)));
-            sent.push(async move { Some((shard, response.await.ok()?.ok()?)) });
+            sent.push(async move {
+                let response = response.await.unwrap_or_else(|_| Err(no_answer(shard)));
+                response.map(|it| (shard, it))
+            });
         }
-        let responses: Vec<_> = join_all(sent).await.into_iter().flatten().collect();
+        let responses = join_all(sent).await.into_iter().filter_map(|it| self.succeeded(it));
+        let responses = Vec::from_iter(responses);
         self.reachable.extend(responses.iter().map(|it| it.0));
         responses
     }
@@ -174,24 +200,33 @@ impl Audit<'_> {
         let n_shards = shards.len();
         if shards.iter().any(|shard| self.store.shard(*shard).is_err()) {
             // The shard was removed, unless this gateway has not heard of it yet.
-            let members = self.store.cluster().fresh_members().await.ok()?;
+            let members = self.store.cluster().fresh_members().await;
+            let members = self.succeeded(members)?;
             shards.retain(|shard| members.shards().any(|it| it.id == shard.0));
         }
-        let (states, record) = self.read(txn, &shards).await?;
-        if has(&states, Open) || (states.len() == n_shards && !has(&states, Absent)) {
-            return None;
-        }
+        let (mut states, _) = self.read(txn, &shards).await?;
         // States only advance, so two equal readings were all true at one moment.
-        if self.read(txn, &shards).await?.0 != states {
-            return None;
-        }
-        let Some(record) = record.filter(|_| has(&states, Absent) && !has(&states, Audited)) else {
-            return Some(states);
+        let record = loop {
+            if !has(&states, Absent) && (has(&states, Open) || states.len() == n_shards) {
+                return None;
+            }
+            let (again, record) = self.read(txn, &shards).await?;
+            if std::mem::replace(&mut states, again) == states {
+                break record;
+            }
         };
-        let added = super::add(self.store, txn, &record, &states).await;
-        let added =
-            added.inspect_err(|error| tracing::debug!(%error, "could not list a partial commit"));
-        added.ok()?.then_some(states)
+        let record = record.filter(|_| has(&states, Absent) && !has(&states, Audited));
+        let is_final = match &record {
+            _ if has(&states, Open) => Ok(false),
+            Some(record) => super::add(self.store, txn, record, &states).await,
+            None => Ok(true),
+        };
+        let is_final = is_final
+            .inspect_err(|error| tracing::debug!(%error, "could not list a partial commit"));
+        if record.is_some_and(|it| !it.moved.is_empty()) && !matches!(is_final, Ok(true)) {
+            return self.succeeded(is_final.and(Err(unfinished_commit(txn))));
+        }
+        is_final.ok()?.then_some(states)
     }
 
     async fn read(

@@ -22,6 +22,7 @@ pub(crate) use self::audit::audit_periodically;
 use crate::{
     catalog::{CatalogStore, head::Head},
     meta_keys::{self, PARTIAL_COMMITS},
+    promotion::ANSWER_WAIT,
 };
 
 /// A partly committed transaction.
@@ -81,6 +82,14 @@ fn key_of(txn: TxnId) -> Vec<u8> {
 pub async fn list(store: &CatalogStore) -> Result<Vec<PartialCommit>, PgError> {
     let entries = store.meta().meta_scan(&PARTIAL_COMMITS).await?;
     entries.iter().map(|(_, value)| meta_keys::decode(value)).collect()
+}
+
+/// Returns the rows that await their restore. Fails unless all shards have confirmed the list.
+pub async fn rows_to_restore(store: &CatalogStore) -> Result<Vec<MissingRow>, PgError> {
+    audit_now(store).await?;
+    let listed = tokio::time::timeout(ANSWER_WAIT, list(store)).await;
+    let commits = listed.map_err(|_| audit::no_answer(ShardId::META))??;
+    Ok(commits.into_iter().flat_map(|it| it.missing).filter(|it| it.error.is_none()).collect())
 }
 
 /// Removes a partial commit from the list. Fails with 42704 if it is not listed.

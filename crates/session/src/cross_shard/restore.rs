@@ -12,7 +12,6 @@ use std::{
 
 use cortex_cluster::{
     catalog::CatalogStore,
-    clock::ANSWER_WAIT,
     partial_commits::{self, MissingRow},
 };
 use cortex_errors::PgError;
@@ -127,20 +126,22 @@ fn row_of(table: &TableDescriptor, missing: &MissingRow) -> Row {
 }
 
 impl Directory {
-    /// Returns the keys of the rows that await their restore. This asks every shard, so it is meant
-    /// for entries that list several shards, none of which has the row.
+    /// Returns the keys of the rows that await their restore. This needs every shard, so it is
+    /// meant for entries that list several shards, none of which has the row.
     pub(super) async fn reserved_keys(
         &self,
         store: &CatalogStore,
     ) -> Result<BTreeSet<Key>, PgError> {
-        partial_commits::audit_now(store).await;
-        // Writes continue without the meta shard. A row whose key they take stays in the list.
-        let listed = timeout(ANSWER_WAIT, partial_commits::list(store)).await;
-        let commits = listed.ok().and_then(Result::ok).unwrap_or_default();
+        let rows = partial_commits::rows_to_restore(store).await.map_err(|error| {
+            error.with_detail(format!(
+                "The key may belong to a row of \"{}\" that a partial commit has removed.",
+                self.table.name
+            ))
+        })?;
         let mut keys = BTreeSet::new();
-        for missing in commits.iter().flat_map(|it| &it.missing) {
-            if missing.storage == self.table.storage && missing.error.is_none() {
-                let row = row_of(&self.table, missing);
+        for missing in rows {
+            if missing.storage == self.table.storage {
+                let row = row_of(&self.table, &missing);
                 keys.extend(key_of(&self.table, Arbiter::Index(self.position), &row)?);
                 store.found_missing_rows.notify_one();
             }

@@ -13,7 +13,8 @@ use super::{
 pub async fn partial_commits(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     require_monitor(source, "partial_commits")?;
     let store = source.session.store();
-    partial_commits::audit_now(store).await;
+    // The operator needs the known entries most while a shard is down.
+    let _ = partial_commits::audit_now(store).await;
     let commits = partial_commits::list(store).await.map_err(|error| {
         let message = format!("could not list the partial commits: {}", error.message);
         ValueError::new(ValueErrorKind::ShardUnavailable, message)
