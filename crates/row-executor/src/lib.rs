@@ -54,6 +54,12 @@ pub trait Host: Send {
         false
     }
 
+    /// True if the host has taken an answer as empty, so that the rows so far are only a guess.
+    #[doc(hidden)]
+    fn has_guessed(&self) -> bool {
+        false
+    }
+
     /// Returns the shards that may have each key of a global index, or `None` for all shards.
     async fn locate(
         &mut self,

@@ -143,6 +143,9 @@ impl<'a> Run<'a> {
         if !has_effects {
             return self.project(block, rows).await;
         }
+        if self.host.has_guessed() {
+            return Err(Halt::Invalid);
+        }
         // DataFusion would repeat the effects, so from here on the attempt cannot be given up.
         self.work_max = usize::MAX;
         self.project(block, rows).await.map_err(|halt| match halt {

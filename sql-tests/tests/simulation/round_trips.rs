@@ -139,6 +139,12 @@ const WITH_LOOKUPS: [&str; 2] = [
     "SELECT (SELECT count(*) FROM sales o WHERE o.shop = 9 - s.shop AND o.id < s.id) FROM sales s WHERE n IN (2, 3, 4)",
 ];
 
+/// The same with locks or effects. Each shard then takes a round trip for its locks or writes.
+const WRITES_WITH_LOOKUPS: [&str; 2] = [
+    "SELECT t.cash FROM sales s JOIN tills t ON t.shop = 9 - s.shop WHERE s.n IN (2, 3, 4) FOR UPDATE OF s",
+    "UPDATE sales s SET n = n + random()::int * 0 FROM tills t WHERE t.shop = 9 - s.shop AND s.n IN (2, 3, 4)",
+];
+
 const IN_BULK: [&str; 3] = [
     "INSERT INTO audit SELECT shop, n FROM sales",
     "UPDATE sales SET n = n + 1",
@@ -232,6 +238,10 @@ pub async fn run() -> Result<()> {
     for sql in WITH_LOOKUPS {
         let found = meter.count(&[sql], &all).await?;
         wrong.extend((found > 3).then(|| format!("{sql} takes {found}")));
+    }
+    for sql in WRITES_WITH_LOOKUPS {
+        let found = meter.count(&["BEGIN", sql, "ROLLBACK"], &all).await?;
+        wrong.extend((found > 6).then(|| format!("{sql} and its rollback take {found}")));
     }
     let batch =
         Vec::from_iter((1..=8).map(|shop| format!("INSERT INTO sales VALUES ({shop}, $n, 1, 0)")));

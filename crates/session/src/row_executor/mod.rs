@@ -47,7 +47,6 @@ use crate::{session::environment::Environment, settings::Settings};
 struct Attempts<'q> {
     fixed: &'q Compiled,
     costed: Option<Arc<Costed>>,
-    locks_rows: bool,
 }
 
 impl Attempts<'_> {
@@ -80,7 +79,7 @@ fn row_attempts<'q>(
     let costed = costed_plan(env, query.costed.as_ref()?, &fixed.plan, parameters);
     let first = costed.as_ref().map_or(fixed, |it| &it.compiled);
     let is_tried = first.plan.is_promising || mode == RowExecutor::Always;
-    is_tried.then_some(Attempts { fixed, costed, locks_rows: query.locks_rows() })
+    is_tried.then_some(Attempts { fixed, costed })
 }
 
 /// Returns the rows of a query, or `None` if DataFusion has to run it. The rows of an UPDATE or
@@ -160,7 +159,7 @@ async fn run_variants(
         if !backoff.is_due() {
             continue;
         }
-        let has_rounds = !explains && !attempts.locks_rows && needs_rounds(session, plan);
+        let has_rounds = !explains && needs_rounds(session, plan);
         let run = run_variant(session, compiled, variant, parameters, (explains, has_rounds));
         let result = cortex_cluster::scattered(run).await;
         backoff.record(matches!(result, Err(Stop::TooLarge)));
@@ -190,7 +189,6 @@ fn can_avoid_shard(settings: &Settings, plan: &RowPlan) -> bool {
 /// True if the plan has lookups in other processes, and nothing shows that it reads ahead.
 fn needs_rounds(session: &Session, plan: &RowPlan) -> bool {
     plan.tables.len() > 1
-        && !plan.has_effects
         && session.observed.is_none()
         && !session.gateway.is_delegate
         && session.gateway.store.cluster().has_shard_processes()
@@ -234,8 +232,8 @@ async fn run_variant(
         statement.base.rekey_check.take_if(|_| met_rekey.is_some());
         let mut host = InGateway::after(session, met_rekey.clone());
         let (rows, counts) = if has_rounds && options.opens_snapshots && met_rekey.is_none() {
-            let rows = Box::pin(run_in_rounds(&mut host, statement, block, options));
-            (rows.await, StepCounts::new())
+            let rows = run_in_rounds(&mut host, statement, (block, plan.has_effects), options);
+            (Box::pin(rows).await, StepCounts::new())
         } else {
             let mut run = Run::new(&mut host, statement, options);
             let rows = run.rows(block, plan.has_effects).await;

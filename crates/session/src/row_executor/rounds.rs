@@ -1,7 +1,8 @@
 //! Batches the lookups of a plan that runs in the gateway (docs/adr/0019).
 //!
 //! A round runs the plan on cached answers, and takes each missing answer as empty. Its result counts
-//! only if it has missed nothing. Otherwise the missing requests are sent together.
+//! only if it has missed nothing. Otherwise the missing requests are sent together. A round that has
+//! missed an answer ends before it would lock a row or call a volatile function.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,44 +52,49 @@ struct Located {
     missing: BTreeSet<Key>,
 }
 
-struct Rounds {
+struct Rounds<'h, 's> {
+    host: &'h mut InGateway<'s>,
     reads: StatementReads,
     cache: Arc<Mutex<Cache>>,
     located: BTreeMap<(Oid, usize), Located>,
+    /// The outcomes of all lock requests. Each round makes the same requests in the same order.
+    locked: Vec<Vec<LockedRow>>,
+    /// The lock requests of this round.
+    n_locks: usize,
 }
 
-/// Runs a block without locks or effects. Also returns `Run::has_revisited`.
+/// Runs a block like `Run::rows`. Also returns `Run::has_revisited`.
 pub(super) async fn run_in_rounds(
     host: &mut InGateway<'_>,
     statement: Statement<'_>,
-    block: &Block,
+    (block, has_effects): (&Block, bool),
     options: Options,
 ) -> Result<(Vec<Row>, bool), Halt> {
     let reads = StatementReads::new(host.readers(), &statement.base);
-    let mut rounds = Rounds { reads, cache: Arc::default(), located: BTreeMap::new() };
+    let (cache, located, locked) = Default::default();
+    let mut rounds = Rounds { host, reads, cache, located, locked, n_locks: 0 };
     for _ in 0..ROUNDS_MAX {
+        rounds.n_locks = 0;
         let mut run = Run::new(&mut rounds, statement.clone(), options);
-        let result = run.rows(block, false).await.map(|rows| (rows, run.has_revisited()));
+        let result = run.rows(block, has_effects).await.map(|rows| (rows, run.has_revisited()));
         drop(run);
-        let (has_located, has_read) =
-            (rounds.locate_missing(host).await?, rounds.read_missing().await?);
-        if !has_located && !has_read {
+        if !rounds.has_guessed() {
             return result;
         }
+        rounds.locate_missing().await?;
+        rounds.read_missing().await?;
     }
     Err(Halt::TooLarge)
 }
 
-impl Rounds {
-    /// Returns false if nothing was missing.
-    async fn read_missing(&mut self) -> Result<bool, Halt> {
+impl Rounds<'_, '_> {
+    async fn read_missing(&mut self) -> Result<(), Halt> {
         let (mut sent, mut pins) = (FuturesUnordered::new(), BTreeMap::new());
         for (key, request) in std::mem::take(&mut self.cache.lock().missing) {
             // Each request would otherwise wait in turn for an unreachable shard.
             let pin = pins.entry(key.0).or_insert_with(|| self.reads.pin(key.0).boxed().shared());
             sent.push(pin.clone().and_then(|()| request).map(|answer| (key, answer)));
         }
-        let has_missed = !sent.is_empty();
         while let Some((key, answer)) = sent.next().await {
             let (mut cache, rows) = (self.cache.lock(), answer.iter().flatten().flatten());
             cache.n_bytes +=
@@ -98,27 +104,25 @@ impl Rounds {
             }
             cache.answers.insert(key, answer);
         }
-        Ok(has_missed)
+        Ok(())
     }
 
     /// Like `read_missing`, for directory entries.
-    async fn locate_missing(&mut self, host: &mut InGateway<'_>) -> Result<bool, Halt> {
-        let mut has_missed = false;
+    async fn locate_missing(&mut self) -> Result<(), Halt> {
         for ((_, index), located) in &mut self.located {
             let keys = Vec::from_iter(std::mem::take(&mut located.missing));
             if !keys.is_empty() {
-                let shards = host.locate(&located.table, *index, &keys).await?;
+                let shards = self.host.locate(&located.table, *index, &keys).await?;
                 let shards = shards.unwrap_or_else(|| vec![located.table.shards(); keys.len()]);
                 located.shards.extend(keys.into_iter().zip(shards));
-                has_missed = true;
             }
         }
-        Ok(has_missed)
+        Ok(())
     }
 }
 
 #[async_impl]
-impl Host for Rounds {
+impl Host for Rounds<'_, '_> {
     fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
         Ok(Arc::new(CachedShard {
             shard: self.reads.shards.client(shard)?,
@@ -130,13 +134,25 @@ impl Host for Rounds {
         true
     }
 
+    fn has_guessed(&self) -> bool {
+        !self.cache.lock().missing.is_empty()
+            || self.located.values().any(|it| !it.missing.is_empty())
+    }
+
     async fn lock_rows(
         &mut self,
-        _: ShardId,
-        _: &Lock,
-        _: Vec<(Key, LogIndex)>,
+        shard: ShardId,
+        lock: &Lock,
+        rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt> {
-        Err(Halt::Invalid)
+        if self.has_guessed() {
+            return Err(Halt::Invalid);
+        }
+        if self.n_locks == self.locked.len() {
+            self.locked.push(self.host.lock_rows(shard, lock, rows).await?);
+        }
+        self.n_locks += 1;
+        Ok(self.locked[self.n_locks - 1].clone())
     }
 
     async fn locate(
