@@ -200,10 +200,13 @@ impl Delegate for Connection {
         else {
             return Ok(declined);
         };
-        // An interrupted session is dropped instead of reused.
         let answer = serve(&mut pooled, &*self.shard, (&context, is_open), request).await?;
-        // A plan that has needed the gateway while it was bound would not show that again.
-        if !pooled.session.functions.effects.needs_gateway() {
+        // A canceled session can have any state. A plan that has needed the gateway while it was
+        // bound would not show that again.
+        let session = &pooled.session;
+        if !context.cancel.is_some_and(|it| it.is_cancelled())
+            && !session.functions.effects.needs_gateway()
+        {
             self.keep_session(pooled);
         }
         Ok(answer)

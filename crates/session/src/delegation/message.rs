@@ -60,6 +60,8 @@ pub(super) struct Answer {
     pub results: Vec<Done>,
     /// The error of the next statement.
     pub error: Option<(Error, Vec<Error>)>,
+    /// The notices of a canceled request. All other fields are then empty.
+    pub canceled: Option<Vec<Error>>,
     pub has_committed: bool,
     pub transaction: ReturnedTransaction,
     pub table_locks: Vec<(Oid, TableLock)>,

@@ -237,11 +237,12 @@ pub(super) async fn send(
         ..request(session, settings, lent, calls)?
     })?;
     let receipt = commits.then(|| HeldReceipt::new(&gateway, &*client)).flatten();
-    let (_shield, cancel) = receipt.as_ref().map(|_| session.shield.raise_cancellable()).unzip();
+    // The answer to a canceled request has its outcome and its notices.
+    let (_shield, cancel) = session.shield.raise_cancellable();
     let context = RequestContext {
         txn: Some(txn),
         receipt: receipt.as_ref().map(|it| it.receipt),
-        cancel,
+        cancel: Some(cancel),
         base,
         rekey_check: session.reads().rekey_check(),
         ..session.request_base()
@@ -258,6 +259,10 @@ pub(super) async fn send(
         (answer, _) => answer?,
     };
     let mut answer = decode_answer(&body)?;
+    if let Some(notices) = answer.as_mut().and_then(|it| it.canceled.take()) {
+        session.notices.extend(notices.into_iter().map(Error::into_notice));
+        return Err(ShardError::Canceled.into());
+    }
     answer.iter_mut().for_each(|it| sequence_cache.apply(std::mem::take(&mut it.cache_changes)));
     *session.functions.sequence_cache.lock() = sequence_cache;
     let totals = &gateway.monitoring.totals;

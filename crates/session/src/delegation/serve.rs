@@ -100,9 +100,19 @@ pub(super) async fn serve(
     }
 
     let mut answer = Answer::default();
-    let ran = context.until_canceled(run_all(pooled, context, statements, &mut answer)).await?;
+    let ran = context.until_canceled(run_all(pooled, context, statements, &mut answer)).await;
     let session = &mut pooled.session;
     routines::abandon(session);
+    let Ok(ran) = ran else {
+        let earlier = answer.results.into_iter().flat_map(|it| it.notices);
+        let canceled = Some(earlier.chain(notices(session)).collect());
+        let body = message::encode(&Answer { canceled, ..Answer::default() });
+        // The gateway undoes the statement, as after any error.
+        return Ok(DelegateAnswer {
+            is_open: true,
+            body: body.map_err(|it| internal(&it.message))?,
+        });
+    };
     answer.cache_changes = session.functions.sequence_cache.lock().changes_since(&sequence_cache);
     let can_return = session.transaction.as_ref().is_some_and(Transaction::can_return);
     let may_commit = ran.is_ok() && context.receipt.is_some();

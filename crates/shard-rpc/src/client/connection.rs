@@ -14,6 +14,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use bytes::{BufMut, Bytes};
@@ -46,6 +47,9 @@ const OUT_BYTES_MAX: usize = 64 << 20;
 /// Limit on the tables of one request, so that the connection need not evict any of them while
 /// encoding it.
 const TABLES_PER_REQUEST: usize = TABLES_MAX / 2;
+
+/// How long a shard may take to answer a canceled request that commits nothing.
+const CANCELED_WAIT: Duration = Duration::from_millis(500);
 
 /// The reason given for a request that the server's protocol version lacks.
 const TOO_NEW: &str = "it runs the previous release, which does not support this request";
@@ -450,20 +454,21 @@ pub(super) struct InFlight {
 
 impl InFlight {
     /// Waits for the answer even after a cancellation, because only the shard knows whether that
-    /// came in time.
+    /// came in time. A request that commits nothing gets only `CANCELED_WAIT` for its notices.
     pub async fn outcome<T: DeserializeOwned>(
         &mut self,
         cancel: &CancellationToken,
     ) -> Result<T, ShardError> {
-        let (connection, id) = (self.connection.clone(), self.id);
+        let (connection, id, commits) = (self.connection.clone(), self.id, self.commits);
         let mut answer = pin!(self.answer());
-        match cancel.run_until_cancelled(&mut answer).await {
-            Some(answer) => answer,
-            None => {
-                connection.cancel(id);
-                answer.await
-            }
+        if let Some(answer) = cancel.run_until_cancelled(&mut answer).await {
+            return answer;
         }
+        connection.cancel(id);
+        if commits {
+            return answer.await;
+        }
+        tokio::time::timeout(CANCELED_WAIT, answer).await.unwrap_or(Err(ShardError::Canceled))
     }
 
     /// Waits for the answer.

@@ -62,7 +62,7 @@ pub(super) fn start(
     };
     let mut cancel = None;
     let commits = call.commits();
-    if commits && let Call::Write { context, .. } | Call::Delegate { context, .. } = &mut call {
+    if let Call::Write { context, commit: true, .. } | Call::Delegate { context, .. } = &mut call {
         let token = CancellationToken::new();
         context.cancel = Some(token.clone());
         cancelled_by = CancelledBy::Token(token.clone());

@@ -105,7 +105,8 @@ CREATE TABLE goods (id int PRIMARY KEY, price int) WITH (shard_by = 'reference')
 CREATE TABLE sales (shop int, good int REFERENCES goods, price int) WITH (shard_by = 'hash(shop)')
 INSERT INTO goods VALUES (1, 10), (2, 20)
 CREATE FUNCTION sell(s int, g int) RETURNS int LANGUAGE sql AS 'INSERT INTO sales SELECT s, id, price FROM goods WHERE id = g RETURNING price'
-CREATE FUNCTION spin(s int) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO sales VALUES (s, 1, 0); LOOP END LOOP; END'";
+CREATE FUNCTION spin(s int) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO sales VALUES (s, 1, 0); RAISE NOTICE ''busy''; LOOP END LOOP; END'
+CREATE FUNCTION nap(s int) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO sales VALUES (s, 1, 0); RAISE NOTICE ''busy''; PERFORM pg_sleep(60); END'";
 
 /// Creates the shop, and returns a tenant of shard 2.
 fn open_shop(client: &mut Client) -> Result<u32> {
@@ -131,12 +132,19 @@ fn cancel_timeouts_and_schema_changes_reach_delegated_statements() -> Result<()>
     observer.await_statement("SELECT spin%")?;
     key.cancel()?;
     ensure!(client.answer().is_err_and(|error| error.code() == Some("57014")));
+    client.simple("SET statement_timeout = 1000")?;
+    for (begin, function) in [("", "spin"), ("", "nap"), ("BEGIN", "spin"), ("BEGIN", "nap")] {
+        client.simple(begin)?;
+        client.notices.clear();
+        let error = client.simple(&format!("SELECT {function}({shop})")).err();
+        let seen = format!("{error:?} {:?}", client.notices);
+        ensure!(seen.contains("statement timeout") && seen.contains("busy"), "{function}: {seen}");
+        client.simple("ROLLBACK")?;
+    }
     run(
         &mut client,
         &format!(
-            "SET statement_timeout = 300
-            SELECT spin({shop}) -> 57014
-            RESET statement_timeout
+            "RESET statement_timeout
             SELECT count(*) FROM sales -> 0
             BEGIN; INSERT INTO sales VALUES ({shop}, 1, 5)
             UPDATE sales SET price = 6 WHERE shop = {shop} RETURNING price -> 6"
