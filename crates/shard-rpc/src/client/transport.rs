@@ -58,7 +58,10 @@ impl<'a> Transport<'a> {
         grpc.ready().await.map_err(|error| chain(&error))?;
         let path = http::uri::PathAndQuery::from_static(CONNECT_PATH);
         let response = grpc.streaming(tonic::Request::new(outgoing), path, BytesCodec).await;
-        Ok(response.map_err(|status| reason_of(&status))?.into_inner().boxed())
+        let inbound = response.map_err(|status| reason_of(&status))?.into_inner();
+        let address = self.endpoint.uri();
+        tracing::info!(%address, "could not open a direct connection; using gRPC, which is slower");
+        Ok(inbound.boxed())
     }
 
     /// Returns `None` after any failure. If gRPC fails for the same reason, it reports that.
