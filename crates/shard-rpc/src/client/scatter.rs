@@ -9,14 +9,14 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use cortex_shard_api::ShardError;
+use cortex_shard_api::{ShardError, client::RequestContext};
 use serde::de::DeserializeOwned;
 
 use super::{
     Shared,
     connection::{Connection, InUse, Tables},
 };
-use crate::protocol::{SIBLINGS_SINCE, call::Call};
+use crate::protocol::{call::Call, direct::SINCE_VERSION};
 
 tokio::task_local! {
     /// The first connection to each process that the statement has used.
@@ -30,6 +30,13 @@ pub fn scattered<F: Future>(work: F) -> impl Future<Output = F::Output> {
 }
 
 impl Shared {
+    /// True if a read needs no state of this shard's connection. See `Shared::reading`.
+    pub(super) fn is_stateless(&self, context: &RequestContext) -> bool {
+        context.snapshot.is_none()
+            && context.base.is_none()
+            && context.txn.is_none_or(|txn| !self.has_begun(txn))
+    }
+
     /// Like `call`, for a read. A stateless one may travel on the connection of another shard.
     pub(super) async fn read<T: DeserializeOwned>(
         &self,
@@ -47,7 +54,7 @@ impl Shared {
 
 /// Returns the statement's connection to the process of `own`. If it has none, `own` becomes that.
 fn carrier(own: &Arc<Connection>) -> Option<InUse> {
-    if own.version < SIBLINGS_SINCE {
+    if own.version < SINCE_VERSION {
         return None;
     }
     let found = CARRIERS.try_with(|carriers| {

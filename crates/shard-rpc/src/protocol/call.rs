@@ -345,7 +345,7 @@ impl Call {
 }
 
 /// Snapshots and transactions belong to a connection.
-pub(crate) fn is_stateless(context: &RequestContext) -> bool {
+fn is_stateless(context: &RequestContext) -> bool {
     context.snapshot.is_none() && context.base.is_none() && context.txn.is_none()
 }
 

@@ -22,9 +22,6 @@ pub(crate) mod frame;
 /// The version for messages that precede negotiation. They are the same in all versions.
 pub(crate) const BEFORE_VERSIONS: u32 = 0;
 
-/// The first protocol version with `Kind::Sibling`.
-pub(crate) const SIBLINGS_SINCE: u32 = 14;
-
 /// The gRPC method of the stream.
 pub(crate) const CONNECT_PATH: &str = "/cortexdb.Shard/Connect";
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use cortex_shard_api::{
-    ShardError, ShardId,
+    ShardError, ShardId, TxnId,
     client::{GetRequest, RequestContext, ShardClient},
 };
 use futures::future::join_all;
@@ -88,7 +88,9 @@ async fn a_scatter_is_one_message_to_a_process_and_one_back() {
         n_messages.store(0, Ordering::SeqCst);
         join_all(clients.iter().map(|(client, snapshot)| {
             let snapshot = has_snapshots.then_some(*snapshot);
-            let context = RequestContext { snapshot, ..RequestContext::default() };
+            // A transaction that has not written a shard needs nothing of its connection.
+            let context =
+                RequestContext { snapshot, txn: Some(TxnId(7)), ..RequestContext::default() };
             client.get(GetRequest { context, table: table.clone(), keys: Vec::new() })
         }))
     };
