@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-pub const N_SCENARIOS: u64 = 7;
+pub const N_SCENARIOS: u64 = 8;
 
 const N_ROWS: i64 = 6;
 const N_ROUNDS: usize = 4;
@@ -95,8 +95,9 @@ pub async fn run() -> Result<()> {
         2 => on_lagging_followers().await,
         3 => during_failover(DATA_SHARDS[0]).await,
         4 => during_failover(ShardId::META).await,
-        5 => after_partial_commit(&[]).await,
-        _ => after_partial_commit(&process::of_kind(Kind::Meta)).await,
+        5 => after_partial_commit("id", &[]).await,
+        6 => after_partial_commit("least(id, -1)", &[]).await,
+        _ => after_partial_commit("id", &process::of_kind(Kind::Meta)).await,
     }
 }
 
@@ -159,18 +160,19 @@ async fn during_failover(failed: ShardId) -> Result<()> {
     try_join3(delay, commit, reads).await.map(drop)
 }
 
-/// Only the delete commits, and these processes fail with the gateway. No new row may take the key.
-async fn after_partial_commit(failed: &[&'static Process]) -> Result<()> {
+/// Only the delete commits, and these processes fail with the gateway. No new row may take the old key.
+async fn after_partial_commit(new_id: &str, failed: &[&'static Process]) -> Result<()> {
     let ([mut mover, mut rival], [first, second]) = (clients(), DATA_SHARDS);
     create_tables(&mut mover, "id").await?;
     let old = new_tenant_on(&mut mover, first).await?;
     let new = new_tenant_on(&mut mover, second).await?;
     let insert = format!("INSERT INTO moving VALUES ({new}, 0, -1) ON CONFLICT DO NOTHING");
-    mover.run(format!("INSERT INTO moving VALUES ({old}, 0, 0)")).await?;
+    // The second row keeps its key, so the delete must commit first.
+    mover.run(format!("INSERT INTO moving VALUES ({old}, 0, 0), ({old}, -2, 0)")).await?;
     rival.run(&insert).await?;
     sleep(SETTLE).await;
     mover.run("BEGIN").await?;
-    mover.run(format!("UPDATE moving SET tenant = {new} WHERE id = 0")).await?;
+    mover.run(format!("UPDATE moving SET tenant = {new}, id = {new_id} WHERE id <= 0")).await?;
     let failed = [failed, &[mover.gateway]].concat();
     let crash = at_next_entry(first, move || failed.iter().for_each(|it| it.kill(4 * SETTLE)));
     join(crash, mover.run("COMMIT")).await.0?;

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use super::{
     order::Place,
     prober::{Prober, ask_by_shard, without_outcome},
-    restore::key_is_reserved,
+    reservations::key_is_reserved,
 };
 use crate::write::{RETRIES_MAX, concurrent_update};
 
@@ -255,7 +255,7 @@ impl Directory {
                     && !is_own.contains(at)
             }));
             if prober.adds_rows && !suspects.is_empty() {
-                let reserved = Box::pin(self.reserved_keys(&prober.store)).await?;
+                let reserved = Box::pin(self.reserved_keys(prober)).await?;
                 if suspects.iter().any(|(_, entry)| reserved.contains(&entry.key)) {
                     return Err(key_is_reserved(&self.table));
                 }

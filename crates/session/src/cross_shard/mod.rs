@@ -12,6 +12,7 @@ pub(crate) mod order;
 pub(crate) mod prober;
 mod references;
 pub(crate) mod removals;
+mod reservations;
 pub(crate) mod restore;
 pub(crate) mod sweep;
 
@@ -197,9 +198,10 @@ impl Scope<'_> {
         let deadlock_timeout = self.settings.cross_shard_lock_timeout();
         let transaction = self.ensure_transaction();
         let (txn, touched) = (transaction.id, transaction.touched().clone());
-        Prober::new(self.gateway.store.clone(), self.request_base(), (txn, touched))
-            .within(self.transaction.as_ref())
-            .detecting_deadlocks(deadlock_timeout)
+        let mut prober =
+            Prober::new(self.gateway.store.clone(), self.request_base(), (txn, touched));
+        prober.is_delegate = self.gateway.is_delegate;
+        prober.within(self.transaction.as_ref()).detecting_deadlocks(deadlock_timeout)
     }
 
     /// Makes the commit wait until what the prober has read or written would survive a promotion.

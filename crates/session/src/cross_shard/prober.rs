@@ -30,7 +30,9 @@ pub(crate) struct Prober {
     touched: BTreeSet<ShardId>,
     /// True in a delegate that cannot see all writes of the transaction.
     is_blind: bool,
-    /// True if its claims are for new rows, which must leave the keys of missing rows alone.
+    pub(super) is_delegate: bool,
+    /// True if its claims are for new rows, which must leave the keys of missing rows alone. Other
+    /// claims restore a row or build a directory, and keep the slots that an entry lists.
     pub(super) adds_rows: bool,
     deadlock_timeout: Option<Duration>,
     /// Replaces the clients of the leaders.
@@ -51,6 +53,7 @@ impl Prober {
             txn,
             touched,
             is_blind: false,
+            is_delegate: false,
             adds_rows: false,
             deadlock_timeout: None,
             replicas: None,

@@ -2,32 +2,27 @@
 //!
 //! A row cannot always reach its new shard first: two rows could then have one global key, or rows
 //! move in both directions. The commit record of the old shard has the row, and the audit copies it
-//! to the list of partial commits. No other row may take its keys until it is back.
+//! to the list of partial commits. See `reservations` for its keys.
 
 use std::{
-    collections::BTreeSet,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use cortex_cluster::{
-    catalog::CatalogStore,
-    partial_commits::{self, MissingRow},
-};
+use cortex_cluster::partial_commits::{self, MissingRow};
 use cortex_errors::PgError;
 use cortex_planner::catalog::{Table, edit::SUPERUSER};
 use cortex_shard_api::{
     TableDescriptor,
-    client::{Arbiter, Key, OnConflict, Row, WriteOp},
+    client::{OnConflict, Row, WriteOp},
     key,
 };
 use tokio::time::timeout;
 
-use super::directory::Directory;
 use crate::{
     session::{Session, shared::Gateway},
     settings::Settings,
-    write::{concurrent_update, global_conflict::key_of, write_unbound},
+    write::write_unbound,
 };
 
 /// The gateway that finds missing rows restores them at once. Others take over if it fails.
@@ -120,41 +115,7 @@ async fn restore(gateway: &Arc<Gateway>, missing: &MissingRow) -> Result<(), PgE
     }
 }
 
-fn row_of(table: &TableDescriptor, missing: &MissingRow) -> Row {
+pub(super) fn row_of(table: &TableDescriptor, missing: &MissingRow) -> Row {
     let added = table.columns.iter().skip(missing.values.len());
     missing.values.iter().chain(added.map(|it| &it.missing)).cloned().collect()
-}
-
-impl Directory {
-    /// Returns the keys of the rows that await their restore. This needs every shard, so it is
-    /// meant for entries that list several shards, none of which has the row.
-    pub(super) async fn reserved_keys(
-        &self,
-        store: &CatalogStore,
-    ) -> Result<BTreeSet<Key>, PgError> {
-        let rows = partial_commits::rows_to_restore(store).await.map_err(|error| {
-            error.with_detail(format!(
-                "The key may belong to a row of \"{}\" that a partial commit has removed.",
-                self.table.name
-            ))
-        })?;
-        let mut keys = BTreeSet::new();
-        for missing in rows {
-            if missing.storage == self.table.storage {
-                let row = row_of(&self.table, &missing);
-                keys.extend(key_of(&self.table, Arbiter::Index(self.position), &row)?);
-                store.found_missing_rows.notify_one();
-            }
-        }
-        Ok(keys)
-    }
-}
-
-/// Returns the error for a new row that needs a reserved key.
-pub(super) fn key_is_reserved(table: &TableDescriptor) -> PgError {
-    let detail = format!(
-        "The key belongs to a row of \"{}\" that is being restored after a partial commit.",
-        table.name
-    );
-    concurrent_update().with_detail(detail)
 }

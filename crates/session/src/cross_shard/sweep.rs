@@ -130,7 +130,7 @@ impl Directory {
         }
         if empty.iter().any(|entry| self.owners(entry).len() > 1) {
             // Without the list, those entries are left to the next sweep.
-            let reserved = Box::pin(self.reserved_keys(&prober.store)).await;
+            let reserved = Box::pin(self.reserved_keys(prober)).await;
             let is_free = |key| reserved.as_ref().is_ok_and(|it| !it.contains(key));
             empty.retain(|entry| self.owners(entry).len() == 1 || is_free(&entry.key));
         }

@@ -439,6 +439,7 @@ impl RowWriter {
         let published = session.gateway.catalog();
         let published = published.tables.get(&table.oid).map(|it| it.descriptor.storage);
         let mut targets: BTreeMap<ShardId, (Vec<usize>, Vec<Row>)> = BTreeMap::new();
+        let mut restorable = Vec::new();
         for place in moved {
             let (old, mut new) =
                 (&results[*place], pending[*place].event.new.clone().unwrap_or_default());
@@ -471,12 +472,14 @@ impl RowWriter {
                 transaction.save_row(row, cortex_shard_api::row::encode(table, old).len())
             };
             transaction.note_move([old_place, new_place], table, is_saved);
+            restorable.extend((is_saved && from != to).then(|| (old.clone(), *place)));
         }
         for (shard, (places, rows)) in targets {
             let op = WriteOp::Insert { rows, on_conflict: OnConflict::Fail };
             self.send_into(session, (shard, op), &places, results).await?;
         }
-        Ok(())
+        let moved = Vec::from_iter(restorable.iter().map(|(old, place)| [old, &results[*place]]));
+        session.scope().reserve_old_keys(table, &moved).await
     }
 
     fn operation(&self, changes: Vec<&Pending>) -> WriteOp {
