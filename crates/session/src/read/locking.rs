@@ -27,7 +27,7 @@ use cortex_planner::{
 };
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId, SqlType, TableDescriptor,
+    Datum, LogIndex, ShardError, ShardId, SqlType, TableDescriptor,
     client::{Key, LockRowsRequest, LockedRow, WaitPolicy},
     cross_shard, key,
     row::apart::{self, SkippedColumns},
@@ -421,9 +421,7 @@ async fn exclude_children(
     let are_busy = session.scope().await_children(key, &rows, wait == LockWait::Wait).await?;
     for (place, _) in places.into_iter().zip(are_busy).filter(|it| it.1) {
         if wait == LockWait::Nowait {
-            let message =
-                format!("could not obtain lock on row in relation \"{}\"", key.parent.name);
-            return Err(PgError::new(SqlState::LOCK_NOT_AVAILABLE, message));
+            return Err(not_at_once(&key.parent));
         }
         *place = LockedRow::Skipped;
     }
@@ -464,7 +462,16 @@ pub(crate) async fn request_locks(
         },
     };
     let locked = session.gateway.shards.get(shard)?.lock_rows(request).await;
-    locked.map_err(|error| lock_error(&session.settings, shard, &context, error))
+    locked.map_err(|error| match error {
+        ShardError::LockNotAvailable { .. } if wait == LockWait::Nowait => not_at_once(table),
+        error => lock_error(&session.settings, shard, &context, error),
+    })
+}
+
+/// Returns the error for NOWAIT.
+fn not_at_once(table: &TableDescriptor) -> PgError {
+    let message = format!("could not obtain lock on row in relation \"{}\"", table.name);
+    PgError::new(SqlState::LOCK_NOT_AVAILABLE, message)
 }
 
 impl LimitAndOffset {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use cortex_sql_tests::{Client, patience::await_value};
+use cortex_sql_tests::{Client, ClientError, patience::await_value};
 
 use super::{
     Database,
@@ -211,4 +211,18 @@ fn missing_row_stays_listed_if_its_parent_was_deleted() -> Result<()> {
         "('4', '4', '7')",
     )?;
     await_value(&mut client, "SELECT count(*) FROM docs WHERE id = 4", "0")
+}
+
+#[test]
+fn nowait_fails_with_55p03_after_locks_on_other_shards() -> Result<()> {
+    let (database, mut client) = start()?;
+    let mut other = database.connect()?;
+    other.simple("BEGIN; SELECT FROM tenants WHERE id = 1 FOR UPDATE")?;
+    client.simple("BEGIN; SELECT FROM tenants WHERE id > 1 FOR UPDATE")?;
+    let error = client.simple("SELECT FROM tenants WHERE id = 1 FOR UPDATE NOWAIT").err();
+    let is_expected = |it: &ClientError| {
+        it.code() == Some("55P03") && it.to_string().contains("on row in relation \"tenants\"")
+    };
+    ensure!(error.as_ref().is_some_and(is_expected), "{error:?}");
+    Ok(())
 }
