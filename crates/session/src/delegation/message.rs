@@ -60,7 +60,7 @@ pub(super) struct Answer {
     pub results: Vec<Done>,
     /// The error of the next statement.
     pub error: Option<(Error, Vec<Error>)>,
-    /// The notices of a canceled request. All other fields are then empty.
+    /// The notices of a canceled request. Of the other fields, only `current_values` is set.
     pub canceled: Option<Vec<Error>>,
     pub has_committed: bool,
     pub transaction: ReturnedTransaction,

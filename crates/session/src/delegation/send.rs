@@ -259,6 +259,9 @@ pub(super) async fn send(
         (answer, _) => answer?,
     };
     let mut answer = decode_answer(&body)?;
+    for (sequence, value) in answer.iter().flat_map(|it| &it.current_values) {
+        session.functions.note_sequence_value(*sequence, *value);
+    }
     if let Some(notices) = answer.as_mut().and_then(|it| it.canceled.take()) {
         session.notices.extend(notices.into_iter().map(Error::into_notice));
         return Err(ShardError::Canceled.into());
@@ -285,9 +288,6 @@ pub(super) async fn send(
     }
     session.ensure_transaction().take_back(shard, is_open, answer.transaction);
     keep_locks(session, answer.table_locks);
-    for (sequence, value) in answer.current_values {
-        session.functions.note_sequence_value(sequence, value);
-    }
     *spare = answer.spare_values;
     Ok(Sent::all(answer.results, answer.error))
 }

@@ -106,7 +106,8 @@ pub(super) async fn serve(
     let Ok(ran) = ran else {
         let earlier = answer.results.into_iter().flat_map(|it| it.notices);
         let canceled = Some(earlier.chain(notices(session)).collect());
-        let body = message::encode(&Answer { canceled, ..Answer::default() });
+        let current_values = session.functions.current_values();
+        let body = message::encode(&Answer { canceled, current_values, ..Answer::default() });
         // The gateway undoes the statement, as after any error.
         return Ok(DelegateAnswer {
             is_open: true,

@@ -105,8 +105,9 @@ CREATE TABLE goods (id int PRIMARY KEY, price int) WITH (shard_by = 'reference')
 CREATE TABLE sales (shop int, good int REFERENCES goods, price int) WITH (shard_by = 'hash(shop)')
 INSERT INTO goods VALUES (1, 10), (2, 20)
 CREATE FUNCTION sell(s int, g int) RETURNS int LANGUAGE sql AS 'INSERT INTO sales SELECT s, id, price FROM goods WHERE id = g RETURNING price'
-CREATE FUNCTION spin(s int) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO sales VALUES (s, 1, 0); RAISE NOTICE ''busy''; LOOP END LOOP; END'
-CREATE FUNCTION nap(s int) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO sales VALUES (s, 1, 0); RAISE NOTICE ''busy''; PERFORM pg_sleep(60); END'";
+CREATE SEQUENCE calls
+CREATE FUNCTION spin(s int) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO sales VALUES (s, 1, 0); PERFORM nextval(''calls''); RAISE NOTICE ''busy''; LOOP END LOOP; END'
+CREATE FUNCTION nap(s int) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO sales VALUES (s, 1, 0); PERFORM nextval(''calls''); RAISE NOTICE ''busy''; PERFORM pg_sleep(60); END'";
 
 /// Creates the shop, and returns a tenant of shard 2.
 fn open_shop(client: &mut Client) -> Result<u32> {
@@ -139,7 +140,7 @@ fn cancel_timeouts_and_schema_changes_reach_delegated_statements() -> Result<()>
         let error = client.simple(&format!("SELECT {function}({shop})")).err();
         let seen = format!("{error:?} {:?}", client.notices);
         ensure!(seen.contains("statement timeout") && seen.contains("busy"), "{function}: {seen}");
-        client.simple("ROLLBACK")?;
+        run(&mut client, "ROLLBACK\nSELECT currval('calls') = last_value FROM calls -> t")?;
     }
     run(
         &mut client,
