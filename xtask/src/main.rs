@@ -1,5 +1,7 @@
 //! `cargo xtask`: the project's development commands, which need no installation.
 //!
+//! - `bench tenants`: compares a multi-tenant shop on a cluster with PostgreSQL, and measures its
+//!   scale-out and its latency beside scans.
 //! - `bench pg`: compares point reads and COPY with PostgreSQL, in alternating runs on one machine.
 //! - `bench transactions`: compares sysbench-style, TPC-C-style and TPC-B workloads with
 //!   PostgreSQL.
@@ -98,6 +100,8 @@ enum ClusterCommand {
 
 #[derive(Subcommand)]
 enum Against {
+    /// Runs a multi-tenant shop on a cluster of processes
+    Tenants(bench_applications::tenants::Plan),
     /// Compares scans, aggregations, joins and TPC-H with PostgreSQL, by wall time and CPU time
     Analytics(bench_analytics::Plan),
     /// Compares sysbench-style, TPC-C-style and TPC-B workloads with PostgreSQL
@@ -233,6 +237,7 @@ fn main() -> Result<()> {
 
 fn measure(against: Against) -> Result<()> {
     match against {
+        Against::Tenants(plan) => bench::beside_postgres(bench_applications::tenants::run, &plan),
         Against::Analytics(plan) => bench::beside_postgres(bench_analytics::run, &plan),
         Against::Transactions(plan) => {
             bench::beside_postgres(bench_applications::transactions::run, &plan)

@@ -16,7 +16,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// Ticks are precise enough for at least this many seconds.
 const TICKS_MIN: f64 = 1.0;
 
-/// A server is idle if it uses at most `IDLE_CPU_SECONDS` in this time. The window is longer than
+/// A server is idle if each process uses about `IDLE_CPU_SECONDS` in this time. It is longer than
 /// the interval at which shards check for background work.
 const IDLE_WINDOW: Duration = Duration::from_secs(1);
 /// Two ticks, for timers and rounding.
@@ -57,15 +57,19 @@ impl Times {
     }
 }
 
-/// A server's main process and its children.
-#[derive(Clone, Copy)]
+/// A server's main processes and their children.
+#[derive(Clone)]
 pub struct ServerProcesses {
-    main: u32,
+    mains: Vec<u32>,
 }
 
 impl ServerProcesses {
     pub fn of(main: u32) -> ServerProcesses {
-        ServerProcesses { main }
+        ServerProcesses::of_all(vec![main])
+    }
+
+    pub fn of_all(mains: Vec<u32>) -> ServerProcesses {
+        ServerProcesses { mains }
     }
 
     /// Finds the postmaster of a connection to a PostgreSQL on this machine.
@@ -76,20 +80,24 @@ impl ServerProcesses {
     }
 
     /// Returns the CPU time so far, including that of children that have exited.
-    pub fn cpu_seconds(self) -> Result<f64> {
+    pub fn cpu_seconds(&self) -> Result<f64> {
+        self.mains.iter().map(|main| ServerProcesses::with_children(*main)).sum()
+    }
+
+    fn with_children(main: u32) -> Result<f64> {
         loop {
-            let before = Times::of(self.main)?;
+            let before = Times::of(main)?;
             let mut children = 0.0;
             for entry in fs::read_dir("/proc")? {
                 let id = entry?.file_name().to_str().and_then(|name| name.parse().ok());
                 if let Some(Ok(child)) = id.map(Times::of)
-                    && child.parent == self.main
+                    && child.parent == main
                 {
                     children += child.own;
                 }
             }
             // A child that exits during the scan would be counted twice or not at all.
-            let after = Times::of(self.main)?;
+            let after = Times::of(main)?;
             if after.ended_children == before.ended_children {
                 return Ok(after.own + after.ended_children + children);
             }
@@ -97,12 +105,12 @@ impl ServerProcesses {
     }
 
     /// Waits for background work to end, and returns `cpu_seconds` as of that moment.
-    pub fn wait_until_idle(self) -> Result<f64> {
+    pub fn wait_until_idle(&self) -> Result<f64> {
         let (since, mut before) = (Instant::now(), self.cpu_seconds()?);
         loop {
             thread::sleep(IDLE_WINDOW);
             let now = self.cpu_seconds()?;
-            if now - before <= IDLE_CPU_SECONDS {
+            if now - before <= IDLE_CPU_SECONDS * self.mains.len() as f64 {
                 return Ok(before);
             }
             ensure!(

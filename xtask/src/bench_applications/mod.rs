@@ -20,3 +20,5 @@ pub mod bulk;
 pub mod routines;
 
 pub mod text;
+
+pub mod tenants;

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use cortex_sql_tests::{
-    Client, CortexServer,
+    Client, ClusterServer, CortexServer,
     client::{Parameter, Target},
     postgres::Postgres,
 };
@@ -59,35 +59,52 @@ pub struct Side {
     processes: ServerProcesses,
 }
 
+/// Returns the running server, and its side.
+pub fn start_postgres(bin: &Path, settings: &[&str]) -> Result<(Postgres, Side)> {
+    let settings = POSTGRES_SETTINGS.iter().chain(settings);
+    let options: Vec<&str> = settings.flat_map(|setting| ["-c", *setting]).collect();
+    let postgres = Postgres::start_with(bin, &options)?;
+    let (target, processes) =
+        (postgres.target.clone(), ServerProcesses::of_postgres(&mut postgres.connect()?)?);
+    Ok((postgres, Side { name: "PostgreSQL", target, is_cortex: false, processes }))
+}
+
 impl Servers {
     pub fn start(bin: &Path, binary: &Path, n_shards: usize, settings: &[&str]) -> Result<Servers> {
-        let settings = POSTGRES_SETTINGS.iter().chain(settings);
-        let options: Vec<&str> = settings.flat_map(|setting| ["-c", *setting]).collect();
-        let postgres = Postgres::start_with(bin, &options)?;
+        let (postgres, baseline) = start_postgres(bin, settings)?;
         let cortex = CortexServer::start_binary(binary, n_shards)?;
-        let sides = [
-            Side {
-                name: "PostgreSQL",
-                target: postgres.target.clone(),
-                is_cortex: false,
-                processes: ServerProcesses::of_postgres(&mut postgres.connect()?)?,
-            },
-            Side {
-                name: "CortexDB",
-                target: cortex.target.clone(),
-                is_cortex: true,
-                processes: ServerProcesses::of(cortex.process_id()),
-            },
-        ];
+        let processes = ServerProcesses::of(cortex.process_id());
+        let sides = [baseline, Side::of_cortex(cortex.target.clone(), processes)];
         Ok(Servers { sides, _running: (postgres, cortex) })
     }
 
     pub fn wait_until_idle(&self) -> Result<()> {
-        self.sides.iter().try_for_each(|side| side.processes.wait_until_idle().map(drop))
+        self.sides.iter().try_for_each(Side::wait_until_idle)
     }
 }
 
 impl Side {
+    fn of_cortex(target: Target, processes: ServerProcesses) -> Side {
+        Side { name: "CortexDB", target, is_cortex: true, processes }
+    }
+
+    /// Returns the side of a cluster's first gateway, with the CPU time of all of its processes.
+    pub fn of_cluster(cluster: &ClusterServer) -> Result<Side> {
+        let mut ids = Vec::new();
+        for node in cluster.nodes() {
+            ids.extend(cluster.process_id(node)?);
+        }
+        Ok(Side::of_cortex(cluster.target(1)?, ServerProcesses::of_all(ids)))
+    }
+
+    pub fn cpu_seconds(&self) -> Result<f64> {
+        self.processes.cpu_seconds()
+    }
+
+    pub fn wait_until_idle(&self) -> Result<()> {
+        self.processes.wait_until_idle().map(drop)
+    }
+
     pub fn connect(&self) -> Result<Client> {
         let client = Client::connect(&self.target)?;
         client.set_read_timeout(STATEMENT_TIMEOUT)?;
