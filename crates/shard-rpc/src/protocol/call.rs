@@ -288,18 +288,31 @@ impl Call {
             && self.context().is_some_and(is_stateless)
     }
 
-    /// Returns true if the request evaluates expressions, whose cost no size predicts.
-    pub fn evaluates(&self) -> bool {
-        matches!(self, Call::Write { .. } | Call::RunProgram { .. } | Call::Delegate { .. })
+    /// Returns true if the shorter requests of the same message should run first.
+    pub fn needs_task(&self) -> bool {
+        match self {
+            // No size predicts the cost of expressions.
+            Call::Write { .. } | Call::RunProgram { .. } | Call::Delegate { .. } => true,
+            Call::ScanRows { scan, .. } => scan.limit.is_none_or(|limit| limit > INLINE_KEYS_MAX),
+            _ => self.is_long(),
+        }
     }
 
-    /// Returns true if running the request on the connection's task would delay other requests too
+    /// Returns true if running the request on the connection's thread would delay other requests too
     /// long.
     pub fn is_long(&self) -> bool {
         match self {
             Call::Plain(plain) => plain.is_long(),
             Call::Get { keys, .. } => keys.len() > INLINE_KEYS_MAX,
-            Call::ScanRows { scan, .. } => scan.limit.is_none_or(|limit| limit > INLINE_KEYS_MAX),
+            Call::ScanRows { scan, .. } => {
+                let n_rows_max = match scan.access {
+                    Access::KeyRanges(_)
+                    | Access::IndexRanges { .. }
+                    | Access::IndexEntries { .. } => PAGE_ROWS_MAX,
+                    _ => INLINE_KEYS_MAX,
+                };
+                scan.limit.is_none_or(|limit| limit > n_rows_max)
+            }
             Call::Write { op, .. } => match op {
                 WriteOp::Insert { rows, .. } => rows.len() > INLINE_KEYS_MAX,
                 WriteOp::Update { rows, .. } => rows.len() > INLINE_KEYS_MAX,
@@ -349,5 +362,9 @@ fn is_stateless(context: &RequestContext) -> bool {
     context.snapshot.is_none() && context.base.is_none() && context.txn.is_none()
 }
 
-/// Rows that are read or written at once, before other requests of the connection have their turn: some 100 microseconds.
+/// Rows that are read or written before other requests of the connection have their turn: about 100
+/// microseconds.
 const INLINE_KEYS_MAX: usize = 16;
+
+/// The first page of a row plan. Most such pages have few rows, and cost less than another thread.
+const PAGE_ROWS_MAX: usize = 256;

@@ -68,7 +68,7 @@ pub(super) fn start(
         cancelled_by = CancelledBy::Token(token.clone());
         cancel = Some(token);
     }
-    let has_own_task = call.is_long() || call.evaluates();
+    let has_own_task = call.needs_task();
     let budget = match &call {
         Call::Execute { query_memory: Some(bytes), .. }
         | Call::Delegate { query_memory: bytes, .. } => {
