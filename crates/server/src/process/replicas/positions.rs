@@ -26,8 +26,10 @@ use crate::data_dir::{verify_text, write_durably};
 /// File in the data directory: term, index and opening as decimal numbers.
 const META_POSITION_FILE: &str = "cortexdb.meta-position";
 
-/// Interval between reports.
-const INTERVAL: Duration = Duration::from_millis(200);
+/// The interval between reports grows with the cluster up to `WRITE_COST`, because the meta process
+/// answers them all.
+const INTERVAL_MIN: Duration = Duration::from_millis(200);
+const INTERVAL_PER_PROCESS: Duration = Duration::from_millis(60);
 
 /// Each report with new positions costs a write of the meta shard. Under constant load a process
 /// sends one per `WRITE_COST`; after an idle period it may be `WRITE_CREDIT` ahead of that rate.
@@ -69,7 +71,8 @@ impl Reporter {
     /// Reports until it is dropped.
     pub async fn run(&mut self, host: &Host) -> std::convert::Infallible {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            let interval = INTERVAL_PER_PROCESS * host.members.borrow().processes.len() as u32;
+            tokio::time::sleep(interval.clamp(INTERVAL_MIN, WRITE_COST)).await;
             let has_credit = self.busy_until < Instant::now() + WRITE_CREDIT;
             if let Err(error) = self.report(host, has_credit).await {
                 tracing::debug!(%error, "could not report the positions of the replicas");
