@@ -35,7 +35,7 @@ const SINCE: u32 = 14;
 
 /// A smaller transaction delays the others only briefly, and is not worth files of its own.
 const CHUNKS_MIN: u64 = 8;
-const WRITES_MIN: usize = 50_000;
+const WRITES_MIN: usize = 16_000;
 
 /// Another commit waits for the sync of so many chunks.
 const CHUNKS_PER_GROUP: usize = 2;
