@@ -298,10 +298,13 @@ impl<'a> Sampler<'a> {
             sampled.n_skipped += 1;
             return Ok(());
         }
-        if key.len() <= WITNESS_KEY_BYTES_MAX {
-            sampled.witnesses.insert(hash_of(key), (Bytes::copy_from_slice(key), version));
-            if sampled.witnesses.len() > WITNESSES_MAX {
-                sampled.witnesses.pop_last();
+        let (hash, witnesses) = (hash_of(key), &mut sampled.witnesses);
+        let is_among_first = witnesses.len() < WITNESSES_MAX
+            || witnesses.last_key_value().is_some_and(|it| hash < *it.0);
+        if is_among_first && key.len() <= WITNESS_KEY_BYTES_MAX {
+            witnesses.insert(hash, (Bytes::copy_from_slice(key), version));
+            if witnesses.len() > WITNESSES_MAX {
+                witnesses.pop_last();
             }
         }
         Ok(sampled.summary.add(block, row)?)
