@@ -18,7 +18,7 @@ use cortex_sql_tests::{
     patience::await_value,
 };
 
-use self::shop::{N_CLIENTS, N_TENANTS};
+use self::shop::N_TENANTS;
 use super::{
     clients::{Session, Transaction, run_for},
     servers::{Side, start_postgres},
@@ -31,6 +31,7 @@ use crate::{
 
 const N_SHARDS: usize = 3;
 const N_GATEWAYS: usize = 2;
+const N_CLIENTS: u64 = 16;
 
 /// The numbers of shard processes that `scale-out` compares.
 const SIZES: [usize; 2] = [2, 16];
@@ -60,6 +61,9 @@ pub struct Plan {
     /// Gives each shard three replicas with Raft
     #[arg(long)]
     raft: bool,
+    /// Clients for each shard process in `scale-out`
+    #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=8))]
+    clients: u64,
     /// Seconds of each run
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     seconds: u32,
@@ -185,7 +189,7 @@ fn scale_out(binary: &Path, plan: &Plan) -> Result<()> {
     let mut clusters = Vec::new();
     for n_shards in SIZES {
         let (cluster, side) = open_shop(binary, n_shards, plan.raft)?;
-        let mut sessions = Session::open_all(&side, N_CLIENTS)?;
+        let mut sessions = Session::open_all(&side, plan.clients * n_shards as u64)?;
         run_for(&mut sessions, 1, &shop::checkout)?;
         clusters.push((cluster, sessions));
     }

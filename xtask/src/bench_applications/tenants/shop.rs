@@ -7,10 +7,10 @@ use crate::bench_applications::{
     servers::{Placement, Side},
 };
 
-/// A multiple of the clients, so that no two clients share a tenant.
-pub const N_TENANTS: u64 = 960;
-pub const N_CLIENTS: u64 = 16;
-const N_CUSTOMERS: u64 = 20;
+/// Each client has tenants of its own, so no client waits for a lock.
+const N_CLIENTS_MAX: u64 = 128;
+pub const N_TENANTS: u64 = 30 * N_CLIENTS_MAX;
+const N_CUSTOMERS: u64 = 10;
 const N_PRODUCTS: u64 = 100;
 
 const TENANT_TABLES: [&str; 6] = [
@@ -70,7 +70,8 @@ pub fn create(side: &Side) -> Result<()> {
 
 /// Returns a tenant of this session, and one of its customers.
 fn customer(session: &mut Session) -> (u64, u64) {
-    let tenant = session.random(0, N_TENANTS / N_CLIENTS - 1) * N_CLIENTS + session.index + 1;
+    let tenant =
+        session.random(0, N_TENANTS / N_CLIENTS_MAX - 1) * N_CLIENTS_MAX + session.index + 1;
     (tenant, session.random(1, N_CUSTOMERS))
 }
 
