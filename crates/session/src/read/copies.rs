@@ -271,6 +271,15 @@ impl Copies {
 /// Returns the shard on which a statement reads this reference table, if not the primary copy. It
 /// prefers a shard that the session uses anyway.
 pub(crate) async fn nearest_copy(reads: &Reads<'_>, table: &TableDescriptor) -> Option<ShardId> {
+    nearest_copy_without(reads, table, None).await
+}
+
+/// Like `nearest_copy`, without an unreachable shard that the members still show as up.
+pub(crate) async fn nearest_copy_without(
+    reads: &Reads<'_>,
+    table: &TableDescriptor,
+    down: Option<ShardId>,
+) -> Option<ShardId> {
     let (Placement::Reference(all), copies) = (&table.placement, &reads.gateway.copies) else {
         return None;
     };
@@ -287,6 +296,7 @@ pub(crate) async fn nearest_copy(reads: &Reads<'_>, table: &TableDescriptor) -> 
     let members = cluster.members();
     let is_up = |shard: &ShardId| {
         all.contains(shard)
+            && Some(*shard) != down
             && members.shards().any(|it| it.id == shard.0 && it.state == MemberState::Up)
     };
     let touched = reads.transaction.into_iter().flat_map(|it| it.touched().iter().copied());

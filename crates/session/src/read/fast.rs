@@ -18,7 +18,10 @@ use cortex_shard_api::{
     },
 };
 
-use super::{copies::nearest_copy, partial::get_from_copies};
+use super::{
+    copies::{nearest_copy, nearest_copy_without},
+    partial::get_from_copies,
+};
 use crate::session::{Session, environment::Environment};
 
 pub(crate) fn run_fast_row(
@@ -96,6 +99,13 @@ async fn get_row(
         Err(error) => {
             let error = PgError::from(error);
             let Some(request) = again else { return Err(error) };
+            if error.down.is_some()
+                && let Some(copy) =
+                    Box::pin(nearest_copy_without(&session.reads(), table, error.down)).await
+                && let Ok(found) = session.readers().get(copy)?.get(request.clone()).await
+            {
+                return projected(fast, found, skipped, parameters, eval);
+            }
             get_from_copies(session, request, &error).await?.ok_or(error)?
         }
     };
