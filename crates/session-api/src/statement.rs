@@ -186,6 +186,16 @@ pub trait SqlSession: Send {
         false
     }
 
+    /// Like `prepare`, for a statement whose predecessors have not run yet. The result is valid
+    /// only if `run_ahead` then runs it. Returns `None` for an error, and if it would not run.
+    fn prepare_ahead(
+        &mut self,
+        _statement: &ParsedStatement,
+        _parameter_oids: &[u32],
+    ) -> Option<Arc<Prepared>> {
+        None
+    }
+
     /// Offers the statements of the next `execute` calls. Returns how many have run, whose results
     /// those calls then return. `is_whole` is true if they are all statements up to Sync, so that
     /// they may commit.

@@ -99,6 +99,19 @@ const OF_ONE_TENANT: &[Operation] = &[
     (1, true, &["UPDATE sales SET n = n + 1 WHERE shop = $shop AND good = 1"]),
     (1, true, &["UPDATE tills SET cash = cash + 1 WHERE shop = $shop"]),
     (1, true, &["SELECT sell($shop, $n)"]),
+    (1, true, &["DO 'BEGIN PERFORM sell($shop, $n); END'"]),
+    (
+        1,
+        true,
+        &["UPDATE sales SET n = n + 1 WHERE shop = $shop AND id IN
+        (SELECT id FROM sales WHERE shop = $shop ORDER BY id LIMIT 2 FOR UPDATE SKIP LOCKED)"],
+    ),
+    (
+        1,
+        true,
+        &["MERGE INTO tills t USING (SELECT * FROM shops WHERE shop = $shop) s ON t.shop = s.shop
+        WHEN MATCHED THEN UPDATE SET cash = sold"],
+    ),
     (1, false, &["SELECT * FROM shops WHERE shop = $shop; SELECT * FROM tills WHERE shop = $shop"]),
     (1, true, &["INSERT INTO audit VALUES ($shop, 1); INSERT INTO sales VALUES ($shop, $n, 2, 1)"]),
     (
@@ -243,12 +256,11 @@ pub async fn run() -> Result<()> {
         let found = meter.count(&["BEGIN", sql, "ROLLBACK"], &all).await?;
         wrong.extend((found > 6).then(|| format!("{sql} and its rollback take {found}")));
     }
-    let batch =
-        Vec::from_iter((1..=8).map(|shop| format!("INSERT INTO sales VALUES ({shop}, $n, 1, 0)")));
-    let found = meter.count(&["BEGIN", &batch.join("; "), "ROLLBACK"], &all).await?;
-    wrong.extend(
-        (found != 2).then(|| format!("a batch for all shards and its rollback take {found}")),
-    );
+    for sql in ["INSERT INTO sales VALUES ($each, $n, 1, 0)", "INSERT INTO visits VALUES ($each)"] {
+        let batch = Vec::from_iter((1..=8).map(|shop| sql.replace("$each", &shop.to_string())));
+        let found = meter.count(&["BEGIN", &batch.join("; "), "ROLLBACK"], &all).await?;
+        wrong.extend((found != 2).then(|| format!("8 times {sql} and a rollback take {found}")));
+    }
     if is_raft {
         let found = crowded_commit(&meter, &others).await?;
         wrong.extend((found > 1.4).then(|| format!("a commit among others takes {found:.2}")));

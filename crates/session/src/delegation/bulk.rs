@@ -86,7 +86,8 @@ impl BulkWrite {
     ) -> Result<Option<u64>, PgError> {
         let calls = [(&self.prepared, parameters)];
         let parts = Vec::from_iter(shards.iter().map(|it| (*it, Part::OfRows(*it), &calls[..])));
-        let Some(answers) = send_parts(session, &parts, &self.settings).await? else {
+        let Some(answers) = send_parts(session, &parts, &self.settings, |_| Vec::new()).await?
+        else {
             return Ok(None);
         };
         let (mut n_rows, mut values) = (0, Vec::new());

@@ -30,13 +30,13 @@ use cortex_shard_api::ShardId;
 
 pub(crate) use self::{
     bulk::BulkWrite,
-    pipeline::{run_ahead, take_result},
+    pipeline::{prepare_ahead, run_ahead, take_result},
     route::{before_nested, names_time},
     send::run_or_delegate,
 };
 use self::{message::SessionSettings, send::Sent};
 use crate::{
-    plans::plan::Plan, row_executor::compiled::Backoff, session::Session,
+    plans::plan::PreparedPlan, row_executor::compiled::Backoff, session::Session,
     transaction::delegated::Part,
 };
 
@@ -112,7 +112,7 @@ impl Session {
     }
 
     /// Like `require_gateway`, unless the plan only reads and writes rows.
-    pub(crate) fn check_runs_here(&self, plan: &Plan) -> Result<(), PgError> {
+    pub(crate) fn check_runs_here(&self, plan: &PreparedPlan) -> Result<(), PgError> {
         if route::is_portable(plan) { Ok(()) } else { self.require_gateway() }
     }
 

@@ -11,7 +11,8 @@ use cortex_shard_api::{
 use futures::future::join_all;
 
 use super::{
-    message::{self, Answer, SessionSettings},
+    effects::SequenceValues,
+    message::{self, Answer, Request, SessionSettings},
     send::{Call, decode_answer, keep_locks, record, request},
 };
 use crate::{
@@ -32,11 +33,13 @@ pub(super) fn has_local_constraints(session: &Session, table: &Table) -> bool {
     !has_remote_keys && table.descriptor.global_indexes().next().is_none()
 }
 
-/// Returns the answer of each shard, or `None` if the gateway must run the statements.
+/// Returns the answer of each shard, or `None` if the gateway must run the statements. `values_of`
+/// returns the sequence values that a shard's statements take.
 pub(super) async fn send_parts(
     session: &mut Session,
     parts: &[(ShardId, Part, &[Call<'_>])],
     settings: &SessionSettings,
+    values_of: impl Fn(ShardId) -> SequenceValues,
 ) -> Result<Option<Vec<Answer>>, PgError> {
     let (gateway, plan) = (session.gateway.clone(), PreparedPlan::of(parts[0].2[0].0)?);
     // A rollback to this mark also releases the locks of the parts, which use later ones.
@@ -49,7 +52,8 @@ pub(super) async fn send_parts(
         let transaction = session.ensure_transaction();
         let (base, lent) = (transaction.base_on(shard).await?, transaction.lend_part(shard, part));
         let (txn, is_open) = (transaction.id, transaction.touched().contains(&shard));
-        let body = message::encode(&request(session, settings, lent, calls)?)?;
+        let statements = request(session, settings, lent, calls)?;
+        let body = message::encode(&Request { spare_values: values_of(shard), ..statements })?;
         let context =
             RequestContext { txn: Some(txn), base, rekey_check, ..session.request_base() };
         let query_memory = session.settings.query_memory() as u64;

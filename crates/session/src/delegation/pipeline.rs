@@ -5,10 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use cortex_errors::PgError;
 use cortex_functions::effects::Calls;
 use cortex_planner::bind::write::{BoundConflict, BoundWrite, InsertSource};
-use cortex_session_api::statement::{Execution, Prepared};
-use cortex_shard_api::{Datum, ScalarExpr, ShardId};
+use cortex_session_api::{
+    parse::{Ast, Parsed},
+    statement::{Execution, ParsedStatement, Prepared},
+};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, ShardId};
 
 use super::{
+    effects::SequenceValues,
     message::SessionSettings,
     parts::{has_local_constraints, send_parts},
     route::{Target, calls_routines, can_travel, target},
@@ -17,14 +21,41 @@ use super::{
 use crate::{
     plans::{
         plan::{Plan, PreparedPlan},
-        prepare::refreshed,
+        prepare::{is_current, parameter_types, prepare_now, refreshed},
     },
-    session::Session,
+    session::{Session, sequence_cache::sequence_of},
     transaction::delegated::Part,
 };
 
 /// For fewer statements, one request for each costs as much.
 const SPREAD_MIN: usize = 3;
+
+/// Binds a statement before its turn, if `run_ahead` may send it. An error is left to that turn.
+pub(crate) fn prepare_ahead(
+    session: &mut Session,
+    statement: &ParsedStatement,
+    parameter_oids: &[u32],
+) -> Option<Arc<Prepared>> {
+    let parsed = statement.ast.downcast_ref::<Parsed>()?;
+    let catalog = session.catalog();
+    let has_rows = parameter_oids.iter().any(|it| catalog.row_type_by_oid(*it).is_some());
+    if has_rows || !matches!(*parsed.ast, Ast::Sql(_) | Ast::Call(_)) {
+        return None;
+    }
+    session.reclaim();
+    usable_settings(session)?;
+    let env = session.environment();
+    let cached = session.recent.bound(statement, parameter_oids);
+    let prepared =
+        match cached.filter(|it| PreparedPlan::of(it).is_ok_and(|it| is_current(&env, it))) {
+            Some(cached) => cached.clone(),
+            None => {
+                let types = parameter_types(parameter_oids, &catalog).ok()?;
+                Arc::new(prepare_now(&env, parsed, types).ok()?)
+            }
+        };
+    can_travel(&prepared, PreparedPlan::of(&prepared).ok()?).then_some(prepared)
+}
 
 /// Sends the first statements of a pipeline together, as far as they have one shard or are independent
 /// writes. `take_result` then returns their results. `is_whole` is true if they are a whole implicit
@@ -52,7 +83,7 @@ pub(crate) async fn run_ahead(
                 break;
             }
         }
-        match target(session, &plan.plan, parameters).await {
+        match target(session, plan, parameters).await {
             Target::Shard(shard) if shards.first().is_none_or(|it| *it == shard) => {
                 shards.push(shard)
             }
@@ -91,7 +122,11 @@ fn is_independent(session: &Session, plan: &PreparedPlan) -> bool {
     let Plan::Write(write) = &*plan.plan else { return false };
     let exprs: Vec<&ScalarExpr> = match &write.bound {
         BoundWrite::Insert(insert) if let InsertSource::Values(rows) = &insert.source => {
-            let mut exprs = Vec::from_iter(rows.iter().flatten());
+            // A sequence without a cache must give each value when its statement runs.
+            let catalog = session.catalog();
+            let is_cached = |it| catalog.sequences.get(&it).is_some_and(|it| it.cache > 1);
+            let others = rows.iter().flatten().filter(|it| !sequence_of(it).is_some_and(is_cached));
+            let mut exprs = Vec::from_iter(others);
             if let BoundConflict::DoUpdate { assignments, predicate, .. } = &insert.on_conflict {
                 exprs.extend(assignments.iter().map(|it| &it.1).chain(predicate));
             }
@@ -107,6 +142,43 @@ fn is_independent(session: &Session, plan: &PreparedPlan) -> bool {
         && !plan.access.code.is_any()
         && plan.access.command.is_none()
         && has_local_constraints(session, write.bound.table())
+}
+
+/// Returns the sequences of an independent write, once for each value and in their order.
+fn sequences_of(plan: &Plan) -> Vec<Oid> {
+    match plan {
+        Plan::Write(write)
+            if let BoundWrite::Insert(insert) = &write.bound
+                && let InsertSource::Values(rows) = &insert.source =>
+        {
+            rows.iter().flatten().filter_map(sequence_of).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Takes the sequence values of each statement from the session's cache. Returns `None` after an
+/// error, which the statement then reports in its turn.
+async fn take_values(session: &Session, calls: &[Call<'_>]) -> Option<Vec<SequenceValues>> {
+    let (functions, catalog, mut all) = (&session.functions, session.catalog(), Vec::new());
+    for (prepared, _) in calls {
+        all.push(SequenceValues::new());
+        for oid in sequences_of(&PreparedPlan::of(prepared).ok()?.plan) {
+            let sequence = catalog.sequences.get(&oid)?;
+            let value = match functions.effects.take_spare(oid) {
+                None if functions.prefetch(sequence, 1).await.is_ok() => {
+                    functions.sequence_cache.lock().take(sequence)
+                }
+                spare => spare,
+            };
+            let Some(value) = value else {
+                functions.effects.set_spare([all.concat(), functions.effects.end()].concat());
+                return None;
+            };
+            all.last_mut()?.push((oid, value));
+        }
+    }
+    Some(all)
 }
 
 /// Sends each statement to its shard. Returns the results in their order, up to the first error.
@@ -125,7 +197,16 @@ async fn send_spread(
     // A refusal is recorded for the first statement.
     parts.sort_by_key(|it| it.0 != shards[0]);
     session.delegation.has_committed = false;
-    let Some(answers) = send_parts(session, &parts, settings).await? else { return Ok(Vec::new()) };
+    let Some(values) = take_values(session, calls).await else { return Ok(Vec::new()) };
+    let values_of = |shard| {
+        let own = shards.iter().zip(&values).filter(|it| *it.0 == shard);
+        own.flat_map(|it| it.1.iter().copied()).collect()
+    };
+    let Some(answers) = send_parts(session, &parts, settings, values_of).await? else {
+        let effects = &session.functions.effects;
+        effects.set_spare([values.concat(), effects.end()].concat());
+        return Ok(Vec::new());
+    };
     let sent = answers.into_iter().map(|it| Sent::all(it.results, it.error).into_iter());
     let mut sent = BTreeMap::from_iter(parts.iter().map(|it| it.0).zip(sent));
     let mut results = Vec::new();
@@ -135,6 +216,9 @@ async fn send_spread(
         if has_failed {
             break;
         }
+    }
+    for (sequence, value) in values[..results.len()].concat() {
+        session.functions.note_sequence_value(sequence, value);
     }
     Ok(results)
 }

@@ -1,15 +1,15 @@
 //! Chooses the statements to delegate, and their shard.
 //!
-//! The shard is a guess from the first table that a statement names. A wrong guess costs a round
-//! trip, and never changes the result.
+//! The shard is a guess from the first shard key that a statement names. A wrong guess costs a
+//! round trip, and never changes the result.
 
 use std::time::Duration;
 
 use cortex_errors::PgError;
 use cortex_functions::scalar;
 use cortex_planner::bind::write::{BoundWrite, InsertSource};
-use cortex_planner::rows::RowPlan;
-use cortex_session_api::statement::Prepared;
+use cortex_planner::{route::named_shard, rows::RowPlan};
+use cortex_session_api::{parse::Ast, statement::Prepared};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, SqlType, TableDescriptor, descriptor::Placement, key,
 };
@@ -38,9 +38,12 @@ pub(super) enum Target {
     Gateway,
 }
 
+/// The values of a statement's parameters, and their types.
+type Parameters<'a> = (&'a [Datum], &'a [SqlType]);
+
 /// True for the plans that only read and write rows.
-pub(super) fn is_portable(plan: &Plan) -> bool {
-    match plan {
+pub(super) fn is_portable(plan: &PreparedPlan) -> bool {
+    match &*plan.plan {
         Plan::FastRow(_)
         | Plan::FastSelect(_)
         | Plan::FastSearch(_)
@@ -48,13 +51,18 @@ pub(super) fn is_portable(plan: &Plan) -> bool {
         | Plan::Parts(_)
         | Plan::Call(_) => true,
         Plan::Write(write) => write.cursor.is_none(),
+        Plan::Utility => runs_block(plan),
         Plan::Ddl(_)
         | Plan::Use(_)
         | Plan::Administration(_)
         | Plan::Declare(_)
-        | Plan::Utility
         | Plan::Explain(_) => false,
     }
+}
+
+/// True for CALL and DO.
+fn runs_block(plan: &PreparedPlan) -> bool {
+    matches!(*plan.parsed.ast, Ast::Call(_) | Ast::Do { .. })
 }
 
 /// True if another process can bind the statement's text, and exchange its values.
@@ -62,7 +70,7 @@ pub(super) fn can_travel(prepared: &Prepared, plan: &PreparedPlan) -> bool {
     // Only the process that has made a record knows its fields.
     let is_plain = |ty: SqlType| ty.element().unwrap_or(ty) != SqlType::Record;
     let columns = prepared.columns.iter().flat_map(|it| it.iter()).map(|it| it.ty.ty);
-    is_portable(&plan.plan)
+    is_portable(plan)
         && prepared.rows.is_empty()
         && prepared.parameters.iter().copied().chain(columns).all(is_plain)
         && !names_time(&plan.bound_sql)
@@ -91,30 +99,36 @@ pub(super) fn takes_several_requests(plan: &PreparedPlan) -> bool {
             query.locks_rows() || query.rows.as_ref().is_some_and(|it| stays(&it.plan))
         }
         Plan::Write(write) => write.read().is_ok(),
-        Plan::Parts(_) | Plan::Call(_) => true,
-        _ => false,
+        Plan::Parts(_) => true,
+        _ => runs_block(plan),
     }
 }
 
 /// True if the statement's routines may name a shard, although it does not.
 pub(super) fn calls_routines(plan: &PreparedPlan) -> bool {
-    plan.access.code.calls || matches!(*plan.plan, Plan::Call(_))
+    plan.access.code.calls || runs_block(plan)
 }
 
-pub(super) async fn target(session: &mut Session, plan: &Plan, parameters: &[Datum]) -> Target {
-    match plan {
-        Plan::FastRow(_) | Plan::Call(_) => Target::Any,
+pub(super) async fn target(
+    session: &mut Session,
+    plan: &PreparedPlan,
+    parameters: &[Datum],
+) -> Target {
+    let typed = (parameters, &plan.parameters[..]);
+    match &*plan.plan {
+        _ if runs_block(plan) => Target::Any,
+        Plan::FastRow(_) => Target::Any,
         Plan::FastSelect(fast) => match fast.table.descriptor.placement {
             Placement::Reference(_) => Target::Any,
             _ => of_key(session, &fast.table.descriptor, &fast.key, parameters),
         },
-        Plan::Query(query) => of_query(session, query, parameters).await,
-        Plan::Write(write) => of_write(session, write, parameters).await,
+        Plan::Query(query) => of_query(session, query, typed).await,
+        Plan::Write(write) => of_write(session, write, typed).await,
         Plan::Parts(plan) => {
             for part in &plan.parts {
                 let target = match part {
-                    PartPlan::Write(write) => of_write(session, write, parameters).await,
-                    PartPlan::Query(query) => of_query(session, query, parameters).await,
+                    PartPlan::Write(write) => of_write(session, write, typed).await,
+                    PartPlan::Query(query) => of_query(session, query, typed).await,
                 };
                 if let Target::Shard(_) = target {
                     return target;
@@ -126,7 +140,7 @@ pub(super) async fn target(session: &mut Session, plan: &Plan, parameters: &[Dat
     }
 }
 
-async fn of_query(session: &mut Session, query: &QueryPlan, parameters: &[Datum]) -> Target {
+async fn of_query(session: &mut Session, query: &QueryPlan, typed: Parameters<'_>) -> Target {
     let catalog = session.catalog();
     let tables = query.tables_read().iter().filter_map(|oid| catalog.tables.get(oid));
     let placements = tables.map(|it| &it.descriptor.placement);
@@ -139,14 +153,15 @@ async fn of_query(session: &mut Session, query: &QueryPlan, parameters: &[Datum]
             true => Target::Shard(home),
             false => Target::Gateway,
         },
-        Some(_) => Box::pin(shard_of_query(session, query, parameters))
+        Some(_) => Box::pin(shard_of_query(session, query, typed.0))
             .await
+            .or_else(|| named_shard(&query.bound.plan, typed))
             .map_or(Target::Gateway, Target::Shard),
     }
 }
 
-async fn of_write(session: &mut Session, write: &WritePlan, parameters: &[Datum]) -> Target {
-    let table = &write.bound.table().descriptor;
+async fn of_write(session: &mut Session, write: &WritePlan, typed: Parameters<'_>) -> Target {
+    let (table, parameters) = (&write.bound.table().descriptor, typed.0);
     match (&table.placement, &write.bound) {
         (Placement::Reference(_), _) => Target::Gateway,
         (_, BoundWrite::UpdateByKey(update)) => of_key(session, table, &update.key, parameters),
@@ -158,7 +173,7 @@ async fn of_write(session: &mut Session, write: &WritePlan, parameters: &[Datum]
         }
         (placement, _) => {
             let Ok(query) = write.read() else { return Target::Gateway };
-            match (placement, of_query(session, query, parameters).await) {
+            match (placement, of_query(session, query, typed).await) {
                 (Placement::Home(home), Target::Any) => Target::Shard(*home),
                 (Placement::Home(home), Target::Shard(read)) if read != *home => Target::Gateway,
                 (_, Target::Any) => Target::Gateway,
@@ -215,7 +230,7 @@ pub(crate) async fn before_nested(
     if begun.elapsed() > SEARCH_TIME_MAX || session.functions.effects.needs_gateway() {
         return Ok(());
     }
-    match Box::pin(target(session, &plan.plan, parameters)).await {
+    match Box::pin(target(session, plan, parameters)).await {
         Target::Shard(shard) => {
             session.delegation.search = Search::Found(shard);
             return Err(elsewhere());

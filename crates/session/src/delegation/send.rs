@@ -163,7 +163,7 @@ async fn try_delegate(
 ) -> Result<Execution, PgError> {
     // The route must not reveal anything to a role without the privileges.
     plan.access.check(&session.environment())?;
-    let (shard, mut spare) = match target(session, &plan.plan, &parameters).await {
+    let (shard, mut spare) = match target(session, plan, &parameters).await {
         Target::Shard(shard) => (shard, session.functions.effects.end()),
         Target::Any if calls_routines(plan) => {
             let checkpoint = Checkpoint::new(session)?;

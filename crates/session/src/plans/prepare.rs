@@ -14,7 +14,7 @@ use cortex_planner::{
         security::Principal,
         write::{BoundWrite, is_write},
     },
-    catalog::Namespace,
+    catalog::{Catalog, Namespace},
     cortexql::{self, Context, Lowered},
     query::LockStrength,
     query::parts::{BoundPart, BoundParts, has_writes_in_with},
@@ -55,6 +55,23 @@ pub(crate) fn prepare_now(
 ) -> Result<Prepared, PgError> {
     env.look_at_catalog();
     guard(|| bind(env, parsed, parameters))?.map_err(|error| error.shifted(parsed.offset))
+}
+
+/// Resolves the parameter types that the client specified. `None` is inferred from context.
+pub(crate) fn parameter_types(
+    oids: &[u32],
+    catalog: &Catalog,
+) -> Result<Vec<Option<SqlType>>, PgError> {
+    let known = |oid: &u32| match *oid {
+        // Unspecified, or `unknown`.
+        0 | 705 => Ok(None),
+        // The statement converts the text of a row.
+        oid if catalog.row_type_by_oid(oid).is_some() => Ok(None),
+        oid => catalog.sql_type(oid).map(Some).ok_or_else(|| {
+            PgError::new(SqlState::UNDEFINED_OBJECT, format!("type with OID {oid} does not exist"))
+        }),
+    };
+    oids.iter().map(known).collect()
 }
 
 /// Rebinds a statement if its plan is for an older catalog or another search path.

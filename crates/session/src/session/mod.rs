@@ -90,7 +90,7 @@ pub(crate) struct Session {
     /// Signals to the wire layer that the statement must not be dropped.
     pub(crate) shield: Arc<CommitShield>,
     pub(crate) recorder: Recorder,
-    recent: RecentStatements,
+    pub recent: RecentStatements,
     pub(crate) repeated: RepeatedQueries,
     pub(crate) notices: Notices,
     activity: Arc<ActivityHandle>,

@@ -29,7 +29,7 @@ use std::{
 use cortex_async_impl::async_impl;
 use cortex_cluster::{catalog::hold::run_holding, clock::now_micros};
 use cortex_errors::{PgError, SqlState};
-use cortex_planner::catalog::{Catalog, is_restore_path};
+use cortex_planner::catalog::is_restore_path;
 use cortex_session_api::{
     cursor::{Cursor, Suspended},
     names::{Names, PortalState},
@@ -54,12 +54,14 @@ use crate::{
         online_placement::abandon_unfinished_change,
         run_schema_changes,
     },
-    delegation::{run_ahead, run_or_delegate, take_result},
+    delegation::{prepare_ahead, run_ahead, run_or_delegate, take_result},
     notifications::poll_delivery,
     plans::{
         explain::run_explain,
         plan::{Plan, PreparedPlan},
-        prepare::{is_current, prepare_in, prepare_now, refreshed, with_row_parameters},
+        prepare::{
+            is_current, parameter_types, prepare_in, prepare_now, refreshed, with_row_parameters,
+        },
         prepared::executed,
         query_cache::repeated_query,
         statement_cache::PlanCacheKey,
@@ -200,6 +202,10 @@ impl SqlSession for Session {
 
     fn runs_ahead(&self) -> bool {
         self.gateway.store.cluster().has_shard_processes()
+    }
+
+    fn prepare_ahead(&mut self, parsed: &ParsedStatement, oids: &[u32]) -> Option<Arc<Prepared>> {
+        prepare_ahead(self, parsed, oids)
     }
 
     async fn run_ahead(
@@ -417,20 +423,6 @@ fn names_unknown_object(error: &PgError) -> bool {
         Code::UNDEFINED_FUNCTION,
     ]
     .contains(&error.code)
-}
-
-/// Resolves the parameter types that the client specified. `None` is inferred from context.
-fn parameter_types(oids: &[u32], catalog: &Catalog) -> Result<Vec<Option<SqlType>>, PgError> {
-    let known = |oid: &u32| match *oid {
-        // Unspecified, or `unknown`.
-        0 | 705 => Ok(None),
-        // The statement converts the text of a row.
-        oid if catalog.row_type_by_oid(oid).is_some() => Ok(None),
-        oid => catalog.sql_type(oid).map(Some).ok_or_else(|| {
-            PgError::new(SqlState::UNDEFINED_OBJECT, format!("type with OID {oid} does not exist"))
-        }),
-    };
-    oids.iter().map(known).collect()
 }
 
 impl Session {
@@ -702,7 +694,7 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
-        self.check_runs_here(&plan.plan)?;
+        self.check_runs_here(plan)?;
         plan.access.check(&self.environment())?;
         crate::ddl::outdated_tables::refuse_outdated(&self.environment(), plan)?;
         self.routines.code = plan.access.code;

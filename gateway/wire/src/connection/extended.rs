@@ -33,13 +33,23 @@ impl Connection {
         } else {
             self.names.check_new_statement(&name)?;
         }
-        let text = message.sql.read(encoding)?;
+        let statement = match self.look_ahead.take_parse() {
+            Some((prepared, sql)) => Statement::new(Some(prepared), sql, false),
+            None => self.prepare(&message.sql.read(encoding)?, &message.parameter_oids).await?,
+        };
+        self.names.keep_statement(&name, statement)?;
+        self.tell();
+        encode::bare(&mut self.wire.out, EmptyMessage::ParseComplete);
+        Ok(())
+    }
+
+    async fn prepare(&mut self, text: &str, parameter_oids: &[u32]) -> Result<Statement, PgError> {
         self.guard.begin(&*self.sql);
-        let statements = self.parse_text(&text).await?;
+        let statements = self.parse_text(text).await?;
         let statement = match statements.as_slice() {
-            [] => Statement::new(None, (*text).into(), false),
+            [] => Statement::new(None, text.into(), false),
             [one] => {
-                let work = self.sql.prepare(one, &message.parameter_oids);
+                let work = self.sql.prepare(one, parameter_oids);
                 let prepared = self.guard.run(&mut self.wire, work).await;
                 Statement::new(Some(prepared?), one.sql.clone(), false)
             }
@@ -51,10 +61,7 @@ impl Connection {
             }
         };
         self.guard.end();
-        self.names.keep_statement(&name, statement)?;
-        self.tell();
-        encode::bare(&mut self.wire.out, EmptyMessage::ParseComplete);
-        Ok(())
+        Ok(statement)
     }
 
     pub(super) fn bind(&mut self, body: Bytes) -> Result<(), PgError> {
@@ -174,11 +181,11 @@ impl Connection {
         let cursor = match mem::replace(&mut portal.state, PortalState::Done) {
             PortalState::Bound(parameters) => {
                 let autocommit = !self.implicit_open && self.wire.next_is_sync();
-                match self.n_ahead.checked_sub(1) {
-                    Some(n_left) => self.n_ahead = n_left,
-                    None if rows_max > 0 => self.sql.limit_rows(rows_max),
-                    None if autocommit => {}
-                    None => self.run_ahead(prepared, &parameters).await?,
+                match self.look_ahead.take_execute() {
+                    true => {}
+                    false if rows_max > 0 => self.sql.limit_rows(rows_max),
+                    false if autocommit => {}
+                    false => self.run_ahead(prepared, &parameters).await?,
                 }
                 self.implicit_open |= !autocommit;
                 let work = self.sql.execute(prepared, parameters, autocommit);
@@ -256,7 +263,7 @@ impl Connection {
     }
 
     pub(super) async fn sync(&mut self) -> Result<(), PgError> {
-        (self.skips_to_sync, self.n_ahead, self.look_ahead) = (false, 0, Default::default());
+        (self.skips_to_sync, self.look_ahead) = (false, Default::default());
         self.drop_portals_outside_transaction();
         if let Err(error) = self.end_implicit().await {
             if error.is_fatal() {

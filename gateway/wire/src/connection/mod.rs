@@ -71,8 +71,6 @@ struct Connection {
     skips_to_sync: bool,
     /// A statement ran since the last Sync and left the implicit transaction open.
     implicit_open: bool,
-    /// The number of coming Execute messages whose statements have already run.
-    n_ahead: usize,
     look_ahead: pipeline::LookAhead,
     /// An error waits in the buffer; the client may want to read it before it sends Sync.
     flushes_when_idle: bool,
@@ -183,7 +181,6 @@ async fn serve(
         sql,
         skips_to_sync: false,
         implicit_open: false,
-        n_ahead: 0,
         look_ahead: Default::default(),
         flushes_when_idle: false,
         log,

@@ -87,25 +87,37 @@ impl Connection {
             return Ok(());
         }
         let statements = self.parse_text(&text).await?;
-        let Some((last, others)) = statements.split_last() else {
+        if statements.is_empty() {
             self.guard.end();
             self.end_implicit().await?;
             Completion::Empty.write(&mut self.wire.out);
             return Ok(());
-        };
-        if !others.is_empty() {
-            self.sql.begin_implicit_block();
         }
-        for statement in others {
-            let done = self.run_statement(statement, false).await?;
+        let is_single = statements.len() == 1;
+        if !is_single {
+            self.sql.begin_implicit_block();
+            self.look_ahead = Default::default();
+        }
+        let mut ahead = Vec::new().into_iter();
+        for (at, statement) in statements.iter().enumerate() {
+            if ahead.len() == 0 {
+                let is_first = at == 0 && !self.implicit_open;
+                ahead = self.run_statements_ahead(&statements[at..], is_first).await?.into_iter();
+            }
+            let done = match ahead.next() {
+                Some(prepared) => self.run_prepared(&prepared, Vec::new(), false).await?,
+                None => self.run_statement(statement, is_single).await?,
+            };
+            let is_last = at + 1 == statements.len();
+            if is_last {
+                self.end_implicit().await?;
+            }
             self.tell();
             done.write(&mut self.wire.out);
-            self.guard.begin(&*self.sql);
+            if !is_last {
+                self.guard.begin(&*self.sql);
+            }
         }
-        let done = self.run_statement(last, others.is_empty()).await?;
-        self.end_implicit().await?;
-        self.tell();
-        done.write(&mut self.wire.out);
         Ok(())
     }
 

@@ -24,6 +24,9 @@ pub(crate) mod condition;
 /// Value sets of columns and rows.
 pub mod domain;
 
+/// The shard to which a statement is delegated.
+mod guess;
+
 /// Slots of hash tables.
 mod hash;
 
@@ -51,6 +54,7 @@ use predicate::Filters;
 
 pub use access::Path;
 pub use domain::Constraint;
+pub use guess::named_shard;
 pub(crate) use scalar::{comparison, term};
 
 /// The shards and the access path for reading a table.

@@ -257,7 +257,7 @@ impl Form for Filters<'_> {
 }
 
 /// The operands of a chain of one operator, without recursion: chains are long.
-fn flatten(filter: &Expr, operator: Operator) -> Vec<&Expr> {
+pub(super) fn flatten(filter: &Expr, operator: Operator) -> Vec<&Expr> {
     let (mut operands, mut rest) = (Vec::new(), vec![filter]);
     while let Some(expr) = rest.pop() {
         match expr {

@@ -22,6 +22,7 @@ fn counts(observer: &mut Client) -> Result<Vec<Option<String>>> {
 /// Returns everything that the client sees of a statement or a pipeline.
 fn outcome(client: &mut Client, sql: &str) -> Result<String> {
     let reply = match Vec::from_iter(sql.split(" | ").map(str::to_owned))[..] {
+        [_] if sql.contains(" & ") => client.pipeline(&Vec::from_iter(sql.split(" & "))),
         [_] => client.simple(sql),
         ref statements => {
             let names = Vec::from_iter((0..statements.len()).map(|at| format!("s{at}")));
