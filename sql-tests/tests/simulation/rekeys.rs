@@ -160,7 +160,7 @@ async fn during_failover(failed: ShardId) -> Result<()> {
     try_join3(delay, commit, reads).await.map(drop)
 }
 
-/// Only the delete commits, and these processes fail with the gateway. No new row may take the old key.
+/// Only the delete commits, and these processes fail with the gateway. The old key stays reserved.
 async fn after_partial_commit(new_id: &str, failed: &[&'static Process]) -> Result<()> {
     let ([mut mover, mut rival], [first, second]) = (clients(), DATA_SHARDS);
     create_tables(&mut mover, "id").await?;

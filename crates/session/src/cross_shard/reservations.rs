@@ -1,7 +1,7 @@
 //! Keeps new rows from taking the global keys of a row that awaits its restore.
 //!
-//! The entries of a moved row's keys list both of its shards. Only such an entry can be reserved, so
-//! all other writes need no list of the missing rows.
+//! The entries of a moved row's keys list both of its shards. Only such an entry can be reserved,
+//! so all other writes need no list of the missing rows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,8 @@
 //! Batches the lookups of a plan that runs in the gateway (docs/adr/0019).
 //!
 //! A round runs the plan on cached answers, and takes each missing answer as empty. Its result counts
-//! only if it has missed nothing. Otherwise the missing requests are sent together. A round that has
-//! missed an answer ends before it would lock a row or call a volatile function.
+//! only if it has missed nothing. Otherwise the missing requests are sent together. A round that
+//! has missed an answer ends before it would lock a row or call a volatile function.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -298,8 +298,8 @@ impl Call {
         }
     }
 
-    /// Returns true if running the request on the connection's thread would delay other requests too
-    /// long.
+    /// Returns true if running the request on the connection's thread would delay other requests
+    /// too long.
     pub fn is_long(&self) -> bool {
         match self {
             Call::Plain(plain) => plain.is_long(),
