@@ -32,7 +32,10 @@ use crate::{
     statistics::Samples,
     stats::Counters,
     storage::{Storage, StorageError, storage_error},
-    txn::{history::History, locks::LockManager, snapshot::Readers, validated::Validated},
+    txn::{
+        history::History, locks::LockManager, removals::Removals, snapshot::Readers,
+        validated::Validated,
+    },
     usage::Usage,
 };
 
@@ -45,6 +48,7 @@ pub(crate) struct Core {
     pub locks: LockManager,
     pub validated: Validated,
     pub history: History,
+    pub removals: Removals,
     pub rekey_queue: RekeyQueue,
     /// True if every replica reads staged transactions, and rows whose values are stored apart.
     pub is_upgraded: AtomicBool,

@@ -68,6 +68,9 @@ pub struct Portal {
     pub is_binary: bool,
     /// Microseconds since 1970-01-01 UTC.
     pub created_micros: i64,
+    /// A time before the snapshot of its query.
+    #[doc(hidden)]
+    pub begun: std::time::Instant,
     /// Ordinal of the portal within its session.
     number: u64,
     /// The value of `Names::fetches` after its last FETCH.
@@ -106,6 +109,7 @@ impl Portal {
             lifetime: Lifetime::Transaction,
             is_binary: false,
             created_micros: now_micros(),
+            begun: std::time::Instant::now(),
             number: 0,
             fetched: 0,
         }

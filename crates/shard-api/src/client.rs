@@ -115,6 +115,9 @@ pub struct RequestContext {
     /// Set for a read that the caller combines with reads of other shards.
     #[serde(default, with = "Since::<14>")]
     pub rekey_check: Option<crate::rekeys::RekeyCheck>,
+    /// The meaning of a delete, which may be the first half of an update.
+    #[serde(default, with = "Since::<14>")]
+    pub removal: crate::removals::RemovalKind,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.

@@ -36,6 +36,9 @@ pub mod commits;
 pub mod rekeys;
 
 #[doc(hidden)]
+pub mod removals;
+
+#[doc(hidden)]
 pub mod cross_shard;
 
 #[doc(hidden)]

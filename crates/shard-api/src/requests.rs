@@ -348,6 +348,9 @@ macro_rules! shard_requests {
                 /// On the meta shard, orders rekeys and their readers. New tickets are at least
                 /// `known`, which may come from an earlier leader.
                 QueueRekey = quick fn queue_rekey(request: $crate::rekeys::QueueRequest, known: $crate::rekeys::Ticket) -> $crate::rekeys::QueueAnswer;
+
+                /// Returns how long no row has left this row key. An empty key stands for all keys.
+                RemovalAges = quick fn removal_ages(storage: StorageId, key: Vec<u8>) -> $crate::removals::RemovalAges;
             }
         }
     };

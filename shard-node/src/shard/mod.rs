@@ -16,6 +16,8 @@ mod program;
 
 mod reads;
 
+mod removals;
+
 mod snapshots;
 
 mod takeover;
@@ -201,6 +203,7 @@ impl Shard {
             locks: LockManager::new(id, config.directory.join("spill")),
             validated: Default::default(),
             history: Default::default(),
+            removals: Default::default(),
             // A shard that opens as the leader is no part of a cluster.
             rekey_queue: RekeyQueue::new(role != ReplicaRole::Leader),
             is_upgraded: AtomicBool::new(role == ReplicaRole::Leader || cfg!(test)),

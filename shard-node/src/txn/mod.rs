@@ -27,6 +27,8 @@ pub(crate) mod receipts;
 mod recent;
 pub(crate) mod records;
 
+pub(crate) mod removals;
+
 pub(crate) mod request;
 
 pub(crate) mod sequencer;

@@ -12,6 +12,7 @@ use cortex_shard_api::{
     client::{Row, RowUpdate, StoredRow, WriteOutcome},
     descriptor::IndexState,
     key,
+    removals::RemovalKind,
     row::apart::{self, SkippedColumns},
 };
 
@@ -310,6 +311,10 @@ impl Statement<'_> {
         for change in &changes {
             if change.new_key != change.update.old.key {
                 self.delete_row(&change.update.old)?;
+                self.note_removed(
+                    RemovalKind::KeyChanged,
+                    std::slice::from_ref(&change.update.old),
+                );
             }
             for entry in &change.removed {
                 self.delete_entry(table, entry.clone())?;
@@ -362,6 +367,11 @@ impl Statement<'_> {
         Ok(WriteOutcome::Done { affected: keys.len() as u64, rows })
     }
 
+    fn note_removed(&self, kind: RemovalKind, rows: &[StoredRow]) {
+        let keys = rows.iter().map(|it| &it.key[..]);
+        self.txn.writes.write().removed.add(self.context.mark, kind, keys);
+    }
+
     /// Deletes rows whose locks are held; returns them if asked to.
     pub(super) async fn delete_stored(
         &self,
@@ -370,6 +380,7 @@ impl Statement<'_> {
         returning: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Vec<Row>, ShardError> {
+        self.note_removed(self.context.removal, &stored);
         let follows = !table.referenced_by.is_empty();
         let mut returned = Vec::new();
         if table.indexes.is_empty() && !follows && !returning {

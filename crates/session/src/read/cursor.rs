@@ -2,7 +2,7 @@
 //!
 //! `cortex_session_api::cursor` moves a cursor, and `session::run` runs its query.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use arrow::{array::AsArray, record_batch::RecordBatch};
 use cortex_errors::{PgError, SqlState};
@@ -39,12 +39,13 @@ pub(crate) fn check_new_cursor(
     session.names().check_new_portal(name)
 }
 
-/// Opens the cursor over the result of its query.
+/// Opens the cursor over the result of its query, which has started at `begun`.
 pub(crate) async fn open_cursor(
     session: &mut Session,
     declare: &Parsed,
     query: &Arc<Prepared>,
     execution: Execution,
+    begun: Instant,
 ) -> Result<Execution, PgError> {
     let (name, options) = declared(declare)?;
     let scroll = match options.scroll {
@@ -66,7 +67,7 @@ pub(crate) async fn open_cursor(
     }
     let (formats, state) = (Formats::default(), PortalState::Open(cursor));
     let mut portal = Portal::new(Some(query.clone()), declare.sql.clone(), formats, state);
-    portal.is_binary = options.binary;
+    (portal.is_binary, portal.begun) = (options.binary, begun);
     if options.hold {
         portal.lifetime = Lifetime::IfRolledBack;
     }

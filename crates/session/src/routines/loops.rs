@@ -225,6 +225,7 @@ impl Frame {
             format!("<unnamed portal {}>", session.routines.n_portals)
         });
         session.names().check_new_portal(&name)?;
+        let begun = std::time::Instant::now();
         let (prepared, execution) = match source {
             Source::Static(sql) => {
                 let (prepared, parameters) = self.prepared(session, sql)?;
@@ -256,7 +257,7 @@ impl Frame {
             offset: 0,
             ast: Arc::new(Ast::DeclareCursor { name: name.clone(), options, query }),
         };
-        open_cursor(session, &declare, &prepared, execution).await?;
+        open_cursor(session, &declare, &prepared, execution, begun).await?;
         self.values[cursor] = text(&name);
         Ok(())
     }

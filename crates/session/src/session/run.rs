@@ -840,8 +840,9 @@ impl Session {
         check_new_cursor(self, declare, autocommit)?;
         let plan = PreparedPlan::of(query)?;
         self.limit_rows(0);
+        let begun = std::time::Instant::now();
         let execution = self.dispatch(query, plan, parameters, false).await?;
-        open_cursor(self, declare, query, execution).await
+        open_cursor(self, declare, query, execution, begun).await
     }
 
     /// Runs FETCH, or MOVE if the rows are not needed. Executes a protocol portal first if it has

@@ -143,6 +143,7 @@ pub(crate) fn request_base(
         checks_remotely: false,
         lists_keys: false,
         rekey_check: None,
+        removal: Default::default(),
         cancel: None,
     }
 }

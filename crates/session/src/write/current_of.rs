@@ -13,14 +13,14 @@ use cortex_session_api::{
     parse::Ast,
 };
 use cortex_shard_api::{
-    Datum, TableDescriptor, ValueError,
+    Datum, ShardId, TableDescriptor, ValueError,
     client::{Arbiter, GetRequest, Key, Row},
     cross_shard::partial_row,
-    key, row,
+    key, removals, row,
 };
 use sqlparser::ast::{SetExpr, Statement, TableFactor};
 
-use super::cursor_moves::Fate;
+use super::{cursor_moves::Fate, unlocked_row::UnlockedRow};
 use crate::{
     plans::plan::PreparedPlan,
     read::{cursor::missing, rows::BatchRows},
@@ -50,17 +50,25 @@ impl SessionHandle {
     }
 }
 
-/// Makes the cursor's row available to the statement's predicate.
+/// Makes the cursor's row available to the statement's predicate. Returns the row if other
+/// transactions can take its key.
 pub(super) async fn find_current_row(
     env: &Environment<'_>,
     name: &str,
     table: &Arc<TableDescriptor>,
-) -> Result<(), PgError> {
+) -> Result<Option<UnlockedRow>, PgError> {
     let mut portal = env.functions.names.portal_to_run(name).ok_or_else(|| missing(name))?;
     let (key, number) = (current_key(&mut portal, name, table), portal.number());
+    let plan = portal.prepared.as_ref().and_then(|it| PreparedPlan::of(it).ok());
+    // A transaction's snapshot makes the write itself fail.
+    let is_protected = plan.and_then(|it| it.plan.query()).is_some_and(|it| it.locks_rows())
+        || env.reads.snapshot().is_some()
+        || table.shards() == [ShardId::TEMPORARY];
+    let begun = portal.begun;
     env.functions.names.return_portal(name, portal);
     let mut current = None;
     let (key, shown) = key?;
+    let unlocked = key.clone().filter(|_| !is_protected && env.gateway.supports(removals::SINCE));
     let fate = match (key.clone(), env.reads.transaction) {
         (Some(key), Some(transaction)) => transaction.cursor_moves.follow(key, number),
         (key, _) => key.map_or(Fate::Deleted, Fate::At),
@@ -99,7 +107,7 @@ pub(super) async fn find_current_row(
         }
     }
     *env.functions.current_row.lock() = current;
-    Ok(())
+    Ok(unlocked.map(|key| UnlockedRow { cursor: name.to_owned(), key, begun }))
 }
 
 pub(super) fn name_of<'a>(

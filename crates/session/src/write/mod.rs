@@ -13,7 +13,9 @@ pub(crate) mod row_wise;
 mod row_writer;
 
 pub(crate) mod current_of;
+
 pub(crate) mod cursor_moves;
+mod unlocked_row;
 
 pub(crate) mod global_conflict;
 
@@ -103,6 +105,7 @@ pub(crate) async fn run_write(
     }
     // ON COMMIT acts when the session ends a transaction, so the shard must not commit alone.
     if plan.locks_rows()
+        || plan.cursor.is_some()
         || write.returning().is_some_and(returning::can_fail)
         || session.temporary.ends_on_commit(write.table().descriptor.oid)
     {
@@ -111,8 +114,9 @@ pub(crate) async fn run_write(
     let table = write.table();
     let autocommit = autocommit && session.transaction.is_none();
     let guard = share_table(session, &table.descriptor, autocommit).await?;
+    let mut unlocked = None;
     if let Some(cursor) = &plan.cursor {
-        Box::pin(current_of::find_current_row(
+        unlocked = Box::pin(current_of::find_current_row(
             &session.environment(),
             current_of::name_of(cursor, &parameters)?,
             &table.descriptor,
@@ -132,6 +136,9 @@ pub(crate) async fn run_write(
     let subqueries = open_returning(&session.environment(), write.returning()).await?;
     let start = session.transaction.as_ref().map_or(0, |it| it.mark + 1);
     let written = attempts(session, plan, &run).await?;
+    if let Some(row) = unlocked {
+        Box::pin(row.check(&session.gateway, &table.descriptor, written.affected > 0)).await?;
+    }
     drop(guard);
     match answer(session, plan.verb, write.returning(), &run, written, subqueries).await {
         // The statement is bound and run again.
@@ -167,6 +174,7 @@ fn new_run(
         outbox: env.functions.outbox.clone(),
         parts: None,
         command: None,
+        removal: Default::default(),
         reads: env.reads.command.pinned().map(|it| it.reads(&env.reads).clone()),
     }
 }
@@ -188,6 +196,7 @@ pub(crate) fn unbound_run(session: &Session, catalog: &Catalog, table: &Table) -
         outbox: session.functions.outbox.clone(),
         parts: None,
         command: None,
+        removal: Default::default(),
         reads: None,
     }
 }

@@ -12,6 +12,7 @@ use cortex_shard_api::{
     client::{RequestContext, Row, WriteOp, WriteOutcome, WriteRequest},
     cross_shard,
     descriptor::Placement,
+    removals::RemovalKind,
     row::apart::SkippedColumns,
 };
 use futures::future::BoxFuture;
@@ -45,6 +46,7 @@ pub(crate) struct WriteRun {
     pub parts: Option<Arc<super::parts::Parts>>,
     /// See `RequestContext::command`. Set if the statement's requests have different marks.
     pub command: Option<u32>,
+    pub removal: RemovalKind,
     /// The snapshots that the statement's queries share.
     pub reads: Option<Arc<StatementReads>>,
 }
@@ -232,7 +234,7 @@ impl Scope<'_> {
             Box::pin(reads.pin(shard)).await?;
         }
         context.part = run.parts.as_ref().and_then(|parts| parts.before_write(shard, &run.table));
-        context.command = run.command;
+        (context.command, context.removal) = (run.command, run.removal);
         context.checks_remotely = self.gateway.supports(cross_shard::SINCE);
         context.lists_keys = run.has_global_index() && {
             let published = self.gateway.catalog();

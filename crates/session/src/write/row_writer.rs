@@ -27,6 +27,7 @@ use cortex_shard_api::{
     cross_shard::{self, Tenant},
     expr::columns_of,
     key,
+    removals::RemovalKind,
     row::apart::{SkippedColumns, UNREAD, is_unread},
 };
 use cortex_sql_parser::plpgsql::Op;
@@ -178,6 +179,7 @@ impl RowWriter {
                 .gateway
                 .supports(RequestContext::COMMANDS_SINCE)
                 .then_some(command.number),
+            removal: RemovalKind::Deleted,
             reads: outer.reads.clone(),
         };
         Ok(RowWriter {
@@ -387,8 +389,14 @@ impl RowWriter {
         if !moved.is_empty() {
             // The new rows need all values.
             let unreturned = std::mem::replace(&mut self.run.unreturned, SkippedColumns::NONE);
+            let keeps_key = |at: &usize| keeps_primary_key(&table, &pending[*at].event);
+            self.run.removal = if moved.iter().all(keeps_key) {
+                RemovalKind::Moved
+            } else {
+                RemovalKind::KeyChanged
+            };
             Box::pin(self.move_rows(session, pending, &moved, &mut results)).await?;
-            self.run.unreturned = unreturned;
+            (self.run.unreturned, self.run.removal) = (unreturned, RemovalKind::Deleted);
         }
         if has_cursor_on(session, table.oid) {
             note_moves(session, &table, pending);
@@ -567,6 +575,13 @@ pub(super) fn already_modified(event: TriggerEvent) -> PgError {
         "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to \
          other rows.",
     )
+}
+
+fn keeps_primary_key(table: &TableDescriptor, Event { old, new, .. }: &Event) -> bool {
+    let is_kept = |(old, new): (&Row, &Row)| {
+        table.primary_key.iter().all(|at| old[*at].is_identical(&new[*at]))
+    };
+    !table.primary_key.is_empty() && old.as_ref().zip(new.as_ref()).is_some_and(is_kept)
 }
 
 /// Records the deleted rows and the changed row keys for the session's cursors.

@@ -229,6 +229,7 @@ impl Sequencer {
                 Answer::Commit { txn, index, reply } => {
                     let changes = group.changes.pop_front();
                     self.core.history.record(&self.core.published, (&txn, index), changes);
+                    self.core.removals.record(&txn.writes.read().removed);
                     self.core.locks.release_all(txn.id, outcome.is_ok());
                     (index, reply)
                 }

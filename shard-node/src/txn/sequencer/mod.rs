@@ -292,6 +292,7 @@ impl Sequencer {
         let mut others = Vec::from_iter(marker.clone());
         if let Some(step) = &left.moving {
             others.push(self.check_step(group, step)?);
+            self.core.removals.interrupt();
         }
         let queue = self.add_notifications(group, &left, &mut others)?;
         if let Some(follows) = &left.follows {

@@ -157,13 +157,18 @@ impl Sequencer {
         let mut counters = core.counters.lock();
         changes.iter().for_each(|change| counters.change(change));
         drop(counters);
+        if own_fences.is_none() {
+            core.removals.interrupt();
+        }
         own_fences.into_iter().flatten().for_each(|raised| core.fences.raise(raised));
         effects.fence(core);
         feed.hand_over();
         columns.hand_over();
         let snapshot = storage.snapshot();
         let rekeys = effects.rekeys.take().unwrap_or_else(|| core.published.load().rekeys.clone());
+        let previous = core.published.load().applied;
         core.published.store(Arc::new(Published { snapshot, applied, lsn, rekeys }));
+        core.removals.advance(previous);
         feed.published();
         core.followers.published(lsn);
         Ok(effects)

@@ -42,6 +42,7 @@ pub(crate) use self::{
     final_writes::{FinalWrite, FinalWrites},
     version::{NEWEST, Visibility},
 };
+use super::removals::Removed;
 use crate::{
     budget::WriteSetMemory,
     storage::{KeyRange, Keyspace, StorageError, after, key_word::word_at},
@@ -97,11 +98,12 @@ pub(crate) struct WriteSet {
     directory: PathBuf,
     /// The file of the newest run.
     file: Weak<SpillFile>,
+    pub(crate) removed: Removed,
 }
 
 impl WriteSet {
     pub(crate) fn new(directory: PathBuf, budget: usize) -> WriteSet {
-        let (parts, memory, file) = Default::default();
+        let (parts, memory, file, removed) = Default::default();
         WriteSet {
             parts,
             epoch: 0,
@@ -112,6 +114,7 @@ impl WriteSet {
             revision: 0,
             directory,
             file,
+            removed,
         }
     }
 
@@ -314,6 +317,7 @@ impl WriteSet {
 
     /// Undoes everything with this mark or a later one.
     pub(crate) fn rollback_to(&mut self, mark: u32) {
+        self.removed.rollback_to(mark);
         let before = (std::mem::take(&mut self.bytes), self.generation);
         self.parts.retain_mut(|Part { buffer, spilled, .. }| {
             buffer.rollback_to(mark);

@@ -204,6 +204,52 @@ fn cursor_without_locks_follows_a_row_to_another_tenant() -> Result<()> {
 }
 
 #[test]
+fn cursor_without_locks_writes_no_other_row_with_its_key() -> Result<()> {
+    const REPLACE: &str = "DELETE FROM notes WHERE id = 1; INSERT INTO notes VALUES (1, 1, 0)";
+    let (_cluster, [mut writer, mut reader, _]) = start()?;
+    for placement in ["hash(id)", "hash(tenant)", "reference"] {
+        writer.simple(&format!(
+            "DROP TABLE IF EXISTS notes;
+             CREATE TABLE notes (id int PRIMARY KEY, tenant int, n int) WITH (shard_by = '{placement}')"
+        ))?;
+        for (change, expected) in [
+            ("UPDATE notes SET n = 5", "1"),
+            ("UPDATE notes SET tenant = 2", "1"),
+            ("DELETE FROM notes WHERE id = 2", "1"),
+            (
+                &format!(
+                    "BEGIN; SAVEPOINT s; {REPLACE}; ROLLBACK TO s; UPDATE notes SET n = 5; END"
+                ),
+                "1",
+            ),
+            (
+                "INSERT INTO notes SELECT g, 1 FROM generate_series(3, 300) g; DELETE FROM notes WHERE id > 1",
+                "1",
+            ),
+            ("DELETE FROM notes", "0"),
+            (REPLACE, "40001"),
+            ("DELETE FROM notes WHERE id = 1; INSERT INTO notes VALUES (1, 3, 0)", "40001"),
+            (&format!("UPDATE notes SET tenant = 2 WHERE id = 1; COMMIT; {REPLACE}"), "40001"),
+            ("UPDATE notes SET id = 7 WHERE id = 1", "40001"),
+            ("UPDATE notes SET id = 7, tenant = 3 WHERE id = 1", "40001"),
+        ] {
+            writer.simple("DELETE FROM notes")?;
+            writer.simple("INSERT INTO notes VALUES (1, 1, 0), (2, 1, 0)")?;
+            reader
+                .simple("BEGIN; DECLARE c CURSOR FOR SELECT * FROM notes WHERE id = 1; FETCH c")?;
+            writer.simple(change)?;
+            let found = match reader.simple("UPDATE notes SET n = -1 WHERE CURRENT OF c") {
+                Ok(_) => value(&mut reader, "SELECT count(*) FROM notes WHERE n = -1")?,
+                Err(error) => error.code().unwrap_or_default().to_owned(),
+            };
+            ensure!(found == expected, "{placement}, {change}: {found}");
+            reader.simple("ROLLBACK")?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn snapshot_finds_a_global_key_in_the_tenant_that_it_had() -> Result<()> {
     const TENANTS: &str = "SELECT string_agg(id || ':' || tenant, ' ' ORDER BY id) FROM parents \
                            WHERE id IN (1, 2, 3, 4, 5, 6, -1, -2, -3)";
