@@ -92,15 +92,25 @@ pub async fn rows_to_restore(store: &CatalogStore) -> Result<Vec<MissingRow>, Pg
     Ok(commits.into_iter().flat_map(|it| it.missing).filter(|it| it.error.is_none()).collect())
 }
 
-/// Removes a partial commit from the list. Fails with 42704 if it is not listed.
+/// Removes a partial commit from the list. Fails with 42704 if it is not listed, and with 55000
+/// while it has the only copy of a row that awaits its restore.
 pub async fn clear(store: &CatalogStore, id: i64) -> Result<(), PgError> {
     let key = key_of(TxnId(id.cast_unsigned()));
-    if meta_keys::read(&**store.meta(), &key).await?.is_none() {
+    let Some(stored) = meta_keys::read(&**store.meta(), &key).await? else {
         return Err(PgError::new(
             SqlState::UNDEFINED_OBJECT,
             format!("partial commit {id} does not exist"),
         )
         .with_hint("Query cortex.partial_commits for the transaction IDs."));
+    };
+    let commit: PartialCommit = meta_keys::decode(&stored)?;
+    if commit.missing.iter().any(|it| it.error.is_none()) {
+        store.found_missing_rows.notify_one();
+        return Err(PgError::new(
+            SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+            format!("could not clear partial commit {id}: its missing rows are being restored"),
+        )
+        .with_hint("Retry in a few seconds. Query cortex.lock_waits if the error persists."));
     }
     Ok(meta_keys::delete(&**store.meta(), &key).await?)
 }

@@ -204,6 +204,9 @@ fn missing_row_stays_listed_if_its_parent_was_deleted() -> Result<()> {
         ensure!(error.as_ref().and_then(|it| it.code()) == Some("40001"), "{sql}: {error:?}");
         client.simple("VACUUM docs")?;
     }
+    let id = value(&mut client, "SELECT min(transaction_id) FROM cortex.partial_commits")?;
+    let error = client.simple(&format!("SELECT cortex.clear_partial_commit({id})")).err();
+    ensure!(error.as_ref().and_then(|it| it.code()) == Some("55000"), "{error:?}");
     other.simple("DELETE FROM tenants WHERE id = 4; COMMIT")?;
     await_value(
         &mut client,
@@ -211,6 +214,27 @@ fn missing_row_stays_listed_if_its_parent_was_deleted() -> Result<()> {
         "('4', '4', '7')",
     )?;
     await_value(&mut client, "SELECT count(*) FROM docs WHERE id = 4", "0")
+}
+
+#[test]
+fn missing_row_stays_listed_if_a_partial_swap_has_taken_both_of_its_keys() -> Result<()> {
+    let (database, mut client) = start()?;
+    client.simple("CREATE TABLE seats (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)')")?;
+    let mut shard_of = |id: i32| {
+        value(&mut client, &format!("SELECT shard_id FROM cortex.locate_tenant('seats', {id})"))
+    };
+    let mut other = 1;
+    while shard_of(other)? == shard_of(0)? {
+        other += 1;
+    }
+    client.simple(&format!("INSERT INTO seats VALUES (0, 100), ({other}, 200)"))?;
+    client.simple(&format!("BEGIN; UPDATE seats SET id = {other} - id"))?;
+    database.faults.plan([(2, Refuse)]);
+    let code = client.simple("COMMIT").err().and_then(|it| it.code().map(str::to_owned));
+    ensure!(code.as_deref() == Some("CX001"), "{code:?}");
+    let lost = value(&mut client, "SELECT 300 - min(v) FROM seats")?;
+    let listed = "SELECT count(*) FROM cortex.partial_commits WHERE missing_rows[1] LIKE";
+    await_value(&mut client, &format!("{listed} '%{lost}%'"), "1")
 }
 
 #[test]
