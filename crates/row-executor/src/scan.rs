@@ -7,8 +7,8 @@ use cortex_kernels::{scalar, terms::TermSearch};
 use cortex_shard_api::{
     Datum, ShardId, TableDescriptor,
     client::{
-        Access, COUNT_KEYS_MAX, Counted, GetRequest, RequestContext, SCAN_ROWS_MAX,
-        ScanRowsRequest, ScanSpec, ShardClient, StoredRow,
+        Access, COUNT_KEYS_MAX, Counted, FIRST_PAGE_ROWS, GetRequest, RequestContext,
+        SCAN_ROWS_MAX, ScanRowsRequest, ScanSpec, ShardClient, StoredRow,
     },
     descriptor::SLOTS,
     key,
@@ -27,9 +27,6 @@ use crate::{
     ranges::Ranges,
     run::Run,
 };
-
-/// Size of the first page if nothing limits the rows.
-const PAGE_ROWS: usize = 256;
 
 /// Each page is this many times as large as the one before.
 const PAGE_GROWTH: usize = 4;
@@ -585,7 +582,7 @@ fn cut(ranges: &mut Ranges, edge: &Bytes, keeps_lower: bool) {
 fn first_page(path: &Path, n_wanted: Option<usize>, n_shards: usize) -> usize {
     let n_rows = match n_wanted.map(|n_wanted| n_wanted.min(u32::MAX as usize)) {
         _ if path.n_skipped > 0 => SMALL_TABLE_ROWS,
-        None => PAGE_ROWS,
+        None => FIRST_PAGE_ROWS,
         Some(n_wanted) if n_shards <= 1 => n_wanted,
         // Another page would repeat the seek in every slot.
         Some(n_wanted) if path.merges_slots => n_wanted.min(n_wanted / n_shards * 5 / 4 + 32),

@@ -678,3 +678,7 @@ pub const SCAN_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of keys that one `Access::Count` counts: a few milliseconds of work.
 pub const COUNT_KEYS_MAX: usize = 1 << 15;
+
+/// Size of the first page of a row plan if nothing limits the rows.
+#[doc(hidden)]
+pub const FIRST_PAGE_ROWS: usize = 256;

@@ -75,7 +75,7 @@ pub(super) struct Connection {
     pub epoch: u64,
     /// The protocol version, provided that the server accepts it.
     pub version: u32,
-    /// The session ID for Flight tickets, once the server has sent it.
+    /// The session ID for Flight tickets and sibling frames, once the server has sent it.
     pub session: AtomicU64,
     /// Separate connections for batches, so that they do not delay answers.
     pub flight: FlightChannels,
@@ -241,14 +241,27 @@ impl Connection {
         shared: &Shared,
         build: impl FnOnce(&mut Tables<'_>) -> Result<Call, ShardError>,
     ) -> Result<Option<InFlight>, ShardError> {
+        self.send_for(shared, self, build)
+    }
+
+    /// Like `send`, for a request that uses the snapshots and transactions of `owner`.
+    pub fn send_for(
+        self: &Arc<Connection>,
+        shared: &Shared,
+        owner: &Connection,
+        build: impl FnOnce(&mut Tables<'_>) -> Result<Call, ShardError>,
+    ) -> Result<Option<InFlight>, ShardError> {
         let mut build = Some(build);
-        self.send_call(shared, &mut |tables| build.take().expect("a call is built once")(tables))
+        self.send_call(shared, owner, &mut |tables| {
+            build.take().expect("a call is built once")(tables)
+        })
     }
 
     /// Implements `send` without type parameters, so that all kinds of requests share the code.
     fn send_call(
         self: &Arc<Connection>,
         shared: &Shared,
+        owner: &Connection,
         build: &mut dyn FnMut(&mut Tables<'_>) -> Result<Call, ShardError>,
     ) -> Result<Option<InFlight>, ShardError> {
         let mut out = self.out.lock();
@@ -263,7 +276,7 @@ impl Connection {
             });
             written.map_err(|error| too_large(self.shard, error))?;
         }
-        let (shard, epoch, version) = (shared.endpoint.shard, self.epoch, self.version);
+        let (shard, epoch, version) = (owner.shard, owner.epoch, self.version);
         let tables = &mut Tables { out: &mut out, shard, epoch, version };
         let call = build(tables)?;
         if let Call::Plain(request) = &call
@@ -272,12 +285,12 @@ impl Connection {
             return Err(shared.unavailable(TOO_NEW));
         }
         let entered = match call.txn() {
-            Some(txn) => shared.enter(txn, self.epoch)?,
+            Some(txn) => shared.enter(txn, epoch)?,
             None => Entered::GoesOn,
         };
         let kind = match entered {
+            _ if !std::ptr::eq(owner, &**self) => Kind::Sibling,
             Entered::Begins => Kind::Begin,
-            Entered::GoesOn if shard != self.shard => Kind::Sibling,
             Entered::GoesOn => Kind::Call,
             Entered::IsOver => return Ok(None),
         };
@@ -286,6 +299,7 @@ impl Connection {
             frame.put_u8(kind as u8);
             if kind == Kind::Sibling {
                 frame.put_u32_le(shard.0);
+                frame.put_u64_le(owner.session.load(Ordering::Acquire));
             }
             frame::write(frame, self.version, &call)
         });

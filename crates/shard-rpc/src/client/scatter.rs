@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use cortex_shard_api::{ShardError, client::RequestContext};
+use cortex_shard_api::ShardError;
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -30,31 +30,24 @@ pub fn scattered<F: Future>(work: F) -> impl Future<Output = F::Output> {
 }
 
 impl Shared {
-    /// True if a read needs no state of this shard's connection. See `Shared::reading`.
-    pub(super) fn is_stateless(&self, context: &RequestContext) -> bool {
-        context.snapshot.is_none()
-            && context.base.is_none()
-            && context.txn.is_none_or(|txn| !self.has_begun(txn))
-    }
-
-    /// Like `call`, for a read. A stateless one may travel on the connection of another shard.
+    /// Like `call`, for a read, which may travel on the connection of another shard.
     pub(super) async fn read<T: DeserializeOwned>(
         &self,
-        is_stateless: bool,
         build: impl FnOnce(&mut Tables<'_>) -> Result<Call, ShardError>,
     ) -> Result<T, ShardError> {
+        // The shard's own connection has the snapshots, so it stays in use until the answer.
         let own = self.connection().await?;
-        let connection = is_stateless.then(|| carrier(&own)).flatten().unwrap_or(own);
+        let carrier = carrier(&own);
+        let connection = carrier.as_ref().unwrap_or(&own);
         connection.room().await;
-        let request = connection.send(self, build)?;
-        drop(connection);
+        let request = connection.send_for(self, &own, build)?;
         request.ok_or_else(|| self.nobody_asked())?.answer().await
     }
 }
 
 /// Returns the statement's connection to the process of `own`. If it has none, `own` becomes that.
 fn carrier(own: &Arc<Connection>) -> Option<InUse> {
-    if own.version < SINCE_VERSION {
+    if own.version < SINCE_VERSION || own.local.get().is_some() {
         return None;
     }
     let found = CARRIERS.try_with(|carriers| {

@@ -131,7 +131,7 @@ pub async fn get(
         let context = shared.reading(&request.context, tables.epoch)?;
         Ok(Call::Get { context, table: tables.number(&request.table)?, keys: request.keys })
     };
-    shared.read(shared.is_stateless(&request.context), build).await
+    shared.read(build).await
 }
 
 pub async fn scan_rows(
@@ -151,7 +151,7 @@ pub async fn scan_rows(
         let context = shared.reading(&context, tables.epoch)?;
         Ok(Call::ScanRows { context, scan, reverse })
     };
-    shared.read(shared.is_stateless(&context), build).await
+    shared.read(build).await
 }
 
 pub async fn execute(
@@ -171,7 +171,7 @@ pub async fn run_program(
         let tables = read.iter().map(|table| tables.number(table)).collect::<Result<_, _>>()?;
         Ok(Call::RunProgram { context, tables, call })
     };
-    shared.read(shared.is_stateless(&context), build).await
+    shared.read(build).await
 }
 
 pub async fn nearest(

@@ -36,7 +36,8 @@ impl<'a> Transport<'a> {
 
     /// Returns the server's messages. `outgoing` is sent while they are polled.
     pub async fn exchange(&mut self, outgoing: Outgoing) -> Result<Messages, String> {
-        if self.channel.is_none() && self.config.versions.newest >= SINCE_VERSION {
+        let tries_direct = self.channel.is_none() && self.config.versions.newest >= SINCE_VERSION;
+        if tries_direct {
             let socket = connector().call(self.endpoint.uri().clone()).await;
             let socket = socket.map_err(|error| chain(&*error))?.into_inner();
             if let Some((sender, inbound)) = self.open_direct(socket).await {
@@ -59,8 +60,10 @@ impl<'a> Transport<'a> {
         let path = http::uri::PathAndQuery::from_static(CONNECT_PATH);
         let response = grpc.streaming(tonic::Request::new(outgoing), path, BytesCodec).await;
         let inbound = response.map_err(|status| reason_of(&status))?.into_inner();
-        let address = self.endpoint.uri();
-        tracing::info!(%address, "could not open a direct connection; using gRPC, which is slower");
+        if tries_direct {
+            let address = self.endpoint.uri();
+            tracing::info!(%address, "could not open a direct connection; using the slower gRPC");
+        }
         Ok(inbound.boxed())
     }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, TxnId,
     client::{
-        Access, Key, MetaWrite, ProgramCall, RequestContext, RowLock, SequenceSpec, SequenceState,
-        TableLock, WaitPolicy, WriteOp,
+        Access, FIRST_PAGE_ROWS, Key, MetaWrite, ProgramCall, RequestContext, RowLock,
+        SequenceSpec, SequenceState, TableLock, WaitPolicy, WriteOp,
     },
     commits::CommitNote,
     copies::ChangesRequest,
@@ -282,10 +282,9 @@ impl Call {
         )
     }
 
-    /// Returns true for a read that needs nothing of its session, so that any session can carry it.
-    pub fn is_stateless_read(&self) -> bool {
+    /// Returns true for a read that leaves nothing in its session, so that another can carry it.
+    pub fn is_plain_read(&self) -> bool {
         matches!(self, Call::Get { .. } | Call::ScanRows { .. } | Call::RunProgram { .. })
-            && self.context().is_some_and(is_stateless)
     }
 
     /// Returns true if the shorter requests of the same message should run first.
@@ -305,10 +304,11 @@ impl Call {
             Call::Plain(plain) => plain.is_long(),
             Call::Get { keys, .. } => keys.len() > INLINE_KEYS_MAX,
             Call::ScanRows { scan, .. } => {
+                // Most first pages have few rows, and cost less than another thread.
                 let n_rows_max = match scan.access {
                     Access::KeyRanges(_)
                     | Access::IndexRanges { .. }
-                    | Access::IndexEntries { .. } => PAGE_ROWS_MAX,
+                    | Access::IndexEntries { .. } => FIRST_PAGE_ROWS,
                     _ => INLINE_KEYS_MAX,
                 };
                 scan.limit.is_none_or(|limit| limit > n_rows_max)
@@ -357,14 +357,6 @@ impl Call {
     }
 }
 
-/// Snapshots and transactions belong to a connection.
-fn is_stateless(context: &RequestContext) -> bool {
-    context.snapshot.is_none() && context.base.is_none() && context.txn.is_none()
-}
-
 /// Rows that are read or written before other requests of the connection have their turn: about 100
 /// microseconds.
 const INLINE_KEYS_MAX: usize = 16;
-
-/// The first page of a row plan. Most such pages have few rows, and cost less than another thread.
-const PAGE_ROWS_MAX: usize = 256;

@@ -35,7 +35,7 @@ pub(crate) enum Kind {
     Table = 4,
     /// Frees all table numbers. Has no answer.
     ForgetTables = 5,
-    /// A read of another shard (u32) of the process, without a transaction or a snapshot.
+    /// A read of another shard (u32) of the process, in the client's session there (u64).
     Sibling = 6,
 }
 

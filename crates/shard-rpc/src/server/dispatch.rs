@@ -54,7 +54,7 @@ where
     T: Serialize + 'static,
     F: Future<Output = Result<T, ShardError>> + Send + 'static,
 {
-    encoded(Responder::of(session, &session.shard), call(session.shard.clone()))
+    encoded(Responder::of(session), call(session.shard.clone()))
 }
 
 fn encoded<T: Serialize + 'static>(
@@ -96,12 +96,11 @@ shard_requests!(answer);
 /// Validates a request and returns its call of the shard.
 pub(super) fn work(
     session: &Arc<Session>,
-    target: &Arc<dyn ShardClient>,
     tables: &Tables,
     id: u64,
     call: Call,
 ) -> Result<Work, NotStarted> {
-    let (from, shard) = (Responder::of(session, target), target.clone());
+    let (from, shard) = (Responder::of(session), session.shard.clone());
     // The arguments are evaluated at once, so an invalid one fails the request before it waits.
     macro_rules! shard {
         ($method:ident($($name:ident $(= $value:expr)?),*)) => {{

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::BytesMut;
 use cortex_limits::Monitor;
-use cortex_shard_api::{ShardError, client::ShardClient};
+use cortex_shard_api::ShardError;
 use futures::FutureExt;
 use tokio::time::error::Elapsed;
 use tokio_util::sync::CancellationToken;
@@ -36,17 +36,15 @@ pub(super) struct Started {
     pub monitor: Option<Arc<Monitor>>,
 }
 
-/// Makes a request ready to run. `target` is the shard of the session, or any shard for a stateless
-/// read. Errors are answered at once.
+/// Makes a request ready to run. Errors are answered at once.
 pub(super) fn start(
     session: &Arc<Session>,
-    target: &Arc<dyn ShardClient>,
     tables: &Tables,
     id: u64,
     begins: bool,
     mut call: Call,
 ) -> Result<Started, ShardError> {
-    let shard = target.id();
+    let shard = session.shard.id();
     let mut timeout = None;
     if let Some(context) = call.context() {
         timeout = context.timeout;
@@ -79,10 +77,10 @@ pub(super) fn start(
     let monitor = has_own_task.then(|| Monitor::new(budget));
     let Some(turn) = turn else {
         // A transaction that is over, or never was here, needs no rollback.
-        let body = body(Responder::of(session, target), &Ok(()));
+        let body = body(Responder::of(session), &Ok(()));
         return Ok(Started { work: Box::pin(std::future::ready(body)), cancelled_by, monitor });
     };
-    let work = match work(session, target, tables, id, call) {
+    let work = match work(session, tables, id, call) {
         Ok(work) => work,
         Err(NotStarted::Defect(wrong)) => {
             let what = format!("a request with {wrong}");
@@ -91,7 +89,7 @@ pub(super) fn start(
         Err(NotStarted::Refused(error)) => return Err(error),
     };
     let limit = timeout.map(|timeout| Limit { timeout, cancel });
-    let work = run(Responder::of(session, target), turn, has_own_task, limit, commits, work);
+    let work = run(Responder::of(session), turn, has_own_task, limit, commits, work);
     let work: Work = match &monitor {
         Some(monitor) => Box::pin(monitor.over(work)),
         None => Box::pin(work),

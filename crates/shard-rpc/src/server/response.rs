@@ -1,9 +1,7 @@
 //! Encodes the response to a request.
 
-use std::sync::Arc;
-
 use bytes::BytesMut;
-use cortex_shard_api::{ShardError, ShardId, client::ShardClient};
+use cortex_shard_api::{ShardError, ShardId};
 use futures::future::BoxFuture;
 use serde::Serialize;
 
@@ -40,8 +38,8 @@ pub(super) struct Responder {
 }
 
 impl Responder {
-    pub fn of(session: &Session, shard: &Arc<dyn ShardClient>) -> Responder {
-        Responder { shard: shard.id(), version: session.version }
+    pub fn of(session: &Session) -> Responder {
+        Responder { shard: session.shard.id(), version: session.version }
     }
 }
 

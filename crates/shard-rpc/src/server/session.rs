@@ -549,11 +549,12 @@ impl SessionStream {
             Kind::Sibling => {
                 let (shard, body) = body.split_first_chunk().ok_or(FrameError::Decode)?;
                 let shard = ShardId(u32::from_le_bytes(*shard));
-                let found = self.shared.shards.read().get(&shard).cloned();
-                match found {
+                let (owner, body) = body.split_first_chunk().ok_or(FrameError::Decode)?;
+                let owner = self.shared.session(u64::from_le_bytes(*owner));
+                match owner.filter(|it| it.shard.id() == shard && !it.ended.is_cancelled()) {
                     Some(sibling) => self.call(id, kind, Some(&sibling), body),
                     None => {
-                        let reason = Refusal::Shard { shard }.to_string();
+                        let reason = "the shard ended the connection".to_owned();
                         self.refuse(id, &ShardError::Unavailable { shard, reason });
                         Ok(())
                     }
@@ -579,11 +580,11 @@ impl SessionStream {
         &mut self,
         id: u64,
         kind: Kind,
-        sibling: Option<&Arc<dyn ShardClient>>,
+        sibling: Option<&Arc<Session>>,
         body: &[u8],
     ) -> Result<(), FrameError> {
         let call = match frame::decode::<Call>(self.session.version, body) {
-            Ok(call) if sibling.is_none() || call.is_stateless_read() => call,
+            Ok(call) if sibling.is_none() || call.is_plain_read() => call,
             _ => {
                 self.refuse(id, &response::unreadable(self.session.shard.id()));
                 return Ok(());
@@ -599,8 +600,8 @@ impl SessionStream {
             self.refuse(id, &error);
             return Ok(());
         }
-        let (shard, begins) = (sibling.unwrap_or(&self.session.shard), kind == Kind::Begin);
-        let started = requests::start(&self.session, shard, &self.tables, id, begins, call);
+        let (owner, begins) = (sibling.unwrap_or(&self.session), kind == Kind::Begin);
+        let started = requests::start(owner, &self.tables, id, begins, call);
         let Started { mut work, cancelled_by, monitor } = match started {
             Ok(started) => started,
             Err(error) => {

@@ -274,18 +274,17 @@ async fn a_request_larger_than_a_frame_is_refused_here() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_stateless_reads_reach_a_sibling() {
+async fn only_reads_reach_a_sibling() {
     let served = Served::start().await;
-    let get = |txn| {
-        let context = RequestContext { txn, ..RequestContext::default() };
-        Call::Get { context, table: TableNumber(0), keys: vec![] }
-    };
-    for (shard, call, expected) in [
-        (7u32, get(Some(TxnId(1))), "could not decode the request"),
-        (7, Call::Commit(TxnId(1)), "could not decode the request"),
-        (8, get(None), "does not serve shard 8"),
+    let mut sibling = talk(&served, vec![hello(VERSION)]).await.expect("an answer");
+    let Welcome::Accepted { session } = welcome(&mut sibling).await else { panic!("refused") };
+    let get = || Call::Get { context: Default::default(), table: TableNumber(0), keys: vec![] };
+    for (shard, session, call, expected) in [
+        (7u32, session, Call::Commit(TxnId(1)), "could not decode the request"),
+        (7, !session, get(), "ended the connection"),
+        (8, session, get(), "ended the connection"),
     ] {
-        let body = [&shard.to_le_bytes()[..], &encoded(&call)].concat();
+        let body = [&shard.to_le_bytes()[..], &session.to_le_bytes(), &encoded(&call)].concat();
         let messages = vec![hello(VERSION), frames(&[(1, Kind::Sibling, body)])];
         let mut answers = talk(&served, messages).await.expect("an answer");
         welcome(&mut answers).await;

@@ -105,7 +105,7 @@ async fn a_scatter_is_one_message_to_a_process_and_one_back() {
 
     let one_for_each_shard = 2 * N_SHARDS as usize;
     assert!(scattered(read_all(true)).await.iter().all(Result::is_ok));
-    assert_eq!(n_messages.load(Ordering::SeqCst), one_for_each_shard);
+    assert_eq!(n_messages.load(Ordering::SeqCst), 2);
     assert!(read_all(false).await.iter().all(Result::is_ok));
     assert_eq!(n_messages.load(Ordering::SeqCst), one_for_each_shard);
 }
