@@ -109,6 +109,14 @@ const OF_ONE_TENANT: &[Operation] = &[
     (
         1,
         true,
+        &[
+            "UPDATE sales SET n = n + 1 WHERE (shop, id) IN
+        (SELECT shop, id FROM sales WHERE shop = $shop ORDER BY id LIMIT 2 FOR UPDATE SKIP LOCKED)",
+        ],
+    ),
+    (
+        1,
+        true,
         &["MERGE INTO tills t USING (SELECT * FROM shops WHERE shop = $shop) s ON t.shop = s.shop
         WHEN MATCHED THEN UPDATE SET cash = sold"],
     ),

@@ -21,8 +21,9 @@ use super::{
     Aggregate, Function, Lock, SubqueryResult, aggregates, is_keyed,
     shape::{RELATIONS_MAX, Shape, ShapeSource, is_shallow},
 };
-use crate::bind::typed::{
-    AggregateCall, ColumnRef, Kind, SortKey, SubqueryExpr, SubqueryKind, TypedExpr,
+use crate::{
+    bind::typed::{AggregateCall, ColumnRef, Kind, SortKey, SubqueryExpr, SubqueryKind, TypedExpr},
+    route::condition::is_comparable,
 };
 
 /// Nested queries at most; the executor recurses once for each.
@@ -280,9 +281,51 @@ impl Resolver {
             };
             select.relations.push(Relation { registers, rows, outer_on });
         }
-        let terms = self.terms(&shape.filter)?;
-        select.filter.extend(terms);
+        shape.filter.iter().try_for_each(|it| self.add_filter(it, select))?;
         (select.relations.len() <= RELATIONS_MAX).then_some(())
+    }
+
+    fn add_filter(&mut self, condition: &TypedExpr, select: &mut Select) -> Option<()> {
+        match &condition.kind {
+            Kind::And(terms) => terms.iter().try_for_each(|it| self.add_filter(it, select)),
+            Kind::Subquery(it)
+                if let SubqueryKind::Quantified { left, .. } = &it.kind
+                    && left.len() > 1 =>
+            {
+                self.add_semi_join(it, select)
+            }
+            _ => self.terms(std::slice::from_ref(condition)).map(|it| select.filter.extend(it)),
+        }
+    }
+
+    /// Adds `(a, b) IN (query)` as a join with the distinct rows of the query.
+    fn add_semi_join(&mut self, subquery: &SubqueryExpr, select: &mut Select) -> Option<()> {
+        let SubqueryKind::Quantified { left, comparisons, right, all: false } = &subquery.kind
+        else {
+            return None;
+        };
+        let shape = subquery.shape.as_deref().filter(|_| subquery.outer.is_empty())?;
+        let inner = self.nested(|this| this.nested(|this| this.select(shape)))?;
+        let (found, joined) = (self.allocate(shape.n_columns()), self.allocate(left.len()));
+        let mut outputs = Vec::new();
+        for (at, ((left, call), right)) in left.iter().zip(comparisons).zip(right).enumerate() {
+            // Otherwise two distinct rows could match one row.
+            (is_keyed(right.ty.ty) && is_comparable(left.ty.ty, right.ty.ty)).then_some(())?;
+            let item = TypedExpr::new(register(found.start + at), shape.items.get(at)?.ty);
+            outputs.push(self.record(&with_item(right.clone(), &item))?);
+            let args =
+                vec![self.typed(left)?, TypedExpr::new(register(joined.start + at), right.ty)];
+            let equality = TypedExpr::boolean(Kind::Call { call: call.clone(), args });
+            select.filter.push(self.record(&equality)?);
+        }
+        let relation = |registers, select| {
+            let rows = Rows::Query(self.resolved.subqueries.nest(select));
+            Relation { registers, rows, outer_on: None }
+        };
+        let relations = vec![relation(found, inner)];
+        let distinct = Select { relations, outputs, is_distinct: true, ..Select::default() };
+        select.relations.push(relation(joined, distinct));
+        Some(())
     }
 
     /// Returns the conjuncts of conditions.

@@ -457,7 +457,7 @@ impl Generator {
         let condition = self.pick(&["u.id < 0", "u.id = 5", "u.id = -t.id", "u.id = t.a"]);
         let absent =
             format!("(SELECT {column} FROM {inner} u WHERE {condition} ORDER BY 1 LIMIT 1)");
-        match self.random.random_range(0..10) {
+        match self.random.random_range(0..11) {
             0 => format!("SELECT t.id {from} AND {not}EXISTS (SELECT 1 {rows})"),
             1 => {
                 format!("SELECT t.id, (SELECT count(*) {rows}), (SELECT max({key}) {rows}) {from}")
@@ -473,6 +473,11 @@ impl Generator {
             ),
             7 => format!("SELECT t.id {from} AND {absent} IS {not}NULL"),
             8 => format!("SELECT t.id, {absent} IS {not}NULL, coalesce({absent}, '0') {from}"),
+            9 => {
+                let (left, right) = (self.pick(&["t.id", "t.a"]), self.pick(&["u.id", "u.a"]));
+                let pairs = format!("SELECT {right}, u.b FROM {inner} u WHERE {inner_few}");
+                format!("SELECT t.id FROM {outer} t WHERE ({left}, t.b) IN ({pairs})")
+            }
             _ => format!(
                 "SELECT n, count(*) FROM (SELECT t.a, count(*) AS n {from} GROUP BY t.a) g \
                  WHERE a IS NOT NULL GROUP BY n"
