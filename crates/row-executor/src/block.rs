@@ -1,9 +1,9 @@
 //! Runs one SELECT: nested loops, then DISTINCT, ORDER BY, locks, LIMIT and the select list.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId, ValueError, ValueErrorKind,
+    Datum, LogIndex, ValueError, ValueErrorKind,
     client::{Key, LockedRow, Row},
     key::{self, KeyOrder, encode_datum},
 };
@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use hashbrown::HashSet;
 
 use crate::{
-    Halt,
+    Halt, RowsToLock,
     groups::Groups,
     merge::Stage,
     plan::{Block, Expr, Extent, LockWait, Outputs, Source, Step},
@@ -299,28 +299,26 @@ impl Run<'_> {
     async fn lock(&mut self, block: &Block, mut rows: Vec<Row>) -> Result<Vec<Row>, Halt> {
         let locks = if self.options.explains { &[] } else { &block.locks[..] };
         for lock in locks {
-            let mut by_shard: BTreeMap<ShardId, (Vec<usize>, Vec<_>)> = BTreeMap::new();
+            let (mut by_shard, mut positions) = (RowsToLock::new(), Vec::new());
             for (position, row) in rows.iter().enumerate() {
                 // The NULL row of a left join has nothing to lock.
                 if !matches!(row[lock.key], Datum::Null) {
                     let (key, version) = identity(&row[lock.key..])?;
-                    let of_shard =
-                        by_shard.entry(key::shard_of_key(&lock.table, &key)).or_default();
-                    of_shard.0.push(position);
-                    of_shard.1.push((key, version));
+                    let shard = key::shard_of_key(&lock.table, &key);
+                    positions.push((shard, position));
+                    by_shard.entry(shard).or_default().push((key, version));
                 }
             }
+            positions.sort_unstable();
             let skips_changed = lock.wait == LockWait::SkipLocked && self.options.skips_changed;
             let mut is_kept = vec![true; rows.len()];
-            for (shard, (positions, keys)) in by_shard {
-                let outcomes = self.host.lock_rows(shard, lock, keys).await?;
-                for (position, outcome) in positions.into_iter().zip(outcomes) {
-                    match outcome {
-                        LockedRow::Same(_) => {}
-                        LockedRow::Changed if !skips_changed => return Err(Halt::Changed),
-                        LockedRow::Changed | LockedRow::Skipped | LockedRow::Written(_) => {
-                            is_kept[position] = false
-                        }
+            let outcomes = self.host.lock_all(lock, by_shard).await?;
+            for ((_, position), outcome) in positions.into_iter().zip(outcomes) {
+                match outcome {
+                    LockedRow::Same(_) => {}
+                    LockedRow::Changed if !skips_changed => return Err(Halt::Changed),
+                    LockedRow::Changed | LockedRow::Skipped | LockedRow::Written(_) => {
+                        is_kept[position] = false
                     }
                 }
             }

@@ -18,7 +18,7 @@ mod scan;
 #[doc(hidden)]
 pub mod windows;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use cortex_shard_api::{
@@ -35,6 +35,10 @@ pub use self::{
 /// Maximum rows of a table that the executor reads without a key or an index.
 pub const SMALL_TABLE_ROWS: usize = 512;
 
+/// The keys of rows by shard, each with the version that was read.
+#[doc(hidden)]
+pub type RowsToLock = BTreeMap<ShardId, Vec<(Key, LogIndex)>>;
+
 /// The process in which an attempt runs.
 #[async_trait]
 pub trait Host: Send {
@@ -47,6 +51,21 @@ pub trait Host: Send {
         lock: &plan::Lock,
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt>;
+
+    /// Like `lock_rows`, for several shards. Returns the outcomes in the same order. They may end
+    /// after a shard with a changed row.
+    #[doc(hidden)]
+    async fn lock_all(
+        &mut self,
+        lock: &plan::Lock,
+        rows: RowsToLock,
+    ) -> Result<Vec<LockedRow>, Halt> {
+        let mut outcomes = Vec::new();
+        for (shard, rows) in rows {
+            outcomes.extend(self.lock_rows(shard, lock, rows).await?);
+        }
+        Ok(outcomes)
+    }
 
     /// True if the host sends requests together, so that each costs less than a round trip.
     #[doc(hidden)]

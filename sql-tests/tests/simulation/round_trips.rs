@@ -264,6 +264,11 @@ pub async fn run() -> Result<()> {
         let found = meter.count(&["BEGIN", sql, "ROLLBACK"], &all).await?;
         wrong.extend((found > 6).then(|| format!("{sql} and its rollback take {found}")));
     }
+    for wait in ["SKIP LOCKED", "NOWAIT"] {
+        let sql = format!("SELECT id FROM sales WHERE n = 2 LIMIT 8 FOR UPDATE {wait}");
+        let found = meter.count(&["BEGIN", &sql, "ROLLBACK"], &all).await?;
+        wrong.extend((found > 4).then(|| format!("{sql} and its rollback take {found}")));
+    }
     for sql in ["INSERT INTO sales VALUES ($each, $n, 1, 0)", "INSERT INTO visits VALUES ($each)"] {
         let batch = Vec::from_iter((1..=8).map(|shop| sql.replace("$each", &shop.to_string())));
         let found = meter.count(&["BEGIN", &batch.join("; "), "ROLLBACK"], &all).await?;

@@ -4,10 +4,7 @@
 //! new snapshot and keeps its locks (READ COMMITTED). Rows that SKIP LOCKED skips do not count for
 //! LIMIT and OFFSET, so this module applies both clauses in that case.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
     array::{Array, BinaryArray, BooleanArray, UInt64Array},
@@ -25,6 +22,7 @@ use cortex_planner::{
         row_count::{RowCounts, compute_row_counts},
     },
 };
+use cortex_row_executor::RowsToLock;
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
     Datum, LogIndex, ShardError, ShardId, SqlType, TableDescriptor,
@@ -36,7 +34,10 @@ use datafusion::{
     common::ParamValues,
     logical_expr::{FetchType, LogicalPlan, LogicalPlanBuilder, SkipType},
 };
-use futures::{future::BoxFuture, stream};
+use futures::{
+    future::{BoxFuture, join_all},
+    stream,
+};
 
 use super::query::{Batches, collect, physical_plan, query_run};
 use crate::{
@@ -44,7 +45,8 @@ use crate::{
     cross_shard::ForeignKey,
     plans::plan::QueryPlan,
     routines::served::ServedQuery,
-    session::{Session, scope::lock_error},
+    session::{Session, scope::lock_error, shared::Gateway},
+    settings::Settings,
     write::{RETRIES_MAX, concurrent_update},
 };
 
@@ -336,43 +338,57 @@ async fn lock_targets(
     rechecks: bool,
 ) -> Result<Option<Vec<bool>>, PgError> {
     let table = &locking.table.descriptor;
-    let mut by_shard: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
-    for target in targets {
-        by_shard.entry(key::shard_of_key(table, &target.1)).or_default().push(target);
+    let (mut by_shard, mut positions) = (RowsToLock::new(), Vec::new());
+    for (position, key, seen) in targets {
+        let shard = key::shard_of_key(table, &key);
+        positions.push((shard, position));
+        by_shard.entry(shard).or_default().push((key, seen));
     }
+    positions.sort_unstable();
     let mut mask = vec![true; n_rows];
-    for (shard, targets) in by_shard {
-        let rows = targets.iter().map(|(_, key, seen)| (key.clone(), *seen)).collect();
-        let locked =
-            lock_rows(session, shard, table, rows, (locking.strength, locking.wait)).await?;
-        for ((position, _, _), outcome) in targets.iter().zip(locked) {
-            match outcome {
-                LockedRow::Same(_) => {}
-                LockedRow::Skipped | LockedRow::Written(_) => mask[*position] = false,
-                LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
-                    mask[*position] = false;
-                }
-                LockedRow::Changed => return Ok(None),
+    let locked = lock_rows(session, table, by_shard, (locking.strength, locking.wait)).await?;
+    for ((_, position), outcome) in positions.into_iter().zip(locked) {
+        match outcome {
+            LockedRow::Same(_) => {}
+            LockedRow::Skipped | LockedRow::Written(_) => mask[position] = false,
+            LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
+                mask[position] = false;
             }
+            LockedRow::Changed => return Ok(None),
         }
     }
     Ok(Some(mask))
 }
 
-/// Locks rows of one shard. Each row comes with the version that the statement has read.
+/// Implements `Host::lock_all`.
 pub(crate) async fn lock_rows(
     session: &mut Session,
-    shard: ShardId,
     table: &Arc<TableDescriptor>,
-    rows: Vec<(Key, LogIndex)>,
+    rows: RowsToLock,
     (strength, wait): (LockStrength, LockWait),
 ) -> Result<Vec<LockedRow>, PgError> {
     let keys =
         if strength == LockStrength::Update { crossing_keys(session, table) } else { Vec::new() };
     let columns = keys.iter().flat_map(|it| &it.child.foreign_keys[it.position].parent_columns);
     let skipped = SkippedColumns::ALL.except(columns.copied());
-    let mut locked =
-        request_locks(session, shard, (table, skipped), rows, (strength, wait)).await?;
+    let (mut locked, mut requests) = (Vec::new(), Vec::new());
+    for (shard, rows) in rows {
+        let request =
+            lock_request(session, shard, (table, skipped), rows, (strength, wait)).await?;
+        if wait != LockWait::Wait {
+            requests.push((shard, request));
+            continue;
+        }
+        // Statements that wait avoid deadlocks by locking the shards in order.
+        locked.extend(send_locks(&session.gateway, &session.settings, shard, request).await?);
+        if locked.iter().any(|it| matches!(it, LockedRow::Changed)) {
+            break;
+        }
+    }
+    let send = |(shard, request)| send_locks(&session.gateway, &session.settings, shard, request);
+    for outcomes in join_all(Vec::from_iter(requests.into_iter().map(send))).await {
+        locked.extend(outcomes?);
+    }
     for key in &keys {
         Box::pin(exclude_children(session, key, &mut locked, wait)).await?;
     }
@@ -428,14 +444,25 @@ async fn exclude_children(
     Ok(())
 }
 
-/// Like `lock_rows`, but a changed row does not end the running command.
+/// Like `lock_rows` for one shard, but a changed row does not end the running command.
 pub(crate) async fn request_locks(
+    session: &mut Session,
+    shard: ShardId,
+    table: (&Arc<TableDescriptor>, SkippedColumns),
+    rows: Vec<(Key, LogIndex)>,
+    mode: (LockStrength, LockWait),
+) -> Result<Vec<LockedRow>, PgError> {
+    let request = lock_request(session, shard, table, rows, mode).await?;
+    send_locks(&session.gateway, &session.settings, shard, request).await
+}
+
+async fn lock_request(
     session: &mut Session,
     shard: ShardId,
     (table, skipped): (&Arc<TableDescriptor>, SkippedColumns),
     rows: Vec<(Key, LogIndex)>,
     (strength, wait): (LockStrength, LockWait),
-) -> Result<Vec<LockedRow>, PgError> {
+) -> Result<LockRowsRequest, PgError> {
     let mut context = session.scope().write_context(shard).await?;
     context.skipped_columns = skipped;
     if let Some(command) = &session.command.running {
@@ -450,8 +477,8 @@ pub(crate) async fn request_locks(
         // The shard compares a changed row's keys with those that the statement has read.
         context.snapshot = Some(snapshot.reads(&session.reads()).snapshot(shard).await?);
     }
-    let request = LockRowsRequest {
-        context: context.clone(),
+    Ok(LockRowsRequest {
+        context,
         table: Arc::clone(table),
         rows,
         lock: strength.into(),
@@ -460,11 +487,20 @@ pub(crate) async fn request_locks(
             LockWait::Nowait => WaitPolicy::NoWait,
             LockWait::SkipLocked => WaitPolicy::SkipLocked,
         },
-    };
-    let locked = session.gateway.shards.get(shard)?.lock_rows(request).await;
+    })
+}
+
+async fn send_locks(
+    gateway: &Gateway,
+    settings: &Settings,
+    shard: ShardId,
+    request: LockRowsRequest,
+) -> Result<Vec<LockedRow>, PgError> {
+    let (context, table, wait) = (request.context.clone(), request.table.clone(), request.wait);
+    let locked = gateway.shards.get(shard)?.lock_rows(request).await;
     locked.map_err(|error| match error {
-        ShardError::LockNotAvailable { .. } if wait == LockWait::Nowait => not_at_once(table),
-        error => lock_error(&session.settings, shard, &context, error),
+        ShardError::LockNotAvailable { .. } if wait == WaitPolicy::NoWait => not_at_once(&table),
+        error => lock_error(settings, shard, &context, error),
     })
 }
 

@@ -7,7 +7,7 @@ use cortex_cluster::Shards;
 use cortex_errors::PgError;
 use cortex_functions::scalar;
 use cortex_planner::rows::{Lock, RowPlan};
-use cortex_row_executor::{Halt, Host, Statement};
+use cortex_row_executor::{Halt, Host, RowsToLock, Statement};
 use cortex_shard_api::{
     Datum, LogIndex, ShardId, TableDescriptor,
     client::{Key, LockedRow, ShardClient},
@@ -92,7 +92,11 @@ impl Host for InGateway<'_> {
         lock: &Lock,
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt> {
-        let locked = lock_rows(self.session, shard, &lock.table, rows, (lock.strength, lock.wait));
+        self.lock_all(lock, [(shard, rows)].into()).await
+    }
+
+    async fn lock_all(&mut self, lock: &Lock, rows: RowsToLock) -> Result<Vec<LockedRow>, Halt> {
+        let locked = lock_rows(self.session, &lock.table, rows, (lock.strength, lock.wait));
         locked.await.map_err(|error| self.refuse(error))
     }
 

@@ -188,7 +188,7 @@ fn can_avoid_shard(settings: &Settings, plan: &RowPlan) -> bool {
 
 /// True if the plan has lookups in other processes, and nothing shows that it reads ahead.
 fn needs_rounds(session: &Session, plan: &RowPlan) -> bool {
-    plan.tables.len() > 1
+    (plan.tables.len() > 1 || plan.tables.iter().any(|it| !it.shard_key().is_empty()))
         && session.observed.is_none()
         && !session.gateway.is_delegate
         && session.gateway.store.cluster().has_shard_processes()

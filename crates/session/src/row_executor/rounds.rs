@@ -12,7 +12,7 @@ use std::{
 use cortex_async_impl::async_impl;
 use cortex_cluster::statement_reads::StatementReads;
 use cortex_planner::rows::{Block, Lock};
-use cortex_row_executor::{Halt, Host, Options, Run, Statement};
+use cortex_row_executor::{Halt, Host, Options, RowsToLock, Run, Statement};
 use cortex_shard_api::{
     LogIndex, Oid, ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
@@ -57,8 +57,8 @@ struct Rounds<'h, 's> {
     reads: StatementReads,
     cache: Arc<Mutex<Cache>>,
     located: BTreeMap<(Oid, usize), Located>,
-    /// The outcomes of all lock requests. Each round makes the same requests in the same order.
-    locked: Vec<Vec<LockedRow>>,
+    /// All lock requests with their outcomes. Each round makes the same requests in the same order.
+    locked: Vec<(RowsToLock, Vec<LockedRow>)>,
     /// The lock requests of this round.
     n_locks: usize,
 }
@@ -145,14 +145,19 @@ impl Host for Rounds<'_, '_> {
         lock: &Lock,
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt> {
+        self.lock_all(lock, [(shard, rows)].into()).await
+    }
+
+    async fn lock_all(&mut self, lock: &Lock, rows: RowsToLock) -> Result<Vec<LockedRow>, Halt> {
         if self.has_guessed() {
             return Err(Halt::Invalid);
         }
         if self.n_locks == self.locked.len() {
-            self.locked.push(self.host.lock_rows(shard, lock, rows).await?);
+            self.locked.push((rows.clone(), self.host.lock_all(lock, rows.clone()).await?));
         }
+        let (requested, outcomes) = &self.locked[self.n_locks];
         self.n_locks += 1;
-        Ok(self.locked[self.n_locks - 1].clone())
+        if *requested == rows { Ok(outcomes.clone()) } else { Err(Halt::Invalid) }
     }
 
     async fn locate(
