@@ -272,7 +272,10 @@ impl LockManager {
         key: LockKey,
         request: LockRequest,
     ) -> Result<Option<Granted>, ShardError> {
-        let (id, grant) = match self.attempt(&key, request)? {
+        // Even a moment in the queue could make another transaction the victim of a deadlock.
+        let is_brief = request.timeout == Some(Duration::ZERO) && request.wait == WaitPolicy::Wait;
+        let wait = if is_brief { WaitPolicy::NoWait } else { request.wait };
+        let (id, grant) = match self.attempt(&key, LockRequest { wait, ..request })? {
             Attempt::Granted => return Ok(Some(Granted::default())),
             Attempt::Refused if request.wait == WaitPolicy::SkipLocked => return Ok(None),
             Attempt::Refused => {

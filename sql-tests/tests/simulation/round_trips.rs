@@ -24,7 +24,7 @@ use crate::{
 /// Much longer than the steps of the simulation, and much shorter than a leader's lease.
 const LATENCY: Duration = millis(100);
 
-const SCHEMA: [&str; 15] = [
+const SCHEMA: [&str; 16] = [
     "CREATE TABLE goods (id int PRIMARY KEY, price int) WITH (shard_by = 'reference')",
     "CREATE TABLE shops (shop int PRIMARY KEY, sold int) WITH (shard_by = 'hash(shop)')",
     "CREATE TABLE sales (shop int REFERENCES shops, id int, good int REFERENCES goods, n int,
@@ -45,6 +45,7 @@ const SCHEMA: [&str; 15] = [
         RETURN cost; END $$",
     "CREATE TABLE visits (shop int, id int GENERATED ALWAYS AS IDENTITY (CACHE 100))
         WITH (shard_by = 'hash(shop)')",
+    "CREATE TABLE cards (id serial PRIMARY KEY, shop int) WITH (shard_by = 'hash(shop)')",
     "INSERT INTO goods VALUES (1, 10), (2, 20)",
     "INSERT INTO shops SELECT shop, 0 FROM generate_series(1, 8) AS shop",
     "INSERT INTO tills SELECT shop, 0 FROM shops",
@@ -269,10 +270,16 @@ pub async fn run() -> Result<()> {
         let found = meter.count(&["BEGIN", &sql, "ROLLBACK"], &all).await?;
         wrong.extend((found > 4).then(|| format!("{sql} and its rollback take {found}")));
     }
-    for sql in ["INSERT INTO sales VALUES ($each, $n, 1, 0)", "INSERT INTO visits VALUES ($each)"] {
+    for (sql, limit) in [
+        ("INSERT INTO sales VALUES ($each, $n, 1, 0)", 2),
+        ("INSERT INTO visits VALUES ($each)", 2),
+        ("SELECT sold FROM shops WHERE shop = $each", 2),
+        // The sequence values, the rows and the entries. Both of the latter commit entries.
+        ("INSERT INTO cards (shop) VALUES ($shop) RETURNING id", if is_raft { 6 } else { 4 }),
+    ] {
         let batch = Vec::from_iter((1..=8).map(|shop| sql.replace("$each", &shop.to_string())));
         let found = meter.count(&["BEGIN", &batch.join("; "), "ROLLBACK"], &all).await?;
-        wrong.extend((found != 2).then(|| format!("8 times {sql} and a rollback take {found}")));
+        wrong.extend((found > limit).then(|| format!("8 times {sql} and a rollback take {found}")));
     }
     if is_raft {
         let found = crowded_commit(&meter, &others).await?;

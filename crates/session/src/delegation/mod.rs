@@ -6,8 +6,10 @@
 //! - `route` chooses the statements and their shard.
 //! - `send` is the gateway's side, and `serve` and `host` are the shard's.
 //! - `pipeline` and `bulk` send many statements or a large write, through `parts` to several shards.
+//! - `batches` runs those statements of a pipeline together that need several shards.
 //! - `message` has what they exchange, and `effects` what an undone attempt leaves behind.
 
+mod batches;
 mod bulk;
 pub(crate) mod effects;
 pub mod host;

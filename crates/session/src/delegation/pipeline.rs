@@ -9,9 +9,10 @@ use cortex_session_api::{
     parse::{Ast, Parsed},
     statement::{Execution, ParsedStatement, Prepared},
 };
-use cortex_shard_api::{Datum, Oid, ScalarExpr, ShardId};
+use cortex_shard_api::{Oid, ScalarExpr, ShardId};
 
 use super::{
+    batches::{Statements, inserts_across_shards, run_inserts, run_reads},
     effects::SequenceValues,
     message::SessionSettings,
     parts::{has_local_constraints, send_parts},
@@ -57,17 +58,35 @@ pub(crate) fn prepare_ahead(
     can_travel(&prepared, PreparedPlan::of(&prepared).ok()?).then_some(prepared)
 }
 
-/// Sends the first statements of a pipeline together, as far as they have one shard or are independent
-/// writes. `take_result` then returns their results. `is_whole` is true if they are a whole implicit
-/// transaction.
+/// Runs the first statements of a pipeline together. `take_result` then returns their results.
+/// `is_whole` is true if they are a whole implicit transaction.
 pub(crate) async fn run_ahead(
     session: &mut Session,
-    statements: &[(Arc<Prepared>, Vec<Datum>)],
+    statements: &Statements,
     is_whole: bool,
 ) -> Result<usize, PgError> {
     session.take_setting_changes()?;
     let Some(settings) = usable_settings(session) else { return Ok(0) };
     session.look_at_catalog();
+    let mut results = run_reads(session, statements).await?;
+    if results.is_empty() && !inserts_across_shards(session, statements) {
+        results = delegate(session, statements, &settings, is_whole).await?;
+    }
+    if results.is_empty() {
+        results = run_inserts(session, statements).await?;
+    }
+    let own = statements.iter().map(|it| it.0.clone());
+    session.delegation.results = own.zip(results).collect();
+    Ok(session.delegation.results.len())
+}
+
+/// Sends the first statements, as far as they have one shard or are independent writes.
+async fn delegate(
+    session: &mut Session,
+    statements: &Statements,
+    settings: &SessionSettings,
+    is_whole: bool,
+) -> Result<Vec<Sent>, PgError> {
     let (mut bound, mut shards) = (Vec::new(), Vec::new());
     let (mut may_spread, mut is_spread) = (!session.settings.refuses_several_shards(), false);
     for (prepared, parameters) in statements {
@@ -97,24 +116,20 @@ pub(crate) async fn run_ahead(
         bound.push(prepared);
     }
     if shards.is_empty() || bound.len() < if is_spread { SPREAD_MIN } else { 2 } {
-        return Ok(0);
+        return Ok(Vec::new());
     }
     let calls =
         Vec::from_iter(bound.iter().zip(statements).map(|(it, (_, values))| (it, &values[..])));
     session.begin_statement(&PreparedPlan::of(&bound[0])?.parsed.sql);
     session.advisory().check()?;
-    let results = if is_spread {
-        send_spread(session, &calls, &shards, &settings).await?
-    } else {
-        let commits = is_whole && calls.len() == statements.len();
-        let mut spare = session.functions.effects.end();
-        let results = send(session, shards[0], &calls, (&settings, &mut spare), commits).await?;
-        session.functions.effects.set_spare(spare);
-        results
-    };
-    let own = statements.iter().map(|it| it.0.clone());
-    session.delegation.results = own.zip(results).collect();
-    Ok(session.delegation.results.len())
+    if is_spread {
+        return send_spread(session, &calls, &shards, settings).await;
+    }
+    let commits = is_whole && calls.len() == statements.len();
+    let mut spare = session.functions.effects.end();
+    let results = send(session, shards[0], &calls, (settings, &mut spare), commits).await?;
+    session.functions.effects.set_spare(spare);
+    Ok(results)
 }
 
 /// True for a write by key that may run before or after those on other shards.

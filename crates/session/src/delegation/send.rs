@@ -14,7 +14,7 @@ use cortex_session_api::{
 };
 use cortex_shard_api::{
     Datum, ShardError, ShardId, TableMode,
-    client::{RequestContext, ShardClient, TableLock, WriteOutcome},
+    client::{RequestContext, Row, ShardClient, TableLock, WriteOutcome},
     delegation::{self, DelegateAnswer, DelegateRequest},
 };
 
@@ -54,6 +54,10 @@ impl Sent {
         let failed =
             error.map(|(error, notices)| Sent { result: Err(error.into_error()), notices });
         done.chain(failed).collect()
+    }
+
+    pub fn done(tag: Tag, rows: Vec<Row>) -> Sent {
+        Sent { result: Ok(Done { tag, rows, notices: Vec::new() }), notices: Vec::new() }
     }
 
     pub fn has_failed(&self) -> bool {

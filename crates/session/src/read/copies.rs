@@ -269,23 +269,18 @@ impl Copies {
 }
 
 /// Returns the shard on which a statement reads this reference table, if not the primary copy. It
-/// prefers a shard that the session uses anyway.
-pub(crate) async fn nearest_copy(reads: &Reads<'_>, table: &TableDescriptor) -> Option<ShardId> {
-    nearest_copy_without(reads, table, None).await
-}
-
-/// Like `nearest_copy`, without an unreachable shard that the members still show as up.
-pub(crate) async fn nearest_copy_without(
+/// prefers a shard that the session uses anyway. The members may still show a `failed` shard as up.
+pub(crate) async fn nearest_copy(
     reads: &Reads<'_>,
     table: &TableDescriptor,
-    down: Option<ShardId>,
+    failed: &[ShardId],
 ) -> Option<ShardId> {
     let (Placement::Reference(all), copies) = (&table.placement, &reads.gateway.copies) else {
         return None;
     };
     let cluster = reads.gateway.store.cluster();
     if copies.checked.is_some() || !cluster.has_shard_processes() {
-        return copies.checked.filter(|it| all.contains(it));
+        return copies.checked.filter(|it| all.contains(it) && !failed.contains(it));
     }
     let late = late_snapshots(reads);
     if late.is_none() && (reads_primary_only(reads) || reads.read_base().any_replica)
@@ -296,7 +291,7 @@ pub(crate) async fn nearest_copy_without(
     let members = cluster.members();
     let is_up = |shard: &ShardId| {
         all.contains(shard)
-            && Some(*shard) != down
+            && !failed.contains(shard)
             && members.shards().any(|it| it.id == shard.0 && it.state == MemberState::Up)
     };
     let touched = reads.transaction.into_iter().flat_map(|it| it.touched().iter().copied());

@@ -8,9 +8,9 @@ use cortex_functions::{scalar, session::EvalContext};
 use cortex_planner::bind::fast::{FastRow, FastSelect};
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
-    Datum, ScalarExpr,
+    Datum, ScalarExpr, ShardId,
     client::{GetRequest, Key, Row, StoredRow},
-    descriptor::{Placement, TableDescriptor},
+    descriptor::TableDescriptor,
     key,
     row::{
         self,
@@ -18,11 +18,8 @@ use cortex_shard_api::{
     },
 };
 
-use super::{
-    copies::{nearest_copy, nearest_copy_without},
-    partial::get_from_copies,
-};
-use crate::session::{Session, environment::Environment};
+use super::{copies::nearest_copy, partial::get_from_copies};
+use crate::session::{Session, environment::Environment, reads::Reads};
 
 pub(crate) fn run_fast_row(
     env: &Environment<'_>,
@@ -48,14 +45,20 @@ pub(crate) async fn run_fast_select(
     session.gateway.counters.count_fast_statement();
     let eval = session.eval_context();
     let table = &fast.table.descriptor;
-    let rows = match primary_key(&fast.key, parameters, &eval, table)? {
-        Some(key) => get_row(session, fast, key, parameters, &eval).await?,
+    let found = match primary_key(&fast.key, parameters, &eval, table)? {
+        Some(key) => {
+            let shard = key::shard_of_key(table, &key);
+            let request = get_request(&session.reads(), fast, key);
+            if table.primary_copy().is_some() {
+                Box::pin(get_reference(session, shard, request)).await?
+            } else {
+                session.functions.note_shard(shard);
+                session.readers().get(shard)?.get(request).await?
+            }
+        }
         None => Vec::new(),
     };
-    let rows = match fast.asks_existence {
-        true => vec![vec![Datum::Bool(!rows.is_empty())]],
-        false => rows,
-    };
+    let rows = projected(fast, found.into_iter().flatten().next(), parameters, &eval)?;
     Ok(Execution::Rows {
         columns: fast.columns.clone(),
         rows: RowSource::Rows(rows.into_iter()),
@@ -63,68 +66,61 @@ pub(crate) async fn run_fast_select(
     })
 }
 
-async fn get_row(
-    session: &mut Session,
-    fast: &FastSelect,
-    key: Key,
-    parameters: &[Datum],
-    eval: &EvalContext,
-) -> Result<Vec<Row>, PgError> {
-    let table = &fast.table.descriptor;
-    let shard = match &table.placement {
-        Placement::Home(shard) => *shard,
-        Placement::Reference(_) | Placement::Hash { .. } | Placement::Range { .. } => {
-            key::shard_of_key(table, &key)
-        }
-    };
-    let skipped = SkippedColumns::ALL.except_inputs(fast.projection.iter().chain(&fast.predicate));
-    let mut request = GetRequest {
-        context: session.reads().unchecked_read_base(),
-        table: table.clone(),
-        keys: vec![key],
-    };
-    request.context.skipped_columns = skipped;
-    // Only a reference table can be read from another shard.
-    let again = table.primary_copy().map(|_| request.clone());
-    if again.is_none() {
-        session.functions.note_shard(shard);
-    } else if let Some(copy) = Box::pin(nearest_copy(&session.reads(), table)).await
-        // The primary copy reports any error that is not the copy's own.
-        && let Ok(found) = session.readers().get(copy)?.get(request.clone()).await
-    {
-        return projected(fast, found, skipped, parameters, eval);
-    }
-    let found = match session.readers().get(shard)?.get(request).await {
-        Ok(found) => found,
-        Err(error) => {
-            let error = PgError::from(error);
-            let Some(request) = again else { return Err(error) };
-            if error.down.is_some()
-                && let Some(copy) =
-                    Box::pin(nearest_copy_without(&session.reads(), table, error.down)).await
-                && let Ok(found) = session.readers().get(copy)?.get(request.clone()).await
-            {
-                return projected(fast, found, skipped, parameters, eval);
-            }
-            get_from_copies(session, request, &error).await?.ok_or(error)?
-        }
-    };
-    projected(fast, found, skipped, parameters, eval)
+fn unread_columns(fast: &FastSelect) -> SkippedColumns {
+    SkippedColumns::ALL.except_inputs(fast.projection.iter().chain(&fast.predicate))
 }
 
-fn projected(
+pub(super) fn get_request(reads: &Reads<'_>, fast: &FastSelect, key: Key) -> GetRequest {
+    let mut context = reads.unchecked_read_base();
+    context.skipped_columns = unread_columns(fast);
+    GetRequest { context, table: fast.table.descriptor.clone(), keys: vec![key] }
+}
+
+/// Reads a reference table on the nearest shard that answers.
+async fn get_reference(
+    session: &mut Session,
+    primary: ShardId,
+    request: GetRequest,
+) -> Result<Vec<Option<StoredRow>>, PgError> {
+    let (mut failed, mut outage) = (Vec::new(), None);
+    loop {
+        let copy = nearest_copy(&session.reads(), &request.table, &failed).await;
+        if let Some(error) = outage.take_if(|_| copy.is_none()) {
+            return get_from_copies(session, request, &error).await?.ok_or(error);
+        }
+        let shard = copy.unwrap_or(primary);
+        match session.readers().get(shard)?.get(request.clone()).await.map_err(PgError::from) {
+            // The primary copy reports any error that is not this copy's own.
+            Err(_) if shard != primary => {}
+            Err(error) if error.down.is_some() => outage = Some(error),
+            result => return result,
+        }
+        failed.push(shard);
+    }
+}
+
+/// Returns the statement's result for the row that has its key.
+pub(super) fn projected(
     fast: &FastSelect,
-    found: Vec<Option<StoredRow>>,
-    skipped: SkippedColumns,
+    found: Option<StoredRow>,
+    parameters: &[Datum],
+    eval: &EvalContext,
+) -> Result<Vec<Row>, PgError> {
+    let rows = found.map_or(Ok(Vec::new()), |it| selected(fast, &it, parameters, eval))?;
+    Ok(if fast.asks_existence { vec![vec![Datum::Bool(!rows.is_empty())]] } else { rows })
+}
+
+fn selected(
+    fast: &FastSelect,
+    stored: &StoredRow,
     parameters: &[Datum],
     eval: &EvalContext,
 ) -> Result<Vec<Row>, PgError> {
     let table = &fast.table.descriptor;
-    let Some(Some(stored)) = found.into_iter().next() else { return Ok(Vec::new()) };
     if let (Some(columns), None) = (&fast.plain_columns, &fast.predicate) {
         return Ok(vec![row::decode_columns(table, &stored.value, columns)?]);
     }
-    let full = apart::decode(table, &stored.value, skipped)?;
+    let full = apart::decode(table, &stored.value, unread_columns(fast))?;
     if let Some(predicate) = &fast.predicate
         && !scalar::holds(predicate, &full, parameters, eval)?
     {

@@ -10,6 +10,8 @@ mod one_shard;
 
 pub(crate) mod partial;
 
+pub(crate) mod key_batch;
+
 pub(crate) mod locking;
 
 pub(crate) mod rows;

@@ -309,7 +309,7 @@ async fn copy_for(reads: &Reads<'_>, query: &QueryPlan) -> Option<ShardId> {
     let mut tables = query.tables_read().iter().filter_map(|oid| catalog.tables.get(oid));
     let table =
         tables.find(|it| it.descriptor.primary_copy().is_some() && !reads_primary_only(reads))?;
-    nearest_copy(reads, &table.descriptor).await
+    nearest_copy(reads, &table.descriptor, &[]).await
 }
 
 async fn start_query(

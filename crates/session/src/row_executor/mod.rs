@@ -216,7 +216,7 @@ async fn run_variant(
         {
             session.functions.note_shard(shard);
         }
-        options.copies_on = Box::pin(nearest_copy(&session.reads(), table)).await;
+        options.copies_on = Box::pin(nearest_copy(&session.reads(), table, &[])).await;
     }
     let saves_requests = options.opens_snapshots || block.grouping.is_some();
     if saves_requests && !explains && sends_programs(&session.reads(), plan) {

@@ -2,7 +2,7 @@
 //!
 //! COPY FROM has its own scope while its data arrives, because the wire layer holds the session.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use cortex_cluster::{clock::now_micros, standby_names::Standbys};
 use cortex_errors::{PgError, SqlState};
@@ -21,7 +21,7 @@ use crate::{
 
 /// Delegates on several shards lock in no order, so one that waits longer gives up. The gateway then
 /// runs the statements.
-const PART_WAIT: std::time::Duration = std::time::Duration::from_millis(250);
+const PART_WAIT: Duration = Duration::from_millis(250);
 
 /// A borrowed view of the session for building shard requests.
 pub(crate) struct Scope<'s> {
@@ -88,9 +88,12 @@ impl<'s> Scope<'s> {
         }
         let base = transaction.base_on(shard).await?;
         transaction.touch(shard);
-        let (txn, mark, is_part) = (transaction.id, transaction.mark, transaction.part.is_some());
-        let lock_timeout =
-            if is_part { Some(PART_WAIT) } else { self.settings.lock_limit(crosses) };
+        let (txn, mark) = (transaction.id, transaction.mark);
+        let lock_timeout = match transaction.part {
+            _ if transaction.never_waits => Some(Duration::ZERO),
+            Some(_) => Some(PART_WAIT),
+            None => self.settings.lock_limit(crosses),
+        };
         Ok(RequestContext { txn: Some(txn), mark, lock_timeout, base, ..self.request_base() })
     }
 
@@ -129,7 +132,10 @@ pub(crate) fn request_base(
         now_micros: transaction.map_or_else(now_micros, |transaction| transaction.started_micros),
         statement_micros,
         any_replica: false,
-        lock_timeout: settings.lock_timeout(),
+        lock_timeout: match transaction.is_some_and(|it| it.never_waits) {
+            true => Some(Duration::ZERO),
+            false => settings.lock_timeout(),
+        },
         timeout: settings.statement_timeout(),
         check_settings: CheckSettings::of(settings.value_settings()),
         trace: None,

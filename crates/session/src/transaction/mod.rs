@@ -134,6 +134,8 @@ pub(crate) struct Transaction {
     pub cursor_moves: CursorMoves,
     /// True once a request that was sent beside others has met a concurrent writer.
     pub has_met_lock: bool,
+    /// True during an attempt that fails at the first lock of another transaction.
+    pub never_waits: bool,
     /// True if it restores the row of a partial commit, whose keys are reserved for it.
     pub is_restore: bool,
     /// Set in a delegate that runs beside others.
@@ -229,6 +231,7 @@ impl Transaction {
             lent_rekey_check: None,
             cursor_moves: CursorMoves::default(),
             has_met_lock: false,
+            never_waits: false,
             is_restore: false,
             part: None,
             hub: None,
@@ -282,6 +285,7 @@ impl Transaction {
     /// Forgets the remote checks of the writes with this mark or a later one.
     fn undo_checks(&mut self, mark: u32) {
         (self.checks, self.has_undone) = (PendingChecks::default(), true);
+        self.never_waits = false;
         self.order.undo(mark);
         self.preferred_order.undo(mark);
         self.order_of_moves.undo(mark);

@@ -15,6 +15,8 @@ mod row_writer;
 pub(crate) mod current_of;
 
 pub(crate) mod cursor_moves;
+pub(crate) mod insert_batch;
+
 mod unlocked_row;
 
 pub(crate) mod global_conflict;

@@ -241,3 +241,21 @@ fn update_of_several_shards_locks_no_later_shard_while_it_waits() -> Result<()> 
     ensure!(client.answer()?.tag == "UPDATE 3");
     run(&mut client, "SELECT sum(n) FROM t -> 5")
 }
+
+#[test]
+fn pipeline_of_inserts_holds_no_later_key_while_it_waits() -> Result<()> {
+    let _alone = super::alone();
+    let cluster = ClusterServer::start(3, 2)?;
+    let (mut client, mut holder) = (cluster.connect(1)?, cluster.connect(2)?);
+    let mut observer = cluster.connect(2)?;
+    client.simple("CREATE TABLE keys (t int, id int PRIMARY KEY) WITH (shard_by = 'hash(t)')")?;
+    for tenant in 1..=4 {
+        let insert = |t: u32, id: u32| format!("INSERT INTO keys VALUES ({t}, {tenant}{id})");
+        holder.simple(&format!("BEGIN; {}", insert(tenant, 1)))?;
+        client.send_query(&format!("{}; {}", insert(1, 1), insert(2, 2)))?;
+        await_value(&mut observer, "SELECT count(*) FROM cortex.lock_waits", "1")?;
+        holder.simple(&format!("{}; ROLLBACK", insert(2, 2)))?;
+        client.answer()?;
+    }
+    run(&mut client, "SELECT count(*) FROM keys -> 8")
+}

@@ -17,8 +17,22 @@ use crate::{
 #[derive(Default)]
 pub struct Delegation {
     payments: Ledger,
+    cards: Ledger,
     /// The highest rate whose update was acknowledged.
     rate: Cell<i64>,
+}
+
+impl Delegation {
+    /// Inserts two rows with global keys in one pipeline. Only the first has the ledger's ID.
+    async fn issue_cards(&self, client: &mut Client) -> Result<()> {
+        let (id, payer) = (self.cards.begin(), random::within(1..7));
+        let inserts =
+            [id, -id - 1].map(|id| format!("INSERT INTO bank_cards VALUES ({payer}, {id})"));
+        let answer = client.run(inserts.join("; ")).await;
+        self.cards.end(id, &answer);
+        answer?;
+        Ok(())
+    }
 }
 
 #[async_trait(?Send)]
@@ -34,6 +48,7 @@ impl Workload for Delegation {
             "CREATE TABLE payers (payer int PRIMARY KEY, n int) WITH (shard_by = 'hash(payer)')",
             "INSERT INTO payers SELECT payer, 0 FROM generate_series(1, 6) AS payer",
             "CREATE TABLE payments (payer int, id int) WITH (shard_by = 'hash(payer)')",
+            "CREATE TABLE bank_cards (payer int, id int PRIMARY KEY) WITH (shard_by = 'hash(payer)')",
             "CREATE FUNCTION count_payment() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
                 UPDATE payers SET n = n + 1 WHERE payer = NEW.payer; RETURN NULL; END $$",
             "CREATE TRIGGER counts AFTER INSERT ON payments
@@ -58,6 +73,9 @@ impl Workload for Delegation {
             self.rate.set(integers(&rows, 0).into_iter().fold(self.rate.get(), i64::max));
             return Ok(());
         }
+        if random::one_in(4) {
+            return self.issue_cards(client).await;
+        }
         let (id, payer, rate) = (self.payments.begin(), random::within(1..7), self.rate.get());
         let read = "SELECT rate FROM rates WHERE id = 1";
         let insert = format!("INSERT INTO payments VALUES ({payer}, {id})");
@@ -76,6 +94,11 @@ impl Workload for Delegation {
 
     async fn check(&self, client: &mut Client) -> Result<()> {
         self.payments.check_table(client, "payments").await?;
+        for half in
+            ["id FROM bank_cards WHERE id >= 0", "-id - 1 AS id FROM bank_cards WHERE id < 0"]
+        {
+            self.cards.check_table(client, &format!("(SELECT {half}) AS cards")).await?;
+        }
         let wrong = "SELECT payer FROM payers p
             WHERE n <> (SELECT count(*) FROM payments WHERE payer = p.payer)";
         if let Some(payer) = integers(&client.run(wrong).await?, 0).first() {
