@@ -134,6 +134,15 @@ const OF_ONE_TENANT: &[Operation] = &[
             "COMMIT",
         ],
     ),
+    (
+        2,
+        true,
+        &[
+            "BEGIN",
+            "INSERT INTO audit VALUES ($shop, 1); SAVEPOINT s; INSERT INTO audit VALUES ($shop, 2); RELEASE s; INSERT INTO audit VALUES ($shop, 3)",
+            "COMMIT",
+        ],
+    ),
     // One more than needed, to open the snapshot.
     (
         5,

@@ -19,7 +19,7 @@ use super::effects::SequenceValues;
 use crate::{
     routines::state_of,
     session::sequence_cache::SequenceCache,
-    transaction::delegated::{LentTransaction, ReturnedTransaction},
+    transaction::delegated::{LentTransaction, PassedSavepoint, ReturnedTransaction},
 };
 
 const RELEASE: (u32, &str) = (VERSION, env!("CARGO_PKG_VERSION"));
@@ -52,6 +52,8 @@ pub(super) struct Statement<'a> {
     /// The OIDs of the parameter types.
     pub types: Vec<u32>,
     pub parameters: Cow<'a, [Datum]>,
+    /// True for SAVEPOINT and RELEASE.
+    pub is_passed: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -85,6 +87,8 @@ pub(super) enum Tag {
     Select,
     Call,
     Counted(String, u64),
+    /// SAVEPOINT or RELEASE, which the gateway must still run.
+    Passed(PassedSavepoint),
 }
 
 /// An error or a notice.

@@ -17,6 +17,7 @@ pub(crate) mod message;
 mod parts;
 mod pipeline;
 mod route;
+mod savepoints;
 mod send;
 mod serve;
 

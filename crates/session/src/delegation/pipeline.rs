@@ -17,6 +17,7 @@ use super::{
     message::SessionSettings,
     parts::{has_local_constraints, send_parts},
     route::{Target, calls_routines, can_travel, target},
+    savepoints::{Savepoints, is_savepoint_command},
     send::{Call, Sent, is_due, send, usable_settings},
 };
 use crate::{
@@ -40,7 +41,8 @@ pub(crate) fn prepare_ahead(
     let parsed = statement.ast.downcast_ref::<Parsed>()?;
     let catalog = session.catalog();
     let has_rows = parameter_oids.iter().any(|it| catalog.row_type_by_oid(*it).is_some());
-    if has_rows || !matches!(*parsed.ast, Ast::Sql(_) | Ast::Call(_)) {
+    let is_passed = is_savepoint_command(&parsed.ast);
+    if has_rows || !(is_passed || matches!(*parsed.ast, Ast::Sql(_) | Ast::Call(_))) {
         return None;
     }
     session.reclaim();
@@ -55,7 +57,8 @@ pub(crate) fn prepare_ahead(
                 Arc::new(prepare_now(&env, parsed, types).ok()?)
             }
         };
-    can_travel(&prepared, PreparedPlan::of(&prepared).ok()?).then_some(prepared)
+    session.recent.keep_bound(statement, parameter_oids, &prepared);
+    (is_passed || can_travel(&prepared, PreparedPlan::of(&prepared).ok()?)).then_some(prepared)
 }
 
 /// Runs the first statements of a pipeline together. `take_result` then returns their results.
@@ -89,10 +92,24 @@ async fn delegate(
 ) -> Result<Vec<Sent>, PgError> {
     let (mut bound, mut shards) = (Vec::new(), Vec::new());
     let (mut may_spread, mut is_spread) = (!session.settings.refuses_several_shards(), false);
+    let is_command = |it: &PreparedPlan| is_savepoint_command(&it.parsed.ast);
+    let has_commands = statements.iter().any(|it| PreparedPlan::of(&it.0).is_ok_and(is_command));
+    let mut savepoints = has_commands.then(Savepoints::default);
     for (prepared, parameters) in statements {
         // The statement reports an error when its turn comes.
         let Ok(prepared) = refreshed(&session.environment(), prepared) else { break };
         let plan = PreparedPlan::of(&prepared)?;
+        if savepoints.as_mut().is_some_and(|it| !it.admit(session, plan)) {
+            break;
+        }
+        if is_command(plan) {
+            if is_spread || shards.is_empty() {
+                break;
+            }
+            may_spread = false;
+            bound.push(prepared);
+            continue;
+        }
         if !bound.last().is_some_and(|last| Arc::ptr_eq(last, &prepared)) {
             let may_send = can_travel(&prepared, plan)
                 && plan.access.check(&session.environment()).is_ok()

@@ -24,6 +24,7 @@ use super::{
     effects::SequenceValues,
     message::{self, Answer, Done, Error, Request, SessionSettings, Statement, Tag},
     route::{Target, calls_routines, can_travel, takes_several_requests, target},
+    savepoints::{is_savepoint_command, run_passed},
 };
 use crate::{
     command::Checkpoint,
@@ -66,7 +67,7 @@ impl Sent {
 
     pub fn deliver(self, session: &mut Session, prepared: &Prepared) -> Result<Execution, PgError> {
         session.notices.extend(self.notices.into_iter().map(Error::into_notice));
-        execution(prepared, self.result?)
+        execution(session, prepared, self.result?)
     }
 }
 
@@ -324,12 +325,14 @@ fn statements<'a>(calls: &[Call<'a>]) -> Result<Vec<Statement<'a>>, PgError> {
     let mut statements = Vec::with_capacity(calls.len());
     for (at, &(prepared, parameters)) in calls.iter().enumerate() {
         let parameters = Cow::Borrowed(parameters);
+        let is_passed = is_savepoint_command(&PreparedPlan::of(prepared)?.parsed.ast);
         statements.push(match at > 0 && Arc::ptr_eq(calls[at - 1].0, prepared) {
-            true => Statement { sql: "", types: Vec::new(), parameters },
+            true => Statement { sql: "", types: Vec::new(), parameters, is_passed },
             false => Statement {
                 sql: &PreparedPlan::of(prepared)?.bound_sql,
                 types: prepared.parameters.iter().map(|it| it.oid()).collect(),
                 parameters,
+                is_passed,
             },
         });
     }
@@ -370,9 +373,14 @@ pub(super) fn keep_locks(session: &mut Session, locks: Vec<(cortex_shard_api::Oi
     }
 }
 
-fn execution(prepared: &Prepared, Done { tag, rows, .. }: Done) -> Result<Execution, PgError> {
+fn execution(
+    session: &mut Session,
+    prepared: &Prepared,
+    Done { tag, rows, .. }: Done,
+) -> Result<Execution, PgError> {
     let tag = match tag {
         Tag::Command(tag) => return Ok(Execution::Command(tag)),
+        Tag::Passed(passed) => return run_passed(session, PreparedPlan::of(prepared)?, passed),
         Tag::Select => RowsTag::Select,
         Tag::Call => RowsTag::Word("CALL"),
         Tag::Counted(verb, count) => {

@@ -118,7 +118,9 @@ pub(super) async fn serve(
     let can_return = session.transaction.as_ref().is_some_and(Transaction::can_return);
     let may_commit = ran.is_ok() && context.receipt.is_some();
     let mut stop = ran.err();
-    if let Some(Stop::Failed(error)) = &stop {
+    // ROLLBACK TO could keep earlier statements, whose pending work only this process has.
+    let has_savepoint = answer.results.iter().any(|it| matches!(it.tag, Tag::Passed(_)));
+    if let Some(Stop::Failed(error)) = stop.as_ref().filter(|_| can_return || !has_savepoint) {
         answer.error = Some((Error::of_error(error), notices(session)));
     } else if !can_return && !may_commit {
         stop = Some(Stop::AllDeclined);
@@ -176,6 +178,11 @@ async fn run_all(
         let is_late = context.timeout.is_some_and(|it| begun.elapsed() > it / TIMEOUT_SHARE);
         if !answer.results.is_empty() && (is_late || n_bytes > RESULT_BYTES_MAX / 2) {
             return Err(Stop::Declined);
+        }
+        if statement.is_passed {
+            let tag = Tag::Passed(pooled.session.ensure_transaction().pass_savepoint());
+            answer.results.push(Done { tag, rows: Vec::new(), notices: Vec::new() });
+            continue;
         }
         if !statement.sql.is_empty() {
             // The gateway has bound the statement, so an error here is not the client's.

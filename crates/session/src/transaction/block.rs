@@ -20,15 +20,7 @@ pub(crate) async fn run_transaction(
         TransactionStatement::Commit { chain } => run_commit(session, *chain).await,
         TransactionStatement::Rollback { chain } => run_rollback(session, *chain).await,
         TransactionStatement::Savepoint(name) => run_savepoint(session, name),
-        TransactionStatement::Release(name) => {
-            session.require_block("RELEASE SAVEPOINT")?;
-            if let Some(transaction) = &mut session.transaction {
-                // READ ONLY ends with the savepoint in which it was set.
-                session.settings.restore_modes(&transaction.release(name)?.settings);
-                session.sync_settings();
-            }
-            Ok(Execution::command("RELEASE"))
-        }
+        TransactionStatement::Release(name) => run_release(session, name),
         TransactionStatement::RollbackTo(name) => run_rollback_to(session, name).await,
         TransactionStatement::Import(name) => {
             import_snapshot(session, name)?;
@@ -99,7 +91,17 @@ fn check_end_of_block(session: &mut Session, statement: &str, chain: bool) -> Re
     Ok(())
 }
 
-fn run_savepoint(session: &mut Session, name: &str) -> Result<Execution, PgError> {
+pub(crate) fn run_release(session: &mut Session, name: &str) -> Result<Execution, PgError> {
+    session.require_block("RELEASE SAVEPOINT")?;
+    if let Some(transaction) = &mut session.transaction {
+        // READ ONLY ends with the savepoint in which it was set.
+        session.settings.restore_modes(&transaction.release(name)?.settings);
+        session.sync_settings();
+    }
+    Ok(Execution::command("RELEASE"))
+}
+
+pub(crate) fn run_savepoint(session: &mut Session, name: &str) -> Result<Execution, PgError> {
     session.require_block("SAVEPOINT")?;
     let saved = saved_state(session);
     session.ensure_transaction().savepoint(name, saved)?;

@@ -43,7 +43,25 @@ impl ReturnedTransaction {
     }
 }
 
+/// The place of a savepoint among the statements of a delegate.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct PassedSavepoint {
+    mark: u32,
+}
+
 impl Transaction {
+    /// In a delegate, takes the marks that `savepoint` would take.
+    pub(crate) fn pass_savepoint(&mut self) -> PassedSavepoint {
+        let mark = self.next_mark();
+        self.next_mark();
+        PassedSavepoint { mark }
+    }
+
+    /// Moves the newest savepoint before the later statements that a delegate has already run.
+    pub(crate) fn backdate_savepoint(&mut self, passed: PassedSavepoint) {
+        self.savepoints.last_mut().into_iter().for_each(|it| it.mark = passed.mark);
+    }
+
     pub(crate) fn lend_to(&self, shard: ShardId) -> LentTransaction {
         LentTransaction {
             is_explicit: self.block == Block::Explicit,

@@ -438,7 +438,7 @@ impl Transaction {
 
     /// Runs `SAVEPOINT name`.
     pub fn savepoint(&mut self, name: &str, saved: SavepointState) -> Result<(), PgError> {
-        if self.savepoints.len() >= SAVEPOINTS_MAX {
+        if !self.has_room_for_savepoints(1) {
             return Err(PgError::new(
                 SqlState::PROGRAM_LIMIT_EXCEEDED,
                 format!("a transaction can have at most {SAVEPOINTS_MAX} savepoints"),
@@ -457,6 +457,14 @@ impl Transaction {
         let position = self.find(name)?;
         self.savepoints.truncate(position + 1);
         Ok(self.savepoints.remove(position).saved)
+    }
+
+    pub fn has_room_for_savepoints(&self, count: usize) -> bool {
+        self.savepoints.len() + count <= SAVEPOINTS_MAX
+    }
+
+    pub fn savepoint_names(&self) -> impl DoubleEndedIterator<Item = &String> {
+        self.savepoints.iter().map(|it| &it.name)
     }
 
     pub fn has_savepoint(&self) -> bool {

@@ -73,7 +73,8 @@ impl Connection {
             return Ok(0);
         }
         let n_run = self.guard.run(&mut self.wire, self.sql.run_ahead(calls, is_whole)).await?;
-        self.look_ahead.n_max = (4 * n_run).clamp(4, STATEMENTS_MAX);
+        // A batch often begins with commands that run alone, such as BEGIN.
+        self.look_ahead.n_max = (4 * n_run).max(self.look_ahead.n_max / 4).clamp(4, STATEMENTS_MAX);
         Ok(n_run)
     }
 
