@@ -30,8 +30,8 @@ pub(crate) async fn locate(
     }
     let (gateway, txn) = (reads.gateway, reads.transaction.map(|it| (it.id, it.touched().clone())));
     let txn = txn.unwrap_or((TxnId(0), BTreeSet::new()));
-    let mut prober =
-        Prober::new(gateway.store.clone(), reads.request_base(), txn).within(reads.transaction);
+    let mut prober = Prober::new(gateway.store.clone(), reads.request_base(), txn)
+        .within(gateway, reads.transaction);
     if reads.reads_followers() {
         prober = prober.on_replicas(reads.replicas().clone());
     }

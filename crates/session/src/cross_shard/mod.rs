@@ -198,10 +198,8 @@ impl Scope<'_> {
         let deadlock_timeout = self.settings.cross_shard_lock_timeout();
         let transaction = self.ensure_transaction();
         let (txn, touched) = (transaction.id, transaction.touched().clone());
-        let mut prober =
-            Prober::new(self.gateway.store.clone(), self.request_base(), (txn, touched));
-        prober.is_delegate = self.gateway.is_delegate;
-        prober.within(self.transaction.as_ref()).detecting_deadlocks(deadlock_timeout)
+        let prober = Prober::new(self.gateway.store.clone(), self.request_base(), (txn, touched));
+        prober.within(self.gateway, self.transaction.as_ref()).detecting_deadlocks(deadlock_timeout)
     }
 
     /// Makes the commit wait until what the prober has read or written would survive a promotion.

@@ -17,7 +17,7 @@ use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::{delegation::elsewhere, transaction::Transaction};
+use crate::{delegation::elsewhere, session::shared::Gateway, transaction::Transaction};
 
 /// Lower limit on the interval between two searches for a deadlock.
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -61,9 +61,10 @@ impl Prober {
         }
     }
 
-    pub fn within(self, transaction: Option<&Transaction>) -> Prober {
+    pub fn within(self, gateway: &Gateway, transaction: Option<&Transaction>) -> Prober {
         let is_blind = transaction.is_some_and(|it| it.has_other_shards);
-        Prober { is_blind, adds_rows: transaction.is_some_and(|it| !it.is_restore), ..self }
+        let adds_rows = transaction.is_some_and(|it| !it.is_restore);
+        Prober { is_blind, is_delegate: gateway.is_delegate, adds_rows, ..self }
     }
 
     pub fn detecting_deadlocks(self, after: Duration) -> Prober {

@@ -17,6 +17,7 @@ use cortex_shard_api::{
     ids::Slot,
     key,
 };
+use futures::future::try_join_all;
 
 use super::{directory::Directory, prober::Prober, restore::row_of};
 use crate::{
@@ -81,6 +82,7 @@ impl Directory {
             if writes.is_empty() {
                 return Ok(());
             }
+            let mut sent = Vec::new();
             for (shard, (changed, rows)) in writes {
                 let op = match rows.is_empty() {
                     true => Directory::replacement(&changed),
@@ -89,8 +91,9 @@ impl Directory {
                         on_conflict: OnConflict::DoNothing { arbiter: None },
                     },
                 };
-                self.write(prober, shard, op).await?;
+                sent.push(self.write(prober, shard, op));
             }
+            try_join_all(sent).await?;
         }
         Err(concurrent_update())
     }

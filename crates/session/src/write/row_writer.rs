@@ -480,7 +480,8 @@ impl RowWriter {
                 transaction.save_row(row, cortex_shard_api::row::encode(table, old).len())
             };
             transaction.note_move([old_place, new_place], table, is_saved);
-            restorable.extend((is_saved && from != to).then(|| (old.clone(), *place)));
+            let reserves = is_saved && from != to && table.global_indexes().next().is_some();
+            restorable.extend(reserves.then(|| (old.clone(), *place)));
         }
         for (shard, (places, rows)) in targets {
             let op = WriteOp::Insert { rows, on_conflict: OnConflict::Fail };
