@@ -3,7 +3,7 @@
 use cortex_errors::PgError;
 use cortex_planner::catalog::Table;
 use cortex_shard_api::{
-    ShardId,
+    ShardError, ShardId,
     client::RequestContext,
     cross_shard::crosses_shards,
     delegation::{DelegateAnswer, DelegateRequest},
@@ -69,7 +69,11 @@ pub(super) async fn send_parts(
     let mut answers = Vec::new();
     for answer in join_all(sent).await {
         let DelegateAnswer { is_open, body } = answer?;
-        answers.push((is_open, decode_answer(&body)?.unwrap_or_default()));
+        let answer = decode_answer(&body)?.unwrap_or_default();
+        if answer.canceled.is_some() {
+            return Err(ShardError::Canceled.into());
+        }
+        answers.push((is_open, answer));
     }
 
     let is_declined = answers
