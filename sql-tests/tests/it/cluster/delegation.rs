@@ -178,7 +178,12 @@ fn tenant_works_without_the_home_shard_and_never_reads_an_old_reference_row() ->
     ensure!(client.answer()?.text() == [[Some("21".to_owned())]]);
 
     await_value(&mut client, &format!("SELECT sell({shop}, 1)"), "19")?;
+    // New sessions prefer different copies, so one of them first asks the shard that has failed.
+    let mut readers = [cluster.connect(1)?, cluster.connect(1)?, cluster.connect(1)?];
+    let read = |reader: &mut Client| run(reader, "SELECT price FROM goods WHERE id = 2 -> 21");
+    readers.iter_mut().try_for_each(read)?;
     cluster.kill(Node::Shard(1))?;
+    readers.iter_mut().try_for_each(read)?;
     for _ in 0..2 {
         let script = format!(
             "BEGIN ISOLATION LEVEL REPEATABLE READ
