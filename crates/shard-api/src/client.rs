@@ -118,6 +118,10 @@ pub struct RequestContext {
     /// The meaning of a delete, which may be the first half of an update.
     #[serde(default, with = "Since::<14>")]
     pub removal: crate::removals::RemovalKind,
+    /// Lets `open_snapshot` leave its work to the first `get` or `scan_rows`, which saves a round
+    /// trip. No other request may name that snapshot.
+    #[serde(skip)]
+    pub opens_lazily: bool,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.

@@ -164,7 +164,7 @@ const OF_ALL_SHARDS: [&str; 4] = [
     "SELECT good, sum(cash) FROM sales s JOIN tills t ON t.shop = s.shop WHERE n = 1 GROUP BY good",
 ];
 
-/// Each looks up other tenants for 20 rows. It opens the snapshots, and then reads each table once.
+/// Each looks up other tenants for 20 rows. It reads each table once.
 const WITH_LOOKUPS: [&str; 2] = [
     "SELECT t.cash FROM sales s JOIN tills t ON t.shop = 9 - s.shop WHERE s.n > 0 ORDER BY s.n LIMIT 20",
     "SELECT (SELECT count(*) FROM sales o WHERE o.shop = 9 - s.shop AND o.id < s.id) FROM sales s WHERE n IN (2, 3, 4)",
@@ -268,16 +268,16 @@ pub async fn run() -> Result<()> {
     }
     for sql in WITH_LOOKUPS {
         let found = meter.count(&[sql], &all).await?;
-        wrong.extend((found > 3).then(|| format!("{sql} takes {found}")));
+        wrong.extend((found > 2).then(|| format!("{sql} takes {found}")));
     }
     for sql in WRITES_WITH_LOOKUPS {
         let found = meter.count(&["BEGIN", sql, "ROLLBACK"], &all).await?;
-        wrong.extend((found > 6).then(|| format!("{sql} and its rollback take {found}")));
+        wrong.extend((found > 5).then(|| format!("{sql} and its rollback take {found}")));
     }
     for wait in ["SKIP LOCKED", "NOWAIT"] {
         let sql = format!("SELECT id FROM sales WHERE n = 2 LIMIT 8 FOR UPDATE {wait}");
         let found = meter.count(&["BEGIN", &sql, "ROLLBACK"], &all).await?;
-        wrong.extend((found > 4).then(|| format!("{sql} and its rollback take {found}")));
+        wrong.extend((found > 3).then(|| format!("{sql} and its rollback take {found}")));
     }
     for (sql, limit) in [
         ("INSERT INTO sales VALUES ($each, $n, 1, 0)", 2),

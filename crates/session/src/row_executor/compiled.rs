@@ -78,7 +78,7 @@ impl CostedPlans {
 const FAILURES_MAX: u32 = 6;
 
 /// After this many executions that did not need their snapshots, the next one opens none. A
-/// snapshot in another process costs two more messages.
+/// snapshot in another process costs one more message.
 pub(super) const SNAPSHOT_RUNS: u32 = 4;
 
 /// Skips a variant for exponentially more executions while it reaches the work limit.

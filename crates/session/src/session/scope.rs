@@ -150,6 +150,7 @@ pub(crate) fn request_base(
         lists_keys: false,
         rekey_check: None,
         removal: Default::default(),
+        opens_lazily: false,
         cancel: None,
     }
 }

@@ -34,8 +34,9 @@ use super::flight_channels::FlightChannels;
 use super::{Entered, Shared};
 use crate::protocol::{
     TABLES_MAX,
-    call::{Call, TableNumber, TxnUse},
+    call::{Call, LAZY_SNAPSHOT, TableNumber, TxnUse},
     codec::Messages,
+    direct::SINCE_VERSION,
     frame::{self, FrameBuffer, FrameError, Kind, next_frame},
     plain::Numbers,
 };
@@ -90,6 +91,7 @@ pub(super) struct Connection {
     drained: Notify,
     pending: Mutex<HashMap<u64, Waiter>>,
     n_uses: AtomicUsize,
+    n_lazy_snapshots: AtomicU64,
 }
 
 /// A connection on which a caller is about to send, or is reading batches. A change of address
@@ -218,6 +220,7 @@ impl Connection {
             drained: Notify::new(),
             pending: Mutex::default(),
             n_uses: AtomicUsize::new(0),
+            n_lazy_snapshots: AtomicU64::new(0),
         }
     }
 
@@ -347,6 +350,12 @@ impl Connection {
         if let Some(waker) = waker {
             waker.wake();
         }
+    }
+
+    /// Returns an ID for a snapshot that its first read opens, if the server supports that.
+    pub fn lazy_snapshot(&self) -> Option<SnapshotId> {
+        let id = LAZY_SNAPSHOT + self.n_lazy_snapshots.fetch_add(1, Ordering::Relaxed);
+        local_snapshot(SnapshotId(id), self.epoch).filter(|_| self.version >= SINCE_VERSION)
     }
 
     /// Closes a snapshot by the server's number.

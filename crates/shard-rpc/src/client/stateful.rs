@@ -89,6 +89,11 @@ pub async fn open_snapshot(
     context: &RequestContext,
     tables: &[Arc<TableDescriptor>],
 ) -> Result<SnapshotId, ShardError> {
+    if context.opens_lazily
+        && let Some(snapshot) = shared.connection().await?.lazy_snapshot()
+    {
+        return Ok(snapshot);
+    }
     let mut epoch = 0;
     let build = |numbers: &mut Tables<'_>| {
         epoch = numbers.epoch;

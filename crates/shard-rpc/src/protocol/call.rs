@@ -23,6 +23,9 @@ use serde::{Deserialize, Serialize};
 
 use super::plain::Plain;
 
+/// Set in the ID of a snapshot that the client has named, and that its first read opens.
+pub(crate) const LAZY_SNAPSHOT: u64 = 1 << 39;
+
 /// The number of a table descriptor on this connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]

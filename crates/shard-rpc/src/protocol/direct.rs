@@ -18,7 +18,7 @@ use tonic::Status;
 use super::{MESSAGE_BYTES_MAX, MESSAGE_BYTES_TARGET, codec::Messages};
 use crate::network::ByteStream;
 
-/// The first protocol version whose processes have direct connections and `Kind::Sibling`.
+/// The first protocol version with direct connections, `Kind::Sibling` and lazy snapshots.
 pub(crate) const SINCE_VERSION: u32 = 14;
 
 /// The first bytes of both sides. HTTP/2 begins with another letter.

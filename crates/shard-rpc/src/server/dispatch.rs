@@ -112,6 +112,20 @@ pub(super) fn work(
             encoded(from, async move { shard.$method(&$first $(, $name)*).await })
         }};
     }
+    // The same for a read that may open its snapshot.
+    macro_rules! read {
+        ($method:ident($request:expr)) => {{
+            let mut request = $request;
+            let lazy =
+                session.lazy_snapshot(request.context.snapshot).map_err(NotStarted::Refused)?;
+            encoded(from, async move {
+                if let Some(snapshot) = &lazy {
+                    Box::pin(snapshot.resolve(&mut request.context)).await?;
+                }
+                shard.$method(request).await
+            })
+        }};
+    }
     validate(session, tables, &call)?;
     Ok(match call {
         Call::Plain(request) => answer(session, tables, request)?,
@@ -119,10 +133,10 @@ pub(super) fn work(
             open_snapshot(session, context, tables.receive(read)?)
         }
         Call::Get { context, table, keys } => {
-            shard!(get(it = GetRequest { context, table: tables.get(table)?, keys }))
+            read!(get(GetRequest { context, table: tables.get(table)?, keys }))
         }
         Call::ScanRows { context, scan, reverse } => {
-            shard!(scan_rows(it = ScanRowsRequest { context, spec: tables.scan(scan)?, reverse }))
+            read!(scan_rows(ScanRowsRequest { context, spec: tables.scan(scan)?, reverse }))
         }
         Call::Execute { context, version, fragment, report, column_memory, .. } => {
             let fragment = Fragment::Bytes { version, bytes: fragment };

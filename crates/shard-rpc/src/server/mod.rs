@@ -40,6 +40,7 @@ mod flight;
 mod fragments;
 mod handshake;
 mod lanes;
+mod lazy_snapshots;
 pub(crate) mod local;
 mod requests;
 mod response;

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     dispatch::{NotStarted, work},
+    lazy_snapshots::is_lazy,
     response::{Responder, Work, body, lost_snapshot},
     session::{CancelledBy, Session, Turn},
     tables::Tables,
@@ -48,7 +49,9 @@ pub(super) fn start(
     let mut timeout = None;
     if let Some(context) = call.context() {
         timeout = context.timeout;
-        let mut snapshots = context.snapshot.into_iter().chain(context.base.map(|it| it.snapshot));
+        let may_open = matches!(call, Call::Get { .. } | Call::ScanRows { .. });
+        let opened = context.snapshot.filter(|it| !(may_open && is_lazy(*it)));
+        let mut snapshots = opened.into_iter().chain(context.base.map(|it| it.snapshot));
         if snapshots.any(|snapshot| !session.has_snapshot(snapshot)) {
             return Err(lost_snapshot(shard));
         }

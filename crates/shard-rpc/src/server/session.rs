@@ -38,6 +38,7 @@ use tonic::{Status, Streaming, server::StreamingService};
 
 use super::{
     SESSIONS_MAX, Shared,
+    lazy_snapshots::{LazySnapshot, LazySnapshots, is_lazy},
     requests::{self, Started},
     response,
     tables::Tables,
@@ -104,6 +105,7 @@ struct State {
     running: HashMap<u64, Running>,
     txns: HashMap<TxnId, Turn>,
     snapshots: HashSet<SnapshotId>,
+    lazy_snapshots: LazySnapshots,
     fragments: HashMap<u64, Fragment>,
 }
 
@@ -203,6 +205,18 @@ impl Session {
         self.state.lock().snapshots.contains(&snapshot)
     }
 
+    /// Returns the snapshot of a read, if the client has named it.
+    pub(super) fn lazy_snapshot(
+        &self,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<Option<Arc<LazySnapshot>>, ShardError> {
+        let Some(id) = snapshot.filter(|it| is_lazy(*it)) else { return Ok(None) };
+        let mut state = self.state.lock();
+        let has_room = !state.has_ended && state.lazy_snapshots.len() < SNAPSHOTS_MAX;
+        let found = has_room.then(|| state.lazy_snapshots.get(id, &self.shard)).flatten();
+        found.map(Some).ok_or_else(|| response::lost_snapshot(self.shard.id()))
+    }
+
     /// Whether another snapshot may be opened.
     pub fn has_room(&self) -> bool {
         self.state.lock().snapshots.len() < SNAPSHOTS_MAX
@@ -220,7 +234,9 @@ impl Session {
     }
 
     fn close_snapshot(&self, snapshot: SnapshotId) {
-        if self.state.lock().snapshots.remove(&snapshot) {
+        if is_lazy(snapshot) {
+            self.state.lock().lazy_snapshots.close(snapshot);
+        } else if self.state.lock().snapshots.remove(&snapshot) {
             self.shard.close_snapshot(snapshot);
         }
     }

@@ -36,6 +36,7 @@ fn context() -> RequestContext {
     RequestContext {
         checks_remotely: true,
         lists_keys: true,
+        opens_lazily: false,
         removal: cortex_shard_api::removals::RemovalKind::Moved,
         rekey_check: None,
         txn: None,

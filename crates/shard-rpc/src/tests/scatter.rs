@@ -109,3 +109,22 @@ async fn a_scatter_is_one_message_to_a_process_and_one_back() {
     assert!(read_all(false).await.iter().all(Result::is_ok));
     assert_eq!(n_messages.load(Ordering::SeqCst), one_for_each_shard);
 }
+
+#[tokio::test]
+async fn lazy_snapshot_is_opened_by_its_first_read_and_never_again() {
+    let served = super::Served::start().await;
+    let client = served.client().await;
+    let lazy = RequestContext { opens_lazily: true, ..RequestContext::default() };
+    let snapshot = client.open_snapshot(&lazy, &[]).await.expect("an ID");
+    let count = |name| served.shard.asked().iter().filter(|it| it.starts_with(name)).count();
+    assert_eq!(count("open_snapshot"), 0);
+    let read = || {
+        let context = RequestContext { snapshot: Some(snapshot), ..lazy.clone() };
+        client.get(GetRequest { context, table: table(5, 1), keys: Vec::new() })
+    };
+    assert!(join_all([read(), read()]).await.iter().all(Result::is_ok));
+    client.close_snapshot(snapshot);
+    assert!(read().await.is_err());
+    assert_eq!(["open_snapshot", "get"].map(count), [1, 2]);
+    assert!(served.shard.snapshots.lock().is_empty());
+}
