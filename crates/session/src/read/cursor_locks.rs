@@ -6,14 +6,15 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
+    time::Instant,
 };
 
 use arrow::record_batch::RecordBatch;
 use cortex_errors::PgError;
 use cortex_functions::failure::query_error;
-use cortex_planner::query::locked::with_locked_key;
+use cortex_planner::query::{LockStrength, LockWait, locked::with_locked_key};
 use cortex_session_api::statement::Prepared;
-use cortex_shard_api::{Datum, client::Key};
+use cortex_shard_api::{Datum, Oid, client::Key};
 
 use super::{
     locking::{lock_first, row_keys},
@@ -28,7 +29,7 @@ use crate::{
     routines::served::ServedQuery,
     session::Session,
     transaction::snapshots::schema_changed,
-    write::{RETRIES_MAX, concurrent_update},
+    write::{RETRIES_MAX, concurrent_update, unlocked_row::UnlockedRow},
 };
 
 /// The keys of a row in the locked tables. A join can give several rows the same keys.
@@ -38,6 +39,12 @@ pub(super) struct CursorLocks {
     /// The query, bound to the newest versions of its tables that a lock has met.
     prepared: Arc<Prepared>,
     parameters: Arc<[Datum]>,
+    /// A time before the query's snapshot.
+    begun: Instant,
+    /// The role that has opened the cursor.
+    role: Oid,
+    /// Under FOR KEY SHARE, the keys of the returned rows. That lock lets their rows change.
+    shared: HashSet<Keys>,
     /// The keys whose new rows are returned already.
     replaced: HashSet<Keys>,
     /// The query's rows on a later snapshot. They spare a scan for each changed row.
@@ -45,8 +52,14 @@ pub(super) struct CursorLocks {
 }
 
 impl CursorLocks {
-    pub fn new(prepared: Arc<Prepared>, parameters: Arc<[Datum]>) -> CursorLocks {
-        CursorLocks { prepared, parameters, replaced: HashSet::new(), newer: None }
+    pub fn new(
+        session: &Session,
+        prepared: Arc<Prepared>,
+        parameters: Arc<[Datum]>,
+    ) -> CursorLocks {
+        let (begun, role) = (Instant::now(), session.settings.current_role());
+        let (shared, replaced, newer) = Default::default();
+        CursorLocks { prepared, parameters, begun, role, shared, replaced, newer }
     }
 
     /// Returns the current versions of those rows that it has locked.
@@ -63,10 +76,14 @@ impl CursorLocks {
         for (at, keys) in all_keys.into_iter().enumerate() {
             match self.try_lock(session, &[rows.slice(at, 1)]).await? {
                 Some(row) => locked.extend(row),
-                None if self.replaced.insert(keys.clone()) => {
-                    locked.extend(self.lock_newest(session, &keys).await?)
+                None if self.replaced.contains(&keys) => {}
+                None if self.shared.contains(&keys) => locked.push(rows.slice(at, 1)),
+                None => {
+                    let newest = self.lock_newest(session, &keys).await?;
+                    self.check_identity(session, &keys, !newest.is_empty()).await?;
+                    self.replaced.insert(keys);
+                    locked.extend(newest);
                 }
-                None => {}
             }
         }
         Ok(locked)
@@ -81,10 +98,37 @@ impl CursorLocks {
         for _ in 0..RETRIES_MAX {
             match lock_first(session, plans_of(&self.prepared)?.1, rows, usize::MAX, true).await {
                 Err(error) if error.is_stale => self.rebind(session).await?,
-                locked => return locked,
+                Ok(Some(locked)) => return self.note_shared(&locked).map(|()| Some(locked)),
+                unlocked => return unlocked,
             }
         }
         Err(schema_changed())
+    }
+
+    fn note_shared(&mut self, locked: &[RecordBatch]) -> Result<(), PgError> {
+        let locking = &plans_of(&self.prepared)?.1.bound.locking;
+        if locking.iter().any(|it| it.strength == LockStrength::KeyShare) {
+            for batch in locked {
+                self.shared.extend(row_keys(locking, batch)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a changed row may now have another key. SKIP LOCKED may omit any such row.
+    async fn check_identity(
+        &self,
+        session: &mut Session,
+        keys: &Keys,
+        is_found: bool,
+    ) -> Result<(), PgError> {
+        for (locking, key) in plans_of(&self.prepared)?.1.bound.locking.iter().zip(keys) {
+            if let Some(key) = key.clone().filter(|_| locking.wait != LockWait::SkipLocked) {
+                let row = UnlockedRow { key, begun: self.begun, follows_moves: false };
+                row.check(&session.gateway, &locking.table.descriptor, is_found).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn lock_newest(
@@ -144,7 +188,11 @@ impl CursorLocks {
     async fn rebind(&mut self, session: &mut Session) -> Result<(), PgError> {
         let (plan, query) = plans_of(&self.prepared)?;
         // The running command has the subplans of the first plan.
-        if session.snapshot().is_some() || plan.access.has_subplans() {
+        // Another role would bind the query with its own privileges and policies.
+        if session.snapshot().is_some()
+            || plan.access.has_subplans()
+            || session.settings.current_role() != self.role
+        {
             return Err(schema_changed());
         }
         next_attempt(

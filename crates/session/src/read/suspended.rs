@@ -96,6 +96,7 @@ pub(crate) fn run_suspended<'a>(
             (plan.access.command.clone().unwrap_or_default(), RekeyRetries::default());
         loop {
             let checkpoint = Checkpoint::new(session)?;
+            let locks = CursorLocks::new(session, prepared.clone(), parameters.clone());
             let outer = begin_command(session, &plan, parameters.clone(), 0);
             running(&session.command)?.forbid_retries();
             rekeys.begin_attempt(session).await;
@@ -103,7 +104,7 @@ pub(crate) fn run_suspended<'a>(
             end_command(session, outer);
             let mut suspended = Box::new(SuspendedQuery {
                 prepared: prepared.clone(),
-                locks: CursorLocks::new(prepared.clone(), parameters.clone()),
+                locks,
                 parameters: parameters.clone(),
                 plan: plan.clone(),
                 command,

@@ -16,7 +16,7 @@ use cortex_shard_api::{
     Datum, ShardId, TableDescriptor, ValueError,
     client::{Arbiter, GetRequest, Key, Row},
     cross_shard::partial_row,
-    key, removals, row,
+    key, row,
 };
 use sqlparser::ast::{SetExpr, Statement, TableFactor};
 
@@ -68,7 +68,7 @@ pub(super) async fn find_current_row(
     env.functions.names.return_portal(name, portal);
     let mut current = None;
     let (key, shown) = key?;
-    let unlocked = key.clone().filter(|_| !is_protected && env.gateway.supports(removals::SINCE));
+    let unlocked = key.clone().filter(|_| !is_protected);
     let fate = match (key.clone(), env.reads.transaction) {
         (Some(key), Some(transaction)) => transaction.cursor_moves.follow(key, number),
         (key, _) => key.map_or(Fate::Deleted, Fate::At),
@@ -107,7 +107,7 @@ pub(super) async fn find_current_row(
         }
     }
     *env.functions.current_row.lock() = current;
-    Ok(unlocked.map(|key| UnlockedRow { cursor: name.to_owned(), key, begun }))
+    Ok(unlocked.map(|key| UnlockedRow { key, begun, follows_moves: true }))
 }
 
 pub(super) fn name_of<'a>(

@@ -17,7 +17,7 @@ pub(crate) mod current_of;
 pub(crate) mod cursor_moves;
 pub(crate) mod insert_batch;
 
-mod unlocked_row;
+pub(crate) mod unlocked_row;
 
 pub(crate) mod global_conflict;
 

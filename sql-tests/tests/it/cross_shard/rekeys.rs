@@ -250,6 +250,25 @@ fn cursor_without_locks_writes_no_other_row_with_its_key() -> Result<()> {
 }
 
 #[test]
+fn cursor_that_locks_at_each_fetch_neither_loses_nor_repeats_a_row() -> Result<()> {
+    let (_cluster, [mut writer, mut reader, _]) = start()?;
+    writer.simple("CREATE SEQUENCE fetches")?;
+    reader.simple(
+        "BEGIN; DECLARE c CURSOR FOR SELECT g FROM parents p, generate_series(1, 3) g
+         WHERE id = 1 ORDER BY g FOR KEY SHARE OF p SKIP LOCKED; FETCH 2 c",
+    )?;
+    writer.simple("UPDATE parents SET tenant = tenant WHERE id = 1")?;
+    ensure!(reader.simple("FETCH ALL c")?.text() == [[Some("3".to_owned())]]);
+    reader.simple(
+        "DECLARE d CURSOR FOR SELECT nextval('fetches') FROM parents WHERE id = 2 FOR UPDATE",
+    )?;
+    writer.simple("UPDATE parents SET tenant = 3 WHERE id = 2")?;
+    let error = reader.simple("FETCH d").err();
+    ensure!(error.as_ref().and_then(|it| it.code()) == Some("40001"), "{error:?}");
+    Ok(())
+}
+
+#[test]
 fn snapshot_finds_a_global_key_in_the_tenant_that_it_had() -> Result<()> {
     const TENANTS: &str = "SELECT string_agg(id || ':' || tenant, ' ' ORDER BY id) FROM parents \
                            WHERE id IN (1, 2, 3, 4, 5, 6, -1, -2, -3)";
