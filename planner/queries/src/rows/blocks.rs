@@ -48,7 +48,9 @@ pub(super) fn plan(
         is_selective(&first) && planner.has_lookup
             || resolved.is_target && resolved.tables.len() == 1
     };
-    let wants_statistics = planner.has_guess && (is_promising || resolved.tables.len() > 1);
+    // A write of one whole table has no other plan, and a sample would be outdated by its end.
+    let has_choice = is_promising && planner.has_lookup || resolved.tables.len() > 1;
+    let wants_statistics = planner.has_guess && has_choice;
     let mut variants = vec![first];
     if planner.has_passed_order {
         (planner.prefers_order, planner.subqueries) = (true, resolved.subqueries);
