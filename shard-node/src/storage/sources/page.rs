@@ -1,6 +1,6 @@
 //! A block of a file, decoded so that a binary search finds a key and no read has to copy it.
 
-use std::ops::Range;
+use std::{hint::black_box, ops::Range};
 
 use bytes::Bytes;
 use cortex_shard_api::LogIndex;
@@ -11,6 +11,9 @@ use crate::storage::{block::BlockReader, prepared::set_version};
 
 /// Memory of a cached page besides its entries.
 const OVERHEAD_BYTES: usize = 192;
+
+/// Steps of a binary search whose possible keys are loaded in advance.
+const STEPS_AHEAD: u32 = 3;
 
 /// Marks a tombstone in `Page::ends`.
 const DELETED: u32 = 1 << 31;
@@ -180,8 +183,18 @@ impl Page {
         let Range { start: mut low, end: mut high } =
             self.directory.as_ref().map_or(0..self.len(), |it| it.candidates(key));
         while low < high {
-            let middle = low.midpoint(high);
-            if self.key(middle) < key { low = middle + 1 } else { high = middle }
+            // Each step would wait for memory in turn, so the keys of the next ones load together.
+            let probes = (1..1 << STEPS_AHEAD).map(|n| low + (((high - low) * n) >> STEPS_AHEAD));
+            let bytes = probes.filter_map(|at| self.data.get(self.ends[at] as usize));
+            black_box(bytes.fold(0, |all, byte| all ^ byte));
+            for _ in 0..STEPS_AHEAD {
+                let middle = low.midpoint(high);
+                if middle < high && self.key(middle) < key {
+                    low = middle + 1
+                } else {
+                    high = middle
+                }
+            }
         }
         low
     }
