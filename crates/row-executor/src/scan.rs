@@ -56,6 +56,8 @@ struct Stream<'p> {
     rows: VecDeque<StoredRow>,
     /// True if the pages contain index entries instead of rows.
     reads_entries: bool,
+    /// The rows of the first entries, if they were fetched in advance.
+    fetched: VecDeque<StoredRow>,
     /// The position of the first of `rows` in the merged order, once it is needed.
     head: Option<Bytes>,
     /// The evaluated `Path::terms`.
@@ -81,11 +83,38 @@ impl<'p> Scan<'p> {
     ) -> Result<Scan<'p>, Halt> {
         let mut scan = Scan::new(run, access, first_register, n_wanted).await?;
         scan.begin(run, n_wanted).await?;
+        if let Some(n_wanted @ 2..) =
+            n_wanted.filter(|_| scan.streams.iter().any(Stream::needs_fetches))
+        {
+            Box::pin(scan.fetch_first(run, n_wanted)).await?;
+        }
         Ok(scan)
     }
 
+    /// Fetches the rows of the first entries of a merge, with one request for each shard.
+    async fn fetch_first(&mut self, run: &mut Run<'_>, n_wanted: usize) -> Result<(), Halt> {
+        let mut order = Vec::new();
+        for (position, stream) in self.streams.iter().enumerate() {
+            for entry in &stream.rows {
+                order.push((stream.key_of(run, &self.access.table, entry)?, position));
+            }
+        }
+        order.sort();
+        if self.streams[0].is_backward() {
+            order.reverse();
+        }
+        for (position, stream) in self.streams.iter_mut().enumerate() {
+            let n_own = order.iter().take(n_wanted).filter(|it| it.1 == position).count();
+            let keys = Vec::from_iter(stream.rows.iter().take(n_own).map(|it| it.key.clone()));
+            if !keys.is_empty() {
+                stream.fetch(run, self.access, keys).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the first pages. A short merge uses few of their rows, so it begins with index entries
-    /// and fetches a row when it is next, unless each fetch would be a round trip.
+    /// and fetches only the rows that it needs, unless each fetch would be a round trip.
     async fn begin(&mut self, run: &mut Run<'_>, n_wanted: Option<usize>) -> Result<(), Halt> {
         if self.merges_entries()
             && n_wanted.is_some_and(|n_wanted| n_wanted <= FETCHED_ROWS_MAX)
@@ -286,6 +315,7 @@ impl<'p> Scan<'p> {
                 page_rows,
                 rows: VecDeque::new(),
                 reads_entries: path.is_index_only,
+                fetched: VecDeque::new(),
                 head: None,
                 search: search.clone(),
             }));
@@ -364,13 +394,16 @@ impl<'p> Scan<'p> {
     /// Puts the next row into the registers. Returns false at the end.
     pub async fn load(&mut self, run: &mut Run<'_>) -> Result<bool, Halt> {
         let Some((position, mut stored)) = self.next_row(run).await? else { return Ok(false) };
-        let (access, stream @ Stream { path, shard, reads_entries, .. }) =
-            (self.access, &self.streams[position]);
+        let (access, stream) = (self.access, &mut self.streams[position]);
+        let path = stream.path;
         if run.ordering_step == Some(self.first_register) {
             run.scanned_key = stream.key_of(run, &access.table, &stored)?;
         }
-        if *reads_entries && !path.is_index_only {
-            stored = Box::pin(fetch_row(run, access, *shard, stored.key)).await?;
+        if stream.needs_fetches() {
+            if stream.fetched.is_empty() {
+                Box::pin(stream.fetch(run, access, vec![stored.key])).await?;
+            }
+            stored = stream.fetched.pop_front().ok_or(Halt::Invalid)?;
         }
         let registers = &mut run.registers[self.first_register..];
         if access.needs_identity {
@@ -436,6 +469,28 @@ impl Stream<'_> {
             .as_ref()
             .filter(|_| self.search.is_exact)
             .unwrap_or(&access.columns)
+    }
+
+    fn needs_fetches(&self) -> bool {
+        self.reads_entries && !self.path.is_index_only
+    }
+
+    /// Reads the rows of index entries into `fetched`.
+    async fn fetch(
+        &mut self,
+        run: &mut Run<'_>,
+        access: &TableAccess,
+        keys: Vec<Bytes>,
+    ) -> Result<(), Halt> {
+        let (client, mut context) = run.reach(self.shard).await?;
+        context.skipped_columns = SkippedColumns::ALL.except(access.columns.iter().copied());
+        for found in client.get(GetRequest { context, table: access.table.clone(), keys }).await? {
+            let stored =
+                found.ok_or_else(|| Halt::internal("an index has an entry without a row"))?;
+            run.charge(stored.value.len() / BYTES_PER_UNIT)?;
+            self.fetched.push_back(stored);
+        }
+        Ok(())
     }
 
     fn needs_page(&self) -> bool {
@@ -549,21 +604,6 @@ impl Stream<'_> {
         let (edge, is_backward) = (self.edge(last), self.is_backward());
         cut(&mut self.unread, &edge, is_backward);
     }
-}
-
-/// Reads the row of an index entry.
-async fn fetch_row(
-    run: &mut Run<'_>,
-    access: &TableAccess,
-    shard: ShardId,
-    key: Bytes,
-) -> Result<StoredRow, Halt> {
-    let (client, mut context) = run.reach(shard).await?;
-    context.skipped_columns = SkippedColumns::ALL.except(access.columns.iter().copied());
-    let request = GetRequest { context, table: access.table.clone(), keys: vec![key] };
-    let found = client.get(request).await?.pop().flatten();
-    let stored = found.ok_or_else(|| Halt::internal("an index has an entry without a row"))?;
-    run.charge(stored.value.len() / BYTES_PER_UNIT).map(|()| stored)
 }
 
 /// Keeps the keys below `edge`, or the others.
