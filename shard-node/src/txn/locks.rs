@@ -36,6 +36,10 @@ use crate::{moves::Ranges, stats::storage_of, storage::storage_error};
 /// After so many locks, the row locks of a transaction go to its `BulkLocks`.
 const LISTED_LOCKS_MAX: usize = if cfg!(test) { 16 } else { 10_000 };
 
+/// They go there at once after a write of so many keys. A gateway sends that many only if its
+/// request is full, so more will probably follow.
+const BULK_REQUEST_KEYS: usize = 4_096;
+
 /// The limit for tables, and for rows that others have locked too: about 1 GiB of memory.
 const LOCKS_PER_TRANSACTION_MAX: usize = 4_000_000;
 
@@ -315,6 +319,11 @@ impl LockManager {
     ) -> Result<Vec<usize>, ShardError> {
         let mut inner = self.inner.lock();
         let request = LockRequest { txn, mark, mode, wait: WaitPolicy::NoWait, timeout: None };
+        let is_large = keys.len() >= BULK_REQUEST_KEYS && mode >= LockMode::NoKeyUpdate;
+        if is_large && inner.bulk.iter().all(|it| it.0 != txn) {
+            inner.held.entry(txn).or_default();
+            inner.bulk.push((txn, BulkLocks::new(&self.spill_directory)));
+        }
         let mut taken = Vec::new();
         for (position, key) in keys.iter().enumerate() {
             if !matches!(self.attempt_row(&mut inner, key, request)?, Attempt::Granted) {
