@@ -196,7 +196,7 @@ async fn inject_during_commit(shard: ShardId, time: Duration) {
     let (hits_leader, mut n_skipped) = (!random::one_in(5), random::within(0..6));
     let has_fired = Rc::new(Cell::new(false));
     let fired = has_fired.clone();
-    disk::set_trap(Some(Box::new(move |writer, written| {
+    disk::set_trap(Some(Box::new(move |writer, written, _| {
         if written != shard || (Some(writer.index) == leader) != hits_leader {
             return false;
         }

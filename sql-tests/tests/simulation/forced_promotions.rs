@@ -42,7 +42,7 @@ pub async fn with_killed_gateway() -> Result<()> {
     sleep(2 * SETTLE).await;
 
     let (gateway, mut n_left) = (client.gateway, random::within(1..4));
-    disk::set_trap(Some(Box::new(move |writer, _| {
+    disk::set_trap(Some(Box::new(move |writer, _, _| {
         n_left -= u64::from(writer.index == meta.index);
         if n_left == 0 {
             gateway.kill(UNTIL_HEALED);

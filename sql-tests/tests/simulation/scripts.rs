@@ -254,17 +254,23 @@ async fn switch_over(client: &mut Client, to: &Process) -> Result<()> {
 
 /// Injects a fault when the leader has logged its next entry, and no follower has received it.
 pub async fn at_next_entry(shard: ShardId, inject: impl Fn() + 'static) -> Result<()> {
-    at_entry(shard, 1, inject).await
+    at_entry_with(shard, "", inject).await
 }
 
-/// Like `at_next_entry`, at the leader's `nth` entry from now.
-pub async fn at_entry(shard: ShardId, mut nth: u32, inject: impl Fn() + 'static) -> Result<()> {
+/// Like `at_next_entry`, at the leader's next entry that contains `text`.
+pub async fn at_entry_with(
+    shard: ShardId,
+    text: &'static str,
+    inject: impl Fn() + 'static,
+) -> Result<()> {
     let (leader, has_fired) = (leader_of(shard)?, Rc::new(Cell::new(false)));
     let fired = has_fired.clone();
     disk::end_slow_syncs();
-    disk::set_trap(Some(Box::new(move |writer, written| {
-        nth -= u32::from(written == shard && writer.index == leader.index);
-        if nth == 0 {
+    disk::set_trap(Some(Box::new(move |writer, written, bytes| {
+        if written == shard
+            && writer.index == leader.index
+            && String::from_utf8_lossy(bytes).contains(text)
+        {
             history::note(format_args!("FAULT {leader} is alone with an entry of shard {shard}"));
             inject();
             fired.set(true);

@@ -4,7 +4,6 @@ use std::cell::Cell;
 
 use anyhow::{Result, ensure};
 use cortex_shard_api::ShardId;
-use cortex_shard_node::simulation::Protection;
 use futures::{
     FutureExt,
     future::{join, join_all},
@@ -14,7 +13,9 @@ use crate::{
     client::{Client, integers},
     cluster::eventually,
     faults, promotions,
-    scripts::{DAMAGE, HOME, SETTLE, UNTIL_HEALED, at_entry, clients, leader_of, read},
+    scripts::{
+        DAMAGE, HOME, SETTLE, UNTIL_HEALED, at_entry_with, at_next_entry, clients, leader_of, read,
+    },
     workloads::{
         administration::{transfer, verify_replicas},
         migrations,
@@ -22,9 +23,16 @@ use crate::{
     world::{clock::millis, disk, history::violation, network, random, tasks::sleep},
 };
 
-/// Counts a shard's entries up to the commit, which follows its copy of the pending commit.
-fn commit_entry() -> u32 {
-    if Protection::PendingCommits.is_off() { 1 } else { 2 }
+/// Identifies the commit's log entry. Background work can log other entries at any time.
+const MARK: &str = "the rows of the migration";
+
+/// Runs a migration up to its commit, with a row that contains `MARK`.
+async fn prepare_marked(client: &mut Client) -> Result<()> {
+    client.run("CREATE TABLE marks (mark text)").await?;
+    migrations::prepare(client, 0).await?;
+    client.run(format!("INSERT INTO marks VALUES ('{MARK}')")).await?;
+    sleep(SETTLE).await;
+    Ok(())
 }
 
 /// The gateway dies while the shard commits the rows. No later statement triggers the recovery.
@@ -32,11 +40,8 @@ pub async fn migration_with_killed_gateway() -> Result<()> {
     let [mut client, mut other] = clients();
     let gateway = client.gateway;
     disk::end_slow_syncs();
-    migrations::prepare(&mut client, 0).await?;
-    sleep(SETTLE).await;
-    join(at_entry(HOME, commit_entry(), || gateway.kill(UNTIL_HEALED)), client.run("COMMIT"))
-        .await
-        .0?;
+    prepare_marked(&mut client).await?;
+    join(at_entry_with(HOME, MARK, || gateway.kill(UNTIL_HEALED)), client.run("COMMIT")).await.0?;
     sleep(SETTLE).await;
     ensure!(read(&mut other, "SELECT id FROM versions").await? == [0], "the fault was too early");
     let rows = other.run("SELECT id FROM migrated0").await;
@@ -48,11 +53,9 @@ pub async fn migration_with_killed_gateway() -> Result<()> {
 pub async fn migration_with_new_meta_leader() -> Result<()> {
     let [mut client, mut other] = clients();
     let leader = leader_of(ShardId::META)?;
-    migrations::prepare(&mut client, 0).await?;
-    sleep(SETTLE).await;
+    prepare_marked(&mut client).await?;
     let (killed, committed) =
-        join(at_entry(HOME, commit_entry(), || leader.kill(UNTIL_HEALED)), client.run("COMMIT"))
-            .await;
+        join(at_entry_with(HOME, MARK, || leader.kill(UNTIL_HEALED)), client.run("COMMIT")).await;
     killed?;
     let [recorded, tables] =
         eventually("read", async || migrations::read(&mut other).await).await?;
@@ -139,7 +142,7 @@ pub async fn switchover_during_slow_stage() -> Result<()> {
         client.run(sql).await?;
     }
     let operate = async {
-        at_entry(ShardId(2), 1, move || network::block(slow, gateway, millis(4500))).await?;
+        at_next_entry(ShardId(2), move || network::block(slow, gateway, millis(4500))).await?;
         transfer(&mut operator, HOME).await
     };
     let (transferred, committed) = join(operate, client.run("COMMIT")).await;

@@ -35,7 +35,8 @@ const ROOT: &str = "files";
 const CHECKPOINT_LOG_BYTES: [u64; 3] = [1 << 10, 8 << 10, 1 << 20];
 
 /// Called between a write to a log and its sync. Returns true once it has fired.
-pub type Trap = Box<dyn FnMut(&'static Process, ShardId) -> bool>;
+/// The last argument holds the bytes that the sync makes durable.
+pub type Trap = Box<dyn FnMut(&'static Process, ShardId, &[u8]) -> bool>;
 
 thread_local! {
     static TRAP: RefCell<Option<Trap>> = const { RefCell::new(None) };
@@ -209,7 +210,11 @@ impl Directory {
     }
 
     fn watched(&self, name: &str, file: Arc<dyn LogFile>) -> Arc<dyn LogFile> {
-        if name.ends_with(".seg") { Arc::new(Segment { shard: self.shard, file }) } else { file }
+        if name.ends_with(".seg") {
+            Arc::new(Segment { shard: self.shard, file, unsynced: Mutex::default() })
+        } else {
+            file
+        }
     }
 }
 
@@ -259,6 +264,7 @@ impl LogFiles for Directory {
 struct Segment {
     shard: ShardId,
     file: Arc<dyn LogFile>,
+    unsynced: Mutex<Vec<u8>>,
 }
 
 impl LogFile for Segment {
@@ -271,14 +277,16 @@ impl LogFile for Segment {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.unsynced.lock().extend_from_slice(bytes);
         self.file.write_at(bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let process = process::running();
+        let bytes = std::mem::take(&mut *self.unsynced.lock());
         if process.is_up()
             && let Some(mut trap) = TRAP.take()
-            && !trap(process, self.shard)
+            && !trap(process, self.shard, &bytes)
         {
             TRAP.set(Some(trap));
         }
