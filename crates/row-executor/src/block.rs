@@ -5,16 +5,17 @@ use std::sync::Arc;
 use cortex_shard_api::{
     Datum, LogIndex, ValueError, ValueErrorKind,
     client::{Key, LockedRow, Row},
-    key::{self, KeyOrder, encode_datum},
+    key::{KeyOrder, encode_datum},
 };
 use futures::future::BoxFuture;
 use hashbrown::HashSet;
 
 use crate::{
-    Halt, RowsToLock,
+    Halt,
     groups::Groups,
     merge::Stage,
     plan::{Block, Expr, Extent, LockWait, Outputs, Source, Step},
+    rows_to_lock,
     run::Run,
     scan::Scan,
 };
@@ -299,21 +300,19 @@ impl Run<'_> {
     async fn lock(&mut self, block: &Block, mut rows: Vec<Row>) -> Result<Vec<Row>, Halt> {
         let locks = if self.options.explains { &[] } else { &block.locks[..] };
         for lock in locks {
-            let (mut by_shard, mut positions) = (RowsToLock::new(), Vec::new());
+            let mut targets = Vec::new();
             for (position, row) in rows.iter().enumerate() {
                 // The NULL row of a left join has nothing to lock.
                 if !matches!(row[lock.key], Datum::Null) {
                     let (key, version) = identity(&row[lock.key..])?;
-                    let shard = key::shard_of_key(&lock.table, &key);
-                    positions.push((shard, position));
-                    by_shard.entry(shard).or_default().push((key, version));
+                    targets.push((position, key, version));
                 }
             }
-            positions.sort_unstable();
+            let (by_shard, positions) = rows_to_lock(&lock.table, targets);
             let skips_changed = lock.wait == LockWait::SkipLocked && self.options.skips_changed;
             let mut is_kept = vec![true; rows.len()];
             let outcomes = self.host.lock_all(lock, by_shard).await?;
-            for ((_, position), outcome) in positions.into_iter().zip(outcomes) {
+            for (position, outcome) in positions.into_iter().zip(outcomes) {
                 match outcome {
                     LockedRow::Same(_) => {}
                     LockedRow::Changed if !skips_changed => return Err(Halt::Changed),

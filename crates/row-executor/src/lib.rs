@@ -24,6 +24,7 @@ use async_trait::async_trait;
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, TableDescriptor, ValueError, ValueErrorKind,
     client::{Key, LockedRow, ShardClient},
+    key::shard_of_key,
 };
 
 pub use self::{
@@ -38,6 +39,22 @@ pub const SMALL_TABLE_ROWS: usize = 512;
 /// The keys of rows by shard, each with the version that was read.
 #[doc(hidden)]
 pub type RowsToLock = BTreeMap<ShardId, Vec<(Key, LogIndex)>>;
+
+/// Groups numbered rows for `Host::lock_all`. Also returns the numbers in the order of its outcomes.
+#[doc(hidden)]
+pub fn rows_to_lock(
+    table: &TableDescriptor,
+    rows: Vec<(usize, Key, LogIndex)>,
+) -> (RowsToLock, Vec<usize>) {
+    let (mut by_shard, mut numbers) = (RowsToLock::new(), Vec::new());
+    for (number, key, version) in rows {
+        let shard = shard_of_key(table, &key);
+        numbers.push((shard, number));
+        by_shard.entry(shard).or_default().push((key, version));
+    }
+    numbers.sort_by_key(|it| it.0);
+    (by_shard, Vec::from_iter(numbers.into_iter().map(|it| it.1)))
+}
 
 /// The process in which an attempt runs.
 #[async_trait]

@@ -44,6 +44,10 @@ pub type Row = Vec<Datum>;
 /// A row's full key as stored: `[storage][slot?][primary key]`.
 pub type Key = Bytes;
 
+/// A shard's snapshot IDs wrap around here, after months of load. The protocol uses the higher bits.
+#[doc(hidden)]
+pub const SNAPSHOT_IDS: u64 = 1 << 39;
+
 /// Context that every request of a statement carries.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RequestContext {

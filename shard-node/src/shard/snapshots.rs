@@ -18,9 +18,6 @@ use crate::{
     txn::{Txn, TxnBase, read_set::ReadSet, snapshot::ReadView},
 };
 
-/// IDs wrap around after months of load, because the protocol uses their higher bits.
-const SNAPSHOT_IDS: u64 = 1 << 39;
-
 /// An open snapshot.
 #[derive(Clone)]
 pub(super) struct Lease {
@@ -71,7 +68,9 @@ impl Shard {
         if leases.len() >= SNAPSHOTS_MAX {
             return Err(Shard::limit("number of open snapshots", SNAPSHOTS_MAX));
         }
-        let id = SnapshotId(self.next_id.fetch_add(1, Ordering::Relaxed) % SNAPSHOT_IDS);
+        let id = SnapshotId(
+            self.next_id.fetch_add(1, Ordering::Relaxed) % cortex_shard_api::client::SNAPSHOT_IDS,
+        );
         leases.insert(id, Lease { view, tenure, _reader: self.readers.begin() });
         Ok(id)
     }

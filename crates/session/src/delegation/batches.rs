@@ -97,7 +97,8 @@ pub(super) async fn run_reads(
 ) -> Result<Vec<Sent>, PgError> {
     let mut shards = Vec::new();
     let routed = &statements[..statements.len().min(ROUTED_MAX)];
-    for (prepared, (_, parameters)) in leading(session, routed, is_key_read).iter().zip(routed) {
+    let mut bound = leading(session, routed, is_key_read);
+    for (prepared, (_, parameters)) in bound.iter().zip(routed) {
         if let Target::Shard(shard) = target(session, PreparedPlan::of(prepared)?, parameters).await
         {
             shards.push(shard);
@@ -107,7 +108,8 @@ pub(super) async fn run_reads(
     if shards.len() < SHARD_RUNS_MIN || session.snapshot().is_some() {
         return Ok(Vec::new());
     }
-    let (bound, mut reads) = (leading(session, statements, is_key_read), Vec::new());
+    bound.extend(leading(session, &statements[bound.len()..], is_key_read));
+    let mut reads = Vec::new();
     begin(session, &statements[0].0)?;
     (session.readers, session.observed) = (None, None);
     for (prepared, (_, parameters)) in bound.iter().zip(statements) {

@@ -22,12 +22,12 @@ use cortex_planner::{
         row_count::{RowCounts, compute_row_counts},
     },
 };
-use cortex_row_executor::RowsToLock;
+use cortex_row_executor::{RowsToLock, rows_to_lock};
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
     Datum, LogIndex, ShardError, ShardId, SqlType, TableDescriptor,
     client::{Key, LockRowsRequest, LockedRow, WaitPolicy},
-    cross_shard, key,
+    cross_shard,
     row::apart::{self, SkippedColumns},
 };
 use datafusion::{
@@ -338,16 +338,10 @@ async fn lock_targets(
     rechecks: bool,
 ) -> Result<Option<Vec<bool>>, PgError> {
     let table = &locking.table.descriptor;
-    let (mut by_shard, mut positions) = (RowsToLock::new(), Vec::new());
-    for (position, key, seen) in targets {
-        let shard = key::shard_of_key(table, &key);
-        positions.push((shard, position));
-        by_shard.entry(shard).or_default().push((key, seen));
-    }
-    positions.sort_unstable();
+    let (by_shard, positions) = rows_to_lock(table, targets);
     let mut mask = vec![true; n_rows];
     let locked = lock_rows(session, table, by_shard, (locking.strength, locking.wait)).await?;
-    for ((_, position), outcome) in positions.into_iter().zip(locked) {
+    for (position, outcome) in positions.into_iter().zip(locked) {
         match outcome {
             LockedRow::Same(_) => {}
             LockedRow::Skipped | LockedRow::Written(_) => mask[position] = false,

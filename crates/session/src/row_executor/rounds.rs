@@ -153,11 +153,12 @@ impl Host for Rounds<'_, '_> {
             return Err(Halt::Invalid);
         }
         if self.n_locks == self.locked.len() {
-            self.locked.push((rows.clone(), self.host.lock_all(lock, rows.clone()).await?));
+            self.locked.push((rows.clone(), self.host.lock_all(lock, rows).await?));
+        } else if self.locked[self.n_locks].0 != rows {
+            return Err(Halt::Invalid);
         }
-        let (requested, outcomes) = &self.locked[self.n_locks];
         self.n_locks += 1;
-        if *requested == rows { Ok(outcomes.clone()) } else { Err(Halt::Invalid) }
+        Ok(self.locked[self.n_locks - 1].1.clone())
     }
 
     async fn locate(

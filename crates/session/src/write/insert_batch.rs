@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cortex_errors::PgError;
-use cortex_functions::{effects::Calls, scalar};
+use cortex_functions::effects::Calls;
 use cortex_planner::{
     bind::write::{BoundConflict, BoundInsert, BoundWrite, InsertSource},
     catalog::Catalog,
@@ -121,14 +121,9 @@ async fn attempt(
     session.scope().run_remote_checks().await?;
     let (mut rows, mut returned) = (written.rows.iter(), Vec::new());
     for insert in inserts {
-        let list = insert.bound.returning.iter().flat_map(|it| &it.exprs);
-        let project = |row: &Row| {
-            list.clone()
-                .map(|it| scalar::evaluate(it, row, &[], &run.eval))
-                .collect::<Result<Row, _>>()
-        };
-        returned
-            .push(rows.by_ref().take(insert.rows.len()).map(project).collect::<Result<_, _>>()?);
+        let list = insert.bound.returning.as_ref().map_or(&[][..], |it| &it.exprs);
+        let own = rows.by_ref().take(insert.rows.len());
+        returned.push(own.map(|row| run.project(list, row)).collect::<Result<_, _>>()?);
     }
     Ok(Some(returned))
 }

@@ -76,6 +76,11 @@ impl WriteRun {
         self.table.refers_to_itself() || self.parts.as_ref().is_some_and(|it| it.are_several())
     }
 
+    /// Evaluates a RETURNING list over a written row.
+    pub fn project(&self, list: &[ScalarExpr], row: &Row) -> Result<Row, PgError> {
+        list.iter().map(|it| Ok(scalar::evaluate(it, row, &self.parameters, &self.eval)?)).collect()
+    }
+
     /// Prepares an expression for a shard by replacing its session-dependent, row-independent parts
     /// with constants.
     pub fn settle(&self, expr: &ScalarExpr) -> ScalarExpr {

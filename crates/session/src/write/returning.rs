@@ -4,13 +4,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::record_batch::RecordBatch;
 use cortex_errors::PgError;
-use cortex_functions::scalar;
 use cortex_planner::{
     bind::write::Returning,
     operators::{CopyUse, tables_read},
 };
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
-use cortex_shard_api::{ScalarExpr, ShardId, client::Row};
+use cortex_shard_api::{ScalarExpr, ShardId};
 use futures::future::try_join_all;
 
 use super::{
@@ -90,9 +89,7 @@ pub(super) async fn answer(
     let checked = CheckedRows { returning, run, written: &written.rows };
     let mut rows = written.lists;
     for row in &written.rows[rows.len()..] {
-        let values =
-            returning.exprs.iter().map(|it| scalar::evaluate(it, row, &run.parameters, &run.eval));
-        rows.push(values.collect::<Result<Row, _>>()?);
+        rows.push(run.project(&returning.exprs, row)?);
     }
     let rows = match returning.query.as_ref().zip(subqueries) {
         None => RowSource::Rows(checked.rows(rows)?.into_iter()),

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::plain::Plain;
 
 /// Set in the ID of a snapshot that the client has named, and that its first read opens.
-pub(crate) const LAZY_SNAPSHOT: u64 = 1 << 39;
+pub(crate) const LAZY_SNAPSHOT: u64 = cortex_shard_api::client::SNAPSHOT_IDS;
 
 /// The number of a table descriptor on this connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
