@@ -54,7 +54,7 @@ use super::{
 use crate::{
     command::{CommandState, snapshot::open_everywhere},
     plans::{counters::Counters, plan::QueryPlan},
-    row_executor::try_rows,
+    row_executor::{Purpose, try_rows},
     session::{Session, environment::Environment, reads::Reads, shared::Gateway},
     settings::Settings,
 };
@@ -263,7 +263,7 @@ pub(crate) async fn run_select(
     if session.command.is_pinned && query.has_effects() {
         Box::pin(open_everywhere(&session.reads())).await;
     }
-    match try_rows(session, query, parameters).await? {
+    match try_rows(session, query, parameters, Purpose::Statement).await? {
         Some(rows) => Ok(Execution::Rows {
             columns: query.columns.clone(),
             rows: RowSource::Rows(rows.into_iter()),

@@ -9,7 +9,7 @@ use cortex_planner::{
 use cortex_row_executor::SMALL_TABLE_ROWS;
 use cortex_shard_api::Datum;
 
-use super::{in_shards::first_shards, row_attempts, run_variants};
+use super::{Purpose, in_shards::first_shards, row_attempts, run_variants};
 use crate::{
     plans::plan::QueryPlan,
     session::{Session, reads::Reads},
@@ -32,7 +32,7 @@ pub(crate) async fn explain_row_plan(
     attempts.costed.take_if(|_| hides_rows);
     let (mut attempt, mut actual) = (0, None);
     if analyze {
-        let answer = run_variants(session, &attempts, parameters, true).await?;
+        let answer = run_variants(session, &attempts, parameters, Purpose::Explain).await?;
         let Some(answer) = answer else { return Ok(None) };
         (attempt, actual) = (answer.attempt, Some((answer.rows.len(), answer.counts)));
     }

@@ -19,7 +19,7 @@ use std::{
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::scalar;
 use cortex_planner::rows::RowPlan;
-use cortex_row_executor::{Halt, Options, Run, StepCounts};
+use cortex_row_executor::{Halt, Options, Run, StepCounts, plan::Extent};
 use cortex_shard_api::{
     Datum, ShardError, ShardId,
     client::{Key, Row},
@@ -42,6 +42,15 @@ use super::{
     write::RETRIES_MAX,
 };
 use crate::{session::environment::Environment, settings::Settings};
+
+/// What the rows of a query are needed for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Statement,
+    Explain,
+    /// A write that the shards can also run themselves, in one round trip.
+    BulkWrite,
+}
 
 /// The plans that one execution tries.
 struct Attempts<'q> {
@@ -88,6 +97,7 @@ pub(crate) async fn try_rows(
     session: &mut Session,
     query: &QueryPlan,
     parameters: &[Datum],
+    purpose: Purpose,
 ) -> Result<Option<Vec<Row>>, PgError> {
     let Some(attempts) = row_attempts(&session.environment(), query, parameters) else {
         return Ok(None);
@@ -97,7 +107,7 @@ pub(crate) async fn try_rows(
         session.ensure_transaction();
     }
     // Boxed, so that the futures of all other statements stay small.
-    let answer = Box::pin(run_variants(session, &attempts, parameters, false)).await?;
+    let answer = Box::pin(run_variants(session, &attempts, parameters, purpose)).await?;
     if answer.is_some() {
         session.gateway.counters.count_fast_statement();
     }
@@ -150,7 +160,7 @@ async fn run_variants(
     session: &mut Session,
     attempts: &Attempts<'_>,
     parameters: &[Datum],
-    explains: bool,
+    purpose: Purpose,
 ) -> Result<Option<Answer>, PgError> {
     for attempt in 0.. {
         let Some((compiled, variant)) = attempts.get(attempt) else { break };
@@ -159,8 +169,8 @@ async fn run_variants(
         if !backoff.is_due() {
             continue;
         }
-        let has_rounds = !explains && needs_rounds(session, plan);
-        let run = run_variant(session, compiled, variant, parameters, (explains, has_rounds));
+        let has_rounds = purpose != Purpose::Explain && needs_rounds(session, plan);
+        let run = run_variant(session, compiled, variant, parameters, (purpose, has_rounds));
         let result = cortex_cluster::scattered(run).await;
         backoff.record(matches!(result, Err(Stop::TooLarge)));
         match result {
@@ -200,9 +210,9 @@ async fn run_variant(
     Compiled { plan, n_with_snapshots, programs, .. }: &Compiled,
     variant: usize,
     parameters: &[Datum],
-    (explains, has_rounds): (bool, bool),
+    (purpose, has_rounds): (Purpose, bool),
 ) -> Result<(Vec<Row>, StepCounts), Stop> {
-    let block = &plan.variants[variant];
+    let (block, explains) = (&plan.variants[variant], purpose == Purpose::Explain);
     let mut options = Options {
         opens_snapshots: n_with_snapshots.load(Ordering::Relaxed) > 0,
         explains,
@@ -250,6 +260,14 @@ async fn run_variant(
                     n_with_snapshots.store(n_left, Ordering::Relaxed);
                 }
                 return Ok((rows, counts));
+            }
+            // Each further page would take as many round trips as the whole write.
+            Err(Halt::NeedsSnapshots)
+                if purpose == Purpose::BulkWrite
+                    && plan.tables.len() == 1
+                    && block.first_table().is_some_and(|it| it.extent == Extent::Whole) =>
+            {
+                return Err(Stop::TooLarge);
             }
             Err(Halt::NeedsSnapshots) => {
                 n_with_snapshots.store(SNAPSHOT_RUNS, Ordering::Relaxed);

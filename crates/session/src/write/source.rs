@@ -17,7 +17,7 @@ use crate::{
         rows::BatchRows,
     },
     routines::served::ServedQuery,
-    row_executor::try_rows,
+    row_executor::{Purpose, try_rows},
     session::Session,
 };
 
@@ -53,9 +53,10 @@ impl Source {
     ) -> Result<Source, PgError> {
         let code = session.routines.code;
         let has_effects = code.is_any() && query.has_effects();
+        let purpose = if bulk.is_some() { Purpose::BulkWrite } else { Purpose::Statement };
         if !has_effects
             && session.own_part().is_none()
-            && let Some(rows) = try_rows(session, query, parameters).await?
+            && let Some(rows) = try_rows(session, query, parameters, purpose).await?
         {
             return Ok(Source::Rows(Some(rows)));
         }
