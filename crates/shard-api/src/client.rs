@@ -10,7 +10,10 @@ use std::{
     any::Any,
     fmt,
     pin::Pin,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 
@@ -126,6 +129,10 @@ pub struct RequestContext {
     /// trip. No other request may name that snapshot.
     #[serde(skip)]
     pub opens_lazily: bool,
+    /// Set by the client of a `write` once the shard is certain to run it before the transaction's
+    /// later requests. The caller may then send those without waiting for the answer.
+    #[serde(skip)]
+    pub is_queued: Option<Arc<AtomicBool>>,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.

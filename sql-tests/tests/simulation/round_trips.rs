@@ -229,6 +229,27 @@ async fn crowded_commit(meter: &Meter, others: &[&Process]) -> Result<f32> {
     Ok(total.div_duration_f32(2 * LATENCY * N_CLIENTS * N_COMMITS))
 }
 
+/// Returns the large writes that take too many round trips in their first run.
+async fn large_writes(meter: &mut Meter, all: &[&Process]) -> Result<Vec<String>> {
+    network::set_latency(all, LATENCY);
+    meter.client.run("BEGIN").await?;
+    let mut wrong = Vec::new();
+    for sql in [
+        // Like a COPY: the first request, and then all others together.
+        "INSERT INTO audit SELECT n, n FROM generate_series(1, 36000) AS n",
+        // One page shows that the table is large.
+        "UPDATE audit SET cash = 0 WHERE cash % 10 = 1",
+        "DELETE FROM audit WHERE cash % 10 = 2",
+    ] {
+        let begun = clock::now();
+        meter.client.run(sql).await?;
+        let found = (clock::now() - begun).div_duration_f32(2 * LATENCY) as u32;
+        wrong.extend((found > 2).then(|| format!("{sql} takes {found}")));
+    }
+    meter.client.run("ROLLBACK").await?;
+    Ok(wrong)
+}
+
 pub async fn run() -> Result<()> {
     let is_raft = SEED.get().is_multiple_of(2);
     network::set_latency(&[], LATENCY);
@@ -294,6 +315,7 @@ pub async fn run() -> Result<()> {
         let found = crowded_commit(&meter, &others).await?;
         wrong.extend((found > 1.4).then(|| format!("a commit among others takes {found:.2}")));
     }
+    wrong.extend(large_writes(&mut meter, &all).await?);
     // Without the row executor, small tables take the path of large ones.
     meter.client.run("SET cortex.row_executor = off").await?;
     for sql in IN_BULK {

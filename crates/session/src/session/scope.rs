@@ -151,6 +151,7 @@ pub(crate) fn request_base(
         rekey_check: None,
         removal: Default::default(),
         opens_lazily: false,
+        is_queued: None,
         cancel: None,
     }
 }

@@ -1,9 +1,6 @@
 //! INSERT: computes values in the gateway and sends the rows to the shards that own them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    task::Poll,
-};
+use std::{collections::BTreeMap, sync::Arc, task::Poll};
 
 use cortex_errors::PgError;
 use cortex_functions::scalar;
@@ -20,6 +17,7 @@ use super::{
     outgoing::Outgoing,
     request::{Attempt, Part, WriteRun, Written},
     source::source,
+    window::Window,
 };
 use crate::{
     plans::plan::WritePlan,
@@ -111,7 +109,7 @@ pub(crate) struct InsertSender {
     /// An entry remains after its rows are sent, because a shard with several requests needs a
     /// final one.
     pending: BTreeMap<ShardId, Outgoing<Row>>,
-    asked: BTreeSet<ShardId>,
+    windows: BTreeMap<ShardId, Window>,
     /// Dropping a future cancels its request. Until then, the shard starts no other request of the
     /// transaction.
     answers: FuturesOrdered<BoxFuture<'static, Answer>>,
@@ -137,7 +135,7 @@ impl InsertSender {
             on_conflict,
             for_each_row: None,
             pending: BTreeMap::new(),
-            asked: BTreeSet::new(),
+            windows: BTreeMap::new(),
             answers: FuturesOrdered::new(),
             affected: 0,
             returned: Vec::new(),
@@ -184,19 +182,25 @@ impl InsertSender {
         rows: Outgoing<Row>,
         part: Part,
     ) -> Result<(), PgError> {
-        while self.asked.contains(&shard) {
+        while self.windows.get(&shard).is_some_and(|it| !it.admits(rows.bytes)) {
             self.next_answer(scope, run).await?;
         }
-        let Outgoing { items: rows, places, .. } = rows;
+        let Outgoing { items: rows, places, bytes, .. } = rows;
         let op = WriteOp::Insert { rows, on_conflict: self.on_conflict.clone() };
         if part == Part::Only {
             let outcome = scope.send_request(run, shard, op, part).await?;
             self.add(outcome, places);
             return Ok(());
         }
-        let request = scope.write_request(run, shard, op, part).await?;
+        let mut request = scope.write_request(run, shard, op, part).await?;
         let client = scope.gateway.shards.get(shard)?;
-        self.asked.insert(shard);
+        // The checks for global keys need each answer before more of them accumulate.
+        request.context.is_queued =
+            (part == Part::More && !run.has_global_index()).then(Arc::default);
+        self.windows
+            .entry(shard)
+            .or_default()
+            .note_request(bytes, request.context.is_queued.clone());
         self.answers.push_back(Box::pin(async move {
             let context = request.context.clone();
             Answer { shard, context, places, outcome: client.write(request).await }
@@ -218,7 +222,7 @@ impl InsertSender {
         scope: &mut Scope<'_>,
         run: &WriteRun,
     ) -> Result<(), PgError> {
-        while !self.asked.is_empty() {
+        while !self.answers.is_empty() {
             self.next_answer(scope, run).await?;
         }
         Ok(())
@@ -238,7 +242,7 @@ impl InsertSender {
         answer: Answer,
     ) -> Result<(), PgError> {
         let Answer { shard, context, places, outcome } = answer;
-        self.asked.remove(&shard);
+        self.windows.entry(shard).or_default().note_answer();
         let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
         self.add(scope.note_outcome(run, shard, outcome), places);
         Ok(())

@@ -30,6 +30,7 @@ mod merge;
 pub(crate) mod parts;
 
 mod outgoing;
+mod window;
 
 mod policy;
 

@@ -11,7 +11,7 @@ use cortex_shard_api::{
 const ROWS_PER_REQUEST: usize = 4_096;
 
 /// Documents and long vectors fill a request with fewer rows.
-const BYTES_PER_REQUEST: usize = 8 << 20;
+pub(super) const BYTES_PER_REQUEST: usize = 8 << 20;
 
 /// A row that DELETE returns counts as a large one.
 const DELETED_ROW_BYTES: usize = 32 << 10;
@@ -23,7 +23,7 @@ pub(super) struct Outgoing<T> {
     pub joined: Vec<Vec<Datum>>,
     /// Each row's position in the statement, for ordering the RETURNING rows.
     pub places: Vec<usize>,
-    bytes: usize,
+    pub bytes: usize,
 }
 
 /// The data that a request carries for one row.

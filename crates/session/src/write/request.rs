@@ -67,7 +67,7 @@ impl WriteRun {
             || has_keys && !self.related.iter().chain([&self.table]).all(is_here)
     }
 
-    fn has_global_index(&self) -> bool {
+    pub(super) fn has_global_index(&self) -> bool {
         self.table.global_indexes().next().is_some()
     }
 

@@ -476,6 +476,11 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
+    /// True if the server runs the requests of a transaction in the order of their arrival.
+    pub fn keeps_order(&self) -> bool {
+        self.connection.version >= SINCE_VERSION
+    }
+
     /// Waits for the answer even after a cancellation, because only the shard knows whether that
     /// came in time. A request that commits nothing gets only `CANCELED_WAIT` for its notices.
     pub async fn outcome<T: DeserializeOwned>(

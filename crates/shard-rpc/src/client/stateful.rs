@@ -3,7 +3,10 @@
 //! Transactions and snapshots belong to a connection, so each of these requests has its own code.
 //! All others are generated from the table of requests (`calls`).
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use cortex_shard_api::{
@@ -250,6 +253,9 @@ pub async fn write(
     };
     let sent = context.until_canceled(shared.send(build)).await??;
     let mut sent = sent.ok_or_else(|| shared.nobody_asked())?;
+    if let Some(is_queued) = &context.is_queued {
+        is_queued.store(sent.keeps_order(), Ordering::Relaxed);
+    }
     let outcome = match &context.cancel {
         Some(cancel) => sent.outcome(cancel).await?,
         None => sent.answer().await?,

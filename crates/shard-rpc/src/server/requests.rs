@@ -151,7 +151,8 @@ async fn run(
     work: Work,
 ) -> BytesMut {
     let _turn = match turn {
-        Some(turn) => Some(turn.lock_owned().await),
+        // The first poll must join the queue, even if the connection's task has used up its budget.
+        Some(turn) => Some(tokio::task::coop::unconstrained(turn.lock_owned()).await),
         None => None,
     };
     if has_own_task {
