@@ -21,7 +21,7 @@ use cortex_shard_api::{
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use super::{Cluster, Shards, clock::ANSWER_WAIT};
+use super::{Cluster, Shards, clock::ANSWER_WAIT, watched_follower::WatchedFollower};
 
 /// Interval between two requests for the position of a follower that is awaited.
 const POLL: Duration = Duration::from_millis(5);
@@ -57,7 +57,7 @@ pub struct Followers(Mutex<BTreeMap<ShardId, Follower>>);
 #[derive(Clone)]
 struct Follower {
     address: String,
-    client: Arc<dyn ShardClient>,
+    client: Arc<WatchedFollower>,
     state: State,
 }
 
@@ -125,7 +125,7 @@ impl Followers {
         if cluster.is_standby() {
             return cluster.confirm_standby().await;
         }
-        let selected = || self.0.lock().values().map(|it| it.client.clone()).collect();
+        let selected = || self.0.lock().values().map(|it| it.client.clone() as _).collect();
         cluster.confirm_followers(selected).await
     }
 
@@ -145,10 +145,11 @@ impl Followers {
         let known = known.filter(|it| followers.iter().any(|there| there.address == it.address));
         let is_new = known.is_none();
         let mut follower = match (known, followers.first()) {
+            (Some(known), _) if known.client.is_avoided() => return Ok(None),
             (Some(known), _) => known,
             (None, Some(first)) => Follower {
                 address: first.address.clone(),
-                client: cluster.replica(shard, &first.address)?,
+                client: WatchedFollower::new(cluster.replica(shard, &first.address)?),
                 state: State::default(),
             },
             (None, None) => {

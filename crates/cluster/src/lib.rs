@@ -72,6 +72,8 @@ pub mod shards;
 
 pub mod followers;
 
+mod watched_follower;
+
 pub mod quorum_reads;
 
 pub mod snapshot_reads;

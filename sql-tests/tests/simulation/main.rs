@@ -15,6 +15,7 @@ mod directory_faults;
 mod failovers;
 mod faults;
 mod forced_promotions;
+mod frozen_followers;
 mod lost_meta_entries;
 mod nodes;
 mod partial_partitions;
@@ -96,6 +97,11 @@ fn snapshots_of_late_shards_show_no_later_commit_under_faults() -> Result<()> {
 #[test]
 fn statements_see_each_row_once_while_shard_keys_change() -> Result<()> {
     check(rekeys::run, &seeds(0..rekeys::N_SCENARIOS)?)
+}
+
+#[test]
+fn read_on_frozen_follower_is_retried() -> Result<()> {
+    check(frozen_followers::run, &seeds(0..1)?)
 }
 
 #[test]
