@@ -354,6 +354,30 @@ async fn lock_targets(
     Ok(Some(mask))
 }
 
+/// Returns which of its locked rows the transaction has not written with `mark` or a later one.
+pub(super) async fn unwritten_since(
+    session: &mut Session,
+    (table, locking): (&Arc<TableDescriptor>, &Locking),
+    rows: &RecordBatch,
+    mark: u32,
+) -> Result<Vec<bool>, PgError> {
+    let (by_shard, positions) = rows_to_lock(table, targets(locking, rows)?);
+    let mut outcomes = Vec::new();
+    for (shard, rows) in by_shard {
+        // The transaction has at least this lock, so the request takes no new one.
+        let mode = (LockStrength::KeyShare, LockWait::Wait);
+        let mut request =
+            lock_request(session, shard, (table, SkippedColumns::ALL), rows, mode).await?;
+        request.context.command = Some(mark);
+        outcomes.extend(send_locks(&session.gateway, &session.settings, shard, request).await?);
+    }
+    let mut mask = vec![true; rows.num_rows()];
+    for (position, outcome) in positions.into_iter().zip(outcomes) {
+        mask[position] = !matches!(outcome, LockedRow::Written(_));
+    }
+    Ok(mask)
+}
+
 /// Implements `Host::lock_all`.
 pub(crate) async fn lock_rows(
     session: &mut Session,

@@ -22,6 +22,8 @@ pub(crate) mod suspended;
 
 mod cursor_locks;
 
+mod locked_cursor;
+
 pub(crate) mod readers;
 
 pub mod copies;

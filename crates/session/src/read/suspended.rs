@@ -17,7 +17,10 @@ use cortex_shard_api::Datum;
 use datafusion::logical_expr::LogicalPlan;
 use futures::future::BoxFuture;
 
-use super::{cursor::keep_locked_keys, cursor_locks::CursorLocks, readers::choose_readers};
+use super::{
+    cursor::keep_locked_keys, cursor_locks::CursorLocks, locked_cursor::LockedCursor,
+    readers::choose_readers,
+};
 use crate::{
     command::{Checkpoint, CommandPlan, CommandState, begin_command, end_command, running},
     plans::plan::{Plan, PreparedPlan, QueryPlan},
@@ -135,7 +138,11 @@ pub(crate) fn resume<'a>(
     n_rows: u64,
 ) -> BoxFuture<'a, Result<(), PgError>> {
     Box::pin(async move {
-        let suspended = cursor.suspended.take().and_then(|it| it.downcast::<SuspendedQuery>().ok());
+        let suspended = match cursor.suspended.take().map(|it| it.downcast::<LockedCursor>()) {
+            Some(Ok(locked)) => return locked.resume(session, cursor, n_rows).await,
+            Some(Err(other)) => other.downcast::<SuspendedQuery>().ok(),
+            None => None,
+        };
         let mut suspended = suspended.ok_or_else(|| PgError::internal("no query is suspended"))?;
         let prepared = suspended.prepared.clone();
         let (plan, query) = plans_of(&prepared)?;

@@ -30,7 +30,7 @@ use crate::{
     plans::{
         access::Access,
         plan::{Plan, PreparedPlan},
-        prepare::prepare_in,
+        prepare::{prepare_in, with_row_identities},
     },
     retry::rekey::RekeyRetries,
     session::{Session, environment::Environment},
@@ -448,6 +448,7 @@ impl Frame {
                 )
                 .map_err(|error| add_context(error, &context))?,
             );
+            let prepared = if is_cursor { with_row_identities(prepared)? } else { prepared };
             if let Plan::Ddl(_) = *PreparedPlan::of(&prepared)?.plan {
                 session.routines.lent = Some(Lent { variables, values: values.clone() });
             }

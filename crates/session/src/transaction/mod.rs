@@ -322,6 +322,11 @@ impl Transaction {
         Ok(())
     }
 
+    /// Returns the number of requests that may have changed rows.
+    pub fn n_writes(&self) -> u64 {
+        self.writes.values().sum()
+    }
+
     /// Records whether a write removes old values, for the order of `commit_in_stages`.
     pub(crate) fn note_removal(&mut self, shard: ShardId, table: StorageId, op: &WriteOp) {
         let shards = match op {
