@@ -20,6 +20,9 @@ use crate::{
 /// found, to leave a margin for later changes.
 const SELF_EF: usize = 40;
 
+/// A search with fewer candidates takes the first steps of that search, and finds most nodes.
+const QUICK_EF: usize = 3;
+
 /// Nodes looked for in one collection: about a second of one core.
 const ANCHORS_MAX: u32 = 20_000;
 
@@ -77,23 +80,24 @@ impl Graph {
     }
 
     fn finds_itself(&self, slots: &Slots, id: u32) -> bool {
-        !is_linkable(slots, id) || self.near(slots, id).iter().any(|&(_, node)| node == id)
+        let finds = |ef| self.near(slots, id, ef).iter().any(|&(_, node)| node == id);
+        !is_linkable(slots, id) || finds(QUICK_EF) || finds(SELF_EF)
     }
 
     /// Returns the nodes that a search for a node visits, nearest first.
-    fn near(&self, slots: &Slots, id: u32) -> Vec<(f32, u32)> {
+    fn near(&self, slots: &Slots, id: u32, ef: usize) -> Vec<(f32, u32)> {
         let options = &self.store.options;
         let (Ok(probe), Some(entry)) = (slots.stored(id, options.dim).probe(options), self.entry())
         else {
             return Vec::new();
         };
         let starts = self.approach(slots, &probe, entry, 0, &mut 0);
-        self.nearest_nodes(slots, &probe, &starts, 0, SELF_EF, &mut Vec::new())
+        self.nearest_nodes(slots, &probe, &starts[..ef.min(starts.len())], 0, ef, &mut Vec::new())
     }
 
     /// Gives a node another parent. Returns the nodes that lost a link as a result.
     fn move_below_nearest(&self, slots: &Slots, id: u32) -> Vec<u32> {
-        let near = self.near(slots, id);
+        let near = self.near(slots, id, SELF_EF);
         if near.iter().any(|&(_, node)| node == id) || slots.parent(id) == NONE {
             return Vec::new();
         }
