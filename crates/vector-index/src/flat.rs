@@ -19,7 +19,7 @@ use crate::{
 
 /// Prefetch distance for records: far enough to hide memory latency, near enough to stay in the L1
 /// cache.
-const PREFETCH_AHEAD: u32 = 4;
+pub(crate) const PREFETCH_AHEAD: u32 = 4;
 
 /// Prefetch distance for headers alone, which are scanned faster.
 const HEADERS_AHEAD: u32 = 16;

@@ -236,6 +236,35 @@ pub trait VectorIndex: Send + Sync {
     /// Sets the vector of `key` from log index `at` on, and ends the previous version.
     fn insert(&self, key: u64, at: u64, vector: Vector<'_>) -> Result<Applied>;
 
+    /// Like `insert`, but may leave the linking to [`VectorIndex::link_next`]. Until then, every
+    /// search compares the entry. It needs no linking if the key `previous` has the same vector.
+    #[doc(hidden)]
+    fn append(
+        &self,
+        key: u64,
+        at: u64,
+        vector: Vector<'_>,
+        _previous: Option<u64>,
+    ) -> Result<Applied> {
+        self.insert(key, at, vector)
+    }
+
+    /// Links the oldest appended entry. Returns false if there is none.
+    #[doc(hidden)]
+    fn link_next(&self) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Returns the number of appended entries that are not linked yet.
+    #[doc(hidden)]
+    fn n_unlinked(&self) -> usize {
+        0
+    }
+
+    /// The cheap part of `collect`: frees entries that were appended again with the same vector.
+    #[doc(hidden)]
+    fn reclaim(&self, _oldest: u64) {}
+
     /// Ends the entry of `key` at log index `at`.
     fn remove(&self, key: u64, at: u64) -> Result<Applied>;
 

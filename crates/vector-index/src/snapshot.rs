@@ -361,7 +361,7 @@ fn decode(
             store.restore(None, &n_layers)?;
             return Ok(());
         }
-        1 if level.is_none() => Kind::Placed,
+        1 => Kind::Placed,
         2 if level.is_some() => Kind::Linked,
         3 if level.is_some() => Kind::Twin,
         4 => Kind::Loose,

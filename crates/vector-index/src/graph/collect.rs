@@ -51,6 +51,7 @@ impl Graph {
             self.move_entry(&slots);
         }
         self.free(gone, doomed, &mut limbo);
+        self.promote_all(oldest);
         self.anchor_next();
         collected
     }
@@ -67,12 +68,15 @@ impl Graph {
         for node in with_ended_twins {
             self.unchain(&slots, node, &is_over, &mut gone);
         }
-        self.loose.write().retain(|&id| {
+        let mut stays = |&id: &u32| {
             if is_over(id) {
                 gone.push(id);
             }
             !is_over(id)
-        });
+        };
+        self.loose.write().retain(&mut stays);
+        self.unlinked.lock().waiting.retain(&mut stays);
+        self.unlinked.lock().ended.retain(stays);
         let (mut doomed, mut n_nodes) = (Vec::new(), 0);
         for id in ids.filter(|&id| slots.kind(id) == Kind::Linked) {
             n_nodes += 1;

@@ -85,12 +85,18 @@ impl<'a> GraphCursor<'a> {
     fn advance(&mut self, slots: &Slots, n: usize) {
         if !self.is_begun {
             self.is_begun = true;
+            let unlinked = self.graph.unlinked.lock().ids(self.matcher.at);
             if let Some(entry) = self.graph.entry()
                 && !self.probe.loose
             {
                 let spent = &mut self.spent.n_distances;
                 let starts = self.graph.approach(slots, &self.probe, entry, 0, spent);
                 starts.iter().for_each(|&(_, node)| self.meet(slots, node));
+            }
+            for id in unlinked {
+                if id < self.n_slots && self.visited.insert(id) {
+                    self.give(slots, id);
+                }
             }
         }
         let mut n_fresh = 0;

@@ -127,7 +127,7 @@ impl Graph {
     }
 
     /// Chains an entry to a node that has the very same vector, if there is one.
-    fn link_twin(&self, slots: &Slots, id: u32, nearest: &[Candidate]) -> bool {
+    pub(super) fn link_twin(&self, slots: &Slots, id: u32, nearest: &[Candidate]) -> bool {
         for &(_, node) in nearest {
             if !slots.is_same_vector(node, id) {
                 continue;

@@ -25,19 +25,22 @@ mod candidates;
 mod collect;
 mod cursor;
 mod insert;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod traverse;
+mod unlinked;
 mod visited;
 
 use std::{
+    collections::VecDeque,
     io::Write,
     sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::*},
 };
 
 use parking_lot::{Mutex, RwLock};
 
-use self::{traverse::Walk, visited::Pool};
+use self::{traverse::Walk, unlinked::Unlinked, visited::Pool};
 use crate::{
     error::Result,
     flat::{self, Matcher, Scan},
@@ -87,6 +90,11 @@ pub(crate) struct Graph {
     next_anchor: AtomicU32,
     /// Entries outside of the graph: see [`Probe::loose`].
     loose: RwLock<Vec<u32>>,
+    unlinked: Mutex<Unlinked>,
+    /// Held shared to link an appended entry, whose slot a snapshot may be writing.
+    late_links: RwLock<()>,
+    /// The nodes of `share_node`, each with the log index of its new twin.
+    successions: Mutex<VecDeque<(u64, u32)>>,
 }
 
 impl Graph {
@@ -103,6 +111,9 @@ impl Graph {
             n_cursors: AtomicUsize::new(0),
             next_anchor: AtomicU32::new(0),
             loose: RwLock::default(),
+            unlinked: Mutex::default(),
+            late_links: RwLock::default(),
+            successions: Mutex::default(),
         })
     }
 
@@ -116,6 +127,8 @@ impl Graph {
             let slots = graph.store.slots.read();
             let loose = (0..graph.store.n_slots()).filter(|&id| slots.kind(id) == Kind::Loose);
             *graph.loose.write() = loose.collect();
+            let placed = (0..graph.store.n_slots()).filter(|&id| slots.kind(id) == Kind::Placed);
+            graph.unlinked.lock().waiting = placed.collect();
         }
         Ok((graph, opened.applied))
     }
@@ -193,9 +206,22 @@ impl Graph {
     ) -> Option<Vec<u32>> {
         let matcher = Matcher::new(request.at, request.filter);
         let may_scan = plan::may_scan(request, self.store.n_open(), self.store.record_lines());
+        let unlinked = self.unlinked.lock().ids(request.at);
         let mut found = self.find(slots, probe, request, planned, &matcher, may_scan, spent);
         if spent.is_cut_short && may_scan {
             return None;
+        }
+        if !unlinked.is_empty() {
+            found.extend(unlinked::nearest_of(
+                slots,
+                &unlinked,
+                probe,
+                &matcher,
+                plan::ef(request),
+                spent,
+            ));
+            found.sort_unstable();
+            found.dedup();
         }
         if !self.metric().has_no_zeros() {
             // Entries whose norms overflow. Zero vectors without a defined distance sort last, so
@@ -280,6 +306,28 @@ impl VectorIndex for Graph {
         self.insert_probe(key, at, &probe)
     }
 
+    fn append(
+        &self,
+        key: u64,
+        at: u64,
+        vector: Vector<'_>,
+        previous: Option<u64>,
+    ) -> Result<Applied> {
+        self.append_probe(key, at, &Probe::new(self.options(), vector)?, previous)
+    }
+
+    fn link_next(&self) -> Result<bool> {
+        self.link_oldest()
+    }
+
+    fn n_unlinked(&self) -> usize {
+        self.unlinked.lock().len()
+    }
+
+    fn reclaim(&self, oldest: u64) {
+        self.promote_recent(oldest);
+    }
+
     fn remove(&self, key: u64, at: u64) -> Result<Applied> {
         Ok(self.store.remove(key, at))
     }
@@ -326,6 +374,8 @@ impl VectorIndex for Graph {
     }
 
     fn rebuilt(&self, oldest: u64) -> Result<Box<dyn VectorIndex>> {
+        // A promotion would move an entry that is about to be copied.
+        let _maintenance = self.maintenance.lock();
         let new = Self::new(*self.options())?;
         copy_entries(&self.store, oldest, &new, &|key, at, probe| {
             new.insert_probe(key, at, probe)
@@ -335,7 +385,7 @@ impl VectorIndex for Graph {
     }
 
     fn snapshot(&self, applied: u64, to: &mut dyn Write) -> Result<()> {
-        let _maintenance = self.maintenance.lock();
+        let (_maintenance, _no_links) = (self.maintenance.lock(), self.late_links.write());
         let n_slots = {
             let _no_inserts = self.writes.write();
             self.store.keep_freed.store(true, Release);

@@ -55,7 +55,7 @@ impl Results {
     }
 
     #[inline]
-    fn push(&mut self, found: Found, is_twin: bool) {
+    pub(super) fn push(&mut self, found: Found, is_twin: bool) {
         let nearest = if is_twin { &mut self.twins } else { &mut self.found };
         nearest.push(found);
         if nearest.len() > self.ef {
@@ -63,7 +63,7 @@ impl Results {
         }
     }
 
-    fn into_ids(self) -> Vec<u32> {
+    pub(super) fn into_ids(self) -> Vec<u32> {
         self.found.into_iter().chain(self.twins).map(|found| found.id).collect()
     }
 }

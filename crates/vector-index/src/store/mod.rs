@@ -210,6 +210,23 @@ impl Store {
         None
     }
 
+    /// Returns the newest entry of a key. The caller holds `slots`.
+    pub(crate) fn newest(&self, key: u64) -> Option<u32> {
+        self.keys.read().get(&key).copied()
+    }
+
+    /// Moves an entry into the slot of an ended one with the same vector, unless its key has a newer
+    /// entry. The caller holds `slots` exclusively.
+    pub(crate) fn replace(&self, slots: &Slots, ended: u32, id: u32) -> bool {
+        if self.newest(slots.key(id)) != Some(id) {
+            return false;
+        }
+        self.forget(slots, &[ended], &|it| it == ended);
+        slots.copy_entry(id, ended);
+        self.keys.write().insert(slots.key(id), ended);
+        true
+    }
+
     /// Takes ended entries out of the chains of their keys, so that nothing names them by key.
     pub(crate) fn forget(&self, slots: &Slots, ids: &[u32], is_gone: &dyn Fn(u32) -> bool) {
         let mut keys = self.keys.write();

@@ -482,6 +482,14 @@ impl Slots {
         self.set_kind(id, Kind::Placed, NONE);
     }
 
+    /// Copies an entry without its vector and its place in the graph.
+    pub(crate) fn copy_entry(&self, from: u32, to: u32) {
+        for at in 0..HEADER_WORDS - 1 {
+            self.header(to, at).store(self.header(from, at).load(Relaxed), Relaxed);
+        }
+        self.set_older(to, self.older(from));
+    }
+
     /// Frees the vectors of slots that are no longer referenced.
     pub(crate) fn forget_vectors(&mut self, ids: &[u32]) {
         self.sparse.forget(ids);

@@ -22,7 +22,12 @@ fn readers_see_their_snapshot_while_others_write() {
         scope.spawn(|| {
             for (i, vector) in data.vectors.iter().enumerate() {
                 let (key, at) = (i as u64, i as u64 + 1);
-                index.insert(key, at, Vector::Dense(vector)).expect("inserts");
+                match key % 3 {
+                    0 => index.insert(key, at, Vector::Dense(vector)),
+                    1 => index.append(key, at, Vector::Dense(&data.vectors[i - 1]), Some(key - 1)),
+                    _ => index.append(key, at, Vector::Dense(vector), None),
+                }
+                .expect("inserts");
                 if key >= 1_000 {
                     index.remove(key - 1_000, at).expect("removes");
                 }
@@ -46,6 +51,13 @@ fn readers_see_their_snapshot_while_others_write() {
                 let hits =
                     opened.search(Vector::Dense(&data.queries[0]), &all).expect("searches").hits;
                 assert_eq!(hits.len(), 1_000.min(at as usize));
+            }
+        });
+        scope.spawn(|| {
+            while !is_over.load(Acquire) {
+                if !index.link_next().expect("links") {
+                    std::thread::yield_now();
+                }
             }
         });
         for reader in 0..2 {

@@ -183,14 +183,23 @@ fn run(options: Options, seed: u64, n_steps: u64) {
     for at in 1..=n_steps {
         let key = rng.random_range(0..n_keys);
         if rng.random_range(0..10) < 7 {
-            let vector = vector_for(&options, &mut rng);
+            let like = model.versions.iter().rev().nth(20).filter(|_| at % 4 == 0);
+            let previous = like.map(|it| it.key);
+            let vector =
+                like.map_or_else(|| vector_for(&options, &mut rng), |it| it.vector.clone());
             model.insert(key, at, &vector);
             let taken = taken(&vector);
-            let insert = || index.insert(key, at, taken.vector()).expect("inserts");
+            let insert = || match at % 2 {
+                0 => index.append(key, at, taken.vector(), previous).expect("appends"),
+                _ => index.insert(key, at, taken.vector()).expect("inserts"),
+            };
             assert_eq!((insert(), insert()), (Applied::Done, Applied::Repeated));
         } else {
             model.remove(key, at);
             index.remove(key, at).expect("removes");
+        }
+        if at % 5 == 0 {
+            index.link_next().expect("links");
         }
         if at % 97 == 0 {
             oldest = rng.random_range(oldest..=at);
@@ -408,4 +417,50 @@ fn visit_limit_is_enforced_and_reported() {
         let answer = index.search(Vector::Dense(&[0.5; 8]), &all).expect("searches");
         assert_eq!((answer.hits.len(), answer.statistics.is_cut_short), (10, false));
     }
+}
+
+#[test]
+fn unchanged_vector_keeps_its_node() {
+    const N: u64 = 3_000;
+    let options = Options { quantization: Quantization::None, ..Options::new(2, Metric::L2) };
+    let index = create(&options).expect("is made");
+    let vector = |key: u64| [(key % N / 50) as f32, (key % 50) as f32];
+    for key in 0..N {
+        index.insert(key, key, Vector::Dense(&vector(key))).expect("inserts");
+    }
+    for key in N..4 * N {
+        index.remove(key - N, key).expect("removes");
+        index.append(key, key, Vector::Dense(&vector(key)), Some(key - N)).expect("appends");
+        index.reclaim(key - 1);
+        for (at, expected) in [(key - 1, key - N), (key, key)] {
+            let request = Request { at, exact_below: 0, ..Request::nearest(1) };
+            let answer = index.search(Vector::Dense(&vector(key)), &request).expect("searches");
+            assert_eq!(answer.hits[0].key, expected);
+        }
+    }
+    let counts = index.counts();
+    assert_eq!((counts.n_open, index.n_unlinked()), (N as usize, 0));
+    assert!(counts.n_ended + counts.n_free < 200, "{counts:?}");
+}
+
+#[test]
+fn entry_that_ends_before_its_turn_becomes_no_node() {
+    let index = create(&Options::new(2, Metric::L2)).expect("is made");
+    let vector = |key: u64| [(key % 100) as f32, 1.0];
+    for key in 0..200u64 {
+        let previous = key.checked_sub(100);
+        previous.inspect(|it| _ = index.remove(*it, key).expect("removes"));
+        index.append(key, key, Vector::Dense(&vector(key)), previous).expect("appends");
+    }
+    while index.link_next().expect("links") {}
+    // Only the older reader compares the ended entries in addition to the nodes.
+    for (at, expected, compares_ended) in [(150, 70, true), (200, 170, false)] {
+        let request = Request { at, exact_below: 0, ..Request::nearest(1) };
+        let answer = index.search(Vector::Dense(&vector(70)), &request).expect("searches");
+        assert_eq!(
+            (answer.hits[0].key, answer.statistics.n_candidates > 100),
+            (expected, compares_ended)
+        );
+    }
+    assert_eq!(index.collect(200).expect("collects").n_entries, 100);
 }
