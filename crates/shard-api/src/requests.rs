@@ -351,6 +351,13 @@ macro_rules! shard_requests {
 
                 /// Returns how long no row has left this row key. An empty key stands for all keys.
                 RemovalAges = quick fn removal_ages(storage: StorageId, key: Vec<u8>) -> $crate::removals::RemovalAges;
+
+                /// Starts to build a vector index again beside the one in use. `vector_index` reports
+                /// the progress.
+                RebuildVectorIndex = long fn rebuild_vector_index(index: StorageId) -> ();
+
+                /// Returns the vector indexes that searches cannot fully use, each with the reason.
+                VectorProblems = long fn vector_problems() -> Vec<(StorageId, String)>;
             }
         }
     };

@@ -173,6 +173,10 @@ pub struct SearchStatistics {
     pub corpus: Option<CorpusCounts>,
 }
 
+/// First protocol version with `ShardClient::rebuild_vector_index`.
+#[doc(hidden)]
+pub const REBUILD_SINCE: u32 = 14;
+
 /// Build status of a vector index on a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VectorIndexStatus {

@@ -36,7 +36,7 @@ use cortex_shard_api::{
     statistics::{SampleRequest, TableSample},
     trace::request_span,
     usage::{LockWait, ShardUsage, StorageHealth, StorageUsage},
-    vector::{NearestRequest, NearestRows, VectorIndexStatus},
+    vector::{NearestRequest, NearestRows},
 };
 use futures::StreamExt;
 
@@ -474,15 +474,6 @@ impl Admitted<'_> {
         Ok(found)
     }
 
-    pub(super) async fn vector_index(
-        &self,
-        table: Arc<TableDescriptor>,
-        index: usize,
-    ) -> Result<VectorIndexStatus, ShardError> {
-        self.check_open()?;
-        crate::index::vector::status(self, &table, index).await
-    }
-
     pub(super) async fn expiry(
         &self,
         tables: Vec<Arc<TableDescriptor>>,
@@ -629,6 +620,7 @@ impl Admitted<'_> {
     pub(super) async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, ShardError> {
         self.check_open()?;
         self.core.check_writable()?;
+        crate::index::vector::throttle(self, &request).await?;
         crate::write::run(self, self.tenure, request).await
     }
 

@@ -17,6 +17,7 @@ mod program;
 mod reads;
 
 mod removals;
+mod vectors;
 
 mod snapshots;
 

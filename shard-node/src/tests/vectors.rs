@@ -391,7 +391,8 @@ async fn a_build_that_a_stop_interrupts_goes_on_after_the_start() {
     let shard = open(directory.path(), StorageKind::Disk);
     let rows = model.iter().map(|(id, row)| row_of(*id, row)).collect();
     write(&shard, RequestContext::default(), &t, insert(rows)).await.expect("rows");
-    while shard.vector_index(t.clone(), 0).await.expect("a status").rows_done < 500 {
+    while shard.core.vectors.rows_linked() < 500 {
+        shard.vector_index(t.clone(), 0).await.expect("a status");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     shard.shutdown().await.expect("an end");
@@ -837,7 +838,8 @@ async fn an_index_of_few_rows_that_change_often_stays_small() {
     let mut ended_most = 0;
     for _ in 0..40 {
         for id in 0..30 {
-            let row = (0, Some(random_vector(&mut rng)));
+            // With unchanged vectors, only the numbers of the versions call for a rebuild.
+            let row = model.remove(&id).unwrap_or_else(|| (0, Some(random_vector(&mut rng))));
             let delete = WriteOp::DeleteByKey {
                 key: key_of(&t, id),
                 predicate: None,
@@ -973,4 +975,128 @@ async fn benchmark_vector_searches() {
         }
         println!("{name}: {:?} each, {statistics:?}", started.elapsed() / n_searches as u32);
     }
+}
+
+/// Inserts rows with these IDs in one request.
+async fn load(
+    shard: &Shard,
+    t: &Arc<TableDescriptor>,
+    model: &mut Model,
+    ids: std::ops::Range<i32>,
+) {
+    let mut rng = StdRng::seed_from_u64(ids.end as u64);
+    model.extend(ids.clone().map(|id| (id, (id % 100, Some(random_vector(&mut rng))))));
+    let rows = model.range(ids).map(|(id, row)| row_of(*id, row)).collect();
+    write(shard, RequestContext::default(), t, insert(rows)).await.expect("rows");
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds().await {
+        assert!(begun.elapsed() < Duration::from_secs(60), "waited in vain for {what}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn update_of_another_column_links_nothing_and_deletes_free_memory() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open(directory.path(), StorageKind::Memory);
+    let (t, auto) = (Arc::new(vectors(100, VectorMetric::L2)), RequestContext::default);
+    let (mut rng, mut model) = (StdRng::seed_from_u64(18), Model::new());
+    load(&shard, &t, &mut model, 0..3_000).await;
+    let before = ready(&shard, &t).await;
+    for (id, row) in model.range_mut(..900) {
+        let assignments = vec![(1, ScalarExpr::literal(Datum::Int4(7), SqlType::Int4))];
+        let (key, parameters) = (key_of(&t, *id), Arc::from([]));
+        let op = WriteOp::UpdateByKey { key, predicate: None, assignments, parameters };
+        write(&shard, auto(), &t, op).await.expect("a change");
+        row.0 = 7;
+    }
+    until("the new versions", async || shard.core.vectors.numbers_ended() == 900).await;
+    until("their links", async || ready(&shard, &t).await.rows_done == 3_000).await;
+    assert_eq!(shard.core.vectors.rows_linked(), 3_000);
+    assert!(check(&shard, auto(), &t, &model, &mut rng).await);
+    for id in model.split_off(&1_400).into_keys() {
+        let op = WriteOp::DeleteByKey {
+            key: key_of(&t, id),
+            predicate: None,
+            parameters: Arc::from([]),
+        };
+        write(&shard, auto(), &t, op).await.expect("a deletion");
+    }
+    until("a smaller index", async || ready(&shard, &t).await.bytes < before.bytes * 9 / 10).await;
+    assert!(check(&shard, auto(), &t, &model, &mut rng).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebuild_follows_changes_and_leaves_the_index_in_use() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open(directory.path(), StorageKind::Memory);
+    let (t, auto) = (Arc::new(vectors(100, VectorMetric::L2)), RequestContext::default);
+    let (mut rng, mut model) = (StdRng::seed_from_u64(19), Model::new());
+    load(&shard, &t, &mut model, 0..4_000).await;
+    ready(&shard, &t).await;
+    shard.core.vectors.memory.is_full.store(true, Ordering::Relaxed);
+    shard.rebuild_vector_index(StorageId(101)).await.expect_err("no memory");
+    assert!(check(&shard, auto(), &t, &model, &mut rng).await);
+    until("a problem", async || shard.vector_problems().await.expect("problems").len() == 1).await;
+    shard.core.vectors.memory.is_full.store(false, Ordering::Relaxed);
+    shard.rebuild_vector_index(StorageId(101)).await.expect("a rebuild");
+    for _ in 0..40 {
+        change(&shard, auto(), &t, &mut model, &mut rng).await;
+        assert!(check(&shard, auto(), &t, &model, &mut rng).await);
+    }
+    ready(&shard, &t).await;
+    assert!(shard.core.vectors.rows_linked() >= 8_000);
+    assert!(check(&shard, auto(), &t, &model, &mut rng).await);
+    assert_eq!(shard.vector_problems().await.expect("problems"), []);
+}
+
+/// Returns a table whose rows are linked much more slowly than they are stored.
+fn slowly_linked(oid: u32) -> Arc<TableDescriptor> {
+    Arc::new(vectors_with(oid, SqlType::Vector, |it| (it.m, it.ef_construction) = (32, 1_000)))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_builds_serve_searches_and_let_a_small_index_pass() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open(directory.path(), StorageKind::Memory);
+    let (large, mut model) = ([100, 200].map(slowly_linked), Model::new());
+    let phase = async |t: &Arc<TableDescriptor>| {
+        shard.vector_index(t.clone(), 0).await.expect("a status").phase
+    };
+    for t in &large {
+        load(&shard, t, &mut model, 0..30_000).await;
+    }
+    for t in &large {
+        until("the rows", async || phase(t).await != BuildPhase::Loading).await;
+    }
+    let small = Arc::new(vectors(300, VectorMetric::L2));
+    load(&shard, &small, &mut Model::new(), 0..200).await;
+    ready(&shard, &small).await;
+    for t in &large {
+        assert_eq!(phase(t).await, BuildPhase::Building);
+        assert!(
+            check(&shard, RequestContext::default(), t, &model, &mut StdRng::seed_from_u64(20))
+                .await
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn load_waits_for_an_index_in_use() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open(directory.path(), StorageKind::Memory);
+    let t = Arc::new(vectors_with(100, SqlType::Vector, |it| it.ef_construction = 200));
+    let (mut rng, mut model) = (StdRng::seed_from_u64(21), Model::new());
+    ready(&shard, &t).await;
+    check(&shard, RequestContext::default(), &t, &model, &mut rng).await;
+    for first in (0..10_000).step_by(500) {
+        load(&shard, &t, &mut model, first..first + 500).await;
+        // An overflow of the delta would start a build, which no load waits for.
+        until("an empty delta", async || shard.core.vectors.n_changed() == 0).await;
+    }
+    let linked = shard.core.vectors.rows_linked();
+    assert!(linked >= 6_000, "only {linked} rows are linked");
 }

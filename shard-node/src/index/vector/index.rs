@@ -4,9 +4,9 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -18,9 +18,13 @@ use cortex_shard_api::{
 use cortex_vector_index::{Element, Engine, Metric, Options, Quantization};
 
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::{contents::Contents, delta::Delta, turn::Turn};
 use crate::storage::{StorageError, storage_error};
+
+/// An index counts as in use for this long after a search.
+const IN_USE: Duration = Duration::from_secs(60);
 
 /// Identifies an index by both storages. TRUNCATE and rewrites change the table's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -34,17 +38,31 @@ pub(super) struct Built {
     pub contents: Contents,
     /// Readers of earlier log indexes must not use these contents: they would get wrong results.
     pub since: LogIndex,
+    /// The entries that the build has still to link. Later entries make it negative.
+    pub n_initial: AtomicI64,
+    /// Entries linked since the graph settled.
+    pub n_unsettled: AtomicU64,
+    /// True once the entries of the build are linked and settled.
+    pub is_complete: AtomicBool,
+    pub begun: Instant,
+}
+
+impl Built {
+    pub(super) fn new(contents: Contents, since: LogIndex) -> Built {
+        let n_initial = AtomicI64::new(contents.graph.n_unlinked() as i64);
+        let (n_unsettled, is_complete) = Default::default();
+        Built { contents, since, n_initial, n_unsettled, is_complete, begun: Instant::now() }
+    }
 }
 
 /// Progress of a build.
 #[derive(Default)]
 pub(super) struct Progress {
-    pub is_linking: AtomicBool,
-    /// Rows that a build has processed, and rows linked since the shard was opened.
+    /// Rows that a build has read, and rows linked since the shard was opened.
     pub rows_done: AtomicU64,
     pub rows_linked: AtomicU64,
-    /// Rows linked since the graph settled.
-    pub rows_unsettled: AtomicU64,
+    /// `rows_linked` at the last save.
+    pub rows_saved: AtomicU64,
 }
 
 pub(super) struct Index {
@@ -59,6 +77,11 @@ pub(super) struct Index {
     pub table_needed: AtomicU32,
     pub delta: Delta,
     pub built: ArcSwapOption<Built>,
+    /// Follows the changes like `built`, and takes its place once it is complete.
+    pub replacement: ArcSwapOption<Built>,
+    /// The callers of `rebuild_vector_index` that wait for the start of a replacement.
+    pub rebuilds: Mutex<Vec<oneshot::Sender<Result<(), ShardError>>>>,
+    pub searched_at: Mutex<Option<Instant>>,
     pub progress: Progress,
     /// The reason why the index cannot be built. Searches are exact in that case.
     pub failure: Mutex<Option<ShardError>>,
@@ -92,6 +115,9 @@ impl Index {
             table_needed: AtomicU32::new(0),
             delta: Delta::default(),
             built: ArcSwapOption::empty(),
+            replacement: ArcSwapOption::empty(),
+            rebuilds: Mutex::default(),
+            searched_at: Mutex::default(),
             progress: Progress::default(),
             failure: Mutex::default(),
             is_held: AtomicBool::new(false),
@@ -112,8 +138,48 @@ impl Index {
     /// Frees the memory once running searches have finished.
     pub(super) fn give_up(&self) {
         self.is_gone.store(true, Ordering::Release);
-        self.built.store(None);
+        self.withdraw();
         self.delta.clear();
+        self.answer_rebuilds(&Ok(()));
+    }
+
+    /// Makes searches scan all rows.
+    pub(super) fn withdraw(&self) {
+        self.built.store(None);
+        self.replacement.store(None);
+    }
+
+    /// Returns the memory of the index and its replacement.
+    pub(super) fn memory_bytes(&self) -> usize {
+        [&self.built, &self.replacement]
+            .iter()
+            .filter_map(|it| it.load_full())
+            .map(|it| it.contents.memory_bytes())
+            .sum()
+    }
+
+    /// True if a search has recently asked for the index.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.searched_at.lock().is_some_and(|it| it.elapsed() < IN_USE)
+    }
+
+    /// Returns why searches cannot use the whole index.
+    pub(super) fn problem(&self) -> Option<String> {
+        if let Some(error) = &*self.failure.lock() {
+            return Some(format!("is unusable, so searches scan all rows: {error}"));
+        }
+        let problem = match self.built.load().as_deref() {
+            _ if self.is_held.load(Ordering::Relaxed) => {
+                "lacks memory for new rows, so searches read them one by one"
+            }
+            _ if !self.is_in_use() => return None,
+            None => "is still being loaded, so searches scan all rows",
+            Some(built) if self.is_behind(built) => {
+                "lags after a large write, so searches scan all rows"
+            }
+            Some(_) => return None,
+        };
+        Some(problem.to_owned())
     }
 
     pub(super) fn storage_error(&self, error: StorageError) -> ShardError {
@@ -138,23 +204,26 @@ impl Index {
         if let Some(error) = &*self.failure.lock() {
             return Err(error.clone());
         }
-        let Some(built) = self.built.load_full() else {
-            let is_linking = self.progress.is_linking.load(Ordering::Relaxed);
+        let Some(built) = self.replacement.load_full().or_else(|| self.built.load_full()) else {
             return Ok(VectorIndexStatus {
-                phase: if is_linking { BuildPhase::Building } else { BuildPhase::Loading },
+                phase: BuildPhase::Loading,
                 rows_done: self.progress.rows_done.load(Ordering::Relaxed),
                 rows_total,
                 ..VectorIndexStatus::default()
             });
         };
         let counts = built.contents.graph.counts();
-        let is_behind = self.is_behind(&built);
+        let n_unlinked = built.contents.graph.n_unlinked();
+        let is_behind = !built.is_complete.load(Ordering::Relaxed)
+            || self.replacement.load().is_some()
+            || self.is_behind(&built)
+            || n_unlinked > Index::unseen_max(&built);
         Ok(VectorIndexStatus {
             phase: if is_behind { BuildPhase::Building } else { BuildPhase::Ready },
-            rows_done: counts.n_open as u64,
+            rows_done: counts.n_open.saturating_sub(n_unlinked) as u64,
             rows_total,
             rows_dead: counts.n_ended as u64,
-            bytes: built.contents.memory_bytes() as u64,
+            bytes: self.memory_bytes() as u64,
         })
     }
 }

@@ -65,6 +65,7 @@ impl Indexed {
     /// Returns `None` if the reader cannot use the index: it is not ready, lags too far, or is
     /// newer than the reader's snapshot.
     pub(super) fn new(index: &Index, view: &ReadView) -> Result<Option<Indexed>, ShardError> {
+        *index.searched_at.lock() = Some(Instant::now());
         let Some(rows_max) = index.built.load().as_deref().map(Index::unseen_max) else {
             return Ok(None);
         };
@@ -94,6 +95,7 @@ impl Indexed {
             let request = self.request(search, query, Filter::All);
             self.built.contents.graph.cost(&request)
         };
+        let n_unlinked = self.built.contents.graph.n_unlinked() as f64;
         // An exact search over int4 codes rescores hundreds of rows. Any filter can lead to one.
         let rescores_many = search.spec.quantization == Quantization::Int4
             && (search.asked.filter.is_some()
@@ -102,7 +104,12 @@ impl Indexed {
             && !rescores_many
             && is_filter_quick
             && self.apart.len() + n_rows <= QUICK_ROWS
-            && search.asked.queries.iter().map(|query| cost(query).n_distances).sum::<f64>()
+            && search
+                .asked
+                .queries
+                .iter()
+                .map(|query| cost(query).n_distances + n_unlinked)
+                .sum::<f64>()
                 <= QUICK_DISTANCES
     }
 

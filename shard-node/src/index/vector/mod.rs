@@ -33,7 +33,11 @@ mod delta;
 
 mod feed;
 
+mod append;
+
 mod link;
+
+mod rebuild;
 
 mod upkeep;
 
@@ -48,12 +52,13 @@ mod turn;
 mod registry;
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
 use cortex_shard_api::{
-    ShardError, TableDescriptor,
+    ShardError, StorageId, TableDescriptor,
+    client::{WriteOp, WriteRequest},
     vector::{
         NEAREST_QUERIES_MAX, NEAREST_ROWS_MAX, NearestRequest, NearestRows, NearestSearch,
         SearchStatistics, VectorIndexSpec, VectorIndexStatus,
@@ -70,6 +75,16 @@ pub(crate) use registry::VectorIndexes;
 /// from many other rows takes longer, and searches are correct without it.
 const KEEP_UP_MAX: Duration = Duration::from_secs(1);
 const KEEP_UP_STEP: Duration = Duration::from_millis(2);
+
+/// Searches compare all unlinked entries, so loads wait beyond this many. That costs a search a few
+/// milliseconds. Tests use a small value.
+const BACKLOG_MAX: usize = if cfg!(test) { 3_000 } else { 40_000 };
+
+/// An insert of fewer rows is no load, and never waits.
+const LOAD_ROWS_MIN: usize = 64;
+
+/// A load waits at most this long for each of its rows, which is more than linking takes.
+const WAIT_PER_ROW: Duration = Duration::from_millis(2);
 
 /// Answers `nearest`.
 pub(crate) async fn nearest(
@@ -112,7 +127,37 @@ pub(crate) async fn status(
     }
 }
 
-/// Throttles a bulk load: starts the tables' indexes, and waits until they have most of the rows or
+/// Answers `rebuild_vector_index`.
+pub(crate) async fn rebuild(shard: &Shard, storage: StorageId) -> Result<(), ShardError> {
+    for index in shard.core.vectors.find(|it| it.index == storage) {
+        index.request_rebuild(&shard.core).await.map_err(|_| shard.stopped())??;
+    }
+    Ok(())
+}
+
+/// Delays a client's load while it would slow down the searches of its table. A statement with a
+/// timeout does not wait, because it could fail for that reason alone.
+pub(crate) async fn throttle(shard: &Shard, request: &WriteRequest) -> Result<(), ShardError> {
+    let WriteOp::Insert { rows, .. } = &request.op else { return Ok(()) };
+    if rows.len() < LOAD_ROWS_MIN || request.context.timeout.is_some() {
+        return Ok(());
+    }
+    let is_full = |index: &Arc<Index>| {
+        index.is_in_use()
+            && index.is_lagging()
+            && index.built.load().as_deref().is_some_and(|it| {
+                it.is_complete.load(Ordering::Relaxed) && index.backlog(it) > BACKLOG_MAX
+            })
+    };
+    let indexes = shard.core.vectors.find(|it| it.table == request.table.storage);
+    let until = Instant::now() + WAIT_PER_ROW * rows.len() as u32;
+    while indexes.iter().any(is_full) && Instant::now() < until {
+        Box::pin(request.context.until_canceled(tokio::time::sleep(KEEP_UP_STEP))).await?;
+    }
+    Ok(())
+}
+
+/// Throttles a shard move: starts the tables' indexes, and waits until they have most of the rows or
 /// a timeout passes. So rows arrive no faster than they are linked, and are indexed when the load
 /// ends.
 pub(crate) async fn keep_up(shard: &Shard, tables: &[Arc<TableDescriptor>]) {

@@ -102,6 +102,16 @@ impl VectorIndexes {
         Some(index)
     }
 
+    /// Returns the started indexes that fit.
+    pub(super) fn find(&self, fits: impl Fn(&IndexId) -> bool) -> Vec<Arc<Index>> {
+        self.indexes.read().values().filter(|it| fits(&it.id)).cloned().collect()
+    }
+
+    /// Answers `vector_problems`.
+    pub(crate) fn problems(&self) -> Vec<(StorageId, String)> {
+        self.find(|_| true).iter().filter_map(|it| Some((it.id.index, it.problem()?))).collect()
+    }
+
     /// All indexes, each by its table and its position there.
     pub(crate) fn all(&self) -> Vec<(Arc<TableDescriptor>, usize)> {
         let indexes = self.indexes.read();
@@ -124,7 +134,7 @@ impl VectorIndexes {
     pub(crate) fn save(&self, core: &Core) {
         for index in self.indexes.read().values() {
             if let Some(built) = index.built.load_full()
-                && index.unsaved.load(Ordering::Relaxed) > 0
+                && index.n_unsaved() > 0
             {
                 saved::save(core, index, &built);
             }
@@ -163,6 +173,7 @@ impl VectorIndexes {
                 tracing::error!(shard = %self.shard, "a thread for vector indexes panicked");
             }
         }
+        self.find(|_| true).iter().for_each(|it| it.rebuilds.lock().clear());
     }
 
     /// Subscribes the index to the changes of all groups that are not yet published when this
@@ -187,7 +198,7 @@ impl VectorIndexes {
 
     /// Wakes the indexes that have time-based work due.
     pub(super) fn wake_aged(&self, core: &Core) {
-        let indexes: Vec<Arc<Index>> = self.indexes.read().values().cloned().collect();
+        let indexes = self.find(|_| true);
         indexes.iter().filter(|index| index.is_work_due(core)).for_each(|index| self.wake(index));
     }
 
@@ -214,6 +225,12 @@ impl VectorIndexes {
     pub(crate) fn rows_linked(&self) -> u64 {
         let linked = |index: &Arc<Index>| index.progress.rows_linked.load(Ordering::Relaxed);
         self.indexes.read().values().map(linked).sum()
+    }
+
+    /// Changed rows that are not appended yet.
+    #[cfg(test)]
+    pub(crate) fn n_changed(&self) -> usize {
+        self.indexes.read().values().map(|it| it.delta.len()).sum()
     }
 
     /// Numbers in all indexes of row versions that have ended.

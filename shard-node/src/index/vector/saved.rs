@@ -41,6 +41,12 @@ const CHANGES_SHARE: u64 = 8;
 /// Minimum interval between saves, because an index is written whole.
 const INTERVAL: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(60) };
 
+/// The interval during a build or a load, which change the index all the time.
+const LINKING_INTERVAL: Duration = Duration::from_secs(300);
+
+/// A graph with its numbering and `Built::n_unsettled`.
+type Opened = (Arc<dyn VectorIndex>, Refill, u64);
+
 /// The file header.
 #[derive(Serialize, Deserialize)]
 struct Header {
@@ -51,7 +57,7 @@ struct Header {
     /// Position of the index in the table.
     position: usize,
     numbering_bytes: u64,
-    /// `Progress::rows_unsettled`
+    /// `Built::n_unsettled`
     rows_unsettled: u64,
 }
 
@@ -88,11 +94,21 @@ fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 impl Index {
+    /// Returns the rows that were appended, or else linked, since the last save.
+    pub(super) fn n_unsaved(&self) -> u64 {
+        let saved = self.progress.rows_saved.load(Ordering::Relaxed);
+        let linked = self.progress.rows_linked.load(Ordering::Relaxed).saturating_sub(saved);
+        linked.max(self.unsaved.load(Ordering::Relaxed))
+    }
+
     /// Whether so much has changed that the file is worth writing.
     pub(super) fn is_save_due(&self, built: &Built) -> bool {
-        let unsaved = self.unsaved.load(Ordering::Relaxed);
+        let (unsaved, saved_at) = (self.n_unsaved(), *self.saved_at.lock());
         let n_rows = built.contents.rows.counts().open as u64;
-        let is_recent = self.saved_at.lock().is_some_and(|at| at.elapsed() < INTERVAL);
+        let is_recent = match built.contents.graph.n_unlinked() {
+            0 => saved_at.is_some_and(|at| at.elapsed() < INTERVAL),
+            _ => saved_at.unwrap_or(built.begun).elapsed() < LINKING_INTERVAL,
+        };
         !is_recent && unsaved >= CHANGES_MIN.max(n_rows / CHANGES_SHARE)
     }
 }
@@ -103,6 +119,10 @@ pub(super) fn save(core: &Core, index: &Index, built: &Built) {
     let (directory, table) = (core.vectors.directory(), index.table.load_full());
     *index.saved_at.lock() = Some(Instant::now());
     index.unsaved.store(0, Ordering::Relaxed);
+    index
+        .progress
+        .rows_saved
+        .store(index.progress.rows_linked.load(Ordering::Relaxed), Ordering::Relaxed);
     if let Err(error) = write(core, index, &table, built) {
         tracing::warn!(
             shard = %index.shard,
@@ -154,7 +174,7 @@ fn write(
         table: table.clone(),
         position: position.ok_or(Unusable::Damaged("the table no longer has the index"))?,
         numbering_bytes: numbering.len() as u64,
-        rows_unsettled: index.progress.rows_unsettled.load(Ordering::Relaxed),
+        rows_unsettled: built.n_unsettled.load(Ordering::Relaxed),
     };
     let header = postcard::to_allocvec(&header)
         .map_err(|_| Unusable::Damaged("could not serialize the table"))?;
@@ -184,7 +204,7 @@ pub(super) fn size(core: &Core, index: &Index) -> Option<usize> {
 
 /// Loads the graph and its numbering from the index's file. Returns `None` if there is no usable
 /// file.
-pub(super) fn open(core: &Core, index: &Index) -> Option<(Arc<dyn VectorIndex>, Refill)> {
+pub(super) fn open(core: &Core, index: &Index) -> Option<Opened> {
     let path = path_of(core.vectors.directory(), index.id);
     match read(core, index, &path) {
         Ok(opened) => Some(opened),
@@ -203,11 +223,7 @@ pub(super) fn open(core: &Core, index: &Index) -> Option<(Arc<dyn VectorIndex>, 
     }
 }
 
-fn read(
-    core: &Core,
-    index: &Index,
-    path: &Path,
-) -> Result<(Arc<dyn VectorIndex>, Refill), Unusable> {
+fn read(core: &Core, index: &Index, path: &Path) -> Result<Opened, Unusable> {
     let mut file = BufReader::new(File::open(path)?);
     let header = read_header(&mut file)?;
     if header.shard != index.shard || header.table.storage != index.id.table {
@@ -219,8 +235,7 @@ fn read(
     let numbering = Bytes::from(read_part(&mut file, header.numbering_bytes)?);
     let numbers = Refill::open(&index.table.load_full(), &numbering)?;
     let (graph, _) = cortex_vector_index::open_from(&index.options, &mut file)?;
-    index.progress.rows_unsettled.store(header.rows_unsettled, Ordering::Relaxed);
-    Ok((Arc::from(graph), numbers))
+    Ok((Arc::from(graph), numbers, header.rows_unsettled))
 }
 
 /// Reads `len` bytes, without trusting the length before the bytes have been read.

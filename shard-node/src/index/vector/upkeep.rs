@@ -1,26 +1,24 @@
-//! A worker's steps for one index, in order: open or build it, index the changes, collect invisible
-//! entries, rebuild it when most entries are deleted, and save it.
+//! A worker's steps for one index, in order: open or build it, append the changes, link them, collect
+//! invisible entries, replace the index when most entries are deleted, and save it.
 
 use std::{
     sync::{Arc, atomic::Ordering},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use cortex_shard_api::{LogIndex, ShardError};
-use cortex_vector_index::VectorIndex;
+use cortex_vector_index::{Counts, VectorIndex};
 
 use super::{
     contents::is_numbered_here,
     index::{Built, Index},
+    link::TURN,
     rows::Refill,
     saved,
 };
 use crate::{core::Core, txn::snapshot::Published};
-
-/// Steps after which other indexes get their turn.
-const STEPS: usize = 16;
 
 /// A search reads unindexed rows directly, up to this number and this share of all rows. Beyond
 /// that, a sequential scan is faster.
@@ -41,11 +39,15 @@ const LAG_ROWS: usize = 16;
 const ENDED_MIN: usize = if cfg!(test) { 20 } else { 1_000 };
 const ENDED_SHARE: usize = 10;
 
+/// A graph never shrinks, so it is replaced once deletes have freed this many of its slots.
+const FREE_PERCENT_MAX: usize = 40;
+
 impl Index {
     /// Performs the pending work. Called by one worker at a time.
     pub(super) fn work(self: &Arc<Index>, core: &Core) {
-        for _ in 0..STEPS {
-            if self.is_stopping(core) || self.failure.lock().is_some() || self.is_table_missing() {
+        let begun = Instant::now();
+        while begun.elapsed() < TURN {
+            if self.is_stopping(core) || self.failure.lock().is_some() {
                 return;
             }
             match self.step(core) {
@@ -58,12 +60,12 @@ impl Index {
     }
 
     /// Returns true if rows have a table version that no request has supplied.
-    fn is_table_missing(&self) -> bool {
+    pub(super) fn is_table_missing(&self) -> bool {
         self.table_needed.load(Ordering::Relaxed) > self.table.load().version
     }
 
     /// Returns true if there is memory for more rows. Logs when that changes.
-    fn has_room(&self, core: &Core) -> bool {
+    pub(super) fn has_room(&self, core: &Core) -> bool {
         let refused = core.vectors.memory.check(0).err();
         let is_held = refused.is_some();
         if self.is_held.swap(is_held, Ordering::Relaxed) != is_held {
@@ -112,8 +114,7 @@ impl Index {
         has_room
     }
 
-    /// Marks the index as failed. Searches silently become exact; operators see the failure in the
-    /// log and in `status`.
+    /// Marks the index as failed. Searches become exact, and `status` and `problem` report it.
     pub(super) fn fail(self: &Arc<Index>, core: &Core, error: ShardError) {
         let table = self.table.load();
         let name = table.qualified_name();
@@ -125,38 +126,44 @@ impl Index {
             "vector index is unusable until the shard restarts or the missing memory is \
              available; searches scan all rows"
         );
-        self.built.store(None);
+        self.withdraw();
         self.charge.set(0);
         core.vectors.unfollow(self);
         self.delta.clear();
-        // Set last, because it allows a retry.
-        *self.failure.lock() = Some(error);
+        // Set after the cleanup, because it allows a retry.
+        *self.failure.lock() = Some(error.clone());
+        self.is_held.store(false, Ordering::Relaxed);
+        self.answer_rebuilds(&Err(error));
     }
 
     /// Performs one step. Returns true if there may be more.
     fn step(self: &Arc<Index>, core: &Core) -> Result<bool, ShardError> {
-        let Some(built) = self.built.load_full() else { return self.build(core) };
+        let can_read = !self.is_table_missing();
+        let Some(built) = self.built.load_full() else { return Ok(can_read && self.build(core)?) };
         // Rows that are not indexed stay in the delta.
-        if self.has_room(core) {
+        if can_read && self.has_room(core) {
             if self.delta.lost().is_some() {
                 return self.renew(core, &built);
             }
-            if self.catch_up(core, &built.contents)? {
+            if self.catch_up(core)? {
                 return Ok(true);
             }
-            self.settle(core, &built.contents);
         }
-        self.collect(core, &built)?;
-        // Both are in memory for a while.
-        let bytes = built.contents.memory_bytes();
-        self.charge.set(bytes);
-        if built.contents.is_worn() && core.vectors.memory.check(bytes).is_ok() {
-            return self.rebuild(core);
-        }
-        if self.is_save_due(&built) {
+        self.link(core, &built)?;
+        let is_replacing = match self.replacement.load_full() {
+            Some(replacement) => self.continue_rebuild(core, replacement).map(|()| true)?,
+            None => {
+                // A collection must not miss the rest of a large delete, unless that waits for memory.
+                let may_collect = !self.is_behind(&built) || self.is_held.load(Ordering::Relaxed);
+                let is_advised = may_collect && self.collect(core, &built)?;
+                can_read && self.maybe_rebuild(core, &built, is_advised)
+            }
+        };
+        self.charge.set(self.memory_bytes());
+        if !is_replacing && self.is_save_due(&built) {
             saved::save(core, self, &built);
         }
-        Ok(false)
+        Ok(is_replacing || built.contents.graph.n_unlinked() > 0)
     }
 
     /// Builds the index from the snapshot file, or from scratch.
@@ -170,14 +177,23 @@ impl Index {
         let reservation = saved::size(core, self).map(reserve).transpose()?;
         let opened = saved::open(core, self);
         drop(reservation);
-        match opened {
-            Some((graph, numbers)) => self.fill(core, graph, numbers),
-            None => self.rebuild(core),
-        }
+        Ok(self.publish(match opened {
+            Some((graph, numbers, n_unsettled)) => self
+                .fill(core, graph, numbers)?
+                .inspect(|it| it.n_unsettled.store(n_unsettled, Ordering::Relaxed)),
+            None => self.fill_new(core)?,
+        }))
     }
 
-    /// Builds the index from scratch, beside the one that may be in use.
-    fn rebuild(&self, core: &Core) -> Result<bool, ShardError> {
+    /// Lets searches use the result of `fill`. Returns false if there is none.
+    fn publish(&self, built: Option<Built>) -> bool {
+        let is_built = built.is_some();
+        self.built.store(built.map(Arc::new));
+        is_built
+    }
+
+    /// Like `fill`, for a new graph.
+    pub(super) fn fill_new(&self, core: &Core) -> Result<Option<Built>, ShardError> {
         let graph = cortex_vector_index::create(&self.options);
         let graph = graph.map_err(|error| self.graph_error(error))?;
         self.fill(core, Arc::from(graph), Refill::new(&self.table.load_full()))
@@ -186,37 +202,32 @@ impl Index {
     /// Rescans all rows, because too many changed to be tracked.
     fn renew(&self, core: &Core, built: &Built) -> Result<bool, ShardError> {
         // Withdraw the index from searches before changing it.
-        self.built.store(None);
+        self.withdraw();
         let table = self.table.load_full();
         let numbering = Bytes::from(built.contents.rows.numbering());
-        match Refill::open(&table, &numbering) {
+        Ok(self.publish(match Refill::open(&table, &numbering) {
             Ok(numbers) if is_numbered_here(&table) => {
-                self.fill(core, built.contents.graph.clone(), numbers)
+                self.fill(core, built.contents.graph.clone(), numbers)?
             }
-            Ok(_) | Err(_) => self.rebuild(core),
-        }
+            Ok(_) | Err(_) => self.fill_new(core)?,
+        }))
     }
 
-    /// Indexes all rows, then publishes the index to searches.
+    /// Appends the rows that a graph lacks. Returns `None` like `take_all`.
     fn fill(
         &self,
         core: &Core,
         graph: Arc<dyn VectorIndex>,
         numbers: Refill,
-    ) -> Result<bool, ShardError> {
-        let linked_before = self.progress.rows_linked.load(Ordering::Relaxed);
-        let Some(state) = self.followed_state(core) else { return Ok(false) };
-        let Some(built) = self.take_all(core, graph, numbers, state)? else { return Ok(false) };
-        let linked = self.progress.rows_linked.load(Ordering::Relaxed) - linked_before;
-        self.unsaved.fetch_add(linked, Ordering::Relaxed);
-        self.built.store(Some(Arc::new(built)));
-        Ok(true)
+    ) -> Result<Option<Built>, ShardError> {
+        let Some(state) = self.followed_state(core) else { return Ok(None) };
+        self.take_all(core, graph, numbers, state)
     }
 
     /// Returns a state after which the delta has every change, or `None` if the shard stops first.
     fn followed_state(&self, core: &Core) -> Option<Arc<Published>> {
         // An index may be in use while another is made.
-        let lost = self.delta.recover(|| self.built.store(None)).unwrap_or_default();
+        let lost = self.delta.recover(|| self.withdraw()).unwrap_or_default();
         loop {
             let state = core.published.load_full();
             if state.applied >= lost {
@@ -230,15 +241,20 @@ impl Index {
         }
     }
 
-    fn collect(&self, core: &Core, built: &Built) -> Result<(), ShardError> {
+    /// Returns true if a new graph would be much better or smaller.
+    fn collect(&self, core: &Core, built: &Built) -> Result<bool, ShardError> {
         let graph = &built.contents.graph;
         let counts = graph.counts();
         let oldest = core.published.oldest();
         let is_due = counts.n_ended > ENDED_MIN.max(counts.n_open / ENDED_SHARE);
         if is_due && LogIndex(self.collected.fetch_max(oldest.0, Ordering::Relaxed)) < oldest {
-            graph.collect(oldest.0).map_err(|error| self.graph_error(error))?;
+            let collected = graph.collect(oldest.0).map_err(|error| self.graph_error(error))?;
+            let Counts { n_free, n_open, .. } = graph.counts();
+            let is_sparse =
+                collected.n_mended > 0 && 100 * n_free > FREE_PERCENT_MAX * (n_free + n_open);
+            return Ok(collected.is_rebuild_advised || is_sparse);
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Returns the maximum number of rows that a search reads directly.
@@ -251,13 +267,21 @@ impl Index {
         self.delta.lost().is_some() || self.delta.len() > Index::unseen_max(built)
     }
 
+    /// Returns the number of changed rows that are not linked yet.
+    pub(super) fn backlog(&self, built: &Built) -> usize {
+        self.delta.len() + built.contents.graph.n_unlinked()
+    }
+
     /// Returns true if waiting would let the index gain many more rows.
     pub(super) fn is_lagging(&self) -> bool {
         let is_given_up = self.is_gone()
             || self.failure.lock().is_some()
             || self.is_held.load(Ordering::Relaxed)
             || self.is_table_missing();
-        !is_given_up && (self.built.load().is_none() || self.delta.len() > LAG_ROWS)
+        !is_given_up
+            && (self.built.load().as_deref().is_none_or(|it| {
+                !it.is_complete.load(Ordering::Relaxed) || self.backlog(it) > LAG_ROWS
+            }))
     }
 
     /// Returns true if work is due that no change has triggered.

@@ -1,8 +1,6 @@
-//! The threads that maintain a shard's vector indexes, and the process-wide limit on concurrent
-//! linking.
+//! The threads that maintain a shard's vector indexes.
 
 use std::{
-    num::NonZero,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     thread::{self, JoinHandle},
@@ -11,12 +9,11 @@ use std::{
 
 use cortex_shard_api::ShardError;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use parking_lot::{Condvar, Mutex};
 
 use super::index::Index;
 use crate::core::Core;
 
-/// Threads of a shard: one may build for minutes while the other keeps the rest up to date.
+/// Threads of a shard: one may read or save a large index while the other keeps the rest up to date.
 pub(super) const WORKERS: usize = 2;
 
 /// How often an idle thread checks for time-based work: entries that are no longer visible to any
@@ -58,45 +55,5 @@ fn run(core: &Core, jobs: &Receiver<Job>) {
             Err(RecvTimeoutError::Timeout) => core.vectors.wake_aged(core),
             Ok(Job::Stop) | Err(RecvTimeoutError::Disconnected) => return,
         }
-    }
-}
-
-/// Threads of this process that link vectors now: all shards together keep every core busy, and no more.
-static LINKERS: Mutex<usize> = Mutex::new(0);
-static LINKER_ENDED: Condvar = Condvar::new();
-
-/// Permits for a number of threads to link.
-pub(super) struct Linkers(pub usize);
-
-impl Linkers {
-    /// As many as are free, up to `n_wanted`; `None` if there are none.
-    pub(super) fn try_take(n_wanted: usize) -> Option<Linkers> {
-        let mut n_linking = LINKERS.lock();
-        let n = n_wanted.min(n_cores().saturating_sub(*n_linking));
-        *n_linking += n;
-        (n > 0).then(|| Linkers(n))
-    }
-
-    /// Takes all free permits, waiting for at least one. Returns `None` if `is_stopping` becomes
-    /// true meanwhile.
-    pub(super) fn take(is_stopping: impl Fn() -> bool) -> Option<Linkers> {
-        while !is_stopping() {
-            if let Some(linkers) = Linkers::try_take(usize::MAX) {
-                return Some(linkers);
-            }
-            LINKER_ENDED.wait_for(&mut LINKERS.lock(), TICK / 10);
-        }
-        None
-    }
-}
-
-fn n_cores() -> usize {
-    thread::available_parallelism().map_or(1, NonZero::get)
-}
-
-impl Drop for Linkers {
-    fn drop(&mut self) {
-        *LINKERS.lock() -= self.0;
-        LINKER_ENDED.notify_all();
     }
 }

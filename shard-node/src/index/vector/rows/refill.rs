@@ -150,7 +150,10 @@ impl Refill {
         if self.n_coming == CHUNK_ROWS {
             self.cut();
         }
-        added
+        match added {
+            Added::New { .. } => Added::New { number, ended: other.map(|it| it as u64) },
+            known => known,
+        }
     }
 
     /// Makes all rows visible from `at` on, regardless of their recorded versions.

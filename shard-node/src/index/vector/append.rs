@@ -1,0 +1,270 @@
+//! Adds rows to a vector index: all rows of a state, or the changes since that state.
+//!
+//! One thread at a time does this for an index. Concurrent searches remain correct: every entry
+//! records the range of log indexes in which it is visible, and `delta` lists the rows that
+//! searches read directly. `link` connects the new entries later.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use cortex_functions::{scalar, session::EvalContext};
+use cortex_shard_api::{
+    Datum, LogIndex, ShardError, TableDescriptor, client::StoredRow, key::storage_prefix, row,
+};
+use cortex_vector_index::{DIM_MAX, VectorIndex};
+
+use super::{
+    contents::{Contents, is_numbered_here, name_of, since},
+    delta::Span,
+    distance::vector_of,
+    index::{Built, Index},
+    needed::Needed,
+    rows::{Added, Refill},
+};
+use crate::{
+    core::Core,
+    fences::FenceKey,
+    storage::{KeyRange, after},
+    txn::snapshot::{Published, ReadView},
+};
+
+/// Changed rows indexed per batch. Searches read them directly until the whole batch is added.
+const BATCH_ROWS: usize = 512;
+
+/// Values of vectors that are added between two checks of the available memory.
+const VALUES_PER_CHECK: usize = 1 << 20;
+
+/// The links and columns of a row take about as much memory as this many values.
+const DIM_COUNTED_MIN: usize = 128;
+
+/// A state is read for this long before the build switches to a newer state. A state in use keeps
+/// later writes in memory.
+const STATE_KEPT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
+
+/// The classification of a row for the index.
+enum RowVector {
+    Vector(Datum),
+    /// NULL.
+    NoVector,
+    /// Outside of a partial index.
+    Outside,
+    /// Written with this version of the table, which no request has supplied yet.
+    Newer(u32),
+}
+
+/// Extracts vectors from rows.
+struct VectorExtractor<'a> {
+    index: &'a Index,
+    table: Arc<TableDescriptor>,
+    needed: Needed,
+    eval: EvalContext,
+}
+
+impl VectorExtractor<'_> {
+    fn new(index: &Index) -> VectorExtractor<'_> {
+        let table = index.table.load_full();
+        let needed = index.spec.predicate.iter().chain([&index.spec.vector]);
+        let needed = Needed::by(table.clone(), needed);
+        VectorExtractor { index, table, needed, eval: EvalContext::default() }
+    }
+
+    fn see(&self, stored: &StoredRow) -> Result<RowVector, ShardError> {
+        let version = row::version_of(&stored.value)?;
+        if version > self.table.version {
+            return Ok(RowVector::Newer(version));
+        }
+        let row = self.needed.read(&stored.value)?;
+        let value = |expr| scalar::evaluate(expr, &row, &[], &self.eval);
+        if let Some(predicate) = &self.index.spec.predicate
+            && !matches!(value(predicate)?, Datum::Bool(true))
+        {
+            return Ok(RowVector::Outside);
+        }
+        let vector = value(&self.index.spec.vector)?;
+        Ok(if vector_of(&vector).is_some() {
+            RowVector::Vector(vector)
+        } else {
+            RowVector::NoVector
+        })
+    }
+}
+
+impl VectorExtractor<'_> {
+    /// The newest state, if it has no rows of a newer version of the table.
+    fn newer_state(&self, core: &Core) -> Option<Arc<Published>> {
+        let state = core.published.load_full();
+        let shape = core.fences.current(FenceKey::Shape(self.table.oid));
+        (shape <= self.table.version.into()).then_some(state)
+    }
+}
+
+impl Index {
+    pub(super) fn is_stopping(&self, core: &Core) -> bool {
+        self.is_gone() || core.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Indexes all rows, and returns the contents and the state that they reflect. It starts from a
+    /// graph and its numbering, so unchanged rows are not linked again. Returns `None` if the shard
+    /// stops, the index is dropped, or a row has a table version that no request has supplied.
+    pub(super) fn take_all(
+        &self,
+        core: &Core,
+        graph: Arc<dyn VectorIndex>,
+        mut numbers: Refill,
+        mut state: Arc<Published>,
+    ) -> Result<Option<Built>, ShardError> {
+        self.progress.rows_done.store(0, Ordering::Relaxed);
+        let lacks_vectors = AtomicBool::new(false);
+        if !self.read_all(core, &*graph, &mut numbers, &lacks_vectors, &mut state)? {
+            return Ok(None);
+        }
+        let (rows, gone) = numbers.finish();
+        for number in gone {
+            let ended = graph.remove(number, state.applied.0);
+            ended.map_err(|error| self.graph_error(error))?;
+        }
+        Ok(Some(Built::new(Contents { rows, graph, lacks_vectors }, state.applied)))
+    }
+
+    /// `previous` is the number of the row's earlier version.
+    fn append(
+        &self,
+        graph: &dyn VectorIndex,
+        (number, from): (u64, LogIndex),
+        vector: &Datum,
+        previous: Option<u64>,
+    ) -> Result<(), ShardError> {
+        let vector = vector_of(vector).expect("only vectors are seen as such");
+        graph
+            .append(number, from.0, vector, previous)
+            .map(drop)
+            .map_err(|error| self.graph_error(error))
+    }
+
+    /// Numbers all rows and appends those that are not in the graph. Returns true if it finished. It
+    /// starts from a state after which the delta has every change, and leaves the last state that
+    /// it read. Rows changed in between are indexed again.
+    fn read_all(
+        &self,
+        core: &Core,
+        graph: &dyn VectorIndex,
+        numbers: &mut Refill,
+        lacks_vectors: &AtomicBool,
+        state: &mut Arc<Published>,
+    ) -> Result<bool, ShardError> {
+        let eye = VectorExtractor::new(self);
+        let mut left = KeyRange::prefix(&storage_prefix(self.id.table));
+        let stored_rows = |state: &Arc<Published>, left: KeyRange| {
+            ReadView::of_state(state.clone()).stored_rows(left, false)
+        };
+        let (mut rows, mut since_when) = (stored_rows(state, left.clone()), Instant::now());
+        // The visibility start for rows that do not carry one. Rows that change after the first
+        // state are indexed again, even if they were read from a newer state.
+        let first = state.applied;
+        let rows_per_check = VALUES_PER_CHECK / self.options.dim.clamp(DIM_COUNTED_MIN, DIM_MAX);
+        // A loaded graph already has its memory, so only its growth can fail the build.
+        let mut n_unchecked = if numbers.is_empty() { rows_per_check } else { 0 };
+        loop {
+            if since_when.elapsed() > STATE_KEPT {
+                if let Some(newer) = eye.newer_state(core) {
+                    *state = newer;
+                    rows = stored_rows(state, left.clone());
+                }
+                since_when = Instant::now();
+            }
+            let Some(stored) = rows.next() else { break };
+            let stored = stored.map_err(|error| core.storage_error(error))?;
+            left.start = after(&stored.key);
+            if self.is_stopping(core) {
+                return Ok(false);
+            }
+            if n_unchecked == rows_per_check {
+                n_unchecked = 0;
+                self.check_memory(core, graph.memory_bytes())?;
+            }
+            let vector = match eye.see(&stored)? {
+                RowVector::Vector(vector) => vector,
+                RowVector::Outside => continue,
+                RowVector::NoVector => {
+                    lacks_vectors.store(true, Ordering::Relaxed);
+                    continue;
+                }
+                RowVector::Newer(version) => {
+                    self.table_needed.store(version, Ordering::Relaxed);
+                    return Ok(false);
+                }
+            };
+            let from = since(&eye.table, &stored, first);
+            let name = name_of(&eye.table, &stored);
+            if let Added::New { number, ended } = numbers.add(&stored.key, name, &stored.value) {
+                n_unchecked += 1;
+                self.unsaved.fetch_add(1, Ordering::Relaxed);
+                self.append(graph, (number, from), &vector, ended)?;
+            }
+            self.progress.rows_done.fetch_add(1, Ordering::Relaxed);
+        }
+        if !is_numbered_here(&eye.table) {
+            numbers.see_since(first);
+        }
+        Ok(true)
+    }
+
+    /// Adds a batch of changed rows to the index and to its replacement. Returns true if the batch
+    /// was full.
+    pub(super) fn catch_up(&self, core: &Core) -> Result<bool, ShardError> {
+        let state = core.published.load_full();
+        let mut rows = self.delta.next(state.applied, BATCH_ROWS);
+        let (eye, view) = (VectorExtractor::new(self), ReadView::of_state(state));
+        let targets = [self.built.load_full(), self.replacement.load_full()];
+        let mut n_seen = 0;
+        for (key, span) in &rows {
+            let stored = view.committed_row(key).map_err(|error| core.storage_error(error))?;
+            let sight = stored.as_ref().map_or(Ok(RowVector::Outside), |stored| eye.see(stored))?;
+            if let RowVector::Newer(version) = sight {
+                self.table_needed.store(version, Ordering::Relaxed);
+                break;
+            }
+            for built in targets.iter().flatten() {
+                self.apply(&built.contents, &eye.table, (key, *span), (stored.as_ref(), &sight))?;
+            }
+            n_seen += 1;
+        }
+        let (later, oldest) = (rows.split_off(n_seen), core.published.oldest());
+        self.unsaved.fetch_add(n_seen as u64, Ordering::Relaxed);
+        self.delta.put_back(later);
+        self.delta.taken(rows, oldest);
+        targets.iter().flatten().for_each(|it| it.contents.graph.reclaim(oldest.0));
+        Ok(n_seen == BATCH_ROWS)
+    }
+
+    fn apply(
+        &self,
+        contents: &Contents,
+        table: &Arc<TableDescriptor>,
+        (key, span): (&[u8], Span),
+        (stored, sight): (Option<&StoredRow>, &RowVector),
+    ) -> Result<(), ShardError> {
+        // Rows that arrived during the full read are already indexed.
+        if stored.is_some_and(|stored| contents.has(table, stored)) {
+            return Ok(());
+        }
+        let (previous, failed) = (contents.rows.number_of(key), |error| self.graph_error(error));
+        contents.end(key, span).map_err(failed)?;
+        match (stored, sight) {
+            (Some(stored), RowVector::Vector(vector)) => {
+                let from = since(table, stored, span.last);
+                if let Some(number) = contents.add(table, stored, from).map_err(failed)? {
+                    self.append(&*contents.graph, (number, from), vector, previous)?;
+                }
+            }
+            (_, RowVector::NoVector) => contents.lacks_vectors.store(true, Ordering::Relaxed),
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,28 @@
+//! Answers the requests about the state of vector indexes.
+
+use std::sync::Arc;
+
+use cortex_shard_api::{ShardError, StorageId, TableDescriptor, vector::VectorIndexStatus};
+
+use super::gate::Admitted;
+use crate::index::vector;
+
+impl Admitted<'_> {
+    pub(super) async fn vector_index(
+        &self,
+        table: Arc<TableDescriptor>,
+        index: usize,
+    ) -> Result<VectorIndexStatus, ShardError> {
+        self.check_open()?;
+        vector::status(self, &table, index).await
+    }
+
+    pub(super) async fn rebuild_vector_index(&self, index: StorageId) -> Result<(), ShardError> {
+        self.check_open()?;
+        vector::rebuild(self, index).await
+    }
+
+    pub(super) async fn vector_problems(&self) -> Result<Vec<(StorageId, String)>, ShardError> {
+        Ok(self.core.vectors.problems())
+    }
+}
