@@ -209,5 +209,47 @@ fn index_that_fitted_in_memory_loads_after_a_restart() -> Result<()> {
     await_value(&mut server.connect()?, ready, "1")?;
     server.stop()?;
     server.restart()?;
-    await_value(&mut server.connect()?, ready, "1")
+    await_value(&mut server.connect()?, ready, "1")?;
+    // No second graph of this size fits.
+    let mut client = server.connect()?;
+    client.simple("REINDEX INDEX dense")?;
+    ensure!(
+        client.notices.iter().any(|it| it.starts_with("could not rebuild")),
+        "{:?}",
+        client.notices
+    );
+    client.simple(
+        "CREATE INDEX second ON wide USING hnsw ((e::vector(16000)) vector_ip_ops)
+             WITH (m = 2, ef_construction = 4, quantization = 'none')",
+    )?;
+    await_value(
+        &mut client,
+        "SELECT state FROM cortex.indexes WHERE index_name = 'second'",
+        "failed",
+    )?;
+    let reported = "SELECT kind FROM cortex.problems WHERE subject LIKE '%second%'";
+    await_value(&mut client, reported, "vector_index_bypassed")?;
+    await_value(&mut client, "SELECT pg_relation_size('second')", "0")?;
+    await_value(&mut client, ready, "1")
+}
+
+#[test]
+fn reindex_ends_beside_schema_changes_and_writes() -> Result<()> {
+    let server = CortexServer::start_with(1, &[])?;
+    let (mut client, mut other) = (server.connect()?, server.connect()?);
+    client.simple(
+        "CREATE TABLE t (e vector(2)); CREATE INDEX near ON t USING hnsw (e vector_l2_ops)",
+    )?;
+    client
+        .simple("INSERT INTO t SELECT ARRAY[random(), random()] FROM generate_series(1, 8000)")?;
+    let reindex = std::thread::spawn(move || {
+        client.simple("REINDEX INDEX near").map(|_| client.notices.clone())
+    });
+    for n in 0..10 {
+        other.simple(&format!("ALTER TABLE t ADD c{n} int"))?;
+        other.simple("INSERT INTO t VALUES ('[2,2]')")?;
+    }
+    let notices = reindex.join().expect("no panic")?;
+    ensure!(notices.is_empty(), "{notices:?}");
+    await_value(&mut other, "SELECT entries FROM cortex.indexes WHERE index_name = 'near'", "8010")
 }

@@ -1,15 +1,16 @@
-//! Makes CREATE INDEX wait until every shard has built a vector index.
+//! Makes CREATE INDEX and REINDEX wait until every shard has built a vector index.
 //!
 //! The shards build the index whether or not a session waits, and the build blocks nothing:
-//! searches scan all rows until it is ready. Interrupting the wait therefore does not stop the
+//! searches are only slower until it is ready. Interrupting the wait therefore does not stop the
 //! build, and the client gets a notice.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use cortex_cluster::catalog::{CatalogStore, vector_indexes::progress};
 use cortex_errors::PgError;
 use cortex_session_api::statement::Notice;
 use cortex_shard_api::Oid;
+use futures::future::try_join_all;
 
 use crate::session::Session;
 
@@ -37,6 +38,31 @@ pub(crate) async fn await_index(session: &mut Session, index: Oid) {
     if let Some((table, _)) = catalog.index(index) {
         session.notices.extend([still_building(&index_name(table, index), reason)]);
     }
+}
+
+/// Builds a vector index again on the leaders of its shards, while searches use the old graphs.
+pub(super) async fn rebuild_index(store: &CatalogStore, index: Oid) -> Result<(), PgError> {
+    let catalog = store.current();
+    let Some((table, Some(position))) = catalog.index(index) else { return Ok(()) };
+    // This starts the index, and gives it the current version of the table.
+    progress(store, &table.descriptor, position, ANSWER_WAIT).await;
+    let (storage, mut requests) = (table.descriptor.indexes[position].storage, Vec::new());
+    for shard in table.descriptor.shards() {
+        let client = store.shard(shard)?;
+        requests.push(async move { client.rebuild_vector_index(storage).await });
+    }
+    // A shard cannot read the rows of a later schema change until a request supplies the table.
+    let mut started = pin!(try_join_all(requests));
+    loop {
+        if let Ok(started) = tokio::time::timeout(PAUSE_MAX, &mut started).await {
+            started?;
+            break;
+        }
+        if let Some((table, Some(position))) = store.current().index(index) {
+            progress(store, &table.descriptor, position, ANSWER_WAIT).await;
+        }
+    }
+    built(store, index).await
 }
 
 /// Returns when searches use the index on all shards, or when its state cannot be determined.

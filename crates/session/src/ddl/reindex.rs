@@ -1,6 +1,7 @@
 //! REINDEX rebuilds expression indexes and partial indexes, whose functions or time zone rules may
 //! have changed (`cortex_shard_api::revision`). It also converts the indexes of hash tables to the
-//! current format, online unless it runs in a transaction. Other indexes cannot become outdated.
+//! current format, online unless it runs in a transaction. Vector indexes get a new graph.
+//! Other indexes cannot become outdated.
 
 use cortex_errors::PgError;
 use cortex_planner::{
@@ -12,10 +13,10 @@ use cortex_planner::{
     },
 };
 use cortex_session_api::{parse, parse::Ast};
-use cortex_shard_api::{Oid, TableDescriptor, descriptor::IndexDescriptor};
+use cortex_shard_api::{Oid, TableDescriptor, descriptor::IndexDescriptor, vector::REBUILD_SINCE};
 use cortexql::Preference;
 
-use super::{convert_indexes::convert_indexes, run_schema_changes};
+use super::{convert_indexes::convert_indexes, index_build::rebuild_index, run_schema_changes};
 use crate::session::Session;
 
 /// Rebuilds the named indexes, the indexes of the named tables or of the schema, or all
@@ -61,15 +62,31 @@ pub(crate) async fn renew_indexes(
             && only_schema.is_none_or(|schema| *table.descriptor.schema == *schema)
             && (names.is_empty() || oids.iter().any(|oid| named.contains(oid)))
     };
-    let computed = catalog.tables.values().flat_map(|table| {
-        let indexes = table.descriptor.indexes.iter().enumerate();
-        indexes
-            .filter(|(_, index)| is_outdated(&table.descriptor, index))
-            .map(|(position, _)| (&**table, position))
-    });
-    let meant = computed.filter(is_meant);
-    let texts: Vec<String> =
-        meant.map(|(table, position)| renewal(&catalog, table, position)).collect();
+    let (mut texts, mut graphs) = (Vec::new(), Vec::new());
+    for table in catalog.tables.values() {
+        for (position, index) in table.descriptor.indexes.iter().enumerate() {
+            if !is_meant(&(table, position)) {
+                continue;
+            }
+            if is_outdated(&table.descriptor, index) {
+                texts.push(renewal(&catalog, table, position));
+            } else if index.vector().is_some()
+                && session.gateway.supports(REBUILD_SINCE)
+                && session.gateway.catalog().index(index.oid).is_some()
+            {
+                graphs.push(index);
+            }
+        }
+    }
+    for index in &graphs {
+        // The old graph stays correct, and scripts of earlier releases expect REINDEX to succeed.
+        if let Err(error) = rebuild_index(&session.gateway.store, index.oid).await {
+            session.notices.warning(
+                error.code.0,
+                format!("could not rebuild index \"{}\": {}", index.name, error.message),
+            );
+        }
+    }
     for text in &texts {
         for parsed in parse::parse(text, Preference::Sql)? {
             let Ast::Ddl(command) = &*parsed.ast else {
@@ -78,7 +95,7 @@ pub(crate) async fn renew_indexes(
             run_schema_changes(session, std::slice::from_ref(&**command), &parsed).await?;
         }
     }
-    Ok(converted.len() + texts.len())
+    Ok(converted.len() + texts.len() + graphs.len())
 }
 
 fn is_outdated(table: &TableDescriptor, index: &IndexDescriptor) -> bool {

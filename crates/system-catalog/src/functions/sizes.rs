@@ -112,7 +112,11 @@ impl Call<'_> {
                     sum += client.storage_stats(*storage).await?.bytes;
                 }
                 for (table, index) in &parts.vector_indexes {
-                    sum += client.vector_index(table.clone(), *index).await?.bytes;
+                    sum += match client.vector_index(table.clone(), *index).await {
+                        // A failed index has released its memory.
+                        Err(ShardError::LimitExceeded { .. } | ShardError::Value(_)) => 0,
+                        status => status?.bytes,
+                    };
                 }
                 Ok(sum)
             });

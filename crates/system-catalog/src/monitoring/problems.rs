@@ -1,6 +1,7 @@
 //! Finds the current problems of the cluster, each with its remedy.
 
 mod nodes;
+mod vectors;
 
 use cortex_cluster::{
     catalog::store::CatalogStore,
@@ -104,6 +105,7 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
         found.of_shard(*shard, status, usage.as_ref());
         health.iter().for_each(|health| found.of_storage(*shard, health));
     }
+    found.of_vector_indexes(store, status.keys().copied().collect()).await;
     found.of_damage(store, &members).await;
     for record in moves.ok().flatten().unwrap_or_default().iter().filter(|it| it.is_open()) {
         if let Some(error) = &record.failed {

@@ -130,7 +130,10 @@ pub async fn indexes(
                 Some(position) if index.is_some_and(|index| index.vector().is_some()) => {
                     let progress = progress(store, descriptor, position, ANSWER_WAIT).await;
                     match progress.missing {
-                        Some(_) => (None, Datum::Null, Datum::Null),
+                        Some((_, error)) => {
+                            let has_answered = error.down.is_none() && error.leaderless.is_none();
+                            (has_answered.then_some("failed"), Datum::Null, Datum::Null)
+                        }
                         None => {
                             let state = if progress.is_ready() { "ready" } else { "building" };
                             (Some(state), count(progress.rows_done), count(progress.bytes))
