@@ -246,6 +246,10 @@ async fn large_writes(meter: &mut Meter, all: &[&Process]) -> Result<Vec<String>
         let found = (clock::now() - begun).div_duration_f32(2 * LATENCY) as u32;
         wrong.extend((found > 2).then(|| format!("{sql} takes {found}")));
     }
+    // The gateway meets its own error while the request with the duplicate is in flight.
+    let sql = "INSERT INTO shops SELECT 100 + n % 9000, 1 / (n - 30000) FROM generate_series(1, 30000) AS n";
+    let code = meter.client.run(sql).await.err().map(|it| it.code);
+    ensure!(code == Some("23505"), "a load with a duplicate has ended with {code:?}");
     meter.client.run("ROLLBACK").await?;
     Ok(wrong)
 }

@@ -138,6 +138,26 @@ struct Sink {
 }
 
 impl Sink {
+    /// Writes the rows that are parsed after more data, or all remaining rows after its end.
+    async fn load(&mut self, data: Option<&Bytes>) -> Result<(), PgError> {
+        let written = async {
+            while let Some(rows) = match data {
+                Some(bytes) => self.reader.push(bytes).await?,
+                None => self.reader.next().await?,
+            } {
+                self.write(rows).await?;
+            }
+            Ok(())
+        };
+        match (written.await, &mut self.sender) {
+            (Err(error), Some(sender)) => {
+                let error = sender.first_error(&mut self.lent.scope(), &self.run, error).await;
+                Err(self.functions.hide_values(error))
+            }
+            (written, _) => written,
+        }
+    }
+
     /// Sends rows to their shards.
     async fn write(&mut self, rows: Vec<Row>) -> Result<(), PgError> {
         if let Some(kept) = &self.kept {
@@ -164,10 +184,7 @@ impl Sink {
                 continue;
             }
             self.rows += 1;
-            sender
-                .push(&mut scope, &self.run, row)
-                .await
-                .map_err(|it| self.functions.hide_values(it))?;
+            sender.push(&mut scope, &self.run, row).await?;
         }
         Ok(())
     }
@@ -176,17 +193,12 @@ impl Sink {
 #[async_impl]
 impl CopySink for Sink {
     async fn data(&mut self, bytes: Bytes) -> Result<(), PgError> {
-        while let Some(rows) = self.reader.push(&bytes).await? {
-            self.write(rows).await?;
-        }
-        Ok(())
+        self.load(Some(&bytes)).await
     }
 
     async fn finish(mut self: Box<Self>) -> Result<u64, PgError> {
         self.reader.end();
-        while let Some(rows) = self.reader.next().await? {
-            self.write(rows).await?;
-        }
+        self.load(None).await?;
         let Some(sender) = self.sender.take() else {
             return Err(PgError::internal("COPY ended twice"));
         };

@@ -58,11 +58,18 @@ pub(super) async fn attempt_insert(
             if let Some(done) = found.outcome() {
                 return Ok(done);
             }
-            while let Some(rows) = found.next_rows(session).await? {
-                let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
-                let mut maker = RowMaker::new(&session.functions, exprs).await?;
-                let made = rows.into_iter().map(|source| maker.new_row(row, &source, run));
-                push_rows(session, insert.policy_check.as_deref(), run, &mut sender, made).await?;
+            let pushed = async {
+                while let Some(rows) = found.next_rows(session).await? {
+                    let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
+                    let mut maker = RowMaker::new(&session.functions, exprs).await?;
+                    let made = rows.into_iter().map(|source| maker.new_row(row, &source, run));
+                    push_rows(session, insert.policy_check.as_deref(), run, &mut sender, made)
+                        .await?;
+                }
+                Ok(())
+            };
+            if let Err(error) = pushed.await {
+                return Err(sender.first_error(&mut session.scope(), run, error).await);
             }
         }
     }
@@ -99,8 +106,8 @@ pub(super) async fn push_rows(
 /// Groups rows by shard and sends them in requests of bounded size, which the shards process in
 /// parallel.
 ///
-/// Each shard has at most one request in flight. Responses are handled in request order, so errors
-/// match those of serial execution. RETURNING rows keep the statement's order.
+/// A `Window` limits the requests in flight to each shard. Responses are handled in request order, so
+/// errors match those of serial execution. RETURNING rows keep the statement's order.
 pub(crate) struct InsertSender {
     on_conflict: OnConflict,
     /// Set for clauses such as `DO UPDATE SET token = gen_random_uuid()`. A request carries one
@@ -217,6 +224,20 @@ impl InsertSender {
         Ok(())
     }
 
+    /// Returns the error of a request in flight, or else `later`, which a later row has caused.
+    pub async fn first_error(
+        &mut self,
+        scope: &mut Scope<'_>,
+        run: &WriteRun,
+        later: PgError,
+    ) -> PgError {
+        // Only invalid values belong to a row. A cancellation or a retry must not wait.
+        if !["22", "23"].iter().any(|class| later.code.0.starts_with(class)) {
+            return later;
+        }
+        self.await_answers(scope, run).await.err().unwrap_or(later)
+    }
+
     async fn await_answers(
         &mut self,
         scope: &mut Scope<'_>,
@@ -243,6 +264,9 @@ impl InsertSender {
     ) -> Result<(), PgError> {
         let Answer { shard, context, places, outcome } = answer;
         self.windows.entry(shard).or_default().note_answer();
+        if outcome.is_err() {
+            self.answers.clear();
+        }
         let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
         self.add(scope.note_outcome(run, shard, outcome), places);
         Ok(())
