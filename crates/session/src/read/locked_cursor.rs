@@ -12,7 +12,7 @@ use cortex_session_api::{
     cursor::Cursor,
     statement::{Prepared, RowSource},
 };
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{FetchType, LogicalPlan};
 use futures::{TryStreamExt, stream};
 
 use super::{cursor::keep_locked_keys, locking::unwritten_since, suspended::plans_of};
@@ -46,8 +46,15 @@ impl LockedCursor {
         let RowSource::Batches(batches) = mem::replace(&mut cursor.source, none) else {
             return Err(PgError::internal("a locking cursor without batches"));
         };
-        let rows = batches.try_collect().await?;
-        let warns_of_limit = matches!(&plans_of(&prepared)?.1.bound.plan, LogicalPlan::Limit(it) if it.fetch.is_some());
+        let rows: VecDeque<_> = batches.try_collect().await?;
+        let n_rows: usize = rows.iter().map(RecordBatch::num_rows).sum();
+        let warns_of_limit = match &plans_of(&prepared)?.1.bound.plan {
+            LogicalPlan::Limit(limit) => match limit.get_fetch_type() {
+                Ok(FetchType::Literal(fetch)) => fetch == Some(n_rows),
+                _ => true,
+            },
+            _ => false,
+        };
         let transaction = session.ensure_transaction();
         let (mark, n_writes) = (transaction.next_mark(), transaction.n_writes());
         cursor.suspended =

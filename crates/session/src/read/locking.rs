@@ -26,7 +26,7 @@ use cortex_row_executor::{RowsToLock, rows_to_lock};
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
     Datum, LogIndex, ShardError, ShardId, SqlType, TableDescriptor,
-    client::{Key, LockRowsRequest, LockedRow, WaitPolicy},
+    client::{Key, LockRowsRequest, LockedRow, RequestContext, WaitPolicy},
     cross_shard,
     row::apart::{self, SkippedColumns},
 };
@@ -354,7 +354,7 @@ async fn lock_targets(
     Ok(Some(mask))
 }
 
-/// Returns which of its locked rows the transaction has not written with `mark` or a later one.
+/// Returns which of the locked rows no statement has written that began at `mark` or later.
 pub(super) async fn unwritten_since(
     session: &mut Session,
     (table, locking): (&Arc<TableDescriptor>, &Locking),
@@ -364,16 +364,21 @@ pub(super) async fn unwritten_since(
     let (by_shard, positions) = rows_to_lock(table, targets(locking, rows)?);
     let mut outcomes = Vec::new();
     for (shard, rows) in by_shard {
+        let (txn, skipped_columns) = (Some(session.ensure_transaction().id), SkippedColumns::ALL);
+        let context =
+            RequestContext { txn, command: Some(mark), skipped_columns, ..session.request_base() };
         // The transaction has at least this lock, so the request takes no new one.
-        let mode = (LockStrength::KeyShare, LockWait::Wait);
-        let mut request =
-            lock_request(session, shard, (table, SkippedColumns::ALL), rows, mode).await?;
-        request.context.command = Some(mark);
+        let (lock, wait) = (LockStrength::KeyShare.into(), WaitPolicy::Wait);
+        let request = LockRowsRequest { context, table: table.clone(), rows, lock, wait };
+        // A move may have taken the rows to another shard, which the rollback must reach.
+        session.ensure_transaction().touch(shard);
         outcomes.extend(send_locks(&session.gateway, &session.settings, shard, request).await?);
     }
+    let commands = &session.ensure_transaction().commands_of_marks;
+    let is_later = |written| commands.get(&written).is_none_or(|it| *it >= mark);
     let mut mask = vec![true; rows.num_rows()];
     for (position, outcome) in positions.into_iter().zip(outcomes) {
-        mask[position] = !matches!(outcome, LockedRow::Written(_));
+        mask[position] = !matches!(outcome, LockedRow::Written(it) if is_later(it));
     }
     Ok(mask)
 }

@@ -132,6 +132,8 @@ pub(crate) struct Transaction {
     /// In a delegate, the check that the parts on other shards use too.
     pub lent_rekey_check: Option<RekeyCheck>,
     pub cursor_moves: CursorMoves,
+    /// The command of each further mark that a command has used under an open cursor.
+    pub commands_of_marks: BTreeMap<u32, u32>,
     /// True once a request that was sent beside others has met a concurrent writer.
     pub has_met_lock: bool,
     /// True during an attempt that fails at the first lock of another transaction.
@@ -230,6 +232,7 @@ impl Transaction {
             rekeyed: BTreeMap::new(),
             lent_rekey_check: None,
             cursor_moves: CursorMoves::default(),
+            commands_of_marks: BTreeMap::new(),
             has_met_lock: false,
             never_waits: false,
             is_restore: false,

@@ -324,7 +324,13 @@ impl RowWriter {
         shard: ShardId,
         op: WriteOp,
     ) -> Result<Written, PgError> {
-        self.command.add_mark(session.ensure_transaction().next_mark());
+        let has_cursor = session.names().has_cursor(|_| true);
+        let transaction = session.ensure_transaction();
+        self.command.add_mark(transaction.next_mark());
+        // A cursor never returns a deleted row.
+        if has_cursor && !matches!(op, WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. }) {
+            transaction.commands_of_marks.insert(transaction.mark, self.command.number);
+        }
         match session.scope().send_request(&self.run, shard, op, Part::Only).await? {
             WriteOutcome::Done { affected, rows } => {
                 // A nested statement may look the new keys up.
