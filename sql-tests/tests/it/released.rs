@@ -174,6 +174,14 @@ fn a_released_data_directory_opens_whole() -> Result<()> {
         }
         let mut server = CortexServer::open(directory, SHARDS)?;
         ask(&format, &server.target, &["embedded", "killed"]).with_context(|| server.log())?;
+        let unready = "SELECT count(*) FROM cortex.indexes WHERE state <> 'ready'";
+        cortex_sql_tests::patience::await_value(&mut server.connect()?, unready, "0")?;
+        ensure!(
+            !server.log().contains("could not load a vector index"),
+            "{}: {}",
+            format.display(),
+            server.log()
+        );
         let before = counts(&mut server.connect()?)?;
         server.stop()?;
         server.restart()?;

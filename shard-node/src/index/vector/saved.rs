@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use cortex_shard_api::{LogIndex, ShardId, StorageId, TableDescriptor};
+use cortex_shard_api::{LogIndex, ShardId, StorageId, TableDescriptor, version};
 use cortex_vector_index::VectorIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -258,7 +258,18 @@ fn read_header(file: &mut impl Read) -> Result<Header, Unusable> {
     if read_part(file, 8)? != xxh3_64(&header).to_le_bytes() {
         return Err(Unusable::Damaged("header checksum mismatch"));
     }
-    postcard::from_bytes(&header).map_err(|_| Unusable::Damaged("malformed header"))
+    // The descriptor has the fields of its writer's protocol version, which the file does not name.
+    let decode = |protocol| match version::in_version(protocol, || {
+        postcard::take_from_bytes::<Header>(&header)
+    }) {
+        Ok((header, [])) => Some(header)
+            .filter(|it| it.table.indexes.get(it.position).is_some_and(|it| it.vector().is_some())),
+        _ => None,
+    };
+    (version::VERSION_MIN..=version::VERSION)
+        .rev()
+        .find_map(decode)
+        .ok_or(Unusable::Damaged("malformed header"))
 }
 
 /// Returns the table and position of each index that has a file. Unreadable files are handled when
