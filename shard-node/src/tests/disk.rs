@@ -90,7 +90,8 @@ async fn dropped_storages_disappear_also_after_a_restart() {
     let snapshot = || shard.core.published.load().snapshot.clone();
     let prefix = KeyRange::prefix(&t.storage.0.to_be_bytes());
     for _ in 0..6_000 {
-        if snapshot().range(Keyspace::Rows, prefix.clone(), false).next().is_none() {
+        // The deletion ends with a log entry, some time after its last row.
+        if crate::apply::dropping(&*snapshot()).expect("storages").is_empty() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
