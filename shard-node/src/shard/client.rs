@@ -552,6 +552,7 @@ impl Admitted<'_> {
                 mode: request.lock.into(),
                 wait: request.wait,
                 timeout: context.lock_timeout,
+                across_shards: context.waits_across_shards,
             };
             let n_earlier = self.core.locks.n_grants(id);
             if self.core.locks.acquire(LockKey::Row(key.clone()), lock).await?.is_none() {

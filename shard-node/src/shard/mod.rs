@@ -491,8 +491,7 @@ impl Shard {
         if mode == LockMode::WRITER && txn.state.lock().tables.contains(&table) {
             return Ok(Some(Granted::default()));
         }
-        let (mark, timeout) = (context.mark, context.lock_timeout);
-        let request = LockRequest { txn: txn.id, mark, mode, wait, timeout };
+        let request = LockRequest::new(txn.id, mode, wait, context);
         let granted = self.core.locks.acquire(LockKey::Table(table), request).await?;
         // After LOCK TABLE a writer still takes its own lock, because not every mode covers it.
         if granted.is_some() && matches!(mode, LockMode::WRITER | LockMode::Schema) {

@@ -23,7 +23,7 @@ fn key(name: &'static str) -> LockKey {
 }
 
 fn wait(txn: u64, mode: LockMode) -> LockRequest {
-    LockRequest { txn: TxnId(txn), mark: 0, mode, wait: WaitPolicy::Wait, timeout: None }
+    LockRequest::new(TxnId(txn), mode, WaitPolicy::Wait, &Default::default())
 }
 
 /// Starts a request and lets it come to rest.
@@ -112,6 +112,29 @@ async fn the_request_that_closes_a_cycle_is_the_victim() {
     assert!(first.await.expect("task").expect("granted"));
     locks.release_all(TxnId(1), true);
     assert!(locks.is_idle());
+}
+
+#[tokio::test(start_paused = true)]
+async fn deadlock_across_shards_has_the_same_victim_in_any_order() {
+    let timeout = Some(Duration::from_secs(1));
+    let request = |txn| LockRequest { timeout, across_shards: true, ..wait(txn, LockMode::Update) };
+    for (order, n_shards) in [([0, 1], 1), ([1, 0], 1), ([0, 1], 2), ([1, 0], 2)] {
+        let shards = [Arc::new(manager()), Arc::new(manager())];
+        let lock = |txn: usize, row: usize| {
+            start(&shards[row % n_shards], ["a", "b"][row], request(txn as u64))
+        };
+        for txn in order {
+            lock(txn, txn).await.await.expect("task").expect("free");
+        }
+        let mut waits = [lock(order[0], order[1]).await, lock(order[1], order[0]).await];
+        waits.rotate_left(order[0]);
+        let [spared, victim] = waits;
+        victim.await.expect("task").expect_err("a deadlock");
+        // The gateway needs time to roll the victim back.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        shards.iter().for_each(|it| it.release_all(TxnId(1), false));
+        assert!(spared.await.expect("task").expect("granted"));
+    }
 }
 
 #[tokio::test]

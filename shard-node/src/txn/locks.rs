@@ -6,7 +6,8 @@
 //! key's bytes. Row keys and keys of unique index entries have different storage IDs, so they share
 //! one lock space. Waiters are served in order, but a waiter that conflicts with no earlier waiter
 //! may pass. A request that closes a cycle in the wait-for graph is the deadlock victim, unless a
-//! schema change in the cycle is about to give way.
+//! schema change in the cycle is about to give way. Among transactions that wait across shards,
+//! the highest ID loses, or each shard could choose another victim.
 //!
 //! A large transaction keeps its uncontended row locks in `bulk_locks` instead of the table.
 
@@ -21,7 +22,7 @@ use std::{
 use bytes::Bytes;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, TableMode, TxnId,
-    client::{RowLock, TableLock, WaitPolicy},
+    client::{RequestContext, RowLock, TableLock, WaitPolicy},
     cross_shard::locked_key,
     usage::{LockTarget, LockWait},
 };
@@ -155,6 +156,20 @@ pub(crate) struct LockRequest {
     pub mode: LockMode,
     pub wait: WaitPolicy,
     pub timeout: Option<Duration>,
+    /// See `RequestContext::waits_across_shards`.
+    pub across_shards: bool,
+}
+
+impl LockRequest {
+    pub(crate) fn new(
+        txn: TxnId,
+        mode: LockMode,
+        wait: WaitPolicy,
+        context: &RequestContext,
+    ) -> LockRequest {
+        let (timeout, across_shards) = (context.lock_timeout, context.waits_across_shards);
+        LockRequest { txn, mark: context.mark, mode, wait, timeout, across_shards }
+    }
 }
 
 struct Waiter {
@@ -163,10 +178,11 @@ struct Waiter {
     mark: u32,
     mode: LockMode,
     schema_changed: bool,
-    grant: oneshot::Sender<Granted>,
+    grant: oneshot::Sender<Result<Granted, ShardError>>,
     since: SystemTime,
     bulk_blockers: Vec<TxnId>,
     gives_way: bool,
+    across_shards: bool,
 }
 
 /// The effect of bulk locks on a request.
@@ -223,7 +239,7 @@ impl LockState {
             let Some(waiter) = self.queue.remove(position) else { break };
             let how = Granted { has_waited: true, schema_changed: waiter.schema_changed };
             // A receiver that is gone gave up between our removal and its own: it never held the lock.
-            if waiter.grant.send(how).is_ok() {
+            if waiter.grant.send(Ok(how)).is_ok() {
                 let (mark, before) = (waiter.mark, self.held_by(waiter.txn));
                 self.hold(waiter.txn, waiter.mode);
                 granted.push((waiter.txn, Grant { key: key.alone(), mark, before }));
@@ -261,7 +277,7 @@ enum Attempt {
     Refused,
     Queued {
         id: u64,
-        grant: oneshot::Receiver<Granted>,
+        grant: oneshot::Receiver<Result<Granted, ShardError>>,
     },
 }
 
@@ -279,7 +295,7 @@ impl LockManager {
         // Even a moment in the queue could make another transaction the victim of a deadlock.
         let is_brief = request.timeout == Some(Duration::ZERO) && request.wait == WaitPolicy::Wait;
         let wait = if is_brief { WaitPolicy::NoWait } else { request.wait };
-        let (id, grant) = match self.attempt(&key, LockRequest { wait, ..request })? {
+        let (id, mut grant) = match self.attempt(&key, LockRequest { wait, ..request })? {
             Attempt::Granted => return Ok(Some(Granted::default())),
             Attempt::Refused if request.wait == WaitPolicy::SkipLocked => return Ok(None),
             Attempt::Refused => {
@@ -293,20 +309,26 @@ impl LockManager {
         };
         let waiting = Waiting { manager: self, key, txn: request.txn, id, is_over: false };
         let granted = match request.timeout {
-            Some(timeout) => match tokio::time::timeout(timeout, grant).await {
-                Ok(granted) => granted,
-                Err(_elapsed) => {
-                    return Err(ShardError::LockNotAvailable {
-                        message: "canceling statement due to lock timeout".to_owned(),
-                    });
+            Some(timeout) => {
+                let mut granted = tokio::time::timeout(timeout, &mut grant).await;
+                if granted.is_err()
+                    && request.across_shards
+                    && self.inner.lock().blockers(request.txn).iter().all(|it| *it > request.txn)
+                {
+                    granted = tokio::time::timeout(timeout, grant).await;
                 }
-            },
+                granted.map_err(|_elapsed| ShardError::LockNotAvailable {
+                    message: "canceling statement due to lock timeout".to_owned(),
+                })?
+            }
             None => grant.await,
         };
         waiting.finish();
-        granted.map(Some).map_err(|_closed| ShardError::LockNotAvailable {
-            message: "the shard shut down during a lock wait".to_owned(),
-        })
+        granted
+            .map_err(|_closed| ShardError::LockNotAvailable {
+                message: "the shard shut down during a lock wait".to_owned(),
+            })?
+            .map(Some)
     }
 
     /// Takes the row locks that are free, and returns the positions of the others.
@@ -318,7 +340,14 @@ impl LockManager {
         keys: &[Bytes],
     ) -> Result<Vec<usize>, ShardError> {
         let mut inner = self.inner.lock();
-        let request = LockRequest { txn, mark, mode, wait: WaitPolicy::NoWait, timeout: None };
+        let request = LockRequest {
+            txn,
+            mark,
+            mode,
+            wait: WaitPolicy::NoWait,
+            timeout: None,
+            across_shards: false,
+        };
         let is_large = keys.len() >= BULK_REQUEST_KEYS && mode >= LockMode::NoKeyUpdate;
         if is_large && inner.bulk.iter().all(|it| it.0 != txn) {
             inner.held.entry(txn).or_default();
@@ -621,7 +650,7 @@ impl Inner {
         request: LockRequest,
         bulk: InBulk,
     ) -> Result<Attempt, ShardError> {
-        let LockRequest { txn, mark, mut mode, wait, timeout } = request;
+        let LockRequest { txn, mark, mut mode, wait, timeout, across_shards } = request;
         if !bulk.blockers.is_empty() {
             if wait != WaitPolicy::Wait {
                 return Ok(Attempt::Refused);
@@ -670,6 +699,7 @@ impl Inner {
             since: SystemTime::now(),
             bulk_blockers: bulk.blockers,
             gives_way: mode == LockMode::Schema && TableLock::gives_way(timeout),
+            across_shards,
         };
         if is_held {
             state.queue.push_front(waiter);
@@ -677,9 +707,18 @@ impl Inner {
             state.queue.push_back(waiter);
         }
         self.waiting.insert(txn, key.clone());
-        if let Some(cycle) = self.find_cycle(txn) {
-            self.give_up(key, txn, id);
-            return Err(ShardError::Deadlock { detail: describe_cycle(&cycle) });
+        while let Some(cycle) = self.find_cycle(txn) {
+            let error = ShardError::Deadlock { detail: describe_cycle(&cycle) };
+            let rivals = cycle.iter().filter_map(|it| self.waiter(*it));
+            let rivals = rivals.filter(|it| across_shards && it.across_shards && it.txn > txn);
+            let Some((victim, its_id)) = rivals.map(|it| (it.txn, it.id)).max() else {
+                self.give_up(key, txn, id);
+                return Err(error);
+            };
+            if let Some(waiter) = self.give_up(&self.waiting[&victim].clone(), victim, its_id) {
+                // A request that is dropped needs no answer.
+                let _ = waiter.grant.send(Err(error));
+            }
         }
         Ok(Attempt::Queued { id, grant })
     }
@@ -726,14 +765,12 @@ impl Inner {
     }
 
     /// Takes a waiter out of its queue. If it was granted in the meantime, the lock stays with the transaction.
-    fn give_up(&mut self, key: &LockKey, txn: TxnId, id: u64) {
-        if let Some(state) = self.locks.get_mut(key)
-            && let Some(position) = state.queue.iter().position(|waiter| waiter.id == id)
-        {
-            state.queue.remove(position);
-            self.serve(key);
-        }
+    fn give_up(&mut self, key: &LockKey, txn: TxnId, id: u64) -> Option<Waiter> {
         self.waiting.remove(&txn);
+        let queue = &mut self.locks.get_mut(key)?.queue;
+        let waiter = queue.remove(queue.iter().position(|waiter| waiter.id == id)?);
+        self.serve(key);
+        waiter
     }
 
     fn waiter(&self, txn: TxnId) -> Option<&Waiter> {

@@ -266,10 +266,9 @@ impl Statement<'_> {
     /// Locks keys that are not those of this shard's rows, so that no move concerns them.
     pub(super) async fn share_keys(&self, keys: &[Bytes]) -> Result<(), ShardError> {
         let (locks, txn, mark) = (&self.shard.core.locks, self.txn.id, self.context.mark);
-        let (mode, wait, timeout) =
-            (LockMode::KeyShare, WaitPolicy::Wait, self.context.lock_timeout);
+        let mode = LockMode::KeyShare;
         for position in locks.acquire_free(txn, mark, mode, keys)? {
-            let request = LockRequest { txn, mark, mode, wait, timeout };
+            let request = LockRequest::new(txn, mode, WaitPolicy::Wait, self.context);
             locks.acquire(LockKey::Row(keys[position].clone()), request).await?;
         }
         Ok(())

@@ -92,8 +92,7 @@ impl Prober<'_> {
     /// Returns false if the lock is taken and the probe does not wait.
     async fn pass(&self, key: LockKey, mode: LockMode, waits: bool) -> Result<bool, ShardError> {
         let wait = if waits { WaitPolicy::Wait } else { WaitPolicy::SkipLocked };
-        let timeout = self.context.lock_timeout;
-        let request = LockRequest { txn: self.waiter, mark: 0, mode, wait, timeout };
+        let request = LockRequest::new(self.waiter, mode, wait, self.context);
         self.shard.core.locks.await_free(key, request).await
     }
 

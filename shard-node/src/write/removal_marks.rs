@@ -55,9 +55,9 @@ pub(super) async fn mark(
     clear_abandoned(shard, table).await?;
     shard.hold_for_writing(txn, table, context).await?;
     shard.note_copied(txn, table)?;
-    let (mode, timeout) = (LockMode::Update, context.lock_timeout);
+    let mode = LockMode::Update;
     let wait = WaitPolicy::Wait;
-    let request = LockRequest { txn: txn.id, mark: context.mark, mode, wait, timeout };
+    let request = LockRequest::new(txn.id, mode, wait, context);
     shard.core.locks.acquire(LockKey::Row(key.clone()), request).await?;
     // A rollback to a savepoint has left the transaction's earlier mark.
     if shard.live_view(txn, context).index_entry(&key).map_err(failed)?.is_none() {

@@ -292,6 +292,7 @@ impl<'a> Statement<'a> {
                 mode,
                 wait: WaitPolicy::Wait,
                 timeout: self.context.lock_timeout,
+                across_shards: self.context.waits_across_shards,
             };
             locks.acquire(LockKey::Row(key.clone()), request).await?;
         }

@@ -89,12 +89,19 @@ impl<'s> Scope<'s> {
         let base = transaction.base_on(shard).await?;
         transaction.touch(shard);
         let (txn, mark) = (transaction.id, transaction.mark);
-        let lock_timeout = match transaction.part {
-            _ if transaction.never_waits => Some(Duration::ZERO),
-            Some(_) => Some(PART_WAIT),
+        let (lock_timeout, waits_across_shards) = match transaction.part {
+            _ if transaction.never_waits => (Some(Duration::ZERO), false),
+            Some(_) => (Some(PART_WAIT), false),
             None => self.settings.lock_limit(crosses),
         };
-        Ok(RequestContext { txn: Some(txn), mark, lock_timeout, base, ..self.request_base() })
+        Ok(RequestContext {
+            txn: Some(txn),
+            mark,
+            lock_timeout,
+            waits_across_shards,
+            base,
+            ..self.request_base()
+        })
     }
 
     /// Under `cortex.multi_shard_writes = 'strict'`, rejects a multi-shard write before any request
@@ -150,6 +157,7 @@ pub(crate) fn request_base(
         lists_keys: false,
         rekey_check: None,
         removal: Default::default(),
+        waits_across_shards: false,
         opens_lazily: false,
         is_queued: None,
         cancel: None,

@@ -504,13 +504,17 @@ impl Settings {
 
     /// Returns the time limit for a lock wait. A transaction that holds locks on another shard
     /// (`crosses`) may be part of a deadlock that no single shard can detect.
-    pub fn lock_limit(&self, crosses: bool) -> Option<Duration> {
+    /// The second value is `RequestContext::waits_across_shards`.
+    pub fn lock_limit(&self, crosses: bool) -> (Option<Duration>, bool) {
         let limit = self.lock_timeout();
         if !crosses {
-            return limit;
+            return (limit, false);
         }
         let cross = self.cross_shard_lock_timeout();
-        Some(limit.map_or(cross, |limit| limit.min(cross)))
+        (
+            Some(limit.map_or(cross, |limit| limit.min(cross))),
+            limit.is_none_or(|it| it >= 2 * cross),
+        )
     }
 
     /// Whether `cortex.multi_shard_reads` is `strict`.

@@ -229,12 +229,15 @@ async fn check_on_shards(
     for shard in session.ensure_transaction().touched().clone() {
         reach_copies(&session.gateway, &session.settings, tables, shard).await?;
         let Some(transaction) = &session.transaction else { return Ok(waiting) };
+        let (lock_timeout, waits_across_shards) =
+            session.settings.lock_limit(transaction.touches_another(shard));
         let context = RequestContext {
             base: transaction.base_on(shard).await?,
             txn: Some(transaction.id),
             // The statements around a command are unfinished, and check their rows when they end.
             command: session.command.running.as_ref().map(|it| it.number),
-            lock_timeout: session.settings.lock_limit(transaction.touches_another(shard)),
+            lock_timeout,
+            waits_across_shards,
             ..session.request_base()
         };
         let request = CheckDeferredRequest {

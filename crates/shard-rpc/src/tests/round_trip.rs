@@ -36,6 +36,7 @@ fn context() -> RequestContext {
     RequestContext {
         checks_remotely: true,
         lists_keys: true,
+        waits_across_shards: true,
         opens_lazily: false,
         is_queued: None,
         removal: cortex_shard_api::removals::RemovalKind::Moved,
