@@ -33,6 +33,17 @@ pub(super) fn add_node(session: &mut Session, arguments: &Arguments) -> Result<V
     Ok(vec![vec![Datum::Null]])
 }
 
+pub(super) fn distribute_function(session: &mut Session) -> Vec<Row> {
+    session.notices.extend([Notice {
+        severity: "NOTICE",
+        code: "00000",
+        message: "the function is already distributed".to_owned(),
+        detail: Some("A call runs on the shard of its rows without a declaration.".to_owned()),
+        hint: None,
+    }]);
+    void()
+}
+
 pub(super) async fn citus_rebalance_start(
     session: &mut Session,
     arguments: &Arguments,

@@ -198,6 +198,7 @@ async fn call_administration(
             citus::rebalance_table_shards(session, arguments).await
         }
         Administration::CitusAddNode => citus::add_node(session, arguments),
+        Administration::DistributeFunction => Ok(citus::distribute_function(session)),
         Administration::CitusRebalanceStart => {
             citus::citus_rebalance_start(session, arguments).await
         }

@@ -803,4 +803,21 @@ pub static FUNCTIONS: &[Function] = &[
         reads_only: true,
         description: "warn that shards join by themselves, and return NULL",
     },
+    Function {
+        id: Administration::DistributeFunction,
+        oid: 9286,
+        schema: "pg_catalog",
+        name: "create_distributed_function",
+        arguments: &[
+            argument("function_name", SqlType::Regprocedure),
+            optional("distribution_arg_name", SqlType::Text),
+            defaulted("colocate_with", SqlType::Text, "default"),
+            optional("force_delegation", SqlType::Bool),
+        ],
+        columns: &[("create_distributed_function", SqlType::Void)],
+        returns_table: false,
+        in_block: true,
+        reads_only: true,
+        description: "report that every function is distributed already",
+    },
 ];

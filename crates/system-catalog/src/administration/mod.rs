@@ -36,6 +36,7 @@ pub enum Administration {
     CitusRebalanceStart,
     RebalanceTableShards,
     CitusAddNode,
+    DistributeFunction,
     DistributeSchema,
     UndistributeSchema,
     Undrop,
