@@ -83,6 +83,7 @@ pub(crate) struct QueryPlan {
     pub columns: Arc<[OutputColumn]>,
     tables_read: OnceLock<BTreeSet<Oid>>,
     has_effects: OnceLock<bool>,
+    for_cursor: OnceLock<Option<Arc<Plan>>>,
     /// Whether `optimized` has conditions with values of the session.
     pub has_session_values: OnceLock<bool>,
 }
@@ -105,6 +106,7 @@ impl QueryPlan {
             optimized: OnceLock::new(),
             tables_read: OnceLock::new(),
             has_effects: OnceLock::new(),
+            for_cursor: OnceLock::new(),
             has_session_values: OnceLock::new(),
         }
     }
@@ -123,17 +125,27 @@ impl QueryPlan {
 
     /// Returns a copy of the query with another logical plan.
     pub fn with_plan(&self, plan: LogicalPlan) -> QueryPlan {
-        QueryPlan::new(BoundQuery { plan, ..self.bound.clone() })
+        let identified = self.identified.clone();
+        QueryPlan { identified, ..QueryPlan::new(BoundQuery { plan, ..self.bound.clone() }) }
     }
 
-    /// Returns a copy of a locking query whose batches keep the identity columns after `columns`.
-    pub fn with_identities(&self) -> QueryPlan {
-        let mut query = QueryPlan::new(BoundQuery { shape: None, ..self.bound.clone() });
-        let hidden =
-            OutputColumn { name: String::new(), ty: SqlType::Bytea.into(), source: (0, 0) };
-        query.bound.columns.resize(query.bound.plan.schema().fields().len(), hidden);
-        query.identified.clone_from(&self.bound.locking);
-        query
+    /// Plans a locking query whose rows keep the identity columns after `columns`.
+    pub fn with_identities(bound: BoundQuery) -> QueryPlan {
+        let (columns, identified) = (bound.columns.clone().into(), bound.locking.clone());
+        QueryPlan { columns, identified, ..QueryPlan::new(bound.with_identities()) }
+    }
+
+    /// Returns the query `with_identities`, if each of its rows comes from certain locked rows.
+    pub fn for_cursor(&self) -> Option<Arc<Plan>> {
+        let plan = || {
+            let bound = match self.bound.locking.is_empty() {
+                true if self.has_effects() => return None,
+                true => self.bound.with_lifted_locks()?,
+                false => self.bound.clone(),
+            };
+            Some(Arc::new(Plan::Query(Box::new(QueryPlan::with_identities(bound)))))
+        };
+        self.for_cursor.get_or_init(plan).clone()
     }
 
     pub fn locks_rows(&self) -> bool {

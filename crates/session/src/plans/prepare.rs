@@ -425,16 +425,7 @@ fn bind_declared(
     let parsed = Parsed { sql: query.sql.clone(), offset: 0, ast: Arc::new(query.ast.clone()) };
     let prepared = bind(env, &parsed, parameters)?;
     check_declared(*options, PreparedPlan::of(&prepared)?)?;
-    with_row_identities(Arc::new(prepared))
-}
-
-/// Makes a locking query also return the keys of its rows, for WHERE CURRENT OF.
-pub(crate) fn with_row_identities(prepared: Arc<Prepared>) -> Result<Arc<Prepared>, PgError> {
-    let plan = PreparedPlan::of(&prepared)?;
-    let Some(query) = plan.plan.query().filter(|query| !query.bound.locking.is_empty()) else {
-        return Ok(prepared);
-    };
-    with_query(&prepared, query.with_identities())
+    Ok(Arc::new(prepared))
 }
 
 /// Makes a scan of one table return the keys of its rows without locking them. Returns `None` for
@@ -457,17 +448,17 @@ pub(crate) fn with_unlocked_identities(
         && !access.has_subplans()
         && access.check(env).is_ok()
         && !access.hides_rows(&env.catalog());
-    let mut query =
-        bound.query().filter(|it| is_same && it.bound.locking.len() == 1)?.with_identities();
+    let mut bound =
+        bound.query().filter(|it| is_same && it.bound.locking.len() == 1)?.bound.clone();
+    bound.shape = None;
+    let mut query = QueryPlan::with_identities(bound);
     query.bound.locking.clear();
-    with_query(prepared, query).ok()
+    with_plan(prepared, Arc::new(Plan::Query(Box::new(query)))).ok()
 }
 
-fn with_query(prepared: &Prepared, query: QueryPlan) -> Result<Arc<Prepared>, PgError> {
-    let plan = PreparedPlan {
-        plan: Arc::new(Plan::Query(Box::new(query))),
-        ..PreparedPlan::of(prepared)?.clone()
-    };
+/// Returns the statement with another plan.
+pub(crate) fn with_plan(prepared: &Prepared, plan: Arc<Plan>) -> Result<Arc<Prepared>, PgError> {
+    let plan = PreparedPlan { plan, ..PreparedPlan::of(prepared)?.clone() };
     Ok(Arc::new(Prepared { plan: Arc::new(plan), ..prepared.clone() }))
 }
 

@@ -14,10 +14,9 @@ use cortex_session_api::{
     parse::{Ast, CursorOptions, FetchDirection, Parsed},
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
-use cortex_shard_api::client::{Key, RequestContext};
+use cortex_shard_api::client::Key;
 use futures::{TryStreamExt, stream};
 
-use super::locked_cursor::LockedCursor;
 use crate::{
     plans::plan::{Plan, PreparedPlan},
     session::Session,
@@ -60,14 +59,9 @@ pub(crate) async fn open_cursor(
     let mut cursor = opened(name, execution)?.scrolling(scroll);
     cursor.suspended = session.routines.suspension.take();
     if let Some(plan) = PreparedPlan::of(query)?.plan.query() {
-        if cursor.suspended.is_none()
-            && !plan.bound.locking.is_empty()
-            && !plan.identified.is_empty()
-            && session.gateway.supports(RequestContext::COMMANDS_SINCE)
-        {
-            LockedCursor::attach(session, &mut cursor, query.clone()).await?;
-        }
-        keep_locked_keys(&mut cursor, &plan.identified).await?;
+        let locking =
+            if plan.identified.is_empty() { &plan.bound.locking } else { &plan.identified };
+        keep_locked_keys(&mut cursor, locking).await?;
     }
     if options.hold && !session.in_block() {
         // Materialize now, because the commit at Sync cannot be cancelled.

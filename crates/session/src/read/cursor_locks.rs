@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// The keys of a row in the locked tables. A join can give several rows the same keys.
-type Keys = Vec<Option<Key>>;
+pub(super) type Keys = Vec<Option<Key>>;
 
 pub(super) struct CursorLocks {
     /// The query, bound to the newest versions of its tables that a lock has met.

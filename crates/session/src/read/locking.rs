@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
-    array::{Array, BinaryArray, BooleanArray, UInt64Array},
+    array::{Array, BinaryArray, BooleanArray, Int64Array, UInt64Array},
     compute::filter_record_batch,
     record_batch::RecordBatch,
 };
@@ -73,12 +73,12 @@ struct Statement<'a> {
 }
 
 /// LIMIT and OFFSET above rows of which some may be skipped.
-struct LimitAndOffset {
+pub(super) struct LimitAndOffset {
     /// The query without them.
-    rows: Arc<LogicalPlan>,
-    offset: usize,
+    pub rows: Arc<LogicalPlan>,
+    pub offset: usize,
     /// The sum of LIMIT and OFFSET.
-    n_wanted: usize,
+    pub n_wanted: usize,
 }
 
 /// A row's position in the result, its key and its version.
@@ -221,9 +221,11 @@ async fn read_and_lock(
     query: &QueryPlan,
     statement: &Statement<'_>,
 ) -> Result<Vec<RecordBatch>, PgError> {
-    let counted = counted(session, query, statement)?;
+    let counted = counted(session, query, statement.types, statement.parameters)?;
     let (offset, n_wanted) =
         counted.as_ref().map_or((0, usize::MAX), |it| (it.offset, it.n_wanted));
+    // A cursor skips its rows when they are fetched.
+    let offset = if query.identified.is_empty() { offset } else { 0 };
     if query.has_effects() && query.locked_per_row.is_empty() && session.command.running.is_some() {
         let unlimited = counted.map(|it| query.with_plan(LogicalPlan::clone(&it.rows)));
         let locked =
@@ -270,16 +272,20 @@ async fn lock_each(
 }
 
 /// Returns `None` if the query's plan can apply LIMIT and OFFSET itself.
-fn counted(
+pub(super) fn counted(
     session: &Session,
     query: &QueryPlan,
-    statement: &Statement<'_>,
+    types: &[SqlType],
+    parameters: &[Datum],
 ) -> Result<Option<LimitAndOffset>, PgError> {
-    // A row that a function of the query has written is skipped too.
-    let skips =
-        query.has_effects() || query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
+    let is_cursor = !query.identified.is_empty()
+        || session.command.running.as_ref().is_some_and(|it| !it.can_retry());
+    // A row that a function of the query or a later statement has written is skipped too.
+    let skips = is_cursor
+        || query.has_effects()
+        || query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
     let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
-    let values = ParamValues::from(param_values(statement.parameters, statement.types)?);
+    let values = ParamValues::from(param_values(parameters, types)?);
     let plan = query.bound.plan.clone().replace_params_with_values(&values);
     let state = query_run(&session.environment(), session.read_base())?.state;
     let plan = compute_row_counts(plan.map_err(query_error)?, RowCounts::All, &state)?;
@@ -581,7 +587,10 @@ pub(super) fn row_keys(
 /// Returns the rows to lock. Outer joins produce rows without an identity.
 fn targets(locking: &Locking, batch: &RecordBatch) -> Result<Vec<Target>, PgError> {
     let keys = batch.column(locking.key_column).as_any().downcast_ref::<BinaryArray>();
-    let versions = batch.column(locking.version_column).as_any().downcast_ref::<UInt64Array>();
+    let versions = batch.column(locking.version_column).as_any();
+    // The row executor has no unsigned values.
+    let signed = versions.downcast_ref::<Int64Array>().map(|it| it.unary(i64::cast_unsigned));
+    let versions = versions.downcast_ref::<UInt64Array>().or(signed.as_ref());
     let (Some(keys), Some(versions)) = (keys, versions) else {
         return Err(PgError::internal("the query result lacks row keys and versions"));
     };

@@ -22,7 +22,7 @@ pub(crate) mod suspended;
 
 mod cursor_locks;
 
-mod locked_cursor;
+pub(crate) mod locked_cursor;
 
 pub(crate) mod readers;
 

@@ -3,7 +3,7 @@
 //! Such a query makes calls with effects, or locks rows that other sessions would skip. It stays a
 //! command between the fetches, so it does not see the later writes of its transaction.
 
-use std::{mem, sync::Arc};
+use std::{collections::HashMap, mem, sync::Arc};
 
 use arrow::record_batch::RecordBatch;
 use cortex_errors::PgError;
@@ -18,12 +18,21 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::future::BoxFuture;
 
 use super::{
-    cursor::keep_locked_keys, cursor_locks::CursorLocks, locked_cursor::LockedCursor,
+    cursor::keep_locked_keys,
+    cursor_locks::{CursorLocks, Keys},
+    locked_cursor::{LockedCursor, UnreadCursor},
+    locking::{locked_rows, row_keys},
     readers::choose_readers,
 };
 use crate::{
-    command::{Checkpoint, CommandPlan, CommandState, begin_command, end_command, running},
-    plans::plan::{Plan, PreparedPlan, QueryPlan},
+    command::{
+        Checkpoint, CommandPlan, CommandState, begin_command, end_command, running,
+        snapshot::open_snapshot,
+    },
+    plans::{
+        plan::{Plan, PreparedPlan, QueryPlan},
+        prepare::with_plan,
+    },
     retry::rekey::RekeyRetries,
     routines::served::ServedQuery,
     session::Session,
@@ -35,6 +44,8 @@ use crate::{
 pub(crate) struct Suspension {
     /// The number of rows to compute at once.
     pub n_rows: Option<u64>,
+    /// True if the query runs to its end in any case, because its reader is a loop.
+    pub is_eager: bool,
     query: parking_lot::Mutex<Option<Suspended>>,
 }
 
@@ -43,12 +54,16 @@ impl Suspension {
         Suspension { n_rows: Some(n_rows), ..Suspension::default() }
     }
 
+    pub(super) fn leave(&mut self, query: Option<Suspended>) {
+        *self.query.get_mut() = query;
+    }
+
     pub fn take(&mut self) -> Option<Suspended> {
         mem::take(self).query.into_inner()
     }
 }
 
-struct SuspendedQuery {
+pub(super) struct SuspendedQuery {
     prepared: Arc<Prepared>,
     parameters: Arc<[Datum]>,
     plan: Arc<CommandPlan>,
@@ -58,6 +73,8 @@ struct SuspendedQuery {
     /// Rows that are read, but neither locked nor returned.
     ahead: Option<RecordBatch>,
     locks: CursorLocks,
+    /// The rows that the cursor has from another run, with their numbers.
+    pub passed: HashMap<Keys, usize>,
     is_over: bool,
 }
 
@@ -91,30 +108,24 @@ pub(crate) fn run_suspended<'a>(
     n_rows: u64,
 ) -> BoxFuture<'a, Result<Execution, PgError>> {
     Box::pin(async move {
-        let (plan, query) = plans_of(prepared)?;
+        let query = plans_of(prepared)?.1;
         if query.locks_rows() {
             session.refuse_in_read_only("SELECT FOR UPDATE")?;
         }
-        let (plan, mut rekeys) =
-            (plan.access.command.clone().unwrap_or_default(), RekeyRetries::default());
+        let prepared = match (n_rows == 0).then(|| query.for_cursor()).flatten() {
+            Some(identified) => with_plan(prepared, identified)?,
+            None => prepared.clone(),
+        };
+        let mut rekeys = RekeyRetries::default();
         loop {
             let checkpoint = Checkpoint::new(session)?;
-            let locks = CursorLocks::new(session, prepared.clone(), parameters.clone());
-            let outer = begin_command(session, &plan, parameters.clone(), 0);
-            running(&session.command)?.forbid_retries();
-            rekeys.begin_attempt(session).await;
-            let command = session.command.clone();
-            end_command(session, outer);
-            let mut suspended = Box::new(SuspendedQuery {
-                prepared: prepared.clone(),
-                locks,
-                parameters: parameters.clone(),
-                plan: plan.clone(),
-                command,
-                rows: None,
-                ahead: None,
-                is_over: false,
-            });
+            let mut suspended = SuspendedQuery::new(
+                session,
+                prepared.clone(),
+                parameters.clone(),
+                Some(&mut rekeys),
+            )
+            .await?;
             match suspended.fetch(session, n_rows).await {
                 Err(error) if error.is_stale => {
                     drop(suspended);
@@ -123,7 +134,7 @@ pub(crate) fn run_suspended<'a>(
                 }
                 rows => {
                     let (rows, columns) = (rows?, query.columns.clone());
-                    *session.routines.suspension.query.get_mut() = suspended.unless_over();
+                    session.routines.suspension.leave(suspended.unless_over());
                     return Ok(Execution::Rows { columns, rows, tag: RowsTag::Select });
                 }
             }
@@ -138,27 +149,19 @@ pub(crate) fn resume<'a>(
     n_rows: u64,
 ) -> BoxFuture<'a, Result<(), PgError>> {
     Box::pin(async move {
-        let suspended = match cursor.suspended.take().map(|it| it.downcast::<LockedCursor>()) {
-            Some(Ok(locked)) => return locked.resume(session, cursor, n_rows).await,
-            Some(Err(other)) => other.downcast::<SuspendedQuery>().ok(),
-            None => None,
-        };
-        let mut suspended = suspended.ok_or_else(|| PgError::internal("no query is suspended"))?;
+        let none = || PgError::internal("no query is suspended");
+        let mut suspended =
+            match cursor.suspended.take().ok_or_else(none)?.downcast::<LockedCursor>() {
+                Ok(locked) => return locked.resume(session, cursor, n_rows).await,
+                Err(other) => match other.downcast::<UnreadCursor>() {
+                    Ok(unread) => return unread.resume(session, cursor).await,
+                    Err(other) => other.downcast::<SuspendedQuery>().map_err(|_| none())?,
+                },
+            };
         let prepared = suspended.prepared.clone();
-        let (plan, query) = plans_of(&prepared)?;
-        session.check_not_failed(&plan.parsed.ast)?;
-        // The locks of this fetch end with the savepoints before it.
-        session.ensure_transaction().next_mark();
-        let outer = (session.readers.take(), session.observed.take());
-        choose_readers(session, &plan.plan, &plan.parsed.ast).await;
-        let rows = suspended.fetch(session, n_rows).await;
-        (session.readers, session.observed) = outer;
-        cursor.source = rows.map_err(|error| match error.is_stale && error.rekey.is_none() {
-            true => schema_changed(),
-            false => session.functions.hide_values(error),
-        })?;
+        cursor.source = suspended.resume(session, n_rows).await?;
         cursor.suspended = suspended.unless_over();
-        keep_locked_keys(cursor, &query.identified).await
+        keep_locked_keys(cursor, &plans_of(&prepared)?.1.identified).await
     })
 }
 
@@ -169,6 +172,59 @@ pub(super) fn plans_of(prepared: &Prepared) -> Result<(&PreparedPlan, &QueryPlan
 }
 
 impl SuspendedQuery {
+    /// Begins the query's command. Without `rekeys`, the query starts later, on a snapshot of now.
+    pub async fn new(
+        session: &mut Session,
+        prepared: Arc<Prepared>,
+        parameters: Arc<[Datum]>,
+        rekeys: Option<&mut RekeyRetries>,
+    ) -> Result<Box<SuspendedQuery>, PgError> {
+        let plan = PreparedPlan::of(&prepared)?.access.command.clone().unwrap_or_default();
+        let locks = CursorLocks::new(session, prepared.clone(), parameters.clone());
+        let outer = begin_command(session, &plan, parameters.clone(), 0);
+        running(&session.command)?.forbid_retries();
+        session.command.is_pinned |= rekeys.is_none();
+        match rekeys {
+            Some(rekeys) => rekeys.begin_attempt(session).await,
+            None => open_snapshot(&session.reads()).await,
+        }
+        let command = session.command.clone();
+        end_command(session, outer);
+        let (rows, ahead, passed, is_over) = Default::default();
+        Ok(Box::new(SuspendedQuery {
+            prepared,
+            parameters,
+            plan,
+            command,
+            rows,
+            ahead,
+            locks,
+            passed,
+            is_over,
+        }))
+    }
+
+    /// Like `fetch`, in a later statement.
+    pub async fn resume(
+        &mut self,
+        session: &mut Session,
+        n_rows: u64,
+    ) -> Result<RowSource, PgError> {
+        let prepared = self.prepared.clone();
+        let plan = PreparedPlan::of(&prepared)?;
+        session.check_not_failed(&plan.parsed.ast)?;
+        // The locks of this fetch end with the savepoints before it.
+        session.ensure_transaction().next_mark();
+        let outer = (session.readers.take(), session.observed.take());
+        choose_readers(session, &plan.plan, &plan.parsed.ast).await;
+        let rows = self.fetch(session, n_rows).await;
+        (session.readers, session.observed) = outer;
+        rows.map_err(|error| match error.is_stale && error.rekey.is_none() {
+            true => schema_changed(),
+            false => session.functions.hide_values(error),
+        })
+    }
+
     fn unless_over(self: Box<Self>) -> Option<Suspended> {
         (!self.is_over).then_some(self)
     }
@@ -194,6 +250,12 @@ impl SuspendedQuery {
     ) -> Result<RowSource, PgError> {
         let prepared = self.prepared.clone();
         let (plan, query) = plans_of(&prepared)?;
+        if !query.locked.is_empty() || !query.locked_per_row.is_empty() {
+            self.is_over = true;
+            return locked_rows(session, query, &plan.parameters, &self.parameters)
+                .await
+                .map(RowSource::Batches);
+        }
         let shown = Vec::from_iter(0..query.bound.columns.len());
         let rows = match &mut self.rows {
             Some(rows) => rows,
@@ -212,8 +274,15 @@ impl SuspendedQuery {
                 self.is_over = self.ahead.is_none();
                 continue;
             };
-            let n_taken = n_wanted.min(batch.num_rows());
+            let n_taken = if self.passed.is_empty() { n_wanted.min(batch.num_rows()) } else { 1 };
             self.ahead = Some(batch.slice(n_taken, batch.num_rows() - n_taken));
+            if !self.passed.is_empty()
+                && let Some(keys) = row_keys(&query.identified, &batch.slice(0, 1))?.pop()
+                && let Some(count) = self.passed.remove(&keys)
+            {
+                self.passed.extend((count > 1).then_some((keys, count - 1)));
+                continue;
+            }
             for batch in self.locks.lock(session, batch.slice(0, n_taken)).await? {
                 n_wanted = n_wanted.saturating_sub(batch.num_rows());
                 kept.push(batch.project(&shown).map_err(|error| query_error(error.into()))?)?;

@@ -17,11 +17,8 @@ use super::{
     values::{self, mismatch, text},
 };
 use crate::{
-    plans::{
-        plan::PreparedPlan,
-        prepare::{with_row_identities, with_unlocked_identities},
-    },
-    read::cursor::{open_cursor, run_close},
+    plans::{plan::PreparedPlan, prepare::with_unlocked_identities},
+    read::cursor::{open_cursor, opened, run_close},
     session::Session,
 };
 
@@ -40,6 +37,15 @@ pub(super) enum Items {
     /// The variable of a cursor, and its value before the loop.
     Cursor(Slot, Datum),
     Elements(std::vec::IntoIter<Datum>, TypeMod),
+}
+
+/// Returns how many rows PostgreSQL's loops fetch at once. Later changes do not affect these rows.
+fn rows_ahead(session: &Session, has_run: bool) -> u64 {
+    match (session.routines.may_commit, has_run) {
+        (true, _) => 1,
+        (false, false) => 10,
+        (false, true) => 50,
+    }
 }
 
 fn null_value(message: &str) -> PgError {
@@ -77,7 +83,7 @@ impl Frame {
                 Items::Integers { next, last, step: if *is_reverse { -step } else { step } }
             }
             Iteration::Rows(source) => {
-                let mut rows = returning_rows(self.rows(session, source).await?)?;
+                let mut rows = returning_rows(self.loop_rows(session, source).await?)?;
                 rows.collations = self.row_collations.clone();
                 Items::Rows(Box::new(rows))
             }
@@ -93,6 +99,21 @@ impl Frame {
         };
         self.controls.push(Control::Loop(Loop { items, has_run: false }));
         Ok(())
+    }
+
+    async fn loop_rows(&mut self, session: &mut Session, source: &Source) -> Result<Rows, PgError> {
+        let n_first = rows_ahead(session, false);
+        let execution = self.run(session, source, Some(n_first)).await?.1;
+        match (session.routines.suspension.take(), source) {
+            (None, Source::Static(sql)) => self.keep_rows(session, sql, execution).await,
+            (None, _) => Rows::of(execution)?.keep().await,
+            (suspended, _) => {
+                let (mut cursor, mut rows) = (opened("", execution)?, Rows::default());
+                (cursor.suspended, rows.columns) = (suspended, Some(cursor.columns.clone()));
+                rows.rest = Some(Box::new(cursor));
+                Ok(rows)
+            }
+        }
     }
 
     /// Advances the innermost loop if it counts. Returns whether the body runs again.
@@ -124,7 +145,12 @@ impl Frame {
         let (columns, row) = match &mut state.items {
             Items::Rows(rows) => {
                 self.row_collations = rows.collations.clone();
-                (rows.columns(), rows.next().await?)
+                let mut row = rows.next().await?;
+                if row.is_none() && rows.rest.is_some() {
+                    rows.fetch_ahead(session, rows_ahead(session, has_run)).await?;
+                    row = rows.next().await?;
+                }
+                (rows.columns(), row)
             }
             Items::Cursor(cursor, _) => {
                 let cursor = *cursor;
@@ -171,6 +197,9 @@ impl Frame {
     /// Reads the remaining rows of the loops over cursors, which close with their transaction.
     pub async fn hold_loop_cursors(&mut self, session: &mut Session) -> Result<(), PgError> {
         for at in 0..self.controls.len() {
+            if let Control::Loop(Loop { items: Items::Rows(rows), .. }) = &mut self.controls[at] {
+                rows.fetch_ahead(session, ALL_ROWS).await?;
+            }
             if let Control::Loop(Loop { items: Items::Cursor(slot, before), has_run }) =
                 &self.controls[at]
             {
@@ -237,14 +266,14 @@ impl Frame {
                     .sql_statements()
                     .any(names_cursor)
                     .then(|| with_unlocked_identities(&session.environment(), &prepared));
-                let prepared =
-                    unlocked.flatten().map_or_else(|| with_row_identities(prepared), Ok)?;
+                let prepared = unlocked.flatten().unwrap_or(prepared);
                 (
                     Some(prepared.clone()),
-                    self.execute(session, &prepared, parameters, sql.context.clone(), true).await?,
+                    self.execute(session, &prepared, parameters, sql.context.clone(), Some(0))
+                        .await?,
                 )
             }
-            dynamic => self.run(session, dynamic, true).await?,
+            dynamic => self.run(session, dynamic, Some(0)).await?,
         };
         let prepared = prepared.filter(|it| it.columns.is_some()).ok_or_else(not_a_query)?;
         let Parsed { sql, ast, .. } = PreparedPlan::of(&prepared)?.parsed.clone();

@@ -5,7 +5,8 @@ use std::{collections::VecDeque, sync::Arc};
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::bind::OutputColumn;
 use cortex_session_api::{
-    cursor::KeptRows,
+    cursor::{Cursor, KeptRows},
+    parse::FetchDirection,
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
 use cortex_shard_api::{Datum, SqlType, client::Row};
@@ -72,6 +73,8 @@ pub(crate) struct Rows {
     pub n_changed: Option<u64>,
     /// The collations of the columns, if a loop reads the rows.
     pub collations: Arc<[cortex_planner::bind::collation::Collated]>,
+    /// The source of further rows, if a loop reads a locking query.
+    pub rest: Option<Box<Cursor>>,
     ready: VecDeque<Row>,
     batches: Option<Batches>,
 }
@@ -130,6 +133,24 @@ impl Rows {
                 (0..batch.num_rows()).map(|index| rows.row(index)).collect::<Result<_, _>>()?;
         }
         Ok(self.ready.pop_front())
+    }
+
+    /// Appends up to `n_rows` rows of `rest`.
+    pub async fn fetch_ahead(&mut self, session: &mut Session, n_rows: u64) -> Result<(), PgError> {
+        let Some(mut rest) = self.rest.take() else { return Ok(()) };
+        let mut kept = KeptRows::default();
+        while let Some(batches) = &mut self.batches
+            && let Some(batch) = batches.try_next().await?
+        {
+            kept.push(batch)?;
+        }
+        let n_fetched =
+            Box::pin(rest.fetch(session, FetchDirection::Forward(n_rows), Some(&mut kept))).await?;
+        self.rest = Some(rest).filter(|_| n_fetched == n_rows);
+        if let RowSource::Batches(batches) = kept.into_source() {
+            self.batches = Some(batches);
+        }
+        Ok(())
     }
 
     /// Reads to the end, and returns the number of rows that were left.

@@ -30,7 +30,7 @@ use crate::{
     plans::{
         access::Access,
         plan::{Plan, PreparedPlan},
-        prepare::{prepare_in, with_row_identities},
+        prepare::prepare_in,
     },
     retry::rekey::RekeyRetries,
     session::{Session, environment::Environment},
@@ -337,13 +337,14 @@ impl Frame {
         ))
     }
 
+    /// `n_first` is the number of rows that a cursor or a loop reads at once.
     pub async fn execute(
         &mut self,
         session: &mut Session,
         prepared: &Arc<Prepared>,
         parameters: Row,
         context: Arc<str>,
-        is_cursor: bool,
+        n_first: Option<u64>,
     ) -> Result<Execution, PgError> {
         if let Ast::Prepare { .. } = &*PreparedPlan::of(prepared)?.parsed.ast {
             session.routines.refuse_if_restricted("execute PREPARE")?;
@@ -352,8 +353,9 @@ impl Frame {
         self.check_allowed(PreparedPlan::of(prepared)?)
             .inspect_err(|_| session.routines.lent = None)?;
         session.routines.stack.push(self.caller(Some(context.clone())));
-        if is_cursor {
-            session.routines.suspension = crate::read::suspended::Suspension::after(0);
+        if let Some(n_rows) = n_first {
+            session.routines.suspension = crate::read::suspended::Suspension::after(n_rows);
+            session.routines.suspension.is_eager = n_rows > 0;
         }
         let execution = run_nested(session, prepared, parameters.into()).await;
         (session.routines.lent, session.routines.suspension.n_rows) = (None, None);
@@ -391,11 +393,18 @@ impl Frame {
 
     pub async fn rows_of(&mut self, session: &mut Session, sql: &Sql) -> Result<Rows, PgError> {
         let (prepared, parameters) = self.prepared(session, sql)?;
-        let rows = Rows::of(
-            self.execute(session, &prepared, parameters, sql.context.clone(), false).await?,
-        )?
-        .keep()
-        .await;
+        let execution =
+            self.execute(session, &prepared, parameters, sql.context.clone(), None).await?;
+        self.keep_rows(session, sql, execution).await
+    }
+
+    pub async fn keep_rows(
+        &mut self,
+        session: &mut Session,
+        sql: &Sql,
+        execution: Execution,
+    ) -> Result<Rows, PgError> {
+        let rows = Rows::of(execution)?.keep().await;
         let rows = rows.map_err(|error| add_context(error, &sql.context))?;
         // While the rows were read, the query may have called `set_config` or waited for a REVOKE.
         self.follow_session(session)?;
@@ -408,7 +417,7 @@ impl Frame {
         &mut self,
         session: &mut Session,
         source: &Source,
-        is_cursor: bool,
+        n_first: Option<u64>,
     ) -> Result<(Option<Arc<Prepared>>, Execution), PgError> {
         let (text, arguments) = match source {
             Source::Dynamic { text, arguments } => (text, arguments),
@@ -416,7 +425,7 @@ impl Frame {
                 let (prepared, parameters) = self.prepared(session, sql)?;
                 return Ok((
                     Some(prepared.clone()),
-                    self.execute(session, &prepared, parameters, sql.context.clone(), is_cursor)
+                    self.execute(session, &prepared, parameters, sql.context.clone(), n_first)
                         .await?,
                 ));
             }
@@ -434,7 +443,7 @@ impl Frame {
             (format!("SQL statement \"{text}\"").into(), (None, Execution::Empty));
         let statements = cortex_limits::guard(|| parse::parse_sql_text(&text))?
             .map_err(|error| add_context(error, &context))?;
-        let is_cursor = is_cursor && statements.len() == 1;
+        let n_first = n_first.filter(|_| statements.len() == 1);
         for parsed in statements {
             Rows::of(last.1)?.finish().await?;
             let variables =
@@ -448,7 +457,6 @@ impl Frame {
                 )
                 .map_err(|error| add_context(error, &context))?,
             );
-            let prepared = if is_cursor { with_row_identities(prepared)? } else { prepared };
             if let Plan::Ddl(_) = *PreparedPlan::of(&prepared)?.plan {
                 session.routines.lent = Some(Lent { variables, values: values.clone() });
             }
@@ -460,7 +468,7 @@ impl Frame {
                 .collect();
             let may_commit = std::mem::take(&mut session.routines.may_commit);
             let execution =
-                self.execute(session, &prepared, parameters, context.clone(), is_cursor).await;
+                self.execute(session, &prepared, parameters, context.clone(), n_first).await;
             session.routines.may_commit = may_commit;
             last = (Some(prepared), execution?);
         }
@@ -470,7 +478,7 @@ impl Frame {
     pub async fn rows(&mut self, session: &mut Session, source: &Source) -> Result<Rows, PgError> {
         match source {
             Source::Static(sql) => self.rows_of(session, sql).await,
-            dynamic => Rows::of(self.run(session, dynamic, false).await?.1)?.keep().await,
+            dynamic => Rows::of(self.run(session, dynamic, None).await?.1)?.keep().await,
         }
     }
 }

@@ -61,6 +61,7 @@ use crate::{
         plan::{Plan, PreparedPlan},
         prepare::{
             is_current, parameter_types, prepare_in, prepare_now, refreshed, with_row_parameters,
+            with_unlocked_identities,
         },
         prepared::executed,
         query_cache::repeated_query,
@@ -70,6 +71,7 @@ use crate::{
         cursor::{check_new_cursor, fetch, missing, open_cursor, opened, startable},
         fast::{run_fast_row, run_fast_select},
         fast_search::run_fast_search,
+        locked_cursor::run_locked,
         query::run_select,
         readers::choose_readers,
         suspended::{Suspension, is_suspendable, resume, run_suspended},
@@ -687,7 +689,7 @@ impl Session {
     }
 
     /// Runs a bound statement by its kind. Large futures are boxed: each statement copies this one.
-    async fn run_bound(
+    pub(crate) async fn run_bound(
         &mut self,
         prepared: &Arc<Prepared>,
         plan: &PreparedPlan,
@@ -700,8 +702,15 @@ impl Session {
         self.routines.code = plan.access.code;
         // The limit applies to a retry, but not to nested statements.
         let n_rows = self.routines.suspension.n_rows.take();
-        let result = if let Some(n_rows) = n_rows.filter(|_| is_suspendable(plan)) {
+        let result = if let Some(n_rows) =
+            n_rows.filter(|_| !self.routines.suspension.is_eager && is_suspendable(plan))
+        {
             run_suspended(self, prepared, parameters, n_rows).await
+        } else if let Some(n_rows) = n_rows
+            && !autocommit
+            && plan.plan.query().is_some_and(|it| it.locks_rows())
+        {
+            run_locked(self, prepared, parameters, n_rows).await
         } else if plan.access.command.is_some() {
             self.run_as_command(prepared, plan, parameters, None).await
         } else {
@@ -816,7 +825,11 @@ impl Session {
             let held = next_attempt(self, &mut attempts).await?;
             self.look_at_catalog();
             self.command.renew_snapshot();
-            let fresh = refreshed(&self.environment(), prepared)?;
+            let mut fresh = refreshed(&self.environment(), prepared)?;
+            if plan.plan.query().is_some_and(|it| !it.identified.is_empty()) {
+                fresh = with_unlocked_identities(&self.environment(), &fresh)
+                    .ok_or_else(schema_changed)?;
+            }
             let plan = PreparedPlan::of(&fresh)?;
             tables = tables_to_await(&self.catalog(), &plan.plan);
             attempts.tables = tables_of(&self.environment(), &plan.plan);

@@ -104,10 +104,10 @@ impl Binder<'_> {
     /// A query inside another one.
     pub(crate) fn bind_subselect(&mut self, query: &Query) -> Result<Relational, PlanError> {
         let (relational, locking) = self.deeper(|binder| binder.bind_query_form(query, None))?;
-        if locking.is_empty() { Ok(relational) } else { self.locked_subquery(relational, locking) }
+        self.locked_subquery(relational, locking, false)
     }
 
-    fn bind_query_form(
+    pub(super) fn bind_query_form(
         &mut self,
         query: &Query,
         targets: Option<&[Target<'_>]>,

@@ -52,6 +52,8 @@ pub struct LockedSubquery {
     pub query: Arc<BoundQuery>,
     /// Its columns without the identity columns, with names unique in the statement.
     schema: SchemaRef,
+    /// False for a WITH query, which must also lock the rows that an outer condition rejects.
+    pub(super) is_in_from: bool,
 }
 
 impl Binder<'_> {
@@ -60,7 +62,11 @@ impl Binder<'_> {
         &mut self,
         rows: Relational,
         locking: Vec<Locking>,
+        is_in_from: bool,
     ) -> Result<Relational, PlanError> {
+        if locking.is_empty() {
+            return Ok(rows);
+        }
         if is_open(&rows.plan) {
             return self.locked_per_row(rows, locking);
         }
@@ -69,7 +75,7 @@ impl Binder<'_> {
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let (columns, shape) = (rows.columns.clone(), rows.shape.clone());
         let query = Arc::new(self.bound_query(rows, locking)?);
-        let source = provider_as_source(Arc::new(LockedSubquery { query, schema }));
+        let source = provider_as_source(Arc::new(LockedSubquery { query, schema, is_in_from }));
         let plan =
             LogicalPlanBuilder::scan(TableReference::bare(self.qualifier("locked")), source, None)
                 .and_then(|builder| builder.build())

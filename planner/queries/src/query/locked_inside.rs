@@ -38,7 +38,8 @@ impl Binder<'_> {
         is_locked: bool,
     ) -> Result<(Relational, Vec<Arc<Table>>), PlanError> {
         if !is_locked || !query.locks.is_empty() {
-            let rows = self.bind_subselect(query)?;
+            let (rows, locking) = self.deeper(|binder| binder.bind_query_form(query, None))?;
+            let rows = self.locked_subquery(rows, locking, true)?;
             return Ok((self.rows_on_demand(rows)?, Vec::new()));
         }
         let (in_sight, mut tables) = (self.ctes.len(), Vec::new());

@@ -158,6 +158,9 @@ mod clauses;
 
 pub(crate) mod locked_inside;
 
+/// Locking queries of cursors.
+mod locked_cursor;
+
 pub(crate) mod merge_rows;
 
 pub mod parts;

@@ -208,6 +208,11 @@ impl Resolver {
             select.outputs.push(output?);
         }
         self.allows_effects = false;
+        for relation in select.relations.iter().filter(|_| shape.has_identities) {
+            // Nothing reads the columns of an unlocked table, so any lock can fill them.
+            let own = select.locks.iter().find(|it| relation.registers.contains(&it.key));
+            select.outputs.extend(self.identity(own.or(select.locks.first())?.key));
+        }
         select.aggregates = std::mem::replace(&mut self.aggregates, around);
         if let Some((operator, other)) = &shape.then {
             select.then = Some(self.operator(operator.clone(), other.as_deref())?);

@@ -40,6 +40,8 @@ pub struct Shape {
     pub(crate) offset: Option<TypedExpr>,
     /// True for UPDATE and DELETE: the row key and version of the first relation precede the items.
     pub(crate) is_target: bool,
+    /// True if the row key and version of each relation follow the items.
+    pub(crate) has_identities: bool,
     /// An operator over the finished rows, with its other side. See `operators`.
     pub(crate) then: Option<(Operator, Option<Arc<Shape>>)>,
 }
@@ -67,6 +69,13 @@ impl Shape {
             Some((Operator::Windows(windows), _)) => self.items.len() + windows.len(),
             _ => self.items.len(),
         }
+    }
+
+    /// See `BoundQuery::with_identities`. A cursor applies OFFSET itself, which a shape cannot express.
+    pub(crate) fn with_identities(&self, n_tables: usize) -> Option<Shape> {
+        let is_plain = self.from.iter().all(|it| matches!(it.source, ShapeSource::Table(_)));
+        (is_plain && self.from.len() == n_tables && self.offset.is_none() && self.then.is_none())
+            .then(|| Shape { has_identities: true, ..self.clone() })
     }
 
     /// Returns the shape, unless an expression is nested too deeply.
