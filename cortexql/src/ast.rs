@@ -388,6 +388,7 @@ pub enum Metric {
 pub enum VectorIndex {
     Hnsw,
     Flat,
+    Ivfflat,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -394,7 +394,7 @@ macro_rules! words {
 words! {
     ShardBy { Hash "HASH", Range "RANGE" }
     Metric { Cosine "cosine", L2 "l2", Dot "dot" }
-    VectorIndex { Hnsw "hnsw", Flat "flat" }
+    VectorIndex { Hnsw "hnsw", Flat "flat", Ivfflat "ivfflat" }
     Quantize { Int4 "int4", Int8 "int8", None "none" }
     Show { Keyspaces "KEYSPACES", Collections "COLLECTIONS", Shards "SHARDS", Indexes "INDEXES" }
     ValueKind { Text "TEXT", Bytes "BYTES", Json "JSON" }

@@ -30,6 +30,7 @@ keywords! {
     Get "GET" Group "GROUP"
     Hash "HASH" Hnsw "HNSW"
     If "IF" In "IN" Incr "INCR" Index "INDEX" Indexes "INDEXES" Int4 "INT4" Int8 "INT8" Is "IS"
+    Ivfflat "IVFFLAT"
     Json "JSON"
     Keyspace "KEYSPACE" Keyspaces "KEYSPACES"
     L2 "L2" Like "LIKE" Limit "LIMIT"

@@ -35,6 +35,7 @@ impl Parser<'_> {
                 index = Some(self.choice(&[
                     (Keyword::Hnsw, VectorIndex::Hnsw),
                     (Keyword::Flat, VectorIndex::Flat),
+                    (Keyword::Ivfflat, VectorIndex::Ivfflat),
                 ])?);
             } else if self.option(Keyword::Quantize, quantize.is_some())? {
                 let words = [

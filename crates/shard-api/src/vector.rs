@@ -75,8 +75,8 @@ pub enum VectorEngine {
     Graph,
     /// The library `hnsw_rs`.
     HnswRs,
-    /// The same graph, created with `USING ivfflat` and this number of lists. `ivfflat.probes` sets
-    /// the search effort.
+    /// Created with `USING ivfflat` and this number of lists: see `VectorIndexSpec::has_lists`.
+    /// `ivfflat.probes` sets the search effort.
     Ivfflat { lists: u16 },
 }
 
@@ -186,7 +186,7 @@ pub struct VectorIndexStatus {
     pub rows_total: u64,
     /// Entries of deleted rows that have not been removed yet.
     pub rows_dead: u64,
-    /// Bytes in memory.
+    /// Bytes in memory, and in the segments of an IVF index.
     pub bytes: u64,
 }
 
@@ -247,6 +247,12 @@ impl VectorIndexSpec {
         if is_first { VERSION_UNSAID } else { SINCE_ALL_CLASSES }
     }
 
+    /// True if shards build lists on disk for this index. They keep a graph of an earlier release.
+    #[doc(hidden)]
+    pub fn has_lists(&self) -> bool {
+        matches!(self.engine, VectorEngine::Ivfflat { .. }) && self.vector.ty().ty != SqlType::Bit
+    }
+
     /// Returns the number of dimensions.
     pub fn dimensions(&self) -> usize {
         match self.dim {
@@ -304,7 +310,8 @@ impl VectorMetric {
 impl fmt::Display for VectorEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            VectorEngine::Graph | VectorEngine::Ivfflat { .. } => "graph",
+            VectorEngine::Graph => "graph",
+            VectorEngine::Ivfflat { .. } => "ivfflat",
             VectorEngine::HnswRs => "hnsw_rs",
         })
     }

@@ -127,7 +127,7 @@ fn fit(values: &[f64], norm2: f64, levels: &[i8]) -> (f32, f32) {
 }
 
 /// Applies the orthogonal transform of `docs/format/vector-index.md`, in O(n log n).
-fn rotate(values: &mut [f64]) {
+pub(crate) fn rotate(values: &mut [f64]) {
     let n = values.len();
     let n_block = 1 << n.ilog2();
     let mut signs = SEED;

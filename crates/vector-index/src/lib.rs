@@ -10,6 +10,8 @@
 //! codes, and `plan` chooses a strategy under filters. `docs/format/vector-index.md` describes
 //! snapshots. Each point has a numeric ID and is visible in a range of log indexes.
 //! `shard-node/src/index/vector/` connects points to rows.
+//!
+//! `ivf` keeps its vectors on disk, and has an interface of its own.
 
 mod error;
 
@@ -40,6 +42,9 @@ mod graph;
 /// The engine `hnsw_rs`.
 #[cfg(feature = "hnsw_rs")]
 mod library;
+
+#[doc(hidden)]
+pub mod ivf;
 
 mod snapshot;
 

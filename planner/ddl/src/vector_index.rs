@@ -61,7 +61,9 @@ impl Ddl<'_> {
         if let Some(predicate) = predicate {
             self.keep_written_predicate(&mut table, &index, predicate)?;
         }
-        if definition.method == VectorMethod::Ivfflat {
+        if definition.method == VectorMethod::Ivfflat
+            && !index.vector().is_some_and(|it| it.has_lists())
+        {
             self.notices.push(graph_for_lists(&index.name));
         }
         self.created = Some(index.oid);
@@ -261,7 +263,7 @@ fn dimensions(vector: &ScalarExpr, method: VectorMethod) -> Result<u16, PlanErro
     Ok(if ty == SqlType::Sparsevec { 0 } else { n as u16 })
 }
 
-/// Returns the notice that an ivfflat index is built as a graph.
+/// Returns the notice that an ivfflat index on bit strings is built as a graph.
 fn graph_for_lists(index: &str) -> DdlNotice {
     DdlNotice {
         code: "00000",

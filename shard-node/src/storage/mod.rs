@@ -53,7 +53,9 @@ use cortex_shard_api::{
 };
 use rustix::io::Errno;
 
-pub(crate) use self::{prepared::Prepared, tree::salvage::check_tree, versions::Versions};
+pub(crate) use self::{
+    prepared::Prepared, sources::SegmentCache, tree::salvage::check_tree, versions::Versions,
+};
 
 /// The fixed keyspaces. The numbers are part of the entry format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -169,7 +169,7 @@ pub const DEFINITIONS: &[Definition] = &[
     reported("is_superuser", "on", Kind::ReadOnly("bool"), "Shows whether the current user is a superuser."),
     setting("ivfflat.iterative_scan", "off", Kind::Enum(&["off", "relaxed_order"]), "Results are complete and ordered in every mode."),
     setting("ivfflat.max_probes", "32768", Kind::Integer(1, 32_768), "Searches always continue until they find the requested number of rows."),
-    setting("ivfflat.probes", "1", Kind::Integer(1, 32_768), "Sets the search effort for ivfflat indexes: 40 candidates per probe, or an exact search if probes is at least lists."),
+    setting("ivfflat.probes", "1", Kind::Integer(1, 32_768), "Sets the search effort for ivfflat indexes: a multiple of the default, or an exact search if probes is at least lists."),
     setting("jit", "off", Kind::Bool, "Allow JIT compilation."),
     setting("join_collapse_limit", "8", Kind::Integer(1, i32::MAX as i64), OF_ANOTHER_PLANNER),
     setting("lc_collate", "C", Kind::ReadOnly("string"), "Shows the collation order locale."),

@@ -4,6 +4,7 @@
 //! SIMD forms, and prefetching. Norms and scales are in `quantize` and `store`. Every slice is
 //! padded with zeros to whole cache lines, so no kernel needs a remainder loop.
 
+pub(crate) mod lookup;
 mod portable;
 #[cfg(target_arch = "x86_64")]
 mod x86;

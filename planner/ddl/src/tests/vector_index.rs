@@ -130,7 +130,7 @@ fn vectors_of_every_kind_have_their_classes() {
 }
 
 #[test]
-fn ivfflat_indexes_are_graphs_that_say_so_and_keep_their_definition() {
+fn ivfflat_indexes_keep_their_definition() {
     let mut f = items();
     let written = [
         "CREATE INDEX a ON public.items USING ivfflat (e) WITH (lists='50')",
@@ -139,7 +139,7 @@ fn ivfflat_indexes_are_graphs_that_say_so_and_keep_their_definition() {
     for (index, sql) in written.iter().enumerate() {
         f.ok(sql);
         assert_eq!(definition(&f, index), *sql);
-        assert!(f.notices[0].ends_with("is a graph without lists, like those of hnsw"));
+        assert!(f.notices.is_empty());
     }
     assert_eq!(spec(&f, 0).engine, VectorEngine::Ivfflat { lists: 50 });
     assert_eq!(spec(&f, 1).engine, VectorEngine::Ivfflat { lists: 100 });

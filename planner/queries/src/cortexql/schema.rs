@@ -237,6 +237,17 @@ pub(super) fn create_collection(
     if is_there || create.index == Some(VectorIndex::Flat) {
         return Ok(Lowered::Ddl(vec![table]));
     }
+    if create.index == Some(VectorIndex::Ivfflat) {
+        if let Some(Spanned { node, span }) = &create.quantize {
+            let hint = "Remove QUANTIZE: an ivfflat index chooses its own codes.";
+            return Err(invalid(format!("QUANTIZE {node} needs INDEX hnsw"))
+                .with_hint(hint)
+                .at(context.position(*span)));
+        }
+        let index =
+            Sql::default().sql("CREATE INDEX ON").name(name).sql("USING ivfflat (embedding");
+        return Ok(Lowered::Ddl(vec![table, index.name(class).sql(")").schema_change()?]));
+    }
     let quantization = match create.quantize.as_ref().map(|quantize| quantize.node) {
         Some(Quantize::None) => "none",
         Some(Quantize::Int4) => "int4",

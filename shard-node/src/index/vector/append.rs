@@ -14,14 +14,21 @@ use std::{
 
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
-    Datum, LogIndex, ShardError, TableDescriptor, client::StoredRow, key::storage_prefix, row,
+    Datum, LogIndex, ShardError, TableDescriptor,
+    client::StoredRow,
+    key::storage_prefix,
+    row::{
+        self,
+        apart::{SkippedColumns, has_references},
+    },
 };
-use cortex_vector_index::{DIM_MAX, VectorIndex};
+use cortex_vector_index::DIM_MAX;
 
 use super::{
     contents::{Contents, is_numbered_here, name_of, since},
     delta::Span,
     distance::vector_of,
+    engine::Engine,
     index::{Built, Index},
     needed::Needed,
     rows::{Added, Refill},
@@ -114,36 +121,36 @@ impl Index {
     pub(super) fn take_all(
         &self,
         core: &Core,
-        graph: Arc<dyn VectorIndex>,
+        engine: Engine,
         mut numbers: Refill,
         mut state: Arc<Published>,
     ) -> Result<Option<Built>, ShardError> {
         self.progress.rows_done.store(0, Ordering::Relaxed);
         let lacks_vectors = AtomicBool::new(false);
-        if !self.read_all(core, &*graph, &mut numbers, &lacks_vectors, &mut state)? {
+        if !self.read_all(core, &engine, &mut numbers, &lacks_vectors, &mut state)? {
             return Ok(None);
         }
         let (rows, gone) = numbers.finish();
         for number in gone {
-            let ended = graph.remove(number, state.applied.0);
+            let ended = engine.remove(number, state.applied.0);
             ended.map_err(|error| self.graph_error(error))?;
         }
-        Ok(Some(Built::new(Contents { rows, graph, lacks_vectors }, state.applied)))
+        Ok(Some(Built::new(
+            Contents { rows, engine, lacks_vectors, lookups: Default::default() },
+            state.applied,
+        )))
     }
 
     /// `previous` is the number of the row's earlier version.
     fn append(
         &self,
-        graph: &dyn VectorIndex,
+        engine: &Engine,
         (number, from): (u64, LogIndex),
         vector: &Datum,
         previous: Option<u64>,
     ) -> Result<(), ShardError> {
         let vector = vector_of(vector).expect("only vectors are seen as such");
-        graph
-            .append(number, from.0, vector, previous)
-            .map(drop)
-            .map_err(|error| self.graph_error(error))
+        engine.append(number, from.0, vector, previous).map_err(|error| self.graph_error(error))
     }
 
     /// Numbers all rows and appends those that are not in the graph. Returns true if it finished. It
@@ -152,15 +159,19 @@ impl Index {
     fn read_all(
         &self,
         core: &Core,
-        graph: &dyn VectorIndex,
+        engine: &Engine,
         numbers: &mut Refill,
         lacks_vectors: &AtomicBool,
         state: &mut Arc<Published>,
     ) -> Result<bool, ShardError> {
         let eye = VectorExtractor::new(self);
         let mut left = KeyRange::prefix(&storage_prefix(self.id.table));
+        // Vectors are most of the bytes, and a saved index has nearly all of them.
+        let skips = !numbers.is_empty() && is_numbered_here(&eye.table);
+        let others = eye.table.live_columns().filter(|it| !it.1.ty.ty.is_vector()).map(|it| it.0);
+        let skipped = if skips { SkippedColumns::ALL.except(others) } else { SkippedColumns::NONE };
         let stored_rows = |state: &Arc<Published>, left: KeyRange| {
-            ReadView::of_state(state.clone()).stored_rows(left, false)
+            ReadView::of_state(state.clone()).skipping(skipped).stored_rows(left, false)
         };
         let (mut rows, mut since_when) = (stored_rows(state, left.clone()), Instant::now());
         // The visibility start for rows that do not carry one. Rows that change after the first
@@ -178,14 +189,22 @@ impl Index {
                 since_when = Instant::now();
             }
             let Some(stored) = rows.next() else { break };
-            let stored = stored.map_err(|error| core.storage_error(error))?;
+            let mut stored = stored.map_err(|error| core.storage_error(error))?;
             left.start = after(&stored.key);
             if self.is_stopping(core) {
                 return Ok(false);
             }
             if n_unchecked == rows_per_check {
                 n_unchecked = 0;
-                self.check_memory(core, graph.memory_bytes())?;
+                self.check_memory(core, engine.memory_bytes())?;
+            }
+            if skips && numbers.add_known(&stored.key, stored.version, &stored.value) {
+                self.progress.rows_done.fetch_add(1, Ordering::Relaxed);
+                continue;
+            }
+            if skips && has_references(&stored.value) {
+                let whole = ReadView::of_state(state.clone()).committed_row(&stored.key);
+                stored = whole.map_err(|error| core.storage_error(error))?.unwrap_or(stored);
             }
             let vector = match eye.see(&stored)? {
                 RowVector::Vector(vector) => vector,
@@ -204,7 +223,7 @@ impl Index {
             if let Added::New { number, ended } = numbers.add(&stored.key, name, &stored.value) {
                 n_unchecked += 1;
                 self.unsaved.fetch_add(1, Ordering::Relaxed);
-                self.append(graph, (number, from), &vector, ended)?;
+                self.append(engine, (number, from), &vector, ended)?;
             }
             self.progress.rows_done.fetch_add(1, Ordering::Relaxed);
         }
@@ -238,7 +257,7 @@ impl Index {
         self.unsaved.fetch_add(n_seen as u64, Ordering::Relaxed);
         self.delta.put_back(later);
         self.delta.taken(rows, oldest);
-        targets.iter().flatten().for_each(|it| it.contents.graph.reclaim(oldest.0));
+        targets.iter().flatten().for_each(|it| it.contents.engine.reclaim(oldest.0));
         Ok(n_seen == BATCH_ROWS)
     }
 
@@ -259,7 +278,7 @@ impl Index {
             (Some(stored), RowVector::Vector(vector)) => {
                 let from = since(table, stored, span.last);
                 if let Some(number) = contents.add(table, stored, from).map_err(failed)? {
-                    self.append(&*contents.graph, (number, from), vector, previous)?;
+                    self.append(&contents.engine, (number, from), vector, previous)?;
                 }
             }
             (_, RowVector::NoVector) => contents.lacks_vectors.store(true, Ordering::Relaxed),

@@ -1,14 +1,16 @@
-//! The contents of a vector index: numbered row versions, and the graph over these numbers.
+//! The contents of a vector index: numbered row versions, and the vectors under these numbers.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
 use cortex_shard_api::{LogIndex, TableDescriptor, client::StoredRow, descriptor::Placement};
-use cortex_vector_index::{Result, VectorIndex};
+use cortex_vector_index::Result;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     delta::Span,
+    engine::Engine,
     rows::{Added, RowVersions},
+    selection::Lookups,
 };
 
 /// From this many row numbers on, the share of deleted rows is checked. Tests use a small value.
@@ -20,7 +22,8 @@ const NUMBERS_PER_ROW_MAX: usize = 3;
 
 pub(super) struct Contents {
     pub rows: RowVersions,
-    pub graph: Arc<dyn VectorIndex>,
+    pub engine: Engine,
+    pub lookups: Lookups,
     /// True if a row that belongs in the index was ever seen without a vector.
     pub lacks_vectors: AtomicBool,
 }
@@ -59,7 +62,7 @@ impl Contents {
         match self.rows.add(table, &stored.key, since, &stored.value) {
             Added::New { number, ended } => {
                 if let Some(ended) = ended {
-                    self.graph.remove(ended, since.0)?;
+                    self.engine.remove(ended, since.0)?;
                 }
                 Ok(Some(number))
             }
@@ -73,7 +76,7 @@ impl Contents {
         // change.
         for at in [span.first, span.last] {
             if let Some(number) = self.rows.end(key, at) {
-                self.graph.remove(number, at.0)?;
+                self.engine.remove(number, at.0)?;
             }
         }
         Ok(())
@@ -93,7 +96,7 @@ impl Contents {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.graph.memory_bytes() + self.rows.memory_bytes()
+        self.engine.memory_bytes() + self.rows.memory_bytes()
     }
 }
 
@@ -110,15 +113,23 @@ mod tests {
         let (rows, _) = Refill::new(&table).finish();
         let graph =
             cortex_vector_index::create(&Options::new(2, Metric::L2)).expect("a graph").into();
-        let contents = Contents { rows, graph, lacks_vectors: AtomicBool::new(false) };
+        let contents = Contents {
+            rows,
+            engine: Engine::Graph(graph),
+            lookups: Lookups::default(),
+            lacks_vectors: AtomicBool::new(false),
+        };
         let key = crate::tests::key_of(&table, 1);
         // All rows were read at 10; the row came at 8, was there before 5, and was deleted at 15.
         let stored =
             StoredRow { key: key.clone(), value: Default::default(), version: LogIndex(8) };
         let number = contents.add(&table, &stored, stored.version).expect("a number");
-        contents.graph.insert(number.expect("new"), 8, Vector::Dense(&[1.0, 0.0])).expect("linked");
+        contents
+            .engine
+            .append(number.expect("new"), 8, Vector::Dense(&[1.0, 0.0]), None)
+            .expect("linked");
         contents.end(&key, Span { first: LogIndex(5), last: LogIndex(15) }).expect("ends");
         assert_eq!(contents.rows.counts().open, 0);
-        assert_eq!(contents.graph.counts().n_open, 0);
+        assert_eq!(contents.engine.counts().n_open, 0);
     }
 }

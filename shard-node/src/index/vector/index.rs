@@ -49,7 +49,7 @@ pub(super) struct Built {
 
 impl Built {
     pub(super) fn new(contents: Contents, since: LogIndex) -> Built {
-        let n_initial = AtomicI64::new(contents.graph.n_unlinked() as i64);
+        let n_initial = AtomicI64::new(contents.engine.n_unlinked() as i64);
         let (n_unsettled, is_complete) = Default::default();
         Built { contents, since, n_initial, n_unsettled, is_complete, begun: Instant::now() }
     }
@@ -81,6 +81,7 @@ pub(super) struct Index {
     pub replacement: ArcSwapOption<Built>,
     /// The callers of `rebuild_vector_index` that wait for the start of a replacement.
     pub rebuilds: Mutex<Vec<oneshot::Sender<Result<(), ShardError>>>>,
+    pub failed_at: Mutex<Option<Instant>>,
     pub searched_at: Mutex<Option<Instant>>,
     pub progress: Progress,
     /// The reason why the index cannot be built. Searches are exact in that case.
@@ -117,6 +118,7 @@ impl Index {
             built: ArcSwapOption::empty(),
             replacement: ArcSwapOption::empty(),
             rebuilds: Mutex::default(),
+            failed_at: Mutex::default(),
             searched_at: Mutex::default(),
             progress: Progress::default(),
             failure: Mutex::default(),
@@ -212,8 +214,8 @@ impl Index {
                 ..VectorIndexStatus::default()
             });
         };
-        let counts = built.contents.graph.counts();
-        let n_unlinked = built.contents.graph.n_unlinked();
+        let counts = built.contents.engine.counts();
+        let n_unlinked = built.contents.engine.n_unlinked();
         let is_behind = !built.is_complete.load(Ordering::Relaxed)
             || self.replacement.load().is_some()
             || self.is_behind(&built)
@@ -223,14 +225,22 @@ impl Index {
             rows_done: counts.n_open.saturating_sub(n_unlinked) as u64,
             rows_total,
             rows_dead: counts.n_ended as u64,
-            bytes: self.memory_bytes() as u64,
+            bytes: self.memory_bytes() as u64
+                + built.contents.engine.lists().map_or(0, |it| it.ivf.disk_bytes()),
         })
     }
 }
 
 /// Converts an error of the vector index crate to a shard error.
 pub(super) fn graph_error(shard: ShardId, error: &cortex_vector_index::Error) -> ShardError {
-    ShardError::Internal { shard, what: format!("vector index: {error}") }
+    match error {
+        cortex_vector_index::Error::Io(error) => ShardError::Io {
+            shard,
+            context: "accessing a vector index".to_owned(),
+            error: error.to_string(),
+        },
+        _ => ShardError::Internal { shard, what: format!("vector index: {error}") },
+    }
 }
 
 fn options(spec: &VectorIndexSpec) -> Options {

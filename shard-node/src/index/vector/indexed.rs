@@ -6,43 +6,41 @@
 //! directly. This, or a filter that needs the stored rows, can leave fewer rows than requested. The
 //! search then resumes, and finally compares all rows.
 //!
-//! With int4 codes, the graph only bounds the distances from below. Rows are then read until no
+//! Lists, and graphs with int4 codes, only bound the distances from below. Rows are then read until no
 //! remaining candidate can be nearer than the rows found.
 
 use std::{
     collections::HashSet,
     sync::{Arc, atomic::Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use cortex_functions::terms::search_clauses;
 use cortex_shard_api::{
-    Datum, LogIndex, ScalarExpr, ShardError,
+    LogIndex, ShardError,
     client::StoredRow,
-    key::{storage_prefix, storage_ranges},
-    vector::{NearestQuery, NearestRows, Quantization, SearchStatistics},
+    key::storage_prefix,
+    vector::{NearestQuery, NearestRows, Quantization, SearchEffort, SearchStatistics},
 };
-use cortex_vector_index::{Filter, Hit, KeySet, Request};
+use cortex_vector_index::{Filter, Hit, Request, VectorIndex, ivf};
 
 use super::{
     best::Best,
     contents::is_numbered_here,
     distance::vector_of_query,
+    engine::{Engine, Lists},
     exact,
     index::{Built, Index},
     search::{Found, Search},
+    selection::Selection,
 };
-use crate::{scan::terms::row_keys, storage::KeyRange, txn::snapshot::ReadView};
+use crate::{storage::KeyRange, txn::snapshot::ReadView};
 
 /// Candidates asked for at a time when the first were not enough.
 const MORE_CANDIDATES: usize = 256;
 
 /// A search that has read this part of all rows one by one reads the rest in their order.
 const READ_SHARE: usize = 16;
-
-/// If a GIN index finds more than this part of all rows, testing the graph's candidates is cheaper.
-const TERMS_SHARE: usize = 20;
 
 /// Number of distances that take as long as starting work on another thread. Larger searches leave
 /// the thread that also serves other requests.
@@ -52,13 +50,17 @@ const QUICK_DISTANCES: f64 = 4_000.0;
 const QUICK_ROWS: usize = 32;
 const QUICK_NUMBERS: usize = 50_000;
 
+/// The time of a search in lists depends on the disk, so the last search predicts it.
+const QUICK_TIME: Duration = Duration::from_micros(500);
+
 /// One reader's view of an index.
 pub(super) struct Indexed {
     /// The reader's log index.
-    at: LogIndex,
-    built: Arc<Built>,
+    pub at: LogIndex,
+    pub built: Arc<Built>,
     /// Rows that are read directly, because the index has an old version of them or none.
-    apart: HashSet<Bytes>,
+    pub apart: HashSet<Bytes>,
+    pub has_own_rows: bool,
 }
 
 impl Indexed {
@@ -80,8 +82,9 @@ impl Indexed {
         let range = KeyRange::prefix(&storage_prefix(index.id.table));
         let own = view.own_keys(range, rows_max).map_err(|error| index.storage_error(error))?;
         let Some(own) = own else { return Ok(None) };
+        let has_own_rows = !own.is_empty();
         let apart = unseen.into_iter().chain(own).collect();
-        Ok(Some(Indexed { at: view.applied(), built, apart }))
+        Ok(Some(Indexed { at: view.applied(), built, apart, has_own_rows }))
     }
 
     /// Returns true if the search takes less time than moving it to another thread. With a TTL, the
@@ -91,19 +94,28 @@ impl Indexed {
         let is_filter_quick =
             search.asked.filter.is_none() || numbers.open + numbers.ended <= QUICK_NUMBERS;
         let n_rows: usize = search.asked.queries.iter().map(|query| query.k).sum();
+        if search.table.ttl.is_some() || !is_filter_quick || self.apart.len() + n_rows > QUICK_ROWS
+        {
+            return false;
+        }
+        let graph = match &self.built.contents.engine {
+            Engine::Graph(graph) => graph,
+            Engine::Lists(lists) => {
+                return !lists.is_slow.load(Ordering::Relaxed)
+                    && search.asked.filter.is_none()
+                    && lists.ivf.n_unlisted() == 0;
+            }
+        };
         let cost = |query: &NearestQuery| {
             let request = self.request(search, query, Filter::All);
-            self.built.contents.graph.cost(&request)
+            graph.cost(&request)
         };
-        let n_unlinked = self.built.contents.graph.n_unlinked() as f64;
+        let n_unlinked = graph.n_unlinked() as f64;
         // An exact search over int4 codes rescores hundreds of rows. Any filter can lead to one.
         let rescores_many = search.spec.quantization == Quantization::Int4
             && (search.asked.filter.is_some()
                 || search.asked.queries.iter().any(|query| cost(query).strategy.is_exact()));
-        search.table.ttl.is_none()
-            && !rescores_many
-            && is_filter_quick
-            && self.apart.len() + n_rows <= QUICK_ROWS
+        !rescores_many
             && search
                 .asked
                 .queries
@@ -165,9 +177,19 @@ impl Indexed {
                     &mut found,
                 )?;
             }
-            let mut query =
-                OneQuery { indexed: self, search, view, n, found: &mut found, n_good: 0 };
-            let mut done = query.run(selection.numbers.as_ref())?;
+            let mut query = OneQuery {
+                indexed: self,
+                search,
+                view,
+                n,
+                found: &mut found,
+                selection: &selection,
+                n_good: 0,
+            };
+            let mut done = match &self.built.contents.engine {
+                Engine::Graph(graph) => query.traverse(&**graph)?,
+                Engine::Lists(lists) => query.probe(lists)?,
+            };
             done.candidates += n_apart;
             done.nanos = started.elapsed().as_nanos() as u64;
             done.is_complete =
@@ -179,67 +201,6 @@ impl Indexed {
         }
         Ok(found.finish(statistics))
     }
-
-    /// Returns the rows that a query may return.
-    fn select(
-        &self,
-        search: &Search,
-        view: &ReadView,
-        query: &NearestQuery,
-    ) -> Result<Selection, ShardError> {
-        let (rows, mut selection) = (&self.built.contents.rows, Selection::default());
-        let filter = search.asked.filter.as_ref();
-        if filter.is_none() && rows.is_all_owned(&search.table, search.shard) {
-            return Ok(selection);
-        }
-        let matching = |filter| rows.matching(&search.table, search.shard, filter, self.at).set;
-        let Some(keys) = keys_by_terms(search, view, query, rows.counts().open / TERMS_SHARE)?
-        else {
-            let filter = filter.map(|filter: &ScalarExpr| (filter, &query.parameters as &[Datum]));
-            return Ok(Selection { numbers: Some(matching(filter)), ..selection });
-        };
-        let (visible, mut numbers) = (matching(None), Vec::new());
-        for key in keys.into_iter().filter(|key| !self.apart.contains(key) && search.is_owned(key))
-        {
-            match rows.number_of(&key).filter(|number| visible.contains(*number)) {
-                Some(number) => numbers.push(number),
-                None => selection.unnumbered.push(key),
-            }
-        }
-        Ok(Selection { numbers: Some(numbers.into_iter().collect()), ..selection })
-    }
-}
-
-/// The rows that may pass a filter.
-#[derive(Default)]
-struct Selection {
-    /// `None` means all rows.
-    numbers: Option<KeySet>,
-    /// Further rows, whose newest version in the index is not the reader's.
-    unnumbered: Vec<Bytes>,
-}
-
-/// Returns the rows that a GIN index finds for the filter, unless they exceed `n_max`.
-fn keys_by_terms(
-    search: &Search,
-    view: &ReadView,
-    query: &NearestQuery,
-    n_max: usize,
-) -> Result<Option<Vec<Bytes>>, ShardError> {
-    let (table, values) = (&search.table, (&query.parameters[..], &search.eval));
-    let found =
-        search.asked.filter.as_ref().and_then(|it| search_clauses(table, it, values, &|_| false));
-    let Some((plan, terms)) = found else { return Ok(None) };
-    let keys = row_keys(
-        view,
-        table,
-        plan.index,
-        &terms.clauses,
-        &storage_ranges(table.storage),
-        search.shard,
-    )?;
-    let keys: Option<Vec<Bytes>> = keys.map(|it| it.take(n_max + 1).collect()).transpose()?;
-    Ok(keys.filter(|it| it.len() <= n_max))
 }
 
 /// The state of one query's indexed search.
@@ -250,16 +211,50 @@ struct OneQuery<'a, 'f> {
     /// Its position in the request.
     n: usize,
     found: &'a mut Found<'f>,
+    selection: &'a Selection,
     /// Candidates that were valid.
     n_good: usize,
 }
 
 impl OneQuery<'_, '_> {
-    fn run(&mut self, selection: Option<&KeySet>) -> Result<SearchStatistics, ShardError> {
-        let (indexed, search) = (self.indexed, self.search);
+    /// Asks the lists for more candidates until enough of their rows match.
+    fn probe(&mut self, lists: &Lists) -> Result<SearchStatistics, ShardError> {
+        let (search, filter, begun) =
+            (self.search, self.selection.numbers.as_ref(), Instant::now());
+        let query = &search.asked.queries[self.n];
+        let Request { k, ef, at, exact_below, .. } =
+            self.indexed.request(search, query, Filter::All);
+        let effort = ef as f32 / SearchEffort::default().ef as f32;
+        let mut asked = ivf::Search { k, effort, at, filter, exact_below };
+        let (mut statistics, mut known) = (SearchStatistics::default(), HashSet::new());
+        let rows_max = (lists.ivf.counts().n_open / READ_SHARE).max(MORE_CANDIDATES).max(k);
+        while known.len() <= rows_max {
+            let answer = lists.ivf.candidates(vector_of_query(query), asked);
+            let answer = answer.inspect_err(|_| lists.is_damaged.store(true, Ordering::Relaxed));
+            let Ok(Some(mut answer)) = answer else { break };
+            let strategy = answer.statistics.strategy;
+            let is_last = strategy.is_exact() || answer.hits.len() < asked.k;
+            answer.hits.retain(|hit| !known.contains(&hit.key));
+            self.take(&answer.hits, |best, hit| best.wants(hit.distance))?;
+            statistics.candidates += answer.statistics.n_candidates as u64;
+            statistics.passed += answer.statistics.n_passed as u64;
+            if is_last || self.n_good >= query.k || search.eval.stop.is_set() {
+                statistics.strategy =
+                    if strategy.is_exact() { strategy.name() } else { "lists" }.to_owned();
+                lists.is_slow.store(begun.elapsed() > QUICK_TIME, Ordering::Relaxed);
+                return Ok(statistics);
+            }
+            known.extend(answer.hits.iter().map(|hit| hit.key));
+            asked.k *= (2 * query.k / (self.n_good + 1)).min(8);
+        }
+        self.scan_all(statistics)
+    }
+
+    fn traverse(&mut self, graph: &dyn VectorIndex) -> Result<SearchStatistics, ShardError> {
+        let (indexed, search, selection) =
+            (self.indexed, self.search, self.selection.numbers.as_ref());
         let query = &search.asked.queries[self.n];
         let request = indexed.request(search, query, selection.map_or(Filter::All, Filter::Set));
-        let graph = &indexed.built.contents.graph;
         let failed = |error| search.graph_error(error);
         let answer = graph.candidates(vector_of_query(query), &request).map_err(failed)?;
         let is_rescored = search.spec.quantization == Quantization::Int4;
@@ -298,6 +293,14 @@ impl OneQuery<'_, '_> {
             }
         }
         drop(cursor);
+        self.scan_all(statistics)
+    }
+
+    fn scan_all(
+        &mut self,
+        mut statistics: SearchStatistics,
+    ) -> Result<SearchStatistics, ShardError> {
+        let search = self.search;
         self.found.forget(search, self.n);
         statistics.candidates += exact::scan(search, self.view, self.n..self.n + 1, self.found)?;
         statistics.strategy = exact::STRATEGY.to_owned();
@@ -330,8 +333,9 @@ impl OneQuery<'_, '_> {
     /// directly.
     fn row(&self, number: u64) -> Result<Option<StoredRow>, ShardError> {
         let named = self.indexed.built.contents.rows.row_of(number);
-        let Some((key, version)) = named.filter(|(key, _)| !self.indexed.apart.contains(key))
-        else {
+        let Some((key, version)) = named.filter(|(key, _)| {
+            !self.indexed.apart.contains(key) && !self.selection.unnumbered.contains(key)
+        }) else {
             return Ok(None);
         };
         let row = self.view.row(&self.search.table, &key);

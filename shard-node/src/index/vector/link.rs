@@ -1,4 +1,4 @@
-//! Links the appended entries of a graph on all cores, while the worker keeps appending new rows.
+//! Links the appended entries of an index on all cores, while the worker keeps appending new rows.
 
 use std::{
     num::NonZero,
@@ -9,10 +9,14 @@ use std::{
 };
 
 use cortex_shard_api::ShardError;
+use cortex_vector_index::VectorIndex;
 use crossbeam_channel::{RecvTimeoutError, bounded};
 use tokio::sync::Semaphore;
 
-use super::index::{Built, Index};
+use super::{
+    engine::{Engine, Lists},
+    index::{Built, Index},
+};
 use crate::core::Core;
 
 /// Entries that are linked with one permit. Fewer need neither a permit nor a thread.
@@ -36,13 +40,16 @@ static LINKERS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*N_CORES))
 impl Index {
     /// Links entries for one turn, and completes the build once its entries are linked.
     pub(super) fn link(&self, core: &Core, built: &Built) -> Result<(), ShardError> {
-        let (graph, begun) = (&built.contents.graph, Instant::now());
+        let (graph, begun) = match &built.contents.engine {
+            Engine::Graph(graph) => (&**graph, Instant::now()),
+            Engine::Lists(lists) => return self.maintain(core, built, lists),
+        };
         match (graph.n_unlinked() / ENTRIES_PER_PERMIT).min(*N_CORES) {
-            0 => _ = self.link_some(built)?,
+            0 => _ = self.link_some(built, graph)?,
             n_threads => self.beside_changes(core, n_threads, &|| {
                 while begun.elapsed() < TURN && !self.is_stopping(core) {
                     let _permit = futures::executor::block_on(LINKERS.acquire());
-                    if !self.link_some(built)? {
+                    if !self.link_some(built, graph)? {
                         break;
                     }
                 }
@@ -52,16 +59,36 @@ impl Index {
         let is_build_linked =
             !built.is_complete.load(Relaxed) && built.n_initial.load(Relaxed) <= 0;
         if is_build_linked || graph.n_unlinked() == 0 {
-            self.settle(core, built)?;
+            self.settle(core, built, graph)?;
             built.is_complete.store(true, Relaxed);
         }
         Ok(())
     }
 
+    fn maintain(&self, core: &Core, built: &Built, lists: &Lists) -> Result<(), ShardError> {
+        let (ivf, begun) = (&lists.ivf, Instant::now());
+        if ivf.has_work() {
+            let n_shards = self.table.load().written_shards().len();
+            self.beside_changes(core, 1, &|| {
+                while ivf.has_work() && begun.elapsed() < TURN && !self.is_stopping(core) {
+                    let n_before = ivf.n_listed();
+                    let done = lists.checked(ivf.maintain(n_shards, &|| self.is_stopping(core)));
+                    done.map_err(|error| self.graph_error(error))?;
+                    let n_new = ivf.n_listed().saturating_sub(n_before);
+                    built.n_initial.fetch_sub(n_new as i64, Relaxed);
+                    self.progress.rows_linked.fetch_add(n_new as u64, Relaxed);
+                }
+                Ok(())
+            })?;
+        }
+        built.is_complete.fetch_or(built.n_initial.load(Relaxed) <= 0, Relaxed);
+        Ok(())
+    }
+
     /// Returns false if no entry is left.
-    fn link_some(&self, built: &Built) -> Result<bool, ShardError> {
+    fn link_some(&self, built: &Built, graph: &dyn VectorIndex) -> Result<bool, ShardError> {
         for _ in 0..ENTRIES_PER_PERMIT {
-            if !built.contents.graph.link_next().map_err(|error| self.graph_error(error))? {
+            if !graph.link_next().map_err(|error| self.graph_error(error))? {
                 return Ok(false);
             }
             built.n_initial.fetch_sub(1, Relaxed);
@@ -73,14 +100,19 @@ impl Index {
 
     /// After many inserts, makes the graph check that each vector can be found, which takes one
     /// search per vector. If shutdown interrupts the check, it runs after the next start.
-    fn settle(&self, core: &Core, built: &Built) -> Result<(), ShardError> {
+    fn settle(
+        &self,
+        core: &Core,
+        built: &Built,
+        graph: &dyn VectorIndex,
+    ) -> Result<(), ShardError> {
         if built.n_unsettled.load(Relaxed)
             <= (built.contents.rows.counts().open / SETTLED_SHARE) as u64
         {
             return Ok(());
         }
         self.beside_changes(core, 1, &|| {
-            if built.contents.graph.settle(&|| self.is_stopping(core)) {
+            if graph.settle(&|| self.is_stopping(core)) {
                 built.n_unsettled.store(0, Relaxed);
             }
             Ok(())

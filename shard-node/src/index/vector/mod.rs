@@ -12,7 +12,7 @@
 //! ```
 //!
 //! A search scans all rows exactly while there is no index, while the index lags too far, and for
-//! readers older than the index. The graph is in the crate `vector-index`, and distances are in the
+//! readers older than the index. Graphs and lists are in the crate `vector-index`, and distances are in the
 //! crate `functions`.
 
 mod rows;
@@ -28,6 +28,12 @@ mod indexed;
 mod index;
 
 mod contents;
+
+mod engine;
+
+mod selection;
+
+mod index_ranges;
 
 mod delta;
 
@@ -79,6 +85,9 @@ const KEEP_UP_STEP: Duration = Duration::from_millis(2);
 /// Searches compare all unlinked entries, so loads wait beyond this many. That costs a search a few
 /// milliseconds. Tests use a small value.
 const BACKLOG_MAX: usize = if cfg!(test) { 3_000 } else { 40_000 };
+
+/// The same for an IVF index, which reads these entries from disk.
+const LISTS_BACKLOG_MAX: usize = 3_000;
 
 /// An insert of fewer rows is no load, and never waits.
 const LOAD_ROWS_MIN: usize = 64;
@@ -146,7 +155,8 @@ pub(crate) async fn throttle(shard: &Shard, request: &WriteRequest) -> Result<()
         index.is_in_use()
             && index.is_lagging()
             && index.built.load().as_deref().is_some_and(|it| {
-                it.is_complete.load(Ordering::Relaxed) && index.backlog(it) > BACKLOG_MAX
+                let most = it.contents.engine.lists().map_or(BACKLOG_MAX, |_| LISTS_BACKLOG_MAX);
+                it.is_complete.load(Ordering::Relaxed) && index.backlog(it) > most
             })
     };
     let indexes = shard.core.vectors.find(|it| it.table == request.table.storage);

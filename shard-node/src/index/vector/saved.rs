@@ -9,22 +9,26 @@ use std::{
     fs::{self, File},
     io::{self, BufReader, BufWriter, Read, Write},
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use bytes::{Buf, Bytes};
 use cortex_shard_api::{LogIndex, ShardId, StorageId, TableDescriptor, version};
-use cortex_vector_index::VectorIndex;
+use cortex_vector_index::ivf::{Cache, Store};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     contents::{is_numbered_here, name_of},
+    engine::Engine,
     index::{Built, Index, IndexId},
     rows::Refill,
 };
-use crate::{core::Core, txn::snapshot::ReadView};
+use crate::{core::Core, storage::SegmentCache, txn::snapshot::ReadView};
 
 const MAGIC: &[u8; 8] = b"CXVECSNP";
 const VERSION: u32 = 1;
@@ -32,6 +36,7 @@ const VERSION: u32 = 1;
 const START_BYTES: u64 = 16;
 
 const EXTENSION: &str = "vectors";
+const SEGMENT_EXTENSION: &str = "segment";
 
 /// A running shard saves an index after this many changes and this share of its rows. That limits
 /// the relinking after a crash. Tests save earlier.
@@ -45,7 +50,7 @@ const INTERVAL: Duration = if cfg!(test) { Duration::ZERO } else { Duration::fro
 const LINKING_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A graph with its numbering and `Built::n_unsettled`.
-type Opened = (Arc<dyn VectorIndex>, Refill, u64);
+type Opened = (Engine, Refill, u64);
 
 /// The file header.
 #[derive(Serialize, Deserialize)]
@@ -80,9 +85,49 @@ fn path_of(directory: &Path, id: IndexId) -> PathBuf {
 
 /// Parses the index ID from a file's name.
 fn id_of(path: &Path) -> Option<IndexId> {
-    let name = path.file_name()?.to_str()?.strip_suffix(EXTENSION)?.strip_suffix('.')?;
+    let (name, _) = path.file_name()?.to_str()?.split_once('.')?;
     let (table, index) = name.split_once('-')?;
     Some(IndexId { table: StorageId(table.parse().ok()?), index: StorageId(index.parse().ok()?) })
+}
+
+/// The segment files of an IVF index.
+pub(super) struct Segments(PathBuf);
+
+impl Segments {
+    pub(super) fn new(core: &Core, index: &Index) -> Arc<Segments> {
+        Arc::new(Segments(path_of(core.vectors.directory(), index.id)))
+    }
+}
+
+impl Store for Segments {
+    /// Uses the time, so that a snapshot never names a segment of another process.
+    fn new_segment(&self) -> u64 {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        NEXT.fetch_max(
+            UNIX_EPOCH.elapsed().map_or(0, |it| it.as_nanos() as u64),
+            Ordering::Relaxed,
+        );
+        NEXT.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn path(&self, segment: u64) -> PathBuf {
+        self.0.with_extension(format!("{segment:x}.{SEGMENT_EXTENSION}"))
+    }
+
+    fn new_cache(&self) -> Box<dyn Cache> {
+        Box::new(SegmentCache::new())
+    }
+}
+
+/// Deletes the segments that the index's snapshot does not name. No replacement may be in progress.
+fn remove_unused(core: &Core, index: &Index, saved: Option<&Engine>) {
+    let store = Segments::new(core, index);
+    let used = saved.and_then(Engine::lists).map(|it| it.ivf.segments().map(|it| store.path(it)));
+    remove_files(index.shard, core.vectors.directory(), |path| {
+        id_of(path) == Some(index.id)
+            && path.extension().is_some_and(|it| it == SEGMENT_EXTENSION)
+            && used.iter().flatten().all(|it| it != path)
+    });
 }
 
 fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
@@ -105,9 +150,9 @@ impl Index {
     pub(super) fn is_save_due(&self, built: &Built) -> bool {
         let (unsaved, saved_at) = (self.n_unsaved(), *self.saved_at.lock());
         let n_rows = built.contents.rows.counts().open as u64;
-        let is_recent = match built.contents.graph.n_unlinked() {
-            0 => saved_at.is_some_and(|at| at.elapsed() < INTERVAL),
-            _ => saved_at.unwrap_or(built.begun).elapsed() < LINKING_INTERVAL,
+        let is_recent = match built.contents.engine.has_work() {
+            false => saved_at.is_some_and(|at| at.elapsed() < INTERVAL),
+            true => saved_at.unwrap_or(built.begun).elapsed() < LINKING_INTERVAL,
         };
         !is_recent && unsaved >= CHANGES_MIN.max(n_rows / CHANGES_SHARE)
     }
@@ -189,10 +234,11 @@ fn write(
     file.write_all(&header)?;
     file.write_all(&xxh3_64(&header).to_le_bytes())?;
     file.write_all(&numbering)?;
-    built.contents.graph.snapshot(built.since.0, &mut file)?;
+    built.contents.engine.snapshot(built.since.0, &mut file)?;
     file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_data()?;
     fs::rename(&temporary, &path)?;
     File::open(directory)?.sync_all()?;
+    remove_unused(core, index, Some(&built.contents.engine));
     Ok(())
 }
 
@@ -206,7 +252,9 @@ pub(super) fn size(core: &Core, index: &Index) -> Option<usize> {
 /// file.
 pub(super) fn open(core: &Core, index: &Index) -> Option<Opened> {
     let path = path_of(core.vectors.directory(), index.id);
-    match read(core, index, &path) {
+    let opened = read(core, index, &path);
+    remove_unused(core, index, opened.as_ref().ok().map(|it| &it.0));
+    match opened {
         Ok(opened) => Some(opened),
         Err(Unusable::Io(error)) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
@@ -234,8 +282,8 @@ fn read(core: &Core, index: &Index, path: &Path) -> Result<Opened, Unusable> {
     }
     let numbering = Bytes::from(read_part(&mut file, header.numbering_bytes)?);
     let numbers = Refill::open(&index.table.load_full(), &numbering)?;
-    let (graph, _) = cortex_vector_index::open_from(&index.options, &mut file)?;
-    Ok((Arc::from(graph), numbers, header.rows_unsettled))
+    drop(numbering);
+    Ok((Engine::open(core, index, &mut file)?, numbers, header.rows_unsettled))
 }
 
 /// Reads `len` bytes, without trusting the length before the bytes have been read.
@@ -276,7 +324,7 @@ fn read_header(file: &mut impl Read) -> Result<Header, Unusable> {
 /// the index is requested.
 pub(super) fn indexes(shard: ShardId, directory: &Path) -> Vec<(Arc<TableDescriptor>, usize)> {
     let read = |path: PathBuf| {
-        id_of(&path)?;
+        path.extension().filter(|it| *it == EXTENSION).and(id_of(&path))?;
         let mut file = BufReader::new(File::open(path).ok()?);
         let header = read_header(&mut file).ok().filter(|header| header.shard == shard)?;
         Some((Arc::new(header.table), header.position))
@@ -286,16 +334,22 @@ pub(super) fn indexes(shard: ShardId, directory: &Path) -> Vec<(Arc<TableDescrip
 
 /// Deletes files of indexes that are gone.
 pub(super) fn remove(shard: ShardId, directory: &Path, is_gone: impl Fn(&IndexId) -> bool) {
+    remove_files(shard, directory, |path| id_of(path).is_some_and(|id| is_gone(&id)));
+}
+
+fn remove_files(shard: ShardId, directory: &Path, is_gone: impl Fn(&Path) -> bool) {
     let removed = files(directory).and_then(|files| {
-        let of_gone = files.iter().filter(|path| id_of(path).is_some_and(|id| is_gone(&id)));
-        of_gone.into_iter().try_for_each(fs::remove_file)
+        // A segment that was never saved deletes its own file.
+        let errors =
+            files.iter().filter(|it| is_gone(it)).filter_map(|it| fs::remove_file(it).err());
+        errors.into_iter().find(|it| it.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
     });
     if let Err(error) = removed {
         tracing::warn!(
             %shard,
             directory = %directory.display(),
             %error,
-            "could not delete the snapshots of dropped vector indexes"
+            "could not delete the unused files of vector indexes"
         );
     }
 }

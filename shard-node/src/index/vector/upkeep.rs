@@ -9,10 +9,11 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{LogIndex, ShardError};
-use cortex_vector_index::{Counts, VectorIndex};
+use cortex_vector_index::Counts;
 
 use super::{
     contents::is_numbered_here,
+    engine::Engine,
     index::{Built, Index},
     link::TURN,
     rows::Refill,
@@ -31,6 +32,9 @@ const ROOM_SHARE: usize = 4;
 /// A load also reads all rows, which fills caches. Up to this many bytes are reserved for that.
 const LOAD_OVERHEAD_MAX: usize = 64 << 20;
 
+/// An index that could not write its segments is retried after this time.
+const IO_PAUSE: Duration = Duration::from_secs(60);
+
 /// An index that lacks at most this many rows counts as caught up.
 const LAG_ROWS: usize = 16;
 
@@ -39,7 +43,7 @@ const LAG_ROWS: usize = 16;
 const ENDED_MIN: usize = if cfg!(test) { 20 } else { 1_000 };
 const ENDED_SHARE: usize = 10;
 
-/// A graph never shrinks, so it is replaced once deletes have freed this many of its slots.
+/// An index never shrinks, so it is replaced once deletes have freed this many of its slots.
 const FREE_PERCENT_MAX: usize = 40;
 
 impl Index {
@@ -51,6 +55,7 @@ impl Index {
                 return;
             }
             match self.step(core) {
+                _ if self.is_damaged() => self.discard(core),
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => return self.fail(core, error),
@@ -103,11 +108,18 @@ impl Index {
         })
     }
 
-    /// True if it ran out of memory, and memory is available again.
+    /// True if it ran out of memory or disk space, which may be available again.
     fn may_try_again(&self, core: &Core) -> bool {
         let mut failure = self.failure.lock();
-        let has_room = matches!(*failure, Some(ShardError::LimitExceeded { .. }))
-            && core.vectors.memory.check(self.bytes_wanted.load(Ordering::Relaxed)).is_ok();
+        let has_room = match *failure {
+            Some(ShardError::LimitExceeded { .. }) => {
+                core.vectors.memory.check(self.bytes_wanted.load(Ordering::Relaxed)).is_ok()
+            }
+            Some(ShardError::Io { .. }) => {
+                self.failed_at.lock().is_some_and(|it| it.elapsed() > IO_PAUSE)
+            }
+            _ => false,
+        };
         if has_room {
             *failure = None;
         }
@@ -123,13 +135,14 @@ impl Index {
             table = name,
             index = %self.id.index,
             %error,
-            "vector index is unusable until the shard restarts or the missing memory is \
-             available; searches scan all rows"
+            "vector index is unusable until the shard restarts or the missing memory or disk \
+             space is available; searches scan all rows"
         );
         self.withdraw();
         self.charge.set(0);
         core.vectors.unfollow(self);
         self.delta.clear();
+        *self.failed_at.lock() = Some(Instant::now());
         // Set after the cleanup, because it allows a retry.
         *self.failure.lock() = Some(error.clone());
         self.is_held.store(false, Ordering::Relaxed);
@@ -163,7 +176,7 @@ impl Index {
         if !is_replacing && self.is_save_due(&built) {
             saved::save(core, self, &built);
         }
-        Ok(is_replacing || built.contents.graph.n_unlinked() > 0)
+        Ok(is_replacing || built.contents.engine.has_work())
     }
 
     /// Builds the index from the snapshot file, or from scratch.
@@ -178,8 +191,8 @@ impl Index {
         let opened = saved::open(core, self);
         drop(reservation);
         Ok(self.publish(match opened {
-            Some((graph, numbers, n_unsettled)) => self
-                .fill(core, graph, numbers)?
+            Some((engine, numbers, n_unsettled)) => self
+                .fill(core, engine, numbers)?
                 .inspect(|it| it.n_unsettled.store(n_unsettled, Ordering::Relaxed)),
             None => self.fill_new(core)?,
         }))
@@ -194,9 +207,9 @@ impl Index {
 
     /// Like `fill`, for a new graph.
     pub(super) fn fill_new(&self, core: &Core) -> Result<Option<Built>, ShardError> {
-        let graph = cortex_vector_index::create(&self.options);
-        let graph = graph.map_err(|error| self.graph_error(error))?;
-        self.fill(core, Arc::from(graph), Refill::new(&self.table.load_full()))
+        let engine = Engine::new(core, self);
+        let engine = engine.map_err(|error| self.graph_error(error))?;
+        self.fill(core, engine, Refill::new(&self.table.load_full()))
     }
 
     /// Rescans all rows, because too many changed to be tracked.
@@ -207,7 +220,7 @@ impl Index {
         let numbering = Bytes::from(built.contents.rows.numbering());
         Ok(self.publish(match Refill::open(&table, &numbering) {
             Ok(numbers) if is_numbered_here(&table) => {
-                self.fill(core, built.contents.graph.clone(), numbers)?
+                self.fill(core, built.contents.engine.clone(), numbers)?
             }
             Ok(_) | Err(_) => self.fill_new(core)?,
         }))
@@ -217,11 +230,16 @@ impl Index {
     fn fill(
         &self,
         core: &Core,
-        graph: Arc<dyn VectorIndex>,
+        engine: Engine,
         numbers: Refill,
     ) -> Result<Option<Built>, ShardError> {
         let Some(state) = self.followed_state(core) else { return Ok(None) };
-        self.take_all(core, graph, numbers, state)
+        let built = self.take_all(core, engine.clone(), numbers, state);
+        if engine.lists().is_some_and(|it| it.is_damaged.load(Ordering::Relaxed)) {
+            self.discard(core);
+            return self.fill_new(core);
+        }
+        built
     }
 
     /// Returns a state after which the delta has every change, or `None` if the shard stops first.
@@ -243,13 +261,13 @@ impl Index {
 
     /// Returns true if a new graph would be much better or smaller.
     fn collect(&self, core: &Core, built: &Built) -> Result<bool, ShardError> {
-        let graph = &built.contents.graph;
-        let counts = graph.counts();
+        let engine = &built.contents.engine;
+        let counts = engine.counts();
         let oldest = core.published.oldest();
         let is_due = counts.n_ended > ENDED_MIN.max(counts.n_open / ENDED_SHARE);
         if is_due && LogIndex(self.collected.fetch_max(oldest.0, Ordering::Relaxed)) < oldest {
-            let collected = graph.collect(oldest.0).map_err(|error| self.graph_error(error))?;
-            let Counts { n_free, n_open, .. } = graph.counts();
+            let collected = engine.collect(oldest.0).map_err(|error| self.graph_error(error))?;
+            let Counts { n_free, n_open, .. } = engine.counts();
             let is_sparse =
                 collected.n_mended > 0 && 100 * n_free > FREE_PERCENT_MAX * (n_free + n_open);
             return Ok(collected.is_rebuild_advised || is_sparse);
@@ -269,7 +287,7 @@ impl Index {
 
     /// Returns the number of changed rows that are not linked yet.
     pub(super) fn backlog(&self, built: &Built) -> usize {
-        self.delta.len() + built.contents.graph.n_unlinked()
+        self.delta.len() + built.contents.engine.n_unlinked()
     }
 
     /// Returns true if waiting would let the index gain many more rows.
@@ -287,9 +305,10 @@ impl Index {
     /// Returns true if work is due that no change has triggered.
     pub(super) fn is_work_due(&self, core: &Core) -> bool {
         let Some(built) = self.built.load_full() else { return self.may_try_again(core) };
-        let n_ended = built.contents.graph.counts().n_ended;
+        let n_ended = built.contents.engine.counts().n_ended;
         n_ended > ENDED_MIN && self.collected.load(Ordering::Relaxed) < core.published.oldest().0
             || self.is_held.load(Ordering::Relaxed) && core.vectors.memory.check(0).is_ok()
+            || self.is_damaged()
             || self.is_save_due(&built)
     }
 }

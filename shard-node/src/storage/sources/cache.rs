@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use cortex_limits::{
     budget::{self, Charge, Part},
     count_bytes, machine, process, uncounted,
@@ -23,7 +24,7 @@ use quick_cache::{
     sync::{Cache, DefaultLifecycle},
 };
 
-use super::page::Page;
+use super::{file::NEXT_FILE, page::Page};
 
 /// Each part of the cache has its own lock. A part must have room for the index of a large file.
 const PART_BYTES_MIN: u64 = 32 << 20;
@@ -250,6 +251,34 @@ impl Drop for PageCache {
     }
 }
 
+/// The cached parts of a vector index's segment.
+pub(crate) struct SegmentCache {
+    pages: PageCache,
+    file: u64,
+}
+
+impl SegmentCache {
+    pub(crate) fn new() -> SegmentCache {
+        SegmentCache { pages: PageCache::new(0), file: NEXT_FILE.fetch_add(1, Relaxed) }
+    }
+}
+
+impl cortex_vector_index::ivf::Cache for SegmentCache {
+    fn get(&self, key: u64) -> Option<Bytes> {
+        self.pages.get((self.file, key)).map(|page| page.data().clone())
+    }
+
+    fn insert(&self, key: u64, bytes: Bytes) {
+        self.pages.insert((self.file, key), Arc::new(Page::of_bytes(bytes)));
+    }
+}
+
+impl Drop for SegmentCache {
+    fn drop(&mut self) {
+        self.pages.forget(self.file);
+    }
+}
+
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use cortex_limits::budget::Cache as _;
@@ -259,7 +288,9 @@ mod tests {
     /// Reads pages of 8 kB, and returns the number of misses.
     fn read(cache: &PageCache, file: u64, n_pages: u64) -> usize {
         let missed = (0..n_pages).filter(|at| cache.get((file, *at)).is_none());
-        let insert = |at: &u64| cache.insert((file, *at), Arc::new(Page::of_bytes(&[0; 8_000])));
+        let insert = |at: &u64| {
+            cache.insert((file, *at), Arc::new(Page::of_bytes(Bytes::from_static(&[0; 8_000]))))
+        };
         missed.inspect(insert).count()
     }
 

@@ -24,7 +24,7 @@ use super::{cache::PageId, opener::FileOpener, page::Page};
 use crate::storage::{StorageError, frame::open_block};
 
 /// Numbers the files of all trees of this process.
-static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
+pub(super) static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
 /// The lowest index page of the previous lookup. A nearby key needs the same page.
 pub(super) type IndexPath = Option<(PageId, Arc<Page>)>;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lsm_tree::SeqNo;
 
+pub(crate) use self::cache::SegmentCache;
 pub(super) use self::{
     cache::maintain_page_cache,
     file::File,

@@ -120,9 +120,9 @@ impl Page {
         Page { data: block.data.into(), ends: Box::new([0]), directory: None }
     }
 
-    #[cfg(all(test, target_os = "linux"))]
-    pub(super) fn of_bytes(bytes: &'static [u8]) -> Page {
-        Page { data: bytes.into(), ends: Box::new([0]), directory: None }
+    /// Returns a page that only has `data`.
+    pub(super) fn of_bytes(data: Bytes) -> Page {
+        Page { data, ends: Box::new([0]), directory: None }
     }
 
     pub(super) fn data(&self) -> &Bytes {

@@ -21,7 +21,7 @@ use cortex_functions::{lower, registry, scalar, session::EvalContext, walk::Walk
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod,
     descriptor::ColumnDescriptor,
-    value::{arrow::field, numeric::SCALE_BYTES},
+    value::{ArrayValue, arrow::field, numeric::SCALE_BYTES},
 };
 use datafusion::{
     common::{Column, DFSchema, ScalarValue},
@@ -239,11 +239,16 @@ impl Condition {
     }
 }
 
-/// Rewrites `array @> ARRAY[x]`, which `x = ANY ($1)` becomes, as `x IN (...)`. That builds a set
+/// Rewrites `x = ANY (array)` and `array @> ARRAY[x]` as `x IN (...)`. That builds a set
 /// once instead of comparing each element per row. The forms differ where x is NULL, and then
 /// neither is true.
-fn listed(term: &ScalarExpr) -> Option<ScalarExpr> {
+pub(crate) fn listed(term: &ScalarExpr) -> Option<ScalarExpr> {
     let ScalarExpr::Call { function, args, ty } = term else { return None };
+    if let Some(function) = registry::compared_with_any(function)
+        && let [left, ScalarExpr::Literal { value: Datum::Array(list), .. }] = &args[..]
+    {
+        return Some(any_of(function, left, list, *ty));
+    }
     let [ScalarExpr::Literal { value: Datum::Array(list), .. }, ScalarExpr::Array { elements, .. }] =
         &args[..]
     else {
@@ -256,13 +261,17 @@ fn listed(term: &ScalarExpr) -> Option<ScalarExpr> {
         return None;
     }
     let equality = registry::resolve_operator("=", Some(list.element), list.element).ok()?;
+    Some(any_of(&equality.signature, only, list, *ty))
+}
+
+fn any_of(function: &str, left: &ScalarExpr, list: &ArrayValue, ty: TypeMod) -> ScalarExpr {
     let equals = |value: &Datum| ScalarExpr::Call {
-        function: equality.signature.clone(),
-        args: vec![only.clone(), ScalarExpr::literal(value.clone(), list.element)],
-        ty: *ty,
+        function: function.to_owned(),
+        args: vec![left.clone(), ScalarExpr::literal(value.clone(), list.element)],
+        ty,
     };
     let values = list.elements.iter().filter(|value| !matches!(value, Datum::Null));
-    Some(ScalarExpr::Or(values.map(equals).collect()))
+    ScalarExpr::Or(values.map(equals).collect())
 }
 
 /// A comparison of a column with a constant, both of a type that is ordered by its bytes.

@@ -55,6 +55,7 @@ mod tests;
 use chunk::{Chunk, Tail};
 use columns::Columns;
 use filter::LastFilter;
+pub(super) use filter::listed;
 use numbers::NumberSet;
 pub(crate) use refill::{NumberingError, Refill};
 
@@ -121,8 +122,17 @@ pub(crate) struct Matching {
     pub set: KeySet,
     /// True if all rows certainly match. Otherwise the columns could not decide some rows, which
     /// must be tested.
-    #[cfg_attr(not(test), expect(dead_code, reason = "rows of candidates are tested anyway"))]
     pub is_decided: bool,
+}
+
+/// The result of `RowVersions::numbered`.
+pub(crate) struct Numbered {
+    pub numbers: Vec<u32>,
+    /// The keys whose newest version is missing, or too new for the reader.
+    pub others: Vec<Bytes>,
+    /// The next number, and the newest version before it.
+    pub end: usize,
+    pub newest: LogIndex,
 }
 
 impl View {
@@ -181,6 +191,22 @@ impl RowVersions {
     /// The number of a row's newest version, unless the row is deleted.
     pub fn number_of(&self, key: &[u8]) -> Option<u64> {
         self.state.read().find(self.tail_of(key)).map(|number| number as u64)
+    }
+
+    /// Looks up rows for a reader at `at`.
+    pub fn numbered(&self, mut keys: Vec<Bytes>, at: LogIndex) -> Numbered {
+        let (state, mut numbers) = (self.state.read(), Vec::new());
+        keys.retain(|key| {
+            let number = state.find(self.tail_of(key)).filter(|it| state.since(*it) <= at.0);
+            number.inspect(|it| numbers.push(*it as u32)).is_none()
+        });
+        keys.shrink_to_fit();
+        Numbered { numbers, others: keys, end: state.len(), newest: LogIndex(state.tail.newest) }
+    }
+
+    /// Returns the next number.
+    pub fn len(&self) -> usize {
+        self.state.read().len()
     }
 
     /// Returns the row key and the version for a number.

@@ -144,15 +144,26 @@ impl Refill {
         let added = self.place(key, version.0);
         let (Added::New { number, .. } | Added::Known(number)) = added;
         self.places.resize(self.state.len(), None);
-        self.places[number as usize] = Some((self.parts.len(), self.n_coming));
+        self.push_columns(number as usize, row);
+        match added {
+            Added::New { .. } => Added::New { number, ended: other.map(|it| it as u64) },
+            known => known,
+        }
+    }
+
+    /// Like `add`, but returns false and adds nothing unless the result would be `Known`.
+    pub fn add_known(&mut self, key: &[u8], version: LogIndex, row: &[u8]) -> bool {
+        let number = self.state.find(key.get(self.state.prefix().len()..).unwrap_or_default());
+        let number = number.filter(|it| self.state.since(*it) == version.0);
+        number.inspect(|it| self.push_columns(*it, row)).is_some()
+    }
+
+    fn push_columns(&mut self, number: usize, row: &[u8]) {
+        self.places[number] = Some((self.parts.len(), self.n_coming));
         self.coming.push(row);
         self.n_coming += 1;
         if self.n_coming == CHUNK_ROWS {
             self.cut();
-        }
-        match added {
-            Added::New { .. } => Added::New { number, ended: other.map(|it| it as u64) },
-            known => known,
         }
     }
 

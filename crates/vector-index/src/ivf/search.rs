@@ -1,0 +1,327 @@
+//! Scans the nearest lists, and rescores from records each entry that may be among the nearest.
+//!
+//! The effort adapts to the query: a search goes on for some time after it has found most of its
+//! results. That also covers filters, and data without clusters.
+
+use std::{cmp::Reverse, collections::BinaryHeap};
+
+use hashbrown::HashSet;
+
+use super::{
+    CHUNK_SLOTS, Ivf,
+    block::{Block, block_bytes},
+    centroids::Ordered,
+    lists::Lists,
+    record::{Irregular, Record, dot},
+    segment::{CHECKSUM_BYTES, Segment},
+};
+use crate::{
+    Answer, Hit, KeySet, Metric, Result, Statistics, Strategy, Vector,
+    kernels::{
+        lookup::{LANES, vectorized},
+        prefetch,
+    },
+};
+
+/// A search scans at least this many entries times the root of the number of vectors.
+const ENTRIES_PER_ROOT: f32 = 8.0;
+
+/// It also scans this multiple of the mean position of its results.
+const PATIENCE: f32 = 6.0;
+
+/// The decision to stop needs this many results.
+const SAMPLE_MIN: usize = 8;
+
+/// Up to this many matches, reading all their records is faster than finding them in lists.
+const DIRECT_MAX: usize = 1_500;
+
+/// If less than this part of the vectors match, blocks are tested before they are scored.
+const MASK_PART: usize = 16;
+
+#[derive(Clone, Copy)]
+pub struct Search<'a> {
+    pub k: usize,
+    /// 1 gives a recall of about 0.95.
+    pub effort: f32,
+    /// The reader's log index.
+    pub at: u64,
+    pub filter: Option<&'a KeySet>,
+    /// With fewer vectors, all are compared.
+    pub exact_below: usize,
+}
+
+struct Scored {
+    hit: Hit,
+    score: f32,
+    /// The entries that were scanned before it.
+    position: u32,
+}
+
+struct Scan<'a> {
+    index: &'a Ivf,
+    search: Search<'a>,
+    query: &'a [f32],
+    norm: f32,
+    /// The factor by which `query` is longer than the caller's.
+    stretch: f32,
+    scored: Vec<Scored>,
+    /// The best scores so far, and the least upper bounds of distances.
+    best: BinaryHeap<Ordered>,
+    ceilings: BinaryHeap<Ordered>,
+    statistics: Statistics,
+}
+
+impl Ivf {
+    /// Returns candidates with lower bounds of their distances, in ascending order. They include the
+    /// `k` nearest that were found, or all matches if the strategy is exact. Returns `None` for a
+    /// query whose distances cannot be estimated.
+    pub fn candidates(&self, query: Vector<'_>, search: Search<'_>) -> Result<Option<Answer>> {
+        let Ok(mut query) = self.space.rotate(query)? else { return Ok(None) };
+        let (lists, segment) = self.published.read().clone();
+        let (norm, n_open) = (dot(&query, &query).sqrt(), self.counts().n_open);
+        // The order by inner product ignores the query's length, but the estimates' errors do not.
+        let stretch = Some(lists.norm / norm)
+            .filter(|it| self.space.metric == Metric::InnerProduct && it.is_normal())
+            .unwrap_or(1.0);
+        query.iter_mut().for_each(|x| *x *= stretch);
+        let (scored, best, ceilings, statistics) = Default::default();
+        let mut scan = Scan {
+            index: self,
+            search,
+            query: &query,
+            norm,
+            stretch,
+            scored,
+            best,
+            ceilings,
+            statistics,
+        };
+        scan.statistics.strategy = match search.filter {
+            Some(keys) if keys.len() <= DIRECT_MAX.min(search.exact_below).max(search.k) => {
+                scan.slots_of(keys).into_iter().try_for_each(|slot| scan.rescore(slot, 0))?;
+                Strategy::ExactMatching
+            }
+            filter if n_open < search.exact_below => {
+                scan.compare_from(0)?;
+                filter.map_or(Strategy::ExactAll, |_| Strategy::ExactMatching)
+            }
+            filter => {
+                scan.compare_from(lists.n_listed)?;
+                scan.probe(&lists, &segment, n_open)?;
+                scan.add_irregular(&lists)?;
+                scan.trim();
+                filter.map_or(Strategy::Traversal, |_| Strategy::InFilter)
+            }
+        };
+        let mut hits = Vec::from_iter(scan.scored.iter().map(|it| it.hit));
+        hits.sort_unstable_by(Hit::order);
+        Ok(Some(Answer { hits, statistics: scan.statistics }))
+    }
+}
+
+/// Keeps the `count` least values.
+fn offer(heap: &mut BinaryHeap<Ordered>, count: usize, value: f32) {
+    if heap.len() < count {
+        heap.push(Ordered::new(value));
+    } else if let Some(mut top) = heap.peek_mut().filter(|it| value < it.get()) {
+        *top = Ordered::new(value);
+    }
+}
+
+impl Scan<'_> {
+    fn n_best(&self) -> usize {
+        self.search.k.max(SAMPLE_MIN)
+    }
+
+    /// Returns the score that a further result must beat.
+    fn limit(&self) -> f32 {
+        self.best
+            .peek()
+            .filter(|_| self.best.len() >= self.n_best())
+            .map_or(f32::INFINITY, |it| it.get())
+    }
+
+    /// Drops the candidates that are certainly farther than `k` others.
+    fn trim(&mut self) {
+        if let Some(ceiling) = self.ceilings.peek().filter(|_| self.ceilings.len() >= self.search.k)
+        {
+            self.scored.retain(|it| it.hit.distance <= ceiling.get().into());
+        }
+    }
+
+    fn slots_of(&self, keys: &KeySet) -> Vec<u32> {
+        let state = self.index.state.read();
+        keys.iter().filter_map(|key| state.versions.slot_of(key)).collect()
+    }
+
+    fn key_of(&self, slot: u32) -> Option<u64> {
+        let key = self.index.state.read().versions.visible(slot, self.search.at)?;
+        self.search.filter.is_none_or(|it| it.contains(key)).then_some(key)
+    }
+
+    fn rescore(&mut self, slot: u32, position: u32) -> Result<()> {
+        if let Some(key) = self.key_of(slot) {
+            self.add(key, Record(&self.index.read_record(slot, true)?), position);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, key: u64, record: Record<'_>, position: u32) {
+        let (score, [floor, ceiling]) = match record.irregularity() {
+            Some(Irregular::Zero) => (f32::INFINITY, [f32::INFINITY; 2]),
+            Some(Irregular::Extreme) => (f32::INFINITY, [f32::NEG_INFINITY, f32::INFINITY]),
+            None => {
+                let score = record.score(self.index.space.metric, self.query);
+                (score, [-1.0, 1.0].map(|side| self.bound(score, record.error(), side)))
+            }
+        };
+        let n_best = self.n_best();
+        offer(&mut self.best, n_best, score);
+        offer(&mut self.ceilings, self.search.k, ceiling);
+        self.scored.push(Scored { hit: Hit { key, distance: floor.into() }, score, position });
+        self.statistics.n_passed += 1;
+        self.statistics.n_candidates += usize::from(position == 0);
+    }
+
+    /// Returns a bound on the distance that SQL computes, whose sums are rounded too.
+    fn bound(&self, score: f32, error: f32, side: f32) -> f32 {
+        const ROUNDING: f32 = 1e-5;
+        let length = (score.sqrt() + side * (error + ROUNDING * self.norm)).max(0.0);
+        match self.index.space.metric {
+            Metric::InnerProduct => score / 2.0 / self.stretch + side * error * self.norm,
+            Metric::Cosine => length * length / 2.0 + side * ROUNDING,
+            _ => length,
+        }
+    }
+
+    /// Scores all records from a slot on.
+    fn compare_from(&mut self, first: usize) -> Result<()> {
+        let (index, size) = (self.index, self.index.space.record_bytes());
+        let n_slots = index.state.read().versions.n_slots();
+        let is_small = n_slots - first <= 2 * crate::EXACT_BELOW_DEFAULT;
+        for start in (first..n_slots).step_by(CHUNK_SLOTS) {
+            let slots = start as u32..n_slots.min(start + CHUNK_SLOTS) as u32;
+            let keys = Vec::from_iter(slots.filter_map(|slot| Some((slot, self.key_of(slot)?))));
+            if keys.len() < CHUNK_SLOTS / MASK_PART || start >= index.n_stored() {
+                keys.into_iter().try_for_each(|it| self.rescore(it.0, 0))?;
+                continue;
+            }
+            let read = if is_small { Segment::read_cached } else { Segment::read };
+            let chunk = read(&index.records, index.offset_of(start), size, CHUNK_SLOTS)?;
+            for (slot, key) in keys {
+                self.add(
+                    key,
+                    Record(&chunk[(slot as usize - start) * (size + CHECKSUM_BYTES)..][..size]),
+                    0,
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn add_irregular(&mut self, lists: &Lists) -> Result<()> {
+        let is_short = self.limit() == f32::INFINITY;
+        let mut needed = lists.irregular.iter().filter(|it| is_short || it.1 == Irregular::Extreme);
+        needed.try_for_each(|it| self.rescore(it.0, 0))
+    }
+
+    /// Returns the mean position of the results.
+    fn depth(&self) -> f32 {
+        let limit = self.limit();
+        let found = self.scored.iter().filter(|it| it.score <= limit && it.position > 0);
+        let (sum, count) =
+            found.fold((0.0, 0.0), |(sum, count), it| (sum + it.position as f32, count + 1.0));
+        if limit == f32::INFINITY { limit } else { sum / f32::max(count, 1.0) }
+    }
+
+    fn probe(&mut self, lists: &Lists, segment: &Segment, n_open: usize) -> Result<()> {
+        if lists.n_listed == 0 {
+            return Ok(());
+        }
+        let (Search { effort, filter, .. }, metric) = (self.search, self.index.space.metric);
+        let mask = filter.filter(|it| it.len() < n_open / MASK_PART).map(|keys| {
+            let mut words = vec![0u64; lists.n_listed.div_ceil(64)];
+            for slot in self.slots_of(keys).into_iter().filter(|it| (*it as usize) < lists.n_listed)
+            {
+                words[slot as usize / 64] |= 1 << (slot % 64);
+            }
+            words
+        });
+        let n_least = (ENTRIES_PER_ROOT * effort * (n_open as f32).sqrt()).max(LANES as f32);
+        // The standard deviations by which an estimate may be too high.
+        let confidence = 1.0 + effort.ln() / 2.0;
+        let mut ranking = lists.centroids.rank(metric, self.query);
+        let (mut n_scanned, mut n_wanted) = (0, n_least / 3.0);
+        let (mut pool, mut seen) = (Vec::new(), HashSet::new());
+        loop {
+            let limit = self.limit();
+            while (n_scanned as f32) < n_wanted
+                && let Some((number, score)) = ranking.next()
+            {
+                let (list, tables) = (&lists.lists[number], &ranking.tables);
+                let square = match metric {
+                    Metric::InnerProduct => {
+                        lists.centroids.record(number).squared_distance(self.query)
+                    }
+                    _ => score,
+                };
+                let (stored, margin) =
+                    (list.read(segment, true)?, confidence * tables.margin(square));
+                n_scanned += list.n_entries;
+                let (size, position) = (block_bytes(self.query.len()), n_scanned as u32);
+                let blocks =
+                    stored.chunks_exact(size).chain(list.tail.bytes.chunks_exact(size)).map(Block);
+                blocks.clone().for_each(|it| (0..3).for_each(|line| prefetch(&it.0[64 * line])));
+                vectorized(
+                    #[inline(always)]
+                    || {
+                        for block in blocks {
+                            let mut lanes = match &mask {
+                                Some(mask) => matching_lanes(block, mask),
+                                None => u32::MAX,
+                            };
+                            if lanes == 0 {
+                                continue;
+                            }
+                            let estimates = block.estimates(tables, margin);
+                            lanes &= (0..LANES).fold(0, |all, lane| {
+                                all | u32::from(estimates[lane] <= (limit - score).min(f32::MAX))
+                                    << lane
+                            });
+                            while lanes != 0 {
+                                let lane = lanes.trailing_zeros() as usize;
+                                pool.push(Reverse((
+                                    Ordered::new(score + estimates[lane]),
+                                    block.slot(lane),
+                                    position,
+                                )));
+                                lanes &= lanes - 1;
+                            }
+                        }
+                    },
+                );
+            }
+            let mut nearest = BinaryHeap::from(std::mem::take(&mut pool));
+            while let Some(Reverse((bound, slot, position))) = nearest.pop()
+                && bound.get() <= self.limit()
+            {
+                if seen.insert(slot) {
+                    self.rescore(slot, position)?;
+                }
+            }
+            let n_needed = n_least.max(PATIENCE * effort.sqrt() * self.depth());
+            if n_scanned as f32 >= n_needed || (n_scanned as f32) < n_wanted {
+                self.statistics.n_candidates += n_scanned;
+                return Ok(());
+            }
+            n_wanted = n_needed.min(4.0 * n_scanned as f32);
+        }
+    }
+}
+
+#[inline(always)]
+fn matching_lanes(block: Block<'_>, mask: &[u64]) -> u32 {
+    let bit =
+        |slot: u32| mask.get(slot as usize / 64).map_or(0, |word| (word >> (slot % 64)) as u32 & 1);
+    (0..LANES).fold(0, |all, lane| all | bit(block.slot(lane)) << lane)
+}

@@ -1,0 +1,100 @@
+//! Maps keys to the slots of their vectors. Versions of a row with the same vector share a slot.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Counts;
+
+pub(super) const NONE: u32 = u32::MAX;
+
+const OPEN: u64 = u64::MAX;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Version {
+    since: u64,
+    until: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Versions {
+    /// By key. Keys are dense, and each names one version.
+    versions: Vec<Version>,
+    slots: Vec<u32>,
+    /// By key: the earlier key of the same slot.
+    previous: Vec<u32>,
+    /// By slot: its last key, or `NONE` once no reader sees it.
+    newest: Vec<u32>,
+    n_open: usize,
+    n_free: usize,
+}
+
+impl Versions {
+    pub fn n_slots(&self) -> usize {
+        self.newest.len()
+    }
+
+    pub fn counts(&self) -> Counts {
+        let Versions { n_open, n_free, .. } = *self;
+        Counts { n_open, n_free, n_ended: self.n_slots() - n_open - n_free }
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.versions.len() * (size_of::<Version>() + 8) + 4 * self.newest.len()
+    }
+
+    pub fn slot_of(&self, key: u64) -> Option<u32> {
+        self.slots.get(key as usize).copied().filter(|it| *it != NONE)
+    }
+
+    pub fn is_free(&self, slot: u32) -> bool {
+        self.newest[slot as usize] == NONE
+    }
+
+    /// Gives a key the slot of `previous` if no other key has taken it, or else the next slot.
+    /// Returns true for a new slot.
+    pub fn add(&mut self, key: u32, since: u64, previous: Option<u64>) -> bool {
+        let is_last = |slot: &u32| Some(self.newest[*slot as usize].into()) == previous;
+        let shared = previous.and_then(|it| self.slot_of(it)).filter(is_last);
+        match previous.filter(|_| shared.is_some()) {
+            Some(previous) => self.end(previous, since),
+            None => self.newest.push(NONE),
+        }
+        let (slot, at) = (shared.unwrap_or(self.n_slots() as u32 - 1), key as usize);
+        let len = self.slots.len().max(at + 1);
+        self.versions.resize(len, Version { since: 0, until: 0 });
+        self.slots.resize(len, NONE);
+        self.previous.resize(len, NONE);
+        (self.versions[at], self.slots[at]) = (Version { since, until: OPEN }, slot);
+        self.previous[at] = std::mem::replace(&mut self.newest[slot as usize], key);
+        self.n_open += 1;
+        shared.is_none()
+    }
+
+    pub fn end(&mut self, key: u64, at: u64) {
+        if let Some(version) = self.versions.get_mut(key as usize).filter(|it| it.until == OPEN) {
+            version.until = at;
+            self.n_open -= 1;
+        }
+    }
+
+    /// Returns the slot's key for a reader.
+    pub fn visible(&self, slot: u32, at: u64) -> Option<u64> {
+        let mut key = *self.newest.get(slot as usize)?;
+        while self.versions.get(key as usize)?.since > at {
+            key = self.previous[key as usize];
+        }
+        (at < self.versions[key as usize].until).then_some(key.into())
+    }
+
+    /// Frees and returns the slots that have ended for all readers.
+    pub fn collect(&mut self, oldest: u64) -> Vec<u32> {
+        let mut freed = Vec::new();
+        for (slot, key) in (0..).zip(&mut self.newest) {
+            if self.versions.get(*key as usize).is_some_and(|it| it.until <= oldest) {
+                *key = NONE;
+                freed.push(slot);
+            }
+        }
+        self.n_free += freed.len();
+        freed
+    }
+}
