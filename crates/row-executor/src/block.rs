@@ -18,6 +18,7 @@ use crate::{
     rows_to_lock,
     run::Run,
     scan::Scan,
+    search::{Demand, Stream},
 };
 
 /// Bytes of a value that count as one unit of work each time the value is copied.
@@ -32,6 +33,7 @@ struct Cursor<'p> {
 
 enum Rows<'p> {
     Scan(Scan<'p>),
+    Nearest(Box<Stream<'p>>),
     /// The values of all of the step's registers, and the position of the next row.
     Computed(Arc<[Row]>, usize),
 }
@@ -93,7 +95,8 @@ impl Run<'_> {
                 }
                 None => self.open(first, guess).await?,
             });
-            has_row = self.advance(&block.steps, &mut cursors).await?;
+            has_row =
+                self.advance(&block.steps, &mut cursors, Demand { n_found: 0, n_wanted }).await?;
         }
         while has_row {
             match &mut groups {
@@ -105,7 +108,9 @@ impl Run<'_> {
                 let candidates = collected.rows.drain(..).map(|(_, row)| row).collect();
                 rows.extend(self.lock(block, candidates).await?);
             }
-            has_row = rows.len() < n_wanted && self.advance(&block.steps, &mut cursors).await?;
+            let demand = Demand { n_found: collected.rows.len(), n_wanted };
+            has_row =
+                rows.len() < n_wanted && self.advance(&block.steps, &mut cursors, demand).await?;
         }
         if let (Some(groups), Some(grouping)) = (groups, &block.grouping) {
             if is_part {
@@ -174,13 +179,14 @@ impl Run<'_> {
         &mut self,
         steps: &'p [Step],
         cursors: &mut Vec<Cursor<'p>>,
+        demand: Demand,
     ) -> Result<bool, Halt> {
         loop {
             self.cooperate().await;
             let depth = cursors.len();
             let Some(cursor) = cursors.last_mut() else { return Ok(false) };
             let step = &steps[depth - 1];
-            if self.load(step, &mut cursor.rows).await? {
+            if self.load(step, &mut cursor.rows, demand).await? {
                 let is_searched =
                     matches!(&cursor.rows, Rows::Scan(scan) if scan.is_exact_search());
                 if !self.holds_after_search(&step.on, is_searched).await? {
@@ -201,9 +207,15 @@ impl Run<'_> {
     }
 
     /// Loads the next row of a relation into its registers. Returns false at the end.
-    async fn load(&mut self, step: &Step, rows: &mut Rows<'_>) -> Result<bool, Halt> {
+    async fn load(
+        &mut self,
+        step: &Step,
+        rows: &mut Rows<'_>,
+        demand: Demand,
+    ) -> Result<bool, Halt> {
         match rows {
             Rows::Scan(scan) => scan.load(self).await,
+            Rows::Nearest(stream) => Box::pin(stream.load(self, demand)).await,
             Rows::Computed(rows, next) => {
                 let Some(row) = rows.get(*next) else { return Ok(false) };
                 *next += 1;
@@ -229,6 +241,11 @@ impl Run<'_> {
                 return cursor(Rows::Computed(self.nested(block).await?.into(), 0));
             }
             Source::Query { block, is_correlated: false } => self.nested(block).await?.into(),
+            Source::Table(access) if let Some(search) = &access.search => {
+                return cursor(Rows::Nearest(
+                    Box::pin(Stream::open(self, access, search, first)).await?,
+                ));
+            }
             Source::Table(access) if access.extent == Extent::Whole => {
                 let n_max = self.small_table_rows;
                 let mut scan = Scan::open(self, access, first, Some(n_max + 1)).await?;

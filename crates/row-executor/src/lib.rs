@@ -16,11 +16,14 @@ mod ranges;
 mod run;
 mod scan;
 #[doc(hidden)]
+pub mod search;
+#[doc(hidden)]
 pub mod windows;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
+use cortex_kernels::session::EvalContext;
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, TableDescriptor, ValueError, ValueErrorKind,
     client::{Key, LockedRow, ShardClient},
@@ -94,6 +97,22 @@ pub trait Host: Send {
     #[doc(hidden)]
     fn has_guessed(&self) -> bool {
         false
+    }
+
+    /// Returns the shards that can have matches of a search.
+    #[doc(hidden)]
+    fn searched_shards(&self, asked: &search::Nearest, _eval: &EvalContext) -> Vec<ShardId> {
+        asked.table.written_shards()
+    }
+
+    /// Searches a vector index.
+    #[doc(hidden)]
+    async fn nearest(
+        &mut self,
+        _asked: &search::Nearest,
+        _shards: search::Reached,
+    ) -> Result<search::Batch, Halt> {
+        Err(Halt::Invalid)
     }
 
     /// Returns the shards that may have each key of a global index, or `None` for all shards.

@@ -45,7 +45,8 @@ impl Block {
             return None;
         };
         let is_plain = step.on.is_empty() && step.filter.is_empty() && !step.is_outer;
-        (is_plain && access.extent != Extent::Whole).then_some((step, access))
+        (is_plain && access.search.is_none() && access.extent != Extent::Whole)
+            .then_some((step, access))
     }
 
     /// Returns the table that is read before any other, if a step reads it.
@@ -126,6 +127,26 @@ pub struct TableAccess {
     pub extent: Extent,
     /// The rows are the union of these paths.
     pub paths: Vec<Path>,
+    /// Replaces the paths. A plan with a search does not travel.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub search: Option<Arc<Search>>,
+}
+
+/// Reads the nearest rows from a vector index, until they yield the block's LIMIT and OFFSET. The
+/// block sorts by that distance first, and checks all conditions itself.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Search {
+    /// Position in `TableDescriptor::indexes`.
+    pub index: usize,
+    pub vector: Expr,
+    /// The conditions that the shards check too, over the table's row and `parameters`.
+    pub filter: Option<ScalarExpr>,
+    pub parameters: Vec<Expr>,
+    pub distance_max: Option<Expr>,
+    /// True if other conditions or joins may reject a row.
+    pub may_reject: bool,
 }
 
 /// Why a step is expected to read few rows.

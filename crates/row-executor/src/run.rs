@@ -29,6 +29,9 @@ const WORK_MAX: usize = 32_768;
 /// The limits grow by this factor under `cortex.row_executor = always`.
 const ALWAYS_FACTOR: usize = 64;
 
+/// The limit grows by this factor for a vector search, whose alternative reads all vectors.
+const SEARCH_FACTOR: usize = 8;
+
 const REQUEST_WORK: usize = 12;
 
 /// Work of waiting for another process. DataFusion joins more rows in fewer round trips.
@@ -156,7 +159,7 @@ impl<'a> Run<'a> {
 
     /// Returns the shards that the first step reads, if they are known without reading a row.
     pub async fn first_shards(&mut self, block: &Block) -> Option<Vec<ShardId>> {
-        let access = block.first_table()?;
+        let access = block.first_table().filter(|it| it.search.is_none())?;
         if access.paths.iter().flat_map(Path::exprs).any(|expr| !expr.subqueries.is_empty()) {
             return None;
         }
@@ -206,6 +209,10 @@ impl<'a> Run<'a> {
     pub(crate) fn charge(&mut self, work: usize) -> Result<(), Halt> {
         self.work = self.work.saturating_add(work);
         if self.work > self.work_max { Err(Halt::TooLarge) } else { Ok(()) }
+    }
+
+    pub(crate) fn allow_search(&mut self) {
+        self.work_max = self.work_max.max(SEARCH_FACTOR * WORK_MAX);
     }
 
     pub(crate) fn work_left(&self) -> usize {

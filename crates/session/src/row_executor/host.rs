@@ -5,9 +5,15 @@ use std::sync::Arc;
 use cortex_async_impl::async_impl;
 use cortex_cluster::Shards;
 use cortex_errors::PgError;
-use cortex_functions::scalar;
-use cortex_planner::rows::{Lock, RowPlan};
-use cortex_row_executor::{Halt, Host, RowsToLock, Statement};
+use cortex_functions::{scalar, session::EvalContext};
+use cortex_planner::{
+    route::shards_for_scalar,
+    rows::{Lock, RowPlan},
+};
+use cortex_row_executor::{
+    Halt, Host, RowsToLock, Statement,
+    search::{Batch, Nearest, Reached},
+};
 use cortex_shard_api::{
     Datum, LogIndex, ShardId, TableDescriptor,
     client::{Key, LockedRow, ShardClient},
@@ -98,6 +104,14 @@ impl Host for InGateway<'_> {
     async fn lock_all(&mut self, lock: &Lock, rows: RowsToLock) -> Result<Vec<LockedRow>, Halt> {
         let locked = lock_rows(self.session, &lock.table, rows, (lock.strength, lock.wait));
         locked.await.map_err(|error| self.refuse(error))
+    }
+
+    fn searched_shards(&self, asked: &Nearest, eval: &EvalContext) -> Vec<ShardId> {
+        shards_for_scalar(&asked.table, asked.search.filter.as_ref(), &asked.parameters, eval)
+    }
+
+    async fn nearest(&mut self, asked: &Nearest, shards: Reached) -> Result<Batch, Halt> {
+        super::search::find(&self.session.settings, asked, shards).await
     }
 
     async fn locate(

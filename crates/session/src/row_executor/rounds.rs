@@ -2,7 +2,7 @@
 //!
 //! A round runs the plan on cached answers, and takes each missing answer as empty. Its result counts
 //! only if it has missed nothing. Otherwise the missing requests are sent together. A round that
-//! has missed an answer ends before it would lock a row or call a volatile function.
+//! has missed an answer ends before it would lock a row, search or call a volatile function.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,8 +11,12 @@ use std::{
 
 use cortex_async_impl::async_impl;
 use cortex_cluster::statement_reads::StatementReads;
+use cortex_functions::session::EvalContext;
 use cortex_planner::rows::{Block, Lock};
-use cortex_row_executor::{Halt, Host, Options, RowsToLock, Run, Statement};
+use cortex_row_executor::{
+    Halt, Host, Options, RowsToLock, Run, Statement,
+    search::{Batch, Nearest, Reached},
+};
 use cortex_shard_api::{
     LogIndex, Oid, ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
@@ -61,6 +65,9 @@ struct Rounds<'h, 's> {
     locked: Vec<(RowsToLock, Vec<LockedRow>)>,
     /// The lock requests of this round.
     n_locks: usize,
+    /// The same for vector searches.
+    searched: Vec<Batch>,
+    n_searches: usize,
 }
 
 /// Runs a block like `Run::rows`. Also returns `Run::has_revisited`.
@@ -71,10 +78,11 @@ pub(super) async fn run_in_rounds(
     options: Options,
 ) -> Result<(Vec<Row>, bool), Halt> {
     let reads = StatementReads::new(host.readers(), &statement.base);
-    let (cache, located, locked) = Default::default();
-    let mut rounds = Rounds { host, reads, cache, located, locked, n_locks: 0 };
+    let (cache, located, locked, searched) = Default::default();
+    let mut rounds =
+        Rounds { host, reads, cache, located, locked, n_locks: 0, searched, n_searches: 0 };
     for _ in 0..ROUNDS_MAX {
-        rounds.n_locks = 0;
+        (rounds.n_locks, rounds.n_searches) = (0, 0);
         let mut run = Run::new(&mut rounds, statement.clone(), options);
         let result = run.rows(block, has_effects).await.map(|rows| (rows, run.has_revisited()));
         drop(run);
@@ -159,6 +167,24 @@ impl Host for Rounds<'_, '_> {
         }
         self.n_locks += 1;
         Ok(self.locked[self.n_locks - 1].1.clone())
+    }
+
+    fn searched_shards(&self, asked: &Nearest, eval: &EvalContext) -> Vec<ShardId> {
+        self.host.searched_shards(asked, eval)
+    }
+
+    async fn nearest(&mut self, asked: &Nearest, mut shards: Reached) -> Result<Batch, Halt> {
+        if self.has_guessed() {
+            return Err(Halt::Invalid);
+        }
+        if self.n_searches == self.searched.len() {
+            for (shard, (client, _)) in &mut shards {
+                *client = self.reads.shards.client(*shard)?;
+            }
+            self.searched.push(self.host.nearest(asked, shards).await?);
+        }
+        self.n_searches += 1;
+        Ok(self.searched[self.n_searches - 1].clone())
     }
 
     async fn locate(

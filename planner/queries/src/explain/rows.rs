@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 pub use cortex_row_executor::StepCounts;
 use cortex_row_executor::operators::Operator;
+use cortex_row_executor::search::scans_key;
 use cortex_shard_api::{ShardId, client::Access, descriptor::Placement};
 
 use super::{Actual, Explain, Node, costs::NodeEstimate};
@@ -139,6 +140,11 @@ impl Tree<'_> {
                 let rows = self.counts.map(|counts| n_read(counts).unwrap_or_default());
                 read.actual = rows.map(|rows| Actual { rows, time: None, bytes: None });
                 self.add_subqueries(&mut read, access.paths.iter().flat_map(Path::exprs));
+                self.add_subqueries(&mut read, access.search.iter().map(|it| &it.vector));
+                let n_scans = self.counts.and_then(|it| it.get(&scans_key(step.registers.start)));
+                if n_scans.is_some_and(|it| *it > 0) {
+                    read.details.push(("strategy", "all rows".to_owned()));
+                }
                 read
             }
         };
@@ -164,6 +170,12 @@ impl Tree<'_> {
 }
 
 fn table(access: &TableAccess, shards: Option<&[ShardId]>) -> Node {
+    if let Some(search) = &access.search {
+        let mut read = with(node("VectorScan", "Index Scan", Vec::new()), &access.table.name);
+        read.details.push(("index", access.table.indexes[search.index].name.clone()));
+        read.details.extend(search.filter.is_some().then(|| ("pushed", "filter".to_owned())));
+        return read;
+    }
     let is_whole = |path: &Path| {
         path.probes.iter().all(|probe| probe.prefix.is_empty() && probe.bounds.is_empty())
     };

@@ -30,7 +30,7 @@ use futures::future::try_join_all;
 mod tests;
 
 /// Extra rows requested to detect ties with the last row. Ties are either few or a repeated vector.
-const TIES_AHEAD: usize = 8;
+const TIES_AHEAD: usize = 2;
 
 /// Factor by which the request grows for a shard that may have more rows.
 const GROWTH: usize = 4;

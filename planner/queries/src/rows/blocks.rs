@@ -2,6 +2,7 @@
 //! it.
 
 mod cost;
+mod search;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,9 +51,16 @@ pub(super) fn plan(
     };
     // A write of one whole table has no other plan, and a sample would be outdated by its end.
     let has_choice = is_promising && planner.has_lookup || resolved.tables.len() > 1;
-    let wants_statistics = planner.has_guess && has_choice;
+    let wants_statistics = planner.has_guess && has_choice && !resolved.has_search;
     let mut variants = vec![first];
-    if planner.has_passed_order {
+    if resolved.has_search {
+        (planner.avoids_search, planner.subqueries) = (true, resolved.subqueries);
+        planner.planned.clear();
+        let sorted = planner.block(&resolved.select);
+        if !planner.needs_search {
+            variants.insert(0, sorted);
+        }
+    } else if planner.has_passed_order {
         (planner.prefers_order, planner.subqueries) = (true, resolved.subqueries);
         planner.planned.clear();
         variants.push(planner.block(&resolved.select));
@@ -62,8 +70,10 @@ pub(super) fn plan(
         && !planner.has_union
         && resolved.select.offset.is_none()
         && !resolved.has_locks;
-    let runs_in_shard =
-        !resolved.has_locks && !resolved.has_effects && resolved.expressions.iter().all(can_travel);
+    let runs_in_shard = !resolved.has_locks
+        && !resolved.has_search
+        && !resolved.has_effects
+        && resolved.expressions.iter().all(can_travel);
     let sensitivity = planner.estimator.map(|it| it.take_sensitivity()).unwrap_or_default();
     let plan = RowPlan {
         runs_in_shard,
@@ -77,8 +87,9 @@ pub(super) fn plan(
         is_promising,
         is_one_lookup,
         wants_statistics,
+        has_search: resolved.has_search,
     };
-    (!plan.tables.is_empty()).then_some((plan, sensitivity))
+    (!plan.tables.is_empty() && !planner.has_failed).then_some((plan, sensitivity))
 }
 
 /// Returns how often the expressions name each register.
@@ -127,6 +138,12 @@ struct Planner {
     prefers_order: bool,
     /// True if such a scan has lost against a condition that may turn out to be unselective.
     has_passed_order: bool,
+    /// True if rows are sorted by distance without their vector index.
+    avoids_search: bool,
+    /// True if such a plan has turned out to be unpromising.
+    needs_search: bool,
+    /// True if a query vector depends on the searched table through other relations.
+    has_failed: bool,
     has_lookup: bool,
     has_union: bool,
     /// True if a table is read in another way than by a unique key.
@@ -179,9 +196,19 @@ impl Planner {
         }
         let filter = self.take_ready(&mut join, &[]);
         let (mut steps, mut is_ordered) = (Vec::new(), select.relations.is_empty());
+        if let Some(nearest) = select.nearest.as_ref().filter(|_| !self.avoids_search) {
+            steps = self.search_steps(&mut join, nearest).unwrap_or_default();
+            self.has_failed |= steps.is_empty();
+        }
         while let Some(choice) = self.choose(&mut join) {
             is_ordered |= choice.candidate.as_ref().is_some_and(|it| it.is_ordered);
             steps.extend(self.step(&mut join, choice));
+        }
+        if let Some(nearest) = select.nearest.as_ref().filter(|_| self.avoids_search) {
+            self.needs_search |= !search::is_reached_by_lookups(
+                &steps,
+                select.relations[nearest.relation].registers.start,
+            );
         }
         let sort = if is_ordered { &[] } else { &select.order_by[..] };
         let sort = sort.iter().map(|(key, order)| (self.expr(key), *order)).collect();
@@ -360,6 +387,7 @@ impl Planner {
                     needs_identity: read.contains(&(registers.end - 2)),
                     extent,
                     paths,
+                    search: None,
                 })
             }
         };

@@ -19,6 +19,7 @@ mod aggregates;
 mod blocks;
 mod conditions;
 mod estimate;
+mod nearest;
 mod operators;
 mod resolve;
 pub(crate) mod shape;
@@ -49,6 +50,8 @@ pub struct RowPlan {
     pub first_owner: Option<ShardId>,
     /// True if statistics could change the plan, or the executor.
     pub wants_statistics: bool,
+    /// True if a variant reads a vector index.
+    pub has_search: bool,
 }
 
 impl RowPlan {

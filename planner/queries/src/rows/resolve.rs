@@ -19,6 +19,7 @@ use datafusion::common::Column;
 
 use super::{
     Aggregate, Function, Lock, SubqueryResult, aggregates, is_keyed,
+    nearest::{self, Nearest},
     shape::{RELATIONS_MAX, Shape, ShapeSource, is_shallow},
 };
 use crate::{
@@ -48,6 +49,7 @@ pub(super) struct Select {
     /// Here `Lock::key` is the register of the row key.
     pub locks: Vec<Lock>,
     pub then: Option<(Operator, Option<Arc<Nested>>)>,
+    pub nearest: Option<Nearest>,
 }
 
 #[derive(Clone, Debug)]
@@ -136,6 +138,7 @@ pub(super) struct Resolved {
     pub tables: Vec<Arc<TableDescriptor>>,
     pub has_effects: bool,
     pub has_locks: bool,
+    pub has_search: bool,
     pub is_target: bool,
 }
 
@@ -195,7 +198,13 @@ impl Resolver {
             select.groups = Some(groups.iter().map(|it| self.key(it)).collect::<Option<_>>()?);
         }
         select.having = self.terms(&shape.having)?;
-        select.order_by = self.order(&shape.order_by)?;
+        let mut is_by_distance = false;
+        if let Some((first, others)) = shape.order_by.split_first() {
+            let key = self.typed(&first.expr).filter(|it| is_keyed(it.ty.ty))?;
+            is_by_distance = has_vector(&key);
+            let order = KeyOrder { descending: !first.ascending, nulls_first: first.nulls_first };
+            select.order_by = [vec![(self.record(&key)?, order)], self.order(others)?].concat();
+        }
         select.limit = self.optional(shape.limit.as_ref())?;
         select.offset = self.optional(shape.offset.as_ref())?;
         if shape.is_target {
@@ -214,6 +223,13 @@ impl Resolver {
             select.outputs.extend(self.identity(own.or(select.locks.first())?.key));
         }
         select.aggregates = std::mem::replace(&mut self.aggregates, around);
+        if is_by_distance {
+            let nearest =
+                nearest::find(&select, &self.resolved.subqueries).filter(|_| !shape.is_target)?;
+            select.order_by.extend(nearest.ties.iter().map(|it| (it.clone(), KeyOrder::default())));
+            self.resolved.expressions.extend(nearest.ties.iter().cloned());
+            (select.nearest, self.resolved.has_search) = (Some(nearest), true);
+        }
         if let Some((operator, other)) = &shape.then {
             select.then = Some(self.operator(operator.clone(), other.as_deref())?);
         }
@@ -352,11 +368,7 @@ impl Resolver {
     fn key(&mut self, expr: &TypedExpr) -> Option<ScalarExpr> {
         let typed = self.typed(expr)?;
         // An order by distance belongs to the vector search, which also defines the order of ties.
-        let mut is_vector = |node: &TypedExpr| {
-            use SqlType::{Bit, Halfvec, Sparsevec, Vector};
-            matches!(node.ty.ty, Bit | Halfvec | Sparsevec | Vector)
-        };
-        (is_keyed(typed.ty.ty) && !typed.any(&mut is_vector)).then(|| self.record(&typed))?
+        (is_keyed(typed.ty.ty) && !has_vector(&typed)).then(|| self.record(&typed))?
     }
 
     fn optional(&mut self, expr: Option<&TypedExpr>) -> Option<Option<ScalarExpr>> {
@@ -508,6 +520,11 @@ impl Resolver {
         self.resolved.subqueries.0.insert(index, (result, nested));
         Some(register(index))
     }
+}
+
+fn has_vector(expr: &TypedExpr) -> bool {
+    use SqlType::{Bit, Halfvec, Sparsevec, Vector};
+    expr.any(&mut |node| matches!(node.ty.ty, Bit | Halfvec | Sparsevec | Vector))
 }
 
 /// Returns the value of `LIMIT 1`.

@@ -1,0 +1,123 @@
+//! Recognizes `ORDER BY distance LIMIT k` over any joins and conditions, for `plan::Search`.
+
+use std::ops::Range;
+
+use cortex_functions::{
+    registry::resolve_operator,
+    scalar::{children, children_mut, replace_columns},
+};
+use cortex_shard_api::{ScalarExpr, descriptor::IndexState, key::KeyOrder};
+
+use super::{
+    is_keyed,
+    resolve::{Rows, Select, Subqueries},
+};
+
+/// The index that provides the first sort key of a query.
+#[derive(Clone, Debug)]
+pub(super) struct Nearest {
+    pub relation: usize,
+    pub index: usize,
+    pub vector: ScalarExpr,
+    /// The number of the filter's term that limits the distance, and that limit.
+    pub radius: Option<(usize, ScalarExpr)>,
+    /// The primary key, which orders rows at the same distance.
+    pub ties: Vec<ScalarExpr>,
+}
+
+pub(super) fn find(select: &Select, subqueries: &Subqueries) -> Option<Nearest> {
+    let (distance @ ScalarExpr::Call { function, args, .. }, order) = select.order_by.first()?
+    else {
+        return None;
+    };
+    let is_plain = *order == KeyOrder { descending: false, nulls_first: false }
+        && select.limit.is_some()
+        && select.groups.is_none()
+        && select.locks.is_empty()
+        && !select.is_distinct;
+    // DataFusion sends the searches for many outer rows together.
+    (is_plain && subqueries.nest(select.clone()).free.is_empty()).then_some(())?;
+    let [left, right] = &args[..] else { return None };
+    let mut radii = select.filter.iter().enumerate().filter(|it| contains(it.1, distance));
+    let radius = match (radii.next(), radii.next()) {
+        (None, _) => None,
+        (Some((number, term)), None) => Some((
+            number,
+            limit_of(term, distance).filter(|it| subqueries.inputs(it).is_empty())?.clone(),
+        )),
+        _ => return None,
+    };
+    [(left, right), (right, left)].into_iter().find_map(|(indexed, vector)| {
+        let register = *subqueries.inputs(indexed).first()?;
+        let (position, relation) =
+            select.relations.iter().enumerate().find(|it| it.1.registers.contains(&register))?;
+        let (Rows::Table(table), None) = (&relation.rows, &relation.outer_on) else { return None };
+        let column = |at: usize| ScalarExpr::Column {
+            position: relation.registers.start + at,
+            ty: table.columns[at].ty,
+        };
+        let is_term = |term: &ScalarExpr| {
+            select.filter.iter().any(|it| it.is_same(&replace_columns(term, &column)))
+        };
+        let usable = table.indexes.iter().enumerate().filter_map(|(at, index)| {
+            let spec = index.vector().filter(|_| index.state == IndexState::Public)?;
+            let ty = spec.vector.ty().ty;
+            let fits = resolve_operator(spec.metric.operator(), Some(ty), ty).ok()?.signature
+                == *function
+                && replace_columns(&spec.vector, &column).is_same(indexed)
+                && spec.predicate.as_ref().is_none_or(|it| match it {
+                    ScalarExpr::And(terms) => terms.iter().all(is_term),
+                    term => is_term(term),
+                });
+            // A partial index has fewer rows.
+            fits.then_some((spec.predicate.is_none(), at))
+        });
+        let (index, ties) =
+            (usable.min()?.1, Vec::from_iter(table.primary_key.iter().copied().map(column)));
+        let is_ordered = !ties.is_empty() && ties.iter().all(|it| is_keyed(it.ty().ty));
+        let is_known = subqueries.inputs(vector).range(relation.registers.clone()).next().is_none();
+        (is_ordered && is_known).then(|| Nearest {
+            relation: position,
+            index,
+            vector: vector.clone(),
+            radius: radius.clone(),
+            ties,
+        })
+    })
+}
+
+fn contains(expr: &ScalarExpr, part: &ScalarExpr) -> bool {
+    expr.is_same(part) || children(expr).into_iter().any(|it| contains(it, part))
+}
+
+fn limit_of<'e>(term: &'e ScalarExpr, distance: &ScalarExpr) -> Option<&'e ScalarExpr> {
+    let ScalarExpr::Call { function, args, .. } = term else { return None };
+    let is_limit = ["float8lt(", "float8le("].iter().any(|it| function.starts_with(it));
+    args.get(1).filter(|_| is_limit && args[0].is_same(distance))
+}
+
+/// Rewrites a term for the table's row. Its other values are appended to `parameters`. Returns `None`
+/// if a subquery reads the row.
+pub(super) fn over_row(
+    term: &mut ScalarExpr,
+    (registers, subqueries): (&Range<usize>, &Subqueries),
+    parameters: &mut Vec<ScalarExpr>,
+) -> Option<()> {
+    let reads_row = subqueries.inputs(term).range(registers.clone()).next().is_some();
+    match term {
+        ScalarExpr::Literal { .. } => {}
+        _ if !reads_row => {
+            let parameter = ScalarExpr::Parameter { index: parameters.len(), ty: term.ty().ty };
+            parameters.push(std::mem::replace(term, parameter));
+        }
+        ScalarExpr::Column { position, .. } => {
+            *position = registers.contains(position).then(|| *position - registers.start)?
+        }
+        _ => {
+            return children_mut(term)
+                .into_iter()
+                .try_for_each(|it| over_row(it, (registers, subqueries), parameters));
+        }
+    }
+    Some(())
+}
