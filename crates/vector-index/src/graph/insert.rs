@@ -24,12 +24,12 @@ const APART_SLACK: f32 = 1.2;
 
 /// One in this many of the visited nodes outside the nearest is a candidate too. With
 /// near-duplicates, the nearest nodes all belong to one cluster, and whole regions would otherwise
-/// be unreachable.
+/// be unreachable. A search that has visited many nodes takes about `ef_construction` of them.
 const FAR_STEP: usize = 2;
 
 /// Pruning a full list removes an extra one in this many links, so that not every new link causes
 /// pruning.
-const SPARE_SHARE: usize = 8;
+const SPARE_SHARE: usize = 4;
 
 impl Graph {
     pub(super) fn insert_probe(&self, key: u64, at: u64, probe: &Probe) -> Result<Applied> {
@@ -62,7 +62,7 @@ impl Graph {
         for layer in (0..=level.min(top)).rev() {
             let mut met = Vec::new();
             nearest = self.nearest_nodes(slots, probe, &nearest, layer, ef, &mut met);
-            let far = farther(&met, &nearest, FAR_STEP);
+            let far = farther(&met, &nearest, FAR_STEP.max(met.len() / ef));
             chosen.push(self.choose(slots, &nearest, &far, layer));
         }
         nearest.retain(|&(_, node)| is_linkable(slots, node));
@@ -123,7 +123,7 @@ impl Graph {
             near.retain(is_live);
         }
         far.retain(is_live);
-        select(slots, &near, &far, &[], if layer == 0 { 2 * m } else { m })
+        select(slots, &near, &far, &[], if layer == 0 { 2 * m - 2 * m / SPARE_SHARE } else { m })
     }
 
     /// Chains an entry to a node that has the very same vector, if there is one.
@@ -267,13 +267,19 @@ fn select(
     let mut ids = kept.to_vec();
     let mut left = Vec::with_capacity(near.len());
     let mut take = |&(rank, id): &Candidate, slack: f32| {
-        let is_taken = selected.len() < limit
-            && ids.iter().all(|&other| slots.is_apart(id, other, rank, slack));
-        if is_taken {
-            selected.push((rank, id));
-            ids.push(id);
+        if selected.len() >= limit {
+            return false;
         }
-        is_taken
+        let covering = ids.iter().position(|&other| !slots.is_apart(id, other, rank, slack));
+        match covering {
+            // A link that covers one candidate is likely to cover the next.
+            Some(at) => ids.swap(at, at / 2),
+            None => {
+                selected.push((rank, id));
+                ids.push(id);
+            }
+        }
+        covering.is_none()
     };
     left.extend(near.iter().filter(|candidate| !take(candidate, 1.0)));
     for candidate in far {
