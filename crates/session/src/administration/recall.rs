@@ -15,6 +15,7 @@ use cortex_planner::{
 use cortex_shard_api::{
     Datum, TableDescriptor,
     client::Row,
+    descriptor::IndexDescriptor,
     key::row_key_header,
     row::apart::SkippedColumns,
     vector::{SearchEffort, VectorEngine},
@@ -70,7 +71,10 @@ pub(super) async fn measure_recall(
             columns_of(&spec.vector, &mut used);
         }
         if used.contains(&position) {
-            let vectors = sample_vectors(env, table, index, sample).await?;
+            let vectors = match arguments.values.get(4) {
+                Some(Datum::Array(queries)) => given_vectors(&queries.elements, descriptor)?,
+                _ => sample_vectors(env, table, index, sample).await?,
+            };
             let measured = measure(&env.reads, &table.descriptor, index, k, &vectors).await?;
             rows.push(measured.row(&descriptor.name));
         }
@@ -83,6 +87,19 @@ pub(super) async fn measure_recall(
         .with_hint("Create one with CREATE INDEX ... USING hnsw."));
     }
     Ok(rows)
+}
+
+fn given_vectors(queries: &[Datum], index: &IndexDescriptor) -> Result<Vec<Target>, PgError> {
+    let targets: Option<Vec<_>> = queries.iter().map(|it| nearest::target_in(it, index)).collect();
+    targets.filter(|it| it.len() <= SAMPLE_MAX).ok_or_else(|| {
+        PgError::new(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("the queries do not fit index \"{}\"", index.name),
+        )
+        .with_hint(format!(
+            "Pass at most {SAMPLE_MAX} vectors with the dimensions of a dense index, and no NULL."
+        ))
+    })
 }
 
 /// Returns the vectors of a random sample of indexed rows.

@@ -523,6 +523,7 @@ pub static FUNCTIONS: &[Function] = &[
             argument("column_name", SqlType::Text),
             defaulted("k", SqlType::Int4, "10"),
             defaulted("sample", SqlType::Int4, "100"),
+            optional("queries", SqlType::Array(&SqlType::Vector)),
         ],
         columns: &[
             ("index_name", SqlType::Text),
