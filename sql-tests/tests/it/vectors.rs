@@ -222,6 +222,13 @@ fn index_that_fitted_in_memory_loads_after_a_restart() -> Result<()> {
         "CREATE INDEX second ON wide USING hnsw ((e::vector(16000)) vector_ip_ops)
              WITH (m = 2, ef_construction = 4, quantization = 'none')",
     )?;
+    ensure!(
+        client.notices.iter().any(|it| it.contains("could not be built")),
+        "{:?}",
+        client.notices
+    );
+    let plan = client.simple("EXPLAIN SELECT 1 FROM wide ORDER BY e::vector(16000) <#> '{}/16000'::sparsevec::vector LIMIT 1")?;
+    ensure!(format!("{:?}", plan.text()).contains("searches scan all rows"), "{:?}", plan.text());
     await_value(
         &mut client,
         "SELECT state FROM cortex.indexes WHERE index_name = 'second'",

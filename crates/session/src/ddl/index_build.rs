@@ -31,6 +31,11 @@ pub(crate) async fn await_index(session: &mut Session, index: Oid) {
     session.show(|activity| activity.index = None);
     let reason = match waited {
         Some(Ok(())) => return,
+        Some(Err(error)) if error.down.is_none() => {
+            let message =
+                format!("the index was created, but could not be built: {}", error.message);
+            return session.notices.warning("01000", &message);
+        }
         Some(Err(error)) => Some(error.message.clone()),
         None => None,
     };

@@ -168,11 +168,39 @@ pub(crate) fn run_explain<'a>(
             let message = format!("EXPLAIN option \"{option}\" has no effect");
             session.notices.notice(message, "It counts pages and log records of PostgreSQL.", None);
         }
+        warn_of_bypassed(&session.gateway, &catalog, &inner.plan, &mut shown.plan).await;
         if shows_costs {
             shown.plan.add_costs(&tables, result_width(&inner.plan));
         }
         Ok(answer(&shown, options))
     })
+}
+
+/// Marks the searches whose index a shard cannot use. A shard that does not answer is left out.
+async fn warn_of_bypassed(gateway: &Gateway, catalog: &Catalog, plan: &Plan, shown: &mut Explain) {
+    for oid in plan.tables_read() {
+        let Some(table) = catalog.tables.get(&oid).map(|it| &it.descriptor) else { continue };
+        for index in &table.indexes {
+            if index.vector().is_none() || !shown.searches(&index.name) {
+                continue;
+            }
+            let ask = |shard| async move {
+                let client = gateway.store.shard(shard).ok()?;
+                let problems = tokio::time::timeout(ANSWER_WAIT, client.vector_problems()).await;
+                let (_, problem) =
+                    problems.ok()?.ok()?.into_iter().find(|it| it.0 == index.storage)?;
+                Some(format!("the index on shard {shard} {problem}"))
+            };
+            if let Some(warning) = join_all(table.written_shards().into_iter().map(ask))
+                .await
+                .into_iter()
+                .flatten()
+                .next()
+            {
+                shown.warn_of(&index.name, &warning);
+            }
+        }
+    }
 }
 
 /// Explains the statement of EXECUTE or DECLARE, with its own privileges, calls and triggers.

@@ -125,6 +125,31 @@ pub fn explain_fast(
 }
 
 impl Explain {
+    /// Returns true if the plan searches this vector index.
+    #[doc(hidden)]
+    pub fn searches(&mut self, index: &str) -> bool {
+        !self.details_of_searches(index).is_empty()
+    }
+
+    /// Adds a warning to each search of a vector index.
+    #[doc(hidden)]
+    pub fn warn_of(&mut self, index: &str, warning: &str) {
+        self.details_of_searches(index)
+            .into_iter()
+            .for_each(|it| it.push(("warning", warning.to_owned())));
+    }
+
+    fn details_of_searches(&mut self, index: &str) -> Vec<&mut Vec<(&'static str, String)>> {
+        let (mut found, mut pending) = (Vec::new(), vec![&mut self.root]);
+        while let Some(Node { details, children, .. }) = pending.pop() {
+            found.extend(
+                Some(details).filter(|all| all.iter().any(|it| it.0 == "index" && it.1 == index)),
+            );
+            pending.extend(children);
+        }
+        found
+    }
+
     /// Puts the plan below a stage that runs outside DataFusion, such as `Update: orders`.
     pub fn below(self, name: &str, detail: &str) -> Explain {
         Explain {
