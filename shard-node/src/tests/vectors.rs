@@ -1,5 +1,7 @@
 //! Checks nearest-neighbor searches against brute force over the test's own data.
 
+mod lists;
+
 use std::{
     collections::BTreeMap,
     sync::{
@@ -291,9 +293,12 @@ async fn change(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_index_answers_as_brute_force_through_all_changes() {
+    through_all_changes(Arc::new(vectors(100, VectorMetric::L2))).await;
+}
+
+async fn through_all_changes(t: Arc<TableDescriptor>) {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), StorageKind::Memory);
-    let t = Arc::new(vectors(100, VectorMetric::L2));
     let (mut rng, mut model) = (StdRng::seed_from_u64(2), Model::new());
     let auto = RequestContext::default;
     for _ in 0..300 {

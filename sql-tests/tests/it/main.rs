@@ -61,4 +61,5 @@ mod tpch;
 mod ttl;
 mod undrop;
 mod vector_moves;
+mod vector_streams;
 mod vectors;

@@ -146,7 +146,7 @@ impl Items {
     }
 }
 
-fn run(n_shards: usize) -> Result<()> {
+fn run(n_shards: usize, method: &str) -> Result<()> {
     let mut items = Items::load();
     let mut server = CortexServer::start(n_shards)?;
     let mut client = server.connect()?;
@@ -160,7 +160,8 @@ fn run(n_shards: usize) -> Result<()> {
         client.copy_data(format!("{id}\t{}\t{}\n", tenant(*id), literal(vector)).as_bytes())?;
     }
     client.copy_done()?;
-    client.simple("CREATE INDEX ON items USING hnsw (embedding vector_cosine_ops)")?;
+    client
+        .simple(&format!("CREATE INDEX ON items USING {method} (embedding vector_cosine_ops)"))?;
     // Force graph search even on shards with few rows.
     let setting = "SET cortex.vector_exact_below = 0";
     client.simple(setting)?;
@@ -186,12 +187,17 @@ fn run(n_shards: usize) -> Result<()> {
 
 #[test]
 fn nearest_rows_of_one_shard() -> Result<()> {
-    run(1)
+    run(1, "hnsw")
 }
 
 #[test]
 fn nearest_rows_over_four_shards() -> Result<()> {
-    run(4)
+    run(4, "hnsw")
+}
+
+#[test]
+fn nearest_rows_from_lists() -> Result<()> {
+    run(2, "ivfflat")
 }
 
 /// The index takes half of the memory, so it does not fit beside a copy of its file. Sparse rows

@@ -3,6 +3,7 @@
 
 mod concurrent;
 mod int4;
+mod ivf;
 mod kinds;
 mod model;
 mod recall;

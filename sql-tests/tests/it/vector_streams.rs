@@ -1,0 +1,116 @@
+//! Generates searches with joins, subqueries, policies and indexed filters, and compares them with a
+//! sort of a table without a vector index. The tables are small, so the indexes are exact.
+
+use anyhow::{Result, ensure};
+use cortex_sql_tests::{Client, ClusterServer, CortexServer};
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+
+/// `@` is the searched table, and `?` a number below 40.
+const JOINS: [&str; 6] = [
+    "",
+    "LEFT JOIN documents d ON d.id = c.document AND d.owner < ?",
+    "JOIN documents d ON d.id = c.document AND d.owner < ?",
+    "JOIN documents d ON d.id = c.document AND d.id = ?",
+    "JOIN documents d ON d.owner = c.tenant AND d.id < 100",
+    "JOIN @ o ON o.id = c.id + 1 AND o.tenant > ?",
+];
+
+const FILTERS: [&str; 12] = [
+    "true",
+    "c.tenant < ?",
+    "c.tenant IN (SELECT owner FROM documents WHERE id < ?)",
+    "c.tenant NOT IN (SELECT owner FROM documents WHERE id < ?)",
+    "EXISTS (SELECT FROM documents x WHERE x.id = c.document AND x.owner > ?)",
+    "c.e <-> '[3,3,3]' < ?",
+    "c.meta ->> 'team' = '7'",
+    "c.meta ->> 'team' IN ('?', 'nobody')",
+    "c.meta ->> 'team' >= '98'",
+    "(c.meta ->> 'team')::int BETWEEN ? AND ? + 1",
+    "2 > (c.meta ->> 'team')::int",
+    "c.e IS NOT NULL",
+];
+
+const VECTORS: [&str; 3] = ["'[3,3,3]'", "'[?,0,9]'", "(SELECT e FROM @ WHERE id = ?)"];
+
+const WRITES: [&str; 4] = [
+    "UPDATE @ SET meta = meta || '{\"team\": 7}' WHERE id = ?",
+    "UPDATE @ SET meta = meta || '{\"team\": 1}', e = '[3,3,3]' WHERE id = 100 * ? + 7",
+    "UPDATE @ SET e = NULL WHERE id = 50 * ?",
+    "DELETE FROM @ WHERE id = 100 * ? + 7",
+];
+
+fn on_both(client: &mut Client, sql: &str) -> Result<()> {
+    let [indexed, plain] = ["indexed", "plain"].map(|it| client.simple(&sql.replace('@', it)));
+    let (indexed, plain) = (indexed?.text(), plain?.text());
+    ensure!(indexed == plain, "{sql}: {indexed:?} instead of {plain:?}");
+    Ok(())
+}
+
+fn pick(rng: &mut StdRng, forms: &[&str]) -> String {
+    forms.choose(rng).expect("a form").replace('?', &rng.random_range(0..40).to_string())
+}
+
+fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
+    client.simple(
+        "CREATE ROLE reader; CREATE TABLE documents (id int PRIMARY KEY, owner int);
+         INSERT INTO documents SELECT n, n * 7 % 40 FROM generate_series(1, 300) n",
+    )?;
+    for sql in [
+        "CREATE TABLE @ (id int PRIMARY KEY, tenant int, document int, meta jsonb, e vector(3)) WITH (shard_by = 'hash(id)')",
+        // The long values keep `meta` out of the index's columns.
+        "INSERT INTO @ SELECT n, n % 37, n / 5, jsonb_build_object('team', n % 100, 'x', repeat('x', 3000)),
+             ARRAY[n * n % 17, n % 11, n * 3 % 13] FROM generate_series(1, 1500) n",
+        "CREATE INDEX ON @ (document)",
+        "CREATE INDEX ON @ ((meta ->> 'team'))",
+        "CREATE INDEX ON @ (((meta ->> 'team')::int) DESC)",
+        "GRANT SELECT ON @, documents TO reader; ALTER TABLE @ ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY p ON @ USING (tenant IN (SELECT owner FROM documents WHERE id < 20))",
+    ] {
+        on_both(client, sql)?;
+    }
+    client.simple(&format!("CREATE INDEX ON indexed USING {method} (e vector_l2_ops)"))?;
+    let join = "JOIN documents d ON d.id = c.document AND d.owner > 3";
+    for (clauses, expected) in
+        [(join, "VectorScan"), ("WHERE meta ->> 'team' = 'nobody'", "candidates=0")]
+    {
+        let sql = format!(
+            "EXPLAIN ANALYZE SELECT c.id FROM indexed c {clauses} ORDER BY e <-> '[1,2,3]' LIMIT 5"
+        );
+        let plan = format!("{:?}", client.simple(&sql)?.text());
+        ensure!(plan.contains(expected) && !plan.contains("all rows"), "{plan}");
+    }
+    let rng = &mut StdRng::seed_from_u64(seed);
+    for _ in 0..25 {
+        client.simple("BEGIN")?;
+        if rng.random() {
+            on_both(client, &pick(rng, &WRITES))?;
+        }
+        client.simple(&pick(rng, &["SET LOCAL ROLE reader", "RESET ROLE"]))?;
+        for _ in 0..4 {
+            let [join, filter, vector] = [&JOINS[..], &FILTERS, &VECTORS].map(|it| pick(rng, it));
+            let rest = pick(rng, &["LIMIT 5", "LIMIT ?", ", c.tenant DESC LIMIT 3 OFFSET ?"]);
+            on_both(
+                client,
+                &format!(
+                    "SELECT c.id FROM @ c {join} WHERE {filter} ORDER BY c.e <-> {vector} {rest}"
+                ),
+            )?;
+        }
+        client.simple(&pick(rng, &["COMMIT", "ROLLBACK"]))?;
+    }
+    // Tenant 0 is hidden, so its rows must not cause an error.
+    client.simple("SET ROLE reader")?;
+    on_both(client, "SELECT id FROM @ WHERE 100 / tenant > 3 ORDER BY e <-> '[1,2,3]' LIMIT 50")
+}
+
+#[test]
+fn searches_of_a_graph_equal_a_sort() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    run(&mut server.connect()?, "hnsw", 1)
+}
+
+#[test]
+fn searches_of_lists_in_shard_processes_equal_a_sort() -> Result<()> {
+    let cluster = ClusterServer::start(2, 1)?;
+    run(&mut Client::connect(&cluster.target(1)?)?, "ivfflat", 2)
+}
