@@ -75,13 +75,15 @@ pub struct Ivf {
     records: Arc<Segment>,
     published: RwLock<(Arc<Lists>, Arc<Segment>)>,
     members: Mutex<Members>,
+    /// Lists with new centroids, until they have all vectors. Locked after `members`.
+    successor: Mutex<Option<(Members, Lists, Arc<Segment>)>>,
     has_work: AtomicBool,
 }
 
 impl Ivf {
     pub fn new(dim: usize, metric: Metric, store: Arc<dyn Store>) -> Ivf {
         let [records, lists] = [(); 2].map(|()| Segment::new(&*store, store.new_segment()));
-        let (state, members, has_work) = Default::default();
+        let (state, members, successor, has_work) = Default::default();
         Ivf {
             space: Space { dim, metric },
             store,
@@ -89,6 +91,7 @@ impl Ivf {
             records,
             published: RwLock::new((Arc::default(), lists)),
             members,
+            successor,
             has_work,
         }
     }
@@ -115,6 +118,7 @@ impl Ivf {
             records: Segment::open(&*store, records)?,
             published: RwLock::new((Arc::new(lists), Segment::open(&*store, segment)?)),
             members: Mutex::new(members),
+            successor: Mutex::default(),
             has_work: AtomicBool::new(true),
             store,
         })
@@ -140,8 +144,9 @@ impl Ivf {
     }
 
     /// Returns the numbers of the segments in use.
-    pub fn segments(&self) -> [u64; 2] {
-        [self.records.number, self.published.read().1.number]
+    pub fn segments(&self) -> Vec<u64> {
+        let next = self.successor.lock().as_ref().map(|it| it.2.number);
+        [self.records.number, self.published.read().1.number].into_iter().chain(next).collect()
     }
 
     /// Adds a new key, visible from log index `at` on. Keys must be dense. If `previous` has the same
@@ -185,7 +190,9 @@ impl Ivf {
     pub fn collect(&self, oldest: u64) -> usize {
         let mut members = self.members.lock();
         let freed = self.state.write().versions.collect(oldest);
-        freed.iter().for_each(|slot| members.remove(*slot));
+        for members in self.successor.lock().iter_mut().map(|it| &mut it.0).chain([&mut *members]) {
+            freed.iter().for_each(|slot| members.remove(*slot));
+        }
         self.has_work.fetch_or(!freed.is_empty(), Relaxed);
         freed.len()
     }
@@ -201,10 +208,27 @@ impl Ivf {
         self.has_work.store(false, Relaxed);
         let (lists, segment) = self.published.read().clone();
         let mut writer = Writer { index: self, members, lists: Lists::clone(&lists), segment };
-        if writer.step(n_shards, is_stopping)? {
-            self.has_work.store(true, Relaxed);
-        }
+        let has_worked = writer.step(n_shards, is_stopping)?;
         *self.published.write() = (Arc::new(writer.lists), writer.segment);
+        let mut successor = self.successor.lock();
+        if successor.is_none() && !has_worked && members.is_outdated(self.counts().n_open) {
+            *successor = Some((
+                Members::default(),
+                Lists::default(),
+                Segment::new(&*self.store, self.store.new_segment()),
+            ));
+        }
+        self.has_work.fetch_or(has_worked || successor.is_some(), Relaxed);
+        if let Some((mut next, lists, segment)) = successor.take() {
+            let mut writer = Writer { index: self, members: &mut next, lists, segment };
+            writer.step(n_shards, is_stopping)?;
+            let Writer { lists, segment, .. } = writer;
+            if lists.n_listed < self.n_listed() {
+                *successor = Some((next, lists, segment));
+            } else {
+                (*members, *self.published.write()) = (next, (Arc::new(lists), segment));
+            }
+        }
         Ok(())
     }
 

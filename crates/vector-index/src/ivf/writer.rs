@@ -71,6 +71,12 @@ impl Members {
         old
     }
 
+    /// True if the centroids were trained without two fifths of the vectors. New topics can spread
+    /// over many lists without splitting any.
+    pub fn is_outdated(&self, n_open: usize) -> bool {
+        self.homes.len() > self.n_trained + TRAINED_SLOTS_MIN.max(2 * n_open / 5)
+    }
+
     pub fn remove(&mut self, slot: u32) {
         if (slot as usize) < self.homes.len() {
             distinct(self.set(slot, [NONE; 2])).for_each(|list| self.sizes[list].has_shrunk = true);

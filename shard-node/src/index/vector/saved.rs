@@ -122,11 +122,11 @@ impl Store for Segments {
 /// Deletes the segments that the index's snapshot does not name. No replacement may be in progress.
 fn remove_unused(core: &Core, index: &Index, saved: Option<&Engine>) {
     let store = Segments::new(core, index);
-    let used = saved.and_then(Engine::lists).map(|it| it.ivf.segments().map(|it| store.path(it)));
+    let used = saved.and_then(Engine::lists).map(|it| it.ivf.segments());
     remove_files(index.shard, core.vectors.directory(), |path| {
         id_of(path) == Some(index.id)
             && path.extension().is_some_and(|it| it == SEGMENT_EXTENSION)
-            && used.iter().flatten().all(|it| it != path)
+            && used.iter().flatten().all(|it| store.path(*it) != path)
     });
 }
 
