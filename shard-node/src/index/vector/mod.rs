@@ -95,6 +95,9 @@ const LOAD_ROWS_MIN: usize = 64;
 /// A load waits at most this long for each of its rows, which is more than linking takes.
 const WAIT_PER_ROW: Duration = Duration::from_millis(2);
 
+/// A search waits at most this long for each row of a loading index, about twice the time of a scan.
+const LOAD_WAIT_PER_ROW: Duration = Duration::from_micros(5);
+
 /// Answers `nearest`.
 pub(crate) async fn nearest(
     shard: &Shard,
@@ -111,7 +114,10 @@ pub(crate) async fn nearest(
     let _stop = StopOnDrop(eval.stop.clone());
     let search = Search::new(shard.core.id, table, spec, asked, eval)?;
     let indexed = match index {
-        Some(index) => Indexed::new(&index, &view)?,
+        Some(index) => {
+            await_load(shard, &index).await;
+            Indexed::new(&index, &view)?
+        }
         None => None,
     };
     let answer = match indexed {
@@ -120,6 +126,21 @@ pub(crate) async fn nearest(
         None => crate::blocking(move || compare_all(&search, &view)).await,
     };
     answer.map_err(|_| shard.stopped())?
+}
+
+/// Waits while a saved index is loaded, which is cheaper than one scan of its table.
+async fn await_load(shard: &Shard, index: &Index) {
+    if index.built.load().is_none() && saved::size(&shard.core, index).is_some() {
+        let n_rows = shard.core.counters.lock().get(index.id.table).rows;
+        let until = Instant::now() + LOAD_WAIT_PER_ROW.mul_f64(n_rows as f64);
+        wait_while(until, || index.built.load().is_none() && index.is_lagging()).await;
+    }
+}
+
+async fn wait_while(until: Instant, holds: impl Fn() -> bool) {
+    while holds() && Instant::now() < until {
+        Box::pin(tokio::time::sleep(KEEP_UP_STEP)).await;
+    }
 }
 
 /// Answers `vector_index`.
@@ -161,10 +182,8 @@ pub(crate) async fn throttle(shard: &Shard, request: &WriteRequest) -> Result<()
     };
     let indexes = shard.core.vectors.find(|it| it.table == request.table.storage);
     let until = Instant::now() + WAIT_PER_ROW * rows.len() as u32;
-    while indexes.iter().any(is_full) && Instant::now() < until {
-        Box::pin(request.context.until_canceled(tokio::time::sleep(KEEP_UP_STEP))).await?;
-    }
-    Ok(())
+    Box::pin(request.context.until_canceled(wait_while(until, || indexes.iter().any(is_full))))
+        .await
 }
 
 /// Throttles a shard move: starts the tables' indexes, and waits until they have most of the rows or
@@ -178,10 +197,8 @@ pub(crate) async fn keep_up(shard: &Shard, tables: &[Arc<TableDescriptor>]) {
     let all = tables.iter().flat_map(positions);
     let indexes: Vec<_> =
         all.filter_map(|(table, position)| index_of(shard, &table, position)).collect();
-    let begun = Instant::now();
-    while begun.elapsed() < KEEP_UP_MAX && indexes.iter().any(|index| index.is_lagging()) {
-        tokio::time::sleep(KEEP_UP_STEP).await;
-    }
+    wait_while(Instant::now() + KEEP_UP_MAX, || indexes.iter().any(|index| index.is_lagging()))
+        .await;
 }
 
 /// Returns the index, and starts building it if it does not exist. Returns `None` if it is dropped.
