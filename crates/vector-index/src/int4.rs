@@ -127,6 +127,7 @@ fn fit(values: &[f64], norm2: f64, levels: &[i8]) -> (f32, f32) {
 }
 
 /// Applies the orthogonal transform of `docs/format/vector-index.md`, in O(n log n).
+#[inline(always)]
 pub(crate) fn rotate(values: &mut [f64]) {
     let n = values.len();
     let n_block = 1 << n.ilog2();
@@ -141,7 +142,14 @@ pub(crate) fn rotate(values: &mut [f64]) {
             }
         }
         let begin = if round % 2 == 0 { 0 } else { n - n_block };
-        for level in 1..=n.ilog2() {
+        // Fixed sizes let the compiler unroll the short levels.
+        for group in values[begin..begin + n_block].as_chunks_mut::<16>().0 {
+            group.as_chunks_mut::<2>().0.iter_mut().for_each(|it| butterfly(it));
+            group.as_chunks_mut::<4>().0.iter_mut().for_each(|it| butterfly(it));
+            group.as_chunks_mut::<8>().0.iter_mut().for_each(|it| butterfly(it));
+            butterfly(group);
+        }
+        for level in 5..=n.ilog2() {
             values[begin..begin + n_block].chunks_exact_mut(1 << level).for_each(butterfly);
         }
         if n_block < n {
@@ -152,7 +160,7 @@ pub(crate) fn rotate(values: &mut [f64]) {
 }
 
 /// Replaces the two halves with their sum and their difference, preserving the length.
-#[inline]
+#[inline(always)]
 fn butterfly(values: &mut [f64]) {
     use std::f64::consts::FRAC_1_SQRT_2;
     let (low, high) = values.split_at_mut(values.len() / 2);

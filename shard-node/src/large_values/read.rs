@@ -29,12 +29,19 @@ pub(crate) struct ValueReader {
     /// `None` unless the rows are those of a forward scan.
     cursors: Option<HashMap<u16, Entries>>,
     n_read: usize,
+    /// The next values, if they were looked up together.
+    ahead: std::vec::IntoIter<Option<Bytes>>,
 }
 
 impl ValueReader {
     /// With `is_scan`, the rows must ascend, and should have few gaps.
     pub(crate) fn new(skipped: SkippedColumns, is_scan: bool) -> ValueReader {
-        ValueReader { skipped, cursors: is_scan.then(HashMap::new), n_read: 0 }
+        ValueReader {
+            skipped,
+            cursors: is_scan.then(HashMap::new),
+            n_read: 0,
+            ahead: Default::default(),
+        }
     }
 
     /// Returns a row with the values that are not skipped, or `None` if it lacks none of them.
@@ -80,6 +87,9 @@ impl ValueReader {
         key: &Bytes,
         Reference { column, n_bytes, .. }: Reference,
     ) -> Result<Option<Bytes>, StorageError> {
+        if let Some(value) = self.ahead.next() {
+            return Ok(value);
+        }
         self.n_read += 1;
         if let Some(cursors) = self.cursors.as_mut().filter(|_| self.n_read > LOOKUPS_MAX) {
             if n_bytes > SCANNED_BYTES_MAX {
@@ -111,6 +121,30 @@ impl ReadView {
             &row.value,
         )?;
         Ok(StoredRow { value: whole.unwrap_or(row.value), ..row })
+    }
+
+    /// Like `with_values`, for committed rows.
+    pub(crate) fn all_with_values(
+        &self,
+        mut rows: Vec<Option<StoredRow>>,
+    ) -> Result<Vec<Option<StoredRow>>, StorageError> {
+        let mut keys = Vec::new();
+        for row in rows.iter().flatten().filter(|it| apart::has_references(&it.value)) {
+            let wanted = apart::references(&row.value)
+                .filter(|it| !self.skipped().contains(it.column.into()));
+            keys.extend(wanted.map(|it| value_key(&row.key, it.column)));
+        }
+        if keys.is_empty() {
+            return Ok(rows);
+        }
+        let ahead = self.committed().get_many(Keyspace::Index, &keys)?.into_iter();
+        let mut reader = ValueReader { ahead, ..ValueReader::new(self.skipped(), false) };
+        for row in rows.iter_mut().flatten() {
+            if let Some(whole) = reader.attach(self, (&row.key, row.version), &row.value)? {
+                row.value = whole;
+            }
+        }
+        Ok(rows)
     }
 
     /// Returns one large value of a row of this view.

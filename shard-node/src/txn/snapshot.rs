@@ -336,10 +336,11 @@ impl ReadView {
             return keys.iter().map(|key| self.stored_row(key)).collect();
         }
         let values = self.published.snapshot.get_many(Keyspace::Rows, &keys)?;
-        keys.into_iter()
+        let rows = keys
+            .into_iter()
             .zip(values)
-            .map(|(key, value)| value.map(|it| self.with_values(split(key, it)?)).transpose())
-            .collect()
+            .map(|(key, value)| value.map(|it| split(key, it)).transpose());
+        self.all_with_values(rows.collect::<Result<_, _>>()?)
     }
 
     /// The committed row, whatever the transaction did to it.

@@ -53,7 +53,10 @@ impl Space {
             _ => 1.0,
         };
         values.resize(self.width(), 0.0);
-        int4::rotate(&mut values);
+        vectorized(
+            #[inline(always)]
+            || int4::rotate(&mut values),
+        );
         Ok(Ok(values.iter().map(|x| (x * factor) as f32).collect()))
     }
 

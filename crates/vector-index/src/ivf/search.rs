@@ -3,13 +3,13 @@
 //! The effort adapts to the query: a search goes on for some time after it has found most of its
 //! results. That also covers filters, and data without clusters.
 
-use std::{cmp::Reverse, collections::BinaryHeap};
+use std::collections::BinaryHeap;
 
 use hashbrown::HashSet;
 
 use super::{
     CHUNK_SLOTS, Ivf,
-    block::{Block, block_bytes},
+    block::{Block, Tables, block_bytes},
     centroids::Ordered,
     lists::Lists,
     record::{Irregular, Record, dot},
@@ -28,9 +28,15 @@ const ENTRIES_PER_ROOT: f32 = 8.0;
 
 /// It also scans this multiple of the mean position of its results.
 const PATIENCE: f32 = 6.0;
+const FILTERED_PATIENCE: f32 = 7.0;
+
+/// Records or lists that are fetched together, so that their cache misses overlap.
+const BATCH: usize = 8;
+const LINE_BYTES: usize = 64;
+const LINES_AHEAD: usize = 16;
 
 /// The decision to stop needs this many results.
-const SAMPLE_MIN: usize = 8;
+const SAMPLE_MIN: usize = 6;
 
 /// Up to this many matches, reading all their records is faster than finding them in lists.
 const DIRECT_MAX: usize = 1_500;
@@ -50,10 +56,18 @@ pub struct Search<'a> {
     pub exact_below: usize,
 }
 
+/// A slot, and `Scored::position`.
+type Found = (u32, u32);
+
+struct Candidate {
+    bound: Ordered,
+    found: Found,
+}
+
 struct Scored {
     hit: Hit,
     score: f32,
-    /// The entries that were scanned before it.
+    /// The entries that were scanned up to its list, or 0 if it is not from a list.
     position: u32,
 }
 
@@ -98,7 +112,7 @@ impl Ivf {
         };
         scan.statistics.strategy = match search.filter {
             Some(keys) if keys.len() <= DIRECT_MAX.min(search.exact_below).max(search.k) => {
-                scan.slots_of(keys).into_iter().try_for_each(|slot| scan.rescore(slot, 0))?;
+                scan.rescore(&scan.slots_of(keys))?;
                 Strategy::ExactMatching
             }
             filter if n_open < search.exact_below => {
@@ -149,19 +163,35 @@ impl Scan<'_> {
         }
     }
 
-    fn slots_of(&self, keys: &KeySet) -> Vec<u32> {
+    fn slots_of(&self, keys: &KeySet) -> Vec<Found> {
+        let (state, mut slots) = (self.index.state.read(), Vec::with_capacity(keys.len()));
+        keys.iter()
+            .filter_map(|key| state.versions.slot_of(key))
+            .for_each(|it| slots.push((it, 0)));
+        slots
+    }
+
+    /// Returns those that are visible and pass the filter, with their keys.
+    fn matching(&self, found: &[Found]) -> Vec<(Found, u64)> {
         let state = self.index.state.read();
-        keys.iter().filter_map(|key| state.versions.slot_of(key)).collect()
+        found.iter().for_each(|it| state.versions.prefetch(it.0));
+        let visible = found
+            .iter()
+            .filter_map(|it| Some((*it, state.versions.visible(it.0, self.search.at)?)));
+        visible.filter(|it| self.search.filter.is_none_or(|keys| keys.contains(it.1))).collect()
     }
 
-    fn key_of(&self, slot: u32) -> Option<u64> {
-        let key = self.index.state.read().versions.visible(slot, self.search.at)?;
-        self.search.filter.is_none_or(|it| it.contains(key)).then_some(key)
-    }
-
-    fn rescore(&mut self, slot: u32, position: u32) -> Result<()> {
-        if let Some(key) = self.key_of(slot) {
-            self.add(key, Record(&self.index.read_record(slot, true)?), position);
+    fn rescore(&mut self, found: &[Found]) -> Result<()> {
+        let mut records = Vec::with_capacity(BATCH);
+        for batch in self.matching(found).chunks(BATCH) {
+            for ((slot, _), _) in batch {
+                let record = self.index.read_record(*slot, true)?;
+                record.iter().step_by(LINE_BYTES).for_each(prefetch);
+                records.push(record);
+            }
+            for (((_, position), key), record) in batch.iter().zip(records.drain(..)) {
+                self.add(*key, Record(&record), *position);
+            }
         }
         Ok(())
     }
@@ -200,15 +230,16 @@ impl Scan<'_> {
         let n_slots = index.state.read().versions.n_slots();
         let is_small = n_slots - first <= 2 * crate::EXACT_BELOW_DEFAULT;
         for start in (first..n_slots).step_by(CHUNK_SLOTS) {
-            let slots = start as u32..n_slots.min(start + CHUNK_SLOTS) as u32;
-            let keys = Vec::from_iter(slots.filter_map(|slot| Some((slot, self.key_of(slot)?))));
+            let slots =
+                Vec::from_iter((start..n_slots.min(start + CHUNK_SLOTS)).map(|it| (it as u32, 0)));
+            let keys = self.matching(&slots);
             if keys.len() < CHUNK_SLOTS / MASK_PART || start >= index.n_stored() {
-                keys.into_iter().try_for_each(|it| self.rescore(it.0, 0))?;
+                self.rescore(&slots)?;
                 continue;
             }
             let read = if is_small { Segment::read_cached } else { Segment::read };
             let chunk = read(&index.records, index.offset_of(start), size, CHUNK_SLOTS)?;
-            for (slot, key) in keys {
+            for ((slot, _), key) in keys {
                 self.add(
                     key,
                     Record(&chunk[(slot as usize - start) * (size + CHECKSUM_BYTES)..][..size]),
@@ -221,8 +252,8 @@ impl Scan<'_> {
 
     fn add_irregular(&mut self, lists: &Lists) -> Result<()> {
         let is_short = self.limit() == f32::INFINITY;
-        let mut needed = lists.irregular.iter().filter(|it| is_short || it.1 == Irregular::Extreme);
-        needed.try_for_each(|it| self.rescore(it.0, 0))
+        let needed = lists.irregular.iter().filter(|it| is_short || it.1 == Irregular::Extreme);
+        self.rescore(&Vec::from_iter(needed.map(|it| (it.0, 0))))
     }
 
     /// Returns the mean position of the results.
@@ -239,77 +270,64 @@ impl Scan<'_> {
             return Ok(());
         }
         let (Search { effort, filter, .. }, metric) = (self.search, self.index.space.metric);
-        let mask = filter.filter(|it| it.len() < n_open / MASK_PART).map(|keys| {
-            let mut words = vec![0u64; lists.n_listed.div_ceil(64)];
-            for slot in self.slots_of(keys).into_iter().filter(|it| (*it as usize) < lists.n_listed)
-            {
-                words[slot as usize / 64] |= 1 << (slot % 64);
-            }
-            words
-        });
+        let mask = filter
+            .filter(|it| it.len() < n_open / MASK_PART)
+            .map(|it| self.mask_of(it, lists.n_listed));
         let n_least = (ENTRIES_PER_ROOT * effort * (n_open as f32).sqrt()).max(LANES as f32);
+        let patience = filter.map_or(PATIENCE, |_| FILTERED_PATIENCE) * effort.sqrt();
         // The standard deviations by which an estimate may be too high.
-        let confidence = 1.0 + effort.ln() / 2.0;
+        let confidence = 0.9 + effort.ln() / 2.0;
         let mut ranking = lists.centroids.rank(metric, self.query);
-        let (mut n_scanned, mut n_wanted) = (0, n_least / 3.0);
-        let (mut pool, mut seen) = (Vec::new(), HashSet::new());
+        // The first round keeps every entry, and gives the later ones their limit.
+        let (mut n_scanned, mut n_wanted) =
+            (0, (n_least / effort / 3.0).max(32.0 * self.search.k as f32));
+        let (mut seen, size) =
+            (HashSet::with_capacity(8 * self.n_best()), block_bytes(self.query.len()));
         loop {
-            let limit = self.limit();
-            while (n_scanned as f32) < n_wanted
-                && let Some((number, score)) = ranking.next()
-            {
-                let (list, tables) = (&lists.lists[number], &ranking.tables);
-                let square = match metric {
-                    Metric::InnerProduct => {
-                        lists.centroids.record(number).squared_distance(self.query)
+            let (limit, mut pool, mut batch) = (self.limit(), Vec::new(), Vec::new());
+            loop {
+                while batch.len() < BATCH
+                    && (n_scanned as f32) < n_wanted
+                    && let Some((number, score)) = ranking.next()
+                {
+                    let list = &lists.lists[number];
+                    let stored = list.read(segment, true)?;
+                    for part in [&stored[..], &list.tail.bytes] {
+                        part.iter().step_by(LINE_BYTES).take(LINES_AHEAD).for_each(prefetch);
                     }
-                    _ => score,
-                };
-                let (stored, margin) =
-                    (list.read(segment, true)?, confidence * tables.margin(square));
-                n_scanned += list.n_entries;
-                let (size, position) = (block_bytes(self.query.len()), n_scanned as u32);
-                let blocks =
-                    stored.chunks_exact(size).chain(list.tail.bytes.chunks_exact(size)).map(Block);
-                blocks.clone().for_each(|it| (0..3).for_each(|line| prefetch(&it.0[64 * line])));
-                vectorized(
-                    #[inline(always)]
-                    || {
-                        for block in blocks {
-                            let mut lanes = match &mask {
-                                Some(mask) => matching_lanes(block, mask),
-                                None => u32::MAX,
-                            };
-                            if lanes == 0 {
-                                continue;
-                            }
-                            let estimates = block.estimates(tables, margin);
-                            lanes &= (0..LANES).fold(0, |all, lane| {
-                                all | u32::from(estimates[lane] <= (limit - score).min(f32::MAX))
-                                    << lane
-                            });
-                            while lanes != 0 {
-                                let lane = lanes.trailing_zeros() as usize;
-                                pool.push(Reverse((
-                                    Ordered::new(score + estimates[lane]),
-                                    block.slot(lane),
-                                    position,
-                                )));
-                                lanes &= lanes - 1;
-                            }
+                    n_scanned += list.n_entries;
+                    batch.push((number, score, stored, n_scanned as u32));
+                }
+                if batch.is_empty() {
+                    break;
+                }
+                for (number, score, stored, position) in batch.drain(..) {
+                    let square = match metric {
+                        Metric::InnerProduct => {
+                            lists.centroids.record(number).squared_distance(self.query)
                         }
-                    },
-                );
-            }
-            let mut nearest = BinaryHeap::from(std::mem::take(&mut pool));
-            while let Some(Reverse((bound, slot, position))) = nearest.pop()
-                && bound.get() <= self.limit()
-            {
-                if seen.insert(slot) {
-                    self.rescore(slot, position)?;
+                        _ => score,
+                    };
+                    let blocks = stored
+                        .chunks_exact(size)
+                        .chain(lists.lists[number].tail.bytes.chunks_exact(size));
+                    let estimator = (&ranking.tables, confidence * ranking.tables.margin(square));
+                    scan_blocks(
+                        blocks.map(Block),
+                        estimator,
+                        mask.as_deref(),
+                        limit - score,
+                        |slot, estimate| {
+                            pool.push(Candidate {
+                                bound: Ordered::new(score + estimate),
+                                found: (slot, position),
+                            });
+                        },
+                    );
                 }
             }
-            let n_needed = n_least.max(PATIENCE * effort.sqrt() * self.depth());
+            self.rescore_best(&mut pool, &mut seen)?;
+            let n_needed = n_least.max(patience * self.depth());
             if n_scanned as f32 >= n_needed || (n_scanned as f32) < n_wanted {
                 self.statistics.n_candidates += n_scanned;
                 return Ok(());
@@ -317,6 +335,68 @@ impl Scan<'_> {
             n_wanted = n_needed.min(4.0 * n_scanned as f32);
         }
     }
+
+    /// Returns one bit for each slot.
+    fn mask_of(&self, keys: &KeySet, n_slots: usize) -> Vec<u64> {
+        let mut words = vec![0; n_slots.div_ceil(64)];
+        for (slot, _) in self.slots_of(keys).into_iter().filter(|it| (it.0 as usize) < n_slots) {
+            words[slot as usize / 64] |= 1 << (slot % 64);
+        }
+        words
+    }
+
+    /// Rescores candidates in the order of their bounds, while they can beat the results.
+    fn rescore_best(&mut self, mut pool: &mut [Candidate], seen: &mut HashSet<u32>) -> Result<()> {
+        let mut n_sorted = 8 * self.n_best();
+        while !pool.is_empty() {
+            n_sorted = n_sorted.min(pool.len());
+            pool.select_nth_unstable_by_key(n_sorted - 1, |it| it.bound);
+            let (first, rest) = pool.split_at_mut(n_sorted);
+            first.sort_unstable_by_key(|it| it.bound);
+            for batch in first.chunks(BATCH) {
+                let n_wanted = batch.partition_point(|it| it.bound.get() <= self.limit());
+                let found = batch[..n_wanted].iter().map(|it| it.found);
+                self.rescore(&Vec::from_iter(found.filter(|it| seen.insert(it.0))))?;
+                if n_wanted < batch.len() {
+                    return Ok(());
+                }
+            }
+            (pool, n_sorted) = (rest, 4 * n_sorted);
+        }
+        Ok(())
+    }
+}
+
+/// Reports the slot and the estimate of each entry that is in the mask and within the limit.
+fn scan_blocks<'a>(
+    blocks: impl Iterator<Item = Block<'a>> + Clone,
+    (tables, margin): (&Tables, f32),
+    mask: Option<&[u64]>,
+    limit: f32,
+    mut found: impl FnMut(u32, f32),
+) {
+    // Unused lanes have infinite estimates.
+    let limit = limit.min(f32::MAX);
+    blocks.clone().for_each(|it| it.0.iter().step_by(LINE_BYTES).take(3).for_each(prefetch));
+    vectorized(
+        #[inline(always)]
+        || {
+            for block in blocks {
+                let mut lanes = mask.map_or(u32::MAX, |mask| matching_lanes(block, mask));
+                if lanes == 0 {
+                    continue;
+                }
+                let estimates = block.estimates(tables, margin);
+                lanes &= (0..LANES)
+                    .fold(0, |all, lane| all | u32::from(estimates[lane] <= limit) << lane);
+                while lanes != 0 {
+                    let lane = lanes.trailing_zeros() as usize;
+                    found(block.slot(lane), estimates[lane]);
+                    lanes &= lanes - 1;
+                }
+            }
+        },
+    );
 }
 
 #[inline(always)]

@@ -76,6 +76,13 @@ impl Versions {
         }
     }
 
+    pub fn prefetch(&self, slot: u32) {
+        let key = self.newest.get(slot as usize);
+        key.and_then(|it| self.versions.get(*it as usize))
+            .into_iter()
+            .for_each(crate::kernels::prefetch);
+    }
+
     /// Returns the slot's key for a reader.
     pub fn visible(&self, slot: u32, at: u64) -> Option<u64> {
         let mut key = *self.newest.get(slot as usize)?;

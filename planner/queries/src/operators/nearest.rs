@@ -221,7 +221,8 @@ fn share(wanted: usize, shards: usize, with_ties: bool) -> usize {
         return alone.min(NEAREST_ROWS_MAX);
     }
     let mean = (wanted + usize::from(with_ties)) as f64 / shards as f64;
-    let most = (mean + 2.0 * mean.sqrt() + 1.0).ceil() as usize;
+    let variance = mean * (1.0 - 1.0 / shards as f64);
+    let most = (mean + 2.0 * variance.sqrt() + 1.0).ceil() as usize;
     most.min(alone).min(NEAREST_ROWS_MAX)
 }
 

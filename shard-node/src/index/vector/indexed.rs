@@ -39,6 +39,9 @@ use crate::{storage::KeyRange, txn::snapshot::ReadView};
 /// Candidates asked for at a time when the first were not enough.
 const MORE_CANDIDATES: usize = 256;
 
+/// Rows that are looked up together.
+const BATCH_ROWS: usize = 16;
+
 /// A search that has read this part of all rows one by one reads the rest in their order.
 const READ_SHARE: usize = 16;
 
@@ -311,37 +314,46 @@ impl OneQuery<'_, '_> {
     /// rejects the next candidate.
     fn take(
         &mut self,
-        hits: &[Hit],
+        mut hits: &[Hit],
         may_be_nearer: impl Fn(&Best, &Hit) -> bool,
     ) -> Result<(), ShardError> {
-        for hit in hits {
-            let is_done = self.n_good >= self.search.asked.queries[self.n].k
-                && !may_be_nearer(&self.found.best[self.n], hit);
-            if is_done || self.search.eval.stop.is_set() {
-                return Ok(());
-            }
-            if let Some(row) = self.row(hit.key)?
-                && self.search.judge(&row, self.n..self.n + 1, self.found)?
+        while let Some(hit) = hits.first() {
+            let n_missing = self.search.asked.queries[self.n].k.saturating_sub(self.n_good);
+            if n_missing == 0 && !may_be_nearer(&self.found.best[self.n], hit)
+                || self.search.eval.stop.is_set()
             {
-                self.n_good += 1;
+                break;
             }
+            let (batch, rest) = hits.split_at(n_missing.clamp(1, BATCH_ROWS).min(hits.len()));
+            for row in self.rows(batch)? {
+                self.n_good +=
+                    usize::from(self.search.judge(&row, self.n..self.n + 1, self.found)?);
+            }
+            hits = rest;
         }
         Ok(())
     }
 
-    /// Returns the row for a number, if the reader sees this version and the row is not read
-    /// directly.
-    fn row(&self, number: u64) -> Result<Option<StoredRow>, ShardError> {
-        let named = self.indexed.built.contents.rows.row_of(number);
-        let Some((key, version)) = named.filter(|(key, _)| {
-            !self.indexed.apart.contains(key) && !self.selection.unnumbered.contains(key)
-        }) else {
-            return Ok(None);
+    /// Returns the rows of which the reader sees these versions, unless they are read directly.
+    fn rows(&self, hits: &[Hit]) -> Result<Vec<StoredRow>, ShardError> {
+        let (search, failed) = (self.search, |error| self.search.storage_error(error));
+        let named = hits.iter().filter_map(|hit| self.indexed.built.contents.rows.row_of(hit.key));
+        let is_direct = |key: &Bytes| {
+            self.indexed.apart.contains(key) || self.selection.unnumbered.contains(key)
         };
-        let row = self.view.row(&self.search.table, &key);
-        let row = row.map_err(|error| self.search.storage_error(error))?;
-        let is_same =
-            |row: &StoredRow| row.version == version || !is_numbered_here(&self.search.table);
-        Ok(row.filter(is_same).filter(|row| self.search.is_owned(&row.key)))
+        let (keys, versions): (Vec<_>, Vec<_>) =
+            named.filter(|it| !is_direct(&it.0) && search.is_owned(&it.0)).unzip();
+        let mut rows = Vec::with_capacity(keys.len());
+        for (row, version) in
+            self.view.stored_rows_at(keys).map_err(failed)?.into_iter().zip(versions)
+        {
+            if let Some(row) =
+                row.filter(|it| it.version == version || !is_numbered_here(&search.table))
+                && !self.view.has_expired(&search.table, &row).map_err(failed)?
+            {
+                rows.push(row);
+            }
+        }
+        Ok(rows)
     }
 }
