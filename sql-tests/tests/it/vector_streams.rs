@@ -98,8 +98,15 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
         }
         client.simple(&pick(rng, &["COMMIT", "ROLLBACK"]))?;
     }
-    // Tenant 0 is hidden, so its rows must not cause an error.
     client.simple("SET ROLE reader")?;
+    let plan =
+        client.simple("EXPLAIN SELECT id FROM indexed ORDER BY e <-> '[1,2,3]' LIMIT 5")?.text();
+    ensure!(format!("{plan:?}").contains("VectorScan"), "{plan:?}");
+    // Tenant 0 is hidden, so its rows must not cause an error.
+    on_both(
+        client,
+        "SELECT id FROM @ ORDER BY e <-> (SELECT e FROM @ WHERE 7 / tenant = 1 ORDER BY id LIMIT 1) LIMIT 5",
+    )?;
     on_both(client, "SELECT id FROM @ WHERE 100 / tenant > 3 ORDER BY e <-> '[1,2,3]' LIMIT 50")
 }
 

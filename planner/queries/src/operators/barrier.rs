@@ -133,11 +133,14 @@ fn may_leak(plan: &LogicalPlan, is_below_condition: bool) -> Result<bool> {
             is_below_condition || matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
         leaks |= moves && !plan.expressions().iter().all(is_leakproof);
         let mut has_subquery = false;
-        plan.walk_subqueries(|subquery| {
-            has_subquery = true;
-            leaks = leaks || may_leak(subquery, true)?;
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+        // The subqueries of a search are copies of those in its input, and are judged there.
+        if node_of::<VectorTopK>(plan).is_none() {
+            plan.walk_subqueries(|subquery| {
+                has_subquery = true;
+                leaks = leaks || may_leak(subquery, true)?;
+                Ok(TreeNodeRecursion::Continue)
+            })?;
+        }
         for input in plan.inputs() {
             leaks = leaks || may_leak(input, moves || has_subquery)?;
         }
