@@ -98,6 +98,12 @@ async def transactions(connection):
     async with connection.transaction():
         seen = [r["id"] async for r in connection.cursor("SELECT id FROM ac ORDER BY id", prefetch=10)]
     assert len(seen) == 105 and seen == sorted(seen)
+    await connection.execute("CREATE TEMP TABLE locked AS SELECT generate_series(1, 3) AS id")
+    async with connection.transaction():
+        portal = await connection.cursor("SELECT id FROM locked ORDER BY id FOR UPDATE")
+        await portal.fetch(1)
+        await connection.execute("DELETE FROM locked WHERE id = 2")
+        assert [r["id"] for r in await portal.fetch(5)] == [3]
 
 
 async def copies(connection):

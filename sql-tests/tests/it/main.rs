@@ -35,6 +35,7 @@ mod large_catalog;
 mod large_transactions;
 mod large_values;
 mod limits;
+mod locking_cursors;
 mod locks;
 mod logins;
 mod long_conditions;

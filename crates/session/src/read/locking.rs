@@ -101,7 +101,9 @@ pub(crate) async fn locked_rows(
     types: &[SqlType],
     parameters: &[Datum],
 ) -> Result<Batches, PgError> {
-    session.refuse_in_read_only("SELECT FOR UPDATE")?;
+    if !is_fetch(session) {
+        session.refuse_in_read_only("SELECT FOR UPDATE")?;
+    }
     session.ensure_transaction();
     let has_one_subquery = query.locked.len() == 1;
     let mut statement = Statement { types, parameters, has_one_subquery, answered: Vec::new() };
@@ -112,6 +114,11 @@ pub(crate) async fn locked_rows(
     }
     let batches = read_and_lock(session, query, &statement).await?;
     Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))))
+}
+
+/// True if the query of an open cursor runs. No caller can repeat it on a new snapshot.
+fn is_fetch(session: &Session) -> bool {
+    session.command.running.as_ref().is_some_and(|it| !it.can_retry())
 }
 
 /// Returns the query with each locking subquery replaced by its rows, or `None` if it has none.
@@ -195,6 +202,9 @@ async fn read_rows(
         if query.has_effects() {
             checkpoint.restore(session).await?;
         }
+        if is_changed && is_fetch(session) {
+            session.command.renew_snapshot();
+        }
         n_retries += usize::from(is_changed);
     }
     Err(concurrent_update())
@@ -240,7 +250,12 @@ async fn read_and_lock(
         let found = read_rows(session, first.as_ref().unwrap_or(query), statement).await?;
         let found = collect(found, LOCKED_ROWS_MAX).await?;
         let locked = lock_first(session, query, &found, n_wanted, attempt < RECHECKS_MAX).await?;
-        let Some(locked) = locked else { continue };
+        let Some(locked) = locked else {
+            if is_fetch(session) {
+                session.command.renew_snapshot();
+            }
+            continue;
+        };
         if n_rows(&locked) == n_wanted || n_rows(&found) < n_asked {
             return shown(query, locked, offset);
         }
@@ -278,8 +293,7 @@ pub(super) fn counted(
     types: &[SqlType],
     parameters: &[Datum],
 ) -> Result<Option<LimitAndOffset>, PgError> {
-    let is_cursor = !query.identified.is_empty()
-        || session.command.running.as_ref().is_some_and(|it| !it.can_retry());
+    let is_cursor = !query.identified.is_empty() || is_fetch(session);
     // A row that a function of the query or a later statement has written is skipped too.
     let skips = is_cursor
         || query.has_effects()

@@ -707,7 +707,7 @@ impl Session {
         {
             run_suspended(self, prepared, parameters, n_rows).await
         } else if let Some(n_rows) = n_rows
-            && !autocommit
+            && (!autocommit || self.in_block())
             && plan.plan.query().is_some_and(|it| it.locks_rows())
         {
             run_locked(self, prepared, parameters, n_rows).await

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cortex_functions::walk::Walk;
 use cortex_shard_api::SqlType;
 use datafusion::logical_expr::{Expr, Limit, LogicalPlan, LogicalPlanBuilder};
 
@@ -75,6 +76,10 @@ fn lift(plan: &LogicalPlan) -> Option<Lifted> {
             lifted.rows = builder.alias(it.alias.clone()).ok()?.build().ok()?
         }
         LogicalPlan::Filter(it) if lifted.limit.is_none() && lifted.subquery.is_in_from => {
+            // PostgreSQL makes a join of such a condition, and locks the rows that it rejects.
+            let is_join =
+                it.predicate.exists(|it| Ok(matches!(it, Expr::Exists(_) | Expr::InSubquery(_))));
+            (!is_join.ok()?).then_some(())?;
             lifted.rows = builder.filter(it.predicate.clone()).ok()?.build().ok()?;
         }
         LogicalPlan::Limit(it) if lifted.limit.is_none() => lifted.limit = Some(it.clone()),

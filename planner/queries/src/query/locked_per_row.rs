@@ -33,7 +33,7 @@ use datafusion::{
 };
 use parking_lot::Mutex;
 
-use super::{LockWait, Locking, Relational, engine_error, project};
+use super::{Locking, Relational, engine_error, project};
 use crate::{PlanError, bind::Binder, operators::once::Once};
 
 /// The rows of one locked table in one execution of a statement.
@@ -67,11 +67,9 @@ impl Binder<'_> {
         for locking in locking {
             let [key, version] =
                 [locking.key_column, locking.version_column].map(|it| columns[it].clone());
-            let skips = locking.wait == LockWait::SkipLocked;
             let marker = ScalarUDF::from(Marker { locking: Arc::new(locking), rows: None });
-            if skips {
-                plan = without_skipped(plan, key.clone(), &marker).map_err(engine_error)?;
-            }
+            // Without SKIP LOCKED, these are the rows that a later statement has written.
+            plan = without_skipped(plan, key.clone(), &marker).map_err(engine_error)?;
             let name = self.fresh("locked");
             exprs.push(marker.call(vec![Expr::Column(key), Expr::Column(version)]).alias(&name));
             kept.push(name);

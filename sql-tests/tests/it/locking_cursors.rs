@@ -1,0 +1,21 @@
+//! Locking cursors beside another session, and portals. `slt/pg_compat/current_of.slt` has the rest.
+
+use anyhow::{Result, ensure};
+use cortex_sql_tests::{CortexServer, patience::await_value};
+
+const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)');
+    INSERT INTO t SELECT n, n FROM generate_series(1, 6) n";
+
+#[test]
+fn subquery_takes_current_rows_in_place_of_deleted_ones_and_locks_joined_rows() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut own, mut other) = (server.connect()?, server.connect()?);
+    own.simple(TABLE)?;
+    own.simple("BEGIN; DECLARE c CURSOR FOR SELECT sum(v) FROM (SELECT v FROM t ORDER BY id LIMIT 2 FOR UPDATE) s")?;
+    other.simple("UPDATE t SET v = 30 WHERE id = 3")?;
+    own.simple("DELETE FROM t WHERE id = 1")?;
+    await_value(&mut own, "FETCH c", "32")?;
+    own.simple("DECLARE d CURSOR FOR SELECT * FROM (SELECT * FROM t FOR UPDATE) s WHERE id IN (SELECT min(v) FROM t)")?;
+    ensure!(other.simple("SELECT id FROM t FOR UPDATE SKIP LOCKED")?.rows.is_empty());
+    Ok(())
+}
