@@ -78,7 +78,8 @@ impl<'p> Stream<'p> {
         }
         if let Some(limit) = &search.distance_max {
             let Datum::Float8(limit) = run.value(limit).await? else { return Err(Halt::Invalid) };
-            distance_max = Some(limit).filter(|it| !it.is_nan());
+            // The limit may be a rounded difference. The block checks the exact condition.
+            distance_max = Some(limit + 1e-9 * (1.0 + limit.abs())).filter(|it| !it.is_nan());
         }
         let asked = Nearest {
             table: access.table.clone(),

@@ -15,7 +15,7 @@ const JOINS: [&str; 6] = [
     "JOIN @ o ON o.id = c.id + 1 AND o.tenant > ?",
 ];
 
-const FILTERS: [&str; 12] = [
+const FILTERS: [&str; 13] = [
     "true",
     "c.tenant < ?",
     "c.tenant IN (SELECT owner FROM documents WHERE id < ?)",
@@ -27,6 +27,7 @@ const FILTERS: [&str; 12] = [
     "c.meta ->> 'team' >= '98'",
     "(c.meta ->> 'team')::int BETWEEN ? AND ? + 1",
     "2 > (c.meta ->> 'team')::int",
+    "1 - (c.e <-> '[3,3,3]') >= -?",
     "c.e IS NOT NULL",
 ];
 
@@ -79,6 +80,18 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
         let plan = format!("{:?}", client.simple(&sql)?.text());
         ensure!(plan.contains(expected) && !plan.contains("all rows"), "{plan}");
     }
+    let lateral = format!(
+        "SELECT q.id, s.id FROM @ q, LATERAL (SELECT c.id FROM @ c {join} WHERE 1 - (c.e <-> q.e) > -2
+             ORDER BY c.e <-> q.e LIMIT 3) s WHERE q.id IN (5, 6) ORDER BY 1, 2"
+    );
+    let plan =
+        client.simple(&format!("EXPLAIN ANALYZE {}", lateral.replace('@', "indexed")))?.text();
+    ensure!(format!("{plan:?}").contains("VectorScan"), "{plan:?}");
+    let sorted =
+        lateral.replacen('@', "(SELECT * FROM plain WHERE id < 7)", 1).replace('@', "plain");
+    ensure!(
+        client.simple(&lateral.replace('@', "indexed"))?.text() == client.simple(&sorted)?.text()
+    );
     let rng = &mut StdRng::seed_from_u64(seed);
     for _ in 0..25 {
         client.simple("BEGIN")?;

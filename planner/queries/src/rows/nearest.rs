@@ -35,16 +35,14 @@ pub(super) fn find(select: &Select, subqueries: &Subqueries) -> Option<Nearest> 
         && select.groups.is_none()
         && select.locks.is_empty()
         && !select.is_distinct;
-    // DataFusion sends the searches for many outer rows together.
-    (is_plain && subqueries.nest(select.clone()).free.is_empty()).then_some(())?;
+    is_plain.then_some(())?;
     let [left, right] = &args[..] else { return None };
     let mut radii = select.filter.iter().enumerate().filter(|it| contains(it.1, distance));
     let radius = match (radii.next(), radii.next()) {
         (None, _) => None,
-        (Some((number, term)), None) => Some((
-            number,
-            limit_of(term, distance).filter(|it| subqueries.inputs(it).is_empty())?.clone(),
-        )),
+        (Some((number, term)), None) => {
+            Some((number, limit_of(term, distance).filter(|it| subqueries.inputs(it).is_empty())?))
+        }
         _ => return None,
     };
     [(left, right), (right, left)].into_iter().find_map(|(indexed, vector)| {
@@ -90,10 +88,28 @@ fn contains(expr: &ScalarExpr, part: &ScalarExpr) -> bool {
     expr.is_same(part) || children(expr).into_iter().any(|it| contains(it, part))
 }
 
-fn limit_of<'e>(term: &'e ScalarExpr, distance: &ScalarExpr) -> Option<&'e ScalarExpr> {
+/// Recognizes `distance < limit`, and a threshold of similarity such as `1 - distance > least`.
+fn limit_of(term: &ScalarExpr, distance: &ScalarExpr) -> Option<ScalarExpr> {
     let ScalarExpr::Call { function, args, .. } = term else { return None };
-    let is_limit = ["float8lt(", "float8le("].iter().any(|it| function.starts_with(it));
-    args.get(1).filter(|_| is_limit && args[0].is_same(distance))
+    let (less, greater) = match (function.split_once('(')?.0, &args[..]) {
+        ("float8lt" | "float8le", [less, greater]) | ("float8gt" | "float8ge", [greater, less]) => {
+            (less, greater)
+        }
+        _ => return None,
+    };
+    match greater {
+        _ if less.is_same(distance) => Some(greater.clone()),
+        ScalarExpr::Call { function, args, ty }
+            if function.starts_with("float8mi(") && args[1].is_same(distance) =>
+        {
+            Some(ScalarExpr::Call {
+                function: function.clone(),
+                args: vec![args[0].clone(), less.clone()],
+                ty: *ty,
+            })
+        }
+        _ => None,
+    }
 }
 
 /// Rewrites a term for the table's row. Its other values are appended to `parameters`. Returns `None`
