@@ -15,6 +15,7 @@ use cortex_functions::failure::query_error;
 use cortex_planner::query::{LockStrength, LockWait, locked::with_locked_key};
 use cortex_session_api::statement::Prepared;
 use cortex_shard_api::{Datum, Oid, client::Key};
+use datafusion::logical_expr::LogicalPlan;
 
 use super::{
     locking::{lock_first, row_keys},
@@ -209,7 +210,9 @@ impl CursorLocks {
                 query.bound.locking.iter().map(|it| (it.table.descriptor.storage, it.key_column)),
             )
         };
-        if layout(query) != layout(fresh_query) {
+        // The rows beyond a LIMIT have a plan without it, which binding does not return.
+        let has_limit = matches!(fresh_query.bound.plan, LogicalPlan::Limit(_));
+        if has_limit || layout(query) != layout(fresh_query) {
             return Err(schema_changed());
         }
         self.prepared = fresh;

@@ -73,7 +73,7 @@ pub(super) struct SuspendedQuery {
     /// Rows that are read, but neither locked nor returned.
     ahead: Option<RecordBatch>,
     locks: CursorLocks,
-    /// The rows that the cursor has from another run, with their numbers.
+    /// The keys of the rows that the cursor has from another run, and how many rows have them.
     pub passed: HashMap<Keys, usize>,
     is_over: bool,
 }
