@@ -220,7 +220,7 @@ impl Keys {
             rows.push(Neighbor { row, distance });
         }
         rows.retain(|it| query.distance_max.is_none_or(|max| it.distance <= max));
-        rows.sort_by(|a, b| a.distance.total_cmp(&b.distance).then(a.row.key.cmp(&b.row.key)));
+        rows.sort_by(|a, b| a.order(b, key::row_key_header(table)));
         rows.truncate(query.k);
         let statistics = SearchStatistics { is_complete, ..SearchStatistics::default() };
         Ok(NearestRows { rows, statistics })

@@ -372,7 +372,9 @@ where
             statistics: SearchStatistics::default(),
         };
         for ((place, part), answer) in places.into_iter().zip(answers) {
-            let NearestRows { rows, statistics } = answer;
+            let NearestRows { mut rows, statistics } = answer;
+            // With ties in another order, `judge` could wait for rows that it never requests.
+            rows.sort_by(|one, other| one.order(other, nearest.key_header));
             let results = &mut open[place].results[part];
             did.rows += rows.len();
             (results.is_asked, results.rows) = (true, rows);

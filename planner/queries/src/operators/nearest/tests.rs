@@ -59,7 +59,9 @@ fn shards_are_asked_until_the_nearest_rows_of_all_are_known() {
         };
         let ask = |shard: ShardId, search: NearestSearch| {
             let answer = |query: &NearestQuery| {
-                let rows = rows[&shard].iter().take(query.k).cloned().collect();
+                let mut rows = Vec::from_iter(rows[&shard].iter().take(query.k).cloned());
+                rows.chunk_by_mut(|one, other| one.distance == other.distance)
+                    .for_each(<[_]>::reverse);
                 let statistics = SearchStatistics { is_complete: true, ..Default::default() };
                 NearestRows { rows, statistics }
             };
