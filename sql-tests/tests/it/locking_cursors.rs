@@ -1,4 +1,5 @@
-//! Locking cursors beside another session, and portals. `slt/pg_compat/current_of.slt` has the rest.
+//! Locking cursors beside another session, and portals. `slt/pg_compat/current_of.slt` has the
+//! rest.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{CortexServer, patience::await_value};

@@ -1,5 +1,5 @@
-//! Generates searches with joins, subqueries, policies and indexed filters, and compares them with a
-//! sort of a table without a vector index. The tables are small, so the indexes are exact.
+//! Generates searches with joins, subqueries, policies and indexed filters, and compares them with
+//! a sort of a table without a vector index. The tables are small, so the indexes are exact.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClusterServer, CortexServer};

@@ -241,7 +241,8 @@ async fn run_variant(
         options.skips_changed = n_retries >= RECHECKS_MAX;
         let mut statement = row_statement(&session.environment(), plan, parameters)?;
         statement.base.rekey_check.take_if(|_| met_rekey.is_some());
-        // Other readers check their replica when they open a snapshot, and a search cannot open one.
+        // Other readers check their replica when they open a snapshot, and a search cannot open
+        // one.
         statement.base.opens_lazily = session.readers.is_none() && !plan.has_search;
         let mut host = InGateway::after(session, met_rekey.clone());
         let (rows, counts) = if has_rounds && options.opens_snapshots && met_rekey.is_none() {

@@ -13,8 +13,8 @@ use cortex_shard_api::{
 
 use crate::settings::Settings;
 
-/// Implements `Host::nearest`. DataFusion handles invalid vectors, rows without a vector, and searches
-/// that are cut short.
+/// Implements `Host::nearest`. DataFusion handles invalid vectors, rows without a vector, and
+/// searches that are cut short.
 pub(super) async fn find(
     settings: &Settings,
     asked: &Nearest,

@@ -1,5 +1,5 @@
-//! The centroids of the lists. They have one-bit codes too, so that ranking them compares only a few
-//! in full.
+//! The centroids of the lists. They have one-bit codes too, so that ranking them compares only a
+//! few in full.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 

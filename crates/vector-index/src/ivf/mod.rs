@@ -149,8 +149,8 @@ impl Ivf {
         [self.records.number, self.published.read().1.number].into_iter().chain(next).collect()
     }
 
-    /// Adds a new key, visible from log index `at` on. Keys must be dense. If `previous` has the same
-    /// vector, it ends and the key takes its place.
+    /// Adds a new key, visible from log index `at` on. Keys must be dense. If `previous` has the
+    /// same vector, it ends and the key takes its place.
     pub fn append(
         &self,
         key: u64,

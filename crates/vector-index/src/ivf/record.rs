@@ -1,4 +1,5 @@
-//! A rotated vector with 16 bits per value. Records rescore candidates, and lists are made from them.
+//! A rotated vector with 16 bits per value. Records rescore candidates, and lists are made from
+//! them.
 
 use serde::{Deserialize, Serialize};
 
@@ -109,7 +110,8 @@ impl Record<'_> {
         self.sum(other, |x, y| (x - y) * (x - y))
     }
 
-    /// Returns the number by which searches order vectors: |q − x|², or −2 q·x for the inner product.
+    /// Returns the number by which searches order vectors: |q − x|², or −2 q·x for the inner
+    /// product.
     pub fn score(self, metric: Metric, query: &[f32]) -> f32 {
         match metric {
             Metric::InnerProduct => -2.0 * self.sum(query, |x, y| x * y),

@@ -86,9 +86,9 @@ struct Scan<'a> {
 }
 
 impl Ivf {
-    /// Returns candidates with lower bounds of their distances, in ascending order. They include the
-    /// `k` nearest that were found, or all matches if the strategy is exact. Returns `None` for a
-    /// query whose distances cannot be estimated.
+    /// Returns candidates with lower bounds of their distances, in ascending order. They include
+    /// the `k` nearest that were found, or all matches if the strategy is exact. Returns `None` for
+    /// a query whose distances cannot be estimated.
     pub fn candidates(&self, query: Vector<'_>, search: Search<'_>) -> Result<Option<Answer>> {
         let Ok(mut query) = self.space.rotate(query)? else { return Ok(None) };
         let (lists, segment) = self.published.read().clone();

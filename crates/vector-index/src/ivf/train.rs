@@ -37,8 +37,8 @@ impl Mean {
         self.sums.iter().map(|sum| sum / self.count).collect()
     }
 
-    /// The mean of a diffuse cluster is short, and would attract the vectors of all others. So it is
-    /// stretched toward the length of its vectors.
+    /// The mean of a diffuse cluster is short, and would attract the vectors of all others. So it
+    /// is stretched toward the length of its vectors.
     fn centroid(&self) -> Vec<f32> {
         let mean = self.values();
         let stretch = (self.norms / self.count / dot(&mean, &mean).sqrt()).min(4.0).powf(0.8);

@@ -1,8 +1,8 @@
-//! Puts vectors into lists, and splits, merges and rewrites the lists, after SPFresh (Xu and others,
-//! 2023).
+//! Puts vectors into lists, and splits, merges and rewrites the lists, after SPFresh (Xu and
+//! others, 2023).
 //!
-//! A vector that moves leaves its old entries behind until their lists are rewritten. They are still
-//! valid, and a search scores each slot once.
+//! A vector that moves leaves its old entries behind until their lists are rewritten. They are
+//! still valid, and a search scores each slot once.
 
 use std::sync::{Arc, OnceLock};
 
@@ -29,8 +29,8 @@ const ROWS_PER_LIST: usize = 256;
 /// With fewer rows of a shard, opening a list costs more than scanning it.
 const ROWS_PER_LIST_MIN: usize = 64;
 
-/// Every vector is compared with all centroids. So there are at most this many times the root of the
-/// rows.
+/// Every vector is compared with all centroids. So there are at most this many times the root of
+/// the rows.
 const LISTS_PER_ROOT: usize = 8;
 
 /// A list splits at this multiple of the target size, and merges at this part of it.

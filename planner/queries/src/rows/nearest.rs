@@ -112,8 +112,8 @@ fn limit_of(term: &ScalarExpr, distance: &ScalarExpr) -> Option<ScalarExpr> {
     }
 }
 
-/// Rewrites a term for the table's row. Its other values are appended to `parameters`. Returns `None`
-/// if a subquery reads the row.
+/// Rewrites a term for the table's row. Its other values are appended to `parameters`. Returns
+/// `None` if a subquery reads the row.
 pub(super) fn over_row(
     term: &mut ScalarExpr,
     (registers, subqueries): (&Range<usize>, &Subqueries),

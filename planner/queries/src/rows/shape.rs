@@ -71,7 +71,8 @@ impl Shape {
         }
     }
 
-    /// See `BoundQuery::with_identities`. A cursor applies OFFSET itself, which a shape cannot express.
+    /// See `BoundQuery::with_identities`. A cursor applies OFFSET itself, which a shape cannot
+    /// express.
     pub(crate) fn with_identities(&self, n_tables: usize) -> Option<Shape> {
         let is_plain = self.from.iter().all(|it| matches!(it.source, ShapeSource::Table(_)));
         (is_plain && self.from.len() == n_tables && self.offset.is_none() && self.then.is_none())

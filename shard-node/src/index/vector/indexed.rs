@@ -6,8 +6,8 @@
 //! directly. This, or a filter that needs the stored rows, can leave fewer rows than requested. The
 //! search then resumes, and finally compares all rows.
 //!
-//! Lists, and graphs with int4 codes, only bound the distances from below. Rows are then read until no
-//! remaining candidate can be nearer than the rows found.
+//! Lists, and graphs with int4 codes, only bound the distances from below. Rows are then read until
+//! no remaining candidate can be nearer than the rows found.
 
 use std::{
     collections::HashSet,

@@ -12,8 +12,8 @@
 //! ```
 //!
 //! A search scans all rows exactly while there is no index, while the index lags too far, and for
-//! readers older than the index. Graphs and lists are in the crate `vector-index`, and distances are in the
-//! crate `functions`.
+//! readers older than the index. Graphs and lists are in the crate `vector-index`, and distances
+//! are in the crate `functions`.
 
 mod rows;
 
@@ -95,7 +95,8 @@ const LOAD_ROWS_MIN: usize = 64;
 /// A load waits at most this long for each of its rows, which is more than linking takes.
 const WAIT_PER_ROW: Duration = Duration::from_millis(2);
 
-/// A search waits at most this long for each row of a loading index, about twice the time of a scan.
+/// A search waits at most this long for each row of a loading index, about twice the time of a
+/// scan.
 const LOAD_WAIT_PER_ROW: Duration = Duration::from_micros(5);
 
 /// Answers `nearest`.

@@ -1,5 +1,5 @@
-//! Finds the rows that may pass a search's filter: from the columns in memory, and where these cannot
-//! decide, from a btree or GIN index.
+//! Finds the rows that may pass a search's filter: from the columns in memory, and where these
+//! cannot decide, from a btree or GIN index.
 
 use std::{
     collections::{HashSet, VecDeque},
