@@ -125,8 +125,8 @@ pub struct RequestContext {
     /// The meaning of a delete, which may be the first half of an update.
     #[serde(default, with = "Since::<14>")]
     pub removal: crate::removals::RemovalKind,
-    /// True if `lock_timeout` stands for the detection of deadlocks across shards. Of two such
-    /// transactions, every shard then spares the same one. It may wait for twice the time.
+    /// True if the transaction has locks on other shards. Of two such transactions in a deadlock,
+    /// every shard spares the same one.
     #[serde(default, with = "Since::<14>")]
     pub waits_across_shards: bool,
     /// Lets `open_snapshot` leave its work to the first `get` or `scan_rows`, which saves a round

@@ -358,6 +358,12 @@ macro_rules! shard_requests {
 
                 /// Returns the vector indexes that searches cannot fully use, each with the reason.
                 VectorProblems = long fn vector_problems() -> Vec<(StorageId, String)>;
+
+                /// Like `lock_waits`, without the waits that are about to give way.
+                FirmLockWaits = quick fn firm_lock_waits() -> Vec<LockWait>;
+
+                /// Fails the lock wait of the cycle's first transaction, if it began at that time.
+                EndDeadlock = quick fn end_deadlock(cycle: Vec<$crate::TxnId>, since_micros: i64) -> ();
             }
         }
     };

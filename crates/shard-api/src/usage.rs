@@ -77,6 +77,11 @@ impl AddAssign for StorageUsage {
     }
 }
 
+/// A wait with at most this timeout gives way, unless it has `waits_across_shards`. So no gateway
+/// fails another transaction for it.
+#[doc(hidden)]
+pub const BRIEF_WAIT: std::time::Duration = std::time::Duration::from_millis(250);
+
 /// A transaction that waits for a lock of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockWait {

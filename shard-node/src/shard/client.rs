@@ -347,7 +347,20 @@ impl Admitted<'_> {
     }
 
     pub(super) async fn lock_waits(&self) -> Result<Vec<LockWait>, ShardError> {
-        Ok(self.core.locks.waits())
+        Ok(self.core.locks.waits(false))
+    }
+
+    pub(super) async fn firm_lock_waits(&self) -> Result<Vec<LockWait>, ShardError> {
+        Ok(self.core.locks.waits(true))
+    }
+
+    pub(super) async fn end_deadlock(
+        &self,
+        cycle: Vec<TxnId>,
+        since_micros: i64,
+    ) -> Result<(), ShardError> {
+        self.core.locks.end_deadlock(&cycle, since_micros);
+        Ok(())
     }
 
     pub(super) async fn column_copies(&self) -> Result<Vec<ColumnCopyStatus>, ShardError> {
@@ -546,14 +559,7 @@ impl Admitted<'_> {
                 locked.push(if is_candidate { LockedRow::Changed } else { LockedRow::Skipped });
                 continue;
             }
-            let lock = LockRequest {
-                txn: txn.id,
-                mark: context.mark,
-                mode: request.lock.into(),
-                wait: request.wait,
-                timeout: context.lock_timeout,
-                across_shards: context.waits_across_shards,
-            };
+            let lock = LockRequest::new(txn.id, request.lock.into(), request.wait, context);
             let n_earlier = self.core.locks.n_grants(id);
             if self.core.locks.acquire(LockKey::Row(key.clone()), lock).await?.is_none() {
                 locked.push(LockedRow::Skipped);

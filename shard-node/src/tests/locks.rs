@@ -129,7 +129,13 @@ async fn deadlock_across_shards_has_the_same_victim_in_any_order() {
         let mut waits = [lock(order[0], order[1]).await, lock(order[1], order[0]).await];
         waits.rotate_left(order[0]);
         let [spared, victim] = waits;
-        victim.await.expect("task").expect_err("a deadlock");
+        for wait in shards[0].waits(true) {
+            // The first call names an earlier wait.
+            shards[0].end_deadlock(&[wait.txn], wait.since_micros - 1);
+            assert_eq!(shards[0].n_waiting(), 1);
+            shards[0].end_deadlock(&[TxnId(1), TxnId(0)], wait.since_micros);
+        }
+        assert!(matches!(victim.await.expect("task"), Err(ShardError::Deadlock { .. })));
         // The gateway needs time to roll the victim back.
         tokio::time::sleep(Duration::from_millis(500)).await;
         shards.iter().for_each(|it| it.release_all(TxnId(1), false));

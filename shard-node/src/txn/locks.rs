@@ -16,7 +16,7 @@ use std::{
     hash::{Hash, Hasher},
     path::PathBuf,
     sync::atomic::{AtomicBool, Ordering},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use cortex_shard_api::{
     Oid, ShardError, ShardId, TableMode, TxnId,
     client::{RequestContext, RowLock, TableLock, WaitPolicy},
     cross_shard::locked_key,
-    usage::{LockTarget, LockWait},
+    usage::{BRIEF_WAIT, LockTarget, LockWait},
 };
 use hashbrown::{Equivalent, HashMap, HashSet};
 use parking_lot::Mutex;
@@ -179,9 +179,10 @@ struct Waiter {
     mode: LockMode,
     schema_changed: bool,
     grant: oneshot::Sender<Result<Granted, ShardError>>,
-    since: SystemTime,
+    since_micros: i64,
     bulk_blockers: Vec<TxnId>,
     gives_way: bool,
+    is_brief: bool,
     across_shards: bool,
 }
 
@@ -295,7 +296,7 @@ impl LockManager {
         // Even a moment in the queue could make another transaction the victim of a deadlock.
         let is_brief = request.timeout == Some(Duration::ZERO) && request.wait == WaitPolicy::Wait;
         let wait = if is_brief { WaitPolicy::NoWait } else { request.wait };
-        let (id, mut grant) = match self.attempt(&key, LockRequest { wait, ..request })? {
+        let (id, grant) = match self.attempt(&key, LockRequest { wait, ..request })? {
             Attempt::Granted => return Ok(Some(Granted::default())),
             Attempt::Refused if request.wait == WaitPolicy::SkipLocked => return Ok(None),
             Attempt::Refused => {
@@ -309,18 +310,11 @@ impl LockManager {
         };
         let waiting = Waiting { manager: self, key, txn: request.txn, id, is_over: false };
         let granted = match request.timeout {
-            Some(timeout) => {
-                let mut granted = tokio::time::timeout(timeout, &mut grant).await;
-                if granted.is_err()
-                    && request.across_shards
-                    && self.inner.lock().blockers(request.txn).iter().all(|it| *it > request.txn)
-                {
-                    granted = tokio::time::timeout(timeout, grant).await;
-                }
-                granted.map_err(|_elapsed| ShardError::LockNotAvailable {
+            Some(timeout) => tokio::time::timeout(timeout, grant).await.map_err(|_elapsed| {
+                ShardError::LockNotAvailable {
                     message: "canceling statement due to lock timeout".to_owned(),
-                })?
-            }
+                }
+            })?,
             None => grant.await,
         };
         waiting.finish();
@@ -597,21 +591,30 @@ impl LockManager {
         (inner.waiting.len() as u64, inner.next_waiter)
     }
 
-    /// Describes each waiting transaction.
-    pub(crate) fn waits(&self) -> Vec<LockWait> {
+    /// Describes each waiting transaction. A firm wait is not about to give way.
+    pub(crate) fn waits(&self, only_firm: bool) -> Vec<LockWait> {
         let inner = self.inner.lock();
         let describe = |(txn, key): (&TxnId, &LockKey)| {
-            let waiter = inner.waiter(*txn)?;
-            let since_micros = waiter.since.duration_since(UNIX_EPOCH).ok()?.as_micros() as i64;
+            let waiter =
+                inner.waiter(*txn).filter(|it| !(only_firm && (it.gives_way || it.is_brief)))?;
             let target = match key {
                 LockKey::Table(table) => LockTarget::Table(*table),
                 LockKey::Row(key) => LockTarget::Row(storage_of(locked_key(key))),
             };
             let mut blockers = inner.blockers(*txn);
             blockers.truncate(BLOCKERS_REPORTED_MAX);
-            Some(LockWait { txn: *txn, blockers, target, since_micros })
+            Some(LockWait { txn: *txn, blockers, target, since_micros: waiter.since_micros })
         };
         inner.waiting.iter().filter_map(describe).collect()
+    }
+
+    /// Answers `end_deadlock`.
+    pub(crate) fn end_deadlock(&self, cycle: &[TxnId], since_micros: i64) {
+        let mut inner = self.inner.lock();
+        let waiter = cycle.first().and_then(|victim| inner.waiter(*victim));
+        if let Some(&Waiter { txn, id, .. }) = waiter.filter(|it| it.since_micros == since_micros) {
+            inner.fail_wait(txn, id, ShardError::Deadlock { detail: describe_cycle(cycle) });
+        }
     }
 
     /// Transactions that hold locks.
@@ -696,9 +699,10 @@ impl Inner {
             mode,
             schema_changed: false,
             grant: sender,
-            since: SystemTime::now(),
+            since_micros: UNIX_EPOCH.elapsed().map_or(0, |it| it.as_micros() as i64),
             bulk_blockers: bulk.blockers,
             gives_way: mode == LockMode::Schema && TableLock::gives_way(timeout),
+            is_brief: !across_shards && timeout.is_some_and(|it| it <= BRIEF_WAIT),
             across_shards,
         };
         if is_held {
@@ -715,12 +719,16 @@ impl Inner {
                 self.give_up(key, txn, id);
                 return Err(error);
             };
-            if let Some(waiter) = self.give_up(&self.waiting[&victim].clone(), victim, its_id) {
-                // A request that is dropped needs no answer.
-                let _ = waiter.grant.send(Err(error));
-            }
+            self.fail_wait(victim, its_id, error);
         }
         Ok(Attempt::Queued { id, grant })
+    }
+
+    fn fail_wait(&mut self, txn: TxnId, id: u64, error: ShardError) {
+        if let Some(waiter) = self.give_up(&self.waiting[&txn].clone(), txn, id) {
+            // A request that is dropped needs no answer.
+            let _ = waiter.grant.send(Err(error));
+        }
     }
 
     fn note_held(&mut self, txn: TxnId, grant: Grant) -> Result<(), ShardError> {

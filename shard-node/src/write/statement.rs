@@ -286,14 +286,7 @@ impl<'a> Statement<'a> {
         let mut taken: Vec<&Bytes> = taken.into_iter().map(|position| &keys[position]).collect();
         taken.sort_unstable();
         for key in taken {
-            let request = LockRequest {
-                txn: self.txn.id,
-                mark: self.context.mark,
-                mode,
-                wait: WaitPolicy::Wait,
-                timeout: self.context.lock_timeout,
-                across_shards: self.context.waits_across_shards,
-            };
+            let request = LockRequest::new(self.txn.id, mode, WaitPolicy::Wait, self.context);
             locks.acquire(LockKey::Row(key.clone()), request).await?;
         }
         self.enter(table, &keys).await

@@ -195,11 +195,13 @@ impl Scope<'_> {
     }
 
     pub(crate) fn prober(&mut self) -> Prober {
-        let deadlock_timeout = self.settings.cross_shard_lock_timeout();
+        let limit = self.settings.cross_shard_lock_timeout();
         let transaction = self.ensure_transaction();
         let (txn, touched) = (transaction.id, transaction.touched().clone());
         let prober = Prober::new(self.gateway.store.clone(), self.request_base(), (txn, touched));
-        prober.within(self.gateway, self.transaction.as_ref()).detecting_deadlocks(deadlock_timeout)
+        prober
+            .within(self.gateway, self.transaction.as_ref())
+            .detecting_deadlocks(self.gateway, limit)
     }
 
     /// Makes the commit wait until what the prober has read or written would survive a promotion.

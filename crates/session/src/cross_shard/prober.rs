@@ -1,4 +1,4 @@
-//! Sends the probes of one transaction, and detects the deadlocks of their waits.
+//! Sends the probes of one transaction.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,14 +13,14 @@ use cortex_shard_api::{
     client::{Arbiter, Key, RequestContext, RowLock, ShardClient},
     cross_shard::{Probe, ProbeRequest, Probed},
 };
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
 
-use crate::{delegation::elsewhere, session::shared::Gateway, transaction::Transaction};
-
-/// Lower limit on the interval between two searches for a deadlock.
-const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
+use crate::{
+    delegation::elsewhere,
+    session::shared::Gateway,
+    transaction::{Transaction, deadlocks::DeadlockDetector},
+};
 
 pub(crate) struct Prober {
     pub(super) store: Arc<CatalogStore>,
@@ -34,7 +34,7 @@ pub(crate) struct Prober {
     /// True if its claims are for new rows, which must leave the keys of missing rows alone. Other
     /// claims restore a row or build a directory, and keep the slots that an entry lists.
     pub(super) adds_rows: bool,
-    deadlock_timeout: Option<Duration>,
+    deadlocks: Option<(Arc<DeadlockDetector>, Duration)>,
     /// Replaces the clients of the leaders.
     replicas: Option<Shards>,
     asked: Mutex<Dependencies>,
@@ -55,7 +55,7 @@ impl Prober {
             is_blind: false,
             is_delegate: false,
             adds_rows: false,
-            deadlock_timeout: None,
+            deadlocks: None,
             replicas: None,
             asked: Mutex::default(),
         }
@@ -67,8 +67,8 @@ impl Prober {
         Prober { is_blind, is_delegate: gateway.is_delegate, adds_rows, ..self }
     }
 
-    pub fn detecting_deadlocks(self, after: Duration) -> Prober {
-        Prober { deadlock_timeout: Some(after.max(SEARCH_INTERVAL_MIN)), ..self }
+    pub fn detecting_deadlocks(self, gateway: &Gateway, limit: Duration) -> Prober {
+        Prober { deadlocks: Some((gateway.deadlocks.clone(), limit)), ..self }
     }
 
     /// For reads whose answers are only hints.
@@ -149,43 +149,9 @@ impl Prober {
         &self,
         answer: impl Future<Output = Result<T, PgError>>,
     ) -> Result<T, PgError> {
-        tokio::select! {
-            biased;
-            answer = answer => answer,
-            deadlock = self.await_deadlock() => Err(deadlock),
-        }
-    }
-
-    /// Returns once the transaction is part of a cycle of waits that no single shard sees.
-    async fn await_deadlock(&self) -> PgError {
-        let Some(interval) = self.deadlock_timeout else { return std::future::pending().await };
-        // The probe should give way before the lock wait of the other transaction times out.
-        let first_pause = interval / 8;
-        let (mut was_in_cycle, mut pause) = (false, first_pause);
-        loop {
-            sleep(pause).await;
-            let clients = self.store.cluster().shards.all();
-            let waits =
-                join_all(clients.values().map(|it| timeout(interval, it.lock_waits()))).await;
-            let mut blockers: BTreeMap<TxnId, Vec<TxnId>> = BTreeMap::new();
-            for wait in waits.into_iter().flatten().flatten().flatten() {
-                blockers.entry(wait.txn).or_default().extend(wait.blockers);
-            }
-            let (mut reached, mut open) = (BTreeSet::new(), vec![self.txn]);
-            while let Some(txn) = open.pop() {
-                open.extend(
-                    blockers.get(&txn).into_iter().flatten().filter(|it| reached.insert(**it)),
-                );
-            }
-            let is_in_cycle = reached.contains(&self.txn);
-            // The youngest transaction gives way first, so that only one of two fails.
-            if is_in_cycle && (was_in_cycle || reached.last() == Some(&self.txn)) {
-                let detail = "The check of a constraint on another shard waits for a transaction \
-                              that waits for this one.";
-                return ShardError::Deadlock { detail: detail.to_owned() }.into();
-            }
-            was_in_cycle = is_in_cycle;
-            pause = if is_in_cycle { first_pause } else { (pause * 2).min(interval) };
+        match &self.deadlocks {
+            Some((detector, limit)) => detector.search_during(*limit, std::pin::pin!(answer)).await,
+            None => answer.await,
         }
     }
 }

@@ -540,7 +540,8 @@ async fn send_locks(
     request: LockRowsRequest,
 ) -> Result<Vec<LockedRow>, PgError> {
     let (context, table, wait) = (request.context.clone(), request.table.clone(), request.wait);
-    let locked = gateway.shards.get(shard)?.lock_rows(request).await;
+    let locked =
+        gateway.deadlocks.watch(&context, gateway.shards.get(shard)?.lock_rows(request)).await;
     locked.map_err(|error| match error {
         ShardError::LockNotAvailable { .. } if wait == WaitPolicy::NoWait => not_at_once(&table),
         error => lock_error(settings, shard, &context, error),

@@ -8,7 +8,8 @@ use cortex_cluster::{clock::now_micros, standby_names::Standbys};
 use cortex_errors::{PgError, SqlState};
 use cortex_session_api::statement::CommitShield;
 use cortex_shard_api::{
-    ShardError, ShardId, client::RequestContext, value::check_settings::CheckSettings,
+    ShardError, ShardId, client::RequestContext, cross_shard, usage::BRIEF_WAIT,
+    value::check_settings::CheckSettings,
 };
 use cortex_system_catalog::monitoring::activity::ActivityHandle;
 use parking_lot::Mutex;
@@ -18,10 +19,6 @@ use crate::{
     settings::Settings,
     transaction::{Block, Transaction},
 };
-
-/// Delegates on several shards lock in no order, so one that waits longer gives up. The gateway then
-/// runs the statements.
-const PART_WAIT: Duration = Duration::from_millis(250);
 
 /// A borrowed view of the session for building shard requests.
 pub(crate) struct Scope<'s> {
@@ -89,10 +86,12 @@ impl<'s> Scope<'s> {
         let base = transaction.base_on(shard).await?;
         transaction.touch(shard);
         let (txn, mark) = (transaction.id, transaction.mark);
-        let (lock_timeout, waits_across_shards) = match transaction.part {
-            _ if transaction.never_waits => (Some(Duration::ZERO), false),
-            Some(_) => (Some(PART_WAIT), false),
-            None => self.settings.lock_limit(crosses),
+        let (lock_timeout, waits_across_shards) = match brief_wait(transaction) {
+            Some(wait) => (Some(wait), false),
+            None => (
+                self.settings.lock_limit(crosses),
+                crosses && self.gateway.supports(cross_shard::SINCE),
+            ),
         };
         Ok(RequestContext {
             txn: Some(txn),
@@ -126,6 +125,12 @@ impl<'s> Scope<'s> {
     }
 }
 
+/// Delegates on several shards lock in no order, so one that waits longer gives up. The gateway
+/// then runs the statements.
+fn brief_wait(transaction: &Transaction) -> Option<Duration> {
+    transaction.never_waits.then_some(Duration::ZERO).or(transaction.part.map(|_| BRIEF_WAIT))
+}
+
 /// Returns the context that all shard requests share.
 pub(crate) fn request_base(
     settings: &Settings,
@@ -139,10 +144,7 @@ pub(crate) fn request_base(
         now_micros: transaction.map_or_else(now_micros, |transaction| transaction.started_micros),
         statement_micros,
         any_replica: false,
-        lock_timeout: match transaction.is_some_and(|it| it.never_waits) {
-            true => Some(Duration::ZERO),
-            false => settings.lock_timeout(),
-        },
+        lock_timeout: transaction.and_then(brief_wait).or(settings.lock_timeout()),
         timeout: settings.statement_timeout(),
         check_settings: CheckSettings::of(settings.value_settings()),
         trace: None,

@@ -36,7 +36,7 @@ use crate::{
     notifications::hub::Hub,
     plans::counters::Counters,
     read::copies::Copies,
-    transaction::{exported::Exported, receipts::Receipts},
+    transaction::{deadlocks::DeadlockDetector, exported::Exported, receipts::Receipts},
 };
 
 /// Returns the error for a statement that needs a newer version than `Gateway::supports`.
@@ -57,6 +57,7 @@ pub struct Gateway {
     pub store: Arc<CatalogStore>,
     pub(crate) activities: Arc<Activities>,
     pub(crate) copies: Arc<Copies>,
+    pub(crate) deadlocks: Arc<DeadlockDetector>,
     pub(crate) directories: Directories,
     pub(crate) moves: Arc<Moves>,
     pub(crate) advisory: Arc<AdvisoryLocks>,
@@ -127,6 +128,7 @@ impl Gateway {
         let (cluster, activities) = (store.cluster(), Arc::<Activities>::default());
         Gateway {
             is_delegate: false,
+            deadlocks: DeadlockDetector::new(cluster.shards.clone()),
             directories: Directories::default(),
             monitoring: Arc::new(Monitoring::new(store.clone(), activities.clone())),
             moves,

@@ -504,17 +504,11 @@ impl Settings {
 
     /// Returns the time limit for a lock wait. A transaction that holds locks on another shard
     /// (`crosses`) may be part of a deadlock that no single shard can detect.
-    /// The second value is `RequestContext::waits_across_shards`.
-    pub fn lock_limit(&self, crosses: bool) -> (Option<Duration>, bool) {
-        let limit = self.lock_timeout();
-        if !crosses {
-            return (limit, false);
-        }
-        let cross = self.cross_shard_lock_timeout();
-        (
-            Some(limit.map_or(cross, |limit| limit.min(cross))),
-            limit.is_none_or(|it| it >= 2 * cross),
-        )
+    pub fn lock_limit(&self, crosses: bool) -> Option<Duration> {
+        self.lock_timeout()
+            .into_iter()
+            .chain(crosses.then(|| self.cross_shard_lock_timeout()))
+            .min()
     }
 
     /// Whether `cortex.multi_shard_reads` is `strict`.

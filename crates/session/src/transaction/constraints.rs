@@ -229,15 +229,14 @@ async fn check_on_shards(
     for shard in session.ensure_transaction().touched().clone() {
         reach_copies(&session.gateway, &session.settings, tables, shard).await?;
         let Some(transaction) = &session.transaction else { return Ok(waiting) };
-        let (lock_timeout, waits_across_shards) =
-            session.settings.lock_limit(transaction.touches_another(shard));
+        let crosses = transaction.touches_another(shard);
         let context = RequestContext {
             base: transaction.base_on(shard).await?,
             txn: Some(transaction.id),
             // The statements around a command are unfinished, and check their rows when they end.
             command: session.command.running.as_ref().map(|it| it.number),
-            lock_timeout,
-            waits_across_shards,
+            lock_timeout: session.settings.lock_limit(crosses),
+            waits_across_shards: crosses && session.gateway.supports(cross_shard::SINCE),
             ..session.request_base()
         };
         let request = CheckDeferredRequest {
@@ -247,7 +246,13 @@ async fn check_on_shards(
         };
         let client = session.gateway.shards.get(shard)?;
         let checked = match session.gateway.supports(cross_shard::SINCE) {
-            true => client.check_deferred_locally(request).await,
+            true => {
+                session
+                    .gateway
+                    .deadlocks
+                    .watch(&context, client.check_deferred_locally(request))
+                    .await
+            }
             false => client.check_deferred(request).await.map(|it| (it, RemoteChecks::default())),
         };
         let (unchecked, remote) = checked.map_err(|error| {

@@ -147,7 +147,8 @@ async fn lock_on_shard(
         context.lock_timeout = Some(Duration::ZERO);
     }
     let mode = TableLock::Mode(lock.mode);
-    match client.lock_table(&context, table.descriptor.oid, mode).await {
+    let locked = client.lock_table(&context, table.descriptor.oid, mode);
+    match scope.gateway.deadlocks.watch(&context, locked).await {
         Ok(()) => Ok(()),
         Err(ShardError::LockNotAvailable { .. }) if lock.nowait => {
             Err(not_at_once(&table.descriptor.name))

@@ -8,6 +8,8 @@ pub(crate) mod commit;
 
 pub(crate) mod constraints;
 
+pub(crate) mod deadlocks;
+
 pub(crate) mod delegated;
 
 mod participants;

@@ -208,9 +208,11 @@ impl InsertSender {
             .entry(shard)
             .or_default()
             .note_request(bytes, request.context.is_queued.clone());
+        let deadlocks = scope.gateway.deadlocks.clone();
         self.answers.push_back(Box::pin(async move {
             let context = request.context.clone();
-            Answer { shard, context, places, outcome: client.write(request).await }
+            let outcome = deadlocks.watch(&context, client.write(request)).await;
+            Answer { shard, context, places, outcome }
         }));
         // On a transaction's first shard, a lock wait has no time limit. Lock nothing else
         // meanwhile, or two transactions could deadlock undetected.

@@ -152,7 +152,7 @@ impl Scope<'_> {
         let receipt = if commit { HeldReceipt::new(self.gateway, &*client) } else { None };
         request.context.receipt = receipt.as_ref().map(|it| it.receipt);
         let context = request.context.clone();
-        let mut result = client.write(request).await;
+        let mut result = self.gateway.deadlocks.watch(&context, client.write(request)).await;
         if let (Err(ShardError::OutcomeUnknown { .. }), Some(receipt)) = (&result, receipt) {
             result = Ok(Box::pin(receipt.resolve_write(&*client, &context)).await?);
         }

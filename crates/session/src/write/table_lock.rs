@@ -8,6 +8,7 @@ use cortex_planner::catalog::Table;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, TableDescriptor, TableMode, TxnId,
     client::{OnConflict, RequestContext, TableLock, WriteOp, WriteRequest},
+    cross_shard,
 };
 
 use super::related;
@@ -94,7 +95,13 @@ pub(crate) async fn share_on_shard(session: &mut Session, table: &Table) -> Resu
         more: false,
         deferred: Arc::default(),
     };
-    match session.gateway.shards.get(shard)?.write(request).await {
+    let (client, limit) =
+        (session.gateway.shards.get(shard)?, session.settings.cross_shard_lock_timeout());
+    let answer = match session.gateway.supports(cross_shard::SINCE) {
+        true => session.gateway.deadlocks.search_during(limit, client.write(request)).await,
+        false => client.write(request).await,
+    };
+    match answer {
         // The rows may all belong to other shards.
         Ok(_) | Err(ShardError::Unavailable { .. }) => Ok(()),
         Err(error) => Err(error.into()),

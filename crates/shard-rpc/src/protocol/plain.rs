@@ -81,6 +81,7 @@ travel_as_they_are!(
     cortex_shard_api::commits::RecordHead,
     cortex_shard_api::rekeys::QueueRequest,
     cortex_shard_api::rekeys::Ticket,
+    i64,
     u32
 );
 

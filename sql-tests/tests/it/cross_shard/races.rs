@@ -121,6 +121,64 @@ fn second_writer_of_a_key_waits_for_the_outcome_of_the_first() -> Result<()> {
 }
 
 #[test]
+fn cycle_of_three_transactions_fails_one() -> Result<()> {
+    let (_cluster, mut clients) = start()?;
+    clients[0].simple(
+        "CREATE TABLE t (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)');
+         INSERT INTO t SELECT generate_series(1, 9)",
+    )?;
+    let statements = [
+        "UPDATE t SET v = 1 WHERE id = $k",
+        "SELECT FROM t WHERE id = $k FOR UPDATE",
+        "INSERT INTO t VALUES (-$k), (-$k - 10)",
+    ];
+    for (sql, first) in statements.iter().flat_map(|sql| [(sql, 1), (sql, 4), (sql, 7)]) {
+        let lock = |at: usize| sql.replace("$k", &(first + at % 3).to_string());
+        for (at, client) in clients.iter_mut().enumerate() {
+            client.simple("SET cortex.cross_shard_lock_timeout = '1d'")?;
+            client.simple(&format!("BEGIN; {}", lock(at)))?;
+        }
+        let codes = thread::scope(|scope| {
+            let waits = Vec::from_iter(clients.iter_mut().enumerate().map(|(at, client)| {
+                scope.spawn(move || code(client, &lock(at + 1)) + &code(client, "ROLLBACK"))
+            }));
+            waits.into_iter().map(|it| it.join().ok()).collect::<Option<String>>()
+        });
+        ensure!(codes.as_deref() == Some("40P01"), "{}: {codes:?}", lock(0));
+    }
+    Ok(())
+}
+
+/// The parts of a query string lock their shards concurrently, and must give way by themselves.
+#[test]
+fn transactions_that_lock_in_one_order_do_not_deadlock() -> Result<()> {
+    let (_cluster, [mut first, mut second, mut observer]) = start()?;
+    first.simple(
+        "CREATE TABLE t (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)');
+         INSERT INTO t SELECT generate_series(1, 9)",
+    )?;
+    let update = |id| format!("UPDATE t SET v = 1 WHERE id = {id};");
+    // This makes the gateway search early. The lock may time out on a slow machine.
+    second.simple("SET cortex.cross_shard_lock_timeout = '400ms'")?;
+    first.simple("SET cortex.cross_shard_lock_timeout = '1min'")?;
+    for id in 2..=9 {
+        second.simple(&format!("BEGIN; {}", update(1)))?;
+        thread::scope(|scope| {
+            let waiting =
+                scope.spawn(|| code(&mut first, &format!("BEGIN; {}{}", update(1), update(id))));
+            await_value(&mut observer, IS_WAITING, "t")?;
+            let error = format!("{:?}", second.simple(&update(id)).err());
+            second.simple("ROLLBACK")?;
+            ensure!(!error.contains("blocked by"), "{error}");
+            ensure!(waiting.join().is_ok_and(|it| it.is_empty()));
+            Ok(())
+        })?;
+        first.simple("ROLLBACK")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn deadlock_across_shards_fails_one_transaction() -> Result<()> {
     let (_cluster, [mut first, mut second, mut observer]) = start()?;
     for tenant in 2..=6 {
