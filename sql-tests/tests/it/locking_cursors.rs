@@ -20,3 +20,23 @@ fn subquery_takes_current_rows_in_place_of_deleted_ones_and_locks_joined_rows() 
     ensure!(other.simple("SELECT id FROM t FOR UPDATE SKIP LOCKED")?.rows.is_empty());
     Ok(())
 }
+
+#[test]
+fn outer_lock_applies_below_the_limit_and_the_locks_of_a_subquery() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut own, mut other) = (server.connect()?, server.connect()?);
+    own.simple(TABLE)?;
+    own.simple("CREATE VIEW head AS SELECT id FROM t ORDER BY id LIMIT 1")?;
+    other.simple("BEGIN; SELECT FROM t WHERE id = 1 FOR SHARE")?;
+    for from in [
+        "head s",
+        "(SELECT * FROM head) s",
+        "(SELECT id FROM t ORDER BY id LIMIT 1) s JOIN t USING (id)",
+        "(SELECT id FROM t WHERE id < 3 FOR SHARE) s",
+        "(VALUES (0)) a(n), LATERAL (SELECT id FROM t WHERE id > n ORDER BY id LIMIT 1) s",
+        "t s WHERE id < 3 FOR SHARE",
+    ] {
+        await_value(&mut own, &format!("SELECT id FROM {from} FOR UPDATE OF s SKIP LOCKED"), "2")?;
+    }
+    Ok(())
+}

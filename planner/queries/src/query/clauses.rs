@@ -3,18 +3,16 @@
 use std::sync::Arc;
 
 use cortex_functions::{effects::Calls, registry::CastContext};
-use cortex_shard_api::{Datum, SqlType, TypeMod, ValueErrorKind, client::RowLock};
+use cortex_shard_api::{Datum, SqlType, TypeMod, ValueErrorKind};
 use cortex_sql_parser::{marks, walk};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
-use sqlparser::ast::{
-    Expr as AstExpr, LimitClause, LockClause, LockType, NonBlock, Query, Spanned,
-};
+use sqlparser::ast::{Expr as AstExpr, LimitClause, LockClause, NonBlock, Query, Spanned};
 
 use super::{
-    BoundQuery, Identity, LockStrength, LockWait, Locking, Relational, engine_error,
+    BoundQuery, Identity, Locking, Relational, engine_error,
     expr::{check_count, lower},
     from::mentioned::mentioned_names,
-    locked_inside::UNLOCKABLE_CLAUSES,
+    locked_inside::{LockMode, LockedName, UNLOCKABLE_CLAUSES},
     select::Stage,
     set_returning::limit_series,
     volatile::computed_once,
@@ -133,7 +131,7 @@ impl Binder<'_> {
         &mut self,
         query: &Query,
         targets: Option<&[Target<'_>]>,
-        inner: Option<&mut Vec<Arc<Table>>>,
+        inner: Option<(LockMode, &mut Vec<Arc<Table>>)>,
     ) -> Result<(Relational, Vec<Locking>), PlanError> {
         if let Some(with) = &query.with {
             self.bind_with(with)?;
@@ -142,10 +140,12 @@ impl Binder<'_> {
         let identity = if locks { Identity::With } else { Identity::Without };
         let name =
             |lock: &LockClause| marks::locked_table(lock)?.0.last()?.as_ident().map(fold_ident);
-        let locked = query.locks.iter().map(name).chain(inner.is_some().then_some(None));
+        let locked = query.locks.iter().map(|lock| (name(lock), LockMode::of(lock)));
+        let locked = locked.chain(inner.as_ref().map(|it| (None, it.0)));
+        let locked = locked.map(|(name, mode)| LockedName { name, mode, has_subquery: false });
         let around = std::mem::replace(&mut self.security.locked, locked.collect());
         let stage = self.bind_body(&query.body, query.order_by.as_ref(), identity);
-        self.security.locked = around;
+        let locked = std::mem::replace(&mut self.security.locked, around);
         let mut stage = stage?;
         if let Some(targets) = targets
             && stage.items.len() > targets.len()
@@ -156,11 +156,13 @@ impl Binder<'_> {
             )
             .at(stage.items[targets.len()].expr.position));
         }
-        let locking = self.bind_locks(&query.locks, &stage)?;
-        if let Some(inner) = inner {
+        let locking = self.bind_locks(&query.locks, &locked, &stage)?;
+        if let Some((_, inner)) = inner {
             // PostgreSQL refuses to lock such rows, but earlier releases ran the statement.
             stage.identities.retain(|_| stage.unlockable.is_none());
             *inner = stage.identities.iter().map(|(_, table, ..)| table.clone()).collect();
+        } else if locking.is_empty() {
+            stage.identities.clear();
         }
         let counts = self.bind_counts(query)?;
         let n_keys = stage.order_by.len();
@@ -290,17 +292,12 @@ impl Binder<'_> {
     fn bind_locks(
         &mut self,
         locks: &[LockClause],
+        locked: &[LockedName],
         stage: &Stage,
     ) -> Result<Vec<Locking>, PlanError> {
         let mut found: Vec<Locking> = Vec::new();
-        for lock in locks {
-            let strength = match (lock.lock_type, marks::is_weak_lock(lock)) {
-                (LockType::Update, false) => LockStrength::Update,
-                (LockType::Update, true) => LockStrength::NoKeyUpdate,
-                (LockType::Share, false) => LockStrength::Share,
-                (LockType::Share, true) => LockStrength::KeyShare,
-            };
-            let clause = strength.clause();
+        for (lock, locked) in locks.iter().zip(locked) {
+            let clause = locked.mode.strength.clause();
             if let Some(reason) = stage.unlockable {
                 let message = match UNLOCKABLE_CLAUSES.contains(&reason) {
                     true => format!("{clause} is not allowed with {reason}"),
@@ -308,34 +305,17 @@ impl Binder<'_> {
                 };
                 return Err(PlanError::new(PlanErrorKind::Unsupported, message));
             }
-            let wait = match lock.nonblock {
-                None => LockWait::Wait,
-                Some(NonBlock::Nowait) => LockWait::Nowait,
-                Some(NonBlock::SkipLocked) => LockWait::SkipLocked,
-            };
-            let name = match &marks::locked_table(lock) {
-                Some(name) => {
-                    let folded = name
-                        .0
-                        .last()
-                        .and_then(|part| part.as_ident())
-                        .map(fold_ident)
-                        .unwrap_or_default();
-                    if !stage.identities.iter().any(|(other, ..)| *other == folded) {
-                        return Err(PlanError::new(
-                            PlanErrorKind::UndefinedTable,
-                            format!(
-                                "relation \"{folded}\" in {clause} clause not found in FROM clause"
-                            ),
-                        )
-                        .at(self.position(name.span())));
-                    }
-                    Some(folded)
-                }
-                None => None,
-            };
+            if let (Some(name), Some(folded)) = (marks::locked_table(lock), &locked.name)
+                && !locked.has_subquery
+                && !stage.identities.iter().any(|(other, ..)| other == folded)
+            {
+                let message =
+                    format!("relation \"{folded}\" in {clause} clause not found in FROM clause");
+                return Err(PlanError::new(PlanErrorKind::UndefinedTable, message)
+                    .at(self.position(name.span())));
+            }
             for (index, (relation, table, ..)) in stage.identities.iter().enumerate() {
-                if name.as_ref().is_some_and(|name| name != relation) {
+                if !locked.covers(relation) {
                     continue;
                 }
                 if self.namespace.catalog.materialized(table.descriptor.oid).is_some() {
@@ -343,21 +323,7 @@ impl Binder<'_> {
                     let message = format!("cannot lock rows in materialized view \"{name}\"");
                     return Err(PlanError::new(PlanErrorKind::WrongObjectType, message));
                 }
-                let key_column = stage.items.len() + 2 * index;
-                // The stronger clause wins where two name one table.
-                if let Some(known) = found.iter_mut().find(|known| known.key_column == key_column) {
-                    if RowLock::from(strength) > RowLock::from(known.strength) {
-                        known.strength = strength;
-                    }
-                    continue;
-                }
-                found.push(Locking {
-                    table: table.clone(),
-                    key_column,
-                    version_column: key_column + 1,
-                    strength,
-                    wait,
-                });
+                locked.mode.add_to(&mut found, table, stage.items.len() + 2 * index);
             }
         }
         Ok(found)

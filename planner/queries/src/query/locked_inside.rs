@@ -1,14 +1,17 @@
 //! Lets FOR UPDATE and FOR SHARE reach the tables inside views and subqueries in FROM.
 //!
 //! Such a relation passes the identity columns of its tables on. So only the rows that the outer
-//! query returns are locked.
+//! query returns are locked. A relation with LIMIT, OFFSET or its own locks becomes a locking
+//! subquery instead, because skipped rows must not count for those clauses.
 
 use std::sync::Arc;
 
-use datafusion::common::Column;
-use sqlparser::ast::Query;
+use cortex_shard_api::client::RowLock;
+use cortex_sql_parser::marks;
+use datafusion::{common::Column, logical_expr::LogicalPlan};
+use sqlparser::ast::{LockClause, LockType, NonBlock, Query};
 
-use super::{Identity, Relational, from::FromItem};
+use super::{Identity, LockStrength, LockWait, Locking, Relational, from::FromItem};
 use crate::{
     PlanError,
     bind::{Binder, Scope},
@@ -29,33 +32,108 @@ pub(super) const UNLOCKABLE_CLAUSES: [&str; 7] = [
     "set-returning functions in the target list",
 ];
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LockMode {
+    pub strength: LockStrength,
+    wait: LockWait,
+}
+
+/// A locking clause of the query that is being bound.
+#[derive(Clone, Debug)]
+pub(crate) struct LockedName {
+    /// `None` locks all relations.
+    pub name: Option<String>,
+    pub mode: LockMode,
+    /// True once it has met a subquery or view, which may take the locks itself.
+    pub has_subquery: bool,
+}
+
+impl LockedName {
+    pub fn covers(&self, relation: &str) -> bool {
+        self.name.as_deref().is_none_or(|it| it == relation)
+    }
+}
+
+impl LockMode {
+    pub fn of(lock: &LockClause) -> LockMode {
+        let strength = match (lock.lock_type, marks::is_weak_lock(lock)) {
+            (LockType::Update, false) => LockStrength::Update,
+            (LockType::Update, true) => LockStrength::NoKeyUpdate,
+            (LockType::Share, false) => LockStrength::Share,
+            (LockType::Share, true) => LockStrength::KeyShare,
+        };
+        let wait = match lock.nonblock {
+            None => LockWait::Wait,
+            Some(NonBlock::Nowait) => LockWait::Nowait,
+            Some(NonBlock::SkipLocked) => LockWait::SkipLocked,
+        };
+        LockMode { strength, wait }
+    }
+
+    /// Combines two clauses for one table. NOWAIT overrides SKIP LOCKED, which overrides waiting.
+    fn with(self, other: LockMode) -> LockMode {
+        let strength = std::cmp::max_by_key(self.strength, other.strength, |it| RowLock::from(*it));
+        let is_overridden = self.wait == LockWait::Wait || other.wait == LockWait::Nowait;
+        LockMode { strength, wait: if is_overridden { other.wait } else { self.wait } }
+    }
+
+    /// Adds this lock for the table whose key is in `key_column`.
+    pub fn add_to(self, all: &mut Vec<Locking>, table: &Arc<Table>, key_column: usize) {
+        if let Some(known) = all.iter_mut().find(|it| it.key_column == key_column) {
+            let both = self.with(LockMode { strength: known.strength, wait: known.wait });
+            (known.strength, known.wait) = (both.strength, both.wait);
+        } else {
+            let (LockMode { strength, wait }, table) = (self, table.clone());
+            all.push(Locking { table, key_column, version_column: key_column + 1, strength, wait });
+        }
+    }
+}
+
 impl Binder<'_> {
     /// Binds the query of a relation in FROM. If the outer query locks the relation, also returns
     /// the tables whose identity columns follow the query's own columns.
     pub(super) fn bind_lockable(
         &mut self,
         query: &Query,
-        is_locked: bool,
+        lock: Option<LockMode>,
     ) -> Result<(Relational, Vec<Arc<Table>>), PlanError> {
-        if !is_locked || !query.locks.is_empty() {
+        let Some(lock) = lock else {
             let (rows, locking) = self.deeper(|binder| binder.bind_query_form(query, None))?;
             let rows = self.locked_subquery(rows, locking, true)?;
             return Ok((self.rows_on_demand(rows)?, Vec::new()));
-        }
+        };
         let (in_sight, mut tables) = (self.ctes.len(), Vec::new());
-        let bound = self.deeper(|it| it.bind_parts(query, None, Some(&mut tables)));
+        let bound = self.deeper(|it| it.bind_parts(query, None, Some((lock, &mut tables))));
         self.ctes.truncate(in_sight);
-        let (relational, _) = bound?;
+        let (relational, mut locking) = bound?;
         // The row executor and vector indexes do not pass identities through a relation.
         let (shape, rows) = match tables.is_empty() {
             true => (relational.shape, relational.rows),
             false => (None, None),
         };
-        Ok((Relational { shape, rows, ..relational }, tables))
+        let rows = Relational { shape, rows, ..relational };
+        let is_limited = matches!(rows.plan, LogicalPlan::Limit(_))
+            && tables
+                .iter()
+                .all(|it| self.namespace.catalog.materialized(it.descriptor.oid).is_none());
+        if locking.is_empty() && !is_limited {
+            return Ok((rows, tables));
+        }
+        for (at, table) in tables.iter().enumerate() {
+            lock.add_to(&mut locking, table, rows.columns.len() + 2 * at);
+        }
+        let rows = self.locked_subquery(rows, locking, true)?;
+        Ok((self.rows_on_demand(rows)?, Vec::new()))
     }
 
-    pub(super) fn locks_relation(&self, name: &str, identity: Identity) -> bool {
-        identity == Identity::With && self.is_locked(name)
+    /// Returns the lock that the query takes on a subquery or view.
+    pub(super) fn lock_on_relation(&mut self, name: &str, identity: Identity) -> Option<LockMode> {
+        let clauses = self.security.locked.iter_mut();
+        let modes = clauses.filter(|it| identity == Identity::With && it.covers(name)).map(|it| {
+            it.has_subquery = true;
+            it.mode
+        });
+        modes.reduce(LockMode::with)
     }
 
     /// Records the identity columns of a relation that `bind_lockable` has bound.

@@ -25,6 +25,7 @@ use crate::{
         SystemRelation, Table, View,
         security::{Authority, Privileges},
     },
+    query::locked_inside::LockedName,
 };
 
 /// The session state that decides what a statement may see.
@@ -65,8 +66,8 @@ pub(crate) struct Security {
     /// The role whose privileges apply inside a view or policy.
     acting: Option<Oid>,
     uses: Vec<RelationUse>,
-    /// The locking clauses of the query being bound. `None` locks all of its tables.
-    pub locked: Vec<Option<String>>,
+    /// The locking clauses of the query being bound.
+    pub locked: Vec<LockedName>,
     /// The tables whose policies are being bound.
     expanding: Vec<Oid>,
     /// The conditions that hide rows, by relation instance.
@@ -187,7 +188,7 @@ impl<'a> Binder<'a> {
     }
 
     pub(crate) fn is_locked(&self, name: &str) -> bool {
-        self.security.locked.iter().any(|of| of.as_deref().is_none_or(|of| of == name))
+        self.security.locked.iter().any(|it| it.covers(name))
     }
 
     /// Records that the query reads the only relation of a scope.

@@ -31,8 +31,8 @@ use sqlparser::ast::{
 
 use self::{before::Before, functions::view_of_call};
 use super::{
-    Identity, PlanColumn, Relational, engine_error, expr::lower, project, select::source_of,
-    ties::needs_key_of_ties, volatile::computed_once,
+    Identity, PlanColumn, Relational, engine_error, expr::lower, locked_inside::LockMode, project,
+    select::source_of, ties::needs_key_of_ties, volatile::computed_once,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -185,10 +185,10 @@ impl Binder<'_> {
                 self.bind_relation(name, alias.as_ref(), identity)
             }
             TableFactor::Derived { subquery, alias, sample: None, .. } => {
-                let is_locked = alias
+                let lock = alias
                     .as_ref()
-                    .is_some_and(|it| self.locks_relation(&fold_ident(&it.name), identity));
-                let (relational, tables) = self.bind_lockable(subquery, is_locked)?;
+                    .and_then(|it| self.lock_on_relation(&fold_ident(&it.name), identity));
+                let (relational, tables) = self.bind_lockable(subquery, lock)?;
                 let Some(alias) = alias else {
                     return Err(PlanError::new(
                         PlanErrorKind::Syntax,
@@ -338,9 +338,9 @@ impl Binder<'_> {
                 self.secure_scan(item, &table)
             }
             Some(Relation::View(view)) => {
-                let is_locked = self.locks_relation(shown, identity);
+                let lock = self.lock_on_relation(shown, identity);
                 let (relational, tables) =
-                    self.bind_view(&view, is_locked).map_err(|error| error.at(position))?;
+                    self.bind_view(&view, lock).map_err(|error| error.at(position))?;
                 let aliased = plan_alias(self, relational, shown)?;
                 let mut item = self.derived_item(aliased, shown, alias, None)?;
                 self.note_inner_tables(&item, tables);
@@ -508,12 +508,12 @@ impl Binder<'_> {
     fn bind_view(
         &mut self,
         view: &View,
-        is_locked: bool,
+        lock: Option<LockMode>,
     ) -> Result<(Relational, Vec<Arc<Table>>), PlanError> {
         self.check_view_access(view)?;
         let query = stored_query(&view.sql, &view.name)?;
         let (mut relational, tables) =
-            self.inside_view(view, |it| it.apart(|it| it.bind_lockable(&query, is_locked)))?;
+            self.inside_view(view, |it| it.apart(|it| it.bind_lockable(&query, lock)))?;
         if view.is_barrier == Some(true) {
             relational.plan = self.barrier(computed_once(relational.plan));
             relational.rows =

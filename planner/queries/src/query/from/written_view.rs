@@ -31,7 +31,7 @@ impl Binder<'_> {
         table: &Arc<Table>,
         alias: Option<&str>,
     ) -> Result<FromItem, PlanError> {
-        let (rows, _) = self.bind_view(view, false)?;
+        let (rows, _) = self.bind_view(view, None)?;
         let qualifier = self.qualifier(alias.unwrap_or(&view.name));
         let named = |expr: Expr, name: &str| {
             expr.alias_qualified(Some(TableReference::bare(qualifier.clone())), name)
