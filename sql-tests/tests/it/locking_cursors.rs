@@ -40,3 +40,27 @@ fn outer_lock_applies_below_the_limit_and_the_locks_of_a_subquery() -> Result<()
     }
     Ok(())
 }
+
+#[test]
+fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut own, mut other) = (server.connect()?, server.connect()?);
+    own.simple(TABLE)?;
+    own.simple(
+        "PREPARE p(int, int) AS SELECT * FROM (SELECT id FROM t LIMIT $1) s LIMIT $2 FOR UPDATE",
+    )?;
+    for sql in [
+        "SELECT (SELECT max(id) FROM t WHERE v = s.id) FROM (SELECT id FROM t ORDER BY id FOR UPDATE) s LIMIT 2",
+        "SELECT * FROM (SELECT id FROM t ORDER BY id LIMIT 5) s LIMIT 2 FOR UPDATE SKIP LOCKED",
+        "SELECT * FROM (SELECT id FROM t OFFSET 0) s LIMIT 2 FOR UPDATE",
+        "EXECUTE p(5, 2)",
+        "EXECUTE p(NULL, 2)",
+        "EXECUTE p(2, NULL)",
+    ] {
+        own.simple("BEGIN")?;
+        ensure!(own.simple(sql)?.rows.len() == 2, "{sql}");
+        ensure!(other.simple("SELECT id FROM t FOR UPDATE SKIP LOCKED")?.rows.len() == 4, "{sql}");
+        own.simple("ROLLBACK")?;
+    }
+    Ok(())
+}

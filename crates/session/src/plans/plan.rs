@@ -28,6 +28,7 @@ use cortex_system_catalog::monitoring::statements::Entry;
 use datafusion::logical_expr::LogicalPlan;
 use sqlparser::ast::Query;
 
+use super::access::Access;
 use crate::{
     administration::AdministrationPlan,
     routines::{UserCode, triggers::Event},
@@ -81,6 +82,8 @@ pub(crate) struct QueryPlan {
     /// The plans that replace `rows` once there are statistics.
     pub costed: Option<CostedPlans>,
     pub columns: Arc<[OutputColumn]>,
+    /// The form for a cursor, if this one joins subqueries to the rows of `locked`.
+    pub without_joins: Option<Box<(Plan, Access)>>,
     tables_read: OnceLock<BTreeSet<Oid>>,
     has_effects: OnceLock<bool>,
     for_cursor: OnceLock<Option<Arc<Plan>>>,
@@ -107,6 +110,7 @@ impl QueryPlan {
             tables_read: OnceLock::new(),
             has_effects: OnceLock::new(),
             for_cursor: OnceLock::new(),
+            without_joins: None,
             has_session_values: OnceLock::new(),
         }
     }
@@ -139,7 +143,7 @@ impl QueryPlan {
     pub fn for_cursor(&self) -> Option<Arc<Plan>> {
         let plan = || {
             let bound = match self.bound.locking.is_empty() {
-                true if self.has_effects() => return None,
+                true if self.has_effects() || self.without_joins.is_some() => return None,
                 true => self.bound.with_lifted_locks()?,
                 false => self.bound.clone(),
             };
@@ -269,7 +273,7 @@ pub(crate) struct PreparedPlan {
     pub search_path: Arc<[String]>,
     pub keyspace: String,
     pub principal: Principal,
-    pub access: super::access::Access,
+    pub access: Access,
     /// The entry in `pg_stat_statements`, from the first execution on. Copies share it.
     pub statistics: Arc<OnceLock<Arc<Entry>>>,
     pub successor: Successor,

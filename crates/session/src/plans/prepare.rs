@@ -17,6 +17,7 @@ use cortex_planner::{
     catalog::{Catalog, Namespace},
     cortexql::{self, Context, Lowered},
     query::LockStrength,
+    query::locked_stream::OverLockedRows,
     query::parts::{BoundPart, BoundParts, has_writes_in_with},
 };
 use cortex_session_api::{
@@ -325,15 +326,20 @@ fn bind_statement(
     }
     let statement = local.as_ref().unwrap_or(statement);
     let settings = env.eval_context().settings;
-    let mut binder = new_binder(
-        env.settings,
-        env.routines,
-        (namespace, &settings),
-        sql,
-        parameters,
-        variables.as_deref(),
-    );
-    binder.enable_subplans();
+    let fresh_binder = || {
+        let names = (namespace, &settings);
+        let mut binder = new_binder(
+            env.settings,
+            env.routines,
+            names,
+            sql,
+            parameters.clone(),
+            variables.as_deref(),
+        );
+        binder.enable_subplans();
+        binder
+    };
+    let mut binder = fresh_binder();
     let plan = match statement {
         Statement::Query(query) if has_writes_in_with(query) => {
             let parts = binder.bind_writes_in_with(query)?;
@@ -359,7 +365,14 @@ fn bind_statement(
             };
             match fast {
                 Some(fast) => fast,
-                None => Plan::Query(Box::new(QueryPlan::new(binder.bind_query(query)?))),
+                None => {
+                    let mut plan = Box::new(QueryPlan::new(binder.bind_query(query)?));
+                    if binder.routines.over_locked_rows == OverLockedRows::Joined {
+                        plan.without_joins =
+                            bind_without_joins(fresh_binder(), query, variables.clone()).ok();
+                    }
+                    Plan::Query(plan)
+                }
             }
         }
         Statement::Insert(_)
@@ -376,7 +389,19 @@ fn bind_statement(
             .into());
         }
     };
-    bound_by(binder, plan, variables)
+    bound_by(binder, plan, variables.clone())
+}
+
+/// Binds `QueryPlan::without_joins`.
+fn bind_without_joins(
+    mut binder: Binder<'_>,
+    query: &Query,
+    variables: Option<Arc<Variables>>,
+) -> Result<Box<(Plan, Access)>, PgError> {
+    binder.routines.over_locked_rows = OverLockedRows::OnDemand;
+    let plan = Plan::Query(Box::new(QueryPlan::new(binder.bind_query(query)?)));
+    let (plan, _, access) = bound_by(binder, plan, variables)?;
+    Ok(Box::new((plan, access)))
 }
 
 fn write_plan(write: BoundWrite, binder: &mut Binder<'_>) -> Plan {

@@ -20,6 +20,7 @@ use futures::{TryStreamExt, future::BoxFuture, stream};
 use super::{
     cursor::keep_locked_keys,
     locking::{counted, row_keys, unwritten_since},
+    subquery_cursors::open_over_cursors,
     suspended::{SuspendedQuery, plans_of},
 };
 use crate::{
@@ -43,7 +44,10 @@ pub(crate) fn run_locked<'a>(
     Box::pin(async move {
         let prepared = match plans_of(prepared)?.1.for_cursor() {
             Some(identified) => with_plan(prepared, identified)?,
-            None => prepared.clone(),
+            None => match open_over_cursors(session, prepared, &parameters).await? {
+                Some(outer) => return suspend(session, prepared, outer),
+                None => prepared.clone(),
+            },
         };
         let (plan, query) = plans_of(&prepared)?;
         let execution = session.run_bound(&prepared, plan, parameters.clone(), false).await?;
@@ -53,7 +57,7 @@ pub(crate) fn run_locked<'a>(
             if n_rows > 0 {
                 return Ok(Execution::Rows { columns, rows, tag });
             }
-            let again = repeatable(session, prepared, parameters).await?;
+            let again = repeatable(session, prepared.clone(), parameters).await?;
             Box::new(UnreadCursor {
                 rows,
                 again,
@@ -65,10 +69,24 @@ pub(crate) fn run_locked<'a>(
             all.as_mut_slice().iter_mut().for_each(|row| row.truncate(columns.len()));
             return Ok(Execution::Rows { columns, rows, tag });
         } else {
-            Box::new(LockedCursor::new(session, prepared, parameters, rows, n_rows).await?)
+            Box::new(LockedCursor::new(session, prepared.clone(), parameters, rows, n_rows).await?)
         };
-        session.routines.suspension.leave(Some(suspended));
-        Ok(Execution::Rows { columns, rows: RowSource::Batches(Box::pin(stream::empty())), tag })
+        suspend(session, &prepared, suspended)
+    })
+}
+
+/// Leaves all rows to later fetches.
+fn suspend(
+    session: &mut Session,
+    prepared: &Prepared,
+    query: Suspended,
+) -> Result<Execution, PgError> {
+    session.routines.suspension.leave(Some(query));
+    let rows = RowSource::Batches(Box::pin(stream::empty()));
+    Ok(Execution::Rows {
+        columns: plans_of(prepared)?.1.columns.clone(),
+        rows,
+        tag: RowsTag::Select,
     })
 }
 

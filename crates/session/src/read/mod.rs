@@ -24,6 +24,8 @@ mod cursor_locks;
 
 pub(crate) mod locked_cursor;
 
+pub(crate) mod subquery_cursors;
+
 pub(crate) mod readers;
 
 pub mod copies;

@@ -23,6 +23,7 @@ use super::{
     locked_cursor::{LockedCursor, UnreadCursor},
     locking::{locked_rows, row_keys},
     readers::choose_readers,
+    subquery_cursors::SubqueryCursors,
 };
 use crate::{
     command::{
@@ -73,6 +74,8 @@ pub(super) struct SuspendedQuery {
     /// Rows that are read, but neither locked nor returned.
     ahead: Option<RecordBatch>,
     locks: CursorLocks,
+    /// Passes to `rows` at the start.
+    pub subqueries: Option<SubqueryCursors>,
     /// The keys of the rows that the cursor has from another run, and how many rows have them.
     pub passed: HashMap<Keys, usize>,
     is_over: bool,
@@ -199,6 +202,7 @@ impl SuspendedQuery {
             rows,
             ahead,
             locks,
+            subqueries: None,
             passed,
             is_over,
         }))
@@ -262,6 +266,7 @@ impl SuspendedQuery {
             unopened => {
                 let rows = ServedQuery::new(session, query, &plan.parameters, &self.parameters);
                 let rows = unopened.insert(rows.await?);
+                rows.subqueries = self.subqueries.take();
                 rows.open(session).await?;
                 rows
             }

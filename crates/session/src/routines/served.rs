@@ -27,7 +27,10 @@ use super::call::call_function;
 use crate::{
     command::{running, snapshot::open_everywhere, subplans::Subplans},
     plans::plan::QueryPlan,
-    read::query::{Batches, QueryRun, copy_use, physical_plan, start},
+    read::{
+        query::{Batches, QueryRun, copy_use, physical_plan, start},
+        subquery_cursors::SubqueryCursors,
+    },
     session::Session,
 };
 
@@ -107,6 +110,7 @@ impl Drop for StopOnDrop {
 async fn serve<T: Send + 'static>(
     session: &mut Session,
     run: &QueryRun,
+    subqueries: &mut Option<SubqueryCursors>,
     step: BoxFuture<'static, Result<T, PgError>>,
 ) -> Result<T, PgError> {
     let (command, monitor) = (running(&session.command)?, run.monitor.clone());
@@ -116,6 +120,12 @@ async fn serve<T: Send + 'static>(
     loop {
         let (call, args, reply) = tokio::select! {
             Some(request) = queue.next() => request,
+            Some(request) = async { subqueries.as_mut()?.requests.recv().await } => {
+                if let Some(cursors) = subqueries {
+                    cursors.answer(session, request).await?;
+                }
+                continue;
+            }
             done = &mut task => {
                 return done.map_err(|_| PgError::internal("the query's worker panicked"))??;
             }
@@ -134,6 +144,7 @@ pub(crate) struct ServedQuery {
     batches: Option<SendableRecordBatchStream>,
     is_over: bool,
     run: Arc<QueryRun>,
+    pub subqueries: Option<SubqueryCursors>,
     _stop: StopOnDrop,
 }
 
@@ -175,16 +186,23 @@ impl ServedQuery {
                 let plan = physical_plan(&planning, &own, &types, &parameters).await?;
                 Ok((plan, own.optimized.take()))
             });
-            let (plan, optimized) = serve(session, &run, step).await?;
+            let (plan, optimized) = serve(session, &run, &mut None, step).await?;
             optimized.into_iter().for_each(|plan| _ = query.optimized.set(plan));
-            Ok(ServedQuery { plan, batches: None, is_over: false, run, _stop: stop })
+            Ok(ServedQuery {
+                plan,
+                batches: None,
+                is_over: false,
+                run,
+                subqueries: None,
+                _stop: stop,
+            })
         })
     }
 
     /// Takes the query's snapshots before its first row is needed.
     pub async fn open(&mut self, session: &mut Session) -> Result<(), PgError> {
         let step = Box::pin(start(self.plan.clone(), self.run.task()));
-        self.batches = Some(serve(session, &self.run, step).await?);
+        self.batches = Some(serve(session, &self.run, &mut self.subqueries, step).await?);
         Ok(())
     }
 
@@ -209,7 +227,8 @@ impl ServedQuery {
                 cortex_limits::count_bytes(-n_bytes);
                 Ok((batch, n_bytes, batches))
             });
-            let (batch, n_bytes, batches) = serve(session, &self.run, step).await?;
+            let (batch, n_bytes, batches) =
+                serve(session, &self.run, &mut self.subqueries, step).await?;
             cortex_limits::count_bytes(n_bytes);
             (self.batches, self.is_over) = (Some(batches), batch.is_none());
             Ok(batch)

@@ -106,6 +106,9 @@ impl Binder<'_> {
     /// of the select list would first read all rows.
     pub(super) fn stream_after_calls(&mut self, stage: &mut Stage) -> Result<(), PlanError> {
         let has_calls = matches!(&stage.plan, LogicalPlan::Filter(it) if Calls::WithEffects.in_logical(&it.predicate));
+        for item in stage.items.iter_mut().filter(|_| stage.order_by.is_empty()) {
+            self.stream_over_locked(&stage.plan, &mut item.expr)?;
+        }
         if !has_calls || stage.unlockable.is_some() || !stage.order_by.is_empty() {
             return Ok(());
         }

@@ -15,6 +15,7 @@ use datafusion::{
 use super::{
     dependent::{looks_further, outer_columns},
     engine_error,
+    locked::LockedSubquery,
 };
 use crate::{
     PlanError,
@@ -55,7 +56,7 @@ fn is_sequence(plan: &LogicalPlan) -> bool {
         | LogicalPlan::Extension(_) => {
             plan.inputs().first().is_some_and(|input| is_sequence(input))
         }
-        _ => false,
+        _ => LockedSubquery::of(plan).is_some_and(|it| is_sequence(&it.query.plan)),
     }
 }
 
@@ -77,8 +78,11 @@ impl Binder<'_> {
     pub(super) fn filter_in_place(
         &mut self,
         plan: LogicalPlan,
-        predicate: TypedExpr,
+        mut predicate: TypedExpr,
     ) -> Result<LogicalPlan, PlanError> {
+        if !predicate.any(&mut is_semi_join) {
+            self.stream_over_locked(&plan, &mut predicate)?;
+        }
         // A sort would keep a correlated query from becoming a join.
         let mut is_outer = |it: &TypedExpr| match &it.kind {
             Kind::Column { level, .. } => *level > 0,

@@ -29,12 +29,14 @@ use datafusion::{
         BinaryExpr, Expr, FetchType, Filter, Limit, LogicalPlan, LogicalPlanBuilder, Operator,
         SkipType, TableScan, TableType, lit,
         utils::{conjunction, split_conjunction},
+        when,
     },
     physical_plan::ExecutionPlan,
 };
 
 use super::{
     BoundQuery, Locking, PlanColumn, Relational, engine_error,
+    finish::ARRIVAL,
     volatile::{any_node, is_open},
 };
 use crate::{
@@ -110,7 +112,7 @@ impl LockedSubquery {
         Arc::ptr_eq(&self.query, &other.query)
     }
 
-    fn is_read_by(&self, plan: &LogicalPlan) -> bool {
+    pub(super) fn is_read_by(&self, plan: &LogicalPlan) -> bool {
         LockedSubquery::of(plan).is_some_and(|read| read.is_same(self))
     }
 
@@ -138,15 +140,36 @@ impl LockedSubquery {
             Ok(false)
         };
         any_node(outer, &mut visit).ok()?;
-        let rows = &self.query.plan;
-        (n_reads == 1 && n_rows.is_some() && !matches!(rows, LogicalPlan::Limit(_))).then(|| {
-            LogicalPlan::Limit(Limit { skip: None, fetch: n_rows, input: Arc::new(rows.clone()) })
-        })
+        let wanted = n_rows.filter(|_| n_reads == 1)?;
+        let own = match &self.query.plan {
+            LogicalPlan::Limit(own) => own.clone(),
+            rows => Limit { skip: None, fetch: None, input: Arc::new(rows.clone()) },
+        };
+        let fetch = match (*wanted, own.fetch.as_deref()) {
+            (wanted, None) => wanted,
+            (Expr::Literal(wanted, _), Some(Expr::Literal(own, _))) => {
+                (wanted < *own).then(|| lit(wanted))?
+            }
+            (_, Some(own)) if own.is_volatile() || Calls::Ordered.in_logical(own) => return None,
+            (wanted, Some(own)) => {
+                let is_less = own.clone().is_null().or(wanted.clone().lt(own.clone()));
+                when(is_less, wanted).otherwise(own.clone()).ok()?
+            }
+        };
+        Some(LogicalPlan::Limit(Limit { fetch: Some(Box::new(fetch)), ..own }))
     }
 
     /// Returns true if the plan has one row for each row of this subquery, in the same order.
     fn is_passed_on_by(&self, plan: &LogicalPlan) -> bool {
         match plan {
+            LogicalPlan::Window(it)
+                if it.window_expr.iter().all(|expr| is_arrival(expr, &it.input)) =>
+            {
+                self.is_passed_on_by(&it.input)
+            }
+            LogicalPlan::Sort(it) if it.expr.iter().all(|key| is_arrival(&key.expr, &it.input)) => {
+                self.is_passed_on_by(&it.input)
+            }
             LogicalPlan::Projection(it) => self.is_passed_on_by(&it.input),
             LogicalPlan::SubqueryAlias(it) => self.is_passed_on_by(&it.input),
             _ if let Some(once) = Once::of(plan) => self.is_passed_on_by(&once.input),
@@ -229,6 +252,18 @@ impl LockedSubquery {
             },
             _ => None,
         }
+    }
+}
+
+/// True for the number by which rows keep their order across the join of a scalar subquery.
+fn is_arrival(expr: &Expr, input: &LogicalPlan) -> bool {
+    match (expr, input) {
+        (Expr::Alias(it), _) => it.name.starts_with(ARRIVAL) || is_arrival(&it.expr, input),
+        (Expr::Column(it), _) if it.name.starts_with(ARRIVAL) => true,
+        (Expr::Column(column), LogicalPlan::Projection(it)) => {
+            it.schema.index_of_column(column).is_ok_and(|at| is_arrival(&it.expr[at], &it.input))
+        }
+        _ => false,
     }
 }
 

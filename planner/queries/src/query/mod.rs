@@ -54,6 +54,8 @@ pub mod locked;
 
 pub mod locked_per_row;
 
+pub mod locked_stream;
+
 /// LIMIT and OFFSET with subqueries.
 mod computed_limit;
 

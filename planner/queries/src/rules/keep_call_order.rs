@@ -50,7 +50,7 @@ impl PhysicalOptimizerRule for KeepCallOrder {
             if let Some(filter) = node.downcast_ref::<FilterExec>()
                 && Calls::WithEffects.in_physical(filter.predicate())
             {
-                let rows = row_wise(columns(filter.input()), filter.input())?;
+                let rows = single_rows(filter.input())?;
                 return with_children(node, vec![rows]).map(Transformed::yes);
             }
             // DataFusion moves a sort below a limit of unordered rows, and drops the offset's rows.
@@ -72,6 +72,11 @@ impl PhysicalOptimizerRule for KeepCallOrder {
     fn schema_check(&self) -> bool {
         true
     }
+}
+
+/// Returns the plan in a form that its readers do not read ahead.
+pub(crate) fn single_rows(plan: &Plan) -> Result<Plan> {
+    row_wise(columns(plan), plan)
 }
 
 fn columns(plan: &Plan) -> Vec<ProjectionExpr> {

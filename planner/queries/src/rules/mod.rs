@@ -69,6 +69,7 @@ pub use gather_windows::GatherWindows;
 pub use guard_conditions::GuardConditions;
 pub use hold_projections::HoldProjections;
 pub use keep_call_order::KeepCallOrder;
+pub(crate) use keep_call_order::single_rows;
 pub use keep_union_order::KeepUnionOrder;
 pub use limit_groups::LimitGroups;
 pub use push_groups_to_shards::PushGroupsToShards;

@@ -37,6 +37,7 @@ pub struct RoutineState {
     pub row_parameters: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
     /// True if it calls a STABLE routine, which reads the statement's snapshot.
     pub has_stable_calls: bool,
+    pub over_locked_rows: crate::query::locked_stream::OverLockedRows,
     /// True if the gateway must process the rows of a write one at a time, even without user code.
     pub is_row_wise: bool,
     pub(crate) subplans: crate::query::subplan::Subplans,
