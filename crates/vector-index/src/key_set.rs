@@ -73,13 +73,18 @@ impl KeySet {
 
     /// Returns the keys in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u64> + '_ {
-        let dense = self.words.iter().enumerate().flat_map(|(at, &word)| {
+        self.split_at_word(0).1
+    }
+
+    /// Returns up to `n_words` words of the bitmap, and the keys after them.
+    pub(crate) fn split_at_word(&self, n_words: usize) -> (&[u64], impl Iterator<Item = u64> + '_) {
+        let dense = self.words.iter().enumerate().skip(n_words).flat_map(|(at, &word)| {
             let rest = |word: u64| Some(word & (word - 1)).filter(|&rest| rest != 0);
             let words =
                 std::iter::successors(Some(word).filter(|&word| word != 0), move |&w| rest(w));
             words.map(move |word| at as u64 * WORD_BITS + u64::from(word.trailing_zeros()))
         });
-        dense.chain(self.far.iter().copied())
+        (&self.words[..n_words.min(self.words.len())], dense.chain(self.far.iter().copied()))
     }
 }
 

@@ -107,11 +107,12 @@ impl Ivf {
         let parts = bytes.strip_prefix(MAGIC).and_then(|it| it.split_last_chunk());
         let body = parts.filter(|(body, checksum)| xxh3_64(body).to_le_bytes() == **checksum);
         let decoded = body.and_then(|it| postcard::from_bytes::<Snapshot>(it.0).ok());
-        let (space, [records, segment], state, lists, members) =
+        let (space, [records, segment], mut state, lists, members) =
             decoded.ok_or(Error::Damaged { what: "wrong checksum or format" })?;
         if space != (dim, metric as u8) {
             return Err(Error::Foreign { what: "dimensions or metric" });
         }
+        state.versions.count_aligned();
         Ok(Ivf {
             space: Space { dim, metric },
             state: RwLock::new(state),

@@ -182,8 +182,12 @@ impl Scan<'_> {
     }
 
     fn rescore(&mut self, found: &[Found]) -> Result<()> {
+        self.score(&self.matching(found))
+    }
+
+    fn score(&mut self, matching: &[(Found, u64)]) -> Result<()> {
         let mut records = Vec::with_capacity(BATCH);
-        for batch in self.matching(found).chunks(BATCH) {
+        for batch in matching.chunks(BATCH) {
             for ((slot, _), _) in batch {
                 let record = self.index.read_record(*slot, true)?;
                 record.iter().step_by(LINE_BYTES).for_each(prefetch);
@@ -234,7 +238,7 @@ impl Scan<'_> {
                 Vec::from_iter((start..n_slots.min(start + CHUNK_SLOTS)).map(|it| (it as u32, 0)));
             let keys = self.matching(&slots);
             if keys.len() < CHUNK_SLOTS / MASK_PART || start >= index.n_stored() {
-                self.rescore(&slots)?;
+                self.score(&keys)?;
                 continue;
             }
             let read = if is_small { Segment::read_cached } else { Segment::read };
@@ -270,9 +274,11 @@ impl Scan<'_> {
             return Ok(());
         }
         let (Search { effort, filter, .. }, metric) = (self.search, self.index.space.metric);
-        let mask = filter
-            .filter(|it| it.len() < n_open / MASK_PART)
-            .map(|it| self.mask_of(it, lists.n_listed));
+        let n_sparse = n_open / MASK_PART;
+        let mask = filter.and_then(|keys| {
+            let words = self.index.state.read().versions.mask_of(keys, n_sparse)?;
+            Some(Mask { words, is_sparse: keys.len() < n_sparse })
+        });
         let n_least = (ENTRIES_PER_ROOT * effort * (n_open as f32).sqrt()).max(LANES as f32);
         let patience = filter.map_or(PATIENCE, |_| FILTERED_PATIENCE) * effort.sqrt();
         // The standard deviations by which an estimate may be too high.
@@ -315,7 +321,7 @@ impl Scan<'_> {
                     scan_blocks(
                         blocks.map(Block),
                         estimator,
-                        mask.as_deref(),
+                        mask.as_ref(),
                         limit - score,
                         |slot, estimate| {
                             pool.push(Candidate {
@@ -334,15 +340,6 @@ impl Scan<'_> {
             }
             n_wanted = n_needed.min(4.0 * n_scanned as f32);
         }
-    }
-
-    /// Returns one bit for each slot.
-    fn mask_of(&self, keys: &KeySet, n_slots: usize) -> Vec<u64> {
-        let mut words = vec![0; n_slots.div_ceil(64)];
-        for (slot, _) in self.slots_of(keys).into_iter().filter(|it| (it.0 as usize) < n_slots) {
-            words[slot as usize / 64] |= 1 << (slot % 64);
-        }
-        words
     }
 
     /// Rescores candidates in the order of their bounds, while they can beat the results.
@@ -371,7 +368,7 @@ impl Scan<'_> {
 fn scan_blocks<'a>(
     blocks: impl Iterator<Item = Block<'a>> + Clone,
     (tables, margin): (&Tables, f32),
-    mask: Option<&[u64]>,
+    mask: Option<&Mask>,
     limit: f32,
     mut found: impl FnMut(u32, f32),
 ) {
@@ -382,7 +379,7 @@ fn scan_blocks<'a>(
         #[inline(always)]
         || {
             for block in blocks {
-                let mut lanes = mask.map_or(u32::MAX, |mask| matching_lanes(block, mask));
+                let mut lanes = mask.map_or(u32::MAX, |mask| mask.lanes(block));
                 if lanes == 0 {
                     continue;
                 }
@@ -391,7 +388,9 @@ fn scan_blocks<'a>(
                     .fold(0, |all, lane| all | u32::from(estimates[lane] <= limit) << lane);
                 while lanes != 0 {
                     let lane = lanes.trailing_zeros() as usize;
-                    found(block.slot(lane), estimates[lane]);
+                    if mask.is_none_or(|it| it.has(block.slot(lane))) {
+                        found(block.slot(lane), estimates[lane]);
+                    }
                     lanes &= lanes - 1;
                 }
             }
@@ -399,9 +398,26 @@ fn scan_blocks<'a>(
     );
 }
 
-#[inline(always)]
-fn matching_lanes(block: Block<'_>, mask: &[u64]) -> u32 {
-    let bit =
-        |slot: u32| mask.get(slot as usize / 64).map_or(0, |word| (word >> (slot % 64)) as u32 & 1);
-    (0..LANES).fold(0, |all, lane| all | bit(block.slot(lane)) << lane)
+/// The slots that may pass a filter.
+struct Mask {
+    words: Vec<u64>,
+    is_sparse: bool,
+}
+
+impl Mask {
+    #[inline(always)]
+    fn has(&self, slot: u32) -> bool {
+        self.words.get(slot as usize / 64).is_some_and(|word| word >> (slot % 64) & 1 == 1)
+    }
+
+    /// Returns the lanes that are worth scoring.
+    #[inline(always)]
+    fn lanes(&self, block: Block<'_>) -> u32 {
+        match self.is_sparse {
+            true => {
+                (0..LANES).fold(0, |all, lane| all | u32::from(self.has(block.slot(lane))) << lane)
+            }
+            false => u32::MAX,
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Counts;
+use crate::{Counts, KeySet};
 
 pub(super) const NONE: u32 = u32::MAX;
 
@@ -25,6 +25,9 @@ pub(super) struct Versions {
     newest: Vec<u32>,
     n_open: usize,
     n_free: usize,
+    /// The keys below this number equal their slots, as they do after a build.
+    #[serde(skip)]
+    n_aligned: usize,
 }
 
 impl Versions {
@@ -43,6 +46,25 @@ impl Versions {
 
     pub fn slot_of(&self, key: u64) -> Option<u32> {
         self.slots.get(key as usize).copied().filter(|it| *it != NONE)
+    }
+
+    pub fn count_aligned(&mut self) {
+        while self.slots.get(self.n_aligned).is_some_and(|it| *it as usize == self.n_aligned) {
+            self.n_aligned += 1;
+        }
+    }
+
+    /// Returns a bit for each key's slot, unless that may take more than `lookups_max` lookups.
+    pub fn mask_of(&self, keys: &KeySet, lookups_max: usize) -> Option<Vec<u64>> {
+        if keys.len().min(self.slots.len() - self.n_aligned) > lookups_max {
+            return None;
+        }
+        let (aligned, others) = keys.split_at_word(self.n_aligned / 64);
+        let mut words = vec![0; self.n_slots().div_ceil(64)];
+        words[..aligned.len()].copy_from_slice(aligned);
+        let slots = others.filter_map(|key| self.slot_of(key));
+        slots.for_each(|slot| words[slot as usize / 64] |= 1 << (slot % 64));
+        Some(words)
     }
 
     pub fn is_free(&self, slot: u32) -> bool {
@@ -66,6 +88,7 @@ impl Versions {
         (self.versions[at], self.slots[at]) = (Version { since, until: OPEN }, slot);
         self.previous[at] = std::mem::replace(&mut self.newest[slot as usize], key);
         self.n_open += 1;
+        self.count_aligned();
         shared.is_none()
     }
 
@@ -103,5 +126,22 @@ impl Versions {
         }
         self.n_free += freed.len();
         freed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mask_has_the_slots_of_old_and_new_keys() {
+        let mut versions = Versions::default();
+        for key in 0..200 {
+            versions.add(key, 1, (key == 130).then_some(5));
+        }
+        let keys = KeySet::from_iter([3, 127, 129, 130, 199, 500]);
+        let mask = KeySet::from_words(versions.mask_of(&keys, 6).expect("a mask"));
+        assert_eq!(Vec::from_iter(mask.iter()), [3, 5, 127, 129, 198]);
+        assert_eq!(versions.mask_of(&keys, 5), None);
     }
 }

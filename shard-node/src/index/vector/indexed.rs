@@ -233,7 +233,12 @@ impl OneQuery<'_, '_> {
         let rows_max = (lists.ivf.counts().n_open / READ_SHARE).max(MORE_CANDIDATES).max(k);
         while known.len() <= rows_max {
             let answer = lists.ivf.candidates(vector_of_query(query), asked);
-            let answer = answer.inspect_err(|_| lists.is_damaged.store(true, Ordering::Relaxed));
+            let answer = answer.inspect_err(|error| {
+                if !lists.is_damaged.swap(true, Ordering::Relaxed) {
+                    let table = search.table.qualified_name();
+                    tracing::warn!(shard = %search.shard, table, %error, "could not read a vector index");
+                }
+            });
             let Ok(Some(mut answer)) = answer else { break };
             let strategy = answer.statistics.strategy;
             let is_last = strategy.is_exact() || answer.hits.len() < asked.k;

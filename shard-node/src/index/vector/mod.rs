@@ -182,6 +182,9 @@ pub(crate) async fn throttle(shard: &Shard, request: &WriteRequest) -> Result<()
             })
     };
     let indexes = shard.core.vectors.find(|it| it.table == request.table.storage);
+    if !indexes.iter().any(is_full) {
+        return Ok(());
+    }
     let until = Instant::now() + WAIT_PER_ROW * rows.len() as u32;
     Box::pin(request.context.until_canceled(wait_while(until, || indexes.iter().any(is_full))))
         .await

@@ -7,6 +7,7 @@
 
 use std::{
     cell::RefCell,
+    collections::VecDeque,
     sync::{Arc, LazyLock},
 };
 
@@ -35,10 +36,20 @@ use datafusion::{
 use parking_lot::Mutex;
 
 use super::{
+    CHUNK_ROWS,
+    chunk::Chunk,
     codes::{self, Bound, Codes},
     columns::{Columns, Held},
-    numbers,
+    numbers::{self, NumberSet},
 };
+
+/// Together they take at most 4 bytes for each row.
+const FILTERS_KEPT: usize = 32;
+
+/// A filter with a longer encoding is kept only until the next one.
+const KEPT_BYTES_MAX: usize = 4_096;
+
+type ChunkWords = [u64; CHUNK_ROWS / 64];
 
 /// The properties that DataFusion needs to create an expression. They are the same for all filters.
 static PROPERTIES: LazyLock<ExecutionProps> = LazyLock::new(|| ExecutionProps {
@@ -52,6 +63,9 @@ pub(super) struct Filter {
     conditions: Vec<Condition>,
     /// True if the columns cannot decide some condition, so every remaining row must be read.
     is_partial: bool,
+    /// The matches among all rows of the first chunks, which never change. `None` where the columns
+    /// cannot decide a condition.
+    known: Mutex<Arc<Vec<Option<ChunkWords>>>>,
 }
 
 #[derive(Debug)]
@@ -66,13 +80,13 @@ struct Condition {
     bound: Option<Bound>,
 }
 
-/// The filter of the last search. Compiling takes as long as a search among few rows, and clients
-/// often repeat a filter.
+/// The filters of the last searches, newest first. Clients often repeat a filter, and evaluating
+/// one takes longer than a search.
 #[derive(Debug, Default)]
-pub(super) struct LastFilter(Mutex<Option<Compiled>>);
+pub(super) struct RecentFilters(Mutex<VecDeque<Compiled>>);
 
-/// A condition, the columns of its table, and the result of compiling both.
-type Compiled = (ScalarExpr, Vec<ColumnDescriptor>, Arc<Filter>);
+/// An encoded condition, the columns of its table, and the result of compiling both.
+type Compiled = (Vec<u8>, Vec<ColumnDescriptor>, Arc<Filter>);
 
 /// Compares the columns themselves. The table version is not enough, because it is reused after a
 /// rollback.
@@ -84,7 +98,11 @@ fn are_same(left: &[ColumnDescriptor], right: &[ColumnDescriptor]) -> bool {
     left.len() == right.len() && left.iter().zip(right).all(is_same)
 }
 
-impl LastFilter {
+impl RecentFilters {
+    pub fn memory_bytes(&self) -> usize {
+        self.0.lock().iter().map(|it| size_of_val(&it.2.known.lock()[..])).sum()
+    }
+
     /// Returns the filter with the values of one query's parameters.
     pub fn compile(
         &self,
@@ -93,14 +111,21 @@ impl LastFilter {
         table: &TableDescriptor,
     ) -> Arc<Filter> {
         let settled = scalar::settle(filter, parameters, &EvalContext::default());
-        if let Some((last, columns, filter)) = &*self.0.lock()
-            && are_same(columns, &table.columns)
-            && last.is_same(&settled)
-        {
-            return filter.clone();
+        let Ok(encoded) = postcard::to_allocvec(&settled) else {
+            return Arc::new(Filter::new(&settled, table));
+        };
+        let mut kept = self.0.lock();
+        let at = kept.iter().position(|it| it.0 == encoded && are_same(&it.1, &table.columns));
+        if let Some(found) = at.and_then(|at| kept.remove(at)) {
+            kept.push_front(found);
+            return kept[0].2.clone();
         }
+        drop(kept);
         let filter = Arc::new(Filter::new(&settled, table));
-        *self.0.lock() = Some((settled, table.columns.clone(), filter.clone()));
+        let mut kept = self.0.lock();
+        kept.retain(|it| it.0.len() <= KEPT_BYTES_MAX);
+        kept.push_front((encoded, table.columns.clone(), filter.clone()));
+        kept.truncate(FILTERS_KEPT);
         filter
     }
 }
@@ -128,12 +153,42 @@ impl Filter {
     /// Removes the rows that do not match. `columns` holds the rows from bit `start` on. Returns
     /// true if all remaining rows match; otherwise the caller must read and test each of them.
     pub fn retain(&self, columns: &Columns, start: usize, selected: &mut [u64]) -> bool {
+        self.apply(columns, start, selected) && !self.is_partial
+            || numbers::bits(selected, start, columns.len()).count_set_bits() == 0
+    }
+
+    /// Like `retain`, for all full chunks.
+    pub fn retain_in_chunks(&self, chunks: &[Arc<Chunk>], set: &mut NumberSet) -> bool {
+        let mut known = self.known.lock().clone();
+        if let Some(new @ [_, ..]) = chunks.get(known.len()..) {
+            Arc::make_mut(&mut known).extend(new.iter().map(|chunk| {
+                let mut words: ChunkWords = [u64::MAX; _];
+                self.apply(&chunk.columns, 0, &mut words).then_some(words)
+            }));
+            *self.known.lock() = known.clone();
+        }
+        let mut is_decided = true;
+        for (n, (chunk, known)) in chunks.iter().zip(&*known).enumerate() {
+            let selected = set.part(n * CHUNK_ROWS, CHUNK_ROWS);
+            is_decided &= match known {
+                Some(words) => {
+                    selected.iter_mut().zip(words).for_each(|(word, matches)| *word &= matches);
+                    !self.is_partial || selected.iter().all(|it| *it == 0)
+                }
+                // A condition may fail only on rows that this reader does not see.
+                None => self.retain(&chunk.columns, 0, selected),
+            };
+        }
+        is_decided
+    }
+
+    /// Returns true if the columns have decided all of `conditions`.
+    fn apply(&self, columns: &Columns, start: usize, selected: &mut [u64]) -> bool {
         let mut failed = self.conditions.iter().collect::<Vec<_>>();
         failed.retain(|condition| condition.retain(columns, start, selected).is_none());
         // The other conditions may have removed the rows on which these failed.
         failed.retain(|condition| condition.retain(columns, start, selected).is_none());
-        let is_decided = failed.is_empty() && !self.is_partial;
-        is_decided || numbers::bits(selected, start, columns.len()).count_set_bits() == 0
+        failed.is_empty()
     }
 }
 

@@ -54,7 +54,7 @@ mod tests;
 
 use chunk::{Chunk, Tail};
 use columns::Columns;
-use filter::LastFilter;
+use filter::RecentFilters;
 pub(super) use filter::listed;
 use numbers::NumberSet;
 pub(crate) use refill::{NumberingError, Refill};
@@ -70,7 +70,7 @@ pub(crate) struct RowVersions {
     prefix: [u8; 4],
     state: RwLock<State>,
     foreign: Mutex<Foreign>,
-    last_filter: LastFilter,
+    filters: RecentFilters,
 }
 
 #[derive(Debug)]
@@ -148,7 +148,7 @@ impl RowVersions {
             prefix: state.prefix(),
             state: RwLock::new(state),
             foreign: Mutex::default(),
-            last_filter: LastFilter::default(),
+            filters: RecentFilters::default(),
         }
     }
 
@@ -226,7 +226,10 @@ impl RowVersions {
     pub fn memory_bytes(&self) -> usize {
         let state = self.state.read();
         let chunks = state.chunks.iter().map(|chunk| chunk.memory_bytes()).sum::<usize>();
-        chunks + state.tail.memory_bytes() + state.open.allocation_size()
+        chunks
+            + state.tail.memory_bytes()
+            + state.open.allocation_size()
+            + self.filters.memory_bytes()
     }
 
     /// Returns true if the shard owns all rows, so that every visible row matches when there is no
@@ -250,9 +253,10 @@ impl RowVersions {
         foreign.iter().for_each(|number| set.remove(*number as usize));
         let mut is_decided = true;
         if let Some((filter, parameters)) = filter {
-            let filter = self.last_filter.compile(filter, parameters, table);
-            let mut start = 0;
-            for columns in chunks.iter().map(|chunk| &chunk.columns).chain(&tail) {
+            let filter = self.filters.compile(filter, parameters, table);
+            is_decided = filter.retain_in_chunks(&chunks, &mut set);
+            let mut start = chunks.len() * CHUNK_ROWS;
+            for columns in &tail {
                 let end = start + columns.len();
                 // Words are shared between parts, so each gets those from its chunk's first on.
                 let first = start - start % CHUNK_ROWS;

@@ -6,7 +6,7 @@ use cortex_shard_api::{Datum, LogIndex, TableDescriptor, key, row};
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{HERE, SEED, filters, item, items, no_rows};
-use crate::index::vector::rows::{RowVersions, filter::LastFilter};
+use crate::index::vector::rows::{RowVersions, filter::RecentFilters};
 
 /// A typical row: bigint key, integer, numeric, short text, float8; no long text.
 fn typical(n_rows: i64) -> (Arc<TableDescriptor>, RowVersions) {
@@ -32,11 +32,12 @@ fn a_row_takes_few_bytes() {
 #[cfg_attr(feature = "benchmarks", test)]
 #[cfg_attr(not(feature = "benchmarks"), allow(dead_code, reason = "a benchmark"))]
 fn benchmark_vector_filters() {
-    let (table, rows) = typical(100_000);
+    let (table, mut rows) = typical(100_000);
     println!("{} bytes for a row", rows.memory_bytes() / rows.counts().open);
     for (filter, parameters) in filters() {
         const TIMES: u32 = 200;
-        let ask = || {
+        let mut ask = || {
+            rows.filters = RecentFilters::default();
             rows.matching(&table, HERE, Some((&filter, &parameters)), LogIndex(u64::MAX - 1))
                 .set
                 .len()
@@ -47,7 +48,7 @@ fn benchmark_vector_filters() {
         let whole = started.elapsed() / TIMES;
         let started = Instant::now();
         (0..TIMES).for_each(|_| {
-            black_box(LastFilter::default().compile(&filter, &parameters, &table));
+            black_box(RecentFilters::default().compile(&filter, &parameters, &table));
         });
         println!("{whole:>10.1?} of it {:>8.1?} to compile: {filter:?}", started.elapsed() / TIMES);
     }

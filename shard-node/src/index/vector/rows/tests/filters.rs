@@ -9,7 +9,7 @@ use cortex_shard_api::{
     value::Numeric,
 };
 
-use super::{ELSEWHERE, HERE, Model, at, filters, int, item, items, op};
+use super::{ELSEWHERE, HERE, Model, at, filters, int, item, items, op, parameter};
 use crate::{index::vector::rows::CHUNK_ROWS, tests::column};
 
 #[test]
@@ -34,6 +34,20 @@ fn column_filters_match_row_filters() {
     let both = ScalarExpr::And(vec![long, op("=", at(1, SqlType::Int4), int(7))]);
     let found = model.check(Some(&both), &[], model.now);
     assert!(found.set.len() < model.rows.counts().open / 20, "what can be decided is");
+}
+
+#[test]
+fn repeated_filters_follow_new_chunks_and_any_reader() {
+    let mut model = Model::new(items(|_| HERE));
+    let filter = op("=", at(1, SqlType::Int4), parameter(0, SqlType::Int4));
+    for _ in 0..2 {
+        model.change(CHUNK_ROWS + 2_000, 10_000);
+        for (value, seen) in [(7, 100), (8, model.now), (7, model.now), (8, 5_000)] {
+            assert!(model.check(Some(&filter), &[Datum::Int4(value)], seen).is_decided);
+        }
+        let n_chunks = model.rows.len() / CHUNK_ROWS;
+        assert_eq!(model.rows.filters.memory_bytes() / (CHUNK_ROWS / 8), 2 * n_chunks);
+    }
 }
 
 #[test]
