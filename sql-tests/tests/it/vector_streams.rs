@@ -23,7 +23,7 @@ const FILTERS: [&str; 13] = [
     "EXISTS (SELECT FROM documents x WHERE x.id = c.document AND x.owner > ?)",
     "c.e <-> '[3,3,3]' < ?",
     "c.meta ->> 'team' = '7'",
-    "c.meta ->> 'team' IN ('?', 'nobody')",
+    "c.meta ->> 'team' IN ('?', 'absent')",
     "c.meta ->> 'team' >= '98'",
     "(c.meta ->> 'team')::int BETWEEN ? AND ? + 1",
     "2 > (c.meta ->> 'team')::int",
@@ -72,7 +72,7 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
     client.simple(&format!("CREATE INDEX ON indexed USING {method} (e vector_l2_ops)"))?;
     let join = "JOIN documents d ON d.id = c.document AND d.owner > 3";
     for (clauses, expected) in
-        [(join, "VectorScan"), ("WHERE meta ->> 'team' = 'nobody'", "candidates=0")]
+        [(join, "VectorScan"), ("WHERE meta ->> 'team' = 'absent'", "candidates=0")]
     {
         let sql = format!(
             "EXPLAIN ANALYZE SELECT c.id FROM indexed c {clauses} ORDER BY e <-> '[1,2,3]' LIMIT 5"

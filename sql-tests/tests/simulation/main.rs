@@ -100,6 +100,11 @@ fn statements_see_each_row_once_while_shard_keys_change() -> Result<()> {
 }
 
 #[test]
+fn vector_searches_follow_commits_under_faults() -> Result<()> {
+    check(workloads::vectors::run, &seeds(FIXED_SEEDS)?)
+}
+
+#[test]
 fn read_on_frozen_follower_is_retried() -> Result<()> {
     check(frozen_followers::run, &seeds(0..1)?)
 }

@@ -148,6 +148,18 @@ fn run_seed(root: &Path, scenario: impl Scenario, seed: u64) -> Result<()> {
     Ok(())
 }
 
+/// Keeps libraries from spreading the work of this seed over threads, whose order would vary.
+pub fn use_one_core() -> Result<()> {
+    // SAFETY: zeroes are an empty `cpu_set_t`, and the size is that of `cores`.
+    let status = unsafe {
+        let mut cores: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(libc::sched_getcpu().try_into()?, &mut cores);
+        libc::sched_setaffinity(0, size_of_val(&cores), &cores)
+    };
+    ensure!(status == 0, "could not choose a core: {}", io::Error::last_os_error());
+    Ok(())
+}
+
 /// Runs `work` in a child process, whose exit code is 0 if it succeeds.
 fn fork(work: impl FnOnce() -> Result<()>) -> Result<libc::pid_t> {
     // SAFETY: the child uses no lock that another thread of the test harness may hold, except the

@@ -17,7 +17,7 @@ use super::{
     engine::{Engine, Lists},
     index::{Built, Index},
 };
-use crate::core::Core;
+use crate::{blocking::IS_SIMULATED, core::Core};
 
 /// Entries that are linked with one permit. Fewer need neither a permit nor a thread.
 const ENTRIES_PER_PERMIT: usize = 32;
@@ -126,6 +126,9 @@ impl Index {
         n_threads: usize,
         work: &(dyn Fn() -> Result<(), ShardError> + Sync),
     ) -> Result<(), ShardError> {
+        if IS_SIMULATED.get() {
+            return work();
+        }
         thread::scope(|scope| {
             let (running, ended) = bounded::<()>(0);
             let start = |running| {

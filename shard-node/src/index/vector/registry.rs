@@ -19,7 +19,7 @@ use super::{
     saved,
     workers::{self, Job, WORKERS},
 };
-use crate::core::Core;
+use crate::{blocking::IS_SIMULATED, core::Core};
 
 /// All vector indexes of a shard.
 pub(crate) struct VectorIndexes {
@@ -143,6 +143,12 @@ impl VectorIndexes {
 
     /// Starts the threads, if there are none.
     fn start(&self, core: &Arc<Core>) {
+        if IS_SIMULATED.get() {
+            return drop(tokio::spawn(workers::simulate(
+                Arc::downgrade(core),
+                self.jobs.1.clone(),
+            )));
+        }
         let mut threads = self.threads.lock();
         if !threads.is_empty() || core.is_stopping.load(Ordering::Acquire) {
             return;

@@ -2,7 +2,7 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, Weak},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -41,19 +41,33 @@ pub(super) fn start(
 fn run(core: &Core, jobs: &Receiver<Job>) {
     loop {
         match jobs.recv_timeout(TICK) {
-            Ok(Job::Index(index)) => {
-                index.turn.begin();
-                // A panic costs one index, not the thread that all need.
-                if catch_unwind(AssertUnwindSafe(|| index.work(core))).is_err() {
-                    let what = "a thread for vector indexes panicked".to_owned();
-                    index.fail(core, ShardError::Internal { shard: core.id, what });
-                }
-                if index.turn.end() {
-                    core.vectors.queue(&index);
-                }
-            }
+            Ok(Job::Index(index)) => take_turn(core, &index),
             Err(RecvTimeoutError::Timeout) => core.vectors.wake_aged(core),
             Ok(Job::Stop) | Err(RecvTimeoutError::Disconnected) => return,
         }
+    }
+}
+
+/// Replaces the workers in a simulation. The pauses let searches meet rows that are not indexed.
+pub(super) async fn simulate(core: Weak<Core>, jobs: Receiver<Job>) {
+    loop {
+        tokio::time::sleep(TICK / 10).await;
+        let Some(core) = core.upgrade() else { return };
+        match jobs.try_recv() {
+            Ok(Job::Index(index)) => take_turn(&core, &index),
+            _ => core.vectors.wake_aged(&core),
+        }
+    }
+}
+
+fn take_turn(core: &Core, index: &Arc<Index>) {
+    index.turn.begin();
+    // A panic costs one index, not the thread that all need.
+    if catch_unwind(AssertUnwindSafe(|| index.work(core))).is_err() {
+        let what = "a thread for vector indexes panicked".to_owned();
+        index.fail(core, ShardError::Internal { shard: core.id, what });
+    }
+    if index.turn.end() {
+        core.vectors.queue(index);
     }
 }

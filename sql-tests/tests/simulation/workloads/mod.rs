@@ -16,6 +16,7 @@ mod row_ids;
 mod schema_changes;
 pub mod sequences;
 mod transactions;
+pub mod vectors;
 
 use std::time::Duration;
 
