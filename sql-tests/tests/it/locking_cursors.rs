@@ -30,6 +30,9 @@ fn outer_lock_applies_below_the_limit_and_the_locks_of_a_subquery() -> Result<()
     other.simple("BEGIN; SELECT FROM t WHERE id = 1 FOR SHARE")?;
     for from in [
         "head s",
+        "((SELECT id FROM t WHERE id < 3)) s",
+        "((SELECT id FROM t ORDER BY id) LIMIT 1) s",
+        "((SELECT id FROM t ORDER BY id LIMIT 1) ORDER BY id) s",
         "(SELECT * FROM head) s",
         "(SELECT id FROM t ORDER BY id LIMIT 1) s JOIN t USING (id)",
         "(SELECT id FROM t WHERE id < 3 FOR SHARE) s",
@@ -53,6 +56,10 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
         "SELECT (SELECT max(id) FROM t WHERE v = s.id) FROM (SELECT id FROM t ORDER BY id FOR UPDATE) s LIMIT 2",
         "SELECT * FROM (SELECT id FROM t ORDER BY id LIMIT 5) s LIMIT 2 FOR UPDATE SKIP LOCKED",
         "SELECT * FROM (SELECT id FROM t OFFSET 0) s LIMIT 2 FOR UPDATE",
+        "(SELECT id FROM t) ORDER BY id LIMIT 2 FOR UPDATE OF t",
+        "SELECT FROM generate_series(1, 6) n, LATERAL (SELECT id FROM t WHERE id = n LIMIT 1) s LIMIT 2 FOR UPDATE OF s SKIP LOCKED",
+        "SELECT 1 FROM (SELECT FROM t WHERE id < 3) s FOR UPDATE",
+        "SELECT n FROM generate_series(1, 2) n, LATERAL (SELECT FROM t WHERE id = n) s FOR UPDATE OF s",
         "EXECUTE p(5, 2)",
         "EXECUTE p(NULL, 2)",
         "EXECUTE p(2, NULL)",

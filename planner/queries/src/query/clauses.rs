@@ -12,7 +12,7 @@ use super::{
     BoundQuery, Identity, Locking, Relational, engine_error,
     expr::{check_count, lower},
     from::mentioned::mentioned_names,
-    locked_inside::{LockMode, LockedName, UNLOCKABLE_CLAUSES},
+    locked_inside::{LockMode, LockedName, UNLOCKABLE_CLAUSES, without_parentheses},
     select::Stage,
     set_returning::limit_series,
     volatile::computed_once,
@@ -137,12 +137,19 @@ impl Binder<'_> {
             self.bind_with(with)?;
         }
         let locks = !query.locks.is_empty() || inner.is_some();
+        if locks && let Some(query) = without_parentheses(query) {
+            return self.deeper(|it| it.bind_parts(&query, targets, inner));
+        }
         let identity = if locks { Identity::With } else { Identity::Without };
         let name =
             |lock: &LockClause| marks::locked_table(lock)?.0.last()?.as_ident().map(fold_ident);
         let locked = query.locks.iter().map(|lock| (name(lock), LockMode::of(lock)));
         let locked = locked.chain(inner.as_ref().map(|it| (None, it.0)));
-        let locked = locked.map(|(name, mode)| LockedName { name, mode, has_subquery: false });
+        let locked = locked.map(|(name, mode)| LockedName {
+            name,
+            mode: mode.within(query),
+            has_subquery: false,
+        });
         let around = std::mem::replace(&mut self.security.locked, locked.collect());
         let stage = self.bind_body(&query.body, query.order_by.as_ref(), identity);
         let locked = std::mem::replace(&mut self.security.locked, around);

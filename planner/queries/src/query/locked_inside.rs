@@ -9,9 +9,11 @@ use std::sync::Arc;
 use cortex_shard_api::client::RowLock;
 use cortex_sql_parser::marks;
 use datafusion::{common::Column, logical_expr::LogicalPlan};
-use sqlparser::ast::{LockClause, LockType, NonBlock, Query};
+use sqlparser::ast::{LockClause, LockType, NonBlock, Query, SetExpr};
 
-use super::{Identity, LockStrength, LockWait, Locking, Relational, from::FromItem};
+use super::{
+    Identity, LockStrength, LockWait, Locking, Relational, from::FromItem, volatile::is_open,
+};
 use crate::{
     PlanError,
     bind::{Binder, Scope},
@@ -36,6 +38,9 @@ pub(super) const UNLOCKABLE_CLAUSES: [&str; 7] = [
 pub(crate) struct LockMode {
     pub strength: LockStrength,
     wait: LockWait,
+    /// Whether a query around the relation has a join, and whether one has a LIMIT.
+    is_joined: bool,
+    is_limited: bool,
 }
 
 /// A locking clause of the query that is being bound.
@@ -67,26 +72,60 @@ impl LockMode {
             Some(NonBlock::Nowait) => LockWait::Nowait,
             Some(NonBlock::SkipLocked) => LockWait::SkipLocked,
         };
-        LockMode { strength, wait }
+        LockMode { strength, wait, is_joined: false, is_limited: false }
+    }
+
+    /// Returns the lock for the relations of a query.
+    pub fn within(mut self, query: &Query) -> LockMode {
+        let from = query.body.as_select().map(|it| &it.from[..]).unwrap_or_default();
+        self.is_joined |= from.len() > 1 || from.iter().any(|it| !it.joins.is_empty());
+        self.is_limited |= has_counts(query);
+        self
+    }
+
+    /// False where a locking subquery would lock many rows that the outer query does not return.
+    fn goes_below_limit(self, subquery: &LogicalPlan) -> bool {
+        match self.wait {
+            LockWait::SkipLocked => !(self.is_limited && is_open(subquery)),
+            LockWait::Wait | LockWait::Nowait => !self.is_joined,
+        }
     }
 
     /// Combines two clauses for one table. NOWAIT overrides SKIP LOCKED, which overrides waiting.
     fn with(self, other: LockMode) -> LockMode {
         let strength = std::cmp::max_by_key(self.strength, other.strength, |it| RowLock::from(*it));
         let is_overridden = self.wait == LockWait::Wait || other.wait == LockWait::Nowait;
-        LockMode { strength, wait: if is_overridden { other.wait } else { self.wait } }
+        LockMode { strength, wait: if is_overridden { other.wait } else { self.wait }, ..other }
     }
 
     /// Adds this lock for the table whose key is in `key_column`.
     pub fn add_to(self, all: &mut Vec<Locking>, table: &Arc<Table>, key_column: usize) {
         if let Some(known) = all.iter_mut().find(|it| it.key_column == key_column) {
-            let both = self.with(LockMode { strength: known.strength, wait: known.wait });
+            let both = self.with(LockMode { strength: known.strength, wait: known.wait, ..self });
             (known.strength, known.wait) = (both.strength, both.wait);
         } else {
-            let (LockMode { strength, wait }, table) = (self, table.clone());
+            let (LockMode { strength, wait, .. }, table) = (self, table.clone());
             all.push(Locking { table, key_column, version_column: key_column + 1, strength, wait });
         }
     }
+}
+
+fn has_counts(query: &Query) -> bool {
+    query.limit_clause.is_some() || query.fetch.is_some()
+}
+
+/// Moves the clauses after a query in parentheses into it, unless they must follow its LIMIT.
+pub(super) fn without_parentheses(query: &Query) -> Option<Query> {
+    let SetExpr::Query(inner) = &*query.body else { return None };
+    if has_counts(inner) && (has_counts(query) || query.order_by.is_some()) {
+        return None;
+    }
+    let mut inner = Query::clone(inner);
+    inner.order_by = query.order_by.clone().or(inner.order_by);
+    inner.limit_clause = query.limit_clause.clone().or(inner.limit_clause);
+    inner.fetch = query.fetch.clone().or(inner.fetch);
+    inner.locks.extend_from_slice(&query.locks);
+    Some(inner)
 }
 
 impl Binder<'_> {
@@ -112,11 +151,14 @@ impl Binder<'_> {
             false => (None, None),
         };
         let rows = Relational { shape, rows, ..relational };
-        let is_limited = matches!(rows.plan, LogicalPlan::Limit(_))
+        let is_limited =
+            matches!(rows.plan, LogicalPlan::Limit(_)) && lock.goes_below_limit(&rows.plan);
+        // The outer query finds a relation's tables by its columns, and refuses materialized views.
+        let locks_itself = (is_limited || rows.columns.is_empty())
             && tables
                 .iter()
                 .all(|it| self.namespace.catalog.materialized(it.descriptor.oid).is_none());
-        if locking.is_empty() && !is_limited {
+        if locking.is_empty() && !locks_itself {
             return Ok((rows, tables));
         }
         for (at, table) in tables.iter().enumerate() {

@@ -50,7 +50,10 @@ impl Binder<'_> {
         let mut stage = match body {
             SetExpr::Select(select) => return self.bind_select(select, order_by, identity),
             SetExpr::Query(query) => {
-                let mut relational = self.bind_subselect(query)?;
+                let mut relational = match self.lock_on_relation("", identity) {
+                    Some(lock) => self.bind_lockable(query, Some(lock))?.0,
+                    None => self.bind_subselect(query)?,
+                };
                 let shape = relational.shape.take().filter(|_| identity == Identity::Without);
                 let shape = shape.and_then(|it| self.shape_around(Arc::unwrap_or_clone(it)));
                 Stage { shape, ..stage_of(relational, None) }
