@@ -4,6 +4,8 @@
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{CortexServer, patience::await_value};
 
+use crate::locks::value;
+
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)');
     INSERT INTO t SELECT n, n FROM generate_series(1, 6) n";
 
@@ -38,9 +40,21 @@ fn outer_lock_applies_below_the_limit_and_the_locks_of_a_subquery() -> Result<()
         "(SELECT id FROM t WHERE id < 3 FOR SHARE) s",
         "(VALUES (0)) a(n), LATERAL (SELECT id FROM t WHERE id > n ORDER BY id LIMIT 1) s",
         "t s WHERE id < 3 FOR SHARE",
+        "(SELECT id FROM t ORDER BY id FETCH FIRST ROW WITH TIES) s",
+        "(SELECT id FROM t ORDER BY id LIMIT (SELECT min(v) FROM t)) s",
+        "(SELECT id FROM t LIMIT (SELECT 9)) s ORDER BY id LIMIT 1",
+        "(VALUES (0), (4)) a(n), LATERAL (SELECT id FROM t WHERE id > n ORDER BY id LIMIT 1) s ORDER BY n LIMIT 1",
     ] {
         await_value(&mut own, &format!("SELECT id FROM {from} FOR UPDATE OF s SKIP LOCKED"), "2")?;
     }
+    own.simple(
+        "BEGIN; DECLARE c CURSOR FOR SELECT v FROM (SELECT * FROM t ORDER BY id LIMIT (SELECT 3)) s
+         ORDER BY -id FOR UPDATE SKIP LOCKED",
+    )?;
+    ensure!(value(&mut own, "FETCH c")? == "4");
+    ensure!(value(&mut own, "DELETE FROM t WHERE CURRENT OF c RETURNING id")? == "4");
+    own.simple("DELETE FROM t WHERE id = 3")?;
+    ensure!(value(&mut own, "FETCH c")? == "2");
     Ok(())
 }
 
@@ -60,6 +74,10 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
         "SELECT FROM generate_series(1, 6) n, LATERAL (SELECT id FROM t WHERE id = n LIMIT 1) s LIMIT 2 FOR UPDATE OF s SKIP LOCKED",
         "SELECT 1 FROM (SELECT FROM t WHERE id < 3) s FOR UPDATE",
         "SELECT n FROM generate_series(1, 2) n, LATERAL (SELECT FROM t WHERE id = n) s FOR UPDATE OF s",
+        "SELECT FROM generate_series(1, 6) n, LATERAL (SELECT FROM t WHERE id = n LIMIT 1) s LIMIT 2 FOR UPDATE OF s SKIP LOCKED",
+        "SELECT FROM ((SELECT id FROM t ORDER BY id LIMIT 2) ORDER BY id) s, (SELECT) o FOR UPDATE",
+        "(SELECT id FROM t ORDER BY id / 3 FETCH FIRST ROW WITH TIES) FOR UPDATE",
+        "(SELECT id FROM t LIMIT (SELECT 2)) FOR UPDATE SKIP LOCKED",
         "EXECUTE p(5, 2)",
         "EXECUTE p(NULL, 2)",
         "EXECUTE p(2, NULL)",
@@ -69,5 +87,11 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
         ensure!(other.simple("SELECT id FROM t FOR UPDATE SKIP LOCKED")?.rows.len() == 4, "{sql}");
         own.simple("ROLLBACK")?;
     }
+    own.simple("BEGIN; SELECT FROM (SELECT * FROM t) s ORDER BY id OFFSET 4 LIMIT 1 FOR UPDATE")?;
+    own.simple("SELECT FROM (SELECT * FROM t) s OFFSET 6 LIMIT 0 FOR UPDATE")?;
+    await_value(&mut other, "SELECT id FROM t FOR UPDATE SKIP LOCKED", "6")?;
+    await_value(&mut other, "(SELECT count(*) FROM t) FOR UPDATE", "6")?;
+    let refused = other.simple("SELECT * FROM (SELECT count(*) FROM t) s FOR UPDATE OF s");
+    ensure!(format!("{:?}", refused.err()).contains("not allowed with aggregate functions"));
     Ok(())
 }

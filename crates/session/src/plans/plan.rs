@@ -127,6 +127,11 @@ impl QueryPlan {
         })
     }
 
+    /// True if the rows that the query skips must not count for the LIMIT of a subquery.
+    pub fn skips_inside(&self) -> bool {
+        !self.locked_per_row.is_empty() && locked_per_row::skips_inside(&self.bound.plan)
+    }
+
     /// Returns a copy of the query with another logical plan.
     pub fn with_plan(&self, plan: LogicalPlan) -> QueryPlan {
         let identified = self.identified.clone();

@@ -175,6 +175,9 @@ impl LockedCursor {
                     repeatable(session, with_plan(&prepared, Arc::new(all))?, parameters).await?;
             }
         }
+        if query.skips_inside() {
+            n_owed = n_rows;
+        }
         if let Some(spare) = &mut spare {
             for batch in &rows {
                 for keys in row_keys(&query.identified, batch)? {

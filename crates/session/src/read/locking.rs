@@ -166,13 +166,19 @@ async fn read_rows(
     }
     let (plan, tables) = recording(query.bound.plan.clone()).map_err(query_error)?;
     let query = query.with_plan(plan);
+    let outer = if query.skips_inside() { &query.bound.locking[..] } else { &[] };
     let mut n_retries = 0;
     while n_retries < RETRIES_MAX {
         let checkpoint = Checkpoint::new(session)?;
         let found = collect(read_once(session, &query, statement).await?, LOCKED_ROWS_MAX).await?;
         let (mut is_changed, mut skips) = (false, false);
         for rows in &tables {
-            let returned = std::mem::take(&mut *rows.returned.lock());
+            let mut returned = std::mem::take(&mut *rows.returned.lock());
+            for locking in outer.iter().filter(|it| rows.is_for(it)) {
+                for batch in &found {
+                    returned.extend(targets(locking, batch)?.into_iter().map(|it| (it.1, it.2)));
+                }
+            }
             let targets = returned
                 .iter()
                 .enumerate()
@@ -192,8 +198,7 @@ async fn read_rows(
                 .zip(locked.unwrap_or_default())
                 .filter(|(_, is_locked)| !is_locked)
             {
-                skips = true;
-                rows.skipped.lock().insert(key);
+                skips |= rows.skipped.lock().insert(key);
             }
         }
         if !is_changed && !skips {
@@ -242,7 +247,8 @@ async fn read_and_lock(
             lock_each(session, unlimited.as_ref().unwrap_or(query), statement, n_wanted).await?;
         return shown(query, locked, offset);
     }
-    let ahead = if query.has_effects() { 0 } else { ROWS_AHEAD };
+    let ahead =
+        if query.has_effects() || !query.locked_per_row.is_empty() { 0 } else { ROWS_AHEAD };
     let mut n_asked = n_wanted.saturating_add(ahead);
     for attempt in 0..RETRIES_MAX {
         let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
@@ -298,7 +304,11 @@ pub(super) fn counted(
     let skips = is_cursor
         || query.has_effects()
         || query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
-    let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
+    let limit = match &query.bound.plan {
+        // The rows before an OFFSET are locked too.
+        LogicalPlan::Limit(limit) if skips || limit.skip.is_some() => limit,
+        _ => return Ok(None),
+    };
     let values = ParamValues::from(param_values(parameters, types)?);
     let plan = query.bound.plan.clone().replace_params_with_values(&values);
     let state = query_run(&session.environment(), session.read_base())?.state;
@@ -307,6 +317,7 @@ pub(super) fn counted(
         && let Ok(SkipType::Literal(offset)) = counts.get_skip_type()
         && let Ok(FetchType::Literal(fetch)) = counts.get_fetch_type()
     {
+        let offset = if fetch == Some(0) { 0 } else { offset };
         let n_wanted = fetch.unwrap_or(usize::MAX).saturating_add(offset);
         return Ok(Some(LimitAndOffset { rows: limit.input.clone(), offset, n_wanted }));
     }

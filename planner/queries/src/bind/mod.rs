@@ -191,8 +191,8 @@ pub struct Binder<'a> {
     /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
     pub(crate) lateral_joins: Vec<names::Joined>,
     pub(crate) security: security::Security,
-    /// The lockable tables inside views and subqueries in FROM, by relation instance.
-    pub(crate) inner_tables: HashMap<usize, Vec<crate::query::locked_inside::Lockable>>,
+    /// The lockable tables inside views and subqueries in FROM.
+    pub(crate) inner_tables: Vec<crate::query::locked_inside::Lockable>,
     /// The cursor of WHERE CURRENT OF.
     pub(crate) cursor: Option<write::current_of::CursorName>,
     pub routines: routines::RoutineState,
@@ -238,7 +238,7 @@ impl<'a> Binder<'a> {
             shapes: HashMap::new(),
             lateral_joins: Vec::new(),
             security: security::Security::new(principal),
-            inner_tables: HashMap::new(),
+            inner_tables: Vec::new(),
             cursor: None,
             routines: routines::RoutineState::default(),
         }

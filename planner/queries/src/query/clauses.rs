@@ -9,10 +9,11 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use sqlparser::ast::{Expr as AstExpr, LimitClause, LockClause, NonBlock, Query, Spanned};
 
 use super::{
-    BoundQuery, Identity, Locking, Relational, engine_error,
+    BoundQuery, Identity, LockWait, Locking, Relational, engine_error,
     expr::{check_count, lower},
     from::mentioned::mentioned_names,
     locked_inside::{LockMode, LockedName, UNLOCKABLE_CLAUSES, without_parentheses},
+    locked_per_row::skipping_for_outer,
     select::Stage,
     set_returning::limit_series,
     volatile::computed_once,
@@ -121,24 +122,26 @@ impl Binder<'_> {
             ));
         }
         let in_sight = self.ctes.len();
-        let bound = self.bind_parts(query, targets, None);
+        let bound = self.bind_parts(query, targets, None, 0);
         self.ctes.truncate(in_sight);
         bound
     }
 
     /// With `inner`, an outer query locks the rows, and it receives the tables that they come from.
+    /// The last `n_moved` locking clauses stood after parentheses around the query.
     pub(super) fn bind_parts(
         &mut self,
         query: &Query,
         targets: Option<&[Target<'_>]>,
         inner: Option<(LockMode, &mut Vec<Arc<Table>>)>,
+        n_moved: usize,
     ) -> Result<(Relational, Vec<Locking>), PlanError> {
         if let Some(with) = &query.with {
             self.bind_with(with)?;
         }
         let locks = !query.locks.is_empty() || inner.is_some();
-        if locks && let Some(query) = without_parentheses(query) {
-            return self.deeper(|it| it.bind_parts(&query, targets, inner));
+        if locks && let Some(plain) = without_parentheses(query) {
+            return self.deeper(|it| it.bind_parts(&plain, targets, inner, query.locks.len()));
         }
         let identity = if locks { Identity::With } else { Identity::Without };
         let name =
@@ -163,19 +166,23 @@ impl Binder<'_> {
             )
             .at(stage.items[targets.len()].expr.position));
         }
+        let n_own = query.locks.len() - n_moved;
+        if let Some(reason) = stage.unlockable {
+            check_unlockable(reason, &locked, n_own)?;
+            stage.identities.clear();
+        }
         let locking = self.bind_locks(&query.locks, &locked, &stage)?;
         if let Some((_, inner)) = inner {
-            // PostgreSQL refuses to lock such rows, but earlier releases ran the statement.
-            stage.identities.retain(|_| stage.unlockable.is_none());
             *inner = stage.identities.iter().map(|(_, table, ..)| table.clone()).collect();
         } else if locking.is_empty() {
             stage.identities.clear();
         }
         let counts = self.bind_counts(query)?;
         let n_keys = stage.order_by.len();
+        let is_numbered = counts.with_ties || counts.has_subquery();
         if counts.with_ties {
-            check_ties(n_keys, &query.locks)?;
-        } else if !query.locks.is_empty() && counts.has_subquery() {
+            check_ties(n_keys, &query.locks[..n_own])?;
+        } else if n_own > 0 && counts.has_subquery() {
             return Err(PlanError::unsupported(
                 "FOR UPDATE and FOR SHARE are not supported with a subquery in LIMIT or OFFSET",
                 "Run the subquery first and pass the number as a parameter.",
@@ -183,14 +190,13 @@ impl Binder<'_> {
         } else if !locks && !counts.has_subquery() {
             self.search_index(&mut stage, &counts)?;
         }
-        if counts.limit.is_some() && !counts.with_ties && !counts.has_subquery() {
+        if counts.limit.is_some() && !is_numbered {
             self.stop_calls_at_limit(&mut stage)?;
         }
         self.stream_after_calls(&mut stage)?;
         // As in PostgreSQL, the select list is also computed for the rows that OFFSET skips.
         let skips_calls = counts.offset.is_some()
-            && !counts.with_ties
-            && !counts.has_subquery()
+            && !is_numbered
             && stage.items.iter().any(|item| item.expr.has(Calls::WithEffects));
         let shape = stage.shape.take().filter(|_| !counts.with_ties && !skips_calls);
         let mut relational = self.finish(stage, targets, locks)?;
@@ -208,6 +214,11 @@ impl Binder<'_> {
             };
             relational.rows = None;
             relational.constants = None;
+        }
+        if is_numbered && locking.iter().any(|it| it.wait == LockWait::SkipLocked) {
+            relational.shape = None;
+            relational.plan =
+                skipping_for_outer(relational.plan, locking.clone()).map_err(engine_error)?;
         }
         Ok((relational, locking))
     }
@@ -305,13 +316,6 @@ impl Binder<'_> {
         let mut found: Vec<Locking> = Vec::new();
         for (lock, locked) in locks.iter().zip(locked) {
             let clause = locked.mode.strength.clause();
-            if let Some(reason) = stage.unlockable {
-                let message = match UNLOCKABLE_CLAUSES.contains(&reason) {
-                    true => format!("{clause} is not allowed with {reason}"),
-                    false => format!("{clause} cannot be applied to {reason}"),
-                };
-                return Err(PlanError::new(PlanErrorKind::Unsupported, message));
-            }
             if let (Some(name), Some(folded)) = (marks::locked_table(lock), &locked.name)
                 && !locked.has_subquery
                 && !stage.identities.iter().any(|(other, ..)| other == folded)
@@ -335,6 +339,20 @@ impl Binder<'_> {
         }
         Ok(found)
     }
+}
+
+/// Refuses to lock a query without table rows. PostgreSQL also refuses the clauses after the first
+/// `n_own`, which come from outside, but earlier releases ran those without OF.
+fn check_unlockable(reason: &str, locked: &[LockedName], n_own: usize) -> Result<(), PlanError> {
+    let is_clause = UNLOCKABLE_CLAUSES.contains(&reason);
+    let named = locked.iter().find(|it| is_clause && it.mode.is_named);
+    let Some(refused) = locked[..n_own].first().or(named) else { return Ok(()) };
+    let clause = refused.mode.strength.clause();
+    let message = match is_clause {
+        true => format!("{clause} is not allowed with {reason}"),
+        false => format!("{clause} cannot be applied to {reason}"),
+    };
+    Err(PlanError::new(PlanErrorKind::Unsupported, message))
 }
 
 fn check_ties(n_keys: usize, locks: &[LockClause]) -> Result<(), PlanError> {

@@ -12,7 +12,8 @@ use datafusion::{common::Column, logical_expr::LogicalPlan};
 use sqlparser::ast::{LockClause, LockType, NonBlock, Query, SetExpr};
 
 use super::{
-    Identity, LockStrength, LockWait, Locking, Relational, from::FromItem, volatile::is_open,
+    Identity, LockStrength, LockWait, Locking, Relational, engine_error,
+    locked_per_row::skipping_for_outer, volatile::is_open,
 };
 use crate::{
     PlanError,
@@ -41,6 +42,8 @@ pub(crate) struct LockMode {
     /// Whether a query around the relation has a join, and whether one has a LIMIT.
     is_joined: bool,
     is_limited: bool,
+    /// True if OF names this relation.
+    pub is_named: bool,
 }
 
 /// A locking clause of the query that is being bound.
@@ -72,7 +75,8 @@ impl LockMode {
             Some(NonBlock::Nowait) => LockWait::Nowait,
             Some(NonBlock::SkipLocked) => LockWait::SkipLocked,
         };
-        LockMode { strength, wait, is_joined: false, is_limited: false }
+        let is_named = marks::locked_table(lock).is_some();
+        LockMode { strength, wait, is_joined: false, is_limited: false, is_named }
     }
 
     /// Returns the lock for the relations of a query.
@@ -114,6 +118,22 @@ fn has_counts(query: &Query) -> bool {
     query.limit_clause.is_some() || query.fetch.is_some()
 }
 
+/// Like `has_counts`, but also looks into parentheses.
+fn is_counted(query: &Query) -> bool {
+    has_counts(query) || matches!(&*query.body, SetExpr::Query(inner) if is_counted(inner))
+}
+
+/// Returns the identity columns of a relation that `bind_lockable` has bound.
+pub(super) fn inner_tables(
+    rows: &Relational,
+    name: &str,
+    tables: Vec<Arc<Table>>,
+) -> Vec<Lockable> {
+    let column = |at| Column::from(rows.plan.schema().qualified_field(rows.columns.len() + at));
+    let tables = tables.into_iter().enumerate();
+    tables.map(|(at, it)| (name.to_owned(), it, column(2 * at), column(2 * at + 1))).collect()
+}
+
 /// Moves the clauses after a query in parentheses into it, unless they must follow its LIMIT.
 pub(super) fn without_parentheses(query: &Query) -> Option<Query> {
     let SetExpr::Query(inner) = &*query.body else { return None };
@@ -142,7 +162,7 @@ impl Binder<'_> {
             return Ok((self.rows_on_demand(rows)?, Vec::new()));
         };
         let (in_sight, mut tables) = (self.ctes.len(), Vec::new());
-        let bound = self.deeper(|it| it.bind_parts(query, None, Some((lock, &mut tables))));
+        let bound = self.deeper(|it| it.bind_parts(query, None, Some((lock, &mut tables)), 0));
         self.ctes.truncate(in_sight);
         let (relational, mut locking) = bound?;
         // The row executor and vector indexes do not pass identities through a relation.
@@ -150,19 +170,23 @@ impl Binder<'_> {
             true => (relational.shape, relational.rows),
             false => (None, None),
         };
-        let rows = Relational { shape, rows, ..relational };
+        let mut rows = Relational { shape, rows, ..relational };
         let is_limited =
             matches!(rows.plan, LogicalPlan::Limit(_)) && lock.goes_below_limit(&rows.plan);
-        // The outer query finds a relation's tables by its columns, and refuses materialized views.
-        let locks_itself = (is_limited || rows.columns.is_empty())
+        // The outer query refuses materialized views.
+        let locks_itself = is_limited
             && tables
                 .iter()
                 .all(|it| self.namespace.catalog.materialized(it.descriptor.oid).is_none());
-        if locking.is_empty() && !locks_itself {
-            return Ok((rows, tables));
-        }
+        let is_locked_outside = locking.is_empty() && !locks_itself;
         for (at, table) in tables.iter().enumerate() {
             lock.add_to(&mut locking, table, rows.columns.len() + 2 * at);
+        }
+        if is_locked_outside {
+            if lock.wait == LockWait::SkipLocked && is_counted(query) {
+                rows.plan = skipping_for_outer(rows.plan, locking).map_err(engine_error)?;
+            }
+            return Ok((rows, tables));
         }
         let rows = self.locked_subquery(rows, locking, true)?;
         Ok((self.rows_on_demand(rows)?, Vec::new()))
@@ -173,33 +197,20 @@ impl Binder<'_> {
         let clauses = self.security.locked.iter_mut();
         let modes = clauses.filter(|it| identity == Identity::With && it.covers(name)).map(|it| {
             it.has_subquery = true;
-            it.mode
+            LockMode { is_named: it.name.is_some(), ..it.mode }
         });
         modes.reduce(LockMode::with)
     }
 
-    /// Records the identity columns of a relation that `bind_lockable` has bound.
-    pub(super) fn note_inner_tables(&mut self, item: &FromItem, tables: Vec<Arc<Table>>) {
-        let Some(relation) = item.scope.relations.first().filter(|_| !tables.is_empty()) else {
-            return;
-        };
-        let columns = item.plan.schema().columns();
-        let pairs = columns[relation.columns.len()..].chunks_exact(2).zip(tables);
-        let lockable =
-            pairs.map(|(it, table)| (relation.name.clone(), table, it[0].clone(), it[1].clone()));
-        self.inner_tables.extend(relation.instance().map(|it| (it, lockable.collect())));
-    }
-
     /// Returns the tables of a FROM clause that have identity columns.
-    pub(super) fn identities(&self, scope: &Scope) -> Vec<Lockable> {
+    pub(super) fn identities(&self, scope: &Scope, rows: &LogicalPlan) -> Vec<Lockable> {
         let mut all = Vec::new();
         for relation in &scope.relations {
             if let (Some((key, version)), Some(table)) = (&relation.identity, &relation.table) {
                 all.push((relation.name.clone(), table.clone(), key.clone(), version.clone()));
-            } else if let Some(inner) =
-                relation.instance().and_then(|it| self.inner_tables.get(&it))
-            {
-                all.extend(inner.iter().cloned());
+            } else {
+                let inner = self.inner_tables.iter().filter(|it| it.0 == relation.name);
+                all.extend(inner.filter(|it| rows.schema().has_column(&it.2)).cloned());
             }
         }
         all

@@ -8,6 +8,8 @@
 //! Such a subquery cannot run before its statement, as those of `locked` do. It records the rows
 //! that it returns instead. The session locks them afterwards, and runs the statement again if a
 //! row has changed or must be skipped. Skipped rows are then removed below the LIMIT.
+//!
+//! SKIP LOCKED works in the same way over a subquery whose LIMIT the session cannot apply.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -46,10 +48,20 @@ pub struct RowsToLock {
     pub skipped: Mutex<HashSet<Key>>,
 }
 
+impl RowsToLock {
+    /// True for the same lock on the same table, whichever relation of the query takes it.
+    pub fn is_for(&self, locking: &Locking) -> bool {
+        let lock = |it: &Locking| (it.table.descriptor.oid, it.strength, it.wait);
+        lock(&self.locking) == lock(locking)
+    }
+}
+
 /// With a key, returns whether the row is not skipped. With a version too, records the row.
 #[derive(Clone, Debug)]
 struct Marker {
     locking: Arc<Locking>,
+    /// True if the rows to lock are those that an outer query returns.
+    is_for_outer: bool,
     /// `None` until the statement is about to run.
     rows: Option<Arc<RowsToLock>>,
 }
@@ -67,7 +79,7 @@ impl Binder<'_> {
         for locking in locking {
             let [key, version] =
                 [locking.key_column, locking.version_column].map(|it| columns[it].clone());
-            let marker = ScalarUDF::from(Marker { locking: Arc::new(locking), rows: None });
+            let marker = Marker::function(locking, false);
             // Without SKIP LOCKED, these are the rows that a later statement has written.
             plan = without_skipped(plan, key.clone(), &marker).map_err(engine_error)?;
             let name = self.fresh("locked");
@@ -85,6 +97,25 @@ impl Binder<'_> {
     }
 }
 
+/// Makes a subquery leave out the rows that the locks of an outer query skip.
+pub(super) fn skipping_for_outer(plan: LogicalPlan, locking: Vec<Locking>) -> Result<LogicalPlan> {
+    let columns = plan.schema().columns();
+    locking.into_iter().try_fold(plan, |plan, it| {
+        without_skipped(plan, columns[it.key_column].clone(), &Marker::function(it, true))
+    })
+}
+
+/// True if the plan contains a result of `skipping_for_outer`.
+pub fn skips_inside(plan: &LogicalPlan) -> bool {
+    markers_in(plan).iter().any(|it| it.is_for_outer)
+}
+
+/// True if rows with this key are numbered, as WITH TIES and a subquery in LIMIT do it.
+fn is_numbered(plan: &LogicalPlan, key: &Column) -> bool {
+    let mut inputs = plan.inputs().into_iter().filter(|it| it.schema().has_column(key));
+    matches!(plan, LogicalPlan::Window(_)) || inputs.any(|it| is_numbered(it, key))
+}
+
 /// Filters out the skipped rows below ORDER BY and LIMIT.
 fn without_skipped(plan: LogicalPlan, mut key: Column, marker: &ScalarUDF) -> Result<LogicalPlan> {
     match &plan {
@@ -95,6 +126,7 @@ fn without_skipped(plan: LogicalPlan, mut key: Column, marker: &ScalarUDF) -> Re
             }
         }
         LogicalPlan::Limit(_) | LogicalPlan::Sort(_) => {}
+        _ if is_numbered(&plan, &key) => {}
         _ if Once::of(&plan).is_some_and(|once| once.name.is_none()) => {}
         _ => {
             return LogicalPlanBuilder::from(plan)
@@ -102,17 +134,24 @@ fn without_skipped(plan: LogicalPlan, mut key: Column, marker: &ScalarUDF) -> Re
                 .build();
         }
     }
-    plan.map_children(|input| without_skipped(input, key.clone(), marker).map(Transformed::yes))
-        .data()
+    plan.map_children(|input| match input.schema().has_column(&key) {
+        true => without_skipped(input, key.clone(), marker).map(Transformed::yes),
+        false => Ok(Transformed::no(input)),
+    })
+    .data()
 }
 
 /// Returns the locks that the correlated subqueries of a plan take.
 pub fn locks_in(plan: &LogicalPlan) -> Vec<Arc<Locking>> {
+    markers_in(plan).into_iter().map(|it| it.locking).collect()
+}
+
+fn markers_in(plan: &LogicalPlan) -> Vec<Marker> {
     let mut all = Vec::new();
     let walked = plan.walk_with_subqueries(|node| {
         node.walk_expressions(|expr| {
             expr.apply(|expr| {
-                all.extend(Marker::of(expr).map(|(marker, _)| marker.locking.clone()));
+                all.extend(Marker::of(expr).map(|(marker, _)| marker.clone()));
                 Ok(TreeNodeRecursion::Continue)
             })
         })
@@ -125,10 +164,10 @@ pub fn locks_in(plan: &LogicalPlan) -> Vec<Arc<Locking>> {
 pub fn recording(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Arc<RowsToLock>>)> {
     let mut all: Vec<Arc<RowsToLock>> = Vec::new();
     let mut attach = |expr: Expr| {
-        let Some((Marker { locking, .. }, args)) = Marker::of(&expr) else {
+        let Some((marker @ Marker { locking, .. }, args)) = Marker::of(&expr) else {
             return Ok(Transformed::no(expr));
         };
-        let known = all.iter().position(|it| Arc::ptr_eq(&it.locking, locking));
+        let known = all.iter().position(|it| it.is_for(locking));
         let place = known.unwrap_or_else(|| {
             all.push(Arc::new(RowsToLock {
                 locking: locking.clone(),
@@ -137,7 +176,7 @@ pub fn recording(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Arc<RowsToLock>>
             }));
             all.len() - 1
         });
-        let marker = Marker { locking: locking.clone(), rows: Some(all[place].clone()) };
+        let marker = Marker { rows: Some(all[place].clone()), ..marker.clone() };
         Ok(Transformed::yes(ScalarUDF::from(marker).call(args.to_vec())))
     };
     let plan = plan.rewrite_up_with_subqueries(|node| {
@@ -147,6 +186,10 @@ pub fn recording(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Arc<RowsToLock>>
 }
 
 impl Marker {
+    fn function(locking: Locking, is_for_outer: bool) -> ScalarUDF {
+        Marker { locking: Arc::new(locking), is_for_outer, rows: None }.into()
+    }
+
     fn of(expr: &Expr) -> Option<(&Marker, &[Expr])> {
         let Expr::ScalarFunction(call) = expr else { return None };
         Some((call.func.inner().downcast_ref()?, &call.args))

@@ -58,7 +58,7 @@ impl Binder<'_> {
     ) -> Result<(), PlanError> {
         let mut locks =
             |it: &TypedExpr| matches!(&it.kind, Kind::Subquery(it) if n_reads(&it.plan) > 0);
-        if !joins_subquery(expr) || n_streamed(rows) == 0 || expr.any(&mut locks) {
+        if n_streamed(rows) == 0 || !joins_subquery(expr) || expr.any(&mut locks) {
             return Ok(());
         }
         if self.routines.over_locked_rows == OverLockedRows::OnDemand {

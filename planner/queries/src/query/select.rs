@@ -223,7 +223,7 @@ impl Binder<'_> {
         };
         let rows = rows.filter(|_| unlockable.is_none());
         let below = below.filter(|_| !has_sets);
-        let identities = self.identities(&scope);
+        let identities = self.identities(&scope, &plan);
         Ok(Stage {
             plan,
             items,

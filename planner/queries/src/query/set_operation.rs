@@ -17,6 +17,7 @@ use sqlparser::ast::{OrderBy, SetExpr, SetOperator, SetQuantifier};
 use super::{
     Identity, PlanColumn, Relational, engine_error,
     finish::{check_groupable, row_number},
+    locked_inside::inner_tables,
     project,
     select::{Item, SortTarget, Stage, StageDistinct, StageSort},
 };
@@ -50,13 +51,14 @@ impl Binder<'_> {
         let mut stage = match body {
             SetExpr::Select(select) => return self.bind_select(select, order_by, identity),
             SetExpr::Query(query) => {
-                let mut relational = match self.lock_on_relation("", identity) {
-                    Some(lock) => self.bind_lockable(query, Some(lock))?.0,
-                    None => self.bind_subselect(query)?,
+                let (mut relational, tables) = match self.lock_on_relation("", identity) {
+                    Some(lock) => self.bind_lockable(query, Some(lock))?,
+                    None => (self.bind_subselect(query)?, Vec::new()),
                 };
+                let identities = inner_tables(&relational, "", tables);
                 let shape = relational.shape.take().filter(|_| identity == Identity::Without);
                 let shape = shape.and_then(|it| self.shape_around(Arc::unwrap_or_clone(it)));
-                Stage { shape, ..stage_of(relational, None) }
+                Stage { shape, identities, ..stage_of(relational, None) }
             }
             SetExpr::SetOperation { left, op, set_quantifier, right } => {
                 self.bind_set_operation(left, *op, *set_quantifier, right)?

@@ -132,7 +132,18 @@ impl Generator {
                 "SELECT * FROM {table} x JOIN (SELECT * FROM {} WHERE {condition}) y ON x.id = y.p",
                 self.pick(&TABLES)
             ),
-            17 => format!("SELECT * FROM {table} WHERE {condition} FOR UPDATE"),
+            17 => {
+                let limit =
+                    self.pick(&["", "OFFSET 1", "LIMIT (SELECT 2)", "FETCH FIRST ROW WITH TIES"]);
+                let rows = format!(
+                    "(SELECT * FROM {table} WHERE {condition} ORDER BY id, {table}::text COLLATE \"C\" {limit})"
+                );
+                match self.below(4) {
+                    0 => format!("{rows} FOR UPDATE"),
+                    1 => format!("SELECT * FROM {rows} s FOR SHARE SKIP LOCKED"),
+                    _ => format!("SELECT * FROM {table} WHERE {condition} FOR UPDATE"),
+                }
+            }
             _ => format!("SELECT * FROM {table} WHERE {condition}"),
         }
     }

@@ -31,8 +31,9 @@ use sqlparser::ast::{
 
 use self::{before::Before, functions::view_of_call};
 use super::{
-    Identity, PlanColumn, Relational, engine_error, expr::lower, locked_inside::LockMode, project,
-    select::source_of, ties::needs_key_of_ties, volatile::computed_once,
+    Identity, PlanColumn, Relational, engine_error, expr::lower, locked_inside::LockMode,
+    locked_inside::inner_tables, project, select::source_of, ties::needs_key_of_ties,
+    volatile::computed_once,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -199,9 +200,8 @@ impl Binder<'_> {
                 };
                 let name = fold_ident(&alias.name);
                 let aliased = plan_alias(self, relational, &name)?;
-                let item = self.derived_item(aliased, &name, Some(alias), None)?;
-                self.note_inner_tables(&item, tables);
-                Ok(item)
+                self.inner_tables.extend(inner_tables(&aliased, &name, tables));
+                self.derived_item(aliased, &name, Some(alias), None)
             }
             TableFactor::NestedJoin { table_with_joins, alias: None } => {
                 self.bind_joins(None, table_with_joins, identity)
@@ -342,8 +342,8 @@ impl Binder<'_> {
                 let (relational, tables) =
                     self.bind_view(&view, lock).map_err(|error| error.at(position))?;
                 let aliased = plan_alias(self, relational, shown)?;
+                self.inner_tables.extend(inner_tables(&aliased, shown, tables));
                 let mut item = self.derived_item(aliased, shown, alias, None)?;
-                self.note_inner_tables(&item, tables);
                 self.note_relation(view.oid, &mut item.scope);
                 for relation in &mut item.scope.relations {
                     relation.oid = None;
