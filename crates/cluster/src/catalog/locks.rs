@@ -264,6 +264,20 @@ impl TableLocks {
         waiting.map(|(txn, request)| (*txn, state.blockers(*txn, *request))).collect()
     }
 
+    /// Returns the holders that an exclusive lock would wait for.
+    pub fn other_holders(&self, txn: TxnId, table: Oid) -> Vec<TxnId> {
+        let mut state = self.state.lock();
+        let request = state.request(table, TableLock::Exclusive);
+        state.conflicting_holders(txn, request)
+    }
+
+    /// Like `waits`, without those that give way, and with a number that identifies each wait.
+    pub fn firm_waits(&self) -> Vec<(TxnId, u64, Vec<TxnId>)> {
+        let state = self.state.lock();
+        let waiting = state.waiting.iter().filter(|it| !it.1.gives_way);
+        waiting.map(|(txn, it)| (*txn, it.ticket, state.blockers(*txn, *it))).collect()
+    }
+
     /// Acquires a lock, waiting if needed. Fails with 55P03 after `timeout`, and with 40P01 in a
     /// deadlock.
     pub async fn lock(

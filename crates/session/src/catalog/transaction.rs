@@ -69,6 +69,7 @@ use super::{
     temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work},
     work,
 };
+use crate::transaction::deadlocks::DeadlockDetector;
 
 /// Services that a schema change needs from the session that runs it.
 #[async_trait]
@@ -369,7 +370,17 @@ impl CatalogTransaction {
                     (Some(table), Some(txn)) => self.store.locks().is_held(txn, table),
                     _ => false,
                 };
-                context.host.lock_object(*lock, !is_ours).await?;
+                let granted = context.host.lock_object(*lock, !is_ours);
+                let is_excluded = |oid: &Oid| {
+                    plan.work.iter().any(|it| matches!(it, Work::Lock(table) if table.oid == *oid))
+                };
+                match context.request.txn.zip(relation.filter(is_excluded)) {
+                    Some(next) => {
+                        DeadlockDetector::before_table_lock(self.store.clone(), next, granted)
+                            .await?
+                    }
+                    None => granted.await?,
+                }
                 tables.extend(relation);
             }
             self.store.undo_behind(&tables).await?;

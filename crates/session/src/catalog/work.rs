@@ -33,6 +33,7 @@ use super::DdlContext;
 use crate::{
     cross_shard::{directory::Directory, prober::Prober},
     ddl::online_index::as_build_error,
+    transaction::deadlocks::DeadlockDetector,
 };
 
 /// Rows in the first read from a shard, when the row size is still unknown.
@@ -88,7 +89,11 @@ pub async fn run(
     progress: Option<&ChangeHandle>,
 ) -> Result<(), PgError> {
     match work {
-        Work::Lock(table) => lock(table, store, context, shards).await,
+        Work::Lock(table) => {
+            // Few schema changes wait at once, so they need not share their searches.
+            let deadlocks = DeadlockDetector::new(store.clone());
+            deadlocks.watch_table(lock(table, store, context, shards)).await
+        }
         Work::BuildIndex { table, index } => {
             fresh.insert(table.indexes[*index].storage);
             for id in table.written_shards() {

@@ -70,7 +70,11 @@ pub(super) async fn lock_all(
         let left = || timeout.map(|it| it.saturating_sub(begun.elapsed()).max(LATE_WAIT));
         for (at, table) in tables.iter().enumerate() {
             last = at;
-            store.locks().lock(txn, table.oid, TableLock::Exclusive, left()).await?;
+            session
+                .gateway
+                .deadlocks
+                .lock_table(txn, table.oid, TableLock::Exclusive, left())
+                .await?;
         }
         for (at, table) in tables.iter().enumerate() {
             last = at;

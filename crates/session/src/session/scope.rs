@@ -86,21 +86,18 @@ impl<'s> Scope<'s> {
         let base = transaction.base_on(shard).await?;
         transaction.touch(shard);
         let (txn, mark) = (transaction.id, transaction.mark);
-        let (lock_timeout, waits_across_shards) = match brief_wait(transaction) {
-            Some(wait) => (Some(wait), false),
-            None => (
-                self.settings.lock_limit(crosses),
-                crosses && self.gateway.supports(cross_shard::SINCE),
-            ),
-        };
-        Ok(RequestContext {
-            txn: Some(txn),
-            mark,
-            lock_timeout,
-            waits_across_shards,
-            base,
-            ..self.request_base()
-        })
+        Ok(RequestContext { txn: Some(txn), mark, base, ..self.waiting_base(crosses) })
+    }
+
+    /// Like `request_base`, for a request that may wait for locks. `crosses` is true if the
+    /// transaction has locks on another shard.
+    pub fn waiting_base(&self, crosses: bool) -> RequestContext {
+        let mut context = self.request_base();
+        if self.transaction.as_ref().and_then(brief_wait).is_none() {
+            context.lock_timeout = self.settings.lock_limit(crosses);
+            context.waits_across_shards = crosses && self.gateway.supports(cross_shard::SINCE);
+        }
+        context
     }
 
     /// Under `cortex.multi_shard_writes = 'strict'`, rejects a multi-shard write before any request

@@ -81,6 +81,13 @@ pub struct Gateway {
     catalog_txn: Mutex<(u64, TxnId)>,
 }
 
+/// Like `Gateway::supports`, for the parts of a gateway.
+pub(crate) fn all_support(store: &CatalogStore, version: u32) -> bool {
+    let oldest = store.cluster().members().version;
+    // A single process has no members.
+    oldest == 0 || oldest >= version
+}
+
 impl Gateway {
     pub fn new(store: Arc<CatalogStore>, queries: Handle) -> Gateway {
         Gateway::with_timing(store, queries, Timing::default())
@@ -128,7 +135,7 @@ impl Gateway {
         let (cluster, activities) = (store.cluster(), Arc::<Activities>::default());
         Gateway {
             is_delegate: false,
-            deadlocks: DeadlockDetector::new(cluster.shards.clone()),
+            deadlocks: DeadlockDetector::new(store.clone()),
             directories: Directories::default(),
             monitoring: Arc::new(Monitoring::new(store.clone(), activities.clone())),
             moves,
@@ -201,9 +208,7 @@ impl Gateway {
 
     /// True if every process of the cluster supports this protocol version.
     pub(crate) fn supports(&self, version: u32) -> bool {
-        let oldest = self.store.cluster().members().version;
-        // A single process has no members.
-        oldest == 0 || oldest >= version
+        all_support(&self.store, version)
     }
 
     pub(crate) fn next_txn(&self) -> TxnId {

@@ -235,9 +235,7 @@ async fn check_on_shards(
             txn: Some(transaction.id),
             // The statements around a command are unfinished, and check their rows when they end.
             command: session.command.running.as_ref().map(|it| it.number),
-            lock_timeout: session.settings.lock_limit(crosses),
-            waits_across_shards: crosses && session.gateway.supports(cross_shard::SINCE),
-            ..session.request_base()
+            ..session.scope().waiting_base(crosses)
         };
         let request = CheckDeferredRequest {
             context: context.clone(),

@@ -6,15 +6,22 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
-use cortex_cluster::Shards;
-use cortex_shard_api::{ShardId, TxnId, client::RequestContext};
+use cortex_cluster::catalog::CatalogStore;
+use cortex_errors::PgError;
+use cortex_shard_api::{
+    Oid, ShardId, TxnId,
+    client::{RequestContext, TableLock},
+    cross_shard,
+};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::session::shared::all_support;
 
 /// A deadlock must be found well before its waits time out.
 const SEARCHES_PER_TIMEOUT: u32 = 8;
@@ -23,6 +30,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// An unresponsive shard delays a search by so much at first.
 const ANSWER_WAIT: Duration = Duration::from_millis(250);
+
+/// Stands for this gateway's table locks. Their waits have a ticket in place of a time.
+const GATEWAY: ShardId = ShardId::META;
 
 /// A lock wait and one of the transactions that block it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,16 +43,37 @@ struct Edge {
     blocker: TxnId,
 }
 
+/// The places where a search finds waits.
+#[derive(Clone, Debug)]
+struct Waits {
+    store: Arc<CatalogStore>,
+    /// The transaction and the table of `before_table_lock`, while it waits.
+    announced: Weak<(TxnId, Oid)>,
+}
+
 #[derive(Debug)]
 pub(crate) struct DeadlockDetector {
-    shards: Shards,
+    waits: Waits,
     /// The start of the last search. One search serves all waiting sessions.
     searched_at: Mutex<Option<Instant>>,
 }
 
 impl DeadlockDetector {
-    pub fn new(shards: Shards) -> Arc<DeadlockDetector> {
-        Arc::new(DeadlockDetector { shards, searched_at: Mutex::default() })
+    pub fn new(store: Arc<CatalogStore>) -> Arc<DeadlockDetector> {
+        let waits = Waits { store, announced: Weak::new() };
+        Arc::new(DeadlockDetector { waits, searched_at: Mutex::default() })
+    }
+
+    /// Awaits another lock for a transaction that will then lock a table exclusively. So it already
+    /// waits for the table's holders.
+    pub async fn before_table_lock<F: Future>(
+        store: Arc<CatalogStore>,
+        next: (TxnId, Oid),
+        locked: F,
+    ) -> F::Output {
+        let next = Arc::new(next);
+        let waits = Waits { store, announced: Arc::downgrade(&next) };
+        DeadlockDetector { waits, searched_at: Mutex::default() }.watch_table(locked).await
     }
 
     /// Awaits the answer to a request that may wait for a lock.
@@ -51,6 +82,23 @@ impl DeadlockDetector {
             Some(limit) => self.search_during(limit, answer).await,
             None => answer.await,
         }
+    }
+
+    /// Takes a table lock on the gateway. Its holders may be waiting on shards.
+    pub async fn lock_table(
+        &self,
+        txn: TxnId,
+        table: Oid,
+        lock: TableLock,
+        limit: Option<Duration>,
+    ) -> Result<(), PgError> {
+        self.watch_table(self.waits.store.locks().lock(txn, table, lock, limit)).await
+    }
+
+    /// Awaits a table lock. Such waits are long, so the searches are rare.
+    pub async fn watch_table<F: Future>(&self, locked: F) -> F::Output {
+        // Every write contains this future, and few wait.
+        Box::pin(self.search_during(PAUSE_MAX * SEARCHES_PER_TIMEOUT, locked)).await
     }
 
     /// Searches until the answer arrives. `limit` is the timeout of lock waits across shards.
@@ -69,11 +117,11 @@ impl DeadlockDetector {
                 let age = begun.elapsed();
                 let pause = (limit.max(age) / SEARCHES_PER_TIMEOUT).clamp(PAUSE_MIN, PAUSE_MAX);
                 sleep(pause).await;
-                if self.take_turn(pause / 2) {
+                if all_support(&self.waits.store, cross_shard::SINCE) && self.take_turn(pause / 2) {
                     // A wait without a timeout must also be found on a slow network.
                     let patience = ANSWER_WAIT + age / SEARCHES_PER_TIMEOUT;
                     // The search serves other sessions too, so it must outlast this request.
-                    tokio::spawn(search(self.shards.clone(), patience));
+                    tokio::spawn(search(self.waits.clone(), patience));
                 }
             }
         })
@@ -89,22 +137,22 @@ impl DeadlockDetector {
     }
 }
 
-async fn search(shards: Shards, patience: Duration) {
-    let all = shards.all().keys().copied().filter(|it| *it != ShardId::META).collect();
-    let edges = edges_on(&shards, all, patience).await;
+async fn search(places: Waits, patience: Duration) {
+    let shards = &places.store.cluster().shards;
+    let all = shards.all().keys().copied().chain([GATEWAY]).collect();
+    let edges = edges_on(&places, all, patience).await;
     let cycles = deadlocks(&edges);
     // The shards answer at different times. Only waits that last have existed together.
     let involved = cycles.iter().flatten().map(|it| it.shard).collect();
-    let lasting = edges_on(&shards, involved, patience).await;
+    let lasting = edges_on(&places, involved, patience).await;
     let mut waits = BTreeMap::new();
     for cycle in cycles.iter().filter(|cycle| cycle.iter().all(|it| lasting.contains(it))) {
         // A victim that waits on several shards might not read the error of a single one.
-        for wait in edges.iter().filter(|it| it.txn == cycle[0].txn) {
+        for wait in edges.iter().filter(|it| it.txn == cycle[0].txn && it.shard != GATEWAY) {
             let txns = Vec::from_iter(cycle.iter().map(|it| it.txn));
             waits.insert((wait.txn, wait.shard, wait.since_micros), txns);
         }
     }
-    let shards = &shards;
     let end = |((_, shard, since_micros), txns)| async move {
         shards.get(shard).ok()?.end_deadlock(txns, since_micros).await.ok()
     };
@@ -113,12 +161,24 @@ async fn search(shards: Shards, patience: Duration) {
 }
 
 /// Returns the waits on those of the shards that answer.
-async fn edges_on(shards: &Shards, asked: BTreeSet<ShardId>, patience: Duration) -> BTreeSet<Edge> {
+async fn edges_on(
+    Waits { store, announced }: &Waits,
+    mut asked: BTreeSet<ShardId>,
+    patience: Duration,
+) -> BTreeSet<Edge> {
     let ask = |shard| async move {
-        let client = shards.get(shard).ok()?;
+        let client = store.cluster().shards.get(shard).ok()?;
         Some((shard, timeout(patience, client.firm_lock_waits()).await.ok()?.ok()?))
     };
     let mut edges = BTreeSet::new();
+    if asked.remove(&GATEWAY) {
+        let announced =
+            announced.upgrade().map(|it| (it.0, 0, store.locks().other_holders(it.0, it.1)));
+        for (txn, ticket, blockers) in store.locks().firm_waits().into_iter().chain(announced) {
+            let edge = |blocker| Edge { txn, shard: GATEWAY, since_micros: ticket as i64, blocker };
+            edges.extend(blockers.into_iter().map(edge));
+        }
+    }
     for (shard, waits) in join_all(asked.into_iter().map(ask)).await.into_iter().flatten() {
         for wait in waits {
             let (txn, since_micros) = (wait.txn, wait.since_micros);
@@ -151,12 +211,13 @@ fn deadlocks(edges: &BTreeSet<Edge>) -> Vec<Vec<Edge>> {
     cycles.into_iter().map(|it| victim_first(it, &counts)).collect()
 }
 
-/// The victim links two shards. Any other may only be ahead in a queue, and the deadlock
-/// would outlast it. Among these, the number of their cycles decides, and then the highest ID.
+/// The victim waits on a shard and is awaited elsewhere. Any other may only be ahead in a queue,
+/// and the deadlock would outlast it. The number of cycles decides next, and then the highest ID.
 fn victim_first(mut cycle: Vec<Edge>, counts: &BTreeMap<TxnId, usize>) -> Vec<Edge> {
     let n = cycle.len();
     let rank = |at: &usize| {
         (
+            cycle[*at].shard != GATEWAY,
             cycle[*at].shard != cycle[(at + n - 1) % n].shard,
             counts.get(&cycle[*at].txn),
             cycle[*at].txn,

@@ -89,7 +89,7 @@ async fn lock_in_gateway(
     if lock.nowait {
         return Err(not_at_once(name));
     }
-    locks.lock(txn, oid, wanted, scope.settings.lock_timeout()).await
+    scope.gateway.deadlocks.lock_table(txn, oid, wanted, scope.settings.lock_timeout()).await
 }
 
 async fn lock_table(

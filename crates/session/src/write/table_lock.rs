@@ -8,7 +8,6 @@ use cortex_planner::catalog::Table;
 use cortex_shard_api::{
     Oid, ShardError, ShardId, TableDescriptor, TableMode, TxnId,
     client::{OnConflict, RequestContext, TableLock, WriteOp, WriteRequest},
-    cross_shard,
 };
 
 use super::related;
@@ -55,7 +54,7 @@ pub(crate) async fn share_table(
     let guard = Shared { store: store.clone(), txn: own };
     if !store.locks().try_lock(txn, table.oid, TableLock::Shared) {
         session.show(|activity| activity.txn = Some(txn));
-        store.locks().lock(txn, table.oid, TableLock::Shared, timeout).await?;
+        session.gateway.deadlocks.lock_table(txn, table.oid, TableLock::Shared, timeout).await?;
     }
     // A schema change may have committed during the wait, which makes the bound table stale.
     let current = session.catalog().tables.get(&table.oid).map(|it| it.descriptor.clone());
@@ -97,11 +96,7 @@ pub(crate) async fn share_on_shard(session: &mut Session, table: &Table) -> Resu
     };
     let (client, limit) =
         (session.gateway.shards.get(shard)?, session.settings.cross_shard_lock_timeout());
-    let answer = match session.gateway.supports(cross_shard::SINCE) {
-        true => session.gateway.deadlocks.search_during(limit, client.write(request)).await,
-        false => client.write(request).await,
-    };
-    match answer {
+    match session.gateway.deadlocks.search_during(limit, client.write(request)).await {
         // The rows may all belong to other shards.
         Ok(_) | Err(ShardError::Unavailable { .. }) => Ok(()),
         Err(error) => Err(error.into()),
@@ -152,7 +147,7 @@ pub(crate) async fn await_tables(
     };
     let _guard = Shared { store: store.clone(), txn: own };
     for table in tables {
-        store.locks().lock(txn, *table, TableLock::Shared, timeout).await?;
+        gateway.deadlocks.lock_table(txn, *table, TableLock::Shared, timeout).await?;
     }
     Ok(())
 }

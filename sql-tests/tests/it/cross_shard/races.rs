@@ -179,6 +179,32 @@ fn transactions_that_lock_in_one_order_do_not_deadlock() -> Result<()> {
 }
 
 #[test]
+fn deadlock_of_a_table_lock_and_a_row_lock_fails_the_waiter_for_the_row() -> Result<()> {
+    let (_cluster, [mut first, _, mut second]) = start()?;
+    first.simple("CREATE TABLE a AS SELECT 1 v; CREATE TABLE b (v int)")?;
+    for (held, wanted) in [
+        ("INSERT INTO b VALUES (1)", "TRUNCATE b"),
+        ("INSERT INTO b VALUES (1)", "LOCK b"),
+        // After a moment, the reader also has a lock in the meta service.
+        ("SELECT FROM b; SELECT pg_sleep(0.5)", "ALTER TABLE b ADD w int"),
+        ("ALTER TABLE b ADD w int", "TRUNCATE b"),
+        ("TRUNCATE b", "INSERT INTO b VALUES (1)"),
+    ] {
+        first.simple("BEGIN; UPDATE a SET v = 2")?;
+        second.simple(&format!("BEGIN; SET cortex.cross_shard_lock_timeout = '5min'; {held}"))?;
+        thread::scope(|scope| {
+            let waiting = scope.spawn(|| code(&mut first, wanted));
+            ensure!(code(&mut second, "UPDATE a SET v = 3") == "40P01", "{wanted}");
+            second.simple("ROLLBACK")?;
+            ensure!(waiting.join().is_ok_and(|it| it.is_empty()), "{wanted}");
+            Ok(())
+        })?;
+        first.simple("ROLLBACK")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn deadlock_across_shards_fails_one_transaction() -> Result<()> {
     let (_cluster, [mut first, mut second, mut observer]) = start()?;
     for tenant in 2..=6 {
