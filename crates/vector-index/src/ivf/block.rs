@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::record::{difference, dot};
 use crate::{
     Metric,
-    kernels::lookup::{LANES, sums},
+    kernels::{
+        lookup::{LANES, sums},
+        prefetch_all,
+    },
 };
 
 /// A block has the slots, the offsets and the factors of its entries before their bits.
@@ -100,6 +103,10 @@ impl<'a> Block<'a> {
         u32::from_le_bytes(self.field(0)[lane])
     }
 
+    pub fn prefetch_slots(self) {
+        prefetch_all(self.field(0).as_flattened());
+    }
+
     pub fn entry(self, lane: usize) -> Entry {
         let [offset, factor] = [1, 2].map(|field| f32::from_le_bytes(self.field(field)[lane]));
         let groups = self.0[HEADER_BYTES..].as_chunks::<16>().0;
@@ -107,10 +114,14 @@ impl<'a> Block<'a> {
         Entry { slot: self.slot(lane), offset, factor, signs }
     }
 
-    /// Returns the estimated scores, less the centroid's score and a `Tables::margin`.
+    /// Returns the estimated scores, less the centroid's score and a `Tables::margin`. Prefetches
+    /// the block that is scored next.
     #[inline(always)]
-    pub fn estimates(self, tables: &Tables, margin: f32) -> [f32; LANES] {
-        let (sums, mut estimates) = (sums(&self.0[HEADER_BYTES..], &tables.bytes), [0.0; LANES]);
+    pub fn estimates(self, tables: &Tables, margin: f32, next: Block<'_>) -> [f32; LANES] {
+        let (header, codes) = next.0.split_at(HEADER_BYTES);
+        prefetch_all(&header[4 * LANES..]);
+        let (sums, mut estimates) =
+            (sums(&self.0[HEADER_BYTES..], &tables.bytes, codes), [0.0; LANES]);
         let (offsets, factors) = (self.field(1), self.field(2));
         for lane in 0..LANES {
             let product = tables.unit * (sums[lane] - tables.bias) as f32 + margin;
@@ -151,6 +162,10 @@ impl Tables {
             }
         }
         Tables { bytes, unit: largest / 127.0, bias: 128 * groups.len() as i32 }
+    }
+
+    pub fn block_bytes(&self) -> usize {
+        HEADER_BYTES + self.bytes.len()
     }
 
     /// Returns the margin for one standard deviation, given |q − c|².

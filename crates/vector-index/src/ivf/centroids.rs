@@ -12,11 +12,17 @@ use super::{
 };
 use crate::{
     Metric,
-    kernels::lookup::{LANES, vectorized},
+    kernels::{
+        lookup::{LANES, vectorized},
+        prefetch, prefetch_all,
+    },
 };
 
 /// A centroid is compared in full if it would be the next one with this many standard deviations.
 const CONFIDENCE: f32 = 1.0;
+
+/// Centroids that are compared together, so that their cache misses overlap.
+const BATCH: usize = 4;
 
 /// A vector's second list is one of this many next lists.
 const SECOND_CHOICES: usize = 7;
@@ -97,8 +103,10 @@ impl Centroids {
                 let margin = CONFIDENCE * tables.margin(square);
                 let (mut bounds, mut least) =
                     (vec![[Ordered::MAX; LANES]; blocks.len()], Vec::with_capacity(blocks.len()));
+                let mut ahead = blocks.clone().skip(1);
                 for (bounds, block) in bounds.iter_mut().zip(blocks) {
-                    let estimates = Block(block).estimates(&tables, margin);
+                    let next = Block(ahead.next().unwrap_or(block));
+                    let estimates = Block(block).estimates(&tables, margin, next);
                     for lane in 0..LANES {
                         bounds[lane] = Ordered::new(base + estimates[lane]);
                     }
@@ -149,21 +157,33 @@ pub(super) struct Ranking<'a> {
     compared: BinaryHeap<Reverse<(Ordered, u32)>>,
 }
 
+impl Ranking<'_> {
+    /// Removes and returns the list with the least bound, if that is below `limit`.
+    fn take_below(&mut self, limit: Ordered) -> Option<usize> {
+        let mut top = self.blocks.peek_mut().filter(|it| it.0.0 < limit)?;
+        let Reverse((bound, block)) = *top;
+        let bounds = &mut self.bounds[block as usize];
+        let lane = bounds.iter().position(|it| *it == bound)?;
+        bounds[lane] = Ordered::MAX;
+        top.0.0 = minimum(bounds);
+        Some(block as usize * LANES + lane).inspect(|it| prefetch(&self.centroids.records[*it]))
+    }
+}
+
 impl Iterator for Ranking<'_> {
     type Item = (usize, f32);
 
     fn next(&mut self) -> Option<(usize, f32)> {
-        while let Some(mut top) = self.blocks.peek_mut()
-            && let Reverse((bound, block)) = *top
-            && bound < self.compared.peek().map_or(Ordered::MAX, |it| it.0.0)
+        while let Some(first) =
+            self.take_below(self.compared.peek().map_or(Ordered::MAX, |it| it.0.0))
         {
-            let bounds = &mut self.bounds[block as usize];
-            let lane = bounds.iter().position(|it| *it == bound)?;
-            bounds[lane] = Ordered::MAX;
-            top.0.0 = minimum(bounds);
-            let list = block as usize * LANES + lane;
-            let score = self.centroids.record(list).score(self.metric, self.query);
-            self.compared.push(Reverse((Ordered::new(score), list as u32)));
+            let mut batch = [Some(first); BATCH];
+            batch[1..].fill_with(|| self.take_below(Ordered::MAX));
+            batch.iter().flatten().for_each(|it| prefetch_all(&self.centroids.records[*it]));
+            for list in batch.into_iter().flatten() {
+                let score = self.centroids.record(list).score(self.metric, self.query);
+                self.compared.push(Reverse((Ordered::new(score), list as u32)));
+            }
         }
         self.compared.pop().map(|Reverse((score, list))| (list as usize, score.get()))
     }

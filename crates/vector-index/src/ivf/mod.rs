@@ -15,6 +15,7 @@ mod block;
 mod centroids;
 mod lists;
 mod record;
+mod scan;
 mod search;
 mod segment;
 mod train;

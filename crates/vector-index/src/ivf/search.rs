@@ -9,18 +9,15 @@ use hashbrown::HashSet;
 
 use super::{
     CHUNK_SLOTS, Ivf,
-    block::{Block, Tables, block_bytes},
     centroids::Ordered,
     lists::Lists,
     record::{Irregular, Record, dot},
+    scan::{Candidate, Found, Mask, Probed, scan_lists},
     segment::{CHECKSUM_BYTES, Segment},
 };
 use crate::{
     Answer, Hit, KeySet, Metric, Result, Statistics, Strategy, Vector,
-    kernels::{
-        lookup::{LANES, vectorized},
-        prefetch,
-    },
+    kernels::{lookup::LANES, prefetch_all},
 };
 
 /// A search scans at least this many entries times the root of the number of vectors.
@@ -32,8 +29,6 @@ const FILTERED_PATIENCE: f32 = 7.0;
 
 /// Records or lists that are fetched together, so that their cache misses overlap.
 const BATCH: usize = 8;
-const LINE_BYTES: usize = 64;
-const LINES_AHEAD: usize = 16;
 
 /// The decision to stop needs this many results.
 const SAMPLE_MIN: usize = 6;
@@ -54,14 +49,6 @@ pub struct Search<'a> {
     pub filter: Option<&'a KeySet>,
     /// With fewer vectors, all are compared.
     pub exact_below: usize,
-}
-
-/// A slot, and `Scored::position`.
-type Found = (u32, u32);
-
-struct Candidate {
-    bound: Ordered,
-    found: Found,
 }
 
 struct Scored {
@@ -190,7 +177,7 @@ impl Scan<'_> {
         for batch in matching.chunks(BATCH) {
             for ((slot, _), _) in batch {
                 let record = self.index.read_record(*slot, true)?;
-                record.iter().step_by(LINE_BYTES).for_each(prefetch);
+                prefetch_all(&record);
                 records.push(record);
             }
             for (((_, position), key), record) in batch.iter().zip(records.drain(..)) {
@@ -277,7 +264,7 @@ impl Scan<'_> {
         let n_sparse = n_open / MASK_PART;
         let mask = filter.and_then(|keys| {
             let words = self.index.state.read().versions.mask_of(keys, n_sparse)?;
-            Some(Mask { words, is_sparse: keys.len() < n_sparse })
+            Some(Mask::new(words, keys.len() < n_sparse))
         });
         let n_least = (ENTRIES_PER_ROOT * effort * (n_open as f32).sqrt()).max(LANES as f32);
         let patience = filter.map_or(PATIENCE, |_| FILTERED_PATIENCE) * effort.sqrt();
@@ -287,50 +274,37 @@ impl Scan<'_> {
         // The first round keeps every entry, and gives the later ones their limit.
         let (mut n_scanned, mut n_wanted) =
             (0, (n_least / effort / 3.0).max(32.0 * self.search.k as f32));
-        let (mut seen, size) =
-            (HashSet::with_capacity(8 * self.n_best()), block_bytes(self.query.len()));
+        let mut seen = HashSet::with_capacity(8 * self.n_best());
+        let (mut pool, mut batch) = (Vec::new(), Vec::with_capacity(BATCH));
         loop {
-            let (limit, mut pool, mut batch) = (self.limit(), Vec::new(), Vec::new());
+            let limit = self.limit();
+            pool.clear();
             loop {
                 while batch.len() < BATCH
                     && (n_scanned as f32) < n_wanted
                     && let Some((number, score)) = ranking.next()
                 {
                     let list = &lists.lists[number];
-                    let stored = list.read(segment, true)?;
-                    for part in [&stored[..], &list.tail.bytes] {
-                        part.iter().step_by(LINE_BYTES).take(LINES_AHEAD).for_each(prefetch);
-                    }
-                    n_scanned += list.n_entries;
-                    batch.push((number, score, stored, n_scanned as u32));
-                }
-                if batch.is_empty() {
-                    break;
-                }
-                for (number, score, stored, position) in batch.drain(..) {
                     let square = match metric {
                         Metric::InnerProduct => {
                             lists.centroids.record(number).squared_distance(self.query)
                         }
                         _ => score,
                     };
-                    let blocks = stored
-                        .chunks_exact(size)
-                        .chain(lists.lists[number].tail.bytes.chunks_exact(size));
-                    let estimator = (&ranking.tables, confidence * ranking.tables.margin(square));
-                    scan_blocks(
-                        blocks.map(Block),
-                        estimator,
-                        mask.as_ref(),
-                        limit - score,
-                        |slot, estimate| {
-                            pool.push(Candidate {
-                                bound: Ordered::new(score + estimate),
-                                found: (slot, position),
-                            });
-                        },
-                    );
+                    n_scanned += list.n_entries;
+                    batch.push(Probed {
+                        stored: list.read(segment, true)?,
+                        tail: &list.tail.bytes,
+                        score,
+                        margin: confidence * ranking.tables.margin(square),
+                        position: n_scanned as u32,
+                    });
                 }
+                if batch.is_empty() {
+                    break;
+                }
+                scan_lists(&batch, &ranking.tables, mask.as_ref(), limit, &mut pool);
+                batch.clear();
             }
             self.rescore_best(&mut pool, &mut seen)?;
             let n_needed = n_least.max(patience * self.depth());
@@ -361,63 +335,5 @@ impl Scan<'_> {
             (pool, n_sorted) = (rest, 4 * n_sorted);
         }
         Ok(())
-    }
-}
-
-/// Reports the slot and the estimate of each entry that is in the mask and within the limit.
-fn scan_blocks<'a>(
-    blocks: impl Iterator<Item = Block<'a>> + Clone,
-    (tables, margin): (&Tables, f32),
-    mask: Option<&Mask>,
-    limit: f32,
-    mut found: impl FnMut(u32, f32),
-) {
-    // Unused lanes have infinite estimates.
-    let limit = limit.min(f32::MAX);
-    blocks.clone().for_each(|it| it.0.iter().step_by(LINE_BYTES).take(3).for_each(prefetch));
-    vectorized(
-        #[inline(always)]
-        || {
-            for block in blocks {
-                let mut lanes = mask.map_or(u32::MAX, |mask| mask.lanes(block));
-                if lanes == 0 {
-                    continue;
-                }
-                let estimates = block.estimates(tables, margin);
-                lanes &= (0..LANES)
-                    .fold(0, |all, lane| all | u32::from(estimates[lane] <= limit) << lane);
-                while lanes != 0 {
-                    let lane = lanes.trailing_zeros() as usize;
-                    if mask.is_none_or(|it| it.has(block.slot(lane))) {
-                        found(block.slot(lane), estimates[lane]);
-                    }
-                    lanes &= lanes - 1;
-                }
-            }
-        },
-    );
-}
-
-/// The slots that may pass a filter.
-struct Mask {
-    words: Vec<u64>,
-    is_sparse: bool,
-}
-
-impl Mask {
-    #[inline(always)]
-    fn has(&self, slot: u32) -> bool {
-        self.words.get(slot as usize / 64).is_some_and(|word| word >> (slot % 64) & 1 == 1)
-    }
-
-    /// Returns the lanes that are worth scoring.
-    #[inline(always)]
-    fn lanes(&self, block: Block<'_>) -> u32 {
-        match self.is_sparse {
-            true => {
-                (0..LANES).fold(0, |all, lane| all | u32::from(self.has(block.slot(lane))) << lane)
-            }
-            false => u32::MAX,
-        }
     }
 }

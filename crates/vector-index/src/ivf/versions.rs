@@ -60,7 +60,7 @@ impl Versions {
             return None;
         }
         let (aligned, others) = keys.split_at_word(self.n_aligned / 64);
-        let mut words = vec![0; self.n_slots().div_ceil(64)];
+        let mut words = vec![0; self.n_slots().div_ceil(64) + 1];
         words[..aligned.len()].copy_from_slice(aligned);
         let slots = others.filter_map(|key| self.slot_of(key));
         slots.for_each(|slot| words[slot as usize / 64] |= 1 << (slot % 64));

@@ -26,24 +26,27 @@ pub(crate) fn vectorized<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Both slices have the same length, which is a multiple of 32.
+/// Both slices have the same length, which is a multiple of 32. The codes in `next` are
+/// prefetched meanwhile.
 #[inline(always)]
-pub(crate) fn sums(codes: &[u8], tables: &[u8]) -> [i32; LANES] {
+pub(crate) fn sums(codes: &[u8], tables: &[u8], next: &[u8]) -> [i32; LANES] {
     let mut sums = [0; LANES];
-    for (codes, tables) in codes.chunks(RUN_BYTES).zip(tables.chunks(RUN_BYTES)) {
-        let part = run(codes, tables);
+    let runs = codes.chunks(RUN_BYTES).zip(tables.chunks(RUN_BYTES));
+    for (at, (codes, tables)) in runs.enumerate() {
+        let part = run(codes, tables, next.get(at * RUN_BYTES..).unwrap_or_default());
         (0..LANES).for_each(|lane| sums[lane] += i32::from(part[lane]));
     }
     sums
 }
 
 #[inline(always)]
-fn run(codes: &[u8], tables: &[u8]) -> [u16; LANES] {
+fn run(codes: &[u8], tables: &[u8], next: &[u8]) -> [u16; LANES] {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the machine has AVX2.
-        return unsafe { avx2(codes, tables) };
+        return unsafe { avx2(codes, tables, next.as_ptr()) };
     }
+    super::prefetch_all(&next[..next.len().min(codes.len())]);
     #[cfg(target_arch = "aarch64")]
     if std::arch::is_aarch64_feature_detected!("neon") {
         // SAFETY: the machine has NEON.
@@ -66,12 +69,13 @@ fn portable(codes: &[u8], tables: &[u8]) -> [u16; LANES] {
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 #[inline]
-fn avx2(codes: &[u8], tables: &[u8]) -> [u16; LANES] {
+fn avx2(codes: &[u8], tables: &[u8], mut next: *const u8) -> [u16; LANES] {
     use std::arch::x86_64::*;
     // Adding pairs of bytes as words saves a mask. The odd bytes are subtracted at the end.
     let (mut words, mut odd) = ([_mm256_setzero_si256(); 2], [_mm256_setzero_si256(); 2]);
     for (codes, table) in codes.as_chunks::<32>().0.iter().zip(tables.as_chunks::<32>().0) {
-        _mm_prefetch::<_MM_HINT_T0>(codes.as_ptr().wrapping_add(2_048).cast());
+        _mm_prefetch::<_MM_HINT_T0>(next.cast());
+        next = next.wrapping_add(32);
         // SAFETY: both arrays have 32 bytes.
         let (codes, table) = unsafe {
             (_mm256_loadu_si256(codes.as_ptr().cast()), _mm256_loadu_si256(table.as_ptr().cast()))
@@ -122,12 +126,12 @@ mod tests {
                 Vec::from_iter((0..n_bytes).map(|at| ((at * at).wrapping_mul(seed) >> 24) as u8))
             };
             let (codes, tables) = (bytes(0x9e37_79b9), bytes(0x85eb_ca6b));
-            assert_eq!(run(&codes, &tables), portable(&codes, &tables));
+            assert_eq!(run(&codes, &tables, &[]), portable(&codes, &tables));
         }
     }
 
     #[test]
     fn largest_sums_do_not_overflow() {
-        assert_eq!(sums(&[0x5a; 64_000], &[255; 64_000]), [4_000 * 255; LANES]);
+        assert_eq!(sums(&[0x5a; 64_000], &[255; 64_000], &[]), [4_000 * 255; LANES]);
     }
 }

@@ -167,6 +167,13 @@ pub(crate) fn prefetch<T>(at: &T) {
     let _ = at;
 }
 
+#[inline(always)]
+pub(crate) fn prefetch_all(bytes: &[u8]) {
+    const LINE_BYTES: usize = 64;
+    bytes.chunks(LINE_BYTES).for_each(|line| prefetch(&line[0]));
+    bytes.last().into_iter().for_each(prefetch);
+}
+
 #[cfg(test)]
 mod tests {
     use rand::{Rng, SeedableRng, rngs::StdRng};
