@@ -95,3 +95,21 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
     ensure!(format!("{:?}", refused.err()).contains("not allowed with aggregate functions"));
     Ok(())
 }
+
+#[test]
+fn calls_of_sorted_rows_end_at_the_last_row_read() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut own = server.connect()?;
+    own.simple(&format!("{TABLE}; CREATE SEQUENCE s"))?;
+    let rows = "SELECT id, nextval('s') FROM t ORDER BY id DESC";
+    for sql in [
+        format!("{rows} OFFSET 1 LIMIT 1 FOR UPDATE"),
+        format!("SELECT * FROM ({rows}) r WHERE nextval > 1 LIMIT 1"),
+        format!("DECLARE c CURSOR FOR {rows} OFFSET 1; FETCH c"),
+    ] {
+        own.simple("SELECT setval('s', 1, false)")?;
+        ensure!(value(&mut own, &sql)? == "5 2", "{sql}");
+        ensure!(value(&mut own, "SELECT currval('s')")? == "2", "{sql}");
+    }
+    Ok(())
+}

@@ -260,6 +260,11 @@ impl OnceExec {
         OnceExec { input, shared, order, properties }
     }
 
+    /// Returns the node without its requirement of an order.
+    pub(crate) fn unordered(&self) -> OnceExec {
+        OnceExec::new(self.input.clone(), self.shared.clone(), None)
+    }
+
     /// True if several readers share the rows.
     pub fn is_shared(&self) -> bool {
         self.shared.is_some()

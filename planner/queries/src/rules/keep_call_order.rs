@@ -53,6 +53,14 @@ impl PhysicalOptimizerRule for KeepCallOrder {
                 let rows = single_rows(filter.input())?;
                 return with_children(node, vec![rows]).map(Transformed::yes);
             }
+            // These rows keep their order, and sorting them again would make all calls at once.
+            if let Some(once) = node.downcast_ref::<OnceExec>()
+                && let [input] = node.children()[..]
+                && (input.is::<RowWiseExec>()
+                    || input.is::<OnceExec>() && RowWiseExec::is_in(input))
+            {
+                return Ok(Transformed::yes(Arc::new(once.unordered()) as Plan));
+            }
             // DataFusion moves a sort below a limit of unordered rows, and drops the offset's rows.
             if node.is::<GlobalLimitExec>()
                 && node.properties().output_ordering().is_none()
