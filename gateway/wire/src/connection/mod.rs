@@ -221,7 +221,7 @@ async fn start(
     shared: &Arc<Shared>,
 ) -> Result<Option<Started>, PgError> {
     let settings = shared.registry.settings();
-    let parameters: Parameters = match startup::negotiate(wire, settings.tls.as_ref()).await? {
+    let mut parameters: Parameters = match startup::negotiate(wire, settings.tls.as_ref()).await? {
         Start::Session(parameters) => parameters,
         Start::Cancel { process_id, secret } => {
             // A load balancer may have sent it to another gateway than the session's.
@@ -236,7 +236,7 @@ async fn start(
     };
 
     // `cortexdb ready` has no password. The HTTP health checks reveal as much.
-    if parameters.options.iter().any(|(name, _)| name == "cortex.health_check")
+    if parameters.options.extract_if(.., |(name, _)| name == "cortex.health_check").count() > 0
         && shared.service()?.lacks_quorum().await
     {
         return Err(PgError::fatal(SqlState::CANNOT_CONNECT_NOW, "a shard has lost its quorum"));
