@@ -64,7 +64,9 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
     let (mut own, mut other) = (server.connect()?, server.connect()?);
     own.simple(TABLE)?;
     own.simple(
-        "PREPARE p(int, int) AS SELECT * FROM (SELECT id FROM t LIMIT $1) s LIMIT $2 FOR UPDATE",
+        "PREPARE p(int, int) AS SELECT * FROM (SELECT id FROM t LIMIT $1) s LIMIT $2 FOR UPDATE;
+         CREATE FUNCTION two() RETURNS int STABLE LANGUAGE plpgsql
+             AS 'BEGIN RETURN (SELECT count(*) / 3 FROM t); END'",
     )?;
     for sql in [
         "SELECT (SELECT max(id) FROM t WHERE v = s.id) FROM (SELECT id FROM t ORDER BY id FOR UPDATE) s LIMIT 2",
@@ -78,6 +80,8 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
         "SELECT FROM ((SELECT id FROM t ORDER BY id LIMIT 2) ORDER BY id) s, (SELECT) o FOR UPDATE",
         "(SELECT id FROM t ORDER BY id / 3 FETCH FIRST ROW WITH TIES) FOR UPDATE",
         "(SELECT id FROM t LIMIT (SELECT 2)) FOR UPDATE SKIP LOCKED",
+        "SELECT * FROM (SELECT * FROM t) s LIMIT two() FOR UPDATE SKIP LOCKED",
+        "SELECT * FROM (SELECT * FROM t) s OFFSET two() - 2 LIMIT 2 FOR UPDATE",
         "EXECUTE p(5, 2)",
         "EXECUTE p(NULL, 2)",
         "EXECUTE p(2, NULL)",

@@ -163,7 +163,7 @@ impl LockedCursor {
         let (plan, query) = plans_of(&prepared)?;
         let rows = batches_of(query, rows).await?;
         let n_rows: usize = rows.iter().map(RecordBatch::num_rows).sum();
-        let limit = counted(session, query, &plan.parameters, &parameters)?;
+        let limit = counted(session, query, &plan.parameters, &parameters).await?;
         let (offset, mut n_owed, mut spare) = (limit.as_ref().map_or(0, |it| it.offset), 0, None);
         if let Some(limit) =
             limit.filter(|it| it.n_wanted == n_rows && (n_rows - offset) as u64 > n_first)

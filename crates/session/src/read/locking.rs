@@ -14,9 +14,9 @@ use arrow::{
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::failure::query_error;
 use cortex_planner::{
-    bind::parameters::param_values,
+    bind::{OutputColumn, parameters::param_values},
     query::{
-        LockStrength, LockWait, Locking,
+        BoundQuery, LockStrength, LockWait, Locking,
         locked::LockedSubquery,
         locked_per_row::recording,
         row_count::{RowCounts, compute_row_counts},
@@ -31,8 +31,8 @@ use cortex_shard_api::{
     row::apart::{self, SkippedColumns},
 };
 use datafusion::{
-    common::ParamValues,
-    logical_expr::{FetchType, LogicalPlan, LogicalPlanBuilder, SkipType},
+    common::{ParamValues, ScalarValue},
+    logical_expr::{Expr, FetchType, LogicalPlan, LogicalPlanBuilder, SkipType, lit},
 };
 use futures::{
     future::{BoxFuture, join_all},
@@ -236,7 +236,7 @@ async fn read_and_lock(
     query: &QueryPlan,
     statement: &Statement<'_>,
 ) -> Result<Vec<RecordBatch>, PgError> {
-    let counted = counted(session, query, statement.types, statement.parameters)?;
+    let counted = counted(session, query, statement.types, statement.parameters).await?;
     let (offset, n_wanted) =
         counted.as_ref().map_or((0, usize::MAX), |it| (it.offset, it.n_wanted));
     // A cursor skips its rows when they are fetched.
@@ -293,8 +293,8 @@ async fn lock_each(
 }
 
 /// Returns `None` if the query's plan can apply LIMIT and OFFSET itself.
-pub(super) fn counted(
-    session: &Session,
+pub(super) async fn counted(
+    session: &mut Session,
     query: &QueryPlan,
     types: &[SqlType],
     parameters: &[Datum],
@@ -310,7 +310,17 @@ pub(super) fn counted(
         _ => return Ok(None),
     };
     let values = ParamValues::from(param_values(parameters, types)?);
-    let plan = query.bound.plan.clone().replace_params_with_values(&values);
+    let mut counts = limit.clone();
+    for count in [&mut counts.skip, &mut counts.fetch].into_iter().flatten() {
+        // A cursor computes its counts again after its command, where it cannot make calls.
+        if query.identified.is_empty()
+            && session.routines.code.calls
+            && !matches!(**count, Expr::Literal(..) | Expr::Placeholder(_))
+        {
+            **count = Box::pin(served_count(session, query, count, types, parameters)).await?;
+        }
+    }
+    let plan = LogicalPlan::Limit(counts).replace_params_with_values(&values);
     let state = query_run(&session.environment(), session.read_base())?.state;
     let plan = compute_row_counts(plan.map_err(query_error)?, RowCounts::All, &state)?;
     if let LogicalPlan::Limit(counts) = plan
@@ -322,6 +332,26 @@ pub(super) fn counted(
         return Ok(Some(LimitAndOffset { rows: limit.input.clone(), offset, n_wanted }));
     }
     Err(PgError::internal("LIMIT of a locking query has no value"))
+}
+
+/// Computes a LIMIT or OFFSET that may call user-defined functions, which only a query can do.
+async fn served_count(
+    session: &mut Session,
+    query: &QueryPlan,
+    count: &Expr,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Expr, PgError> {
+    let column = OutputColumn { name: "count".into(), ty: SqlType::Int8.into(), source: (0, 0) };
+    let plan = LogicalPlanBuilder::empty(true).project([count.clone().alias(&column.name)]);
+    let plan = plan.and_then(LogicalPlanBuilder::build).map_err(query_error)?;
+    let (columns, locking) = (vec![column], Vec::new());
+    let query =
+        QueryPlan::new(BoundQuery { plan, columns, locking, shape: None, ..query.bound.clone() });
+    let rows = crate::routines::served_rows(session, &query, types, parameters).await?;
+    let row = collect(rows, 1).await?.into_iter().find(|it| it.num_rows() == 1);
+    let row = row.ok_or_else(|| PgError::internal("a row count has no value"))?;
+    ScalarValue::try_from_array(row.column(0), 0).map(lit).map_err(query_error)
 }
 
 /// Locks rows in order until `n_wanted` are locked. Returns `None` if a row has changed.
