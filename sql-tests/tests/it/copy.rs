@@ -211,10 +211,10 @@ fn every_format_comes_back_as_it_went_in() -> Result<()> {
     Ok(())
 }
 
-/// Resident memory of a process.
-fn resident_bytes(process_id: u32) -> Result<u64> {
+/// Returns the largest resident memory that a process has had.
+fn peak_bytes(process_id: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{process_id}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("VmRSS")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("VmHWM")?;
     Ok(line.trim().trim_end_matches("kB").trim().parse::<u64>()? << 10)
 }
 
@@ -234,10 +234,10 @@ fn a_big_copy_needs_bounded_memory() -> Result<()> {
         let chunk: String = (first..first + 1000).map(|id| format!("{id}\t{filler}\n")).collect();
         client.copy_data(chunk.as_bytes())?;
         if first == BIG_ROWS / 2 {
-            half = resident_bytes(server.process_id())?;
+            half = peak_bytes(server.process_id())?;
         }
     }
-    let whole = resident_bytes(server.process_id())?;
+    let whole = peak_bytes(server.process_id())?;
     let reply = client.copy_done()?;
     ensure!(reply.tag == format!("COPY {BIG_ROWS}"), "{}", reply.tag);
     let (went, grown) = (BIG_ROWS * BIG_ROW_BYTES / 2, whole.saturating_sub(half));
