@@ -179,7 +179,7 @@ fn transactions_that_lock_in_one_order_do_not_deadlock() -> Result<()> {
 }
 
 #[test]
-fn deadlock_of_a_table_lock_and_a_row_lock_fails_the_waiter_for_the_row() -> Result<()> {
+fn deadlock_of_a_table_lock_and_a_row_lock_fails_one_transaction() -> Result<()> {
     let (_cluster, [mut first, _, mut second]) = start()?;
     first.simple("CREATE TABLE a AS SELECT 1 v; CREATE TABLE b (v int)")?;
     for (held, wanted) in [
@@ -192,13 +192,17 @@ fn deadlock_of_a_table_lock_and_a_row_lock_fails_the_waiter_for_the_row() -> Res
     ] {
         first.simple("BEGIN; UPDATE a SET v = 2")?;
         second.simple(&format!("BEGIN; SET cortex.cross_shard_lock_timeout = '5min'; {held}"))?;
-        thread::scope(|scope| {
+        let mut codes = thread::scope(|scope| {
             let waiting = scope.spawn(|| code(&mut first, wanted));
-            ensure!(code(&mut second, "UPDATE a SET v = 3") == "40P01", "{wanted}");
+            let own = code(&mut second, "UPDATE a SET v = 3");
             second.simple("ROLLBACK")?;
-            ensure!(waiting.join().is_ok_and(|it| it.is_empty()), "{wanted}");
-            Ok(())
+            anyhow::Ok([waiting.join().ok().context("the thread panicked")?, own])
         })?;
+        if wanted == "LOCK b" {
+            // Both wait on one shard, which fails the later request.
+            codes.sort();
+        }
+        ensure!(codes == ["", "40P01"], "{wanted}: {codes:?}");
         first.simple("ROLLBACK")?;
     }
     Ok(())
