@@ -307,6 +307,14 @@ impl Cluster {
         self.members.load_full()
     }
 
+    /// True if all members have at least this protocol version.
+    #[doc(hidden)]
+    pub fn supports(&self, version: u32) -> bool {
+        let oldest = self.members().version;
+        // A single process has no members.
+        oldest == 0 || oldest >= version
+    }
+
     /// Whether a shard's replicas elect their leader.
     pub fn elects(&self, shard: ShardId) -> bool {
         self.members.load().replicas_of(shard).any(|replica| replica.votes)

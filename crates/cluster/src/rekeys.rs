@@ -134,8 +134,7 @@ impl Cluster {
     pub(crate) fn watch_rekeys(self: &Arc<Self>) {
         let cluster = Arc::downgrade(self);
         let next_poll = |cluster: Arc<Cluster>| {
-            // A single process has the version 0.
-            let is_served = !(1..rekeys::SINCE).contains(&cluster.members().version);
+            let is_served = cluster.supports(rekeys::SINCE);
             let meta = cluster.shards.client(ShardId::META).ok().filter(|_| is_served);
             let known = cluster.rekey_horizon();
             async move { meta?.queue_rekey(QueueRequest::Watch(WATCH_WAIT), known).await.ok() }

@@ -22,7 +22,7 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::changes::TableChanges;
 
-/// Longest wait without `lock_timeout`, because deadlocks that involve a shard's row lock are not
+/// Longest wait without `lock_timeout`, because deadlocks that involve another gateway may not be
 /// detected. It does not apply to a table whose rows are being copied: the copy waits for no lock.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -47,6 +47,8 @@ struct State {
     /// The grants of each transaction, oldest first, each with the lock that it replaced.
     held: HashMap<TxnId, Vec<(Oid, Option<TableLock>)>>,
     waiting: HashMap<TxnId, Request>,
+    /// See `TableLocks::announcing`.
+    announced: HashMap<TxnId, Request>,
     /// The waiters that were granted their locks, each with the end of its `HEAD_START`.
     served: Vec<(TxnId, Request, Instant)>,
     next_ticket: u64,
@@ -216,7 +218,9 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if self.locks.state.lock().waiting.remove(&self.txn).is_some() {
+        let mut state = self.locks.state.lock();
+        state.announced.remove(&self.txn);
+        if state.waiting.remove(&self.txn).is_some() {
             self.locks.released.notify_waiters();
         }
     }
@@ -264,17 +268,20 @@ impl TableLocks {
         waiting.map(|(txn, request)| (*txn, state.blockers(*txn, *request))).collect()
     }
 
-    /// Returns the holders that an exclusive lock would wait for.
-    pub fn other_holders(&self, txn: TxnId, table: Oid) -> Vec<TxnId> {
-        let mut state = self.state.lock();
-        let request = state.request(table, TableLock::Exclusive);
-        state.conflicting_holders(txn, request)
+    /// Awaits another lock, after which the transaction will lock a table exclusively. Meanwhile
+    /// `firm_waits` has it wait for the table's holders, but it blocks nobody.
+    #[doc(hidden)]
+    pub async fn announcing<F: Future>(&self, txn: TxnId, table: Oid, locked: F) -> F::Output {
+        let _waiting = Waiting { locks: self, txn };
+        let request = self.state.lock().request(table, TableLock::Exclusive);
+        self.state.lock().announced.insert(txn, Request { skips_queue: true, ..request });
+        locked.await
     }
 
     /// Like `waits`, without those that give way, and with a number that identifies each wait.
     pub fn firm_waits(&self) -> Vec<(TxnId, u64, Vec<TxnId>)> {
         let state = self.state.lock();
-        let waiting = state.waiting.iter().filter(|it| !it.1.gives_way);
+        let waiting = state.waiting.iter().chain(&state.announced).filter(|it| !it.1.gives_way);
         waiting.map(|(txn, it)| (*txn, it.ticket, state.blockers(*txn, *it))).collect()
     }
 

@@ -375,9 +375,9 @@ impl CatalogTransaction {
                     plan.work.iter().any(|it| matches!(it, Work::Lock(table) if table.oid == *oid))
                 };
                 match context.request.txn.zip(relation.filter(is_excluded)) {
-                    Some(next) => {
-                        DeadlockDetector::before_table_lock(self.store.clone(), next, granted)
-                            .await?
+                    Some((txn, table)) => {
+                        let granted = self.store.locks().announcing(txn, table, granted);
+                        DeadlockDetector::new(self.store.clone()).watch_table(granted).await?
                     }
                     None => granted.await?,
                 }

@@ -63,7 +63,13 @@ pub(super) async fn lock_all(
     let locked = async {
         for (at, table) in tables.iter().enumerate() {
             last = at;
-            session.advisory().lock_object(objects::table(table.oid), timeout).await?;
+            let (advisory, deadlocks) = (session.advisory(), &session.gateway.deadlocks);
+            let granted = advisory.lock_object(objects::table(table.oid), timeout);
+            if TableLock::gives_way(timeout) {
+                granted.await?;
+            } else {
+                deadlocks.watch_table(store.locks().announcing(txn, table.oid, granted)).await?;
+            }
         }
         // Writers wait from here on, so the timeout applies to all remaining locks together.
         let begun = Instant::now();

@@ -81,13 +81,6 @@ pub struct Gateway {
     catalog_txn: Mutex<(u64, TxnId)>,
 }
 
-/// Like `Gateway::supports`, for the parts of a gateway.
-pub(crate) fn all_support(store: &CatalogStore, version: u32) -> bool {
-    let oldest = store.cluster().members().version;
-    // A single process has no members.
-    oldest == 0 || oldest >= version
-}
-
 impl Gateway {
     pub fn new(store: Arc<CatalogStore>, queries: Handle) -> Gateway {
         Gateway::with_timing(store, queries, Timing::default())
@@ -208,7 +201,7 @@ impl Gateway {
 
     /// True if every process of the cluster supports this protocol version.
     pub(crate) fn supports(&self, version: u32) -> bool {
-        all_support(&self.store, version)
+        self.store.cluster().supports(version)
     }
 
     pub(crate) fn next_txn(&self) -> TxnId {

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,8 +20,6 @@ use cortex_shard_api::{
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::session::shared::all_support;
 
 /// A deadlock must be found well before its waits time out.
 const SEARCHES_PER_TIMEOUT: u32 = 8;
@@ -43,37 +41,16 @@ struct Edge {
     blocker: TxnId,
 }
 
-/// The places where a search finds waits.
-#[derive(Clone, Debug)]
-struct Waits {
-    store: Arc<CatalogStore>,
-    /// The transaction and the table of `before_table_lock`, while it waits.
-    announced: Weak<(TxnId, Oid)>,
-}
-
 #[derive(Debug)]
 pub(crate) struct DeadlockDetector {
-    waits: Waits,
+    store: Arc<CatalogStore>,
     /// The start of the last search. One search serves all waiting sessions.
     searched_at: Mutex<Option<Instant>>,
 }
 
 impl DeadlockDetector {
     pub fn new(store: Arc<CatalogStore>) -> Arc<DeadlockDetector> {
-        let waits = Waits { store, announced: Weak::new() };
-        Arc::new(DeadlockDetector { waits, searched_at: Mutex::default() })
-    }
-
-    /// Awaits another lock for a transaction that will then lock a table exclusively. So it already
-    /// waits for the table's holders.
-    pub async fn before_table_lock<F: Future>(
-        store: Arc<CatalogStore>,
-        next: (TxnId, Oid),
-        locked: F,
-    ) -> F::Output {
-        let next = Arc::new(next);
-        let waits = Waits { store, announced: Arc::downgrade(&next) };
-        DeadlockDetector { waits, searched_at: Mutex::default() }.watch_table(locked).await
+        Arc::new(DeadlockDetector { store, searched_at: Mutex::default() })
     }
 
     /// Awaits the answer to a request that may wait for a lock.
@@ -92,7 +69,10 @@ impl DeadlockDetector {
         lock: TableLock,
         limit: Option<Duration>,
     ) -> Result<(), PgError> {
-        self.watch_table(self.waits.store.locks().lock(txn, table, lock, limit)).await
+        if self.store.locks().try_lock(txn, table, lock) {
+            return Ok(());
+        }
+        self.watch_table(self.store.locks().lock(txn, table, lock, limit)).await
     }
 
     /// Awaits a table lock. Such waits are long, so the searches are rare.
@@ -117,11 +97,11 @@ impl DeadlockDetector {
                 let age = begun.elapsed();
                 let pause = (limit.max(age) / SEARCHES_PER_TIMEOUT).clamp(PAUSE_MIN, PAUSE_MAX);
                 sleep(pause).await;
-                if all_support(&self.waits.store, cross_shard::SINCE) && self.take_turn(pause / 2) {
+                if self.store.cluster().supports(cross_shard::SINCE) && self.take_turn(pause / 2) {
                     // A wait without a timeout must also be found on a slow network.
                     let patience = ANSWER_WAIT + age / SEARCHES_PER_TIMEOUT;
                     // The search serves other sessions too, so it must outlast this request.
-                    tokio::spawn(search(self.waits.clone(), patience));
+                    tokio::spawn(search(self.store.clone(), patience));
                 }
             }
         })
@@ -137,14 +117,14 @@ impl DeadlockDetector {
     }
 }
 
-async fn search(places: Waits, patience: Duration) {
-    let shards = &places.store.cluster().shards;
+async fn search(store: Arc<CatalogStore>, patience: Duration) {
+    let shards = &store.cluster().shards;
     let all = shards.all().keys().copied().chain([GATEWAY]).collect();
-    let edges = edges_on(&places, all, patience).await;
+    let edges = edges_on(&store, all, patience).await;
     let cycles = deadlocks(&edges);
     // The shards answer at different times. Only waits that last have existed together.
     let involved = cycles.iter().flatten().map(|it| it.shard).collect();
-    let lasting = edges_on(&places, involved, patience).await;
+    let lasting = edges_on(&store, involved, patience).await;
     let mut waits = BTreeMap::new();
     for cycle in cycles.iter().filter(|cycle| cycle.iter().all(|it| lasting.contains(it))) {
         // A victim that waits on several shards might not read the error of a single one.
@@ -162,7 +142,7 @@ async fn search(places: Waits, patience: Duration) {
 
 /// Returns the waits on those of the shards that answer.
 async fn edges_on(
-    Waits { store, announced }: &Waits,
+    store: &CatalogStore,
     mut asked: BTreeSet<ShardId>,
     patience: Duration,
 ) -> BTreeSet<Edge> {
@@ -172,9 +152,7 @@ async fn edges_on(
     };
     let mut edges = BTreeSet::new();
     if asked.remove(&GATEWAY) {
-        let announced =
-            announced.upgrade().map(|it| (it.0, 0, store.locks().other_holders(it.0, it.1)));
-        for (txn, ticket, blockers) in store.locks().firm_waits().into_iter().chain(announced) {
+        for (txn, ticket, blockers) in store.locks().firm_waits() {
             let edge = |blocker| Edge { txn, shard: GATEWAY, since_micros: ticket as i64, blocker };
             edges.extend(blockers.into_iter().map(edge));
         }
