@@ -286,6 +286,13 @@ pub struct LockRowsRequest {
     pub wait: WaitPolicy,
 }
 
+impl LockRowsRequest {
+    /// No row has this version, so the shard sends none back. Under `SkipLocked`, the row is only
+    /// tested, and is `Changed` if it is free. That needs `cross_shard::SINCE`.
+    #[doc(hidden)]
+    pub const UNSEEN: LogIndex = LogIndex(u64::MAX);
+}
+
 /// Specifies the rows that a scan visits on one shard and the columns that it returns.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ScanSpec {

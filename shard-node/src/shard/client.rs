@@ -542,6 +542,11 @@ impl Admitted<'_> {
                 locked.push(LockedRow::Written(mark));
                 continue;
             }
+            if *seen == LockRowsRequest::UNSEEN && request.wait == WaitPolicy::SkipLocked {
+                let is_free = self.core.locks.is_row_free(id, key, request.lock.into())?;
+                locked.push(if is_free { LockedRow::Changed } else { LockedRow::Skipped });
+                continue;
+            }
             let current = || {
                 let row = self.live_view(&txn, context).skipping(skipped).row(&request.table, key);
                 row.map_err(|error| self.core.storage_error(error))

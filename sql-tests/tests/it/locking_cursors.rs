@@ -117,3 +117,54 @@ fn calls_of_sorted_rows_end_at_the_last_row_read() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn held_rows_do_not_count_for_the_limit_and_offset_of_a_subquery() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut own, mut other) = (server.connect()?, server.connect()?);
+    own.simple(TABLE)?;
+    other.simple("BEGIN; SELECT FROM t WHERE id IN (1, 3) FOR UPDATE")?;
+    let lateral = "(VALUES (0)) a(n), LATERAL (SELECT v FROM t WHERE id > n ORDER BY id";
+    let plain = "(SELECT v FROM t ORDER BY id";
+    for (from, rest, expected) in [
+        (lateral, "OFFSET 1 LIMIT 2 @) s", "4 5"),
+        (lateral, "OFFSET 2 @) s", "5 6"),
+        (lateral, "OFFSET n + 3 LIMIT 9223372036854775807 @) s", "6"),
+        (lateral, "OFFSET 1 LIMIT 0 @) s", ""),
+        (lateral, "LIMIT 1 @) s WHERE v > 1", "2"),
+        (lateral, "OFFSET 1 LIMIT 2) s @", "4 5"),
+        (lateral, "OFFSET 1 LIMIT 1) s LIMIT 1 @", "4"),
+        (lateral, "LIMIT 1) s WHERE v > 1 LIMIT 1 @", "2"),
+        (plain, "OFFSET 1 FETCH FIRST 2 ROWS WITH TIES) s @", "4 5"),
+        (plain, "FETCH FIRST ROW WITH TIES) s WHERE v > 1 @", "2"),
+        (plain, "OFFSET (SELECT 3)) s @", "6"),
+        (plain, "OFFSET 1 LIMIT (SELECT 1)) s @", "4"),
+        (plain, "DESC OFFSET 1 LIMIT (SELECT 3)) s @", "5 4 2"),
+        (plain, "LIMIT (SELECT 3)) s ORDER BY v DESC LIMIT 1 @", "5"),
+    ] {
+        let sql = format!("SELECT v FROM {from} {}", rest.replace('@', "FOR UPDATE SKIP LOCKED"));
+        for level in ["READ COMMITTED", "REPEATABLE READ"] {
+            own.simple(&format!("BEGIN ISOLATION LEVEL {level}"))?;
+            let found = value(&mut own, &sql)?;
+            ensure!(found == expected, "{level}: {sql}: {found}");
+            own.simple("ROLLBACK")?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn subquery_skips_many_held_rows_in_few_runs() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut own, mut other) = (server.connect()?, server.connect()?);
+    own.simple(&format!(
+        "{TABLE}; INSERT INTO t SELECT generate_series(7, 600); CREATE SEQUENCE runs"
+    ))?;
+    other.simple("BEGIN; SELECT FROM t WHERE id <= 500 FOR UPDATE")?;
+    let sql = "SELECT id, nextval('runs') <= 5
+        FROM (SELECT id FROM t ORDER BY id LIMIT (SELECT 1)) s FOR UPDATE SKIP LOCKED";
+    own.simple("BEGIN ISOLATION LEVEL REPEATABLE READ")?;
+    ensure!(value(&mut own, sql)? == "501 t");
+    ensure!(other.simple("SELECT id FROM t FOR UPDATE SKIP LOCKED")?.rows.len() == 599);
+    Ok(())
+}

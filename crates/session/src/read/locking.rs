@@ -18,7 +18,7 @@ use cortex_planner::{
     query::{
         BoundQuery, LockStrength, LockWait, Locking,
         locked::LockedSubquery,
-        locked_per_row::recording,
+        locked_per_row::recording_all,
         row_count::{RowCounts, compute_row_counts},
     },
 };
@@ -39,7 +39,10 @@ use futures::{
     stream,
 };
 
-use super::query::{Batches, collect, physical_plan, query_run};
+use super::{
+    query::{Batches, collect, physical_plan, query_run},
+    recorded_locks::lock_recorded,
+};
 use crate::{
     command::Checkpoint,
     cross_shard::ForeignKey,
@@ -164,7 +167,7 @@ async fn read_rows(
     if query.locked_per_row.is_empty() {
         return read_once(session, query, statement).await;
     }
-    let (plan, tables) = recording(query.bound.plan.clone()).map_err(query_error)?;
+    let (plan, tables) = recording_all(query.bound.plan.clone()).map_err(query_error)?;
     let query = query.with_plan(plan);
     let outer = if query.skips_inside() { &query.bound.locking[..] } else { &[] };
     let mut n_retries = 0;
@@ -172,33 +175,11 @@ async fn read_rows(
         let checkpoint = Checkpoint::new(session)?;
         let found = collect(read_once(session, &query, statement).await?, LOCKED_ROWS_MAX).await?;
         let (mut is_changed, mut skips) = (false, false);
-        for rows in &tables {
-            let mut returned = std::mem::take(&mut *rows.returned.lock());
-            for locking in outer.iter().filter(|it| rows.is_for(it)) {
-                for batch in &found {
-                    returned.extend(targets(locking, batch)?.into_iter().map(|it| (it.1, it.2)));
-                }
-            }
-            let targets = returned
-                .iter()
-                .enumerate()
-                .map(|(row, (key, seen))| (row, key.clone(), *seen))
-                .collect();
-            let locked = lock_targets(
-                session,
-                &rows.locking,
-                targets,
-                returned.len(),
-                n_retries < RECHECKS_MAX,
-            )
-            .await?;
-            is_changed |= locked.is_none();
-            for (key, _) in returned
-                .into_keys()
-                .zip(locked.unwrap_or_default())
-                .filter(|(_, is_locked)| !is_locked)
-            {
-                skips |= rows.skipped.lock().insert(key);
+        for table in &tables {
+            let outcome = lock_recorded(session, table, outer, &found, n_retries < RECHECKS_MAX);
+            match outcome.await? {
+                Some(has_skipped) => skips |= has_skipped,
+                None => is_changed = true,
             }
         }
         if !is_changed && !skips {
@@ -247,8 +228,7 @@ async fn read_and_lock(
             lock_each(session, unlimited.as_ref().unwrap_or(query), statement, n_wanted).await?;
         return shown(query, locked, offset);
     }
-    let ahead =
-        if query.has_effects() || !query.locked_per_row.is_empty() { 0 } else { ROWS_AHEAD };
+    let ahead = if query.has_effects() || query.skips_inside() { 0 } else { ROWS_AHEAD };
     let mut n_asked = n_wanted.saturating_add(ahead);
     for attempt in 0..RETRIES_MAX {
         let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
@@ -391,7 +371,7 @@ pub(super) async fn lock_first(
 }
 
 /// Returns which of `n_rows` rows are now locked, or `None` if a row has changed.
-async fn lock_targets(
+pub(super) async fn lock_targets(
     session: &mut Session,
     locking: &Locking,
     targets: Vec<Target>,
@@ -641,7 +621,7 @@ pub(super) fn row_keys(
 }
 
 /// Returns the rows to lock. Outer joins produce rows without an identity.
-fn targets(locking: &Locking, batch: &RecordBatch) -> Result<Vec<Target>, PgError> {
+pub(super) fn targets(locking: &Locking, batch: &RecordBatch) -> Result<Vec<Target>, PgError> {
     let keys = batch.column(locking.key_column).as_any().downcast_ref::<BinaryArray>();
     let versions = batch.column(locking.version_column).as_any();
     // The row executor has no unsigned values.

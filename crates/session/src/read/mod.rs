@@ -27,5 +27,6 @@ pub(crate) mod locked_cursor;
 pub(crate) mod subquery_cursors;
 
 pub(crate) mod readers;
+mod recorded_locks;
 
 pub mod copies;

@@ -11,7 +11,7 @@ use cortex_planner::{
 use cortex_row_executor::identity;
 use cortex_shard_api::{
     Datum, LogIndex, ShardError, ShardId,
-    client::{Key, Row, RowUpdate, WriteOp, WriteOutcome},
+    client::{Key, LockRowsRequest, Row, RowUpdate, WriteOp, WriteOutcome},
     key,
     row::apart::SkippedColumns,
 };
@@ -188,15 +188,16 @@ async fn lock_remaining(
     mut rows: Vec<Row>,
     mut source: Source,
 ) -> Result<(), PgError> {
-    /// No row has this version, so the shard sends none back.
-    const UNSEEN: LogIndex = LogIndex(u64::MAX);
     loop {
         for row in rows {
             keys.push(identity(&row)?.0);
         }
         let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
         for key in keys.drain(..) {
-            by_shard.entry(key::shard_of_key(&run.table, &key)).or_default().push((key, UNSEEN));
+            by_shard
+                .entry(key::shard_of_key(&run.table, &key))
+                .or_default()
+                .push((key, LockRowsRequest::UNSEEN));
         }
         for (shard, keys) in by_shard {
             let lock = (LockStrength::NoKeyUpdate, LockWait::Wait);

@@ -13,7 +13,6 @@ use super::{
     expr::{check_count, lower},
     from::mentioned::mentioned_names,
     locked_inside::{LockMode, LockedName, UNLOCKABLE_CLAUSES, without_parentheses},
-    locked_per_row::skipping_for_outer,
     select::Stage,
     set_returning::limit_series,
     volatile::computed_once,
@@ -217,8 +216,7 @@ impl Binder<'_> {
         }
         if is_numbered && locking.iter().any(|it| it.wait == LockWait::SkipLocked) {
             relational.shape = None;
-            relational.plan =
-                skipping_for_outer(relational.plan, locking.clone()).map_err(engine_error)?;
+            relational.plan = self.skipping_for_outer(relational.plan, locking.clone())?;
         }
         Ok((relational, locking))
     }

@@ -11,10 +11,7 @@ use cortex_sql_parser::marks;
 use datafusion::{common::Column, logical_expr::LogicalPlan};
 use sqlparser::ast::{LockClause, LockType, NonBlock, Query, SetExpr};
 
-use super::{
-    Identity, LockStrength, LockWait, Locking, Relational, engine_error,
-    locked_per_row::skipping_for_outer, volatile::is_open,
-};
+use super::{Identity, LockStrength, LockWait, Locking, Relational, volatile::is_open};
 use crate::{
     PlanError,
     bind::{Binder, Scope},
@@ -183,8 +180,8 @@ impl Binder<'_> {
             lock.add_to(&mut locking, table, rows.columns.len() + 2 * at);
         }
         if is_locked_outside {
-            if lock.wait == LockWait::SkipLocked && is_counted(query) {
-                rows.plan = skipping_for_outer(rows.plan, locking).map_err(engine_error)?;
+            if lock.wait == LockWait::SkipLocked && is_counted(query) && !locking.is_empty() {
+                rows.plan = self.skipping_for_outer(rows.plan, locking)?;
             }
             return Ok((rows, tables));
         }

@@ -22,21 +22,24 @@ use cortex_shard_api::{LogIndex, client::Key};
 use datafusion::{
     arrow::{array::BooleanArray, datatypes::DataType},
     common::{
-        Column,
         cast::{as_binary_array, as_uint64_array},
-        internal_err, not_impl_err,
+        not_impl_err,
         tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     },
     error::Result,
     logical_expr::{
-        ColumnarValue, Expr, LogicalPlan, LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF,
-        ScalarUDFImpl, Signature, Volatility,
+        ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+        Volatility,
     },
 };
 use parking_lot::Mutex;
 
-use super::{Locking, Relational, engine_error, project};
-use crate::{PlanError, bind::Binder, operators::once::Once};
+use super::{
+    Locking, Relational,
+    locked_marks::{Mark, Marks},
+    project,
+};
+use crate::{PlanError, bind::Binder};
 
 /// The rows of one locked table in one execution of a statement.
 #[derive(Debug)]
@@ -56,6 +59,20 @@ impl RowsToLock {
     }
 }
 
+/// All that one execution records for one locked table.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Recorded {
+    pub rows: Arc<RowsToLock>,
+    /// The rows that counted for a LIMIT or OFFSET below an outer lock. They must be free.
+    pub counted: Mutex<HashSet<Key>>,
+    /// Rows that may replace skipped ones. They are collected only after the session sets `Some`.
+    pub candidates: Mutex<Option<HashSet<Key>>>,
+}
+
+/// Further candidates only cost more runs of the query.
+const CANDIDATES_MAX: usize = 1 << 18;
+
 /// With a key, returns whether the row is not skipped. With a version too, records the row.
 #[derive(Clone, Debug)]
 struct Marker {
@@ -63,7 +80,7 @@ struct Marker {
     /// True if the rows to lock are those that an outer query returns.
     is_for_outer: bool,
     /// `None` until the statement is about to run.
-    rows: Option<Arc<RowsToLock>>,
+    recorded: Option<Arc<Recorded>>,
 }
 
 impl Binder<'_> {
@@ -72,73 +89,40 @@ impl Binder<'_> {
         rows: Relational,
         locking: Vec<Locking>,
     ) -> Result<Relational, PlanError> {
-        let (columns, mut plan) = (rows.plan.schema().columns(), rows.plan);
-        let own: Vec<Expr> =
-            columns.iter().take(rows.columns.len()).cloned().map(Expr::Column).collect();
-        let (mut exprs, mut kept) = (own.clone(), Vec::new());
-        for locking in locking {
-            let [key, version] =
-                [locking.key_column, locking.version_column].map(|it| columns[it].clone());
-            let marker = Marker::function(locking, false);
-            // Without SKIP LOCKED, these are the rows that a later statement has written.
-            plan = without_skipped(plan, key.clone(), &marker).map_err(engine_error)?;
-            let name = self.fresh("locked");
-            exprs.push(marker.call(vec![Expr::Column(key), Expr::Column(version)]).alias(&name));
-            kept.push(name);
-        }
-        let recorded = Once { kept, name: None, input: project(plan, exprs)? }.into_plan();
+        let own = rows.plan.schema().columns().into_iter().take(rows.columns.len());
+        let marks = self.marks(&rows.plan, locking, false);
         Ok(Relational {
-            plan: project(recorded, own)?,
+            plan: project(marks.in_own(rows.plan)?, own.map(Expr::Column))?,
             columns: rows.columns,
             rows: None,
             constants: None,
             shape: None,
         })
     }
-}
 
-/// Makes a subquery leave out the rows that the locks of an outer query skip.
-pub(super) fn skipping_for_outer(plan: LogicalPlan, locking: Vec<Locking>) -> Result<LogicalPlan> {
-    let columns = plan.schema().columns();
-    locking.into_iter().try_fold(plan, |plan, it| {
-        without_skipped(plan, columns[it.key_column].clone(), &Marker::function(it, true))
-    })
+    /// Makes a subquery with counts leave out the rows that the locks of an outer query skip.
+    pub(super) fn skipping_for_outer(
+        &mut self,
+        plan: LogicalPlan,
+        locking: Vec<Locking>,
+    ) -> Result<LogicalPlan, PlanError> {
+        self.marks(&plan, locking, true).below_counts(plan)
+    }
+
+    fn marks(&mut self, plan: &LogicalPlan, locking: Vec<Locking>, is_for_outer: bool) -> Marks {
+        let columns = plan.schema().columns();
+        let mark = |it: Locking| Mark {
+            identity: [it.key_column, it.version_column].map(|at| columns[at].clone()),
+            function: Marker { locking: Arc::new(it), is_for_outer, recorded: None }.into(),
+            name: self.fresh("locked"),
+        };
+        Marks(locking.into_iter().map(mark).collect())
+    }
 }
 
 /// True if the plan contains a result of `skipping_for_outer`.
 pub fn skips_inside(plan: &LogicalPlan) -> bool {
     markers_in(plan).iter().any(|it| it.is_for_outer)
-}
-
-/// True if rows with this key are numbered, as WITH TIES and a subquery in LIMIT do it.
-fn is_numbered(plan: &LogicalPlan, key: &Column) -> bool {
-    let mut inputs = plan.inputs().into_iter().filter(|it| it.schema().has_column(key));
-    matches!(plan, LogicalPlan::Window(_)) || inputs.any(|it| is_numbered(it, key))
-}
-
-/// Filters out the skipped rows below ORDER BY and LIMIT.
-fn without_skipped(plan: LogicalPlan, mut key: Column, marker: &ScalarUDF) -> Result<LogicalPlan> {
-    match &plan {
-        LogicalPlan::Projection(it) => {
-            match it.expr[it.schema.index_of_column(&key)?].clone().unalias() {
-                Expr::Column(below) => key = below,
-                _ => return internal_err!("the key of a locked row is not a column"),
-            }
-        }
-        LogicalPlan::Limit(_) | LogicalPlan::Sort(_) => {}
-        _ if is_numbered(&plan, &key) => {}
-        _ if Once::of(&plan).is_some_and(|once| once.name.is_none()) => {}
-        _ => {
-            return LogicalPlanBuilder::from(plan)
-                .filter(marker.call(vec![Expr::Column(key)]))?
-                .build();
-        }
-    }
-    plan.map_children(|input| match input.schema().has_column(&key) {
-        true => without_skipped(input, key.clone(), marker).map(Transformed::yes),
-        false => Ok(Transformed::no(input)),
-    })
-    .data()
 }
 
 /// Returns the locks that the correlated subqueries of a plan take.
@@ -162,21 +146,30 @@ fn markers_in(plan: &LogicalPlan) -> Vec<Marker> {
 
 /// Returns the plan for one execution, and the places where it records its rows.
 pub fn recording(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Arc<RowsToLock>>)> {
-    let mut all: Vec<Arc<RowsToLock>> = Vec::new();
+    let (plan, all) = recording_all(plan)?;
+    Ok((plan, all.iter().map(|it| it.rows.clone()).collect()))
+}
+
+/// Like `recording`, with the rows that are tested but not locked.
+#[doc(hidden)]
+pub fn recording_all(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Arc<Recorded>>)> {
+    let mut all: Vec<Arc<Recorded>> = Vec::new();
     let mut attach = |expr: Expr| {
         let Some((marker @ Marker { locking, .. }, args)) = Marker::of(&expr) else {
             return Ok(Transformed::no(expr));
         };
-        let known = all.iter().position(|it| it.is_for(locking));
+        let known = all.iter().position(|it| it.rows.is_for(locking));
         let place = known.unwrap_or_else(|| {
-            all.push(Arc::new(RowsToLock {
+            let rows = Arc::new(RowsToLock {
                 locking: locking.clone(),
                 returned: Mutex::default(),
                 skipped: Mutex::default(),
-            }));
+            });
+            let (counted, candidates) = Default::default();
+            all.push(Arc::new(Recorded { rows, counted, candidates }));
             all.len() - 1
         });
-        let marker = Marker { rows: Some(all[place].clone()), ..marker.clone() };
+        let marker = Marker { recorded: Some(all[place].clone()), ..marker.clone() };
         Ok(Transformed::yes(ScalarUDF::from(marker).call(args.to_vec())))
     };
     let plan = plan.rewrite_up_with_subqueries(|node| {
@@ -186,17 +179,13 @@ pub fn recording(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Arc<RowsToLock>>
 }
 
 impl Marker {
-    fn function(locking: Locking, is_for_outer: bool) -> ScalarUDF {
-        Marker { locking: Arc::new(locking), is_for_outer, rows: None }.into()
-    }
-
     fn of(expr: &Expr) -> Option<(&Marker, &[Expr])> {
         let Expr::ScalarFunction(call) = expr else { return None };
         Some((call.func.inner().downcast_ref()?, &call.args))
     }
 
-    fn identity(&self) -> (*const Locking, Option<*const RowsToLock>) {
-        (Arc::as_ptr(&self.locking), self.rows.as_ref().map(Arc::as_ptr))
+    fn identity(&self) -> (*const Locking, Option<*const Recorded>) {
+        (Arc::as_ptr(&self.locking), self.recorded.as_ref().map(Arc::as_ptr))
     }
 }
 
@@ -231,16 +220,25 @@ impl ScalarUDFImpl for Marker {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let Some(rows) = &self.rows else {
+        let Some(Recorded { rows, counted, candidates }) = self.recorded.as_deref() else {
             return not_impl_err!("FOR UPDATE and FOR SHARE in a subquery of this statement");
         };
         let columns = ColumnarValue::values_to_arrays(&args.args)?;
         let keys = as_binary_array(&columns[0])?;
-        if let Some(versions) = columns.get(1) {
-            let pairs = keys.iter().zip(as_uint64_array(versions)?);
-            rows.returned.lock().extend(pairs.filter_map(|(key, version)| {
-                Some((Key::copy_from_slice(key?), LogIndex(version?)))
-            }));
+        let owned = keys.iter().flatten().map(Key::copy_from_slice);
+        match columns.get(1) {
+            Some(_) if self.is_for_outer => counted.lock().extend(owned),
+            Some(versions) => {
+                let pairs = keys.iter().zip(as_uint64_array(versions)?);
+                rows.returned.lock().extend(pairs.filter_map(|(key, version)| {
+                    Some((Key::copy_from_slice(key?), LogIndex(version?)))
+                }));
+            }
+            None => {
+                if let Some(all) = &mut *candidates.lock() {
+                    all.extend(owned.take(CANDIDATES_MAX - all.len()));
+                }
+            }
         }
         let skipped = rows.skipped.lock();
         let kept = keys.iter().map(|key| Some(key.is_none_or(|key| !skipped.contains(key))));

@@ -52,6 +52,7 @@ mod values;
 /// Subqueries that lock rows.
 pub mod locked;
 
+mod locked_marks;
 pub mod locked_per_row;
 
 pub mod locked_stream;

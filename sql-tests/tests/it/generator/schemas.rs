@@ -133,8 +133,13 @@ impl Generator {
                 self.pick(&TABLES)
             ),
             17 => {
-                let limit =
-                    self.pick(&["", "OFFSET 1", "LIMIT (SELECT 2)", "FETCH FIRST ROW WITH TIES"]);
+                let limit = self.pick(&[
+                    "",
+                    "OFFSET 1",
+                    "LIMIT (SELECT 2)",
+                    "OFFSET (SELECT 1) LIMIT 2",
+                    "FETCH FIRST ROW WITH TIES",
+                ]);
                 let rows = format!(
                     "(SELECT * FROM {table} WHERE {condition} ORDER BY id, {table}::text COLLATE \"C\" {limit})"
                 );

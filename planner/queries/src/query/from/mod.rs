@@ -31,8 +31,12 @@ use sqlparser::ast::{
 
 use self::{before::Before, functions::view_of_call};
 use super::{
-    Identity, PlanColumn, Relational, engine_error, expr::lower, locked_inside::LockMode,
-    locked_inside::inner_tables, project, select::source_of, ties::needs_key_of_ties,
+    Identity, PlanColumn, Relational, engine_error,
+    expr::lower,
+    locked_inside::{LockMode, inner_tables},
+    project,
+    select::source_of,
+    ties::needs_key_of_ties,
     volatile::computed_once,
 };
 use crate::{
