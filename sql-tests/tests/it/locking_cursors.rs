@@ -82,6 +82,7 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
         "(SELECT id FROM t LIMIT (SELECT 2)) FOR UPDATE SKIP LOCKED",
         "SELECT * FROM (SELECT * FROM t) s LIMIT two() FOR UPDATE SKIP LOCKED",
         "SELECT * FROM (SELECT * FROM t) s OFFSET two() - 2 LIMIT 2 FOR UPDATE",
+        "DECLARE c CURSOR FOR SELECT * FROM t LIMIT two() FOR UPDATE; FETCH ALL c",
         "EXECUTE p(5, 2)",
         "EXECUTE p(NULL, 2)",
         "EXECUTE p(2, NULL)",

@@ -14,12 +14,12 @@ use cortex_session_api::{
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
 use cortex_shard_api::{Datum, client::RequestContext};
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use futures::{TryStreamExt, future::BoxFuture, stream};
 
 use super::{
     cursor::keep_locked_keys,
-    locking::{counted, row_keys, unwritten_since},
+    locking::{count_in, count_query, counted, row_keys, unwritten_since},
     subquery_cursors::open_over_cursors,
     suspended::{SuspendedQuery, plans_of},
 };
@@ -43,7 +43,9 @@ pub(crate) fn run_locked<'a>(
 ) -> BoxFuture<'a, Result<Execution, PgError>> {
     Box::pin(async move {
         let prepared = match plans_of(prepared)?.1.for_cursor() {
-            Some(identified) => with_plan(prepared, identified)?,
+            Some(identified) => {
+                with_fixed_counts(session, with_plan(prepared, identified)?, &parameters).await?
+            }
             None => match open_over_cursors(session, prepared, &parameters).await? {
                 Some(outer) => return suspend(session, prepared, outer),
                 None => prepared.clone(),
@@ -73,6 +75,36 @@ pub(crate) fn run_locked<'a>(
         };
         suspend(session, &prepared, suspended)
     })
+}
+
+/// Computes a LIMIT or OFFSET with calls once, because the query and the fetches both need it.
+async fn with_fixed_counts(
+    session: &mut Session,
+    prepared: Arc<Prepared>,
+    parameters: &Arc<[Datum]>,
+) -> Result<Arc<Prepared>, PgError> {
+    let (plan, query) = plans_of(&prepared)?;
+    let LogicalPlan::Limit(limit) = &query.bound.plan else { return Ok(prepared) };
+    let with_query = |query| with_plan(&prepared, Arc::new(Plan::Query(Box::new(query))));
+    let mut fixed = limit.clone();
+    for count in [&mut fixed.skip, &mut fixed.fetch].into_iter().flatten() {
+        let is_plain = matches!(**count, Expr::Literal(..) | Expr::Placeholder(_));
+        if plan.access.code.calls && !is_plain || count.is_volatile() {
+            session.require_gateway()?;
+            let value = with_query(count_query(query, count)?)?;
+            let mut run =
+                SuspendedQuery::new(session, value.clone(), parameters.clone(), None).await?;
+            let rows =
+                batches_of(plans_of(&value)?.1, run.resume(session, u64::MAX).await?).await?;
+            **count = count_in(rows.into())?;
+        }
+    }
+    if (&fixed.skip, &fixed.fetch) == (&limit.skip, &limit.fetch) {
+        return Ok(prepared);
+    }
+    let mut fixed = query.with_plan(LogicalPlan::Limit(fixed));
+    fixed.columns = query.columns.clone();
+    with_query(fixed)
 }
 
 /// Leaves all rows to later fetches.

@@ -292,9 +292,7 @@ pub(super) async fn counted(
     let values = ParamValues::from(param_values(parameters, types)?);
     let mut counts = limit.clone();
     for count in [&mut counts.skip, &mut counts.fetch].into_iter().flatten() {
-        // A cursor computes its counts again after its command, where it cannot make calls.
-        if query.identified.is_empty()
-            && session.routines.code.calls
+        if session.routines.code.calls
             && !matches!(**count, Expr::Literal(..) | Expr::Placeholder(_))
         {
             **count = Box::pin(served_count(session, query, count, types, parameters)).await?;
@@ -322,14 +320,23 @@ async fn served_count(
     types: &[SqlType],
     parameters: &[Datum],
 ) -> Result<Expr, PgError> {
+    let query = count_query(query, count)?;
+    let rows = crate::routines::served_rows(session, &query, types, parameters).await?;
+    count_in(collect(rows, 1).await?)
+}
+
+/// Returns a query for the value of a LIMIT or OFFSET.
+pub(super) fn count_query(query: &QueryPlan, count: &Expr) -> Result<QueryPlan, PgError> {
     let column = OutputColumn { name: "count".into(), ty: SqlType::Int8.into(), source: (0, 0) };
     let plan = LogicalPlanBuilder::empty(true).project([count.clone().alias(&column.name)]);
     let plan = plan.and_then(LogicalPlanBuilder::build).map_err(query_error)?;
     let (columns, locking) = (vec![column], Vec::new());
-    let query =
-        QueryPlan::new(BoundQuery { plan, columns, locking, shape: None, ..query.bound.clone() });
-    let rows = crate::routines::served_rows(session, &query, types, parameters).await?;
-    let row = collect(rows, 1).await?.into_iter().find(|it| it.num_rows() == 1);
+    Ok(QueryPlan::new(BoundQuery { plan, columns, locking, shape: None, ..query.bound.clone() }))
+}
+
+/// Returns the result of `count_query` as a literal.
+pub(super) fn count_in(rows: Vec<RecordBatch>) -> Result<Expr, PgError> {
+    let row = rows.into_iter().find(|it| it.num_rows() == 1);
     let row = row.ok_or_else(|| PgError::internal("a row count has no value"))?;
     ScalarValue::try_from_array(row.column(0), 0).map(lit).map_err(query_error)
 }
