@@ -210,16 +210,17 @@ impl Binder<'_> {
             TableFactor::NestedJoin { table_with_joins, alias: None } => {
                 self.bind_joins(None, table_with_joins, identity)
             }
-            TableFactor::NestedJoin { table_with_joins, alias: Some(alias) }
-                if matches!(identity, Identity::Without) =>
-            {
+            TableFactor::NestedJoin { table_with_joins, alias: Some(alias) } => {
+                let lock = self.lock_on_relation(&fold_ident(&alias.name), identity);
+                if let Some(lock) = lock.filter(|it| it.is_named) {
+                    return Err(PlanError::unsupported(
+                        format!("{} cannot be applied to a join", lock.strength.clause()),
+                        "Omit OF to lock the rows of all tables.",
+                    ));
+                }
                 let joined = self.bind_joins(None, table_with_joins, identity)?;
-                self.aliased_join(joined, alias)
+                self.aliased_join(joined, alias, lock.is_some())
             }
-            TableFactor::NestedJoin { .. } => Err(PlanError::unsupported(
-                "FOR UPDATE and FOR SHARE of a join with an alias are not supported",
-                "Give the relations inside it their aliases.",
-            )),
             TableFactor::Table { args: Some(_), .. }
             | TableFactor::Function { .. }
             | TableFactor::UNNEST { .. } => {
@@ -243,7 +244,10 @@ impl Binder<'_> {
         &mut self,
         joined: FromItem,
         alias: &TableAlias,
+        is_locked: bool,
     ) -> Result<FromItem, PlanError> {
+        let locked =
+            if is_locked { self.identities(&joined.scope, &joined.plan) } else { Vec::new() };
         let (mut exprs, mut columns) = (Vec::new(), Vec::new());
         let origins: Vec<_> = joined.scope.visible.iter().map(|it| it.expr.origin).collect();
         for ScopeColumn { name, expr } in joined.scope.visible {
@@ -257,6 +261,10 @@ impl Binder<'_> {
                 source,
                 collated,
             });
+        }
+        for (_, table, key, version) in locked {
+            exprs.extend([&key, &version].map(|it| it.clone().into()));
+            self.inner_tables.push((fold_ident(&alias.name), table, key, version));
         }
         let rows = Relational {
             plan: project(joined.plan, exprs)?,
