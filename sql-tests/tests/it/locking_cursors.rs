@@ -85,6 +85,7 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
         "DECLARE c CURSOR FOR SELECT * FROM t LIMIT two() FOR UPDATE; FETCH ALL c",
         "SELECT id FROM (t a JOIN (SELECT id - 1 AS id FROM t) b USING (id)) j WHERE id = 1 FOR UPDATE",
         "SELECT * FROM generate_series(0, 2) n, LATERAL (SELECT v FROM t WHERE v % 3 = n OFFSET 1 FOR UPDATE) s WHERE n = 1",
+        "SELECT * FROM t a, LATERAL (SELECT id FROM t WHERE id = a.v LIMIT 1 FOR UPDATE) s WHERE a.id < 3",
         "EXECUTE p(5, 2)",
         "EXECUTE p(NULL, 2)",
         "EXECUTE p(2, NULL)",

@@ -56,6 +56,9 @@ use crate::{
     },
 };
 
+/// Begins the names of a domain's columns.
+pub(super) const DOMAIN: &str = "domain";
+
 /// A decorrelated subquery, with the domain's columns in addition to its own.
 #[derive(Clone, Debug)]
 pub(super) struct Dependent {
@@ -121,7 +124,7 @@ impl Binder<'_> {
         }
         let exprs: Vec<Expr> = named
             .iter()
-            .map(|column| Expr::Column(column.clone()).alias(self.fresh("domain")))
+            .map(|column| Expr::Column(column.clone()).alias(self.fresh(DOMAIN)))
             .collect();
         let domain =
             Domain::Values(distinct_rows(project(source_of(outer, &named).clone(), exprs)?)?);
@@ -383,7 +386,7 @@ impl Push<'_, '_> {
                 let values = values.clone();
                 let (mut exprs, mut domain) = (Vec::new(), Vec::new());
                 for column in values.schema().columns() {
-                    let name = self.binder.fresh("domain");
+                    let name = self.binder.fresh(DOMAIN);
                     exprs.push(Expr::Column(column).alias(&name));
                     domain.push(Column::from_name(name));
                 }
@@ -564,7 +567,7 @@ impl Push<'_, '_> {
         for column in &input.domain {
             // Rename the column, or DataFusion would treat the domain as a unique key of the
             // groups.
-            let own = self.binder.fresh("domain");
+            let own = self.binder.fresh(DOMAIN);
             exprs.push(renamed(Expr::Column(Column::from_name(&own)), column.clone()));
             groups.push(Expr::Column(column.clone()).alias(own));
         }
@@ -605,7 +608,7 @@ impl Push<'_, '_> {
     }
 
     fn push_union(&mut self, union: &Union) -> Result<Option<Pushed>, PlanError> {
-        let names: Vec<String> = self.named.iter().map(|_| self.binder.fresh("domain")).collect();
+        let names: Vec<String> = self.named.iter().map(|_| self.binder.fresh(DOMAIN)).collect();
         let columns = union.schema.columns();
         let own: Vec<String> = columns.iter().map(|_| self.binder.fresh("branch")).collect();
         let mut whole: Option<LogicalPlan> = None;
@@ -657,8 +660,7 @@ impl Push<'_, '_> {
     ) -> Result<Option<Pushed>, PlanError> {
         let outputs = query.static_term.schema().columns();
         let Some(start) = self.push(&query.static_term)? else { return Ok(None) };
-        let domain: Vec<String> =
-            start.domain.iter().map(|_| self.binder.fresh("domain")).collect();
+        let domain: Vec<String> = start.domain.iter().map(|_| self.binder.fresh(DOMAIN)).collect();
         let own: Vec<String> = outputs.iter().map(|_| self.binder.fresh("step")).collect();
         let start = in_order(start, outputs, &domain, &own)?;
         let fields = start.schema().fields().iter();
@@ -707,7 +709,7 @@ impl Push<'_, '_> {
         };
         let (mut exprs, mut domain) = (Vec::new(), Vec::new());
         for name in &carried {
-            let fresh = self.binder.fresh("domain");
+            let fresh = self.binder.fresh(DOMAIN);
             exprs.push(column(name).alias(&fresh));
             domain.push(Column::from_name(fresh));
         }

@@ -54,6 +54,7 @@ pub mod locked;
 
 mod locked_marks;
 pub mod locked_per_row;
+mod narrowed_domain;
 
 pub mod locked_stream;
 

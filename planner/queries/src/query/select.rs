@@ -16,6 +16,7 @@ use sqlparser::ast::{
 use super::{
     Identity,
     aggregate::Groups,
+    narrowed_domain::with_narrow_domains,
     output::column_name,
     search_below::{Below, below_joins, below_ranks},
     with::has_recursive_reference,
@@ -257,7 +258,7 @@ impl Binder<'_> {
             let predicate = self.bind_predicate(selection, &scope, Clause::Where)?;
             selected = conjuncts(predicate.clone());
             rows = rows.and_then(|rows| rows.filtered(&predicate));
-            plan = self.filter_in_place(plan, predicate)?;
+            plan = self.filter_in_place(with_narrow_domains(plan, &selected)?, predicate)?;
         }
         let items = self.bind_items(&select.projection, &scope)?;
         let having = match &select.having {
