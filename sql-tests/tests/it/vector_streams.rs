@@ -5,6 +5,8 @@ use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClusterServer, CortexServer};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
+use crate::locks::value;
+
 /// `@` is the searched table, and `?` a number below 40.
 const JOINS: [&str; 6] = [
     "",
@@ -133,4 +135,21 @@ fn searches_of_a_graph_equal_a_sort() -> Result<()> {
 fn searches_of_lists_in_shard_processes_equal_a_sort() -> Result<()> {
     let cluster = ClusterServer::start(2, 1)?;
     run(&mut Client::connect(&cluster.target(1)?)?, "ivfflat", 2)
+}
+
+const POINTS: &str = "CREATE TABLE p (id int PRIMARY KEY, b int, e vector(2)) WITH (shard_by = 'hash(id)');
+    INSERT INTO p SELECT n, n, CASE WHEN n <> 7 THEN ARRAY[n * n, 0] END FROM generate_series(1, 400) n;
+    CREATE INDEX ON p USING ivfflat (e vector_l2_ops)";
+
+#[test]
+fn batch_sorts_the_table_only_for_the_query_without_a_vector() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple(POINTS)?;
+    let sql = "SELECT s.id FROM p q, LATERAL (SELECT id FROM p ORDER BY e <-> q.e, id LIMIT 2) s
+        WHERE q.id BETWEEN 5 AND 7 ORDER BY q.id, s.id";
+    ensure!(value(&mut client, sql)? == "4 5 5 6 1 2");
+    let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
+    ensure!(plan.contains("queries=2") && !plan.contains("rows=1200"), "{plan}");
+    Ok(())
 }

@@ -504,12 +504,18 @@ impl Push<'_, '_> {
     /// Each value of the domain is a query of its own.
     fn push_search(&mut self, plan: &LogicalPlan) -> Result<Option<Pushed>, PlanError> {
         let Some(search) = VectorTopK::of(plan) else { return Ok(None) };
-        let Some(exact) = self.push(&search.exact)? else { return Ok(None) };
         // A search that already has queries falls back to sorting.
         if !search.asking.carried.is_empty() {
-            return Ok(Some(exact));
+            return self.push(&search.exact);
         }
         let Some(queries) = self.instance()? else { return Ok(None) };
+        // The operator replaces this node by the queries that the index has not answered.
+        let kept = queries.domain.iter().map(|it| it.name.clone()).collect();
+        let open = Once { kept, name: None, input: queries.plan.clone() }.into_plan();
+        let all = std::mem::replace(&mut self.domain, Domain::Values(open));
+        let exact = self.push(&search.exact);
+        self.domain = all;
+        let Some(exact) = exact? else { return Ok(None) };
         let mut asked = search.asking.clone();
         for expr in [&mut asked.limit, &mut asked.offset, &mut asked.vector]
             .into_iter()

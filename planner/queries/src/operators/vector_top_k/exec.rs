@@ -8,7 +8,7 @@
 
 use std::{collections::HashSet, fmt, sync::Arc};
 
-use cortex_functions::{leaf, operator, session};
+use cortex_functions::{leaf, operator, session, walk::Walk};
 use cortex_shard_api::vector::SearchEffort;
 use datafusion::{
     arrow::{
@@ -18,7 +18,11 @@ use datafusion::{
         record_batch::RecordBatch,
         row::{OwnedRow, RowConverter, SortField},
     },
-    common::{internal_datafusion_err, tree_node::TreeNodeRecursion},
+    catalog::memory::MemorySourceConfig,
+    common::{
+        internal_datafusion_err,
+        tree_node::{Transformed, TreeNodeRecursion},
+    },
     error::{DataFusionError, Result},
     execution::{SendableRecordBatchStream, TaskContext},
     physical_expr::{Distribution, PhysicalExpr},
@@ -34,7 +38,7 @@ use parking_lot::Mutex;
 
 use super::{Output, SearchShape, answer::SearchExecution};
 use crate::{
-    operators::{StatementContext, nearest},
+    operators::{StatementContext, nearest, once::OnceExec},
     route::Route,
 };
 
@@ -200,12 +204,13 @@ impl ExecutionPlan for VectorTopKExec {
                     Ok(answer.rows)
                 }
             });
-        let exact = self.exact.clone();
+        let (exact, columns) = (self.exact.clone(), self.queries.schema());
         let rest = stream::once(async move {
             if open.lock().is_empty() {
                 return Ok::<_, DataFusionError>(stream::empty().boxed());
             }
             search_metrics.lock().exact += open.lock().count;
+            let exact = open.lock().in_place_of_all(exact, &columns)?;
             let rows = exact.execute(0, context)?;
             Ok(rows.and_then(move |batch| std::future::ready(open.lock().only(&batch))).boxed())
         })
@@ -262,6 +267,29 @@ impl OpenQueries {
         let rows = self.converter.convert_columns(&carried)?;
         self.keys.extend(queries.iter().map(|query| rows.row(*query).owned()));
         Ok(())
+    }
+
+    /// Makes the exact plan read the open queries. Each further query would cost a scan.
+    fn in_place_of_all(
+        &self,
+        exact: Arc<dyn ExecutionPlan>,
+        queries: &SchemaRef,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        if self.places.is_empty() {
+            return Ok(exact);
+        }
+        let replace = |node: Arc<dyn ExecutionPlan>| {
+            if !node.is::<OnceExec>() || node.schema() != *queries {
+                return Ok(Transformed::no(node));
+            }
+            let columns = self.converter.convert_rows(self.keys.iter().map(OwnedRow::row))?;
+            let mut partitions = vec![vec![RecordBatch::try_new(node.schema(), columns)?]];
+            partitions.resize(node.properties().partitioning.partition_count(), Vec::new());
+            Ok(Transformed::yes(
+                MemorySourceConfig::try_new_exec(&partitions, node.schema(), None)? as _,
+            ))
+        };
+        Ok(exact.transform_down(replace)?.data)
     }
 
     /// Keeps only the exact plan's rows that belong to the open queries.

@@ -5,7 +5,7 @@
 //!   Sort, Limit                              Window: number by distance for each query, Filter: number <= k
 //!   └─ VectorTopK                            └─ VectorTopK
 //!      ├─ queries: one row without columns      ├─ queries: the distinct values that the subquery names
-//!      └─ exact: the same by sorting all rows   └─ exact: the same, for all of them
+//!      └─ exact: the same by sorting all rows   └─ exact: the same, for the unanswered ones
 //! ```
 //!
 //! The operators above sort and limit again. The node only removes rows that cannot be among the
