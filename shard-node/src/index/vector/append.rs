@@ -5,10 +5,7 @@
 //! searches read directly. `link` connects the new entries later.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -31,6 +28,7 @@ use super::{
     engine::Engine,
     index::{Built, Index},
     needed::Needed,
+    null_vectors::NullVectors,
     rows::{Added, Refill},
 };
 use crate::{
@@ -126,8 +124,8 @@ impl Index {
         mut state: Arc<Published>,
     ) -> Result<Option<Built>, ShardError> {
         self.progress.rows_done.store(0, Ordering::Relaxed);
-        let lacks_vectors = AtomicBool::new(false);
-        if !self.read_all(core, &engine, &mut numbers, &lacks_vectors, &mut state)? {
+        let null_vectors = NullVectors::default();
+        if !self.read_all(core, &engine, &mut numbers, &null_vectors, &mut state)? {
             return Ok(None);
         }
         let (rows, gone) = numbers.finish();
@@ -136,7 +134,7 @@ impl Index {
             ended.map_err(|error| self.graph_error(error))?;
         }
         Ok(Some(Built::new(
-            Contents { rows, engine, lacks_vectors, lookups: Default::default() },
+            Contents { rows, engine, null_vectors, lookups: Default::default() },
             state.applied,
         )))
     }
@@ -161,7 +159,7 @@ impl Index {
         core: &Core,
         engine: &Engine,
         numbers: &mut Refill,
-        lacks_vectors: &AtomicBool,
+        null_vectors: &NullVectors,
         state: &mut Arc<Published>,
     ) -> Result<bool, ShardError> {
         let eye = VectorExtractor::new(self);
@@ -210,7 +208,7 @@ impl Index {
                 RowVector::Vector(vector) => vector,
                 RowVector::Outside => continue,
                 RowVector::NoVector => {
-                    lacks_vectors.store(true, Ordering::Relaxed);
+                    null_vectors.add(&stored.key);
                     continue;
                 }
                 RowVector::Newer(version) => {
@@ -274,6 +272,9 @@ impl Index {
         }
         let (previous, failed) = (contents.rows.number_of(key), |error| self.graph_error(error));
         contents.end(key, span).map_err(failed)?;
+        if !matches!(sight, RowVector::NoVector) {
+            contents.null_vectors.remove(key, span.last);
+        }
         match (stored, sight) {
             (Some(stored), RowVector::Vector(vector)) => {
                 let from = since(table, stored, span.last);
@@ -281,7 +282,7 @@ impl Index {
                     self.append(&contents.engine, (number, from), vector, previous)?;
                 }
             }
-            (_, RowVector::NoVector) => contents.lacks_vectors.store(true, Ordering::Relaxed),
+            (_, RowVector::NoVector) => contents.null_vectors.add(key),
             _ => {}
         }
         Ok(())

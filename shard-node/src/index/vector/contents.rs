@@ -1,6 +1,6 @@
 //! The contents of a vector index: numbered row versions, and the vectors under these numbers.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::Arc;
 
 use cortex_shard_api::{LogIndex, TableDescriptor, client::StoredRow, descriptor::Placement};
 use cortex_vector_index::Result;
@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     delta::Span,
     engine::Engine,
+    null_vectors::NullVectors,
     rows::{Added, RowVersions},
     selection::Lookups,
 };
@@ -24,8 +25,7 @@ pub(super) struct Contents {
     pub rows: RowVersions,
     pub engine: Engine,
     pub lookups: Lookups,
-    /// True if a row that belongs in the index was ever seen without a vector.
-    pub lacks_vectors: AtomicBool,
+    pub null_vectors: NullVectors,
 }
 
 /// Returns true if the table's row versions are indexes of this shard's log. Rows of reference
@@ -117,7 +117,7 @@ mod tests {
             rows,
             engine: Engine::Graph(graph),
             lookups: Lookups::default(),
-            lacks_vectors: AtomicBool::new(false),
+            null_vectors: NullVectors::default(),
         };
         let key = crate::tests::key_of(&table, 1);
         // All rows were read at 10; the row came at 8, was there before 5, and was deleted at 15.

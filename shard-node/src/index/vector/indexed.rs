@@ -156,7 +156,7 @@ impl Indexed {
                 search.judge(&row, 0..search.asked.queries.len(), &mut found)?;
             }
         }
-        let lacks_vectors = self.built.contents.lacks_vectors.load(Ordering::Relaxed);
+        let lacks_vectors = self.built.contents.null_vectors.may_exist_at(self.at);
         let mut shared = None;
         let mut statistics = Vec::new();
         for n in 0..search.asked.queries.len() {

@@ -29,6 +29,8 @@ mod index;
 
 mod contents;
 
+mod null_vectors;
+
 mod engine;
 
 mod selection;
