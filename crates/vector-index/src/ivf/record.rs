@@ -20,7 +20,7 @@ pub(super) struct Space {
 pub(super) enum Irregular {
     /// Its cosine distance is NaN, so it sorts last.
     Zero,
-    /// It is extremely long or short, so every search must compare its row.
+    /// It is extremely long or short, so every search must compare it.
     Extreme,
 }
 

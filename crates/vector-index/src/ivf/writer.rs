@@ -12,13 +12,13 @@ use super::{
     Ivf, TRAINED_SLOTS_MIN,
     block::{Block, Blocks, Entry, block_bytes},
     lists::{List, Lists},
-    record::Record,
+    record::{Irregular, Record, dot},
     segment::Segment,
     train::shuffled,
     versions::NONE,
 };
 use crate::{
-    Result,
+    Metric, Result,
     kernels::lookup::LANES,
     parallel::{cores, in_parallel},
 };
@@ -36,6 +36,10 @@ const LISTS_PER_ROOT: usize = 8;
 /// A list splits at this multiple of the target size, and merges at this part of it.
 const SPLIT_FACTOR: usize = 2;
 const MERGE_PART: usize = 8;
+
+/// Every search compares the outliers, so there are at most this many times the root of the rows.
+const OUTLIERS_PER_ROOT: usize = 2;
+const OUTLIER_FACTOR: f32 = 2.0;
 
 /// Slots that one step puts into lists, and the least number for each thread.
 const STEP_SLOTS: usize = 4_096;
@@ -126,7 +130,7 @@ impl Writer<'_> {
         if n_listed < n_stored && large.is_none_or(|it| it.0 < 3 * SPLIT_FACTOR * target) {
             self.lists.n_listed = n_stored.min(n_listed + STEP_SLOTS);
             self.members.homes.resize(self.lists.n_listed, [NONE; 2]);
-            self.place(&self.used_slots(n_listed..self.lists.n_listed))?;
+            self.place(&self.used_slots(n_listed..self.lists.n_listed), true)?;
         } else if let Some((_, list)) = large {
             self.split(list)?;
         } else if let Some((list, _)) =
@@ -163,7 +167,7 @@ impl Writer<'_> {
     }
 
     /// Assigns slots to their best lists.
-    fn place(&mut self, slots: &[u32]) -> Result<()> {
+    fn place(&mut self, slots: &[u32], are_new: bool) -> Result<()> {
         let (index, centroids) = (self.index, self.lists.centroids.clone());
         let placed = Vec::from_iter(slots.iter().map(|_| OnceLock::new()));
         let n_threads = if slots.len() > THREAD_SLOTS { cores() } else { 1 };
@@ -184,7 +188,8 @@ impl Writer<'_> {
                         &centroids.center,
                     )
                 };
-                Ok((homes, Vec::from_iter(new.map(|list| (list, entry(list))))))
+                let is_outlier = are_new && self.is_outlier(&values, homes[0]);
+                Ok((homes, Vec::from_iter(new.map(|list| (list, entry(list)))), is_outlier))
             });
             Ok(())
         })?;
@@ -192,13 +197,27 @@ impl Writer<'_> {
         {
             match placed {
                 Err(kind) => Arc::make_mut(&mut self.lists.irregular).push((*slot, kind)),
-                Ok((homes, entries)) => {
+                Ok((.., true))
+                    if self.lists.irregular.len()
+                        < OUTLIERS_PER_ROOT * index.n_stored().isqrt() =>
+                {
+                    Arc::make_mut(&mut self.lists.irregular).push((*slot, Irregular::Extreme));
+                }
+                Ok((homes, entries, _)) => {
                     self.members.set(*slot, homes);
                     entries.iter().try_for_each(|(list, entry)| self.push(*list, entry))?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// True for a vector so long that it has large inner products where its centroid has none.
+    fn is_outlier(&self, values: &[f32], list: u32) -> bool {
+        let length = |it: &[f32]| dot(it, it).sqrt();
+        let usual =
+            || length(&self.lists.centroids.record(list as usize).values()).max(self.lists.norm);
+        self.index.space.metric == Metric::InnerProduct && length(values) > OUTLIER_FACTOR * usual()
     }
 
     fn push(&mut self, number: usize, entry: &Entry) -> Result<()> {
@@ -268,7 +287,7 @@ impl Writer<'_> {
             self.lists.lists.resize(centroids.len(), Arc::default());
             self.members.sizes.resize(centroids.len(), Size::default());
         }
-        self.place(&slots)?;
+        self.place(&slots, false)?;
         for part in parts {
             self.members.sizes[part].n_after_split = self.members.sizes[part].n_members;
         }
@@ -280,7 +299,7 @@ impl Writer<'_> {
         if (0..self.lists.lists.len()).any(|it| it != list && self.lists.centroids.has(it)) {
             Arc::make_mut(&mut self.lists.centroids).set(list, None);
         }
-        self.place(&slots)
+        self.place(&slots, false)
     }
 
     /// Rewrites some lists of which a fifth is outdated. Returns false if there are none.

@@ -215,3 +215,12 @@ fn snapshot_ignores_later_writes_and_detects_damage() {
         std::fs::write(&path, whole).expect("restored");
     }
 }
+
+#[test]
+fn inner_product_finds_a_few_long_vectors() {
+    let mut vectors = clustered(32, 0, 12_000);
+    vectors.iter_mut().step_by(601).flatten().for_each(|x| *x *= 10.0);
+    let (recall, _) =
+        Indexed::new(Metric::InnerProduct, &vectors).measure(&clustered(32, 0, 40), TOP_10);
+    assert!(recall >= 0.95, "{recall}");
+}
