@@ -109,6 +109,9 @@ pub struct Run<'a> {
     counts: StepCounts,
     work: usize,
     work_max: usize,
+    /// The part of `work` that `refund_requests` can take back.
+    request_work: usize,
+    pub(crate) has_search: bool,
     next_yield: usize,
 }
 
@@ -134,6 +137,8 @@ impl<'a> Run<'a> {
             computed: Vec::new(),
             counts: StepCounts::new(),
             work: 0,
+            request_work: 0,
+            has_search: false,
             work_max: WORK_MAX * factor,
             next_yield: YIELD_WORK,
         }
@@ -213,6 +218,18 @@ impl<'a> Run<'a> {
 
     pub(crate) fn allow_search(&mut self) {
         self.work_max = self.work_max.max(SEARCH_FACTOR * WORK_MAX);
+        self.small_table_rows = self.small_table_rows.max(ALWAYS_FACTOR * SMALL_TABLE_ROWS);
+        self.has_search = true;
+    }
+
+    /// Takes back the work of all requests so far. The limit still bounds the memory.
+    pub(crate) fn refund_requests(&mut self) {
+        self.work_max = self.work_max.saturating_add(std::mem::take(&mut self.request_work));
+    }
+
+    pub(crate) fn charge_request(&mut self, work: usize) -> Result<(), Halt> {
+        self.request_work += work;
+        self.charge(work)
     }
 
     pub(crate) fn work_left(&self) -> usize {
@@ -251,13 +268,13 @@ impl<'a> Run<'a> {
         }
         let Visited { client, snapshot } = &self.visited[&shard];
         let reached = (client.clone(), RequestContext { snapshot: *snapshot, ..self.base.clone() });
-        self.charge(REQUEST_WORK).map(|()| reached)
+        self.charge_request(REQUEST_WORK).map(|()| reached)
     }
 
     /// Charges for requests that are sent together.
     pub(crate) fn charge_round_trip(&mut self, client: &dyn ShardClient) -> Result<(), Halt> {
         let work = if self.host.batches_requests() { BATCHED_WORK } else { ROUND_TRIP_WORK };
-        self.charge(if client.is_remote() { work } else { 0 })
+        self.charge_request(if client.is_remote() { work } else { 0 })
     }
 
     pub(crate) fn evaluate(&self, expr: &ScalarExpr) -> Result<Datum, Halt> {

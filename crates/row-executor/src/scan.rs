@@ -52,6 +52,8 @@ struct Stream<'p> {
     shard: ShardId,
     /// Empty once all rows are read.
     unread: Ranges,
+    /// True while the ranges lack the columns of `Path::n_skipped`.
+    skips: bool,
     page_rows: usize,
     rows: VecDeque<StoredRow>,
     /// True if the pages contain index entries instead of rows.
@@ -312,6 +314,7 @@ impl<'p> Scan<'p> {
                 path,
                 shard,
                 unread,
+                skips: path.n_skipped > 0,
                 page_rows,
                 rows: VecDeque::new(),
                 reads_entries: path.is_index_only,
@@ -376,8 +379,14 @@ impl<'p> Scan<'p> {
         }
         match page.last().filter(|_| page.len() >= stream.page_rows) {
             _ if stream.path.is_points => drop(stream.unread.drain(stream.next_points())),
-            // The skipped columns have many values, and such a search cannot be continued.
-            Some(_) if stream.path.n_skipped > 0 => return Err(Halt::TooLarge),
+            // The skipped columns have many values. DataFusion reads the rest faster, but it would
+            // also read all vectors of a search.
+            Some(_) if stream.skips && !run.has_search => return Err(Halt::TooLarge),
+            Some(last) if stream.skips => {
+                (stream.skips, stream.unread) =
+                    (false, key::storage_ranges(self.access.table.storage));
+                stream.skip_past(last.key.clone());
+            }
             Some(last) => stream.skip_past(stream.key_of(run, &self.access.table, last)?),
             None => stream.unread.clear(),
         }
@@ -519,7 +528,7 @@ impl Stream<'_> {
             self.path.index.into_iter().flat_map(|at| access.table.indexes[at].input_columns());
         context.skipped_columns =
             SkippedColumns::ALL.except(self.columns(access).iter().copied()).except(indexed);
-        if self.path.n_skipped > 0 && self.unread.len() > SKIP_RANGES_MAX {
+        if self.skips && self.unread.len() > SKIP_RANGES_MAX {
             return Err(Halt::TooLarge);
         }
         if self.path.is_points {
@@ -534,9 +543,7 @@ impl Stream<'_> {
         }
         let ranges = self.unread.clone();
         let keys = match self.path.index {
-            None if self.path.n_skipped > 0 => {
-                Access::KeySkips { columns: self.path.n_skipped, ranges }
-            }
+            None if self.skips => Access::KeySkips { columns: self.path.n_skipped, ranges },
             None if self.path.merges_slots => Access::AcrossSlots(ranges),
             None if let Some((plan, _)) = &self.path.terms => {
                 let TermSearch { clauses, is_exact } = self.search.clone();

@@ -71,6 +71,10 @@ impl<'p> Stream<'p> {
         first_register: usize,
     ) -> Result<Box<Stream<'p>>, Halt> {
         run.allow_search();
+        if search.may_reject {
+            // DataFusion would compare each query of such a batch with every row.
+            run.refund_requests();
+        }
         let (vector, mut parameters, mut distance_max) =
             (run.value(&search.vector).await?, Vec::new(), None);
         for parameter in &search.parameters {
@@ -126,7 +130,8 @@ impl<'p> Stream<'p> {
             0 => n_wanted,
             k => k * (2 * n_wanted / n_found.max(1)).min(GROWTH_MAX),
         });
-        run.charge(SEARCH_WORK + ROW_WORK * asked.k)?;
+        run.charge_request(SEARCH_WORK)?;
+        run.charge(ROW_WORK * asked.k)?;
         let mut reached = Reached::new();
         for shard in run.host.searched_shards(asked, &run.eval) {
             let (client, mut context) = run.reach(shard).await?;

@@ -153,3 +153,30 @@ fn batch_sorts_the_table_only_for_the_query_without_a_vector() -> Result<()> {
     ensure!(plan.contains("queries=2") && !plan.contains("rows=1200"), "{plan}");
     Ok(())
 }
+
+#[test]
+fn large_batch_with_a_join_and_large_subquery_keep_the_index() -> Result<()> {
+    let cluster = ClusterServer::start(2, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple(POINTS)?;
+    client.simple(
+        "CREATE TABLE acl (id int, reader int, level int, PRIMARY KEY (id, reader));
+         INSERT INTO acl SELECT n, n % 2, n % 2 FROM generate_series(-2000, 400) n; ANALYZE",
+    )?;
+    let allowed = |by: &str| {
+        format!(
+            "SELECT id FROM p WHERE b IN (SELECT id FROM acl WHERE {by} = 0) ORDER BY e <-> '[0,0]' LIMIT 3"
+        )
+    };
+    let batch =
+        "SELECT count(*), sum(q.id - s.id) FROM p q, LATERAL (SELECT id FROM p JOIN acl USING (id)
+        WHERE level = 0 ORDER BY e <-> q.e LIMIT 1) s WHERE q.id > 200";
+    for (sql, expected) in
+        [(&*allowed("reader"), "2 4 6"), (&allowed("level"), "2 4 6"), (batch, "200 100")]
+    {
+        ensure!(value(&mut client, sql)? == expected, "{sql}");
+        let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
+        ensure!(plan.contains("VectorScan"), "{plan}");
+    }
+    Ok(())
+}

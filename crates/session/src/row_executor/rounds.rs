@@ -33,6 +33,9 @@ use super::host::InGateway;
 /// Each round repeats the work of the earlier ones, so DataFusion runs a deeper plan.
 const ROUNDS_MAX: usize = 64;
 
+/// Each vector search needs its own rounds, so a larger batch sends its lookups one by one.
+const SEARCHES_MAX: usize = 16;
+
 /// A round ends at this many misses. Under a LIMIT, it cannot know how many lookups it needs.
 const MISSES_MAX: usize = 128;
 
@@ -88,6 +91,11 @@ pub(super) async fn run_in_rounds(
         drop(run);
         if !rounds.has_guessed() {
             return result;
+        }
+        if rounds.searched.len() > SEARCHES_MAX && rounds.locked.is_empty() {
+            let mut run = Run::new(rounds.host, statement, options);
+            let rows = Box::pin(run.rows(block, has_effects)).await?;
+            return Ok((rows, run.has_revisited()));
         }
         rounds.locate_missing().await?;
         rounds.read_missing().await?;
