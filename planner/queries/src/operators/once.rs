@@ -36,7 +36,8 @@ use datafusion::{
     physical_expr::{Distribution, LexOrdering, OrderingRequirements},
     physical_plan::{
         DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties,
-        ReplaceChildrenOptions, sorts::sort::SortExec, stream::RecordBatchStreamAdapter,
+        ReplaceChildrenOptions, projection::ProjectionExec, sorts::sort::SortExec,
+        stream::RecordBatchStreamAdapter,
     },
     physical_planner::{ExtensionPlanner, PhysicalPlanner},
 };
@@ -200,8 +201,23 @@ impl ExtensionPlanner for OncePlanner {
             }
         });
         let order = input.output_ordering().filter(|_| is_sorted(input)).cloned();
-        Ok(Some(Arc::new(OnceExec::new(input.clone(), shared, order))))
+        let input =
+            if order.is_none() && once.is_some() { keep_sort(input)? } else { input.clone() };
+        Ok(Some(Arc::new(OnceExec::new(input, shared, order))))
     }
+}
+
+/// Protects a sort whose keys a projection drops. No operator above could require its order.
+fn keep_sort(plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    if let Some(it) = plan.downcast_ref::<ProjectionExec>()
+        && is_sorted(plan)
+    {
+        return Ok(Arc::new(ProjectionExec::try_new(it.expr().to_vec(), keep_sort(it.input())?)?));
+    }
+    Ok(match plan.downcast_ref::<SortExec>().filter(|it| it.fetch().is_none()) {
+        Some(sort) => Arc::new(OnceExec::new(plan.clone(), None, Some(sort.expr().clone()))),
+        None => plan.clone(),
+    })
 }
 
 /// Whether the rows come out of a sort.
