@@ -6,7 +6,8 @@ use cortex_sql_tests::{CortexServer, patience::await_value};
 
 use crate::locks::value;
 
-const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)');
+pub(crate) const TABLE: &str =
+    "CREATE TABLE t (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)');
     INSERT INTO t SELECT n, n FROM generate_series(1, 6) n";
 
 #[test]
@@ -170,16 +171,5 @@ fn subquery_skips_many_held_rows_in_few_runs() -> Result<()> {
     own.simple("BEGIN ISOLATION LEVEL REPEATABLE READ")?;
     ensure!(value(&mut own, sql)? == "501 t");
     ensure!(other.simple("SELECT id FROM t FOR UPDATE SKIP LOCKED")?.rows.len() == 599);
-    Ok(())
-}
-
-#[test]
-fn volatile_subquery_keeps_an_order_that_it_does_not_show() -> Result<()> {
-    let server = CortexServer::start(2)?;
-    let mut own = server.connect()?;
-    own.simple(&format!("{TABLE}; INSERT INTO t SELECT generate_series(7, 20000); ANALYZE t"))?;
-    let found =
-        value(&mut own, "SELECT n FROM (SELECT random(), id + 1 AS n FROM t ORDER BY -id) s")?;
-    ensure!(found.split(' ').eq((2..=20_001).rev().map(|n| n.to_string())));
     Ok(())
 }

@@ -58,6 +58,7 @@ mod schema_changes;
 mod session_defaults;
 mod sessions;
 mod soak;
+mod subqueries_in_from;
 mod tpch;
 mod ttl;
 mod undrop;

@@ -49,7 +49,7 @@ pub fn compute_row_counts(
     plan.rewrite_down_with_subqueries(|plan| {
         let mut limit = match plan {
             LogicalPlan::Limit(limit) => limit,
-            LogicalPlan::Filter(_) => return with_counts(plan, which, state),
+            _ if may_have_marks(&plan) => return with_counts(plan, which, state),
             other => return Ok(Transformed::no(other)),
         };
         for (count, clause) in [(&mut limit.fetch, "LIMIT"), (&mut limit.skip, "OFFSET")] {
@@ -65,7 +65,12 @@ pub fn compute_row_counts(
     .map_err(engine_error)
 }
 
-/// A filter whose marked counts have their values.
+/// Marked counts begin in a filter. The optimizer moves a repeated one to a projection.
+fn may_have_marks(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::Projection(_))
+}
+
+/// A node whose marked counts have their values.
 fn with_counts(
     plan: LogicalPlan,
     which: RowCounts,
@@ -99,8 +104,11 @@ fn has_open_count(plan: &LogicalPlan) -> Result<bool, PlanError> {
         if let LogicalPlan::Limit(limit) = plan {
             found |= [&limit.fetch, &limit.skip].into_iter().flatten().any(|expr| is_open(expr));
         }
-        if let LogicalPlan::Filter(filter) = plan {
-            found |= filter.predicate.exists(|expr| Ok(row_count_of(expr).is_some()))?;
+        if may_have_marks(plan) {
+            plan.walk_expressions(|it| {
+                found |= it.exists(|expr| Ok(row_count_of(expr).is_some()))?;
+                Ok(TreeNodeRecursion::Continue)
+            })?;
         }
         Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })
