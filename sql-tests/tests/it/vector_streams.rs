@@ -150,7 +150,8 @@ fn batch_sorts_the_table_only_for_the_query_without_a_vector() -> Result<()> {
         WHERE q.id BETWEEN 5 AND 7 ORDER BY q.id, s.id";
     ensure!(value(&mut client, sql)? == "4 5 5 6 1 2");
     let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
-    ensure!(plan.contains("queries=2") && !plan.contains("rows=1200"), "{plan}");
+    ensure!(plan.contains("queries=2") && !plan.contains("actual rows=1200"), "{plan}");
+    ensure!(plan.contains("actual rows=400"), "{plan}");
     Ok(())
 }
 

@@ -204,7 +204,7 @@ fn vector_search(vectors: &VectorTopKExec, counted: MetricsSource<'_>, names: &N
             name: "SortedInstead".to_owned(),
             node_type: "Result",
             details: vec![("queries", n_sorted.to_string())],
-            children: vec![build(vectors.exact(), counted, names)],
+            children: vec![build(&vectors.exact(), counted, names)],
             ..Node::default()
         });
     }

@@ -61,6 +61,8 @@ pub struct SearchMetrics {
     pub asked: Vec<nearest::Asked>,
     /// Queries that the exact plan answered.
     pub exact: usize,
+    /// The exact plan as it ran, with its metrics.
+    executed: Option<Arc<dyn ExecutionPlan>>,
 }
 
 /// Returns the nearest rows to each query vector.
@@ -111,8 +113,8 @@ impl VectorTopKExec {
     }
 
     /// Returns the fallback plan for queries that the index cannot answer.
-    pub fn exact(&self) -> &Arc<dyn ExecutionPlan> {
-        &self.exact
+    pub fn exact(&self) -> Arc<dyn ExecutionPlan> {
+        self.search_metrics.lock().executed.as_ref().unwrap_or(&self.exact).clone()
     }
 
     /// Returns the execution statistics so far.
@@ -211,6 +213,7 @@ impl ExecutionPlan for VectorTopKExec {
             }
             search_metrics.lock().exact += open.lock().count;
             let exact = open.lock().in_place_of_all(exact, &columns)?;
+            search_metrics.lock().executed = Some(exact.clone());
             let rows = exact.execute(0, context)?;
             Ok(rows.and_then(move |batch| std::future::ready(open.lock().only(&batch))).boxed())
         })
