@@ -133,6 +133,7 @@ fn held_rows_do_not_count_for_the_limit_and_offset_of_a_subquery() -> Result<()>
     let plain = "(SELECT v FROM t ORDER BY id";
     for (from, rest, expected) in [
         (lateral, "OFFSET 1 LIMIT 2 @) s", "4 5"),
+        (lateral, "OFFSET 1 LIMIT 2 + (random() / 4)::int @) s", "4 5"),
         (lateral, "OFFSET 2 @) s", "5 6"),
         (lateral, "OFFSET n + 3 LIMIT 9223372036854775807 @) s", "6"),
         (lateral, "OFFSET 1 LIMIT 0 @) s", ""),

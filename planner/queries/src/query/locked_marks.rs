@@ -28,6 +28,8 @@ pub(super) struct Mark {
     /// The key and the version of a locked table.
     pub identity: [Column; 2],
     pub function: ScalarUDF,
+    /// Like `function`, but its recorded rows are tested and never locked.
+    pub probe: ScalarUDF,
     /// An unused column name.
     pub name: String,
 }
@@ -51,6 +53,13 @@ impl Marks {
         match plan {
             LogicalPlan::Limit(ref it) => match n_counted(it)? {
                 Some(n_rows) => self.descend(plan, |marks, input| marks.first(input, &n_rows)),
+                // Any row may then be among those before the OFFSET.
+                None if it.skip.is_some() => {
+                    let probe = |it: &Mark| Mark { function: it.probe.clone(), ..it.clone() };
+                    let probes = Marks(self.0.iter().map(probe).collect());
+                    let all = |marks: &Marks, input| marks.first(input, &lit(i64::MAX));
+                    self.recorded(probes.descend(plan, all)?, true)
+                }
                 None => self.recorded(self.without_skipped(plan)?, true),
             },
             // The first term of `with_ties` and `computed_limit` applies any OFFSET.

@@ -113,6 +113,7 @@ impl Binder<'_> {
         let columns = plan.schema().columns();
         let mark = |it: Locking| Mark {
             identity: [it.key_column, it.version_column].map(|at| columns[at].clone()),
+            probe: Marker { locking: it.clone().into(), is_for_outer: true, recorded: None }.into(),
             function: Marker { locking: Arc::new(it), is_for_outer, recorded: None }.into(),
             name: self.fresh("locked"),
         };
