@@ -269,7 +269,7 @@ impl TableLocks {
     }
 
     /// Awaits another lock, after which the transaction will lock a table exclusively. Meanwhile
-    /// `firm_waits` has it wait for the table's holders, but it blocks nobody.
+    /// `firm_waits` reports a wait for the table's holders, which delays no other request.
     #[doc(hidden)]
     pub async fn announcing<F: Future>(&self, txn: TxnId, table: Oid, locked: F) -> F::Output {
         let _waiting = Waiting { locks: self, txn };

@@ -64,7 +64,7 @@ impl RowsToLock {
 #[derive(Debug)]
 pub struct Recorded {
     pub rows: Arc<RowsToLock>,
-    /// The rows that counted for a LIMIT or OFFSET below an outer lock. They must be free.
+    /// The rows that may have counted for a LIMIT or OFFSET. They must be free, but get no lock.
     pub counted: Mutex<HashSet<Key>>,
     /// Rows that may replace skipped ones. They are collected only after the session sets `Some`.
     pub candidates: Mutex<Option<HashSet<Key>>>,
