@@ -133,3 +133,6 @@ pub use cortex_shard_rpc::client::scattered;
 pub use membership::{Cluster, ClusterGuard, Reach, new_gateway};
 pub use service::MetaService;
 pub use shards::Shards;
+
+#[doc(hidden)]
+pub use cortex_shard_node::blocking;

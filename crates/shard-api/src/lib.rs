@@ -50,6 +50,9 @@ mod shard;
 
 pub mod vector;
 
+#[doc(hidden)]
+pub mod centroids;
+
 pub mod expiry;
 
 pub mod columns;

@@ -364,6 +364,9 @@ macro_rules! shard_requests {
 
                 /// Fails the lock wait of the cycle's first transaction, if it began at that time.
                 EndDeadlock = quick fn end_deadlock(cycle: Vec<$crate::TxnId>, since_micros: i64) -> ();
+
+                /// Reads or offers the centroids of an IVF index that the shard has started.
+                ShareCentroids = long fn share_centroids(table: StorageId, index: StorageId, request: $crate::centroids::CentroidRequest) -> $crate::centroids::CentroidStatus;
             }
         }
     };

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     bm25::CorpusCounts,
+    centroids::RankedLists,
     client::{RequestContext, StoredRow},
     descriptor::TableDescriptor,
     expr::ScalarExpr,
@@ -114,6 +115,9 @@ pub struct NearestQuery {
     /// otherwise.
     #[serde(with = "Since::<10>")]
     pub other: Datum,
+    /// Spares an IVF index the ranking of its centroids.
+    #[serde(with = "Since::<14>")]
+    pub ranked: Option<RankedLists>,
 }
 
 /// Settings that trade search time for recall.
@@ -171,6 +175,9 @@ pub struct SearchStatistics {
     /// The shard's statistics for a BM25 query that asks for no rows.
     #[serde(with = "Since::<13>")]
     pub corpus: Option<CorpusCounts>,
+    /// True if the search used `NearestQuery::ranked`.
+    #[serde(with = "Since::<14>")]
+    pub shares_centroids: bool,
 }
 
 /// First protocol version with `ShardClient::rebuild_vector_index`.

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use cortex_shard_api::{ShardError, StorageId, TableDescriptor, vector::VectorIndexStatus};
+use cortex_shard_api::{
+    ShardError, StorageId, TableDescriptor,
+    centroids::{CentroidRequest, CentroidStatus},
+    vector::VectorIndexStatus,
+};
 
 use super::gate::Admitted;
 use crate::index::vector;
@@ -20,6 +24,16 @@ impl Admitted<'_> {
     pub(super) async fn rebuild_vector_index(&self, index: StorageId) -> Result<(), ShardError> {
         self.check_open()?;
         vector::rebuild(self, index).await
+    }
+
+    pub(super) async fn share_centroids(
+        &self,
+        table: StorageId,
+        index: StorageId,
+        request: CentroidRequest,
+    ) -> Result<CentroidStatus, ShardError> {
+        self.check_open()?;
+        vector::share_centroids(self, table, index, request).await
     }
 
     pub(super) async fn vector_problems(&self) -> Result<Vec<(StorageId, String)>, ShardError> {

@@ -81,7 +81,7 @@ fn row_of(id: i32, (v, vector): &(i32, Option<Vec<f32>>)) -> Row {
 
 fn query(vector: &[f32], k: usize) -> NearestQuery {
     let (vector, parameters) = (vector.into(), [].into());
-    NearestQuery { vector, k, parameters, distance_max: None, other: Datum::Null }
+    NearestQuery { vector, k, parameters, distance_max: None, other: Datum::Null, ranked: None }
 }
 
 /// `v < $1`

@@ -12,7 +12,7 @@ use cortex_session_api::statement::Notice;
 use cortex_shard_api::Oid;
 use futures::future::try_join_all;
 
-use crate::session::Session;
+use crate::{read::centroids::share_training, session::Session};
 
 /// Polling interval. It starts short because most new tables are small, and grows until polling is
 /// cheap.
@@ -84,6 +84,7 @@ async fn built(store: &CatalogStore, index: Oid) -> Result<(), PgError> {
         if let Some((_, error)) = progress.missing {
             return Err(error);
         }
+        share_training(store, &table.descriptor, position).await;
         tokio::time::sleep(pause).await;
         pause = (2 * pause).min(PAUSE_MAX);
     }

@@ -128,7 +128,15 @@ pub(crate) async fn find_nearest(
             Ok::<_, PgError>(shards.get(shard)?.nearest(request).await?)
         }
     };
-    nearest::find(nearest, std::slice::from_ref(wanted), effort, ask, asked).await
+    nearest::find_ranked(
+        nearest,
+        std::slice::from_ref(wanted),
+        Some((&*reads.gateway.centroids, table)),
+        effort,
+        ask,
+        asked,
+    )
+    .await
 }
 
 /// Builds the request and selects its shards. Returns `None` if no index applies.

@@ -4,6 +4,8 @@ pub mod fast;
 
 pub(crate) mod fast_search;
 
+pub(crate) mod centroids;
+
 pub(crate) mod query;
 
 mod one_shard;

@@ -94,6 +94,7 @@ impl QueryRun {
             .with_copies(copies)
             .without(left_out)
             .with_column_memory(settings.column_memory())
+            .with_ranker(gateway.centroids.clone())
             .with_effort(Arc::new(settings.search_efforts()));
         let context = Arc::new(context);
         let batch_rows = usize::try_from(settings.integer("cortex.batch_rows")).unwrap_or(8192);

@@ -111,7 +111,8 @@ impl Host for InGateway<'_> {
     }
 
     async fn nearest(&mut self, asked: &Nearest, shards: Reached) -> Result<Batch, Halt> {
-        super::search::find(&self.session.settings, asked, shards).await
+        super::search::find(&self.session.settings, &self.session.gateway.centroids, asked, shards)
+            .await
     }
 
     async fn locate(

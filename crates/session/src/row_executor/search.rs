@@ -11,12 +11,13 @@ use cortex_shard_api::{
     vector::{NearestRequest, VectorEngine},
 };
 
-use crate::settings::Settings;
+use crate::{read::centroids::SharedCentroids, settings::Settings};
 
 /// Implements `Host::nearest`. DataFusion handles invalid vectors, rows without a vector, and
 /// searches that are cut short.
 pub(super) async fn find(
     settings: &Settings,
+    centroids: &SharedCentroids,
     asked: &Nearest,
     reached: Reached,
 ) -> Result<Batch, Halt> {
@@ -41,7 +42,15 @@ pub(super) async fn find(
         async move { client.nearest(NearestRequest { context, table: table.clone(), search }).await }
     };
     let mut requests = Vec::new();
-    match nearest::find(search, &wanted, &effort, ask, &mut requests).await.map(|mut it| it.pop()) {
+    let found = nearest::find_ranked(
+        search,
+        &wanted,
+        Some((centroids, table)),
+        &effort,
+        ask,
+        &mut requests,
+    );
+    match found.await.map(|mut it| it.pop()) {
         Ok(Some(Found::Rows(rows))) => Ok(Batch {
             rows,
             has_scanned: requests.iter().any(|it| it.statistics.strategy == "all rows"),

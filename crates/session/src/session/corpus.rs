@@ -63,6 +63,7 @@ impl Corpus {
             parameters: [].into(),
             distance_max: None,
             other,
+            ranked: None,
         }];
         let search =
             NearestSearch { index, filter: None, queries, effort: SearchEffort::default() };

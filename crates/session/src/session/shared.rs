@@ -35,7 +35,7 @@ use crate::{
     ddl::online_placement::resume::resume_periodically,
     notifications::hub::Hub,
     plans::counters::Counters,
-    read::copies::Copies,
+    read::{centroids::SharedCentroids, copies::Copies},
     transaction::{deadlocks::DeadlockDetector, exported::Exported, receipts::Receipts},
 };
 
@@ -57,6 +57,7 @@ pub struct Gateway {
     pub store: Arc<CatalogStore>,
     pub(crate) activities: Arc<Activities>,
     pub(crate) copies: Arc<Copies>,
+    pub(crate) centroids: Arc<SharedCentroids>,
     pub(crate) deadlocks: Arc<DeadlockDetector>,
     pub(crate) directories: Directories,
     pub(crate) moves: Arc<Moves>,
@@ -128,6 +129,7 @@ impl Gateway {
         let (cluster, activities) = (store.cluster(), Arc::<Activities>::default());
         Gateway {
             is_delegate: false,
+            centroids: SharedCentroids::new(&store),
             deadlocks: DeadlockDetector::new(store.clone()),
             directories: Directories::default(),
             monitoring: Arc::new(Monitoring::new(store.clone(), activities.clone())),

@@ -79,6 +79,7 @@ travel_as_they_are!(
     u8,
     cortex_shard_api::commits::Receipt,
     cortex_shard_api::commits::RecordHead,
+    cortex_shard_api::centroids::CentroidRequest,
     cortex_shard_api::rekeys::QueueRequest,
     cortex_shard_api::rekeys::Ticket,
     i64,

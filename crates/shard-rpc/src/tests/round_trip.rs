@@ -223,6 +223,7 @@ async fn every_request_arrives_whole() {
         parameters: [].into(),
         distance_max: Some(f64::MAX),
         other: Datum::Null,
+        ranked: Some(cortex_shard_api::centroids::RankedLists { set: 7, lists: [(3, 0.5)].into() }),
     };
     let search = NearestSearch {
         index: 0,

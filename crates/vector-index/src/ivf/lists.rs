@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{block::Blocks, centroids::Centroids, record::Irregular, segment::Segment};
+use super::{
+    block::Blocks, centroids::Centroids, record::Irregular, segment::Segment, shared::Training,
+};
 use crate::Result;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -36,8 +38,7 @@ pub(super) struct Lists {
     /// The slots below this number are in lists or in `irregular`.
     pub n_listed: usize,
     pub irregular: Arc<Vec<(u32, Irregular)>>,
-    /// The mean length of the vectors that the centroids were trained on.
-    pub norm: f32,
+    pub training: Training,
 }
 
 impl Lists {

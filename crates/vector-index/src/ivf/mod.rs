@@ -18,6 +18,7 @@ mod record;
 mod scan;
 mod search;
 mod segment;
+mod shared;
 mod train;
 mod versions;
 mod writer;
@@ -39,20 +40,22 @@ use self::{
     lists::Lists,
     record::{Record, Space},
     segment::{CHECKSUM_BYTES, Segment},
+    shared::Sharing,
     versions::{NONE, Versions},
     writer::{Members, Writer},
 };
 pub use self::{
     search::Search,
     segment::{Cache, Store},
+    shared::CentroidSet,
 };
 use crate::{Counts, Error, Metric, Result, Vector};
 
 /// The start of a snapshot. The last byte is the format version.
-pub const MAGIC: &[u8; 8] = b"CXVECIV1";
+pub const MAGIC: &[u8; 8] = b"CXVECIV2";
 
-/// Records that are written together.
-const CHUNK_SLOTS: usize = 64;
+/// Records that are written together. Every search compares those of an incomplete chunk.
+const CHUNK_SLOTS: usize = 16;
 
 /// A smaller index has no lists, so one on an empty table needs no training.
 const TRAINED_SLOTS_MIN: usize = 2_048;
@@ -78,13 +81,14 @@ pub struct Ivf {
     members: Mutex<Members>,
     /// Lists with new centroids, until they have all vectors. Locked after `members`.
     successor: Mutex<Option<(Members, Lists, Arc<Segment>)>>,
+    sharing: Mutex<Sharing>,
     has_work: AtomicBool,
 }
 
 impl Ivf {
     pub fn new(dim: usize, metric: Metric, store: Arc<dyn Store>) -> Ivf {
         let [records, lists] = [(); 2].map(|()| Segment::new(&*store, store.new_segment()));
-        let (state, members, successor, has_work) = Default::default();
+        let (state, members, successor, sharing, has_work) = Default::default();
         Ivf {
             space: Space { dim, metric },
             store,
@@ -93,6 +97,7 @@ impl Ivf {
             published: RwLock::new((Arc::default(), lists)),
             members,
             successor,
+            sharing,
             has_work,
         }
     }
@@ -121,6 +126,7 @@ impl Ivf {
             published: RwLock::new((Arc::new(lists), Segment::open(&*store, segment)?)),
             members: Mutex::new(members),
             successor: Mutex::default(),
+            sharing: Mutex::default(),
             has_work: AtomicBool::new(true),
             store,
         })
@@ -208,6 +214,7 @@ impl Ivf {
     pub fn maintain(&self, n_shards: usize, is_stopping: &(dyn Fn() -> bool + Sync)) -> Result<()> {
         let members = &mut *self.members.lock();
         self.has_work.store(false, Relaxed);
+        self.consider_offer(members, n_shards)?;
         let (lists, segment) = self.published.read().clone();
         let mut writer = Writer { index: self, members, lists: Lists::clone(&lists), segment };
         let has_worked = writer.step(n_shards, is_stopping)?;
@@ -230,6 +237,24 @@ impl Ivf {
             } else {
                 (*members, *self.published.write()) = (next, (Arc::new(lists), segment));
             }
+        }
+        Ok(())
+    }
+
+    /// Starts lists for offered centroids that fit. Searches keep any older lists meanwhile.
+    fn consider_offer(&self, current: &mut Members, n_shards: usize) -> Result<()> {
+        let Some(set) = self.sharing.lock().offered.take() else { return Ok(()) };
+        let (mut members, lists) = Default::default();
+        let segment = Segment::new(&*self.store, self.store.new_segment());
+        let mut writer = Writer { index: self, members: &mut members, lists, segment };
+        if writer.adopt(set, n_shards)? {
+            let Writer { lists, segment, .. } = writer;
+            *self.successor.lock() = if self.n_listed() == 0 {
+                (*current, *self.published.write()) = (members, (Arc::new(lists), segment));
+                None
+            } else {
+                Some((members, lists, segment))
+            };
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::{Error, Metric, Result, Vector, int4, kernels::lookup::vectorized};
 const NORM_MAX: f64 = 1e15;
 
 /// The properties that all vectors of an index share.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Space {
     pub dim: usize,
     pub metric: Metric,
@@ -59,6 +59,16 @@ impl Space {
             || int4::rotate(&mut values),
         );
         Ok(Ok(values.iter().map(|x| (x * factor) as f32).collect()))
+    }
+
+    /// The order by inner product ignores the query's length, but the estimates' errors do not. So
+    /// this gives such a query the length of the vectors. Returns the factor.
+    pub fn stretch(self, query: &mut [f32], length: f32) -> f32 {
+        let factor = Some(length / dot(query, query).sqrt())
+            .filter(|it| self.metric == Metric::InnerProduct && it.is_normal())
+            .unwrap_or(1.0);
+        query.iter_mut().for_each(|x| *x *= factor);
+        factor
     }
 
     pub fn encode(self, vector: Vector<'_>) -> Result<Vec<u8>> {
@@ -123,15 +133,15 @@ impl Record<'_> {
         vectorized(
             #[inline(always)]
             || {
-                let (unit, mut sums) = (self.unit(), [0.0; 16]);
-                let own = self.0[4..].as_chunks::<2>().0.as_chunks::<16>().0;
-                for (own, other) in own.iter().zip(other.as_chunks::<16>().0) {
-                    for lane in 0..16 {
+                let (unit, mut sums) = (self.unit(), [0.0; 32]);
+                let own = self.0[4..].as_chunks::<2>().0.as_chunks::<32>().0;
+                for (own, other) in own.iter().zip(other.as_chunks::<32>().0) {
+                    for lane in 0..32 {
                         sums[lane] +=
                             term(unit * f32::from(i16::from_le_bytes(own[lane])), other[lane]);
                     }
                 }
-                sums.iter().sum()
+                (0..16).map(|lane| sums[lane] + sums[lane + 16]).sum()
             },
         )
     }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     Answer, Hit, KeySet, Metric, Result, Statistics, Strategy, Vector,
-    kernels::{lookup::LANES, prefetch_all},
+    kernels::{lookup::LANES, prefetch, prefetch_all},
 };
 
 /// A search scans at least this many entries times the root of the number of vectors.
@@ -25,7 +25,7 @@ const ENTRIES_PER_ROOT: f32 = 8.0;
 
 /// It also scans this multiple of the mean position of its results.
 const PATIENCE: f32 = 6.0;
-const FILTERED_PATIENCE: f32 = 7.0;
+const FILTERED_PATIENCE: f32 = 7.5;
 
 /// Records or lists that are fetched together, so that their cache misses overlap.
 const BATCH: usize = 8;
@@ -49,6 +49,8 @@ pub struct Search<'a> {
     pub filter: Option<&'a KeySet>,
     /// With fewer vectors, all are compared.
     pub exact_below: usize,
+    /// A `CentroidSet::id` and its `CentroidSet::rank`. An index with another set ignores it.
+    pub ranked: Option<(u64, &'a [(u32, f32)])>,
 }
 
 struct Scored {
@@ -80,11 +82,7 @@ impl Ivf {
         let Ok(mut query) = self.space.rotate(query)? else { return Ok(None) };
         let (lists, segment) = self.published.read().clone();
         let (norm, n_open) = (dot(&query, &query).sqrt(), self.counts().n_open);
-        // The order by inner product ignores the query's length, but the estimates' errors do not.
-        let stretch = Some(lists.norm / norm)
-            .filter(|it| self.space.metric == Metric::InnerProduct && it.is_normal())
-            .unwrap_or(1.0);
-        query.iter_mut().for_each(|x| *x *= stretch);
+        let stretch = self.space.stretch(&mut query, lists.training.norm);
         let (scored, best, ceilings, statistics) = Default::default();
         let mut scan = Scan {
             index: self,
@@ -224,7 +222,7 @@ impl Scan<'_> {
             let slots =
                 Vec::from_iter((start..n_slots.min(start + CHUNK_SLOTS)).map(|it| (it as u32, 0)));
             let keys = self.matching(&slots);
-            if keys.len() < CHUNK_SLOTS / MASK_PART || start >= index.n_stored() {
+            if keys.len() < CHUNK_SLOTS / 8 || start >= index.n_stored() {
                 self.score(&keys)?;
                 continue;
             }
@@ -270,10 +268,13 @@ impl Scan<'_> {
         let patience = filter.map_or(PATIENCE, |_| FILTERED_PATIENCE) * effort.sqrt();
         // The standard deviations by which an estimate may be too high.
         let confidence = 0.9 + effort.ln() / 2.0;
-        let mut ranking = lists.centroids.rank(metric, self.query);
+        let given = self.search.ranked.filter(|it| it.0 == lists.training.id).unwrap_or_default().1;
+        let ahead = given.iter().filter_map(|it| lists.lists.get(it.0 as usize));
+        ahead.take(4 * BATCH).for_each(|it| prefetch(&it.n_entries));
+        let mut ranking = lists.centroids.rank_after(metric, self.query, given);
         // The first round keeps every entry, and gives the later ones their limit.
         let (mut n_scanned, mut n_wanted) =
-            (0, (n_least / effort / 3.0).max(32.0 * self.search.k as f32));
+            (0, (n_least / effort / 5.0).max(32.0 * self.search.k as f32));
         let mut seen = HashSet::with_capacity(8 * self.n_best());
         let (mut pool, mut batch) = (Vec::new(), Vec::with_capacity(BATCH));
         loop {

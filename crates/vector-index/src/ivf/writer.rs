@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::{
     Ivf, TRAINED_SLOTS_MIN,
     block::{Block, Blocks, Entry, block_bytes},
+    centroids::Centroids,
     lists::{List, Lists},
     record::{Irregular, Record, dot},
     segment::Segment,
+    shared::{CentroidSet, FIT_SAMPLE, Training},
     train::shuffled,
     versions::NONE,
 };
@@ -24,17 +26,20 @@ use crate::{
 };
 
 /// Rows of the whole table for each list. So N shards together scan as many entries as one shard.
-const ROWS_PER_LIST: usize = 256;
+const ROWS_PER_LIST: usize = 224;
 
 /// With fewer rows of a shard, opening a list costs more than scanning it.
-const ROWS_PER_LIST_MIN: usize = 64;
+const ROWS_PER_LIST_MIN: usize = 56;
 
-/// Every vector is compared with all centroids. So there are at most this many times the root of
+/// Every query is compared with all centroids. So there are at most this many times the root of
 /// the rows.
-const LISTS_PER_ROOT: usize = 8;
+const LISTS_PER_ROOT: usize = 9;
+
+/// An adopted set has up to this many times more or fewer lists than a training would give.
+const ADOPTED_RATIO_MAX: f32 = 1.6;
 
 /// A list splits at this multiple of the target size, and merges at this part of it.
-const SPLIT_FACTOR: usize = 2;
+const SPLIT_FACTOR: usize = 3;
 const MERGE_PART: usize = 8;
 
 /// Every search compares the outliers, so there are at most this many times the root of the rows.
@@ -110,10 +115,7 @@ impl Writer<'_> {
         n_shards: usize,
         is_stopping: &(dyn Fn() -> bool + Sync),
     ) -> Result<bool> {
-        let (n_stored, n_open) = (self.index.n_stored(), self.index.counts().n_open);
-        let n_rows = (ROWS_PER_LIST / n_shards.max(1))
-            .max(ROWS_PER_LIST_MIN)
-            .max(n_open.isqrt() / LISTS_PER_ROOT);
+        let (n_stored, n_rows) = (self.index.n_stored(), self.rows_per_list(n_shards));
         let (n_listed, target) = (self.lists.n_listed, 2 * n_rows);
         if n_stored < TRAINED_SLOTS_MIN {
             return Ok(false);
@@ -127,7 +129,7 @@ impl Writer<'_> {
         let large =
             sizes().filter(|it| is_large(it.1)).map(|(list, it)| (it.n_members, list)).max();
         // New vectors slow down every search, so they go first unless a list is far too large.
-        if n_listed < n_stored && large.is_none_or(|it| it.0 < 3 * SPLIT_FACTOR * target) {
+        if n_listed < n_stored && large.is_none_or(|it| it.0 < 2 * SPLIT_FACTOR * target) {
             self.lists.n_listed = n_stored.min(n_listed + STEP_SLOTS);
             self.members.homes.resize(self.lists.n_listed, [NONE; 2]);
             self.place(&self.used_slots(n_listed..self.lists.n_listed), true)?;
@@ -143,6 +145,12 @@ impl Writer<'_> {
         self.maybe_compact().map(|()| true)
     }
 
+    fn rows_per_list(&self, n_shards: usize) -> usize {
+        (ROWS_PER_LIST / n_shards.max(1))
+            .max(ROWS_PER_LIST_MIN)
+            .max(self.index.counts().n_open.isqrt() / LISTS_PER_ROOT)
+    }
+
     fn used_slots(&self, slots: std::ops::Range<usize>) -> Vec<u32> {
         let state = self.index.state.read();
         slots.map(|it| it as u32).filter(|it| !state.versions.is_free(*it)).collect()
@@ -155,15 +163,38 @@ impl Writer<'_> {
         is_stopping: &(dyn Fn() -> bool + Sync),
     ) -> Result<()> {
         let slots = shuffled(self.used_slots(0..n_slots));
+        let (tested, sample) = slots.split_at(FIT_SAMPLE.min(slots.len() / 4));
         if let Some((centroids, norm)) =
-            self.index.train(&slots, slots.len().div_ceil(n_rows), is_stopping)?
+            self.index.train(sample, slots.len().div_ceil(n_rows), is_stopping)?
         {
-            let (lists, sizes) =
-                (vec![Arc::default(); centroids.len()], vec![Size::default(); centroids.len()]);
-            self.lists = Lists { centroids: Arc::new(centroids), lists, norm, ..Lists::default() };
-            *self.members = Members { homes: Vec::new(), sizes, n_trained: n_slots };
+            let training = Training::new(&centroids, norm, self.index.fit(&centroids, tested)?);
+            let replaced = self.index.centroid_set();
+            self.index.sharing.lock().declined = Vec::from_iter(replaced);
+            self.start(Arc::new(centroids), training, n_slots);
         }
         Ok(())
+    }
+
+    /// Starts empty lists for the centroids of another index. Returns false if they do not fit.
+    pub fn adopt(&mut self, set: CentroidSet, n_shards: usize) -> Result<bool> {
+        let n_slots = self.index.n_stored();
+        let slots = shuffled(self.used_slots(0..n_slots));
+        let ratio =
+            (set.centroids.len() * self.rows_per_list(n_shards)) as f32 / slots.len() as f32;
+        let fits = slots.len() >= TRAINED_SLOTS_MIN
+            && ratio.max(ratio.recip()) <= ADOPTED_RATIO_MAX
+            && self.index.fit(&set.centroids, &slots[..FIT_SAMPLE])?.is_near(set.training.fit);
+        if fits {
+            self.start(set.centroids, set.training, n_slots);
+        }
+        Ok(fits)
+    }
+
+    fn start(&mut self, centroids: Arc<Centroids>, training: Training, n_trained: usize) {
+        let (lists, sizes) =
+            (vec![Arc::default(); centroids.len()], vec![Size::default(); centroids.len()]);
+        self.lists = Lists { centroids, lists, training, ..Lists::default() };
+        *self.members = Members { homes: Vec::new(), sizes, n_trained };
     }
 
     /// Assigns slots to their best lists.
@@ -215,8 +246,10 @@ impl Writer<'_> {
     /// True for a vector so long that it has large inner products where its centroid has none.
     fn is_outlier(&self, values: &[f32], list: u32) -> bool {
         let length = |it: &[f32]| dot(it, it).sqrt();
-        let usual =
-            || length(&self.lists.centroids.record(list as usize).values()).max(self.lists.norm);
+        let usual = || {
+            length(&self.lists.centroids.record(list as usize).values())
+                .max(self.lists.training.norm)
+        };
         self.index.space.metric == Metric::InnerProduct && length(values) > OUTLIER_FACTOR * usual()
     }
 
@@ -273,17 +306,12 @@ impl Writer<'_> {
 
     /// The members include the nearest vectors of the neighboring lists, which are reassigned too.
     fn split(&mut self, list: usize) -> Result<()> {
-        let (slots, n_lists) = (shuffled(self.dissolve(list)?), self.lists.lists.len());
+        let slots = shuffled(self.dissolve(list)?);
         let mut parts = vec![list];
         if let Some((halves, _)) = self.index.train(&slots, 2, &|| false)? {
             let centroids = Arc::make_mut(&mut self.lists.centroids);
-            parts.extend(
-                (halves.len() > 1)
-                    .then(|| (0..n_lists).find(|it| !centroids.has(*it)).unwrap_or(n_lists)),
-            );
-            for (half, part) in parts.iter().enumerate() {
-                centroids.set(*part, Some(&halves.record(half).values()));
-            }
+            centroids.remove(list);
+            parts = halves.trained().iter().map(|it| centroids.add(it.clone())).collect();
             self.lists.lists.resize(centroids.len(), Arc::default());
             self.members.sizes.resize(centroids.len(), Size::default());
         }
@@ -297,7 +325,7 @@ impl Writer<'_> {
     fn merge(&mut self, list: usize) -> Result<()> {
         let slots = self.dissolve(list)?;
         if (0..self.lists.lists.len()).any(|it| it != list && self.lists.centroids.has(it)) {
-            Arc::make_mut(&mut self.lists.centroids).set(list, None);
+            Arc::make_mut(&mut self.lists.centroids).remove(list);
         }
         self.place(&slots, false)
     }

@@ -26,11 +26,30 @@ pub(crate) fn vectorized<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
+/// Returns the least value. The compiler does not vectorize this reliably.
+#[inline(always)]
+pub(crate) fn least(values: &[f32; LANES]) -> f32 {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: every such machine has SSE, and each load reads an array of four values.
+    let values: &[f32; 4] = &unsafe {
+        use std::arch::x86_64::*;
+        let parts = values.as_chunks::<4>().0.iter().map(|it| _mm_loadu_ps(it.as_ptr()));
+        let all = parts.fold(_mm_set1_ps(f32::INFINITY), |all, it| _mm_min_ps(it, all));
+        std::mem::transmute::<__m128, [f32; 4]>(all)
+    };
+    values.iter().fold(f32::INFINITY, |least, it| if *it < least { *it } else { least })
+}
+
 /// Both slices have the same length, which is a multiple of 32. The codes in `next` are
 /// prefetched meanwhile.
 #[inline(always)]
 pub(crate) fn sums(codes: &[u8], tables: &[u8], next: &[u8]) -> [i32; LANES] {
     let mut sums = [0; LANES];
+    if codes.len() <= RUN_BYTES {
+        let all = run(codes, tables, next);
+        (0..LANES).for_each(|lane| sums[lane] = all[lane].into());
+        return sums;
+    }
     let runs = codes.chunks(RUN_BYTES).zip(tables.chunks(RUN_BYTES));
     for (at, (codes, tables)) in runs.enumerate() {
         let part = run(codes, tables, next.get(at * RUN_BYTES..).unwrap_or_default());

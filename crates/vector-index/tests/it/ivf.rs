@@ -12,11 +12,12 @@ use std::{
 use bytes::Bytes;
 use cortex_vector_index::{
     KeySet, LATEST, Metric, Vector,
-    ivf::{Cache, Ivf, Search, Store},
+    ivf::{Cache, CentroidSet, Ivf, Search, Store},
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-const TOP_10: Search<'_> = Search { k: 10, effort: 1.0, at: LATEST, filter: None, exact_below: 0 };
+const TOP_10: Search<'_> =
+    Search { k: 10, effort: 1.0, at: LATEST, filter: None, exact_below: 0, ranked: None };
 
 struct Files(tempfile::TempDir, AtomicU64);
 struct NoCache;
@@ -223,4 +224,59 @@ fn inner_product_finds_a_few_long_vectors() {
     let (recall, _) =
         Indexed::new(Metric::InnerProduct, &vectors).measure(&clustered(32, 0, 40), TOP_10);
     assert!(recall >= 0.95, "{recall}");
+}
+
+fn centroids_of(indexed: &Indexed) -> CentroidSet {
+    CentroidSet::decode(&indexed.ivf.export_centroids(usize::MAX).expect("a set")).expect("valid")
+}
+
+#[test]
+fn index_adopts_only_centroids_that_fit() {
+    let trainer = Indexed::new(Metric::L2, &clustered(32, 0, 12_000));
+    for (topics, count, fits) in [(0, 11_000, true), (1, 11_000, false), (0, 3_000, false)] {
+        let mut other = Indexed::new(Metric::L2, &clustered(32, topics, count));
+        other.ivf.offer_centroids(centroids_of(&trainer));
+        other.add(&[]);
+        assert_eq!(other.ivf.centroid_set() == trainer.ivf.centroid_set(), fits);
+        assert!(other.measure(&clustered(32, topics, 40), TOP_10).0 > 0.93);
+        other.ivf.offer_centroids(centroids_of(&trainer));
+        assert!(!other.ivf.has_work());
+    }
+    let mut mixed =
+        Indexed::new(Metric::L2, &[clustered(32, 0, 11_000), clustered(32, 1, 1_000)].concat());
+    mixed.ivf.offer_centroids(centroids_of(&trainer));
+    mixed.add(&[]);
+    assert_ne!(mixed.ivf.centroid_set(), trainer.ivf.centroid_set());
+    let bytes = trainer.ivf.export_centroids(usize::MAX).expect("a set");
+    assert!(CentroidSet::decode(&bytes[..bytes.len() - 1]).is_err());
+    assert_eq!(trainer.ivf.export_centroids(100), None);
+}
+
+#[test]
+fn given_ranking_of_any_length_reaches_split_lists_and_all_others() {
+    for metric in [Metric::L2, Metric::InnerProduct, Metric::Cosine] {
+        let mut indexed = Indexed::new(metric, &clustered(32, 0, 12_000));
+        let (set, n_lists) = (centroids_of(&indexed), indexed.ivf.n_lists());
+        indexed.add(&Vec::from_iter(clustered(32, 0, 160_000).into_iter().step_by(40)));
+        assert!(indexed.ivf.n_lists() > n_lists && indexed.ivf.centroid_set() == Some(set.id()));
+        let queries = &clustered(32, 0, 1);
+        for effort in [0.0, 0.2, 1.0, 100.0] {
+            let lists = set.rank(&queries[0], effort);
+            let search = Search { ranked: Some((set.id(), &lists)), effort: 3.0, ..TOP_10 };
+            assert!(indexed.measure(queries, search).0 >= 0.9);
+            let all = Search { k: 16_000, ..search };
+            assert_eq!(
+                indexed.measure(queries, all),
+                indexed.measure(queries, Search { ranked: None, ..all })
+            );
+        }
+    }
+}
+
+#[test]
+fn far_vectors_do_not_reduce_the_recall_of_others() {
+    let mut vectors = clustered(32, 0, 12_000);
+    vectors.iter_mut().step_by(20).for_each(|it| it.fill(1e6));
+    let (recall, _) = Indexed::new(Metric::L2, &vectors).measure(&clustered(32, 0, 40), TOP_10);
+    assert!(recall > 0.95, "{recall}");
 }

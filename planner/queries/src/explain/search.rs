@@ -178,6 +178,7 @@ fn searched(asked: Asked) -> Searched {
         ("candidates", statistics.candidates.to_string()),
         ("passed", statistics.passed.to_string()),
     ];
+    details.extend(statistics.shares_centroids.then(|| ("centroids", "shared".to_owned())));
     if queries > 1 {
         details.push(("queries", queries.to_string()));
     }

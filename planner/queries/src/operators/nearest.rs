@@ -17,7 +17,8 @@ use std::{collections::BTreeMap, future::Future, sync::Arc};
 
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
-    Datum, ScalarExpr, ShardId, ValueError, ValueErrorKind,
+    Datum, ScalarExpr, ShardId, TableDescriptor, ValueError, ValueErrorKind,
+    centroids::{LISTS_STRATEGY, RankedLists},
     descriptor::IndexDescriptor,
     vector::{
         NEAREST_QUERIES_MAX, NEAREST_ROWS_MAX, NearestQuery, NearestRows, NearestSearch, Neighbor,
@@ -163,6 +164,42 @@ pub async fn find<E, F>(
 where
     F: Future<Output = Result<Vec<NearestRows>, E>>,
 {
+    find_ranked(nearest, wanted, None, effort, ask, asked).await
+}
+
+/// Ranks the centroids that the shards of IVF indexes share. An index is a position in a table.
+#[doc(hidden)]
+pub trait Ranker: Send + Sync {
+    /// Returns `None` while the centroids are not known.
+    fn rank(
+        &self,
+        index: (&TableDescriptor, usize),
+        query: &[f32],
+        effort: SearchEffort,
+    ) -> Option<RankedLists>;
+
+    /// Notes that several shards have searched their lists.
+    fn note_search(&self, index: (&TableDescriptor, usize));
+}
+
+/// Like `find`, and ranks shared centroids once for all shards.
+#[doc(hidden)]
+pub async fn find_ranked<E, F>(
+    nearest: Nearest<'_>,
+    wanted: &[Wanted],
+    ranker: Option<(&dyn Ranker, &TableDescriptor)>,
+    effort: &(dyn Fn(usize) -> SearchEffort + Send + Sync),
+    ask: impl Fn(ShardId, NearestSearch) -> F,
+    asked: &mut Vec<Asked>,
+) -> Result<Vec<Found>, E>
+where
+    F: Future<Output = Result<Vec<NearestRows>, E>>,
+{
+    let ranker = ranker.filter(|_| wanted.iter().any(|it| it.shards.len() > 1));
+    let rank = |it: &Wanted| {
+        let (ranker, table) = ranker?;
+        ranker.rank((table, nearest.index), &it.vector.elements, effort(it.shards.len()))
+    };
     let is_open = |(_, wanted): &(usize, &Wanted)| wanted.rows > 0;
     let mut open: Vec<Open> = wanted
         .iter()
@@ -173,6 +210,9 @@ where
     let mut found: Vec<Found> = wanted.iter().map(|_| Found::Rows(Vec::new())).collect();
     while !open.is_empty() {
         let later = open.split_off(open.len().min(NEAREST_QUERIES_MAX));
+        for query in open.iter_mut().filter(|it| it.ranked.is_none()) {
+            query.ranked = rank(&wanted[query.query]);
+        }
         ask_all(nearest, wanted, &mut open, effort, &ask, asked).await?;
         let mut again = Vec::new();
         for mut query in open {
@@ -183,6 +223,11 @@ where
         }
         again.extend(later);
         open = again;
+    }
+    if let Some((ranker, table)) = ranker
+        && asked.iter().any(|it| it.statistics.strategy == LISTS_STRATEGY)
+    {
+        ranker.note_search((table, nearest.index));
     }
     Ok(found)
 }
@@ -211,6 +256,7 @@ impl ShardResults {
 struct Open {
     query: usize,
     results: Vec<ShardResults>,
+    ranked: Option<RankedLists>,
 }
 
 /// Returns the rows to request per shard for `wanted` in total. That suffices for most shards if
@@ -237,7 +283,7 @@ impl Open {
             is_cut_short: false,
             is_complete: true,
         });
-        Open { query, results: results.collect() }
+        Open { query, results: results.collect(), ranked: None }
     }
 
     /// Returns the first `wanted` rows, and their ties if requested, once they are certain.
@@ -347,7 +393,7 @@ where
     let fewest = open.iter().map(|query| wanted[query.query].shards.len()).min().unwrap_or(1);
     let effort = effort(fewest);
     let query = |(place, part): &(usize, usize)| {
-        let Open { query, results } = &open[*place];
+        let Open { query, results, ranked } = &open[*place];
         let Wanted { vector, parameters, distance_max, .. } = &wanted[*query];
         let Target { elements, other } = vector.clone();
         NearestQuery {
@@ -356,6 +402,7 @@ where
             parameters: parameters.clone(),
             distance_max: *distance_max,
             other,
+            ranked: ranked.clone(),
         }
     };
     let answers = try_join_all(requests.iter().map(|(shard, places)| {
@@ -403,6 +450,7 @@ impl Asked {
         all.candidates += other.candidates;
         all.passed += other.passed;
         all.nanos += other.nanos;
+        all.shares_centroids |= other.shares_centroids;
         all.is_cut_short |= other.is_cut_short;
     }
 }

@@ -26,6 +26,7 @@ use futures::future::{join, try_join_all};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use super::nearest::Ranker;
 use crate::statistics::TableStatistics;
 
 /// Finds the client of a shard; `None` if there is no such shard.
@@ -92,6 +93,7 @@ pub struct StatementContext {
     column_memory: Option<u64>,
     /// The effort of vector index searches.
     effort: Arc<Effort>,
+    pub(super) ranker: Option<Arc<dyn Ranker>>,
     /// Rows found and requested by each search that stopped at a limit that the user set.
     cut_short: Mutex<Vec<(usize, usize)>>,
     /// The results of earlier parts, in a statement with writes in WITH.
@@ -130,6 +132,7 @@ impl StatementContext {
             statistics: None,
             column_memory: None,
             effort: Arc::new(|_, _| SearchEffort::default()),
+            ranker: None,
             cut_short: Mutex::default(),
             part_rows: std::sync::OnceLock::new(),
         }
@@ -138,6 +141,11 @@ impl StatementContext {
     /// Sets the effort of vector index searches.
     pub fn with_effort(self, effort: Arc<Effort>) -> StatementContext {
         StatementContext { effort, ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn with_ranker(self, ranker: Arc<dyn Ranker>) -> StatementContext {
+        StatementContext { ranker: Some(ranker), ..self }
     }
 
     /// Sets the bytes that shards may use for the column cache. 0 disables the cache.

@@ -83,6 +83,8 @@ pub(super) struct Index {
     pub rebuilds: Mutex<Vec<oneshot::Sender<Result<(), ShardError>>>>,
     pub failed_at: Mutex<Option<Instant>>,
     pub searched_at: Mutex<Option<Instant>>,
+    /// Until then, a build expects the centroids of another shard.
+    pub trains_after: Mutex<Option<tokio::time::Instant>>,
     pub progress: Progress,
     /// The reason why the index cannot be built. Searches are exact in that case.
     pub failure: Mutex<Option<ShardError>>,
@@ -120,6 +122,7 @@ impl Index {
             rebuilds: Mutex::default(),
             failed_at: Mutex::default(),
             searched_at: Mutex::default(),
+            trains_after: Mutex::default(),
             progress: Progress::default(),
             failure: Mutex::default(),
             is_held: AtomicBool::new(false),

@@ -18,6 +18,7 @@ use std::{
 use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, ShardError,
+    centroids::LISTS_STRATEGY,
     client::StoredRow,
     key::storage_prefix,
     vector::{NearestQuery, NearestRows, Quantization, SearchEffort, SearchStatistics},
@@ -228,7 +229,8 @@ impl OneQuery<'_, '_> {
         let Request { k, ef, at, exact_below, .. } =
             self.indexed.request(search, query, Filter::All);
         let effort = ef as f32 / SearchEffort::default().ef as f32;
-        let mut asked = ivf::Search { k, effort, at, filter, exact_below };
+        let ranked = query.ranked.as_ref().map(|it| (it.set, &it.lists[..]));
+        let mut asked = ivf::Search { k, effort, at, filter, exact_below, ranked };
         let (mut statistics, mut known) = (SearchStatistics::default(), HashSet::new());
         let rows_max = (lists.ivf.counts().n_open / READ_SHARE).max(MORE_CANDIDATES).max(k);
         while known.len() <= rows_max {
@@ -248,7 +250,9 @@ impl OneQuery<'_, '_> {
             statistics.passed += answer.statistics.n_passed as u64;
             if is_last || self.n_good >= query.k || search.eval.stop.is_set() {
                 statistics.strategy =
-                    if strategy.is_exact() { strategy.name() } else { "lists" }.to_owned();
+                    if strategy.is_exact() { strategy.name() } else { LISTS_STRATEGY }.to_owned();
+                statistics.shares_centroids = !strategy.is_exact()
+                    && ranked.is_some_and(|it| lists.ivf.centroid_set() == Some(it.0));
                 lists.is_slow.store(begun.elapsed() > QUICK_TIME, Ordering::Relaxed);
                 return Ok(statistics);
             }

@@ -67,16 +67,19 @@ impl Index {
 
     fn maintain(&self, core: &Core, built: &Built, lists: &Lists) -> Result<(), ShardError> {
         let (ivf, begun) = (&lists.ivf, Instant::now());
-        if ivf.has_work() {
+        if self.can_link(built) {
             let n_shards = self.table.load().written_shards().len();
             self.beside_changes(core, 1, &|| {
                 while ivf.has_work() && begun.elapsed() < TURN && !self.is_stopping(core) {
-                    let n_before = ivf.n_listed();
+                    let (n_before, set) = (ivf.n_listed(), ivf.centroid_set());
                     let done = lists.checked(ivf.maintain(n_shards, &|| self.is_stopping(core)));
                     done.map_err(|error| self.graph_error(error))?;
                     let n_new = ivf.n_listed().saturating_sub(n_before);
                     built.n_initial.fetch_sub(n_new as i64, Relaxed);
                     self.progress.rows_linked.fetch_add(n_new as u64, Relaxed);
+                    if ivf.centroid_set() != set {
+                        self.unsaved.fetch_add(n_before as u64, Relaxed);
+                    }
                 }
                 Ok(())
             })?;

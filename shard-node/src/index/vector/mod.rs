@@ -45,6 +45,8 @@ mod append;
 
 mod link;
 
+mod centroids;
+
 mod rebuild;
 
 mod upkeep;
@@ -77,6 +79,7 @@ use self::{index::Index, indexed::Indexed, search::Search};
 use super::{StopOnDrop, best, needed};
 use crate::{shard::Shard, txn::snapshot::ReadView, write::eval_context};
 
+pub(crate) use centroids::share_centroids;
 pub(crate) use registry::VectorIndexes;
 
 /// Maximum time that a batch of a bulk load waits for the indexes. An index that is being built
@@ -254,6 +257,7 @@ fn compare_all(search: &Search, view: &ReadView) -> Result<Vec<NearestRows>, Sha
         is_cut_short: false,
         is_complete: !lacks_vector,
         corpus: None,
+        shares_centroids: false,
     };
     let statistics = found.passed.iter().zip(&found.lacks_vector).map(statistics).collect();
     Ok(found.finish(statistics))

@@ -176,7 +176,7 @@ impl Index {
         if !is_replacing && self.is_save_due(&built) {
             saved::save(core, self, &built);
         }
-        Ok(is_replacing || built.contents.engine.has_work())
+        Ok(is_replacing || self.can_link(&built))
     }
 
     /// Builds the index from the snapshot file, or from scratch.
@@ -309,6 +309,7 @@ impl Index {
         n_ended > ENDED_MIN && self.collected.load(Ordering::Relaxed) < core.published.oldest().0
             || self.is_held.load(Ordering::Relaxed) && core.vectors.memory.check(0).is_ok()
             || self.is_damaged()
+            || self.can_link(&built)
             || self.is_save_due(&built)
     }
 }

@@ -169,7 +169,10 @@ impl SearchExecution {
         };
         let engine = VectorEngine::of(&shape.table.descriptor, shape.index);
         let effort = |shards: usize| self.statement.search_effort(engine, shards);
-        let found = nearest::find::<ShardError, _>(nearest, wanted, &effort, ask, asked).await;
+        let ranker = self.statement.ranker.as_deref().map(|it| (it, &*shape.table.descriptor));
+        let found =
+            nearest::find_ranked::<ShardError, _>(nearest, wanted, ranker, &effort, ask, asked)
+                .await;
         found.map_err(external)
     }
 
