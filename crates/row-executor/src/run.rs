@@ -218,7 +218,7 @@ impl<'a> Run<'a> {
 
     pub(crate) fn allow_search(&mut self) {
         self.work_max = self.work_max.max(SEARCH_FACTOR * WORK_MAX);
-        self.small_table_rows = self.small_table_rows.max(ALWAYS_FACTOR * SMALL_TABLE_ROWS);
+        self.small_table_rows = self.small_table_rows.max(crate::search::WHOLE_TABLE_ROWS);
         self.has_search = true;
     }
 

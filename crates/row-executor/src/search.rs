@@ -23,6 +23,9 @@ const ROW_WORK: usize = 10;
 /// A batch is at most this multiple of the previous one.
 const GROWTH_MAX: usize = 8;
 
+/// Replaces `SMALL_TABLE_ROWS` after a search has begun, because the alternative sorts all vectors.
+pub const WHOLE_TABLE_ROWS: usize = 64 * crate::SMALL_TABLE_ROWS;
+
 /// A search with its values.
 pub struct Nearest {
     pub table: Arc<TableDescriptor>,

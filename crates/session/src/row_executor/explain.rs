@@ -6,7 +6,7 @@ use cortex_planner::{
     rows::{Block, Estimator, Extent, RowPlan, Source},
     statistics::Statistics,
 };
-use cortex_row_executor::SMALL_TABLE_ROWS;
+use cortex_row_executor::{SMALL_TABLE_ROWS, search::WHOLE_TABLE_ROWS};
 use cortex_shard_api::Datum;
 
 use super::{Purpose, in_shards::first_shards, row_attempts, run_variants};
@@ -54,14 +54,18 @@ pub(crate) async fn explain_row_plan(
 /// True if a step reads a whole table that is too large for the row executor.
 async fn scans_large_table(reads: &Reads<'_>, block: &Block) -> Result<bool, PgError> {
     let is_limited = reads.settings.row_executor() != RowExecutor::Always;
+    let mut n_max = SMALL_TABLE_ROWS;
     for step in block.steps.iter().filter(|_| is_limited) {
         let Source::Table(access) = &step.source else { continue };
+        if access.search.is_some() {
+            n_max = WHOLE_TABLE_ROWS;
+        }
         let mut n_rows = 0;
         for shard in access.shards.iter().filter(|_| access.extent == Extent::Whole) {
             let client = reads.readers().get(*shard)?;
             n_rows += client.storage_stats(access.table.storage).await?.rows;
         }
-        if n_rows > SMALL_TABLE_ROWS as u64 {
+        if n_rows > n_max as u64 {
             return Ok(true);
         }
     }
