@@ -75,6 +75,22 @@ fn unpacked(node: u64) -> Candidate {
     (unordered((node >> 32) as u32), node as u32)
 }
 
+/// Returns the nodes, and prefetches each shortly before its turn. A core can wait for only a few
+/// cache lines at once, so prefetching all nodes first would stall it.
+#[inline]
+fn prefetched<'a>(slots: &'a Slots, ids: &'a [u32]) -> impl Iterator<Item = u32> + 'a {
+    const AHEAD: usize = 2;
+    // This resolves the addresses of their pages early.
+    ids.iter().for_each(|id| slots.prefetch_header(*id));
+    ids.iter().take(AHEAD).for_each(|id| slots.prefetch(*id));
+    ids.iter().enumerate().map(move |(at, id)| {
+        if let Some(next) = ids.get(at + AHEAD) {
+            slots.prefetch(*next);
+        }
+        *id
+    })
+}
+
 impl Graph {
     /// Returns the start nodes for layer `to`: the nearest nodes of the layer above, reached
     /// greedily from the top.
@@ -112,8 +128,9 @@ impl Graph {
         met: &mut Vec<u64>,
     ) -> Vec<Candidate> {
         let mut visited = self.pool.take(slots.capacity());
-        let mut nearest: BinaryHeap<Reverse<u64>> = BinaryHeap::new();
-        let mut found: BinaryHeap<u64> = BinaryHeap::new();
+        let mut nearest: BinaryHeap<Reverse<u64>> = BinaryHeap::with_capacity(4 * ef);
+        let mut found: BinaryHeap<u64> = BinaryHeap::with_capacity(ef + 1);
+        met.reserve(16 * ef);
         let mut batch = Vec::with_capacity(BATCH);
         for &(rank, id) in starts {
             visited.insert(id);
@@ -127,13 +144,9 @@ impl Graph {
                 break;
             }
             batch.clear();
-            for id in slots.neighbours(node as u32, layer) {
-                if visited.insert(id) {
-                    slots.prefetch(id);
-                    batch.push(id);
-                }
-            }
-            for &id in &batch {
+            batch.extend(slots.neighbours(node as u32, layer));
+            visited.keep_new(&mut batch);
+            for id in prefetched(slots, &batch) {
                 let node = packed(slots.rank(probe, id), id);
                 met.push(node);
                 if found.len() < ef || found.peek().is_some_and(|&worst| node < worst) {
@@ -202,12 +215,8 @@ impl Walk<'_> {
     /// Best-first search over all nodes, keeping the matching entries. Stops after `limit` nodes.
     pub(super) fn over_all(&mut self, starts: &[Candidate], limit: usize) -> Vec<u32> {
         self.best_first(starts, limit, |walk, node, n_left, batch| {
-            for id in walk.slots.neighbours(node, 0) {
-                if walk.visited.insert(id) {
-                    walk.slots.prefetch(id);
-                    batch.push(id);
-                }
-            }
+            batch.extend(walk.slots.neighbours(node, 0));
+            walk.visited.keep_new(batch);
             walk.spent.n_candidates += batch.len();
             *n_left = n_left.saturating_sub(batch.len());
         })
@@ -216,12 +225,7 @@ impl Walk<'_> {
     /// Best first over nodes that match, stepping over those that do not (ACORN, Patel et al. 2024): their neighbours
     /// stand in for them. Cut short after `limit` tests.
     pub(super) fn over_matching(&mut self, starts: &[Candidate], limit: usize) -> Vec<u32> {
-        self.best_first(starts, limit, |walk, node, n_left, batch| {
-            walk.matching_near(node, n_left, batch);
-            for &id in batch.iter() {
-                walk.slots.prefetch(id);
-            }
-        })
+        self.best_first(starts, limit, Self::matching_near)
     }
 
     /// Expands the nearest unexpanded node until that node is farther than all results. `near` adds
@@ -248,7 +252,7 @@ impl Walk<'_> {
             }
             batch.clear();
             near(self, node as u32, &mut n_left, &mut batch);
-            for &id in &batch {
+            for id in prefetched(self.slots, &batch) {
                 self.meet(id, &mut nearest, &mut results);
             }
             if n_left == 0 {

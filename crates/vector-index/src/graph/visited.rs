@@ -35,6 +35,17 @@ impl Visited {
         is_new
     }
 
+    /// Marks nodes as visited, and removes those that were. No branch waits for a mark.
+    #[inline]
+    pub(crate) fn keep_new(&mut self, ids: &mut Vec<u32>) {
+        let mut n_new = 0;
+        for at in 0..ids.len() {
+            ids[n_new] = ids[at];
+            n_new += usize::from(self.insert(ids[at]));
+        }
+        ids.truncate(n_new);
+    }
+
     #[inline]
     pub(crate) fn contains(&self, id: u32) -> bool {
         self.marks[id as usize] == self.epoch
