@@ -104,12 +104,14 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
         for _ in 0..4 {
             let [join, filter, vector] = [&JOINS[..], &FILTERS, &VECTORS].map(|it| pick(rng, it));
             let rest = pick(rng, &["LIMIT 5", "LIMIT ?", ", c.tenant DESC LIMIT 3 OFFSET ?"]);
-            on_both(
-                client,
-                &format!(
-                    "SELECT c.id FROM @ c {join} WHERE {filter} ORDER BY c.e <-> {vector} {rest}"
-                ),
-            )?;
+            let rank = format!("rank() OVER (ORDER BY c.e <-> {vector})");
+            let rank = pick(rng, &["0", "0", &rank]);
+            let search = format!(
+                "SELECT c.id, {rank} FROM @ c {join} WHERE {filter} ORDER BY c.e <-> {vector} {rest}"
+            );
+            let around =
+                "SELECT * FROM (#) s FULL JOIN (VALUES (?)) v (id) USING (id) ORDER BY 1, 2";
+            on_both(client, &pick(rng, &["#", "#", around]).replace('#', &search))?;
         }
         client.simple(&pick(rng, &["COMMIT", "ROLLBACK"]))?;
     }
@@ -179,5 +181,52 @@ fn large_batch_with_a_join_and_large_subquery_keep_the_index() -> Result<()> {
         let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
         ensure!(plan.contains("VectorScan"), "{plan}");
     }
+    Ok(())
+}
+
+#[test]
+fn hybrid_searches_and_thresholds_keep_the_index_under_a_correlated_policy() -> Result<()> {
+    let cluster = ClusterServer::start(2, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple(POINTS)?;
+    client.simple(
+        "CREATE TABLE acl (id int PRIMARY KEY); INSERT INTO acl SELECT generate_series(2, 400, 2);
+         CREATE ROLE r; GRANT SELECT ON p, acl TO r; ALTER TABLE p ENABLE ROW LEVEL SECURITY;
+         CREATE POLICY a ON p USING (EXISTS (SELECT FROM acl WHERE acl.id = b)); SET ROLE r",
+    )?;
+    let first = "ORDER BY e <-> '[0,0]' LIMIT 3";
+    let ranked = format!("SELECT id, rank() OVER (ORDER BY e <-> '[0,0]') FROM p {first}");
+    let hybrid = format!(
+        "WITH s AS ({ranked}) SELECT id, coalesce(rank, 0) FROM s
+         FULL JOIN (VALUES (4), (9)) k (id) USING (id) ORDER BY 1"
+    );
+    let lateral = "SELECT s.id FROM p q, LATERAL (SELECT id FROM p ORDER BY e <-> q.e LIMIT 2) s
+        WHERE q.id IN (10, 11) ORDER BY 1";
+    for (sql, expected) in [
+        (&*ranked, "2 1 4 2 6 3"),
+        (&hybrid, "2 1 4 2 6 3 9 0"),
+        (&format!("SELECT id FROM p WHERE 1 - (e <-> '[0,0]') > -20 {first}"), "2 4"),
+        (lateral, "8 10"),
+    ] {
+        ensure!(value(&mut client, sql)? == expected, "{sql}");
+        let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
+        ensure!(plan.contains("VectorScan"), "{sql}: {plan}");
+    }
+    let plan = value(&mut client, &format!("EXPLAIN ANALYZE {ranked}"))?;
+    ensure!(plan.matches("actual rows").count() == 1, "{plan}");
+    for failing in ["1 / (b - 2)", "(SELECT id FROM acl WHERE id <= b)"] {
+        let unread = hybrid.replacen("SELECT id,", &format!("SELECT id, {failing} AS x,"), 1);
+        ensure!(value(&mut client, &unread)? == "2 1 4 2 6 3 9 0", "{unread}");
+    }
+    for guess in [2, 3] {
+        let sql = format!("SELECT id FROM p WHERE id = 3 AND b > {guess} AND e <=> '[0]' < 1");
+        let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql} {first}"))?;
+        ensure!(!plan.contains("VectorScan") && !plan.contains("warning"), "{plan}");
+    }
+    // A hidden row must not show through the error for its dimensions.
+    let probe = "SELECT id FROM p WHERE id = 3 AND e <-> '[0]' < 1 ORDER BY e <-> '[0]' LIMIT 1";
+    ensure!(value(&mut client, probe)?.is_empty());
+    let plan = value(&mut client, &format!("EXPLAIN ANALYZE {ranked}00"))?;
+    ensure!(plan.contains("all matching rows are sorted"), "{plan}");
     Ok(())
 }

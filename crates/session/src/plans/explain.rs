@@ -168,7 +168,7 @@ pub(crate) fn run_explain<'a>(
             let message = format!("EXPLAIN option \"{option}\" has no effect");
             session.notices.notice(message, "It counts pages and log records of PostgreSQL.", None);
         }
-        warn_of_bypassed(&session.gateway, &catalog, &inner.plan, &mut shown.plan).await;
+        warn_of_bypassed(&session.gateway, &catalog, inner, &mut shown.plan).await;
         if shows_costs {
             shown.plan.add_costs(&tables, result_width(&inner.plan));
         }
@@ -177,8 +177,14 @@ pub(crate) fn run_explain<'a>(
 }
 
 /// Marks the searches whose index a shard cannot use. A shard that does not answer is left out.
-async fn warn_of_bypassed(gateway: &Gateway, catalog: &Catalog, plan: &Plan, shown: &mut Explain) {
-    for oid in plan.tables_read() {
+async fn warn_of_bypassed(
+    gateway: &Gateway,
+    catalog: &Catalog,
+    plan: &PreparedPlan,
+    shown: &mut Explain,
+) {
+    let with_subplans = plan.access.command.as_ref().map(|it| it.tables.clone());
+    for oid in with_subplans.unwrap_or_else(|| plan.plan.tables_read()) {
         let Some(table) = catalog.tables.get(&oid).map(|it| &it.descriptor) else { continue };
         for index in &table.indexes {
             if index.vector().is_none() || !shown.searches(&index.name) {
@@ -269,7 +275,25 @@ async fn explain_query(
     }
     let (plan, execution) = planned(session, query, &inner.parameters, parameters, analyze).await?;
     let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
-    Ok(ExplainedPlan { plan: explain::explain(&plan, analyze), planning, execution })
+    let mut plan = explain::explain(&plan, analyze);
+    if is_search(query) && !plan.has_search() {
+        plan.warn_of_sort();
+    }
+    let subplans = inner.access.command.iter().flat_map(|it| &it.subplans);
+    for search in Vec::from_iter(subplans.map(|it| &it.query).filter(|it| is_search(it))) {
+        // A search has no effects, so ANALYZE can run it again.
+        match Box::pin(explain_row_plan(session, search, parameters, analyze, tables, hides_rows))
+            .await?
+        {
+            Some(subplan) => plan.add_subplan(subplan),
+            None => plan.warn_of_sort(),
+        }
+    }
+    Ok(ExplainedPlan { plan, planning, execution })
+}
+
+fn is_search(query: &QueryPlan) -> bool {
+    query.rows.as_ref().is_some_and(|it| it.plan.has_search)
 }
 
 /// Explains a search, or its fallback query if the index cannot answer it.

@@ -19,6 +19,7 @@ use cortex_planner::{
     query::LockStrength,
     query::locked_stream::OverLockedRows,
     query::parts::{BoundPart, BoundParts, has_writes_in_with},
+    query::streamed_search::StreamedSearches,
 };
 use cortex_session_api::{
     encode::rows::check_row_width,
@@ -367,6 +368,18 @@ fn bind_statement(
                 Some(fast) => fast,
                 None => {
                     let mut plan = Box::new(QueryPlan::new(binder.bind_query(query)?));
+                    let is_streamed = plan.rows.as_ref().is_some_and(|it| it.plan.is_promising);
+                    if binder.streamed_searches == StreamedSearches::Found
+                        && !is_streamed
+                        && !plan.locks_rows()
+                    {
+                        let mut other = fresh_binder();
+                        other.streamed_searches = StreamedSearches::Apart;
+                        // The first plan is correct too.
+                        if let Ok(bound) = other.bind_query(query) {
+                            (binder, *plan) = (other, QueryPlan::new(bound));
+                        }
+                    }
                     if binder.routines.over_locked_rows == OverLockedRows::Joined {
                         plan.without_joins =
                             bind_without_joins(fresh_binder(), query, variables.clone()).ok();

@@ -186,6 +186,8 @@ pub struct Binder<'a> {
     pub allows_views: bool,
     /// True if queries also get a `Shape`, from which the row executor's plan is compiled.
     pub records_shapes: bool,
+    #[doc(hidden)]
+    pub streamed_searches: crate::query::streamed_search::StreamedSearches,
     /// The shapes of subqueries in FROM, by relation instance.
     pub(crate) shapes: HashMap<usize, Arc<crate::rows::Shape>>,
     /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
@@ -235,6 +237,7 @@ impl<'a> Binder<'a> {
             ranks_text: false,
             allows_views: true,
             records_shapes: false,
+            streamed_searches: Default::default(),
             shapes: HashMap::new(),
             lateral_joins: Vec::new(),
             security: security::Security::new(principal),

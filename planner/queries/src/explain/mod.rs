@@ -139,6 +139,44 @@ impl Explain {
             .for_each(|it| it.push(("warning", warning.to_owned())));
     }
 
+    /// Adds the plan of a subquery that runs apart from the statement.
+    #[doc(hidden)]
+    pub fn add_subplan(&mut self, subplan: Explain) {
+        let (name, children) = ("Subplan".to_owned(), vec![subplan.root]);
+        self.root.children.push(Node {
+            name,
+            node_type: "Subquery Scan",
+            children,
+            ..Node::default()
+        });
+    }
+
+    /// Keeps the actual rows only for the result.
+    #[doc(hidden)]
+    pub fn omit_inner_counts(&mut self) {
+        let mut pending = Vec::from_iter(&mut self.root.children);
+        while let Some(node) = pending.pop() {
+            node.actual = None;
+            pending.extend(&mut node.children);
+        }
+    }
+
+    /// True if an operator reads a vector index.
+    #[doc(hidden)]
+    pub fn has_search(&self) -> bool {
+        fn has(node: &Node) -> bool {
+            node.name.starts_with("Vector") || node.children.iter().any(has)
+        }
+        has(&self.root)
+    }
+
+    /// Notes that a sort has replaced a vector search.
+    #[doc(hidden)]
+    pub fn warn_of_sort(&mut self) {
+        let warning = "the vector index cannot provide these rows, so all matching rows are sorted";
+        self.root.details.push(("warning", warning.to_owned()));
+    }
+
     fn details_of_searches(&mut self, index: &str) -> Vec<&mut Vec<(&'static str, String)>> {
         let (mut found, mut pending) = (Vec::new(), vec![&mut self.root]);
         while let Some(Node { details, children, .. }) = pending.pop() {

@@ -205,6 +205,7 @@ impl Binder<'_> {
         if let Some(mut shape) = shape {
             (shape.limit, shape.offset) = (counts.limit.clone(), counts.offset.clone());
             relational.shape = self.complete_shape(shape, targets, &locking);
+            super::streamed_search::search_below_ranks(&mut relational)?;
         }
         if counts.limit.is_some() || counts.offset.is_some() {
             relational.plan = match counts.has_subquery() {

@@ -70,6 +70,9 @@ mod search;
 /// Searches below joins and ranks.
 mod search_below;
 
+/// Searches that only the row executor can run.
+pub mod streamed_search;
+
 /// Subqueries in expressions.
 mod subquery;
 
@@ -191,7 +194,10 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{Binder, OutputColumn, TypedExpr, collation::Collated, search::TableRows},
     catalog::Table,
-    operators::{barrier::without_barriers, once::share_in_statement},
+    operators::{
+        barrier::{guards_only_distances, without_barriers},
+        once::share_in_statement,
+    },
     rows::Shape,
 };
 
@@ -375,13 +381,15 @@ pub(crate) enum Identity {
 
 impl Binder<'_> {
     /// Removes the barriers of a finished query if that is safe. Otherwise the query loses its
-    /// shape, because the row executor has no barriers.
+    /// shape, because the row executor has no barriers. A search keeps it if nothing can fail there.
     fn settle_barriers(&self, mut query: BoundQuery) -> Result<BoundQuery, PlanError> {
         let shared = &self.routines.subplans.shared_rows;
         query.plan = share_in_statement(query.plan, shared).map_err(engine_error)?;
         if self.security.has_barriers {
             match without_barriers(&query.plan).map_err(engine_error)? {
                 Some(plan) => query.plan = plan,
+                None if query.shape.as_deref().is_some_and(Shape::has_only_searched_distances)
+                    && guards_only_distances(&query.plan).map_err(engine_error)? => {}
                 None => query.shape = None,
             }
         }

@@ -37,6 +37,7 @@ use crate::{
         for_each_row::map_exprs,
         once::{Once, readers},
     },
+    rows::Shape,
 };
 
 /// A subquery of one column that runs on demand.
@@ -225,7 +226,7 @@ impl Binder<'_> {
                 {
                     let plan = project(plan, [lower(right)?.alias(self.fresh("element"))])?;
                     let mut values =
-                        self.add_subplan(plan, right.ty, SubplanResult::All, arguments)?;
+                        self.add_subplan((plan, None), right.ty, SubplanResult::All, arguments)?;
                     values.ty = array.into();
                     change_call(&mut values, |call| call.returns = array.into());
                     let (left, array, call) =
@@ -259,7 +260,7 @@ impl Binder<'_> {
                 SubplanResult::DecidedBy(!all)
             }
         };
-        self.add_subplan(plan, ty, result, arguments).map(Some)
+        self.add_subplan((plan, None), ty, result, arguments).map(Some)
     }
 
     /// Returns the columns of a subquery's only row as calls, unless each would repeat its effects.
@@ -295,8 +296,19 @@ impl Binder<'_> {
         else {
             return Ok(rows);
         };
+        self.rows_of_subplan(rows, arguments)
+    }
+
+    pub(super) fn rows_of_subplan(
+        &mut self,
+        rows: Relational,
+        arguments: Vec<Argument>,
+    ) -> Result<Relational, PlanError> {
         let mut call = self.add_record_subplan(&rows, SubplanResult::All, arguments)?;
-        change_call(&mut call, |call| call.returns_set = true);
+        // Without outer values it is a search, which has no effects.
+        change_call(&mut call, |call| {
+            (call.returns_set, call.is_volatile) = (true, call.args.len() > 1)
+        });
         let one_row = LogicalPlanBuilder::empty(true).build().map_err(engine_error)?;
         let (plan, records) = expand(self, one_row, &[call], false, false, "record", true)?;
         let fields =
@@ -314,10 +326,18 @@ impl Binder<'_> {
         result: SubplanResult,
         arguments: Vec<Argument>,
     ) -> Result<TypedExpr, PlanError> {
-        let (names, fields) = rows.columns.iter().map(|it| (String::new(), value_of(it))).unzip();
-        let record = Constructor { names, fields, exists: None }.into_record(-1)?;
+        let record_of = |fields: Vec<TypedExpr>| {
+            Constructor { names: vec![String::new(); fields.len()], fields, exists: None }
+                .into_record(-1)
+        };
+        let record = record_of(rows.columns.iter().map(value_of).collect())?;
         let plan = project(rows.plan.clone(), [lower(&record)?.alias(self.fresh("record"))])?;
-        self.add_subplan(plan, record.ty, result, arguments)
+        let search = rows.shape.as_deref().filter(|it| arguments.is_empty() && it.has_search());
+        let mut shape = search.and_then(|it| self.shape_around(it.clone()));
+        if let Some(shape) = &mut shape {
+            shape.items = vec![record_of(std::mem::take(&mut shape.items))?];
+        }
+        self.add_subplan((plan, shape.map(Arc::new)), record.ty, result, arguments)
     }
 
     fn fields_of_record(
@@ -363,7 +383,7 @@ impl Binder<'_> {
     /// Registers a plan with one column of type `ty`, and returns its call.
     fn add_subplan(
         &mut self,
-        plan: LogicalPlan,
+        (plan, shape): (LogicalPlan, Option<Arc<Shape>>),
         ty: TypeMod,
         result: SubplanResult,
         arguments: Vec<Argument>,
@@ -375,8 +395,7 @@ impl Binder<'_> {
             self.routines.subplans.shared_rows.extend(names.filter(|it| read.contains_key(it)));
         }
         let columns = vec![OutputColumn { name: String::new(), ty, source: (0, 0) }];
-        let query =
-            BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape: None };
+        let query = BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape };
         let query = self.settle_barriers(query)?;
         let (arguments, mut args): (Vec<_>, Vec<_>) = arguments.into_iter().unzip();
         let plans = &mut self.routines.subplans.plans;

@@ -20,7 +20,9 @@ use super::{
 };
 use crate::bind::{
     Binder,
-    typed::{AggregateCall, Exclusion, FrameBound, FrameUnits, Kind, TypedExpr, WindowCall},
+    typed::{
+        AggregateCall, Exclusion, FrameBound, FrameUnits, Kind, SortKey, TypedExpr, WindowCall,
+    },
 };
 
 /// Moves expressions into the select list of a subquery.
@@ -200,6 +202,52 @@ impl Shape {
         let source = ShapeSource::Query(Arc::new(self.checked()?));
         let relation = ShapeRelation { instance, source, outer_on: None, lock: None };
         Some(Shape { from: vec![relation], ..Shape::default() })
+    }
+
+    /// Repeats ORDER BY and LIMIT below window functions that only rank the rows in that order.
+    pub(crate) fn limited_below_ranks(&self) -> Option<Shape> {
+        let [relation @ ShapeRelation { source: ShapeSource::Query(ranked), .. }] = &self.from[..]
+        else {
+            return None;
+        };
+        let (Some((Operator::Windows(windows), _)), None, false) =
+            (&ranked.then, &self.offset, self.is_distinct)
+        else {
+            return None;
+        };
+        let limit = self.limit.clone()?;
+        let order_of = |window: &Window| {
+            Vec::from_iter(window.order.iter().map(|((at, _), order)| SortKey {
+                expr: ranked.items[*at].clone(),
+                ascending: !order.descending,
+                nulls_first: order.nulls_first,
+            }))
+        };
+        let mut keys = Vec::new();
+        for key in &self.order_by {
+            let Kind::Column { column, .. } = &key.expr.kind else { return None };
+            match column.position.checked_sub(ranked.items.len()) {
+                None => keys
+                    .push(SortKey { expr: ranked.items[column.position].clone(), ..key.clone() }),
+                Some(at) if key.ascending => keys.extend(order_of(windows.get(at)?)),
+                Some(_) => return None,
+            }
+        }
+        let is_same = |(one, other): (&SortKey, &SortKey)| {
+            one.expr.same(&other.expr)
+                && (one.ascending, one.nulls_first) == (other.ascending, other.nulls_first)
+        };
+        let follows_keys = |window: &Window| {
+            use WindowFunction::{DenseRank, Rank, RowNumber};
+            matches!(window.function, RowNumber | Rank | DenseRank)
+                && window.partition.is_empty()
+                && window.order.len() <= keys.len()
+                && order_of(window).iter().zip(&keys).all(is_same)
+        };
+        windows.iter().all(follows_keys).then_some(())?;
+        let limited = Shape { order_by: keys, limit: Some(limit), ..Shape::clone(ranked) };
+        let source = ShapeSource::Query(Arc::new(limited));
+        Some(Shape { from: vec![ShapeRelation { source, ..relation.clone() }], ..self.clone() })
     }
 
     /// Returns all columns, unless one has no key.

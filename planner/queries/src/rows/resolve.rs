@@ -139,6 +139,8 @@ pub(super) struct Resolved {
     pub has_effects: bool,
     pub has_locks: bool,
     pub has_search: bool,
+    /// The first sort key of each search.
+    pub distances: Vec<ScalarExpr>,
     pub is_target: bool,
 }
 
@@ -228,6 +230,7 @@ impl Resolver {
                 nearest::find(&select, &self.resolved.subqueries).filter(|_| !shape.is_target)?;
             select.order_by.extend(nearest.ties.iter().map(|it| (it.clone(), KeyOrder::default())));
             self.resolved.expressions.extend(nearest.ties.iter().cloned());
+            self.resolved.distances.push(select.order_by[0].0.clone());
             (select.nearest, self.resolved.has_search) = (Some(nearest), true);
         }
         if let Some((operator, other)) = &shape.then {

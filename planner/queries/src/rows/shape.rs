@@ -79,6 +79,25 @@ impl Shape {
             .then(|| Shape { has_identities: true, ..self.clone() })
     }
 
+    /// True if the row executor can run the query, and reads a vector index for it.
+    pub(crate) fn has_search(&self) -> bool {
+        let mut n_left = DEPTH_MAX;
+        self.reads_vector_index(&mut n_left)
+            && super::RowPlan::compile(self).is_some_and(|it| it.has_search && it.is_promising)
+    }
+
+    /// A quick test before a compilation. WITH queries can make the tree exponentially large.
+    fn reads_vector_index(&self, n_left: &mut usize) -> bool {
+        *n_left = n_left.saturating_sub(1);
+        *n_left > 0
+            && self.from.iter().any(|it| match &it.source {
+                ShapeSource::Table(it) => {
+                    it.descriptor.indexes.iter().any(|it| it.vector().is_some())
+                }
+                ShapeSource::Query(it) => it.reads_vector_index(n_left),
+            })
+    }
+
     /// Returns the shape, unless an expression is nested too deeply.
     pub(crate) fn checked(self) -> Option<Shape> {
         let outer = self.from.iter().flat_map(|it| it.outer_on.iter().flatten());
