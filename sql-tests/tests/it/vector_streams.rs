@@ -230,3 +230,28 @@ fn hybrid_searches_and_thresholds_keep_the_index_under_a_correlated_policy() -> 
     ensure!(plan.contains("all matching rows are sorted"), "{plan}");
     Ok(())
 }
+
+#[test]
+fn shards_come_to_share_their_centroids() -> Result<()> {
+    let cluster = ClusterServer::start(2, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple(
+        "CREATE TABLE p (id int PRIMARY KEY, e vector(4)) WITH (shard_by = 'hash(id)');
+         INSERT INTO p SELECT n, ARRAY[n % 7, n % 11, n % 13, n % 17]
+         FROM generate_series(1, 12000) n",
+    )?;
+    let search = "SELECT id FROM p ORDER BY e <-> '[5,5,5,5]' LIMIT 1";
+    for build in ["CREATE INDEX near ON p USING ivfflat (e vector_l2_ops)", "REINDEX INDEX near"] {
+        client.simple(build)?;
+        for n_tries in 0.. {
+            ensure!(value(&mut client, search)? == "5");
+            let plan = value(&mut client, &format!("EXPLAIN ANALYZE {search}"))?;
+            if plan.matches("centroids=shared").count() == 2 {
+                break;
+            }
+            ensure!(n_tries < 300, "{build}: {plan}");
+            std::thread::sleep(std::time::Duration::from_millis(200));
+        }
+    }
+    Ok(())
+}
