@@ -102,6 +102,8 @@ fn outer_limit_bounds_the_locks_of_a_subquery() -> Result<()> {
     await_value(&mut other, "(SELECT count(*) FROM t) FOR UPDATE", "6")?;
     let refused = other.simple("SELECT * FROM (SELECT count(*) FROM t) s FOR UPDATE OF s");
     ensure!(format!("{:?}", refused.err()).contains("not allowed with aggregate functions"));
+    let refused = other.simple("SELECT FROM (t a JOIN t b USING (id)) j, t a FOR UPDATE OF a");
+    ensure!(format!("{:?}", refused.err()).contains("inside a join with an alias"));
     Ok(())
 }
 

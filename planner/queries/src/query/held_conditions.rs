@@ -192,7 +192,7 @@ fn is_of_one_side(term: &Expr, input: &LogicalPlan) -> bool {
     }
 }
 
-fn is_of(term: &Expr, side: &DFSchema) -> bool {
+pub(super) fn is_of(term: &Expr, side: &DFSchema) -> bool {
     term.column_refs().into_iter().all(|column| side.has_column(column))
 }
 

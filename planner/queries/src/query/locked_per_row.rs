@@ -26,7 +26,7 @@ use datafusion::{
         not_impl_err,
         tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     },
-    error::Result,
+    error::{DataFusionError, Result},
     logical_expr::{
         ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
         Volatility,
@@ -35,7 +35,7 @@ use datafusion::{
 use parking_lot::Mutex;
 
 use super::{
-    Locking, Relational,
+    LockWait, Locking, Relational,
     locked_marks::{Mark, Marks},
     project,
 };
@@ -72,6 +72,9 @@ pub struct Recorded {
 
 /// Further candidates only cost more runs of the query.
 const CANDIDATES_MAX: usize = 1 << 18;
+
+/// Bounds the memory of `Recorded::counted`.
+const COUNTED_MAX: usize = 1 << 21;
 
 /// With a key, returns whether the row is not skipped. With a version too, records the row.
 #[derive(Clone, Debug)]
@@ -228,7 +231,19 @@ impl ScalarUDFImpl for Marker {
         let keys = as_binary_array(&columns[0])?;
         let owned = keys.iter().flatten().map(Key::copy_from_slice);
         match columns.get(1) {
-            Some(_) if self.is_for_outer => counted.lock().extend(owned),
+            Some(_) if self.is_for_outer => {
+                let mut all = counted.lock();
+                all.extend(owned.filter(|_| self.locking.wait == LockWait::SkipLocked));
+                if all.len() > COUNTED_MAX {
+                    let error = PlanError::unsupported(
+                        format!(
+                            "SKIP LOCKED in this subquery would test more than {COUNTED_MAX} rows"
+                        ),
+                        "Use a smaller LIMIT and OFFSET, without volatile functions.",
+                    );
+                    return Err(DataFusionError::External(Box::new(error)));
+                }
+            }
             Some(versions) => {
                 let pairs = keys.iter().zip(as_uint64_array(versions)?);
                 rows.returned.lock().extend(pairs.filter_map(|(key, version)| {

@@ -39,13 +39,13 @@ pub(super) fn with_narrow_domains(
 }
 
 fn is_domain(plan: &LogicalPlan) -> bool {
-    let is_named = |it: &Expr| matches!(it, Expr::Alias(it) if it.name.split_once('#').is_some_and(|it| it.0 == DOMAIN));
-    matches!(plan, LogicalPlan::Projection(it) if it.expr.first().is_some_and(is_named))
+    let LogicalPlan::Projection(projection) = plan else { return false };
+    let Some(Expr::Alias(first)) = projection.expr.first() else { return false };
+    first.name.split_once('#').is_some_and(|it| it.0 == DOMAIN)
 }
 
 fn terms_of(plan: &LogicalPlan, terms: &[Expr]) -> Vec<Expr> {
-    let fits = |term: &&Expr| term.column_refs().iter().all(|it| plan.schema().has_column(it));
-    terms.iter().filter(fits).cloned().collect()
+    terms.iter().filter(|it| super::held_conditions::is_of(it, plan.schema())).cloned().collect()
 }
 
 /// Never enters the nullable side of a join, where a missing row would add a result.

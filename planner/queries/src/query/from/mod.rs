@@ -219,6 +219,22 @@ impl Binder<'_> {
                     ));
                 }
                 let joined = self.bind_joins(None, table_with_joins, identity)?;
+                let mut named = self
+                    .security
+                    .locked
+                    .iter()
+                    .filter(|_| identity == Identity::With)
+                    .filter_map(|it| it.name.as_ref());
+                if let Some(name) =
+                    named.find(|name| joined.scope.relations.iter().any(|it| it.name == **name))
+                {
+                    let message =
+                        format!("relation \"{name}\" cannot be locked inside a join with an alias");
+                    let hint = "Remove the alias of the join, or omit OF to lock all tables.";
+                    return Err(
+                        PlanError::new(PlanErrorKind::UndefinedTable, message).with_hint(hint)
+                    );
+                }
                 self.aliased_join(joined, alias, lock.is_some())
             }
             TableFactor::Table { args: Some(_), .. }
