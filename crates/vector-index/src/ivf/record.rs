@@ -83,12 +83,17 @@ impl Space {
 }
 
 pub(super) fn encode(values: &[f32]) -> Vec<u8> {
-    let unit =
-        values.iter().fold(f32::MIN_POSITIVE, |most, x| most.max(x.abs())) / f32::from(i16::MAX);
-    let mut bytes = unit.to_le_bytes().to_vec();
-    bytes.extend(
-        values.iter().flat_map(|x| ((x / unit + 0.5f32.copysign(*x)) as i16).to_le_bytes()),
-    );
+    // Adding this number leaves a rounded value in the lowest bits. Unlike a cast, that vectorizes.
+    const ROUNDER: f32 = 12_582_912.0;
+    let largest =
+        values.iter().fold(f32::MIN_POSITIVE.to_bits(), |most, x| most.max(x.abs().to_bits()));
+    let limit = f32::from(i16::MAX);
+    let unit = f32::from_bits(largest) / limit;
+    let mut bytes = vec![0; 4 + 2 * values.len()];
+    bytes[..4].copy_from_slice(&unit.to_le_bytes());
+    for (place, x) in bytes[4..].as_chunks_mut().0.iter_mut().zip(values) {
+        *place = (((x / unit).clamp(-limit, limit) + ROUNDER).to_bits() as u16).to_le_bytes();
+    }
     bytes
 }
 
