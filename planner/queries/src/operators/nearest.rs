@@ -33,7 +33,7 @@ mod tests;
 /// Extra rows requested to detect ties with the last row. Ties are either few or a repeated vector.
 const TIES_AHEAD: usize = 2;
 
-/// Factor by which the request grows for a shard that may have more rows.
+/// Factor by which the request grows for a shard that may have more ties.
 const GROWTH: usize = 4;
 
 /// The properties that all query vectors of a search share.
@@ -304,7 +304,7 @@ impl Open {
         let has_all = self.results.iter().all(|results| results.is_complete);
         if bound.is_some() && (n_known < wanted || self.is_tied(nearest, wanted, n_known, is_known))
         {
-            return self.ask_more(wanted);
+            return self.ask_more(wanted, n_known);
         }
         let parts = self.results.iter_mut().map(|results| std::mem::take(&mut results.rows));
         // The rows of a single shard are used in place. Without shards there are none.
@@ -346,11 +346,12 @@ impl Open {
 
     /// Marks for a larger request each shard that may have rows nearer than the current last
     /// result. Returns a result only if they have already reached the request limit.
-    fn ask_more(&mut self, wanted: usize) -> Option<Found> {
+    fn ask_more(&mut self, wanted: usize, n_known: usize) -> Option<Found> {
         let seen = self.results.iter().flat_map(|results| &results.rows);
         let mut seen: Vec<f64> = seen.map(|row| row.distance).collect();
         seen.sort_unstable_by(|one, other| Neighbor::order_of(*one, *other));
         let last = wanted.checked_sub(1).and_then(|last| seen.get(last)).copied();
+        let has_ties = seen.windows(2).any(|it| Neighbor::order_of(it[0], it[1]).is_eq());
         let is_near =
             |row: &Neighbor| last.is_none_or(|last| Neighbor::order_of(row.distance, last).is_le());
         for results in &mut self.results {
@@ -360,7 +361,10 @@ impl Open {
             if results.k >= NEAREST_ROWS_MAX {
                 return Some(Found::Unknown);
             }
-            results.k = (results.k * GROWTH).min(NEAREST_ROWS_MAX);
+            results.k = NEAREST_ROWS_MAX.min(match wanted.saturating_sub(n_known) {
+                n_missing @ 1.. if !has_ties => results.k + n_missing + TIES_AHEAD,
+                _ => results.k * GROWTH,
+            });
             results.is_asked = false;
         }
         None
