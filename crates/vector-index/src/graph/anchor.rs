@@ -34,8 +34,27 @@ impl Graph {
     /// Searches for every node, after a bulk insert. Returns true if it finished.
     pub(super) fn anchor_all(&self, is_stopping: &(dyn Fn() -> bool + Sync)) -> bool {
         let _maintenance = self.maintenance.lock();
-        self.anchor((0..self.store.n_slots()).collect(), cores(), is_stopping);
+        self.anchor(self.in_tree_order(), cores(), is_stopping);
         !is_stopping()
+    }
+
+    /// Returns all slots, depth first. Consecutive searches then find their nodes in the CPU's cache.
+    fn in_tree_order(&self) -> Vec<u32> {
+        let n_slots = self.store.n_slots();
+        let slots = self.store.slots.read();
+        let mut edges = Vec::from_iter((0..n_slots).map(|id| (slots.parent(id), id)));
+        drop(slots);
+        edges.sort_unstable();
+        let (mut is_listed, mut ids) = (vec![false; edges.len()], Vec::with_capacity(edges.len()));
+        let mut pending = Vec::from_iter((0..n_slots).rev());
+        while let Some(id) = pending.pop() {
+            if !std::mem::replace(&mut is_listed[id as usize], true) {
+                ids.push(id);
+                let later = &edges[edges.partition_point(|it| it.0 < id)..];
+                pending.extend(later.iter().take_while(|it| it.0 == id).map(|it| it.1));
+            }
+        }
+        ids
     }
 
     /// Looks for the next nodes in turn. The caller holds the maintenance lock.
