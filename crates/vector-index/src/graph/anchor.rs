@@ -38,7 +38,7 @@ impl Graph {
         !is_stopping()
     }
 
-    /// Returns all slots, depth first. Consecutive searches then find their nodes in the CPU's cache.
+    /// Returns all slots, depth first. Consecutive searches then find their nodes cached.
     fn in_tree_order(&self) -> Vec<u32> {
         let n_slots = self.store.n_slots();
         let slots = self.store.slots.read();

@@ -14,7 +14,7 @@ use crate::{
     parallel::{cores, in_parallel},
 };
 
-/// For each round, the percentage of the centroids that take part, and the sampled vectors for each.
+/// For each round, the percentage of the centroids in use, and the sampled vectors for each.
 /// The largest clusters are divided between rounds, which gives lists of similar sizes.
 const ROUNDS: [(usize, usize); 5] = [(84, 12), (84, 16), (92, 20), (100, 28), (100, 56)];
 

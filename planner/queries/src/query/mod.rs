@@ -381,7 +381,7 @@ pub(crate) enum Identity {
 
 impl Binder<'_> {
     /// Removes the barriers of a finished query if that is safe. Otherwise the query loses its
-    /// shape, because the row executor has no barriers. A search keeps it if nothing can fail there.
+    /// shape, because the row executor has no barriers. A search keeps it if nothing can fail.
     fn settle_barriers(&self, mut query: BoundQuery) -> Result<BoundQuery, PlanError> {
         let shared = &self.routines.subplans.shared_rows;
         query.plan = share_in_statement(query.plan, shared).map_err(engine_error)?;
