@@ -8,6 +8,7 @@ use cortex_shard_api::{
     client::Row,
     row::{self, RowLayout},
 };
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub(super) struct Needed {
     pub table: Arc<TableDescriptor>,
@@ -26,6 +27,24 @@ impl Needed {
         columns.sort_unstable();
         columns.dedup();
         Needed { layout: RowLayout::new(&table, table.version), table, columns }
+    }
+
+    /// Returns a hash of the needed values, for which large values need not be attached.
+    pub(super) fn hash(&self, stored: &[u8]) -> Result<u64, ShardError> {
+        let version = row::version_of(stored)?;
+        let older = (version != self.layout.version).then(|| RowLayout::new(&self.table, version));
+        let layout = older.as_ref().unwrap_or(&self.layout);
+        let (opened, mut hash) = (layout.open(stored)?, 0);
+        for &at in &self.columns {
+            let own = match row::apart::references(stored).find(|it| usize::from(it.column) == at) {
+                Some(reference) => reference.hash,
+                // The row is older than the column, and has its first default.
+                None if at >= layout.n_columns() => 1,
+                None => layout.column(&opened, at)?.map_or(0, xxh3_64),
+            };
+            hash = xxh3_64_with_seed(&own.to_le_bytes(), hash);
+        }
+        Ok(hash)
     }
 
     /// Decodes a row with the needed columns at their positions.

@@ -52,7 +52,7 @@ pub use self::{
 use crate::{Counts, Error, Metric, Result, Vector};
 
 /// The start of a snapshot. The last byte is the format version.
-pub const MAGIC: &[u8; 8] = b"CXVECIV2";
+pub const MAGIC: &[u8; 8] = b"CXVECIV3";
 
 /// Records that are written together. Every search compares those of an incomplete chunk.
 const CHUNK_SLOTS: usize = 16;
@@ -83,6 +83,10 @@ pub struct Ivf {
     successor: Mutex<Option<(Members, Lists, Arc<Segment>)>>,
     sharing: Mutex<Sharing>,
     has_work: AtomicBool,
+}
+
+fn short_key(key: u64) -> Result<u32> {
+    u32::try_from(key).ok().filter(|it| *it != NONE).ok_or(Error::Full { slots: NONE as usize })
 }
 
 impl Ivf {
@@ -166,10 +170,7 @@ impl Ivf {
         vector: Vector<'_>,
         previous: Option<u64>,
     ) -> Result<()> {
-        let key = u32::try_from(key)
-            .ok()
-            .filter(|it| *it != NONE)
-            .ok_or(Error::Full { slots: NONE as usize })?;
+        let key = short_key(key)?;
         let record = Bytes::from(self.space.encode(vector)?);
         let slot = previous.and_then(|it| self.state.read().versions.slot_of(it));
         let is_same = slot.map(|it| self.record(it)).transpose()?.is_some_and(|it| it == record);
@@ -186,6 +187,24 @@ impl Ivf {
             state.n_stored += CHUNK_SLOTS;
             self.has_work.store(true, Relaxed);
         }
+        Ok(())
+    }
+
+    /// Records a hash of the values from which the caller computed a key's vector.
+    pub fn set_source(&self, key: u64, source: u64) {
+        self.state.write().versions.set_source(key, source);
+    }
+
+    /// Returns that hash, unless the key's vector was collected or passed on.
+    pub fn source_of(&self, key: u64) -> Option<u64> {
+        self.state.read().versions.source_of(key)
+    }
+
+    /// Like `append` with the vector of `previous`, which must have a source.
+    pub fn repeat(&self, key: u64, at: u64, previous: u64) -> Result<()> {
+        let versions = &mut self.state.write().versions;
+        versions.source_of(previous).ok_or(Error::Damaged { what: "a repeated vector is gone" })?;
+        versions.add(short_key(key)?, at, Some(previous));
         Ok(())
     }
 

@@ -23,6 +23,8 @@ pub(super) struct Versions {
     previous: Vec<u32>,
     /// By slot: its last key, or `NONE` once no reader sees it.
     newest: Vec<u32>,
+    /// By slot: see `Ivf::set_source`.
+    sources: Vec<[u8; 8]>,
     n_open: usize,
     n_free: usize,
     /// The keys below this number equal their slots, as they do after a build.
@@ -41,7 +43,7 @@ impl Versions {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.versions.len() * (size_of::<Version>() + 8) + 4 * self.newest.len()
+        self.versions.len() * (size_of::<Version>() + 8) + 12 * self.newest.len()
     }
 
     pub fn slot_of(&self, key: u64) -> Option<u32> {
@@ -71,11 +73,26 @@ impl Versions {
         self.newest[slot as usize] == NONE
     }
 
+    pub fn set_source(&mut self, key: u64, source: u64) {
+        if let Some(slot) = self.slot_of(key) {
+            self.sources.resize(self.n_slots(), [0; 8]);
+            self.sources[slot as usize] = source.to_le_bytes();
+        }
+    }
+
+    /// Returns `None` unless a new key could take over the slot.
+    pub fn source_of(&self, key: u64) -> Option<u64> {
+        self.sources.get(self.slot_held_by(key)? as usize).copied().map(u64::from_le_bytes)
+    }
+
+    fn slot_held_by(&self, key: u64) -> Option<u32> {
+        self.slot_of(key).filter(|slot| u64::from(self.newest[*slot as usize]) == key)
+    }
+
     /// Gives a key the slot of `previous` if no other key has taken it, or else the next slot.
     /// Returns true for a new slot.
     pub fn add(&mut self, key: u32, since: u64, previous: Option<u64>) -> bool {
-        let is_last = |slot: &u32| Some(self.newest[*slot as usize].into()) == previous;
-        let shared = previous.and_then(|it| self.slot_of(it)).filter(is_last);
+        let shared = previous.and_then(|it| self.slot_held_by(it));
         match previous.filter(|_| shared.is_some()) {
             Some(previous) => self.end(previous, since),
             None => self.newest.push(NONE),

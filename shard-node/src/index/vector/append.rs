@@ -9,15 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cortex_functions::{scalar, session::EvalContext};
+use bytes::Bytes;
 use cortex_shard_api::{
     Datum, LogIndex, ShardError, TableDescriptor,
     client::StoredRow,
     key::storage_prefix,
-    row::{
-        self,
-        apart::{SkippedColumns, has_references},
-    },
+    row::apart::{SkippedColumns, has_references},
 };
 use cortex_vector_index::DIM_MAX;
 
@@ -26,14 +23,13 @@ use super::{
     delta::Span,
     distance::vector_of,
     engine::Engine,
+    extract::{RowVector, VectorExtractor},
     index::{Built, Index},
-    needed::Needed,
     null_vectors::NullVectors,
     rows::{Added, Refill},
 };
 use crate::{
     core::Core,
-    fences::FenceKey,
     storage::{KeyRange, after},
     txn::snapshot::{Published, ReadView},
 };
@@ -50,63 +46,6 @@ const DIM_COUNTED_MIN: usize = 128;
 /// A state is read for this long before the build switches to a newer state. A state in use keeps
 /// later writes in memory.
 const STATE_KEPT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
-
-/// The classification of a row for the index.
-enum RowVector {
-    Vector(Datum),
-    /// NULL.
-    NoVector,
-    /// Outside of a partial index.
-    Outside,
-    /// Written with this version of the table, which no request has supplied yet.
-    Newer(u32),
-}
-
-/// Extracts vectors from rows.
-struct VectorExtractor<'a> {
-    index: &'a Index,
-    table: Arc<TableDescriptor>,
-    needed: Needed,
-    eval: EvalContext,
-}
-
-impl VectorExtractor<'_> {
-    fn new(index: &Index) -> VectorExtractor<'_> {
-        let table = index.table.load_full();
-        let needed = index.spec.predicate.iter().chain([&index.spec.vector]);
-        let needed = Needed::by(table.clone(), needed);
-        VectorExtractor { index, table, needed, eval: EvalContext::default() }
-    }
-
-    fn see(&self, stored: &StoredRow) -> Result<RowVector, ShardError> {
-        let version = row::version_of(&stored.value)?;
-        if version > self.table.version {
-            return Ok(RowVector::Newer(version));
-        }
-        let row = self.needed.read(&stored.value)?;
-        let value = |expr| scalar::evaluate(expr, &row, &[], &self.eval);
-        if let Some(predicate) = &self.index.spec.predicate
-            && !matches!(value(predicate)?, Datum::Bool(true))
-        {
-            return Ok(RowVector::Outside);
-        }
-        let vector = value(&self.index.spec.vector)?;
-        Ok(if vector_of(&vector).is_some() {
-            RowVector::Vector(vector)
-        } else {
-            RowVector::NoVector
-        })
-    }
-}
-
-impl VectorExtractor<'_> {
-    /// The newest state, if it has no rows of a newer version of the table.
-    fn newer_state(&self, core: &Core) -> Option<Arc<Published>> {
-        let state = core.published.load_full();
-        let shape = core.fences.current(FenceKey::Shape(self.table.oid));
-        (shape <= self.table.version.into()).then_some(state)
-    }
-}
 
 impl Index {
     pub(super) fn is_stopping(&self, core: &Core) -> bool {
@@ -144,11 +83,15 @@ impl Index {
         &self,
         engine: &Engine,
         (number, from): (u64, LogIndex),
-        vector: &Datum,
+        (vector, source): (&Datum, u64),
         previous: Option<u64>,
     ) -> Result<(), ShardError> {
         let vector = vector_of(vector).expect("only vectors are seen as such");
-        engine.append(number, from.0, vector, previous).map_err(|error| self.graph_error(error))
+        engine.append(number, from.0, vector, previous).map_err(|error| self.graph_error(error))?;
+        if let Some(lists) = engine.lists() {
+            lists.ivf.set_source(number, source);
+        }
+        Ok(())
     }
 
     /// Numbers all rows and appends those that are not in the graph. Returns true if it finished. It
@@ -166,8 +109,7 @@ impl Index {
         let mut left = KeyRange::prefix(&storage_prefix(self.id.table));
         // Vectors are most of the bytes, and a saved index has nearly all of them.
         let skips = !numbers.is_empty() && is_numbered_here(&eye.table);
-        let others = eye.table.live_columns().filter(|it| !it.1.ty.ty.is_vector()).map(|it| it.0);
-        let skipped = if skips { SkippedColumns::ALL.except(others) } else { SkippedColumns::NONE };
+        let skipped = if skips { eye.vector_columns() } else { SkippedColumns::NONE };
         let stored_rows = |state: &Arc<Published>, left: KeyRange| {
             ReadView::of_state(state.clone()).skipping(skipped).stored_rows(left, false)
         };
@@ -204,8 +146,8 @@ impl Index {
                 let whole = ReadView::of_state(state.clone()).committed_row(&stored.key);
                 stored = whole.map_err(|error| core.storage_error(error))?.unwrap_or(stored);
             }
-            let vector = match eye.see(&stored)? {
-                RowVector::Vector(vector) => vector,
+            let (vector, source) = match eye.see(&stored)? {
+                RowVector::Vector(vector, source) => (vector, source),
                 RowVector::Outside => continue,
                 RowVector::NoVector => {
                     null_vectors.add(&stored.key);
@@ -221,7 +163,7 @@ impl Index {
             if let Added::New { number, ended } = numbers.add(&stored.key, name, &stored.value) {
                 n_unchecked += 1;
                 self.unsaved.fetch_add(1, Ordering::Relaxed);
-                self.append(engine, (number, from), &vector, ended)?;
+                self.append(engine, (number, from), (&vector, source), ended)?;
             }
             self.progress.rows_done.fetch_add(1, Ordering::Relaxed);
         }
@@ -236,18 +178,34 @@ impl Index {
     pub(super) fn catch_up(&self, core: &Core) -> Result<bool, ShardError> {
         let state = core.published.load_full();
         let mut rows = self.delta.next(state.applied, BATCH_ROWS);
-        let (eye, view) = (VectorExtractor::new(self), ReadView::of_state(state));
+        let (eye, view) = (VectorExtractor::new(self), ReadView::of_state(state.clone()));
+        let skipped = eye.vector_columns().except_inputs(&self.spec.predicate);
+        let without_vectors = ReadView::of_state(state).skipping(skipped);
         let targets = [self.built.load_full(), self.replacement.load_full()];
         let mut n_seen = 0;
         for (key, span) in &rows {
-            let stored = view.committed_row(key).map_err(|error| core.storage_error(error))?;
-            let sight = stored.as_ref().map_or(Ok(RowVector::Outside), |stored| eye.see(stored))?;
-            if let RowVector::Newer(version) = sight {
-                self.table_needed.store(version, Ordering::Relaxed);
-                break;
-            }
-            for built in targets.iter().flatten() {
-                self.apply(&built.contents, &eye.table, (key, *span), (stored.as_ref(), &sight))?;
+            let is_repeated = match &targets {
+                [Some(built), None] => {
+                    self.repeat(&built.contents, &eye, &without_vectors, (key, *span))?
+                }
+                _ => false,
+            };
+            if !is_repeated {
+                let stored = view.committed_row(key).map_err(|error| core.storage_error(error))?;
+                let sight =
+                    stored.as_ref().map_or(Ok(RowVector::Outside), |stored| eye.see(stored))?;
+                if let RowVector::Newer(version) = sight {
+                    self.table_needed.store(version, Ordering::Relaxed);
+                    break;
+                }
+                for built in targets.iter().flatten() {
+                    self.apply(
+                        &built.contents,
+                        &eye.table,
+                        (key, *span),
+                        (stored.as_ref(), &sight),
+                    )?;
+                }
             }
             n_seen += 1;
         }
@@ -257,6 +215,33 @@ impl Index {
         self.delta.taken(rows, oldest);
         targets.iter().flatten().for_each(|it| it.contents.engine.reclaim(oldest.0));
         Ok(n_seen == BATCH_ROWS)
+    }
+
+    /// Like `apply` for a row whose vector is unchanged, which it neither reads nor encodes.
+    /// Returns false for any other change.
+    fn repeat(
+        &self,
+        contents: &Contents,
+        eye: &VectorExtractor<'_>,
+        view: &ReadView,
+        (key, span): (&Bytes, Span),
+    ) -> Result<bool, ShardError> {
+        let failed = |error| self.graph_error(error);
+        if let Some(lists) = contents.engine.lists()
+            && let Some(previous) = contents.rows.number_of(key)
+            && let Some(source) = lists.ivf.source_of(previous)
+            && let Some(stored) = view.committed_row(key).map_err(|it| self.storage_error(it))?
+            && eye.has_source(&stored, source)?
+            && !contents.has(&eye.table, &stored)
+        {
+            let from = since(&eye.table, &stored, span.last);
+            contents.end(key, span).map_err(failed)?;
+            if let Some(number) = contents.add(&eye.table, &stored, from).map_err(failed)? {
+                lists.checked(lists.ivf.repeat(number, from.0, previous)).map_err(failed)?;
+            }
+            return Ok(true);
+        }
+        Ok(false)
     }
 
     fn apply(
@@ -276,10 +261,10 @@ impl Index {
             contents.null_vectors.remove(key, span.last);
         }
         match (stored, sight) {
-            (Some(stored), RowVector::Vector(vector)) => {
+            (Some(stored), RowVector::Vector(vector, source)) => {
                 let from = since(table, stored, span.last);
                 if let Some(number) = contents.add(table, stored, from).map_err(failed)? {
-                    self.append(&contents.engine, (number, from), vector, previous)?;
+                    self.append(&contents.engine, (number, from), (vector, *source), previous)?;
                 }
             }
             (_, RowVector::NoVector) => contents.null_vectors.add(key),

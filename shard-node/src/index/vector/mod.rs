@@ -39,6 +39,7 @@ mod index_ranges;
 
 mod delta;
 
+mod extract;
 mod feed;
 
 mod append;
