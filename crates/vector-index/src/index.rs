@@ -249,7 +249,7 @@ pub trait VectorIndex: Send + Sync {
         self.insert(key, at, vector)
     }
 
-    /// Links the oldest appended entry. Returns false if there is none.
+    /// Links one of the oldest appended entries. Returns false if there is none.
     #[doc(hidden)]
     fn link_next(&self) -> Result<bool> {
         Ok(false)
