@@ -235,20 +235,21 @@ pub(crate) fn for_each_match(
     mut visit: impl FnMut(u32),
 ) {
     if plan::is_by_key(filter, store.n_open(), store.record_lines()) {
-        let mut before = None;
-        let mut compare = |key: u64| {
-            spent.n_candidates += 1;
-            if before.replace(key) != Some(key)
-                && let Some(id) = store.find(slots, key, at)
-            {
-                spent.n_passed += 1;
-                spent.n_distances += 1;
-                visit(id);
-            }
+        let compare = |id: u32| {
+            spent.n_passed += 1;
+            spent.n_distances += 1;
+            visit(id);
         };
         match filter {
-            Filter::Keys(keys) => keys.iter().copied().for_each(&mut compare),
-            Filter::Set(keys) => keys.iter().for_each(&mut compare),
+            Filter::Keys(keys) => {
+                spent.n_candidates += keys.len();
+                let distinct = keys.chunk_by(u64::eq).map(|it| it[0]);
+                store.for_each_visible(slots, (distinct, at), compare);
+            }
+            Filter::Set(keys) => {
+                spent.n_candidates += keys.len();
+                store.for_each_visible(slots, (keys.iter(), at), compare);
+            }
             Filter::All | Filter::Test { .. } => {}
         }
         return;

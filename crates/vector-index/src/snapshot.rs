@@ -205,8 +205,8 @@ fn decode_vector(block: &mut Reader<'_>, options: &Options) -> Result<Probe> {
         let (factor, norm2) =
             (f32::from_le_bytes(block.array()?), f32::from_le_bytes(block.array()?));
         let codes: Vec<i8> = block.bytes(dim)?.iter().map(|c| c.cast_signed()).collect();
-        let rests = block.bytes(2 * dim)?.chunks_exact(2);
-        let rests: Vec<i16> = rests.map(|r| i16::from_le_bytes([r[0], r[1]])).collect();
+        let rests = block.bytes(2 * dim)?.as_chunks().0;
+        let rests: Vec<i16> = rests.iter().copied().map(i16::from_le_bytes).collect();
         // A norm may be infinite: then the entry is outside of the graph.
         let is_vector = factor.is_finite() && factor >= 0.0 && norm2 >= 0.0;
         // Kernels turn the sign of a code.

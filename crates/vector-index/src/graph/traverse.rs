@@ -75,22 +75,6 @@ fn unpacked(node: u64) -> Candidate {
     (unordered((node >> 32) as u32), node as u32)
 }
 
-/// Returns the nodes, and prefetches each shortly before its turn. A core can wait for only a few
-/// cache lines at once, so prefetching all nodes first would stall it.
-#[inline]
-fn prefetched<'a>(slots: &'a Slots, ids: &'a [u32]) -> impl Iterator<Item = u32> + 'a {
-    const AHEAD: usize = 2;
-    // This resolves the addresses of their pages early.
-    ids.iter().for_each(|id| slots.prefetch_header(*id));
-    ids.iter().take(AHEAD).for_each(|id| slots.prefetch(*id));
-    ids.iter().enumerate().map(move |(at, id)| {
-        if let Some(next) = ids.get(at + AHEAD) {
-            slots.prefetch(*next);
-        }
-        *id
-    })
-}
-
 impl Graph {
     /// Returns the start nodes for layer `to`: the nearest nodes of the layer above, reached
     /// greedily from the top.
@@ -146,7 +130,7 @@ impl Graph {
             batch.clear();
             batch.extend(slots.neighbours(node as u32, layer));
             visited.keep_new(&mut batch);
-            for id in prefetched(slots, &batch) {
+            for id in slots.prefetched(&batch) {
                 let node = packed(slots.rank(probe, id), id);
                 met.push(node);
                 if found.len() < ef || found.peek().is_some_and(|&worst| node < worst) {
@@ -252,7 +236,7 @@ impl Walk<'_> {
             }
             batch.clear();
             near(self, node as u32, &mut n_left, &mut batch);
-            for id in prefetched(self.slots, &batch) {
+            for id in self.slots.prefetched(&batch) {
                 self.meet(id, &mut nearest, &mut results);
             }
             if n_left == 0 {

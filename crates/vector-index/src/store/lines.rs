@@ -32,20 +32,19 @@ pub(crate) fn word(lines: &[Line], at: usize) -> &AtomicU64 {
     &lines[at / Line::WORDS].0[at % Line::WORDS]
 }
 
-/// Writes bytes from the first line on. Only for a slot that no other thread can refer to.
-pub(crate) fn write_bytes(lines: &[Line], bytes: impl Iterator<Item = u8>) {
-    let mut chunk = [0; 8];
-    let mut n = 0;
-    for byte in bytes {
-        chunk[n % 8] = byte;
-        n += 1;
-        if n % 8 == 0 {
-            word(lines, n / 8 - 1).store(u64::from_ne_bytes(chunk), Ordering::Relaxed);
-            chunk = [0; 8];
+/// Writes values from the first line on. Only for a slot that no other thread can refer to.
+pub(crate) fn write<T: Copy, const N: usize>(
+    lines: &[Line],
+    values: &[T],
+    bytes_of: impl Fn(T) -> [u8; N],
+) {
+    for (at, values) in values.chunks(Line::BYTES / N).enumerate() {
+        let mut bytes = [0; Line::BYTES];
+        bytes.as_chunks_mut().0.iter_mut().zip(values).for_each(|(to, it)| *to = bytes_of(*it));
+        let words = &bytes.as_chunks().0[..(values.len() * N).div_ceil(8)];
+        for (to, word) in lines[at].0.iter().zip(words) {
+            to.store(u64::from_ne_bytes(*word), Ordering::Relaxed);
         }
-    }
-    if n % 8 != 0 {
-        word(lines, n / 8).store(u64::from_ne_bytes(chunk), Ordering::Relaxed);
     }
 }
 

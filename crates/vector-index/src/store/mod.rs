@@ -14,11 +14,9 @@ pub(crate) mod lines;
 pub(crate) mod slots;
 mod sparse;
 
-use std::{
-    collections::HashMap,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering::*},
-};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::*};
 
+use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
 use self::slots::{CHUNK_SLOTS, Kind, Layout, NONE, OPEN, Slots};
@@ -198,16 +196,28 @@ impl Store {
         }
     }
 
-    /// The entry of a key that a reader at `at` sees.
-    pub(crate) fn find(&self, slots: &Slots, key: u64, at: u64) -> Option<u32> {
-        let mut id = self.keys.read().get(&key).copied();
-        while let Some(entry) = id {
-            if slots.is_visible(entry, at) {
-                return Some(entry);
-            }
-            id = Some(slots.older(entry)).filter(|&older| older != NONE && slots.from(entry) > at);
+    /// Visits the entry of each key that a reader at `at` sees. The keys are looked up in batches,
+    /// so that their cache misses overlap.
+    pub(crate) fn for_each_visible(
+        &self,
+        slots: &Slots,
+        (keys, at): (impl Iterator<Item = u64>, u64),
+        mut visit: impl FnMut(u32),
+    ) {
+        const BATCH: usize = 64;
+        let (mut keys, mut ids) = (keys.peekable(), Vec::with_capacity(BATCH));
+        let older =
+            |id: &u32| (slots.from(*id) > at).then(|| slots.older(*id)).filter(|it| *it != NONE);
+        while keys.peek().is_some() {
+            let newest = self.keys.read();
+            ids.extend(keys.by_ref().take(BATCH).filter_map(|key| newest.get(&key).copied()));
+            drop(newest);
+            let versions = slots.prefetched(&ids).map(|id| std::iter::successors(Some(id), older));
+            versions
+                .filter_map(|mut it| it.find(|id| slots.is_visible(*id, at)))
+                .for_each(&mut visit);
+            ids.clear();
         }
-        None
     }
 
     /// Returns the newest entry of a key. The caller holds `slots`.

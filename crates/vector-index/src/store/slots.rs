@@ -301,6 +301,22 @@ impl Slots {
         }
     }
 
+    /// Returns the nodes, and prefetches each shortly before its turn. A core can wait for only a
+    /// few cache lines at once, so prefetching all nodes first would stall it.
+    #[inline]
+    pub(crate) fn prefetched<'a>(&'a self, ids: &'a [u32]) -> impl Iterator<Item = u32> + 'a {
+        const AHEAD: usize = 2;
+        // This resolves the addresses of their pages early.
+        ids.iter().for_each(|id| self.prefetch_header(*id));
+        ids.iter().take(AHEAD).for_each(|id| self.prefetch(*id));
+        ids.iter().enumerate().map(move |(at, id)| {
+            if let Some(next) = ids.get(at + AHEAD) {
+                self.prefetch(*next);
+            }
+            *id
+        })
+    }
+
     /// Prefetches an entry's visibility fields.
     #[inline]
     pub(crate) fn prefetch_header(&self, id: u32) {
@@ -440,33 +456,33 @@ impl Slots {
     /// Writes an entry into a slot that no other thread can refer to.
     pub(crate) fn write(&self, id: u32, key: u64, from: u64, to: u64, probe: &Probe) {
         let record = self.record(id);
-        let halves = |x: &f32| half::f16::from_f32(*x).to_bits().to_ne_bytes();
+        let halves = |x: f32| half::f16::from_f32(x).to_bits().to_ne_bytes();
         let (mut factor, mut residual, mut sum) = (probe.factor, probe.residual, probe.code_sum);
         match self.layout.payload {
             Payload::Nibbles => {
                 let nibbles = &probe.nibbles;
-                lines::write_bytes(record, nibbles.bytes.iter().copied());
+                lines::write(record, &nibbles.bytes, u8::to_ne_bytes);
                 (factor, residual, sum) = (nibbles.factor, nibbles.residual, nibbles.level_sum());
             }
             Payload::Codes => {
-                lines::write_bytes(record, probe.codes.iter().map(|c| c.cast_unsigned()));
+                lines::write(record, &probe.codes, i8::to_ne_bytes);
                 let exact = self.exact_lines(id);
                 match self.layout.element {
                     Element::F32 => {
                         let rests = &probe.rests[..self.layout.n_values];
-                        lines::write_bytes(exact, rests.iter().flat_map(|r| r.to_ne_bytes()));
+                        lines::write(exact, rests, i16::to_ne_bytes);
                     }
                     Element::F16 | Element::Sparse | Element::Bit => {
-                        lines::write_bytes(exact, probe.values.iter().flat_map(halves));
+                        lines::write(exact, &probe.values, halves);
                     }
                 }
             }
             Payload::F32 => {
-                lines::write_bytes(record, probe.values.iter().flat_map(|x| x.to_ne_bytes()));
+                lines::write(record, &probe.values, f32::to_ne_bytes);
             }
-            Payload::F16 => lines::write_bytes(record, probe.values.iter().flat_map(halves)),
+            Payload::F16 => lines::write(record, &probe.values, halves),
             Payload::Words => {
-                lines::write_bytes(record, probe.bits.iter().flat_map(|word| word.to_ne_bytes()));
+                lines::write(record, &probe.bits, u64::to_ne_bytes);
             }
             Payload::Sparse => self.sparse.set(id, probe.sparse.clone()),
         }

@@ -102,8 +102,8 @@ const LOAD_ROWS_MIN: usize = 64;
 const WAIT_PER_ROW: Duration = Duration::from_millis(2);
 
 /// A search waits at most this long for each row of a loading index, about twice the time of a
-/// scan.
-const LOAD_WAIT_PER_ROW: Duration = Duration::from_micros(5);
+/// scan with an empty cache.
+const LOAD_WAIT_PER_ROW: Duration = Duration::from_micros(15);
 
 /// Answers `nearest`.
 pub(crate) async fn nearest(
