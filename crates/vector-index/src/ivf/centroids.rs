@@ -314,3 +314,28 @@ impl Iterator for Ranking<'_> {
         Some((list, score))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{super::record::encode, *};
+
+    /// Centroids of one block share a large part.
+    fn centroid(list: usize) -> Vec<f32> {
+        let noise =
+            |seed: usize| (xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()) % 201) as f32 - 100.0;
+        (0..64).map(|at| 3.0 * noise(list / LANES * 64 + at) + noise(!(list * 64 + at))).collect()
+    }
+
+    #[test]
+    fn near_groups_have_the_nearest_list_or_yield_to_all_lists() {
+        let n_lists = 64 * LANES + 5;
+        let records = (0..n_lists).map(|it| encode(&centroid(it)).into());
+        let mut all = Centroids::new(vec![0.0; 64], records);
+        assert_eq!(all.near(&centroid(0)).count(), 40 * LANES + 5);
+        for list in (0..n_lists).rev().step_by(37) {
+            assert!(all.near(&centroid(list)).take(3).any(|it| it.0 == list), "{list}");
+        }
+        (1..n_lists).for_each(|it| all.remove(it));
+        (0..n_lists).step_by(LANES).for_each(|it| assert_eq!(all.assign(&centroid(it)), [0, 0]));
+    }
+}

@@ -64,9 +64,11 @@ impl Space {
     /// The order by inner product ignores the query's length, but the estimates' errors do not. So
     /// this gives such a query the length of the vectors. Returns the factor.
     pub fn stretch(self, query: &mut [f32], length: f32) -> f32 {
-        let factor = Some(length / dot(query, query).sqrt())
-            .filter(|it| self.metric == Metric::InnerProduct && it.is_normal())
-            .unwrap_or(1.0);
+        if self.metric != Metric::InnerProduct {
+            return 1.0;
+        }
+        let factor =
+            Some(length / dot(query, query).sqrt()).filter(|it| it.is_normal()).unwrap_or(1.0);
         query.iter_mut().for_each(|x| *x *= factor);
         factor
     }

@@ -26,23 +26,23 @@ const GROUPING_ROUNDS: usize = 8;
 
 /// Returns the slots in an order that is independent of the order of the rows.
 pub(super) fn shuffled(mut slots: Vec<u32>) -> Vec<u32> {
-    slots.sort_by_cached_key(|slot| xxh3_64(&slot.to_le_bytes()));
+    for at in 1..slots.len() {
+        let other = xxh3_64(&slots[at].to_le_bytes()) % (at as u64 + 1);
+        slots.swap(at, other as usize);
+    }
     slots
 }
 
 #[derive(Default)]
 pub(super) struct Mean {
     sums: Vec<f32>,
-    first: Vec<f32>,
     norms: f32,
     count: f32,
 }
 
 impl Mean {
     pub fn add(&mut self, values: &[f32]) {
-        if self.sums.is_empty() {
-            (self.sums, self.first) = (vec![0.0; values.len()], values.to_vec());
-        }
+        self.sums.resize(values.len(), 0.0);
         self.sums.iter_mut().zip(values).for_each(|(sum, x)| *sum += x);
         (self.norms, self.count) = (self.norms + dot(values, values).sqrt(), self.count + 1.0);
     }
@@ -60,8 +60,8 @@ impl Mean {
     }
 
     /// Returns the centroid moved toward one of its vectors, or away from it.
-    fn shifted(&self, step: f32) -> Vec<f32> {
-        let offsets = self.first.iter().zip(self.values()).map(|(x, mean)| step * (x - mean));
+    fn shifted(&self, member: &[f32], step: f32) -> Vec<f32> {
+        let offsets = member.iter().zip(self.values()).map(|(x, mean)| step * (x - mean));
         self.centroid().iter().zip(offsets).map(|(x, offset)| x + offset).collect()
     }
 }
@@ -116,36 +116,47 @@ impl Ivf {
             all.add(&seeds[0]);
         }
         let center = medians(&seeds[..seeds.len().min(CENTER_SAMPLE)]);
-        let collect = |values: &mut dyn Iterator<Item = Vec<f32>>| {
-            let mut values = Vec::from_iter(values);
+        let collect = |mut values: Vec<Vec<f32>>| {
             group(&mut values);
-            Centroids::new(center.clone(), values.iter().map(|it| encode(it).into()))
+            Centroids::new(center.clone(), values.into_iter().map(|it| encode(&it).into()))
         };
-        let mut centroids = collect(&mut seeds.into_iter());
+        let mut centroids = collect(seeds);
         for (round, (_, n_each)) in ROUNDS.into_iter().enumerate() {
-            let means = Vec::from_iter((0..centroids.len()).map(|_| Mutex::<Mean>::default()));
+            // Each has the slot of one member.
+            let means =
+                Vec::from_iter((0..centroids.len()).map(|_| Mutex::<(Mean, u32)>::default()));
             let n_threads = if n_lists > 2 { cores() } else { 1 };
             in_parallel(slots.len().min(n_each * n_in(round).max(4)), n_threads, &|at| {
+                let slot = slots[(round * slots.len() / ROUNDS.len() + at) % slots.len()];
                 if !is_stopping()
-                    && let Some(values) =
-                        self.values(slots[(round * slots.len() / ROUNDS.len() + at) % slots.len()])?
+                    && let Some(values) = self.values(slot)?
                     && let Some((list, _)) = centroids.near(&values).next()
                 {
-                    means[list].lock().add(&values);
+                    let (mean, member) = &mut *means[list].lock();
+                    mean.add(&values);
+                    *member = slot;
                 }
                 Ok(())
             })?;
-            let used = means.into_iter().map(Mutex::into_inner).filter(|it| it.count > 0.0);
+            let used = means.into_iter().map(Mutex::into_inner).filter(|it| it.0.count > 0.0);
             let mut used = Vec::from_iter(used);
-            used.sort_by(|one, other| other.count.total_cmp(&one.count));
+            used.sort_by(|one, other| other.0.count.total_cmp(&one.0.count));
             let n_divided = n_in(round + 1).saturating_sub(used.len()).min(used.len());
-            let (divided, kept) = used.split_at(n_divided);
-            let halves = divided
-                .iter()
-                .flat_map(|it| [DIVISION_STEP, -DIVISION_STEP].map(|step| it.shifted(step)));
-            centroids = Some(collect(&mut halves.chain(kept.iter().map(Mean::centroid))))
-                .filter(|it| it.len() > 0)
-                .unwrap_or(centroids);
+            let mut next = Vec::with_capacity(used.len() + n_divided);
+            for (at, (mean, member)) in used.into_iter().enumerate() {
+                if at < n_divided
+                    && let Some(member) = self.values(member)?
+                {
+                    next.extend(
+                        [DIVISION_STEP, -DIVISION_STEP].map(|it| mean.shifted(&member, it)),
+                    );
+                } else {
+                    next.push(mean.centroid());
+                }
+            }
+            if !next.is_empty() {
+                centroids = collect(next);
+            }
         }
         Ok((!is_stopping()).then_some((centroids, all.norms / all.count)))
     }
