@@ -36,6 +36,8 @@ pub struct CentroidStatus {
     pub needs_set: bool,
     /// The set that its searches use.
     pub set: Option<u64>,
+    /// Differs from `set` during an adoption.
+    pub next_set: Option<u64>,
     /// The sets whose offer would have no effect.
     pub declined: Vec<u64>,
     /// `None` unless it was requested, or if the set is too large to share.

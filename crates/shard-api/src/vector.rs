@@ -134,6 +134,14 @@ pub struct SearchEffort {
     pub exact: bool,
 }
 
+impl SearchEffort {
+    /// Returns the effort of a search in lists, as a multiple of the default.
+    #[doc(hidden)]
+    pub fn of_default(self) -> f32 {
+        self.ef as f32 / SearchEffort::default().ef as f32
+    }
+}
+
 impl Default for SearchEffort {
     /// Returns pgvector's default `ef_search` without a row limit.
     fn default() -> SearchEffort {

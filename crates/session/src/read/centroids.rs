@@ -1,9 +1,10 @@
 //! Passes centroids between the shards of an IVF index, and ranks them for its searches.
 //!
-//! The set that most shards use is offered to the others. Nothing depends on the outcome: a shard
-//! with another set ranks its own. So a failed request is only repeated in the next round.
+//! The set that most shards use is offered to the others. A shard with another set ranks its own,
+//! so a failed request is only repeated in the next round.
 
 use std::{
+    cmp::Reverse,
     collections::HashMap,
     fmt,
     sync::{Arc, Weak},
@@ -80,8 +81,9 @@ impl Ranker for SharedCentroids {
         query: &[f32],
         effort: SearchEffort,
     ) -> Option<RankedLists> {
+        index.0.indexes[index.1].vector().filter(|it| it.has_lists() && !effort.exact)?;
         let set = self.indexes.lock().get(&id_of(index))?.set.as_ref()?.0.clone();
-        let lists = set.rank(query, effort.ef as f32 / SearchEffort::default().ef as f32);
+        let lists = set.rank(query, effort.of_default());
         Some(RankedLists { set: set.id(), lists: lists.into() })
     }
 
@@ -135,7 +137,7 @@ pub(crate) async fn share_training(store: &CatalogStore, table: &TableDescriptor
     }
     let round = Round::begin(store, id_of((table, index)), &shards).await;
     round.spread(|_| false).await;
-    let is_trained = round.common().is_some();
+    let is_trained = common(&round.statuses).is_some();
     let untrained =
         round.statuses.iter().filter(|it| it.1.is_loading || it.1.needs_set && !is_trained);
     let waiting = Vec::from_iter(untrained.skip(usize::from(!is_trained)).map(|it| it.0));
@@ -168,15 +170,9 @@ impl Round<'_> {
             .ok()
     }
 
-    /// Returns the set that most shards use, and the first of these shards.
-    fn common(&self) -> Option<(u64, ShardId)> {
-        let sets = || self.statuses.iter().filter_map(|(shard, it)| Some((it.set?, *shard)));
-        sets().rev().max_by_key(|(set, _)| sets().filter(|it| it.0 == *set).count())
-    }
-
     /// Offers the common set to the shards that may adopt it, and returns it if it `is_wanted`.
     async fn spread(&self, is_wanted: impl Fn(u64) -> bool) -> Option<Bytes> {
-        let (set, source) = self.common()?;
+        let (set, source) = common(&self.statuses)?;
         let may_adopt = |it: &CentroidStatus| {
             it.needs_set && it.set != Some(set) && !it.declined.contains(&set)
         };
@@ -191,5 +187,37 @@ impl Round<'_> {
             self.ask(shard, CentroidRequest::Offer(bytes.clone())).await;
         }
         is_wanted(set).then_some(bytes)
+    }
+}
+
+/// Returns the set that most shards use or adopt, and a shard that has it. Among equals, a set that
+/// was declined yields to one that has not been offered yet.
+fn common(statuses: &[(ShardId, CentroidStatus)]) -> Option<(u64, ShardId)> {
+    let sets = statuses.iter().filter_map(|(shard, it)| Some((it.set?, *shard)));
+    sets.rev().max_by_key(|(set, _)| {
+        let others = || statuses.iter().filter(|it| it.1.next_set != Some(*set));
+        Reverse((others().count(), others().filter(|it| it.1.declined.contains(set)).count()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn declined_set_yields_and_a_set_in_adoption_stays() {
+        let chosen = |next: [u64; 3]| {
+            let status = |(shard, next)| {
+                let set = Some(u64::from(shard));
+                let declined = Vec::from_iter((shard > 1).then_some(1));
+                (
+                    ShardId(shard),
+                    CentroidStatus { set, next_set: Some(next), declined, ..Default::default() },
+                )
+            };
+            common(&Vec::from_iter((1..).zip(next).map(status)))
+        };
+        assert_eq!(chosen([1, 2, 3]), Some((2, ShardId(2))));
+        assert_eq!(chosen([1, 2, 1]), Some((1, ShardId(1))));
     }
 }

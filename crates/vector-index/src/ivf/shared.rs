@@ -67,6 +67,8 @@ impl Training {
 #[derive(Default)]
 pub(super) struct Sharing {
     pub offered: Option<CentroidSet>,
+    /// The last offered set, unless it was declined or a training followed.
+    pub accepted: Option<u64>,
     /// The sets that were offered since the last training, and the set which that replaced.
     pub declined: Vec<u64>,
 }
@@ -145,9 +147,15 @@ impl Ivf {
         if is_new && !sharing.declined.contains(&set.id()) {
             sharing.declined.insert(0, set.id());
             sharing.declined.truncate(DECLINED_MAX);
-            sharing.offered = Some(set);
+            (sharing.accepted, sharing.offered) = (Some(set.id()), Some(set));
             self.has_work.store(true, Relaxed);
         }
+    }
+
+    /// Returns the set that searches will use once an adoption has ended.
+    pub fn next_centroid_set(&self) -> Option<u64> {
+        let accepted = self.sharing.lock().accepted;
+        accepted.or_else(|| self.centroid_set())
     }
 
     /// Returns the sets whose offer would have no effect.

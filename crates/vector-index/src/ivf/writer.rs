@@ -169,7 +169,8 @@ impl Writer<'_> {
         {
             let training = Training::new(&centroids, norm, self.index.fit(&centroids, tested)?);
             let replaced = self.index.centroid_set();
-            self.index.sharing.lock().declined = Vec::from_iter(replaced);
+            let sharing = &mut *self.index.sharing.lock();
+            (sharing.accepted, sharing.declined) = (None, Vec::from_iter(replaced));
             self.start(Arc::new(centroids), training, n_slots);
         }
         Ok(())
@@ -184,6 +185,7 @@ impl Writer<'_> {
         let fits = slots.len() >= TRAINED_SLOTS_MIN
             && ratio.max(ratio.recip()) <= ADOPTED_RATIO_MAX
             && self.index.fit(&set.centroids, &slots[..FIT_SAMPLE])?.is_near(set.training.fit);
+        self.index.sharing.lock().accepted = fits.then(|| set.id());
         if fits {
             self.start(set.centroids, set.training, n_slots);
         }

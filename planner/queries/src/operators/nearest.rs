@@ -212,6 +212,9 @@ where
         let later = open.split_off(open.len().min(NEAREST_QUERIES_MAX));
         for query in open.iter_mut().filter(|it| it.ranked.is_none()) {
             query.ranked = rank(&wanted[query.query]);
+            if query.ranked.is_some() {
+                tokio::task::coop::consume_budget().await;
+            }
         }
         ask_all(nearest, wanted, &mut open, effort, &ask, asked).await?;
         let mut again = Vec::new();

@@ -63,6 +63,7 @@ impl Index {
             is_loading: false,
             needs_set,
             set: ivf.centroid_set(),
+            next_set: ivf.next_centroid_set(),
             declined: ivf.declined_centroids(),
             encoded,
         })

@@ -21,7 +21,7 @@ use cortex_shard_api::{
     centroids::LISTS_STRATEGY,
     client::StoredRow,
     key::storage_prefix,
-    vector::{NearestQuery, NearestRows, Quantization, SearchEffort, SearchStatistics},
+    vector::{NearestQuery, NearestRows, Quantization, SearchStatistics},
 };
 use cortex_vector_index::{Filter, Hit, Request, VectorIndex, ivf};
 
@@ -226,9 +226,8 @@ impl OneQuery<'_, '_> {
         let (search, filter, begun) =
             (self.search, self.selection.numbers.as_ref(), Instant::now());
         let query = &search.asked.queries[self.n];
-        let Request { k, ef, at, exact_below, .. } =
-            self.indexed.request(search, query, Filter::All);
-        let effort = ef as f32 / SearchEffort::default().ef as f32;
+        let Request { k, at, exact_below, .. } = self.indexed.request(search, query, Filter::All);
+        let effort = search.asked.effort.of_default();
         let ranked = query.ranked.as_ref().map(|it| (it.set, &it.lists[..]));
         let mut asked = ivf::Search { k, effort, at, filter, exact_below, ranked };
         let (mut statistics, mut known) = (SearchStatistics::default(), HashSet::new());
