@@ -214,7 +214,7 @@ fn hybrid_searches_and_thresholds_keep_the_index_under_a_correlated_policy() -> 
     }
     let plan = value(&mut client, &format!("EXPLAIN ANALYZE {ranked}"))?;
     ensure!(plan.matches("actual rows").count() == 1, "{plan}");
-    for failing in ["1 / (b - 2)", "(SELECT id FROM acl WHERE id <= b)"] {
+    for failing in ["1 / (b - 2)", "1 / (e <-> '[4,0]')", "(SELECT id FROM acl WHERE id <= b)"] {
         let unread = hybrid.replacen("SELECT id,", &format!("SELECT id, {failing} AS x,"), 1);
         ensure!(value(&mut client, &unread)? == "2 1 4 2 6 3 9 0", "{unread}");
     }
@@ -228,6 +228,87 @@ fn hybrid_searches_and_thresholds_keep_the_index_under_a_correlated_policy() -> 
     ensure!(value(&mut client, probe)?.is_empty());
     let plan = value(&mut client, &format!("EXPLAIN ANALYZE {ranked}00"))?;
     ensure!(plan.contains("all matching rows are sorted"), "{plan}");
+    Ok(())
+}
+
+#[test]
+fn joined_search_keeps_its_index_in_any_subquery_and_in_writes() -> Result<()> {
+    let cluster = ClusterServer::start(2, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple(POINTS)?;
+    client.simple(
+        "CREATE TABLE acl (id int PRIMARY KEY); INSERT INTO acl SELECT generate_series(2, 400, 2);
+         CREATE TABLE found (n int)",
+    )?;
+    let search = "(SELECT b + 1 AS n FROM p JOIN acl USING (id) ORDER BY e <-> '[40,0]' LIMIT 3)";
+    // The row executor has no FULL JOIN.
+    let full = "FULL JOIN (VALUES (7)) k (n) USING (n)";
+    for (sql, expected) in [
+        ("SELECT n FROM # s @ ORDER BY 1", "5 7 9"),
+        (
+            "WITH i AS (INSERT INTO found SELECT n FROM # s @ RETURNING n) SELECT sum(n) FROM i",
+            "21",
+        ),
+        ("INSERT INTO found SELECT max(n) + 1 FROM # s @ RETURNING n", "10"),
+        ("SELECT sum(n) FROM found @ WHERE n IN #", "21"),
+        ("SELECT n FROM found @ EXCEPT #", "10"),
+        ("SELECT ARRAY# FROM found @ LIMIT 1", "{7,5,9}"),
+        ("WITH s AS # SELECT sum(n * m) FROM s @, s t (m)", "441"),
+        ("SELECT sum(m) FROM # s (x), found @, LATERAL (SELECT x) l (m)", "84"),
+        ("UPDATE acl SET id = id WHERE id = 2 RETURNING (SELECT max(n) FROM # s)", "9"),
+        ("DELETE FROM found WHERE n = (SELECT min(n) FROM # s @) RETURNING n", "5"),
+    ] {
+        let sql = sql.replace('#', search).replace('@', full);
+        let plan = value(&mut client, &format!("EXPLAIN {sql}"))?;
+        ensure!(plan.matches("VectorScan").count() == 1, "{sql}: {plan}");
+        let found = value(&mut client, &sql)?;
+        ensure!(found == expected, "{sql}: {found}");
+    }
+    client.simple(&format!("CREATE TABLE kept AS SELECT n FROM {search} s"))?;
+    ensure!(value(&mut client, "SELECT sum(n) FROM kept")? == "21");
+    let unread = search.replace("AS n", "AS n, 1 / (b - 6) AS x");
+    for (sql, expected) in [
+        ("SELECT sum(n) FROM (# UNION ALL #) s @", "42"),
+        ("SELECT sum(n) FROM (SELECT *, random() FROM # t) s @", "21"),
+        ("SELECT sum(t.x) FROM # s @, (VALUES (2)) t (x)", "6"),
+        ("SELECT sum(m) FROM # s (y), found @, LATERAL (SELECT y) l (m)", "63"),
+        ("SELECT sum(u) FROM # s, unnest(ARRAY[n, 1]) u", "24"),
+        ("SELECT unnest(ARRAY[n]) FROM # s ORDER BY 1", "5 7 9"),
+        ("SELECT count(*) FROM found @ WHERE EXISTS #", "3"),
+    ] {
+        let sql = sql.replace('#', &unread).replace('@', full);
+        ensure!(value(&mut client, &sql)? == expected, "{sql}");
+    }
+    Ok(())
+}
+
+#[test]
+fn updates_keep_or_replace_large_vectors_in_a_partial_index() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    let at = |x: &str| format!("array_fill({x}, ARRAY[400])::vector");
+    client.simple(&format!(
+        "CREATE TABLE p (id int PRIMARY KEY, b int, e vector(400));
+         INSERT INTO p SELECT n, 1, {} FROM generate_series(1, 100) n;
+         CREATE INDEX near ON p USING ivfflat (e vector_l2_ops) WHERE b > 0",
+        at("n")
+    ))?;
+    let search =
+        format!("SELECT id FROM p WHERE b > 0 AND b <> 9 ORDER BY e <-> {} LIMIT 2", at("0"));
+    for (change, expected) in [
+        ("UPDATE p SET b = 9 WHERE id < 50", "50 51"),
+        ("UPDATE p SET b = id % 2", "1 3"),
+        ("ALTER TABLE p ADD x int; UPDATE p SET b = 1", "1 2"),
+        (&format!("UPDATE p SET e = {}", at("200 - id")), "100 99"),
+        ("UPDATE p SET e = CASE WHEN id < 9 THEN e END", "8 7"),
+    ] {
+        client.simple(change)?;
+        // The first searches read the changed rows, and the later ones the index.
+        for _ in 0..20 {
+            ensure!(value(&mut client, &search)? == expected, "{change}");
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+    }
     Ok(())
 }
 

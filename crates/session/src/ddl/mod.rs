@@ -440,7 +440,11 @@ async fn fill_table(
         Origin::Statement(None) => {}
     }
     binder.enable_subplans();
-    let bound = binder.bind_query(query)?;
+    // The row executor runs only the vector searches, which DataFusion would sort.
+    binder.records_shapes = session.settings.row_executor() != crate::settings::RowExecutor::Off;
+    binder.streamed_searches = cortex_planner::query::streamed_search::StreamedSearches::Apart;
+    let mut bound = binder.bind_query(query)?;
+    bound.shape.take_if(|it| !it.has_search());
     let parameters: Arc<[_]> =
         binder.routines.read.iter().map(|slot| values[*slot].clone()).collect();
     let row = bound.columns.iter().enumerate();

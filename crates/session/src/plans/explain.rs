@@ -141,6 +141,8 @@ pub(crate) fn run_explain<'a>(
                 ));
             }
         };
+        explain_subplans(session, inner, &parameters, options.analyze, &tables, &mut shown.plan)
+            .await?;
         if options.analyze && shown.execution.is_none() {
             let running = Instant::now();
             match &*inner.plan {
@@ -279,6 +281,19 @@ async fn explain_query(
     if is_search(query) && !plan.has_search() {
         plan.warn_of_sort();
     }
+    Ok(ExplainedPlan { plan, planning, execution })
+}
+
+/// Adds the searches that run as subplans.
+async fn explain_subplans(
+    session: &mut Session,
+    inner: &PreparedPlan,
+    parameters: &[Datum],
+    analyze: bool,
+    tables: &Statistics,
+    plan: &mut Explain,
+) -> Result<(), PgError> {
+    let hides_rows = inner.access.hides_rows(&session.catalog());
     let subplans = inner.access.command.iter().flat_map(|it| &it.subplans);
     for search in Vec::from_iter(subplans.map(|it| &it.query).filter(|it| is_search(it))) {
         // A search has no effects, so ANALYZE can run it again.
@@ -289,7 +304,7 @@ async fn explain_query(
             None => plan.warn_of_sort(),
         }
     }
-    Ok(ExplainedPlan { plan, planning, execution })
+    Ok(())
 }
 
 fn is_search(query: &QueryPlan) -> bool {

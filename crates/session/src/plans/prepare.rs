@@ -341,7 +341,34 @@ fn bind_statement(
         binder
     };
     let mut binder = fresh_binder();
-    let plan = match statement {
+    let mut plan = bind_with(env, &mut binder, (sql, statement), fast_path)?;
+    let rows = plan.query().and_then(|it| it.rows.as_ref());
+    if binder.streamed_searches == StreamedSearches::Found
+        && !rows.is_some_and(|it| it.plan.is_promising && it.plan.has_search)
+        && !plan.query().is_some_and(QueryPlan::locks_rows)
+    {
+        let mut other = fresh_binder();
+        other.streamed_searches = StreamedSearches::Apart;
+        // The first plan is correct too.
+        if let Ok(apart) = bind_with(env, &mut other, (sql, statement), fast_path) {
+            (binder, plan) = (other, apart);
+        }
+    }
+    if let (Plan::Query(plan), Statement::Query(query)) = (&mut plan, statement)
+        && binder.routines.over_locked_rows == OverLockedRows::Joined
+    {
+        plan.without_joins = bind_without_joins(fresh_binder(), query, variables.clone()).ok();
+    }
+    bound_by(binder, plan, variables.clone())
+}
+
+fn bind_with(
+    env: &Environment<'_>,
+    binder: &mut Binder<'_>,
+    (sql, statement): (&Arc<str>, &Statement),
+    fast_path: bool,
+) -> Result<Plan, PgError> {
+    Ok(match statement {
         Statement::Query(query) if has_writes_in_with(query) => {
             let parts = binder.bind_writes_in_with(query)?;
             if binder.take_cursor().is_some() {
@@ -353,45 +380,26 @@ fn bind_statement(
             Plan::Parts(PartsPlan::new(parts))
         }
         Statement::Query(query) if let Some(call) = Call::find(query) => {
-            Plan::Administration(Box::new(AdministrationPlan::bind(call, &mut binder)?))
+            Plan::Administration(Box::new(AdministrationPlan::bind(call, binder)?))
         }
         Statement::Query(query) if is_write(query) => {
-            write_plan(binder.bind_with_write(query, fast_path)?, &mut binder)
+            write_plan(binder.bind_with_write(query, fast_path)?, binder)
         }
         Statement::Query(query) => {
             let fast = if fast_path {
-                bind_fast(&mut binder, sql, query, env.settings.principal())
+                bind_fast(binder, sql, query, env.settings.principal())
             } else {
                 None
             };
             match fast {
                 Some(fast) => fast,
-                None => {
-                    let mut plan = Box::new(QueryPlan::new(binder.bind_query(query)?));
-                    let is_streamed = plan.rows.as_ref().is_some_and(|it| it.plan.is_promising);
-                    if binder.streamed_searches == StreamedSearches::Found
-                        && !is_streamed
-                        && !plan.locks_rows()
-                    {
-                        let mut other = fresh_binder();
-                        other.streamed_searches = StreamedSearches::Apart;
-                        // The first plan is correct too.
-                        if let Ok(bound) = other.bind_query(query) {
-                            (binder, *plan) = (other, QueryPlan::new(bound));
-                        }
-                    }
-                    if binder.routines.over_locked_rows == OverLockedRows::Joined {
-                        plan.without_joins =
-                            bind_without_joins(fresh_binder(), query, variables.clone()).ok();
-                    }
-                    Plan::Query(plan)
-                }
+                None => Plan::Query(Box::new(QueryPlan::new(binder.bind_query(query)?))),
             }
         }
         Statement::Insert(_)
         | Statement::Update(_)
         | Statement::Delete(_)
-        | Statement::Merge(_) => write_plan(binder.bind_write(statement, fast_path)?, &mut binder),
+        | Statement::Merge(_) => write_plan(binder.bind_write(statement, fast_path)?, binder),
         other => {
             let words: Vec<String> =
                 other.to_string().split_whitespace().take(2).map(str::to_uppercase).collect();
@@ -401,8 +409,7 @@ fn bind_statement(
             )
             .into());
         }
-    };
-    bound_by(binder, plan, variables.clone())
+    })
 }
 
 /// Binds `QueryPlan::without_joins`.

@@ -102,7 +102,8 @@ impl Binder<'_> {
     /// A query inside another one.
     pub(crate) fn bind_subselect(&mut self, query: &Query) -> Result<Relational, PlanError> {
         let (relational, locking) = self.deeper(|binder| binder.bind_query_form(query, None))?;
-        self.locked_subquery(relational, locking, false)
+        let rows = self.locked_subquery(relational, locking, false)?;
+        self.search_apart(rows)
     }
 
     pub(super) fn bind_query_form(

@@ -156,6 +156,7 @@ impl Binder<'_> {
         let Some(lock) = lock else {
             let (rows, locking) = self.deeper(|binder| binder.bind_query_form(query, None))?;
             let rows = self.locked_subquery(rows, locking, true)?;
+            let rows = self.search_apart(rows)?;
             return Ok((self.rows_on_demand(rows)?, Vec::new()));
         };
         let (in_sight, mut tables) = (self.ctes.len(), Vec::new());

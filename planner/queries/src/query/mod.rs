@@ -128,6 +128,9 @@ pub mod target;
 /// RETURNING lists with subqueries.
 pub mod returned;
 
+/// The unread columns of subplans.
+mod read_columns;
+
 /// LIMIT and OFFSET as numbers.
 pub mod row_count;
 
@@ -382,7 +385,11 @@ pub(crate) enum Identity {
 impl Binder<'_> {
     /// Removes the barriers of a finished query if that is safe. Otherwise the query loses its
     /// shape, because the row executor has no barriers. A search keeps it if nothing can fail.
-    fn settle_barriers(&self, mut query: BoundQuery) -> Result<BoundQuery, PlanError> {
+    fn settle_barriers(&mut self, mut query: BoundQuery) -> Result<BoundQuery, PlanError> {
+        if !self.routines.subplans.searches.is_empty() {
+            self.routines.subplans.read.add(&query.plan).map_err(engine_error)?;
+            self.routines.has_calls = true;
+        }
         let shared = &self.routines.subplans.shared_rows;
         query.plan = share_in_statement(query.plan, shared).map_err(engine_error)?;
         if self.security.has_barriers {
@@ -397,7 +404,7 @@ impl Binder<'_> {
     }
 
     fn bound_query(
-        &self,
+        &mut self,
         relational: Relational,
         locking: Vec<Locking>,
     ) -> Result<BoundQuery, PlanError> {

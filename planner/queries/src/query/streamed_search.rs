@@ -6,20 +6,12 @@
 
 use std::sync::Arc;
 
-use cortex_functions::lower::can_fail;
-use cortex_row_executor::operators::Operator;
-use cortex_shard_api::SqlType;
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{Relational, expr::lower, volatile::any_node};
-use crate::{
-    PlanError,
-    bind::{Binder, TypedExpr},
-    operators::vector_top_k::VectorTopK,
-    rows::{Shape, shape::ShapeSource},
-};
+use super::{Relational, volatile::any_node};
+use crate::{PlanError, bind::Binder, operators::vector_top_k::VectorTopK};
 
-/// The treatment of such searches in FROM.
+/// The treatment of such searches in subqueries.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StreamedSearches {
@@ -37,21 +29,6 @@ fn has_top_k(plan: &LogicalPlan) -> Result<bool, PlanError> {
     })
 }
 
-/// A subplan also computes the columns that the statement does not read, so they must not fail.
-/// Scores from distances and ranks are exempt.
-fn has_safe_items(shape: &Shape) -> bool {
-    let mut inner = shape.from.iter().filter_map(|it| match &it.source {
-        ShapeSource::Query(query) => Some(query),
-        ShapeSource::Table(_) => None,
-    });
-    let is_ranked = inner.clone().any(|it| matches!(it.then, Some((Operator::Windows(_), _))));
-    let is_safe = |item: &TypedExpr| {
-        let is_score = item.ty.ty == SqlType::Float8 && item.any(&mut |it| it.ty.ty.is_vector());
-        is_score || !item.has_subquery() && lower(item).is_ok_and(|it| !can_fail(&it))
-    };
-    (is_ranked || shape.items.iter().all(is_safe)) && inner.all(|it| has_safe_items(it))
-}
-
 /// Lets a query that ranks its first rows by distance find them first.
 pub(super) fn search_below_ranks(rows: &mut Relational) -> Result<(), PlanError> {
     let limited = rows.shape.as_ref().and_then(|it| it.limited_below_ranks());
@@ -64,13 +41,17 @@ pub(super) fn search_below_ranks(rows: &mut Relational) -> Result<(), PlanError>
 }
 
 impl Binder<'_> {
-    /// Notes a subquery of FROM that is such a search, or replaces it.
+    /// Notes a subquery that is such a search, or replaces it.
     pub(super) fn search_apart(&mut self, rows: Relational) -> Result<Relational, PlanError> {
-        let is_search = rows
-            .shape
-            .as_ref()
-            .is_some_and(|it| it.limit.is_some() && it.has_search() && has_safe_items(it));
-        if !is_search || has_top_k(&rows.plan)? {
+        let limited = rows.shape.as_ref().filter(|it| it.limit.is_some() && it.may_search());
+        let Some(shape) = limited.filter(|_| self.streamed_searches != StreamedSearches::Found)
+        else {
+            return Ok(rows);
+        };
+        if has_top_k(&rows.plan)?
+            || !rows.plan.all_out_ref_exprs().is_empty()
+            || !shape.has_search()
+        {
             return Ok(rows);
         }
         if self.streamed_searches == StreamedSearches::Apart {

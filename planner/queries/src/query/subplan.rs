@@ -23,6 +23,7 @@ use super::{
     engine_error,
     expr::lower,
     project,
+    read_columns::{NamedFields, ReadColumns},
     set_returning::expand,
     volatile::{any_node, reads_recursion},
 };
@@ -68,6 +69,9 @@ pub enum SubplanResult {
 pub(crate) struct Subplans {
     is_enabled: bool,
     plans: Vec<Subplan>,
+    /// The subplans of searches, and the columns that the finished queries read.
+    pub(super) searches: Vec<NamedFields>,
+    pub(super) read: ReadColumns,
     /// The `Once` nodes whose rows the statement shares with its subplans.
     pub shared_rows: HashSet<String>,
     /// The volatile WITH queries with outer references. Only a subplan can share their rows,
@@ -120,6 +124,10 @@ impl Binder<'_> {
     /// Returns the subplans by their numbers. Their arguments follow the statement's parameters.
     pub fn take_subplans(&mut self, n_parameters: usize) -> Result<Vec<Subplan>, PlanError> {
         let mut plans = std::mem::take(&mut self.routines.subplans.plans);
+        let Subplans { searches, read, .. } = &mut self.routines.subplans;
+        for (number, fields) in searches.drain(..) {
+            read.prune(&mut plans[number].query.plan, &fields).map_err(engine_error)?;
+        }
         for Subplan { query, arguments, .. } in &mut plans {
             let mut as_parameters = |expr: Expr| {
                 expr.transform(|expr| {
@@ -304,19 +312,26 @@ impl Binder<'_> {
         rows: Relational,
         arguments: Vec<Argument>,
     ) -> Result<Relational, PlanError> {
-        let mut call = self.add_record_subplan(&rows, SubplanResult::All, arguments)?;
         // Without outer values it is a search, which has no effects.
-        change_call(&mut call, |call| {
-            (call.returns_set, call.is_volatile) = (true, call.args.len() > 1)
-        });
+        let (is_search, had_calls) = (arguments.is_empty(), self.routines.has_calls);
+        let mut call = self.add_record_subplan(&rows, SubplanResult::All, arguments)?;
+        change_call(&mut call, |call| (call.returns_set, call.is_volatile) = (true, !is_search));
+        // A function with a search may still be inlined, so that call counts once its query ends.
+        self.routines.has_calls = had_calls || !is_search;
         let one_row = LogicalPlanBuilder::empty(true).build().map_err(engine_error)?;
         let (plan, records) = expand(self, one_row, &[call], false, false, "record", true)?;
         let fields =
             self.fields_of_record(&value_of(&records[0]), &rows.columns, SubplanResult::All)?;
-        let named = fields.iter().zip(&rows.columns).map(|(field, it)| {
-            Ok(lower(field)?.alias_qualified(it.column.relation.clone(), &it.column.name))
-        });
+        let names =
+            Vec::from_iter(rows.columns.iter().map(|it| (it.column.clone(), self.fresh(&it.name))));
+        let named = fields.iter().zip(&names).map(|(field, it)| Ok(lower(field)?.alias(&it.1)));
         let plan = project(plan, named.collect::<Result<Vec<_>, PlanError>>()?)?;
+        let renamed = names.iter().map(|(own, name)| {
+            Expr::Column(Column::from_name(name)).alias_qualified(own.relation.clone(), &own.name)
+        });
+        let plan = project(plan, renamed)?;
+        let Subplans { plans, searches, .. } = &mut self.routines.subplans;
+        searches.extend(is_search.then_some((plans.len() - 1, names)));
         Ok(Relational { plan, columns: rows.columns, rows: None, constants: None, shape: None })
     }
 

@@ -80,13 +80,19 @@ impl Shape {
     }
 
     /// True if the row executor can run the query, and reads a vector index for it.
-    pub(crate) fn has_search(&self) -> bool {
-        let mut n_left = DEPTH_MAX;
-        self.reads_vector_index(&mut n_left)
+    #[doc(hidden)]
+    pub fn has_search(&self) -> bool {
+        self.may_search()
             && super::RowPlan::compile(self).is_some_and(|it| it.has_search && it.is_promising)
     }
 
-    /// A quick test before a compilation. WITH queries can make the tree exponentially large.
+    /// A quick test before `has_search`.
+    pub(crate) fn may_search(&self) -> bool {
+        let mut n_left = DEPTH_MAX;
+        self.reads_vector_index(&mut n_left)
+    }
+
+    /// WITH queries can make the tree exponentially large.
     fn reads_vector_index(&self, n_left: &mut usize) -> bool {
         *n_left = n_left.saturating_sub(1);
         *n_left > 0

@@ -582,7 +582,6 @@ impl Binder<'_> {
         alias: Option<&TableAlias>,
         oid: Option<Oid>,
     ) -> Result<FromItem, PlanError> {
-        let relational = self.search_apart(relational)?;
         let instance = self.next_instance();
         self.shapes.extend(relational.shape.map(|shape| (instance, shape)));
         let columns = relational
