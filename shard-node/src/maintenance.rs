@@ -147,6 +147,9 @@ impl Maintenance {
                         "could not delete the rows left by a move; deletion resumes at the next \
                          start"
                     );
+                } else if self.core.log_bytes.load(Ordering::Relaxed) >= QUIET_LOG_BYTES_MAX {
+                    // Compactions free the space of the rows only once the deletes are in files.
+                    self.checkpoint_or_warn().await;
                 }
             }
             Task::Checkpoint(reply) => {

@@ -208,6 +208,16 @@ impl Ivf {
         Ok(())
     }
 
+    /// Puts the newest records into the cache, if `key` has just completed their chunk.
+    pub fn cache_chunk_of(&self, key: u64) -> Result<()> {
+        let (n_stored, slot) = (self.n_stored(), self.state.read().versions.slot_of(key));
+        if slot.is_some_and(|it| it as usize + 1 == n_stored) {
+            let offset = self.offset_of(n_stored - CHUNK_SLOTS);
+            self.records.cache_each(offset, self.space.record_bytes(), CHUNK_SLOTS)?;
+        }
+        Ok(())
+    }
+
     pub fn remove(&self, key: u64, at: u64) {
         self.state.write().versions.end(key, at);
     }

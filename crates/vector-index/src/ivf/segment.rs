@@ -135,6 +135,15 @@ impl Segment {
         Ok(bytes.into())
     }
 
+    /// Prepares `read_cached` of single extents.
+    pub fn cache_each(&self, offset: u64, size: usize, count: usize) -> Result<()> {
+        let (extents, stride) = (self.read(offset, size, count)?, size + CHECKSUM_BYTES);
+        for (extent, offset) in extents.chunks(stride).zip((offset..).step_by(stride)) {
+            self.cache.insert(offset, Bytes::copy_from_slice(extent));
+        }
+        Ok(())
+    }
+
     /// Like `read`, through the cache. A `count` above 1 must always be the same for an offset.
     pub fn read_cached(&self, offset: u64, size: usize, count: usize) -> Result<Bytes> {
         let key = offset + u64::from(count > 1);

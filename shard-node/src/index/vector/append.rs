@@ -90,6 +90,12 @@ impl Index {
         engine.append(number, from.0, vector, previous).map_err(|error| self.graph_error(error))?;
         if let Some(lists) = engine.lists() {
             lists.ivf.set_source(number, source);
+            // After a move or a rebuild, searches would otherwise find no record in the cache.
+            if self.is_in_use() {
+                lists
+                    .checked(lists.ivf.cache_chunk_of(number))
+                    .map_err(|it| self.graph_error(it))?;
+            }
         }
         Ok(())
     }
