@@ -223,6 +223,11 @@ fn hybrid_searches_and_thresholds_keep_the_index_under_a_correlated_policy() -> 
         let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql} {first}"))?;
         ensure!(!plan.contains("VectorScan") && !plan.contains("warning"), "{plan}");
     }
+    for rest in ["", first] {
+        let sql = format!("EXPLAIN (ANALYZE, VERBOSE) SELECT id FROM p WHERE b = 7 {rest}");
+        let plan = value(&mut client, &sql)?;
+        ensure!(plan.matches("actual rows").count() == 1, "{plan}");
+    }
     // A hidden row must not show through the error for its dimensions.
     let probe = "SELECT id FROM p WHERE id = 3 AND e <-> '[0]' < 1 ORDER BY e <-> '[0]' LIMIT 1";
     ensure!(value(&mut client, probe)?.is_empty());

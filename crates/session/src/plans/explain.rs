@@ -170,6 +170,10 @@ pub(crate) fn run_explain<'a>(
             let message = format!("EXPLAIN option \"{option}\" has no effect");
             session.notices.notice(message, "It counts pages and log records of PostgreSQL.", None);
         }
+        if inner.access.hides_rows(&catalog) {
+            // A condition may run before the policy, and its count would then describe hidden rows.
+            shown.plan.omit_inner_counts();
+        }
         warn_of_bypassed(&session.gateway, &catalog, inner, &mut shown.plan).await;
         if shows_costs {
             shown.plan.add_costs(&tables, result_width(&inner.plan));

@@ -48,12 +48,7 @@ pub(crate) async fn explain_row_plan(
         return Ok(None);
     }
     let shards = first_shards(session, (plan, block), parameters, None).await;
-    let mut shown = explain_rows(block, &Observed { shards, actual });
-    if hides_rows && plan.has_search {
-        // They would tell how near a hidden vector is.
-        shown.omit_inner_counts();
-    }
-    Ok(Some(shown))
+    Ok(Some(explain_rows(block, &Observed { shards, actual })))
 }
 
 /// True if a step reads a whole table that is too large for the row executor.

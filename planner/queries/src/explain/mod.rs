@@ -154,11 +154,13 @@ impl Explain {
     /// Keeps the actual rows only for the result.
     #[doc(hidden)]
     pub fn omit_inner_counts(&mut self) {
-        let mut pending = Vec::from_iter(&mut self.root.children);
+        let result = self.root.actual;
+        let mut pending = vec![&mut self.root];
         while let Some(node) = pending.pop() {
-            node.actual = None;
+            (node.actual, node.shards, node.searches, node.parts) = Default::default();
             pending.extend(&mut node.children);
         }
+        self.root.actual = result;
     }
 
     /// True if an operator reads a vector index.
