@@ -39,6 +39,9 @@ impl<'a> GraphCursor<'a> {
     pub(super) fn new(graph: &'a Graph, probe: Probe, request: &Request<'a>) -> Self {
         let slots = graph.store.slots.read();
         graph.n_cursors.fetch_add(1, AcqRel);
+        let (n_slots, visits_max) =
+            (graph.store.n_slots(), request.visits_max.unwrap_or(usize::MAX));
+        let is_exact = graph.store.n_open() < request.exact_below && n_slots as usize <= visits_max;
         Self {
             graph,
             probe,
@@ -47,11 +50,12 @@ impl<'a> GraphCursor<'a> {
             nearest: BinaryHeap::new(),
             found: BinaryHeap::new(),
             visited: graph.pool.take(slots.capacity()),
-            n_slots: graph.store.n_slots(),
-            is_begun: false,
+            n_slots,
+            // Without start nodes, the first call scans all entries.
+            is_begun: is_exact,
             n_gone_through: 0,
             is_scanned: false,
-            visits_max: request.visits_max.unwrap_or(usize::MAX),
+            visits_max,
             spent: Statistics { strategy: Strategy::Traversal, ..Statistics::default() },
         }
     }
@@ -154,5 +158,32 @@ impl Drop for GraphCursor<'_> {
     fn drop(&mut self) {
         self.graph.pool.give(std::mem::take(&mut self.visited));
         self.graph.n_cursors.fetch_sub(1, AcqRel);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Filter, LATEST, Metric, Options, Request, Vector, create};
+
+    #[test]
+    fn cursor_of_a_small_graph_is_exact() {
+        let graph = create(&Options::new(3, Metric::L2)).expect("a graph");
+        for n in 0..750_u64 {
+            let vector = [n * n % 17, n % 11, n * 3 % 13].map(|it| it as f32);
+            graph.insert(n, 1, Vector::Dense(&vector)).expect("an entry");
+        }
+        let query = Vector::Dense(&[35.0, 0.0, 9.0]);
+        let request = Request {
+            k: 1,
+            ef: 1,
+            at: LATEST,
+            filter: Filter::All,
+            exact_below: 751,
+            visits_max: None,
+        };
+        let mut cursor = graph.cursor(query, &request).expect("a cursor");
+        let hits = Vec::from_iter((0..3).flat_map(|_| cursor.next(256).expect("hits")));
+        assert_eq!(hits.len(), 750);
+        assert!(hits.is_sorted_by_key(|it| it.distance));
     }
 }
