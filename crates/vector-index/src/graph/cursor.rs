@@ -9,7 +9,7 @@ use super::{Graph, traverse::packed, visited::Visited};
 use crate::{
     error::Result,
     flat::{self, Matcher, Ranked},
-    index::{Cursor, Hit, Request, Statistics, Strategy},
+    index::{Cursor, Hit, Request, Statistics, Strategy, VectorIndex},
     plan,
     quantize::Probe,
     store::slots::{Kind, NONE, Slots},
@@ -41,7 +41,7 @@ impl<'a> GraphCursor<'a> {
         graph.n_cursors.fetch_add(1, AcqRel);
         let (n_slots, visits_max) =
             (graph.store.n_slots(), request.visits_max.unwrap_or(usize::MAX));
-        let is_exact = graph.store.n_open() < request.exact_below && n_slots as usize <= visits_max;
+        let is_exact = graph.cost(request).strategy.is_exact() && n_slots as usize <= visits_max;
         Self {
             graph,
             probe,
@@ -85,6 +85,13 @@ impl<'a> GraphCursor<'a> {
         }
     }
 
+    /// Returns the steps of a search for `n` matches. A step meets many nodes, so the first `n`
+    /// that are met are not the nearest.
+    fn steps_for(&self, n: usize) -> usize {
+        let n_steps = n.saturating_mul(self.spent.n_candidates) / self.spent.n_rescored.max(1);
+        n_steps.max(self.ef)
+    }
+
     /// Goes on until enough entries are nearer than any node left, or no node is left.
     fn advance(&mut self, slots: &Slots, n: usize) {
         if !self.is_begun {
@@ -104,9 +111,7 @@ impl<'a> GraphCursor<'a> {
             }
         }
         let mut n_fresh = 0;
-        // Take as many steps as a search with this ef, so that each step returns only results that
-        // such a search would be sure of.
-        while self.found.len() < n || n_fresh < self.ef {
+        while self.found.len() < n || n_fresh < self.steps_for(n) {
             // The first candidates are always looked at.
             if self.spent.n_candidates >= self.visits_max && self.n_gone_through >= self.ef {
                 self.spent.is_cut_short = self.found.len() < n;

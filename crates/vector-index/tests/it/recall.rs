@@ -232,3 +232,24 @@ fn library_and_graph_find_the_same() {
     }
     assert!(sum / 100.0 >= 0.97, "{}", sum / 100.0);
 }
+
+#[test]
+fn cursor_returns_the_nearest_matches_in_its_first_batch() {
+    const BATCH: usize = 256;
+    let data = Data::load(N);
+    let index = built(&Options::new(DIM, Metric::Cosine), &data);
+    // The last filter is so selective that its search is exact.
+    for (step, least) in [(1, 0.97), (2, 0.97), (20, 1.0)] {
+        let set = KeySet::from_iter((1..=N as u64).step_by(step));
+        let request =
+            Request { exact_below: 0, ..Request::nearest(10).filtered(Filter::Set(&set)) };
+        let exact = Request { k: BATCH, exact_below: usize::MAX, ..request };
+        let recalls = data.queries[..20].iter().map(|query| {
+            let mut cursor = index.cursor(Vector::Dense(query), &request).expect("a cursor");
+            let found = Vec::from_iter(cursor.next(BATCH).expect("hits").iter().map(|it| it.key));
+            recall(&found, &keys(&*index, query, &exact), BATCH)
+        });
+        let mean = recalls.sum::<f64>() / 20.0;
+        assert!(mean >= least, "recall is {mean} if one of {step} keys matches");
+    }
+}
