@@ -150,6 +150,7 @@ pub(super) fn nearest_of(
 ) -> Vec<u32> {
     let mut results = Results::new(ef);
     spent.n_candidates += ids.len();
+    // `Slots::prefetched` would fetch all headers first, and they may exceed the CPU's cache.
     for (at, &id) in ids.iter().enumerate() {
         ids.get(at + PREFETCH_AHEAD as usize).inspect(|it| slots.prefetch(**it));
         if matcher.passes(slots, id, spent) {
@@ -161,4 +162,24 @@ pub(super) fn nearest_of(
         }
     }
     results.into_ids()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_queue_returns_each_entry_once_and_groups_regions() {
+        let all = 0..4 * SORTED_MIN as u32;
+        let mut unlinked = Unlinked { waiting: all.clone().collect(), ..Unlinked::default() };
+        let mut taken = Vec::new();
+        while let Some((id, next)) = unlinked.take() {
+            taken.push(id);
+            unlinked.regions.extend(next.into_iter().flatten().map(|it| (it, [it % 2; 3])));
+        }
+        let n_runs = taken[..2 * SORTED_MIN].chunk_by(|a, b| a % 2 == b % 2).count();
+        assert!(n_runs < 40, "{n_runs} runs");
+        taken.sort_unstable();
+        assert!(taken.into_iter().eq(all));
+    }
 }
