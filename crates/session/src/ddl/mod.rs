@@ -48,6 +48,7 @@ use cortex_planner::{
     catalog::{Catalog, Namespace, edit::TEMPORARY_SCHEMA},
     cortexql::verb,
     operators::CopyUse,
+    query::streamed_search::StreamedSearches,
 };
 use cortex_session_api::{
     parse,
@@ -66,7 +67,7 @@ use super::{
     command::run_command,
     plans::{
         plan::{Plan, QueryPlan, WritePlan},
-        prepare::bound_by,
+        prepare::{bound_by, new_binder},
         prepared::with_prepared_query,
     },
     read::{
@@ -419,31 +420,29 @@ async fn fill_table(
     catalog.forget_table_names(created);
     let namespace = session.environment().namespace_of(&Arc::new(catalog));
     let settings = session.eval_context().settings;
-    let mut binder = Binder::for_principal(
-        session.settings.principal(),
-        &namespace,
-        &settings,
-        sql.clone(),
-        Vec::new(),
-    );
-    let mut values = Vec::new();
-    match origin {
-        Origin::Catalog => namespace
-            .catalog
-            .views
-            .get(&created)
-            .into_iter()
-            .for_each(|view| binder.enter_view(view)),
-        Origin::Statement(Some(lent)) => {
-            (binder.routines.variables, values) = (Some(lent.variables), lent.values)
-        }
-        Origin::Statement(None) => {}
-    }
-    binder.enable_subplans();
+    let view = namespace.catalog.views.get(&created).filter(|_| matches!(origin, Origin::Catalog));
+    let (variables, values) = match origin {
+        Origin::Statement(Some(lent)) => (Some(lent.variables), lent.values),
+        _ => (None, Vec::new()),
+    };
+    let bind = |searches| {
+        let names = (&namespace, &settings);
+        let mut binder = new_binder(
+            &session.settings,
+            &session.routines,
+            names,
+            sql,
+            Vec::new(),
+            variables.as_ref(),
+        );
+        view.inspect(|view| binder.enter_view(view));
+        binder.enable_subplans();
+        binder.streamed_searches = searches;
+        binder.bind_query(query).map(|bound| (binder, bound))
+    };
+    let (binder, mut bound) =
+        bind(StreamedSearches::Apart).or_else(|_| bind(StreamedSearches::None))?;
     // The row executor runs only the vector searches, which DataFusion would sort.
-    binder.records_shapes = session.settings.row_executor() != crate::settings::RowExecutor::Off;
-    binder.streamed_searches = cortex_planner::query::streamed_search::StreamedSearches::Apart;
-    let mut bound = binder.bind_query(query)?;
     bound.shape.take_if(|it| !it.has_search());
     let parameters: Arc<[_]> =
         binder.routines.read.iter().map(|slot| values[*slot].clone()).collect();

@@ -240,7 +240,7 @@ fn bind_sql(
 }
 
 /// Returns a binder for a statement of the session, or of a routine with these variables.
-fn new_binder<'a>(
+pub(crate) fn new_binder<'a>(
     settings: &Settings,
     routines: &Routines,
     (namespace, value_settings): (&'a Namespace, &'a cortex_shard_api::value::ValueSettings),
@@ -341,7 +341,7 @@ fn bind_statement(
         binder
     };
     let mut binder = fresh_binder();
-    let mut plan = bind_with(env, &mut binder, (sql, statement), fast_path)?;
+    let mut plan = bind_by_kind(env, &mut binder, (sql, statement), fast_path)?;
     let rows = plan.query().and_then(|it| it.rows.as_ref());
     if binder.streamed_searches == StreamedSearches::Found
         && !rows.is_some_and(|it| it.plan.is_promising && it.plan.has_search)
@@ -350,7 +350,7 @@ fn bind_statement(
         let mut other = fresh_binder();
         other.streamed_searches = StreamedSearches::Apart;
         // The first plan is correct too.
-        if let Ok(apart) = bind_with(env, &mut other, (sql, statement), fast_path) {
+        if let Ok(apart) = bind_by_kind(env, &mut other, (sql, statement), fast_path) {
             (binder, plan) = (other, apart);
         }
     }
@@ -362,7 +362,7 @@ fn bind_statement(
     bound_by(binder, plan, variables.clone())
 }
 
-fn bind_with(
+fn bind_by_kind(
     env: &Environment<'_>,
     binder: &mut Binder<'_>,
     (sql, statement): (&Arc<str>, &Statement),
