@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::ErrorKind,
+    io,
     os::unix::fs::FileExt,
     path::PathBuf,
     sync::{
@@ -12,6 +12,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use rustix::{
+    buffer::spare_capacity,
+    io::{Errno, pread},
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Error, Result};
@@ -117,16 +121,20 @@ impl Segment {
 
     /// Returns `count` extents of `size` bytes, each followed by its checksum.
     pub fn read(&self, offset: u64, size: usize, count: usize) -> Result<Bytes> {
-        let (stride, truncated) =
-            (size + CHECKSUM_BYTES, Error::Damaged { what: "a segment is truncated" });
-        let mut bytes = vec![0; count * stride];
-        match self.file.get().map(|it| it.read_exact_at(&mut bytes, offset)) {
-            Some(Ok(())) => {}
-            Some(Err(error)) if error.kind() != ErrorKind::UnexpectedEof => {
-                return Err(error.into());
+        let stride = size + CHECKSUM_BYTES;
+        // A search with little memory reads megabytes, so the buffer is not zeroed first.
+        let mut bytes = Vec::with_capacity(count * stride);
+        while bytes.len() < count * stride {
+            let next = offset + bytes.len() as u64;
+            match self.file.get().map(|file| pread(file, spare_capacity(&mut bytes), next)) {
+                None | Some(Ok(0)) => {
+                    return Err(Error::Damaged { what: "a segment is truncated" });
+                }
+                Some(Ok(_) | Err(Errno::INTR)) => {}
+                Some(Err(error)) => return Err(io::Error::from(error).into()),
             }
-            _ => return Err(truncated),
         }
+        bytes.truncate(count * stride);
         for (extent, offset) in bytes.chunks(stride).zip((offset..).step_by(stride)) {
             if extent[size..] != self.checksum(offset, &extent[..size]) {
                 return Err(Error::Damaged { what: "a segment has a wrong checksum" });
