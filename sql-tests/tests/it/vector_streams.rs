@@ -341,3 +341,44 @@ fn shards_come_to_share_their_centroids() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn correlated_search_with_a_join_or_policy_keeps_its_index_for_any_outer_rows() -> Result<()> {
+    let cluster = ClusterServer::start(2, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple(POINTS)?;
+    client.simple(
+        "CREATE TABLE acl (id int PRIMARY KEY); INSERT INTO acl SELECT generate_series(2, 400, 2);
+         CREATE TABLE qs (v vector(2), n int); INSERT INTO qs VALUES ('[99,0]', 0), ('[99,0]', 10), (NULL, 398);
+         CREATE ROLE r; GRANT SELECT ON p, acl, qs TO r; ALTER TABLE p ENABLE ROW LEVEL SECURITY;
+         CREATE POLICY a ON p USING (EXISTS (SELECT FROM acl WHERE acl.id = b))",
+    )?;
+    for (role, join) in [("NONE", "JOIN acl USING (id)"), ("r", "")] {
+        client.simple(&format!("SET ROLE {role}"))?;
+        let search = format!("(SELECT id FROM p {join} WHERE b > n ORDER BY e <-> v LIMIT $1)");
+        for (sql, expected) in [
+            ("SELECT id FROM qs, LATERAL # s ORDER BY n, id", "8 10 12 14 400"),
+            ("SELECT id FROM qs LEFT JOIN LATERAL # s ON id > 12 ORDER BY n", " 14 400"),
+            (
+                "SELECT sum(id) FROM unnest(ARRAY['[99,0]']::vector[], '{8}'::int[]) q (v, n), LATERAL # s",
+                "22",
+            ),
+            ("SELECT (SELECT sum(id) FROM # s) FROM qs ORDER BY n", "18 26 400"),
+            ("SELECT ARRAY# FROM qs ORDER BY n", "{10,8} {12,14} {400}"),
+            ("SELECT n FROM qs WHERE 14 IN #", "10"),
+        ] {
+            client.simple(&format!(
+                "DEALLOCATE ALL; PREPARE s (bigint) AS {}",
+                sql.replace('#', &search)
+            ))?;
+            assert_eq!(value(&mut client, "EXECUTE s (2)")?, expected, "{role}: {sql}");
+            let plan = value(&mut client, "EXPLAIN ANALYZE EXECUTE s (2)")?;
+            ensure!(plan.contains("VectorScan"), "{role}: {sql}: {plan}");
+        }
+        let empty = format!(
+            "(SELECT 1 / (n - 398) FROM p {join} WHERE b > 2 * n ORDER BY e <-> v LIMIT 1)"
+        );
+        assert_eq!(value(&mut client, &format!("SELECT s.* FROM qs, LATERAL {empty} s"))?, "0 0");
+    }
+    Ok(())
+}

@@ -16,12 +16,17 @@ use crate::{plans::plan::QueryPlan, session::Session, write::source::Source};
 #[derive(Debug)]
 pub(crate) struct SubplanQuery {
     pub query: QueryPlan,
+    pub n_arguments: usize,
     result: SubplanResult,
 }
 
 impl From<Subplan> for SubplanQuery {
-    fn from(Subplan { query, result, .. }: Subplan) -> SubplanQuery {
-        SubplanQuery { query: QueryPlan::new(query), result }
+    fn from(plan: Subplan) -> SubplanQuery {
+        SubplanQuery {
+            n_arguments: plan.n_arguments(),
+            query: QueryPlan::new(plan.query),
+            result: plan.result,
+        }
     }
 }
 
@@ -98,7 +103,7 @@ pub(crate) fn run_subplan<'a>(
     Box::pin(async move {
         let command = running(&session.command)?;
         let Subplans { plan, parameters, .. } = &command.subplans;
-        let SubplanQuery { query, result } = number(&args)
+        let SubplanQuery { query, result, .. } = number(&args)
             .and_then(|it| plan.subplans.get(it))
             .ok_or_else(|| PgError::internal("the statement has no such subplan"))?;
         let types: Vec<SqlType> =

@@ -299,8 +299,10 @@ async fn explain_subplans(
 ) -> Result<(), PgError> {
     let hides_rows = inner.access.hides_rows(&session.catalog());
     let subplans = inner.access.command.iter().flat_map(|it| &it.subplans);
-    for search in Vec::from_iter(subplans.map(|it| &it.query).filter(|it| is_search(it))) {
-        // A search has no effects, so ANALYZE can run it again.
+    for subplan in Vec::from_iter(subplans.filter(|it| is_search(&it.query))) {
+        // A search has no effects, so ANALYZE can run it again unless it needs outer values.
+        let (search, analyze) = (&subplan.query, analyze && subplan.n_arguments == 0);
+        let parameters = &[parameters, &vec![Datum::Null; subplan.n_arguments]].concat();
         match Box::pin(explain_row_plan(session, search, parameters, analyze, tables, hides_rows))
             .await?
         {

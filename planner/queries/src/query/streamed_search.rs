@@ -2,14 +2,20 @@
 //! or a policy that may reject rows.
 //!
 //! If the row executor cannot run the statement around such a search, as with the FULL JOIN of a
-//! hybrid search, the statement is bound again with the search as a subplan.
+//! hybrid search, the statement is bound again with the search as a subplan. A correlated search
+//! then runs once for each outer row.
 
 use std::sync::Arc;
 
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{Relational, volatile::any_node};
-use crate::{PlanError, bind::Binder, operators::vector_top_k::VectorTopK};
+use super::{Relational, subplan::with_arguments, volatile::any_node};
+use crate::{
+    PlanError,
+    bind::{Binder, TypedExpr, typed::Kind},
+    operators::vector_top_k::VectorTopK,
+    rows::Shape,
+};
 
 /// The treatment of such searches in subqueries.
 #[doc(hidden)]
@@ -40,6 +46,24 @@ pub(super) fn search_below_ranks(rows: &mut Relational) -> Result<(), PlanError>
     Ok(())
 }
 
+/// True if an item has a computation on outer values alone, apart from that of the query vector. A
+/// subplan could fold it, and so fail although the search finds no row.
+fn computes_outer_value(shape: &Shape) -> bool {
+    let reads = |expr: &TypedExpr, is_outer: bool| {
+        expr.any(&mut |it| {
+            let Kind::Column { column, .. } = &it.kind else { return false };
+            shape.arguments.iter().any(|it| it.0 == (column.instance, column.position)) == is_outer
+        })
+    };
+    let is_in_order = |part: &TypedExpr| {
+        shape.order_by.first().is_some_and(|key| key.expr.any(&mut |it| it.same(part)))
+    };
+    let mut is_folded = |it: &TypedExpr| {
+        !it.children().is_empty() && reads(it, true) && !reads(it, false) && !is_in_order(it)
+    };
+    shape.items.iter().any(|item| item.any(&mut is_folded))
+}
+
 impl Binder<'_> {
     /// Notes a subquery that is such a search, or replaces it.
     pub(super) fn search_apart(&mut self, rows: Relational) -> Result<Relational, PlanError> {
@@ -48,14 +72,15 @@ impl Binder<'_> {
         else {
             return Ok(rows);
         };
+        let Some(arguments) = self.outer_arguments(&rows.plan, &[]) else { return Ok(rows) };
         if has_top_k(&rows.plan)?
-            || !rows.plan.all_out_ref_exprs().is_empty()
-            || !shape.has_search()
+            || !with_arguments(Shape::clone(shape), &arguments)
+                .is_some_and(|it| it.has_search() && !computes_outer_value(&it))
         {
             return Ok(rows);
         }
         if self.streamed_searches == StreamedSearches::Apart {
-            return self.rows_of_subplan(rows, Vec::new());
+            return self.rows_of_subplan(rows, arguments, true);
         }
         self.streamed_searches = StreamedSearches::Found;
         Ok(rows)

@@ -50,6 +50,13 @@ pub struct Subplan {
     arguments: Vec<Expr>,
 }
 
+impl Subplan {
+    #[doc(hidden)]
+    pub fn n_arguments(&self) -> usize {
+        self.arguments.len()
+    }
+}
+
 /// The value of a subplan's call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubplanResult {
@@ -81,6 +88,17 @@ pub(crate) struct Subplans {
 
 /// An outer reference in a plan, and its value in the enclosing query.
 type Argument = (Expr, TypedExpr);
+
+/// Lets a shape read the outer columns from parameters. Until `take_subplans`, their numbers are
+/// above those of any statement.
+pub(super) fn with_arguments(shape: Shape, arguments: &[Argument]) -> Option<Shape> {
+    let numbered =
+        arguments.iter().zip(1 << 16..).map(|(argument, index)| match &argument.1.kind {
+            Kind::Column { column, .. } => Some(((column.instance, column.position), index)),
+            _ => None,
+        });
+    Some(Shape { arguments: numbered.collect::<Option<_>>()?, ..shape })
+}
 
 fn value_of(column: &PlanColumn) -> TypedExpr {
     TypedExpr::new(Kind::Plan(Expr::Column(column.column.clone())), column.ty)
@@ -129,6 +147,8 @@ impl Binder<'_> {
             read.prune(&mut plans[number].query.plan, &fields).map_err(engine_error)?;
         }
         for Subplan { query, arguments, .. } in &mut plans {
+            let in_shape = query.shape.iter_mut().flat_map(|it| &mut Arc::make_mut(it).arguments);
+            in_shape.zip(n_parameters..).for_each(|(argument, index)| argument.1 = index);
             let mut as_parameters = |expr: Expr| {
                 expr.transform(|expr| {
                     Ok(match (arguments.iter().position(|it| *it == expr), expr) {
@@ -304,16 +324,16 @@ impl Binder<'_> {
         else {
             return Ok(rows);
         };
-        self.rows_of_subplan(rows, arguments)
+        self.rows_of_subplan(rows, arguments, false)
     }
 
     pub(super) fn rows_of_subplan(
         &mut self,
         rows: Relational,
         arguments: Vec<Argument>,
+        is_search: bool,
     ) -> Result<Relational, PlanError> {
-        // Without outer values it is a search, which has no effects.
-        let (is_search, had_calls) = (arguments.is_empty(), self.routines.has_calls);
+        let had_calls = self.routines.has_calls;
         let mut call = self.add_record_subplan(&rows, SubplanResult::All, arguments)?;
         change_call(&mut call, |call| (call.returns_set, call.is_volatile) = (true, !is_search));
         // A function with a search may still be inlined, so that call counts once its query ends.
@@ -347,8 +367,10 @@ impl Binder<'_> {
         };
         let record = record_of(rows.columns.iter().map(value_of).collect())?;
         let plan = project(rows.plan.clone(), [lower(&record)?.alias(self.fresh("record"))])?;
-        let search = rows.shape.as_deref().filter(|it| arguments.is_empty() && it.has_search());
-        let mut shape = search.and_then(|it| self.shape_around(it.clone()));
+        let search = rows.shape.as_deref().filter(|it| it.may_search());
+        let around =
+            search.and_then(|it| with_arguments(self.shape_around(it.clone())?, &arguments));
+        let mut shape = around.filter(Shape::has_search);
         if let Some(shape) = &mut shape {
             shape.items = vec![record_of(std::mem::take(&mut shape.items))?];
         }
@@ -374,7 +396,11 @@ impl Binder<'_> {
 
     /// Returns the outer values of a plan, or `None` if it cannot run apart from its statement.
     /// `own` are the columns that it reads of the query which is being bound.
-    fn outer_arguments(&self, plan: &LogicalPlan, own: &[OuterColumn]) -> Option<Vec<Argument>> {
+    pub(super) fn outer_arguments(
+        &self,
+        plan: &LogicalPlan,
+        own: &[OuterColumn],
+    ) -> Option<Vec<Argument>> {
         if !self.routines.subplans.is_enabled || reads_recursion(plan) {
             return None;
         }

@@ -145,7 +145,8 @@ pub(super) struct Resolved {
 }
 
 pub(super) fn resolve(shape: &Shape) -> Option<Resolved> {
-    let mut resolver = Resolver::default();
+    let mut resolver =
+        Resolver { arguments: shape.arguments.iter().copied().collect(), ..Resolver::default() };
     let select = resolver.select(shape)?;
     let resolved = Resolved { select, is_target: shape.is_target, ..resolver.resolved };
     // A subquery can end the row executor after a volatile function has had its effect.
@@ -167,6 +168,8 @@ struct Resolver {
     resolved: Resolved,
     /// By `ColumnRef::instance`. A WITH query that is used twice replaces its earlier entries.
     columns: HashMap<usize, Columns>,
+    /// See `Shape::arguments`.
+    arguments: HashMap<(usize, usize), usize>,
     /// The aggregates of the query that is being resolved.
     aggregates: Vec<Aggregate<ScalarExpr>>,
     /// The register of each enclosing recursion, by its ID.
@@ -405,6 +408,11 @@ impl Resolver {
             return None;
         }
         expr.kind = match &expr.kind {
+            Kind::Column { column, .. }
+                if let Some(index) = self.arguments.get(&(column.instance, column.position)) =>
+            {
+                Kind::Parameter(*index)
+            }
             Kind::Column { column, .. } => match self.columns.get(&column.instance)? {
                 Columns::Registers(first) => register(first + column.position),
                 Columns::Items(items) => {

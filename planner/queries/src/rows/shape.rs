@@ -44,6 +44,8 @@ pub struct Shape {
     pub(crate) has_identities: bool,
     /// An operator over the finished rows, with its other side. See `operators`.
     pub(crate) then: Option<(Operator, Option<Arc<Shape>>)>,
+    /// In a subplan, the parameter for each column of an outer query, by instance and position.
+    pub(crate) arguments: Vec<((usize, usize), usize)>,
 }
 
 #[derive(Clone, Debug)]
