@@ -154,6 +154,9 @@ fn batch_sorts_the_table_only_for_the_query_without_a_vector() -> Result<()> {
     let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
     ensure!(plan.contains("queries=2") && !plan.contains("actual rows=1200"), "{plan}");
     ensure!(plan.contains("actual rows=400"), "{plan}");
+    let short = "EXPLAIN ANALYZE SELECT id FROM p WHERE b < 9 ORDER BY e <-> '[0,0]' LIMIT 10";
+    let plan = value(&mut client, short)?;
+    ensure!(plan.matches("all matching rows are sorted").count() == 1, "{plan}");
     Ok(())
 }
 

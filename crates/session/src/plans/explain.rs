@@ -335,7 +335,11 @@ async fn explain_search(
             || search_rows(session, &search.fast, parameters, &mut asked).await?.is_some());
     let Some(prepared) = prepared.filter(|_| is_answered) else {
         let sorted = spare_query(&session.environment(), &search.sorted, &inner.parameters)?;
-        return explain_query(session, sorted, inner, parameters, analyze, tables).await;
+        let mut shown = explain_query(session, sorted, inner, parameters, analyze, tables).await?;
+        if !is_search(sorted) && !shown.plan.has_search() {
+            shown.plan.warn_of_sort();
+        }
+        return Ok(shown);
     };
     let execution = analyze.then(|| running.elapsed());
     let (table, filter) = (&search.fast.table.descriptor, search.fast.filter.as_ref());
