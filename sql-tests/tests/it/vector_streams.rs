@@ -283,9 +283,14 @@ fn joined_search_keeps_its_index_in_any_subquery_and_in_writes() -> Result<()> {
         ("SELECT sum(u) FROM # s, unnest(ARRAY[n, 1]) u", "24"),
         ("SELECT unnest(ARRAY[n]) FROM # s ORDER BY 1", "5 7 9"),
         ("SELECT count(*) FROM found @ WHERE EXISTS #", "3"),
+        ("SELECT sum(m) FROM # s, LATERAL (VALUES (n), (n + 1)) l (m)", "45"),
+        ("SELECT sum(m) FROM # s @, LATERAL (SELECT n UNION ALL SELECT 1) l (m)", "24"),
+        ("SELECT sum(n) FROM # s GROUP BY CUBE (n, n + 1) HAVING grouping(n, n + 1) = 3", "21"),
     ] {
-        let sql = sql.replace('#', &unread).replace('@', full);
-        ensure!(value(&mut client, &sql)? == expected, "{sql}");
+        for rows in [&unread, &unread.replace("e <-> '[40,0]'", "abs(b - 6)")] {
+            let sql = sql.replace('#', rows).replace('@', full);
+            ensure!(value(&mut client, &sql)? == expected, "{sql}");
+        }
     }
     Ok(())
 }

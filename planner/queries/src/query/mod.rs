@@ -131,6 +131,8 @@ pub mod returned;
 /// The unread columns of subplans.
 mod read_columns;
 
+mod shared_columns;
+
 /// LIMIT and OFFSET as numbers.
 pub mod row_count;
 

@@ -23,6 +23,7 @@ use super::{
     late_projections::LateProjections,
     list_merging::GuardLists,
     long_conjunctions::{Rebalanced, stack_needed},
+    shared_columns::SharedColumns,
     volatile::OnlyReader,
 };
 use crate::{PlanError, PlanErrorKind, interruptible::Interruptible, operators::tables_read};
@@ -53,6 +54,7 @@ pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let filters = rules.iter().position(|rule| rule.name() == "push_down_filter");
     rules.insert(filters.unwrap_or(0), Arc::new(LateProjections));
     rules.push(Arc::new(ConstantKeys));
+    rules.push(Arc::new(SharedColumns));
     rules.into_iter().map(|rule| Arc::new(Interruptible(rule)) as _).collect()
 }
 
@@ -173,7 +175,7 @@ impl Parts {
                     self.groups || self.distinct
                 }
                 "eliminate_duplicated_expr" => self.sorts || self.groups || self.distinct,
-                "eliminate_limit" | "push_down_limit" => self.limits,
+                "eliminate_limit" | "push_down_limit" | "shared_columns" => self.limits,
                 _ => true,
             }
     }

@@ -71,6 +71,8 @@ impl ReadColumns {
             }
             Aggregate(_) | Filter(_) | Join(_) | Limit(_) | Sort(_) | Window(_) => passed.collect(),
             LogicalPlan::Subquery(_) | LogicalPlan::Unnest(_) => passed.collect(),
+            // Each reader of these rows is visited.
+            _ if super::shared_columns::repeated(node).is_some() => passed.collect(),
             LogicalPlan::Extension(it)
                 if let places =
                     Vec::from_iter((0..own.len()).filter(|at| is_wanted(&own[*at])))

@@ -168,12 +168,21 @@ impl OptimizerRule for OnlyReader {
 impl Binder<'_> {
     /// Returns the plan in a form that returns the same rows wherever it is used.
     pub(super) fn steady(&mut self, plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
+        self.steady_as(plan, super::shared_columns::REPEATED)
+    }
+
+    /// Like `steady`, with the start of the name under which the rows are shared.
+    pub(super) fn steady_as(
+        &mut self,
+        plan: LogicalPlan,
+        name: &str,
+    ) -> Result<LogicalPlan, PlanError> {
         // LIMIT takes the first rows to arrive, which may differ between runs.
         let has_limit = any_node(&plan, &mut |plan| Ok(matches!(plan, LogicalPlan::Limit(_))))?;
         if !(has_limit || is_volatile_plan(&plan)?) || is_open(&plan) {
             return Ok(plan);
         }
-        Ok(Once { kept: Vec::new(), name: Some(self.fresh("rows")), input: plan }.into_plan())
+        Ok(Once { kept: Vec::new(), name: Some(self.fresh(name)), input: plan }.into_plan())
     }
 
     /// Like `steady`, for the outer rows of a subquery. If the subquery is volatile and correlated,

@@ -82,7 +82,7 @@ impl Binder<'_> {
         if super::volatile::is_open(plan) && super::volatile::is_volatile_plan(plan)? {
             self.routines.subplans.correlated_with.push(plan.clone());
         }
-        Ok(Relational { plan: self.steady(relational.plan)?, ..relational })
+        Ok(Relational { plan: self.steady_as(relational.plan, "rows")?, ..relational })
     }
 
     pub(super) fn add_cte(&mut self, name: String, relational: Relational) {
