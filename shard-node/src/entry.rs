@@ -365,7 +365,7 @@ impl OpReader {
 }
 
 /// See `OpReader::at`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct StoredOps {
     ops: Bytes,
     place: LogIndex,

@@ -134,6 +134,9 @@ mod scrub;
 #[doc(hidden)]
 pub mod salvage;
 
+/// Reads the log for replicas, moves, reference copies and backups.
+mod log_reader;
+
 /// The encoding of log entries.
 mod entry;
 

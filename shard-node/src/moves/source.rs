@@ -1,7 +1,4 @@
 //! The source of a move: returns pages of a snapshot, then the logged changes of the moving rows.
-//!
-//! Only durable, applied data is read, so a target is never ahead of its source, even after a
-//! crash.
 
 use std::ops::ControlFlow;
 
@@ -9,7 +6,7 @@ use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, ShardError,
     client::{Key, RequestContext},
-    copies::{CHANGES_BYTES, CopyCursor, CopyPart},
+    copies::{CHANGES_BYTES, CopyCursor},
     moves::{MovedRow, MovingFrom, MovingRequest, MovingRows},
     row::apart::has_references,
 };
@@ -17,20 +14,16 @@ use cortex_shard_api::{
 use super::{Ranges, is_cleaning};
 use crate::{
     core::Core,
-    entry::{Entry, OpenChunks, StoredOps},
-    log::LogError,
+    entry::StoredOps,
+    log_reader::{Consumer, LogReader, Stop},
     shard::Shard,
-    storage::{KeyRange, Keyspace, StorageError, storage_error},
+    storage::{KeyRange, Keyspace, StorageError},
     txn::snapshot::{ReadView, split, version_and_row},
 };
 
 /// Size at which an answer is split. Tests use a small size, so that transactions of many parts
 /// stay fast.
 const ANSWER_BYTES: usize = if cfg!(test) { 1 << 10 } else { CHANGES_BYTES };
-
-/// Maximum log bytes scanned per answer. If nothing is found, the reader receives the position
-/// reached.
-const LOOKED_THROUGH_BYTES: usize = 32 << 20;
 
 /// Assumed size of a log entry if none has been read.
 const ENTRY_BYTES_GUESS: u64 = 256;
@@ -56,7 +49,10 @@ pub(crate) async fn read(shard: &Shard, request: MovingRequest) -> Result<Moving
                 // After a timeout the answer is empty.
                 let _ = tokio::time::timeout(wait, newer).await;
             }
-            crate::blocking(move || of_log(&core, &ranges, cursor)).await
+            crate::blocking(move || {
+                of_log(&core, &ranges, cursor).or_else(|it| it.if_lost(core.id, MovingRows::Behind))
+            })
+            .await
         }
     };
     answer.map_err(|_| shard.stopped())?
@@ -95,174 +91,44 @@ fn page(
     Ok(MovingRows::Page { start, end, rows, next, log })
 }
 
-/// Why reading the log stops.
-enum Stop {
-    /// The log was purged at the reader's position.
-    Purged,
-    Failed(ShardError),
+fn of_log(core: &Core, ranges: &Ranges, cursor: CopyCursor) -> Result<MovingRows, Stop> {
+    let view = ReadView::of_state(core.published.load_full());
+    let (applied, n_passed_ops) = (view.applied(), cursor.n_passed_ops);
+    let mut reader = LogReader::new(core, cursor, applied)?;
+    let mut found = MovingChanges { ranges, view, n_passed_ops, rows: Vec::new(), n_bytes: 0 };
+    reader.transactions(&mut found)?;
+    let next = CopyCursor { n_passed_ops: found.n_passed_ops, ..reader.cursor() };
+    let entry_bytes = match reader.n_entries {
+        0 => ENTRY_BYTES_GUESS,
+        // Large values are sent although the log does not have them.
+        n => (reader.n_bytes.max(found.n_bytes) as u64).div_ceil(n).max(1),
+    };
+    let at = next.part.map_or(next.after, |part| LogIndex(part.next.0 - 1));
+    let behind_bytes = applied.0.saturating_sub(at.0).saturating_mul(entry_bytes);
+    Ok(MovingRows::Log { rows: found.rows, next, behind_bytes })
 }
 
-struct LogReader<'a> {
-    core: &'a Core,
+/// Collects the changes of the moving rows.
+struct MovingChanges<'a> {
     ranges: &'a Ranges,
     /// The state after the last entry that is read.
     view: ReadView,
     /// `CopyCursor::n_passed_ops` of the next entry.
     n_passed_ops: u32,
     rows: Vec<MovedRow>,
-    /// Of the rows found.
     n_bytes: usize,
-    n_looked_through: usize,
-    n_entries: u64,
 }
 
-fn of_log(core: &Core, ranges: &Ranges, cursor: CopyCursor) -> Result<MovingRows, ShardError> {
-    if !core.incarnations.contains(cursor) {
-        return Ok(MovingRows::Behind);
-    }
-    let view = ReadView::of_state(core.published.load_full());
-    let applied = view.applied();
-    let mut reader = LogReader {
-        core,
-        ranges,
-        view,
-        n_passed_ops: cursor.n_passed_ops,
-        rows: Vec::new(),
-        n_bytes: 0,
-        n_looked_through: 0,
-        n_entries: 0,
-    };
-    let read = match cursor.part {
-        Some(part) => reader.read_part(part),
-        None => reader.read_log(cursor.after, applied),
-    };
-    match read {
-        Ok(next) => {
-            let at = next.part.map_or(next.after, |part| LogIndex(part.next.0 - 1));
-            let behind_bytes = reader.guess_behind(applied.0.saturating_sub(at.0));
-            let next =
-                core.incarnations.marked(CopyCursor { n_passed_ops: reader.n_passed_ops, ..next });
-            Ok(MovingRows::Log { rows: reader.rows, next, behind_bytes })
-        }
-        Err(Stop::Purged) => Ok(MovingRows::Behind),
-        Err(Stop::Failed(error)) => Err(error),
-    }
-}
-
-impl LogReader<'_> {
-    /// Estimates the bytes of `n_entries` entries from the entries read so far.
-    fn guess_behind(&self, n_entries: u64) -> u64 {
-        let average = match self.n_entries {
-            0 => ENTRY_BYTES_GUESS,
-            // Large values are sent although the log does not have them.
-            n => (self.n_looked_through.max(self.n_bytes) as u64).div_ceil(n).max(1),
-        };
-        n_entries.saturating_mul(average)
+impl Consumer for MovingChanges<'_> {
+    fn wants(&mut self, mut head: StoredOps) -> Result<bool, Stop> {
+        Ok(!head.next().transpose()?.as_ref().is_some_and(is_cleaning))
     }
 
-    fn stop(&self, error: LogError) -> Stop {
-        match error {
-            LogError::Purged { .. } => Stop::Purged,
-            other => Stop::Failed(other.into_shard_error(self.core.id)),
-        }
-    }
-
-    fn corrupt(&self, error: impl Into<StorageError>) -> Stop {
-        Stop::Failed(storage_error(self.core.id, error.into()))
-    }
-
-    fn is_full(&self) -> bool {
-        self.n_bytes >= ANSWER_BYTES || self.n_looked_through >= LOOKED_THROUGH_BYTES
-    }
-
-    fn read_log(&mut self, after: LogIndex, applied: LogIndex) -> Result<CopyCursor, Stop> {
-        // A position after the end belongs to another history: a log that was lost and recreated.
-        if after > applied || self.core.log.first_index().0 > after.0 + 1 {
-            return Err(Stop::Purged);
-        }
-        let mut next = CopyCursor::behind(after);
-        let log = self.core.log.clone();
-        let mut begun = None;
-        for entry in log.replay(LogIndex(after.0 + 1)..LogIndex(applied.0 + 1)) {
-            let entry = entry.map_err(|error| self.stop(error))?;
-            let before = begun.take();
-            match Entry::decode(&entry.payload).map_err(|error| self.corrupt(error))? {
-                Entry::Batch { ops, .. } => {
-                    let n_earlier = self.rows.len();
-                    if !self.take(ops.at(entry.index))? {
-                        // A part of a transaction could repeat a unique value of an earlier row.
-                        if n_earlier > 0 {
-                            self.rows.truncate(n_earlier);
-                            self.n_passed_ops = 0;
-                        }
-                        break;
-                    }
-                }
-                Entry::Commit { chunks, .. } => {
-                    let first = chunks.begin_at(before).map_err(|error| self.corrupt(error))?;
-                    let part = CopyPart { first, next: first, commit: entry.index };
-                    if self.rows.is_empty() {
-                        return self.read_part(part);
-                    }
-                    break;
-                }
-                // Its commit record tells whether it counts.
-                Entry::Chunk { id, .. } => {
-                    begun = Some(OpenChunks::with(before, id, entry.index));
-                    continue;
-                }
-                Entry::Stage
-                | Entry::StagedChunk { .. }
-                | Entry::Discard { .. }
-                | Entry::Drop { .. }
-                | Entry::Dropped { .. } => {}
-            }
-            self.n_looked_through += entry.payload.len();
-            self.n_entries += 1;
-            next.after = entry.index;
-            if self.is_full() {
-                break;
-            }
-        }
-        Ok(next)
-    }
-
-    /// The next chunks of a big transaction.
-    fn read_part(&mut self, mut part: CopyPart) -> Result<CopyCursor, Stop> {
-        let is_sane = part.first <= part.next && part.next <= part.commit && part.first.0 > 0;
-        if !is_sane {
-            return Err(Stop::Purged);
-        }
-        let log = self.core.log.clone();
-        let record = log.replay(part.commit..LogIndex(part.commit.0 + 1)).next();
-        let record = record.ok_or(Stop::Purged)?.map_err(|error| self.stop(error))?;
-        let record = Entry::decode(&record.payload).map_err(|error| self.corrupt(error))?;
-        let Entry::Commit { chunks, .. } = record else { return Err(Stop::Purged) };
-        for entry in log.replay(part.next..part.commit) {
-            let entry = entry.map_err(|error| self.stop(error))?;
-            let decoded = Entry::decode(&entry.payload).map_err(|error| self.corrupt(error))?;
-            if let Some(ops) = chunks.ops_of(decoded)
-                && !self.take(ops.at(part.commit))?
-            {
-                break;
-            }
-            self.n_looked_through += entry.payload.len();
-            self.n_entries += 1;
-            part.next = LogIndex(entry.index.0 + 1);
-            if self.is_full() {
-                break;
-            }
-        }
-        Ok(chunks.cursor(part))
-    }
-
-    /// Collects the moving rows of a batch or chunk. Returns false if it stops before the end.
-    fn take(&mut self, ops: StoredOps) -> Result<bool, Stop> {
+    fn take(&mut self, ops: StoredOps, is_chunk: bool) -> Result<bool, Stop> {
+        let n_earlier = self.rows.len();
         for (n, op) in (0..).zip(ops).skip(std::mem::take(&mut self.n_passed_ops) as usize) {
-            let mut op = op.map_err(|error| self.corrupt(error))?;
-            if n == 0 && is_cleaning(&op) {
-                break;
-            } else if op.keyspace != Keyspace::Rows || !self.ranges.contains(&op.key) {
+            let mut op = op?;
+            if op.keyspace != Keyspace::Rows || !self.ranges.contains(&op.key) {
                 continue;
             }
             if op
@@ -270,22 +136,33 @@ impl LogReader<'_> {
                 .as_ref()
                 .is_some_and(|it| version_and_row(it).is_ok_and(|it| has_references(it.1)))
             {
-                if self.n_bytes >= ANSWER_BYTES {
-                    self.n_passed_ops = n;
+                if self.is_full() {
+                    if is_chunk || n_earlier == 0 {
+                        self.n_passed_ops = n;
+                    } else {
+                        // A part of a transaction could repeat a unique value of an earlier row.
+                        self.rows.truncate(n_earlier);
+                    }
                     return Ok(false);
                 }
                 // Only the state has all values. If the row has changed again, the target deletes
                 // it until it reaches that change.
-                let newest = self.view.committed().get(Keyspace::Rows, &op.key);
-                let newest = newest.map_err(|error| self.corrupt(error))?;
+                let newest = self.view.committed().get(Keyspace::Rows, &op.key)?;
                 op.value = op.value.filter(|logged| newest.as_ref() == Some(logged));
             }
             // A slice would keep its whole log entry in memory.
-            let key = Bytes::copy_from_slice(&op.key);
-            let row = moved(&self.view, key, op.value).map_err(|error| self.corrupt(error))?;
+            let row = moved(&self.view, Bytes::copy_from_slice(&op.key), op.value)?;
             self.n_bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
             self.rows.push(row);
         }
         Ok(true)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    fn is_full(&self) -> bool {
+        self.n_bytes >= ANSWER_BYTES
     }
 }

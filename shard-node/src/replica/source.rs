@@ -7,7 +7,7 @@ use cortex_shard_api::{
     LogIndex, ShardError,
     ids::NodeId,
     replica::{
-        ConfirmRequest, CopyStart, LOG_BYTES, LogAnswer, LogPipeline, LogRecord, LogRequest, Page,
+        ConfirmRequest, CopyStart, LOG_BYTES, LogAnswer, LogPipeline, LogRequest, Page,
         PageRequest, Progress, ReplicaRole, ReplicaStatus, StateChecksum,
     },
 };
@@ -18,6 +18,7 @@ use crate::{
     apply::dropping,
     core::Core,
     log::{LogError, LogId},
+    log_reader::{self, Stop},
     replica::{log_part, pipeline::Sent, quorum::HEARTBEAT},
     shard::Shard,
     stats::storage_of,
@@ -104,32 +105,21 @@ pub(crate) async fn read_log(
         }
         _ => newest,
     });
-    let range = LogIndex(after.0 + 1)..LogIndex(end.0 + 1);
-    let entries = match core.tail.cached(range.clone()) {
-        Some(entries) => Ok(entries),
-        None => {
-            let stored = end.min(core.tail.flushed().place.index).max(after);
-            let range = range.start..LogIndex(stored.0 + 1);
-            let log = core.log.clone();
-            let read = crate::blocking(move || log.read(range, LOG_BYTES));
-            read.await.map_err(|_| shard.stopped())?
-        }
-    };
+    let entries = log_reader::records(core, LogIndex(after.0 + 1)..LogIndex(end.0 + 1)).await;
     let is_wanted =
         core.quorum.is_on() && !is_spare && !pacing.is_suspended() && pipeline.wants_requests();
     let position = is_wanted.then(|| LogPipeline { after, opening: core.incarnations.of(after) });
     check_leading()?;
     let entries = match entries {
         Ok(entries) => entries,
-        Err(LogError::Purged { .. }) => return Ok(LogAnswer::Apart),
         // A full copy does not need the damaged entries.
-        Err(LogError::Corrupt { .. }) if after < leader.index && log_part::is_empty(core) => {
+        Err(Stop::Log(LogError::Corrupt { .. }))
+            if after < leader.index && log_part::is_empty(core) =>
+        {
             return Ok(LogAnswer::Apart);
         }
-        Err(error) => return Err(error.into_shard_error(core.id)),
+        Err(stop) => return stop.if_lost(core.id, LogAnswer::Apart),
     };
-    let record = |it: crate::log::Entry| LogRecord { term: it.term, payload: it.payload };
-    let entries: Vec<_> = entries.into_iter().map(record).collect();
     let sent = Sent { last: LogIndex(after.0 + entries.len() as u64), committed };
     match &mut turn {
         Some(turn) => **turn = sent,
