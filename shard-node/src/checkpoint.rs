@@ -6,7 +6,9 @@
 use std::{io, path::Path};
 
 use bytes::{Buf, BufMut};
-use cortex_shard_api::{LogIndex, StorageId, client::StorageStats, damage, ids::Lsn};
+use cortex_shard_api::{
+    LogIndex, StorageId, client::StorageStats, damage, ids::Lsn, replica::CopyStart,
+};
 
 use crate::{
     log::LogFiles,
@@ -35,6 +37,17 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
+    pub(crate) fn of_copy(start: &CopyStart) -> Checkpoint {
+        let mut counters = Counters::default();
+        start.counts.iter().for_each(|(storage, stats)| counters.set(*storage, *stats));
+        Checkpoint {
+            index: start.place.index,
+            lsn: start.place.lsn,
+            linked: start.linked,
+            counters,
+        }
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.put_u64(self.index.0);

@@ -3,17 +3,19 @@
 //! A leader and its followers see the same entries, so they agree on fences, moves, reference
 //! copies and leader incarnations. Leader-only state, such as locks and holds, is not covered.
 
-use cortex_shard_api::{LogIndex, ShardId, StorageId};
+use bytes::Bytes;
+use cortex_shard_api::{LogIndex, ShardId, StorageId, log_holds::LogHold};
 
 use crate::{
     apply::dropped_storage,
     core::Core,
     fences::{Raised, raised},
-    incarnations, missing,
+    incarnations, log_holds, missing,
     moves::{MoveChange, change_of},
     notifications,
     reference_copies::{Link, position_of},
     rekeys::{self, SeenRekeys},
+    stamps,
     storage::{Keyspace, Op, StorageError},
 };
 
@@ -29,6 +31,7 @@ pub(crate) struct Effects {
     /// The newest change of keys written by `meta_write`.
     meta: Option<LogIndex>,
     incarnations: Vec<Op>,
+    log_holds: Vec<(Bytes, Option<LogHold>)>,
     has_notifications: bool,
     pub rekeys: Option<SeenRekeys>,
     /// Storages that are to be deleted.
@@ -69,6 +72,11 @@ impl Effects {
             self.missing.push((storage, op.value.is_some()));
         } else if op.key == notifications::HEAD_KEY {
             self.has_notifications = true;
+        } else if op.key == stamps::KEY {
+            stamps::observe(op.value.as_deref());
+        } else if op.key.starts_with(log_holds::PREFIX) {
+            let hold = op.value.as_deref().map(log_holds::decode).transpose()?;
+            self.log_holds.push((op.key.clone(), hold));
         } else if op.key == rekeys::KEY {
             self.rekeys = Some(SeenRekeys::decode(op.value.as_deref())?);
         }
@@ -90,6 +98,7 @@ impl Effects {
             core.dropped.insert(*storage, *index);
         }
         self.incarnations.drain(..).for_each(|op| core.incarnations.see(&op));
+        self.log_holds.drain(..).for_each(|(key, hold)| core.log_holds.set(&key, hold));
     }
 
     /// Notifies waiters. Called after the state is published, so that they see the changes.

@@ -137,6 +137,13 @@ pub mod salvage;
 /// Reads the log for replicas, moves, reference copies and backups.
 mod log_reader;
 
+/// Retention of the log for backups.
+mod log_holds;
+
+/// Stamps and restore points in the log.
+#[doc(hidden)]
+pub mod stamps;
+
 /// The encoding of log entries.
 mod entry;
 

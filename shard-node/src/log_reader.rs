@@ -9,6 +9,7 @@ use std::{ops::Range, sync::Arc};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId,
     copies::{CopyCursor, CopyPart},
+    log_holds::HeldEntries,
     replica::{LOG_BYTES, LogRecord},
 };
 
@@ -119,6 +120,13 @@ impl LogReader<'_> {
 
     fn unread(&self) -> Range<LogIndex> {
         LogIndex(self.cursor.after.0 + 1)..LogIndex(self.last.0 + 1)
+    }
+
+    /// Returns the next entries as they are stored.
+    pub(crate) async fn entries(mut self) -> Result<HeldEntries, Stop> {
+        let entries = records(self.core, self.unread()).await?;
+        self.cursor.after.0 += entries.len() as u64;
+        Ok(HeldEntries { entries, next: self.cursor() })
     }
 
     /// Reads whole transactions in commit order, or a part of one large transaction.

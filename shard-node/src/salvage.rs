@@ -10,6 +10,7 @@ use crate::{
     checkpoint::{Checkpoint, check_versions},
     entry::{Chunks, Entry, OpWriter},
     log::{self, DiskFiles, LogOptions, SegmentedLog, ShardLog},
+    log_holds,
     recovery::{Parts, ShardConfig, find_format, recover},
     replica::{commit_file::CommitFile, install::flush},
     stats::{Change, Counters, DeltaSum, storage_of},
@@ -183,6 +184,7 @@ fn recount(config: &ShardConfig) -> Result<Vec<String>> {
             ));
         }
     }
+    shard.storage.apply(log_holds::invalidations(&*snapshot)?)?;
     flush(&*shard.storage)?;
     let (index, lsn) = (shard.end.applied, shard.end.applied_lsn);
     Checkpoint { index, lsn, linked: index, counters }

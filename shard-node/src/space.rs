@@ -120,6 +120,11 @@ impl Space {
     /// Answers `offer_space`.
     pub(crate) fn offer(&self, storage: &dyn Storage) -> u64 {
         *self.offered_at.lock() = Some(Instant::now());
+        self.shortage(storage)
+    }
+
+    /// Returns the bytes to free for a safe distance from the rejection of rows.
+    pub(crate) fn shortage(&self, storage: &dyn Storage) -> u64 {
         self.update_claims(storage);
         self.volumes.iter().map(|it| it.volume.shortage()).max().unwrap_or(0)
     }

@@ -68,6 +68,12 @@ pub mod replica;
 pub mod position;
 
 #[doc(hidden)]
+pub mod hybrid_clock;
+
+#[doc(hidden)]
+pub mod log_holds;
+
+#[doc(hidden)]
 pub mod takeover;
 
 pub mod moves;

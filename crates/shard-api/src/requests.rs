@@ -367,6 +367,14 @@ macro_rules! shard_requests {
 
                 /// Reads or offers the centroids of an IVF index that the shard has started.
                 ShareCentroids = long fn share_centroids(table: StorageId, index: StorageId, request: $crate::centroids::CentroidRequest) -> $crate::centroids::CentroidStatus;
+
+                LogStatus = quick fn log_status() -> $crate::log_holds::LogStatus;
+
+                /// Logs a stamp and a change of the log holds.
+                ChangeLog = long fn change_log(change: $crate::log_holds::LogChange) -> $crate::log_holds::LogStatus;
+
+                /// Returns the next entries up to `last`, or `None` if the log lacks either position.
+                ReadHeld = long fn read_held(after: $crate::copies::CopyCursor, last: $crate::copies::CopyCursor) -> Option<$crate::log_holds::HeldEntries>;
             }
         }
     };

@@ -22,10 +22,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_shard_api::version::{VERSION_UNSAID, Versions};
+use cortex_shard_api::{
+    hybrid_clock::{self, Stamp},
+    version::{Since, VERSION_UNSAID, Versions},
+};
 use futures::{Stream, StreamExt, future::BoxFuture};
 use http::{Request, Response, uri::PathAndQuery};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
 use tonic::{
     Status,
@@ -87,12 +90,19 @@ impl fmt::Debug for Service {
     }
 }
 
+/// A question or an answer, with the clock of its sender.
+#[derive(Serialize, Deserialize)]
+struct Message<T>(T, #[serde(with = "Since::<14>")] Stamp);
+
 fn read<T: DeserializeOwned>(version: u32, bytes: &[u8]) -> Result<T, Status> {
-    frame::decode(version, bytes).map_err(|error| Status::invalid_argument(error.to_string()))
+    let Message(value, clock) = frame::decode(version, bytes)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    hybrid_clock::observe(clock);
+    Ok(value)
 }
 
 fn write<T: Serialize>(version: u32, value: &T) -> Result<Bytes, Status> {
-    let bytes = frame::encode(version, value);
+    let bytes = frame::encode(version, &Message(value, hybrid_clock::current()));
     Ok(bytes.map_err(|error| Status::internal(error.to_string()))?.freeze())
 }
 

@@ -259,7 +259,13 @@ impl Followers {
     }
 
     /// Begins a copy and returns its ID.
-    pub(crate) fn begin_copy(&self, node: NodeId, state: Arc<Published>, copy: u64) {
+    pub(crate) fn begin_copy(
+        &self,
+        node: NodeId,
+        state: Arc<Published>,
+        copy: u64,
+        held_after: LogIndex,
+    ) {
         let mut known = self.known.lock();
         known.forget();
         let seen = Instant::now();
@@ -270,7 +276,8 @@ impl Followers {
         }
         // A follower has one at a time.
         known.copies.retain(|_, copy| copy.node != node);
-        let (progress, needs) = (Progress::default(), state.place());
+        // The copy includes the held log, also if the hold advances meanwhile.
+        let (progress, needs) = (Progress::default(), Place { index: held_after, ..state.place() });
         let seen_micros = now_micros();
         let (answered, promised) = (VecDeque::new(), None);
         let follower =

@@ -31,9 +31,7 @@ use crate::{
     replica::{diverged::last_shared, log_part},
     shard::Shard,
     simulation,
-    stats::Counters,
     storage::{Keyspace, Op, Storage, StorageError},
-    txn::staging::stages::{self, Stages},
 };
 
 /// How long readers may take to release a replica that is being replaced.
@@ -138,15 +136,15 @@ pub(crate) async fn transfer(
         build(shard, parts, &start, &mut next_page)
     };
     let reading = async move {
-        let mut has_stages = false;
+        let mut has_log = false;
         for part in 1..=log_part::PART {
-            let mut next = (part != log_part::PART || has_stages).then(Bytes::new);
+            let mut next = (part != log_part::PART || has_log).then(Bytes::new);
             while let Some(start) = next {
                 let request = PageRequest { copy, part, start };
                 let page = unless_silent(shard, leader, leader.read_page(request)).await?;
                 next = page.next;
-                has_stages |= part == Keyspace::Meta as u8
-                    && page.entries.iter().any(|(key, _)| key.starts_with(stages::PREFIX));
+                has_log |= part == Keyspace::Meta as u8
+                    && page.entries.iter().any(|(key, _)| log_part::is_needed_by(key));
                 // A receiver that has stopped reports its own error.
                 if pieces.send(Piece::Page(page.entries)).await.is_err() {
                     return Ok(());
@@ -184,7 +182,7 @@ pub fn restore_shard(
             && let Some(entries) = &mut page
         {
             entries.retain(|(key, _)| {
-                !key.starts_with(incarnations::PREFIX) && !key.starts_with(stages::PREFIX)
+                !key.starts_with(incarnations::PREFIX) && !log_part::is_needed_by(key)
             });
         }
         Ok(page)
@@ -291,12 +289,32 @@ fn build(
     start: &CopyStart,
     next_page: &mut NextPage,
 ) -> io::Result<()> {
-    let other = |error: &dyn Display| io::Error::other(error.to_string());
-    let storage = (parts.storage)(None).map_err(|error| other(&error))?;
-    let failed = |error: StorageError| match error {
+    let storage = (parts.storage)(None).map_err(io_error)?;
+    let has_log = store_pages(&*storage, next_page)?;
+    Checkpoint::of_copy(start).write(&*parts.files, &storage.versions()?)?;
+    drop(storage);
+    let options = LogOptions { create: true, ..parts.log_options };
+    let (log, _) = SegmentedLog::open(parts.log_files, options).map_err(io::Error::other)?;
+    let point = LogPoint { index: start.place.index, term: start.term };
+    match has_log {
+        true => log_part::store(&log, point, next_page)?,
+        false => log.reset_to(point).map_err(io::Error::other)?,
+    }
+    drop(log);
+    // Written last: its presence proves that everything else exists.
+    write_format(shard, &*parts.files)
+}
+
+pub(crate) fn io_error(error: StorageError) -> io::Error {
+    match error {
         StorageError::Full(what) => io::Error::new(io::ErrorKind::StorageFull, what),
-        error => other(&error),
-    };
+        error => io::Error::other(error.to_string()),
+    }
+}
+
+/// Stores the keyspaces durably. Returns true if a replica with this state needs a `log_part`.
+pub(crate) fn store_pages(storage: &dyn Storage, next_page: &mut NextPage) -> io::Result<bool> {
+    let mut has_log = false;
     for keyspace in Keyspace::ALL {
         let mut wrong = None;
         let pages = std::iter::from_fn(|| {
@@ -305,38 +323,21 @@ fn build(
                 None
             })
         });
-        let op = |(key, value)| Ok(Op { keyspace, key, value: Some(value) });
+        let op = |(key, value): (Bytes, Bytes)| {
+            has_log |= keyspace == Keyspace::Meta && log_part::is_needed_by(&key);
+            Ok(Op { keyspace, key, value: Some(value) })
+        };
         let mut ops = pages.flatten().map(op).peekable();
         if ops.peek().is_some() {
-            storage.ingest(keyspace, &mut ops).map_err(failed)?;
+            storage.ingest(keyspace, &mut ops).map_err(io_error)?;
         }
         drop(ops);
         if let Some(error) = wrong {
             return Err(error);
         }
     }
-    flush(&*storage).map_err(failed)?;
-    let mut counters = Counters::default();
-    start.counts.iter().for_each(|(storage, stats)| counters.set(*storage, *stats));
-    let checkpoint = Checkpoint {
-        index: start.place.index,
-        lsn: start.place.lsn,
-        linked: start.linked,
-        counters,
-    };
-    checkpoint.write(&*parts.files, &storage.versions()?)?;
-    let has_stages = Stages::load(&*storage.snapshot()).map_err(failed)?.any_open();
-    drop(storage);
-    let options = LogOptions { create: true, ..parts.log_options };
-    let (log, _) = SegmentedLog::open(parts.log_files, options).map_err(|error| other(&error))?;
-    let point = LogPoint { index: start.place.index, term: start.term };
-    match has_stages {
-        true => log_part::store(&log, point, next_page)?,
-        false => log.reset_to(point).map_err(|error| other(&error))?,
-    }
-    drop(log);
-    // Written last: its presence proves that everything else exists.
-    write_format(shard, &*parts.files)
+    flush(storage).map_err(io_error)?;
+    Ok(has_log)
 }
 
 pub(crate) fn flush(storage: &dyn Storage) -> Result<(), StorageError> {

@@ -1,6 +1,7 @@
-//! The last part of a full copy: the log from the oldest open stage up to the copied state.
+//! The last part of a full copy: the log from the oldest open stage or log hold up to the copied
+//! state.
 //!
-//! A later commit record needs those chunks. The copy cannot wait for the stage to end instead,
+//! A later commit record needs the chunks of a stage. The copy cannot wait for the stage to end,
 //! because the quorum that ends it may need this replica.
 //!
 //! A key has an entry's index and term, and the value is its payload. The first key names the entry
@@ -22,7 +23,11 @@ use super::{
 use crate::{
     core::Core,
     log::{Entry, LogError, LogPoint, ShardLog},
-    txn::{snapshot::Published, staging::stages::Stages},
+    log_holds,
+    txn::{
+        snapshot::Published,
+        staging::stages::{self, Stages},
+    },
 };
 
 pub(super) const PART: u8 = PARTS + 1;
@@ -35,7 +40,12 @@ fn point_of(mut key: &[u8]) -> Option<LogPoint> {
     Some(LogPoint { index: LogIndex(key.try_get_u64().ok()?), term: Term(key.try_get_u64().ok()?) })
 }
 
-/// True if a copy that starts now has no such part.
+/// True if a state with this key of `Keyspace::Meta` has such a part.
+pub(super) fn is_needed_by(key: &[u8]) -> bool {
+    key.starts_with(stages::PREFIX) || key.starts_with(log_holds::PREFIX)
+}
+
+/// True if a copy that starts now reads nothing from a damaged log.
 pub(super) fn is_empty(core: &Core) -> bool {
     Stages::load(&*core.published.load().snapshot).is_ok_and(|stages| !stages.any_open())
 }
@@ -51,7 +61,9 @@ pub(super) fn read(core: &Core, state: &Published, after: &[u8]) -> Result<Page,
         }
         None => {
             let stages = Stages::load(&*state.snapshot).map_err(|error| core.storage_error(error));
-            let index = stages?.purge_limit(state.applied);
+            let purged = core.log.purge_point().index.min(state.applied);
+            let held = core.log.damage().is_none().then(|| core.held_after(state.applied));
+            let index = stages?.purge_limit(held.unwrap_or(state.applied).max(purged));
             vec![(key_of(index, term_of(core, index).map_err(failed)?), Bytes::new())]
         }
     };

@@ -135,6 +135,9 @@ macro_rules! access {
     (resolve_receipt $($_:ident)*) => {
         Access::LeaderEffect
     };
+    (change_log $($_:ident)*) => {
+        Access::LeaderEffect
+    };
     (update_records $($_:ident)*) => {
         Access::LeaderEffect
     };

@@ -8,6 +8,8 @@ mod client;
 
 mod gate;
 
+mod held_log;
+
 mod markers;
 
 mod outcomes;
@@ -56,6 +58,7 @@ use crate::{
     fences::{FenceKey, Fences, Raised},
     incarnations::Incarnations,
     index::vector::VectorIndexes,
+    log_holds::LogHolds,
     maintenance::{DROPS_MAX, Maintenance, Task},
     moves::Moves,
     recovery::{self, OpenError, OpenReport, Parts, ShardConfig, recover},
@@ -171,6 +174,7 @@ impl Shard {
         let incarnations = Incarnations::load(&*snapshot).map_err(corrupt)?;
         recovered.suffix.incarnations.iter().for_each(|opening| incarnations.begin(*opening));
         let fences = Fences::load(&*snapshot).map_err(corrupt)?;
+        let log_holds = LogHolds::load(&*snapshot).map_err(corrupt)?;
         let moves = Moves::load(&*snapshot).map_err(corrupt)?;
         let copies = reference_copies::positions(id, &*snapshot).map_err(corrupt)?;
         let fragments =
@@ -200,6 +204,7 @@ impl Shard {
             tail: Tail::new(end, recovered.end.replayed.index, vote, recovered.commit_file),
             storage: recovered.storage,
             log: recovered.log,
+            log_holds,
             published: Readers::new(published),
             locks: LockManager::new(id, config.directory.join("spill")),
             validated: Default::default(),

@@ -7,6 +7,7 @@ use cortex_shard_api::{
     LogIndex, MoveId, ShardError, StorageId,
     commits::Receipt,
     ids::{NodeId, Term},
+    log_holds::LogChange,
     moves::TableRanges,
     replica::CopyStart,
 };
@@ -67,6 +68,12 @@ pub(crate) enum Request {
         tenure: u64,
         guard: Option<Guard>,
         ops: Vec<Op>,
+        reply: Reply<LogIndex>,
+    },
+    /// Logs a stamp and a change of the log holds.
+    ChangeLog {
+        tenure: u64,
+        change: LogChange,
         reply: Reply<LogIndex>,
     },
     /// Raises fences outside of transactions.

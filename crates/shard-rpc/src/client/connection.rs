@@ -205,7 +205,7 @@ impl Connection {
         flight: FlightChannels,
         hello: Bytes,
     ) -> Connection {
-        let mut out = Out::default();
+        let mut out = Out { frames: FrameBuffer::new(version), ..Out::default() };
         out.frames.push_message(hello);
         Connection {
             shard,

@@ -7,7 +7,11 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use cortex_shard_api::version::in_version;
+use cortex_shard_api::{
+    hybrid_clock::{self, Stamp},
+    log_holds,
+    version::in_version,
+};
 use postcard::ser_flavors::Flavor;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -15,6 +19,9 @@ use super::{FRAME_BYTES_MAX, MESSAGE_BYTES_TARGET};
 
 /// Bytes of a frame's request number.
 const ID_BYTES: usize = 8;
+
+/// The request number of a frame whose body is the sender's clock.
+const CLOCK_ID: u64 = u64::MAX;
 
 /// Room that a fresh message has: many point requests.
 const MESSAGE_BYTES_MIN: usize = 4 << 10;
@@ -74,11 +81,33 @@ pub(crate) struct FrameBuffer {
     full: VecDeque<Bytes>,
     open: BytesMut,
     bytes: usize,
+    /// The last value that the peer was sent, or `None` if its version has no clock.
+    clock: Option<Stamp>,
 }
 
 impl FrameBuffer {
+    pub fn new(version: u32) -> FrameBuffer {
+        FrameBuffer { clock: (version >= log_holds::SINCE).then_some(0), ..FrameBuffer::default() }
+    }
+
     /// Appends a frame whose body is what `write` writes. On error nothing is appended.
     pub fn push(
+        &mut self,
+        id: u64,
+        write: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
+    ) -> Result<(), FrameError> {
+        let clock = hybrid_clock::current();
+        if self.clock.is_some_and(|sent| sent < clock) {
+            self.clock = Some(clock);
+            self.append(CLOCK_ID, |frame| {
+                frame.put_i64_le(clock);
+                Ok(())
+            })?;
+        }
+        self.append(id, write)
+    }
+
+    fn append(
         &mut self,
         id: u64,
         write: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
@@ -139,6 +168,17 @@ impl FrameBuffer {
 
 /// Takes the next frame off a message: its request and its body. `None` at the end.
 pub(crate) fn next_frame(message: &mut Bytes) -> Result<Option<(u64, Bytes)>, FrameError> {
+    loop {
+        match split_frame(message)? {
+            Some((CLOCK_ID, mut body)) => {
+                hybrid_clock::observe(body.try_get_i64_le().map_err(|_| FrameError::Decode)?);
+            }
+            frame => return Ok(frame),
+        }
+    }
+}
+
+fn split_frame(message: &mut Bytes) -> Result<Option<(u64, Bytes)>, FrameError> {
     if message.is_empty() {
         return Ok(None);
     }

@@ -80,6 +80,8 @@ travel_as_they_are!(
     cortex_shard_api::commits::Receipt,
     cortex_shard_api::commits::RecordHead,
     cortex_shard_api::centroids::CentroidRequest,
+    cortex_shard_api::copies::CopyCursor,
+    cortex_shard_api::log_holds::LogChange,
     cortex_shard_api::rekeys::QueueRequest,
     cortex_shard_api::rekeys::Ticket,
     i64,

@@ -416,7 +416,7 @@ pub(super) fn accept(shared: &Shared, hello: &[u8]) -> Result<Arc<Session>, Refu
         return Err(Refusal::Full { limit: SESSIONS_MAX });
     }
     let id = shared.new_session_id();
-    let mut out = Out::default();
+    let mut out = Out { frames: FrameBuffer::new(version), ..Out::default() };
     let welcome = frame::encode(BEFORE_VERSIONS, &Welcome::Accepted { session: id });
     let welcome = welcome.map_err(|_| Refusal::Malformed)?;
     out.frames.push_message(welcome.freeze());

@@ -22,6 +22,8 @@ use tokio::sync::mpsc;
 
 mod commit;
 
+mod held_log;
+
 mod publish;
 
 mod receipts;
@@ -47,6 +49,7 @@ use crate::{
     entry::{self, CHUNK_BYTES, ChunksId, OpWriter, OpenChunks},
     fences::{self, FenceKey, Raised, Used},
     log::{Entry as LogEntry, LogId},
+    log_holds,
     maintenance::Task,
     moves::{self, MoveChange, Step},
     notifications::Head,
@@ -116,6 +119,10 @@ struct Group {
     queue: Option<Head>,
     /// The rekeys after its commits, if they add any.
     rekeys: Option<SeenRekeys>,
+    /// True if the requests that are being taken have a stamp, or need none.
+    is_stamped: bool,
+    /// True if the published holds do not decide whether the group needs stamps.
+    changes_holds: bool,
     /// Requests that run after the group.
     afterwards: Vec<Request>,
 }
@@ -205,6 +212,8 @@ impl Sequencer {
     fn take_waiting(&mut self, group: &mut Group, first: Request) {
         let waiting = std::iter::from_fn(|| self.requests.try_recv().ok());
         let waiting = Vec::from_iter(waiting.take(GROUP_REQUESTS_MAX - 1));
+        // These requests may have brought a later clock.
+        group.is_stamped = false;
         for request in [first].into_iter().chain(waiting) {
             self.take(group, request);
         }
@@ -256,6 +265,7 @@ impl Sequencer {
                 self.take_payload(group, entry::dropped(storage), reply);
             }
             other @ (Request::Stop
+            | Request::ChangeLog { .. }
             | Request::Clean { .. }
             | Request::Delay { .. }
             | Request::BeginCheckpoint { .. }
@@ -613,19 +623,34 @@ impl Sequencer {
         group.answers.push(Answer::Write { index, reply });
     }
 
-    /// Logs the start of a new leader incarnation, once.
+    /// Logs the entries that must precede a change.
     fn open(&mut self, group: &mut Group) {
+        self.open_incarnation(group);
+        self.stamp(group);
+    }
+
+    /// Logs the start of a new leader incarnation, once. It keeps the previous stamp, so a restore
+    /// to a moment whose entries a promotion has lost includes the repairs in `takeover`.
+    fn open_incarnation(&mut self, group: &mut Group) {
         if !self.has_opened {
             self.has_opened = true;
             let mut writer = OpWriter::batch(&[]);
             self.core.incarnations.write(&mut writer);
             self.takeover.drain(..).for_each(|op| writer.put(&op));
-            self.push(group, writer.finish());
+            if let Some(hold) = log_holds::provisional(self.core.id).filter(|_| self.next.0 == 1) {
+                writer.put(&hold);
+                group.changes_holds = true;
+            }
+            self.push_entry(group, writer.finish());
         }
     }
 
     fn push(&mut self, group: &mut Group, payload: Bytes) -> LogIndex {
         self.open(group);
+        self.push_entry(group, payload)
+    }
+
+    fn push_entry(&mut self, group: &mut Group, payload: Bytes) -> LogIndex {
         let index = self.next;
         self.next.0 += 1;
         self.end.0 += payload.len() as u64;
@@ -674,20 +699,29 @@ impl Sequencer {
             }
             Request::Purge { index, linked, reply } => {
                 core.purged_link.store(linked.0, Ordering::Release);
-                // Keep the entries that a move or a follower still reads.
+                // Keep the entries that a move, a follower or a backup still reads.
                 let has_room = core.space.has_room(&*core.storage);
                 // One transaction, however large, does not force a follower to take a full copy.
                 let end =
                     Lsn(core.published.load().lsn.0.saturating_sub(self.stages.largest_bytes()));
                 let leads = core.replica_state.role() != ReplicaRole::Follower;
                 let index = core.followers.purge_limit(index, end, leads, has_room);
+                let held = core.held_after(index);
                 // The lock keeps a truncation from reading an entry that is being purged.
                 let purged = core.log_writer().and_then(|_lock| {
-                    let index = self.stages.purge_limit(core.moves.purge_limit(index));
-                    let purged = core.log.purge_to(index);
+                    let index = core.moves.purge_limit(index);
+                    let mut purge = |index| core.log.purge_to(self.stages.purge_limit(index));
+                    let mut purged = purge(held.min(index));
+                    // Damage that stays in the log would prevent the next start.
+                    if held < index && core.log.damage().is_some() {
+                        purged = purge(index);
+                    }
                     purged.map_err(|error| error.into_shard_error(core.id))
                 });
                 let _ = reply.send(purged);
+            }
+            Request::ChangeLog { tenure, change, reply } => {
+                self.change_log(tenure, change, reply).await
             }
             Request::Lead { term, reply } => {
                 let _ = reply.send(self.lead(term));

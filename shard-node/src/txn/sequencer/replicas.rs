@@ -20,7 +20,7 @@ impl Sequencer {
         let core = &self.core;
         let Checkpoint { index, lsn, linked, counters } = self.checkpoint();
         let term = term_of(core, index).map_err(|error| error.into_shard_error(core.id))?;
-        core.followers.begin_copy(node, core.published.load_full(), copy);
+        core.followers.begin_copy(node, core.published.load_full(), copy, core.held_after(index));
         let counts = counters.iter().collect();
         Ok(CopyStart { copy, place: Place { index, lsn }, term, linked, counts })
     }
@@ -66,7 +66,8 @@ impl Sequencer {
     /// still replace it. It is committed together with the first entry of this leader.
     pub(super) async fn commit_earlier_terms(&mut self) {
         let mut group = Group::default();
-        self.open(&mut group);
+        // A stamp must wait until the clock has seen those of the earlier terms.
+        self.open_incarnation(&mut group);
         let committed = self.commit(&mut group).await;
         if let Err(error) = committed.and_then(|_| self.catch_up()) {
             tracing::info!(shard = %self.core.id, term = %self.term, %error, "could not commit the first entry of the term");
