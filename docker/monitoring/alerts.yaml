@@ -83,3 +83,10 @@ groups:
         annotations:
           summary: "A read on shard {{ $labels.shard }} has been open for over 30 minutes."
           description: "Find its session in cortex.activity, and end it."
+      - alert: CortexDBBackupStale
+        expr: abs(time() - max by (hold) (cortexdb_restorable_time_seconds{hold!=""})) > 3600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup of {{ $labels.hold }} cannot restore the last hour."
+          description: "Check that cortexdb backup runs, and read its errors."

@@ -17,6 +17,7 @@
 //!   clients for the read modes.
 //! - `rekeys`, `follower_horizon`: hiding the two commits of a shard key change from readers.
 //! - `partial_commits`: finding the transactions that only some of their shards committed.
+//! - `backup`, `log_holds`: reading the states and the retained logs of all shards.
 //! - `catalog`: loading, locking and publishing catalog versions.
 //! - `advisory_client`, `shield`: the locks of sessions, and ending a session that lost them.
 //! - `moves`: moving rows between shards.
@@ -125,6 +126,9 @@ pub mod dependencies;
 
 #[doc(hidden)]
 pub mod partial_commits;
+
+#[doc(hidden)]
+pub mod log_holds;
 
 mod meta_keys;
 

@@ -38,6 +38,11 @@ pub(crate) fn journal(version: u64) -> Vec<u8> {
     vec![PREFIX, 7, (version % JOURNAL_LEN) as u8]
 }
 
+/// Returns the key of the catalog version and the stamp at which a shard was found empty.
+pub(crate) fn emptied(shard: ShardId) -> Vec<u8> {
+    [&[PREFIX, 25][..], &shard.0.to_be_bytes()].concat()
+}
+
 pub(crate) fn required_position(shard: ShardId) -> Vec<u8> {
     [&[PREFIX, 0][..], &shard.0.to_be_bytes()].concat()
 }

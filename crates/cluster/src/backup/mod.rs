@@ -1,6 +1,9 @@
-//! The cluster's side of a backup: pins the state of each shard, and reads it page by page.
+//! The cluster's side of a backup: reads the state of each shard page by page, and then its log.
 
 pub mod copy;
+
+#[doc(hidden)]
+pub mod log;
 
 mod order;
 

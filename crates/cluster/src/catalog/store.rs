@@ -155,6 +155,7 @@ impl CatalogStore {
         unlock_abandoned(&store);
         mirror::create_absent(&store);
         crate::partial_commits::audit_periodically(&store);
+        crate::log_holds::align_periodically(&store.cluster);
         expiring::tell(&store);
         super::retention::start(&store);
         if store.cluster.is_standby() {

@@ -130,7 +130,9 @@ async fn read_all(
 
 fn check_may_administrate(session: &Session, function: &Function) -> Result<(), PgError> {
     let name = function.qualified_name();
-    if session.transaction.is_some() && !function.in_block && !function.reads_only {
+    // As in PostgreSQL, a restore point stays after a rollback.
+    let allows_block = function.in_block || function.id == Administration::CreateRestorePoint;
+    if session.transaction.is_some() && !allows_block && !function.reads_only {
         return Err(PgError::new(
             SqlState::ACTIVE_SQL_TRANSACTION,
             format!("{name}() cannot run inside a transaction block"),
@@ -251,6 +253,18 @@ async fn call_administration(
         Administration::MeasureRecall => measure_recall(&session.environment(), arguments).await,
         Administration::BackupBegin => backup_begin(&session.gateway).await,
         Administration::BackupRead => backup_read(&session.gateway, arguments).await,
+        Administration::BackupLog => {
+            Box::pin(backup::backup_log(&session.gateway, arguments)).await
+        }
+        Administration::LogHolds => Box::pin(backup::list_holds(&session.gateway)).await,
+        Administration::ReleaseLogHold => {
+            Box::pin(backup::release_hold(&session.gateway, arguments.text(0)?))
+                .await
+                .map(|()| void())
+        }
+        Administration::CreateRestorePoint => {
+            Box::pin(backup::create_restore_point(session, arguments.maybe_text(0))).await
+        }
     }
 }
 

@@ -2,8 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use cortex_cluster::moves::{copies::held_by, plan::Strategy};
+use cortex_cluster::{
+    log_holds,
+    moves::{copies::held_by, plan::Strategy},
+};
 use cortex_errors::{PgError, SqlState};
+use cortex_planner::catalog::Catalog;
 use cortex_session_api::statement::Notice;
 use cortex_shard_api::{
     Datum, ShardId,
@@ -107,6 +111,12 @@ pub(super) async fn drain_shard(
     Ok(vec![vec![Datum::Int8(added as i64)]])
 }
 
+fn refuse_used(catalog: &Catalog, shard: ShardId) -> Result<(), PgError> {
+    let Some(what) = held_by(catalog, shard) else { return Ok(()) };
+    Err(not_now(format!("shard {shard} holds {what}"))
+        .with_hint(format!("SELECT cortex.drain_shard({shard}) moves everything off it.")))
+}
+
 pub(super) async fn remove_shard(
     session: &mut Session,
     arguments: &Arguments,
@@ -133,10 +143,7 @@ pub(super) async fn remove_shard(
         }]);
     }
     let catalog = gateway.store.refresh().await?;
-    if let Some(what) = held_by(&catalog, shard) {
-        return Err(not_now(format!("shard {shard} holds {what}"))
-            .with_hint(format!("SELECT cortex.drain_shard({shard}) moves everything off it.")));
-    }
+    refuse_used(&catalog, shard)?;
     if !is_forced {
         super::undrop::refuse_retained(&catalog, shard)?;
     }
@@ -151,8 +158,11 @@ pub(super) async fn remove_shard(
     cluster.meta().set_draining(shard, true).await?;
     gateway.moves.drop_copies(shard).await?;
     // A gateway may have placed data there before it learned of the change.
-    if let Some(what) = held_by(&*gateway.store.refresh().await?, shard) {
-        return Err(not_now(format!("shard {shard} holds {what}")));
+    let catalog = gateway.store.refresh().await?;
+    refuse_used(&catalog, shard)?;
+    if !is_forced {
+        Box::pin(log_holds::await_consumers(&cluster, shard, catalog.version)).await?;
+        refuse_used(&*gateway.store.refresh().await?, shard)?;
     }
     for it in &members.replicas {
         if is_forced && it.shard == shard && !it.leads {

@@ -69,6 +69,10 @@ pub enum Administration {
     BackupRead,
     ConfirmRecovery,
     ClearPartialCommit,
+    BackupLog,
+    LogHolds,
+    ReleaseLogHold,
+    CreateRestorePoint,
 }
 
 /// An administration function, which must be called as its own statement.
@@ -194,9 +198,11 @@ impl Administration {
             | Administration::Undrop
             | Administration::PurgeDropped
             | Administration::MeasureRecall => true,
-            Administration::BackupBegin | Administration::BackupRead => {
-                authority.has_attribute(|it| it.replication)
-            }
+            Administration::BackupBegin
+            | Administration::BackupRead
+            | Administration::BackupLog
+            | Administration::ReleaseLogHold => authority.has_attribute(|it| it.replication),
+            Administration::LogHolds if authority.has_attribute(|it| it.replication) => true,
             _ => authority.is_superuser || reads_only && authority.acts_as(predefined::MONITOR),
         }
     }

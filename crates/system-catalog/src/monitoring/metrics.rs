@@ -95,15 +95,27 @@ pub async fn of_gateway(monitoring: &Monitoring, shards: Shards) -> Samples {
     );
     let clients = store.data_shards().into_iter().filter_map(|id| store.shard(id).ok());
     let clients: Vec<_> = clients.filter(|it| shards == Shards::All || !it.is_remote()).collect();
-    let (members, leaders, serving, problems, n_partial, of_shards) = tokio::join!(
+    let (members, leaders, serving, problems, n_partial, restorable, of_shards) = tokio::join!(
         members(store),
         leaders(store),
         serving(store),
         problems::find(monitoring),
         super::losses::n_partial_commits(store),
+        super::log_holds::restorable_until(store),
         of_shards(clients)
     );
     out.0.extend(of_shards.0);
+    let help = "The newest time that a continuous backup can restore, since 1970, or 0.";
+    // The sample without a hold lets operators alert on a cluster that has no backup.
+    for (hold, stamp) in
+        restorable.is_empty().then(|| (String::new(), 0)).into_iter().chain(restorable)
+    {
+        out.add(
+            gauge("cortexdb_restorable_time_seconds", help),
+            &[("hold", &hold)],
+            stamp as f64 / 1e6,
+        );
+    }
     if let Some(n) = n_partial {
         let partial = gauge("cortexdb_partial_commits", "Transactions in cortex.partial_commits.");
         out.add(partial, &[], n as f64);

@@ -7,6 +7,9 @@ pub(crate) mod cluster;
 mod history;
 mod losses;
 pub mod metrics;
+
+#[doc(hidden)]
+pub mod log_holds;
 pub(crate) mod problems;
 pub(crate) mod samples;
 pub(crate) mod sessions;

@@ -85,7 +85,7 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
         Ok((shard.status().await?, shard.usage().await.ok(), shard.storage_health().await.ok()))
     });
     let moves = async { Records(store.shard(ShardId::META).ok()?).all().await.ok() };
-    let (members, topology, mut leaders, serving, status, moves, activity, losses) = tokio::join!(
+    let (members, topology, mut leaders, serving, status, moves, activity, losses, holds) = tokio::join!(
         members(store),
         topology(store),
         leaders(store),
@@ -94,9 +94,11 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
         tokio::time::timeout(ANSWER_WAIT, moves),
         ClusterActivity::collect(monitoring, Gateways::All),
         super::losses::find(store),
+        super::log_holds::problems(store),
     );
     leaders.retain(|shard, _| serving.contains(shard));
     let mut found = Problems(losses);
+    found.0.extend(holds);
     found.of_replicas(&members, &leaders, store);
     if let Some(topology) = &topology {
         found.of_nodes(topology, &members);
