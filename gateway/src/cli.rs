@@ -8,11 +8,11 @@ use cortex_functions::version;
 use cortex_server::{
     backup,
     config::{
-        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, CheckFlags, ClusterNodeConfig,
-        ClusterNodeFlags, Config, DemoFlags, GatewayConfig, InitConfig, InitFlags, MetaFlags,
-        NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags, RecoverFlags, RestoreConfig,
-        RestoreFlags, SessionFlags, ShardFlags, StartFlags, reject_url_arguments, with_short_help,
-        without_empty_variables, wrong_variable,
+        AllGatewayFlags, BackupConfig, BackupFlags, BackupModeFlags, CertsFlags, CheckFlags,
+        ClusterNodeConfig, ClusterNodeFlags, Config, DemoFlags, GatewayConfig, InitConfig,
+        InitFlags, MetaFlags, MomentFlag, NodeConfig, NodeFlags, ProcessConfig, ReadyConfig,
+        ReadyFlags, RecoverFlags, RestoreConfig, RestoreFlags, SessionFlags, ShardFlags,
+        StartFlags, reject_url_arguments, with_short_help, without_empty_variables, wrong_variable,
     },
     process,
     process::{control, control::Settings},
@@ -59,10 +59,20 @@ enum Command {
     Certs(CertsFlags),
     /// Loads a CSV, JSON Lines or Parquet file, or copies a PostgreSQL database
     Import(Box<cortex_import::Options>),
-    /// Backs up a running cluster into a directory
-    Backup(BackupFlags),
+    /// Backs up a running cluster into a directory or S3, once or continuously
+    Backup {
+        #[command(flatten)]
+        flags: BackupFlags,
+        #[command(flatten)]
+        mode: BackupModeFlags,
+    },
     /// Creates a new cluster from a backup
-    Restore(RestoreFlags),
+    Restore {
+        #[command(flatten)]
+        flags: RestoreFlags,
+        #[command(flatten)]
+        moment: MomentFlag,
+    },
     /// Makes a stopped meta process the only one, after the others are permanently lost
     Recover(RecoverFlags),
     /// Verifies the data directory of a stopped process, and can salvage it
@@ -123,8 +133,12 @@ fn run_command(command: Command) -> Result<ExitCode> {
         Command::Demo(flags) => serve(crate::process::demo::run(flags))?,
         Command::Certs(flags) => process::certs::run(&flags)?,
         Command::Import(options) => serve(cortex_import::run(*options))?,
-        Command::Backup(flags) => serve(backup::save::run(BackupConfig::load(flags)?))?,
-        Command::Restore(flags) => serve(backup::restore::run(RestoreConfig::new(flags)))?,
+        Command::Backup { flags, mode } => {
+            serve(backup::save::run_in_mode(BackupConfig::load(flags)?, mode))?
+        }
+        Command::Restore { flags, moment } => {
+            serve(backup::restore::run_to(RestoreConfig::new(flags), moment.to))?
+        }
         Command::Recover(flags) => serve(process::recover::run(flags))?,
         Command::Check(flags) => serve(process::check::run(flags))?,
         Command::Ready(flags) => {

@@ -61,6 +61,9 @@ mod core;
 /// Opening a shard: its files and formats, replay.
 mod recovery;
 
+/// Point-in-time restore of one shard.
+mod roll_forward;
+
 /// Checkpoints of the state.
 mod checkpoint;
 
@@ -189,6 +192,8 @@ pub use replica::{
         NextPage, PARTS, copy_shard, put_in_place, release_shard, replace_shard, restore_shard,
     },
 };
+#[doc(hidden)]
+pub use roll_forward::roll_forward;
 pub use shard::{OpenWork, Shard};
 
 pub use crate::{blocking::blocking, reference_copies::follow::Follower};

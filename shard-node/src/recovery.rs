@@ -461,7 +461,7 @@ fn size_of_files(files: &dyn LogFiles) -> u64 {
 }
 
 /// Applies the entries after the checkpoint, up to `last`.
-fn replay(
+pub(crate) fn replay(
     shard: ShardId,
     log: &dyn ShardLog,
     storage: &dyn Storage,

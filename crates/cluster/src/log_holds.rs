@@ -96,16 +96,18 @@ pub(crate) async fn moment(cluster: &Cluster) -> Result<Moment, PgError> {
     Ok(Moment { stamp, shards: on_all(cluster, heartbeat).await? })
 }
 
-/// Names the current moment, if the cluster has a valid hold. Returns whether it has one, and the
-/// end of the first data shard's log.
+/// Names the current moment, if the cluster has a valid hold. Returns whether a full backup
+/// precedes it, and the end of the first data shard's log.
 pub async fn create_restore_point(cluster: &Cluster, name: &str) -> Result<(bool, Lsn), PgError> {
-    let is_held = list(cluster).await?.iter().any(|it| !it.is_invalid);
-    if is_held {
+    let valid = list(cluster).await?.into_iter().filter(|it| !it.is_invalid);
+    let confirmed = valid.map(|it| it.confirmed).max();
+    if confirmed.is_some() {
         let point = RestorePoint { name: name.to_owned(), stamp: moment(cluster).await?.stamp };
         change(cluster, ShardId::META, LogChange::Mark(point)).await?;
     }
     let home = cluster.shards.data().first().copied().unwrap_or(ShardId::HOME);
-    Ok((is_held, cluster.shards.get(home)?.replica_status().await?.progress.applied.lsn))
+    let end = cluster.shards.get(home)?.replica_status().await?.progress.applied.lsn;
+    Ok((confirmed.is_some_and(|it| it > 0), end))
 }
 
 /// Waits until all consumers have the log of a shard that is empty in this catalog version.

@@ -10,6 +10,7 @@ use cortex_shard_api::{
 };
 
 use super::{
+    catalog::head::Head,
     meta_keys,
     moves::record::{MoveRequest, Records as Moves},
     records::{Change, Records, ShardRecord},
@@ -20,6 +21,26 @@ pub struct Renewed {
     pub cluster: Identity,
     /// The process that holds each shard, and its term as leader.
     pub shards: BTreeMap<ShardId, (Identity, Term)>,
+}
+
+/// Returns the shards that have joined as processes, each with `true` if it was removed.
+#[doc(hidden)]
+pub async fn registered_shards(
+    meta: &dyn ShardClient,
+) -> Result<BTreeMap<ShardId, bool>, ShardError> {
+    let mut shards = Records::open(meta).await?.shards;
+    shards.remove(&ShardId::META);
+    Ok(shards.into_iter().map(|(shard, record)| (shard, record.is_removed)).collect())
+}
+
+/// True if a shard has seen a catalog version that the meta shard lacks.
+#[doc(hidden)]
+pub async fn is_ahead_of_catalog(
+    shard: &dyn ShardClient,
+    meta: &dyn ShardClient,
+) -> Result<bool, ShardError> {
+    let head = Head::read(meta).await?;
+    Ok(Head::read(shard).await?.version > head.survived.unwrap_or(head.version))
 }
 
 /// Replaces all references to processes of the old cluster. Aborts moves that had not reached their

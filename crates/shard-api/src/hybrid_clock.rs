@@ -11,6 +11,9 @@ use std::{
 /// Microseconds since 1970 by the fastest clock that has reached the process, or 0 for none.
 pub type Stamp = i64;
 
+/// Operators are warned of stamps that are this far ahead. Synchronized clocks differ by far less.
+pub const SKEW_SECONDS_MAX: i64 = 5;
+
 static LATEST: AtomicI64 = AtomicI64::new(0);
 
 /// True if a shard of the cluster has stamped its log since this process or a peer started.

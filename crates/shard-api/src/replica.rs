@@ -116,7 +116,7 @@ pub enum LogAnswer {
 pub const LOG_BYTES: usize = 4 << 20;
 
 /// Start of a full copy of a shard. Describes the state after all pages have been read.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CopyStart {
     /// ID of the copy in page requests. It expires after `COPY_PAUSE_MAX` without a request.
     pub copy: u64,

@@ -73,6 +73,12 @@ pub(crate) fn program(command: &str) -> Result<Command> {
     for name in ["CORTEX_LISTEN", "PGHOST", "PGPORT", "PGUSER", "PGPASSWORD"] {
         program.env_remove(name);
     }
+    // Without an endpoint and keys, an S3 URL would send requests to other machines.
+    for (name, _) in std::env::vars_os().filter(|it| it.0.to_string_lossy().starts_with("AWS_")) {
+        program.env_remove(name);
+    }
+    program.env("AWS_ENDPOINT_URL", "none").env("NO_PROXY", "127.0.0.1");
+    program.env("AWS_ACCESS_KEY_ID", "test").env("AWS_SECRET_ACCESS_KEY", "test");
     program.arg(command);
     Ok(program)
 }
@@ -316,7 +322,6 @@ fn url_in_place_of_a_path_is_rejected_and_nothing_is_written() -> Result<()> {
     fs::write(directory.path().join("url.toml"), "data_dir = 's3://bucket/data'")?;
     let reason = ["URLs are not supported"];
     for line in [
-        "backup s3://bucket/monday",
         "backup S3:/bucket/monday",
         "backup file:///monday",
         "restore gs://bucket/monday data",
@@ -333,6 +338,5 @@ fn url_in_place_of_a_path_is_rejected_and_nothing_is_written() -> Result<()> {
     assert_eq!(fs::read_dir(&directory)?.count(), 2);
     // Version 0.3 wrote this directory for the URL.
     done(&mut command("backup ./s3:/bucket/monday")?)?;
-    refused(&mut command("backup s3://bucket/tuesday")?, &reason)?;
     done(&mut command("restore s3://bucket/monday data")?)
 }

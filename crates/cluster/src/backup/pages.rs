@@ -116,8 +116,8 @@ pub fn encode(part: u8, entries: &[(Bytes, Bytes)]) -> Vec<u8> {
 }
 
 /// Reads a shard's file from its beginning to its end.
-pub struct Reader {
-    file: BufReader<std::fs::File>,
+pub struct Reader<R = BufReader<std::fs::File>> {
+    file: R,
     pub start: Start,
     /// Part number of the next page.
     part: u8,
@@ -125,11 +125,13 @@ pub struct Reader {
 
 impl Reader {
     pub fn open(path: &Path) -> Result<Reader> {
-        Reader::begin(path).with_context(|| format!("could not read {}", path.display()))
+        let open = || Reader::new(BufReader::new(std::fs::File::open(path)?));
+        open().with_context(|| format!("could not read {}", path.display()))
     }
+}
 
-    fn begin(path: &Path) -> Result<Reader> {
-        let mut file = BufReader::new(std::fs::File::open(path)?);
+impl<R: Read> Reader<R> {
+    pub fn new(mut file: R) -> Result<Reader<R>> {
         let mut head = [0; 12];
         file.read_exact(&mut head)?;
         let (magic, length) = head.split_at(MAGIC.len());

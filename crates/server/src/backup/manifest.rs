@@ -2,29 +2,29 @@
 //!
 //! It is written last, so a directory without it holds no complete backup.
 
-use std::{
-    fs::File,
-    io::{self, ErrorKind, Read},
-    path::Path,
-};
-
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bytes::Bytes;
 use cortex_functions::version;
 use cortex_shard_api::ShardId;
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::data_dir::write_durably;
+use super::{
+    piece::{MISMATCH, OBJECT_BYTES, Piece, checksum_of},
+    store::Store,
+};
 
 pub const MANIFEST_FILE: &str = "cortexdb.backup";
 
-/// Format version of the directory and its files. A release reads only its own version.
-const FORMAT: u32 = 1;
+/// Format version of the directory and its files. Version 1 has no compression.
+const FORMAT: u32 = 2;
 
 /// Prefix of the last line, which holds the checksum of all preceding lines.
 const CHECKSUM: &str = "# xxh3 ";
-
-const READ_BYTES: usize = 1 << 20;
 
 /// Contents of the manifest file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub struct Manifest {
     pub shards: Vec<ShardFile>,
 }
 
-/// A shard's file.
+/// A part of a shard's pages. The manifest lists the parts in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardFile {
     pub shard: ShardId,
@@ -49,17 +49,6 @@ pub struct ShardFile {
     pub xxh3: String,
 }
 
-/// Formats a checksum for the manifest.
-pub fn shown(checksum: &Xxh3) -> String {
-    format!("{:032x}", checksum.digest128())
-}
-
-fn checksum_of(text: &str) -> String {
-    let mut checksum = Xxh3::new();
-    checksum.update(text.as_bytes());
-    shown(&checksum)
-}
-
 impl Manifest {
     pub fn new(taken_at: String, shards: Vec<ShardFile>) -> Manifest {
         let written_by = version::program();
@@ -68,15 +57,16 @@ impl Manifest {
 
     fn print(&self) -> Result<String> {
         let text = toml::to_string(self)?;
-        let checksum = checksum_of(&text);
+        let checksum = checksum_of(text.as_bytes());
         Ok(format!("{text}{CHECKSUM}{checksum}\n"))
     }
 
     fn parse(text: &str) -> Result<Manifest> {
         let is_whole = text.rsplit_once(CHECKSUM);
-        let is_whole = is_whole.is_some_and(|(above, it)| checksum_of(above) == it.trim_end());
+        let is_whole =
+            is_whole.is_some_and(|(above, it)| checksum_of(above.as_bytes()) == it.trim_end());
         if !is_whole {
-            bail!("the file is damaged: checksum mismatch");
+            bail!(MISMATCH);
         }
         /// The part of the manifest that all format versions share.
         #[derive(Deserialize)]
@@ -84,74 +74,62 @@ impl Manifest {
             format: u32,
         }
         let Version { format } = toml::from_str(text)?;
-        if format != FORMAT {
+        if !(1..=FORMAT).contains(&format) {
             bail!(
-                "the backup has format {format}, but this release reads format {FORMAT}: use the \
-                 release that created the backup"
+                "the backup has format {format}, but this release reads formats up to {FORMAT}: \
+                 use the release that created the backup"
             );
         }
         toml::from_str(text).map_err(|error| anyhow!("{}", error.message()))
     }
 
     /// Writes the manifest, which completes the backup.
-    pub fn write(&self, folder: &Path) -> Result<()> {
-        let path = folder.join(MANIFEST_FILE);
-        write_durably(&path, &self.print()?)
-            .with_context(|| format!("could not write {}", path.display()))
+    pub async fn write(&self, store: &Store) -> Result<()> {
+        store.create(MANIFEST_FILE, self.print()?.into()).await
     }
 
-    /// Reads the manifest of a directory and verifies the checksum of each file.
-    pub fn read(folder: &Path) -> Result<Manifest> {
-        let path = folder.join(MANIFEST_FILE);
-        let text = match std::fs::read_to_string(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => bail!(
-                "{} holds no complete backup: {MANIFEST_FILE}, which `cortexdb backup` writes \
-                 last, is missing. Was the backup interrupted?",
-                folder.display()
-            ),
-            text => text.with_context(|| format!("could not read {}", path.display()))?,
+    pub async fn read(store: &Store) -> Result<Manifest> {
+        let Some(text) = store.get(MANIFEST_FILE, None).await? else {
+            bail!(
+                "{store} holds no complete backup: {MANIFEST_FILE}, which `cortexdb backup` writes \
+                 last, is missing. Was the backup interrupted?"
+            );
         };
-        let manifest = Manifest::parse(&text).with_context(|| path.display().to_string())?;
-        for shard in &manifest.shards {
-            let path = folder.join(&shard.file);
-            shard.check(&path).with_context(|| path.display().to_string())?;
+        Manifest::parse(&String::from_utf8_lossy(&text))
+            .with_context(|| format!("{store}/{MANIFEST_FILE}"))
+    }
+
+    pub fn n_bytes(&self) -> u64 {
+        self.shards.iter().map(|it| it.bytes).sum()
+    }
+
+    /// Streams the verified contents of a file.
+    pub fn contents(&self, store: &Store, file: &ShardFile) -> BoxStream<'static, Result<Bytes>> {
+        let ShardFile { file, bytes, xxh3, .. } = file.clone();
+        let (store, piece) = (store.clone(), Piece { file, offset: 0, bytes, xxh3 });
+        if self.format > 1 {
+            return stream::once(piece.read(store)).boxed();
         }
-        Ok(manifest)
+        // Such a file has a whole shard under one checksum, so it is read twice.
+        let verified = async move {
+            let (mut checksum, mut parts) = (Xxh3::new(), in_parts(store.clone(), piece.clone()));
+            while let Some(part) = parts.try_next().await? {
+                checksum.update(&part);
+            }
+            let found = format!("{:032x}", checksum.digest128());
+            ensure!(found == piece.xxh3, "{}: {MISMATCH}", piece.path(&store));
+            Ok(in_parts(store, piece))
+        };
+        stream::once(verified).try_flatten().boxed()
     }
 }
 
-impl ShardFile {
-    fn check(&self, path: &Path) -> Result<()> {
-        let mut file = match File::open(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                bail!("the file is missing from the backup")
-            }
-            file => file?,
-        };
-        let (mut checksum, mut n_bytes) = (Xxh3::new(), 0);
-        let mut read = vec![0; READ_BYTES];
-        loop {
-            match file.read(&mut read) {
-                Ok(0) => break,
-                Ok(n) => {
-                    checksum.update(read.get(..n).unwrap_or_default());
-                    n_bytes += n as u64;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        if n_bytes != self.bytes {
-            bail!(
-                "the file is damaged: it has {n_bytes} bytes, but was written with {}",
-                self.bytes
-            );
-        }
-        if shown(&checksum) != self.xxh3 {
-            bail!("the file is damaged: checksum mismatch");
-        }
-        Ok(())
-    }
+fn in_parts(store: Store, piece: Piece) -> BoxStream<'static, Result<Bytes>> {
+    let parts = stream::iter((0..piece.bytes).step_by(OBJECT_BYTES)).then(move |offset| {
+        let (store, piece) = (store.clone(), piece.clone());
+        async move { piece.fetch(&store, offset, OBJECT_BYTES as u64).await }
+    });
+    parts.boxed()
 }
 
 #[cfg(test)]
@@ -165,7 +143,7 @@ mod tests {
             file: "shard-1.pages".to_owned(),
             log_index: 77,
             bytes: 5,
-            xxh3: checksum_of("12345"),
+            xxh3: checksum_of(b"12345"),
         };
         let manifest = Manifest::new("2026-12-23T00:00:00Z".to_owned(), vec![file]);
         let text = manifest.print().expect("prints");

@@ -6,10 +6,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use cortex_cluster::backup::copy;
+use cortex_cluster::backup::{
+    copy,
+    log::{self, Request},
+};
 use cortex_import::Target;
 use cortex_shard_api::{ShardId, cluster::Report};
-use tokio_postgres::{Client, Config, Statement, types::Type};
+use serde::de::DeserializeOwned;
+use tokio_postgres::{Client, Config, Statement, error::SqlState, types::Type};
 
 use crate::{
     config::{Login, NodeTls, Reached},
@@ -18,6 +22,9 @@ use crate::{
 
 /// A cluster that accepts no connection within this time is unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Longer than any wait of a gateway for a lock or an election.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// A shard state that is pinned for reading.
 pub struct PinnedState {
@@ -68,7 +75,7 @@ impl Source {
         match self {
             Source::Gateway { client, .. } => {
                 let sql = "SELECT shard, copy, log_index, start FROM cortex.backup_begin()";
-                let rows = client.query(sql, &[]).await.map_err(said)?;
+                let rows = in_time(client.query(sql, &[])).await?.map_err(said)?;
                 let begun = |row: &tokio_postgres::Row| {
                     let (shard, copy): (i32, i64) = (row.try_get(0)?, row.try_get(1)?);
                     let (log_index, start): (i64, _) = (row.try_get(2)?, row.try_get(3)?);
@@ -94,7 +101,9 @@ impl Source {
         match self {
             Source::Gateway { client, read } => {
                 let (shard, copy) = (of.shard.0 as i32, of.copy as i64);
-                let row = client.query_one(read, &[&shard, &copy, &from]).await.map_err(said)?;
+                let row = in_time(client.query_one(read, &[&shard, &copy, &from]))
+                    .await?
+                    .map_err(said)?;
                 Ok((row.try_get(0)?, row.try_get(1)?))
             }
             Source::Cluster(visitor) => {
@@ -105,12 +114,39 @@ impl Source {
         }
     }
 
+    /// Sends a request of a continuous backup.
+    pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T> {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&request, &mut bytes)?;
+        let answer: Vec<u8> = match self {
+            Source::Gateway { client, .. } => {
+                let sql = "SELECT cortex.backup_log($1)";
+                let rows = in_time(client.query_typed(sql, &[(&bytes, Type::BYTEA)])).await?;
+                let rows = rows.map_err(|error| {
+                    match error.code() == Some(&SqlState::UNDEFINED_FUNCTION) {
+                        true => {
+                            anyhow!("a continuous backup needs a server of version 0.4 or later")
+                        }
+                        false => said(error),
+                    }
+                })?;
+                rows.first().context("the gateway returned no row")?.try_get(0)?
+            }
+            Source::Cluster(visitor) => log::serve(&visitor.cluster, &bytes).await?,
+        };
+        Ok(ciborium::from_reader(&answer[..])?)
+    }
+
     pub async fn leave(self) {
         if let Source::Cluster(visitor) = self {
             // If this fails, the membership expires a little later.
             let _ = visitor.cluster.report(Report::Leaving).await;
         }
     }
+}
+
+async fn in_time<T>(answer: impl Future<Output = T>) -> Result<T> {
+    tokio::time::timeout(ANSWER_TIMEOUT, answer).await.context("the gateway does not answer")
 }
 
 /// Converts an error, keeping the server's message.

@@ -1,20 +1,21 @@
 //! Settings of `cortexdb backup` and `cortexdb restore`.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Result, bail};
 
 use super::{
     File, NodeTls,
     node::{CertificateFlags, certificates, maybe_join},
+    process::size,
     variable,
 };
 
 /// Flags of `cortexdb backup`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct BackupFlags {
-    /// Backup directory; it must be new or empty
-    #[arg(value_name = "FOLDER")]
+    /// Directory or s3://BUCKET/PREFIX
+    #[arg(value_name = "LOCATION")]
     pub folder: PathBuf,
     /// Server or gateway [default: PGHOST:PGPORT, or 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
@@ -32,11 +33,60 @@ pub struct BackupFlags {
     pub certificates: CertificateFlags,
 }
 
+/// Flags of `cortexdb backup` for continuous backups and checks.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[non_exhaustive]
+pub struct BackupModeFlags {
+    /// Adds the changes since the last run; the first takes a full backup
+    #[arg(long, group = "mode")]
+    pub incremental: bool,
+    /// Adds changes until it is stopped
+    #[arg(long, group = "mode", conflicts_with = "meta")]
+    pub follow: bool,
+    /// Prints the restorable times and the restore points
+    #[arg(long, group = "mode", conflicts_with_all = WRITING_FLAGS)]
+    pub list: bool,
+    /// Reads all files, and names those that are missing or damaged
+    #[arg(long, group = "mode", conflicts_with_all = WRITING_FLAGS)]
+    pub verify: bool,
+    /// Time between increments [default: 10s]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub interval: Option<Duration>,
+    /// Time that stays restorable, such as 14d [default: forever]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub keep: Option<Duration>,
+    /// Time between full backups [default: 7d, or half of --keep]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub full_every: Option<Duration>,
+    /// Log that each shard retains for this backup [default: 4GB]
+    #[arg(long, value_name = "SIZE", value_parser = log_size)]
+    pub max_log: Option<u64>,
+}
+
+const WRITING_FLAGS: [&str; 4] = ["interval", "keep", "full_every", "max_log"];
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    // Someone who means months by `--keep 6m` would lose backups.
+    if text.split(|it: char| !it.is_ascii_alphabetic()).any(|unit| unit.eq_ignore_ascii_case("m")) {
+        return Err("the unit m is ambiguous: write min or months");
+    }
+    let time = humantime::parse_duration(&text.to_ascii_lowercase()).ok();
+    time.filter(|it| it.as_millis() >= 100)
+        .ok_or("expected at least 100ms, such as 30s, 5min or 14d")
+}
+
+fn log_size(text: &str) -> Result<u64, &'static str> {
+    size(text)
+        .map(|it| it as u64)
+        .filter(|it| *it >= 1 << 20)
+        .ok_or("expected at least 1MB, such as 16GB")
+}
+
 /// Flags of `cortexdb restore`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct RestoreFlags {
-    /// Directory written by `cortexdb backup`
-    #[arg(value_name = "FOLDER")]
+    /// Directory or s3://BUCKET/PREFIX written by `cortexdb backup`
+    #[arg(value_name = "LOCATION")]
     pub folder: PathBuf,
     /// Data directory to create; it must be new or empty
     #[arg(value_name = "DIR")]
@@ -44,6 +94,15 @@ pub struct RestoreFlags {
     /// Creates one data directory per process: DIR/meta, DIR/shard-1, ...
     #[arg(long)]
     pub cluster: bool,
+}
+
+/// The flag of `cortexdb restore` for continuous backups.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[non_exhaustive]
+pub struct MomentFlag {
+    /// Time with a zone, or a restore point [default: the newest moment]
+    #[arg(long, value_name = "TIME|NAME")]
+    pub to: Option<String>,
 }
 
 /// Address and credentials for logging in to a gateway.

@@ -8,11 +8,25 @@ use clap::ArgMatches;
 /// The argument of `cortexdb import`, which checks its URLs itself.
 const IMPORT_SOURCE: &str = "source";
 
+/// The argument of `cortexdb backup` and `cortexdb restore`.
+const BACKUP_LOCATION: &str = "folder";
+
+/// Returns the bucket and the prefix of an S3 URL.
+pub(crate) fn s3_location(path: &Path) -> Option<&str> {
+    let (scheme, rest) = path.to_str()?.split_once("://")?;
+    scheme.eq_ignore_ascii_case("s3").then_some(rest)
+}
+
 /// Checks every path that a flag, an argument or an environment variable gives.
 pub fn reject_url_arguments(matches: &ArgMatches) -> Result<()> {
     for id in matches.ids().map(clap::Id::as_str).filter(|id| *id != IMPORT_SOURCE) {
-        if let Ok(Some(path)) = matches.try_get_one::<PathBuf>(id) {
+        let Ok(Some(path)) = matches.try_get_one::<PathBuf>(id) else { continue };
+        if id != BACKUP_LOCATION {
             reject_url(path)?;
+        } else if s3_location(path).is_none() && reject_url(path).is_err() {
+            bail!(
+                "a backup needs a local path or s3://BUCKET/PREFIX; other URLs are not supported"
+            );
         }
     }
     matches.subcommand().map_or(Ok(()), |(_, matches)| reject_url_arguments(matches))

@@ -24,10 +24,13 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail};
 pub use backup::{BackupConfig, BackupFlags, Login, Reached, RestoreConfig, RestoreFlags};
+#[doc(hidden)]
+pub use backup::{BackupModeFlags, MomentFlag};
 use clap::error::{ContextKind, ContextValue};
 pub use cluster_node::{ClusterNodeConfig, ClusterNodeFlags, InitConfig, InitFlags};
 pub use cortex_wire::tls::TlsFiles;
 pub use local_paths::reject_url_arguments;
+pub(crate) use local_paths::s3_location;
 pub use node::{
     CertsFlags, CheckFlags, GatewayConfig, GatewayFlags, MetaFlags, NodeConfig, NodeTls,
     ReadyConfig, ReadyFlags, RecoverFlags, ShardFlags, addresses,

@@ -216,13 +216,16 @@ fn seconds(name: &str, value: Option<u64>) -> Result<Option<Duration>> {
 }
 
 /// Reads a size as PostgreSQL, Docker, systemd or Kubernetes spell it. Units are powers of 1024.
-fn memory(text: &str) -> Result<usize> {
+pub(super) fn size(text: &str) -> Option<usize> {
     let upper = text.trim().to_ascii_uppercase();
     let size = upper.trim_end_matches('B').trim_end_matches('I');
     let size = format!("{}B", size.replace('K', "k"));
-    let bytes = parse_bytes(&size, "B");
+    parse_bytes(&size, "B")
+}
+
+fn memory(text: &str) -> Result<usize> {
     let bytes =
-        bytes.with_context(|| format!("memory must be a size such as 8GB, not \"{text}\""))?;
+        size(text).with_context(|| format!("memory must be a size such as 8GB, not \"{text}\""))?;
     if bytes < MEMORY_BYTES_MIN {
         bail!("memory must be at least {}MB, not \"{text}\"", MEMORY_BYTES_MIN >> 20);
     }

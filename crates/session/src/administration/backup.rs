@@ -95,10 +95,10 @@ pub(super) async fn create_restore_point(
             .with_hint("Use a shorter name."));
     }
     let cluster = session.gateway.store.cluster().clone();
-    let (is_held, lsn) = log_holds::create_restore_point(&cluster, name).await?;
-    if !is_held {
+    let (has_backup, lsn) = log_holds::create_restore_point(&cluster, name).await?;
+    if !has_backup {
         let message =
-            "the restore point has no effect, because the cluster has no continuous backup";
+            "the restore point may be unusable: no continuous backup has a full backup yet";
         session.notices.warning(SqlState::WARNING.0, message);
     }
     Ok(vec![vec![Datum::Text(lsn_text(lsn).into())]])

@@ -152,7 +152,7 @@ fn check_may_administrate(session: &Session, function: &Function) -> Result<(), 
         format!("permission denied for function {}", function.name),
     )
     .with_hint(
-        "Connect as a superuser. REPLICATION suffices for backups, and pg_monitor for checks.",
+        "Connect as a superuser. cortexdb backup needs only REPLICATION, and checks pg_monitor.",
     ))
 }
 

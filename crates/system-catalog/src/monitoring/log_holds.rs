@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cortex_cluster::{catalog::store::CatalogStore, clock::now_micros};
 use cortex_shard_api::{
     ShardId,
-    hybrid_clock::{self, Stamp},
+    hybrid_clock::{self, SKEW_SECONDS_MAX, Stamp},
     log_holds::{LogStatus, PROVISIONAL},
 };
 
@@ -13,9 +13,6 @@ use super::{
     cluster::ask_shards,
     problems::{Problem, Severity},
 };
-
-/// Synchronized clocks differ by far less.
-const SKEW_SECONDS_MAX: i64 = 5;
 
 /// Returns all shards, with a status if they answer in time. Without holds, it may return none.
 pub async fn statuses(store: &CatalogStore) -> BTreeMap<ShardId, Option<LogStatus>> {
