@@ -14,7 +14,7 @@ use crate::{PARTS, Shard, ShardConfig, StorageKind, restore_shard};
 
 type Pages = VecDeque<(u8, Vec<(bytes::Bytes, bytes::Bytes)>)>;
 
-async fn read(shard: &Shard, start: &CopyStart) -> Pages {
+pub(super) async fn read(shard: &Shard, start: &CopyStart) -> Pages {
     let mut pages = VecDeque::new();
     for part in 1..=PARTS {
         let mut next = Some(bytes::Bytes::new());

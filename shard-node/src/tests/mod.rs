@@ -44,6 +44,8 @@ mod indexes;
 
 mod locks;
 
+mod log_holds;
+
 mod model;
 
 mod moves;

@@ -19,15 +19,15 @@ use crate::{
     txn::staging::stages::Stages,
 };
 
-type Outcome<T = ()> = Result<T, ShardError>;
+pub(super) type Outcome<T = ()> = Result<T, ShardError>;
 
-const N_ROWS: i32 = 3_000;
+pub(super) const N_ROWS: i32 = 3_000;
 
-fn indexed() -> Arc<TableDescriptor> {
+pub(super) fn indexed() -> Arc<TableDescriptor> {
     Arc::new(TableDescriptor { indexes: vec![index(11, 1, true)], ..table(10) })
 }
 
-fn rows_of(ids: Range<i32>) -> WriteOp {
+pub(super) fn rows_of(ids: Range<i32>) -> WriteOp {
     insert(ids.map(|id| int_row(id, id)).collect())
 }
 
@@ -36,14 +36,14 @@ fn has_stage(shard: &Shard) -> bool {
 }
 
 /// Transaction `n` inserts the `n`th range of IDs.
-async fn stage(shard: &Shard, n: i32) -> Outcome<TxnId> {
+pub(super) async fn stage(shard: &Shard, n: i32) -> Outcome<TxnId> {
     write(shard, in_txn(n as u64, 1), &indexed(), rows_of(n * N_ROWS..(n + 1) * N_ROWS)).await?;
     shard.validate(TxnId(n as u64)).await?;
     assert!(has_stage(shard));
     Ok(TxnId(n as u64))
 }
 
-fn count(shard: &Shard) -> i32 {
+pub(super) fn count(shard: &Shard) -> i32 {
     dump(shard).0.keys().filter(|it| it.0 == Keyspace::Rows as u8).count() as i32
 }
 
@@ -52,7 +52,7 @@ async fn await_discard(shard: &Shard) {
     applied.wait_for(|_| !has_stage(shard)).await.expect("the shard is open");
 }
 
-async fn catch_up(follower: &CrashReplica, leader: &Shard) -> Outcome {
+pub(super) async fn catch_up(follower: &CrashReplica, leader: &Shard) -> Outcome {
     while follower.shard.core.progress() != leader.core.progress() {
         assert!(step(&follower.shard, follower.node, leader, Duration::ZERO).await?);
     }
@@ -60,7 +60,7 @@ async fn catch_up(follower: &CrashReplica, leader: &Shard) -> Outcome {
     Ok(())
 }
 
-async fn pair() -> Outcome<[CrashReplica; 2]> {
+pub(super) async fn pair() -> Outcome<[CrashReplica; 2]> {
     let replicas = [1, 2].map(|node| CrashReplica::new(NodeId(node), Clock::default()));
     replicas[0].shard.lead(Term(2)).await?;
     Ok(replicas)
@@ -92,7 +92,7 @@ async fn commit_links_files_and_gives_their_rows_its_version() -> Outcome {
 }
 
 #[tokio::test]
-async fn staged_delete_covers_rows_that_are_only_in_memory() -> Outcome {
+pub(super) async fn staged_delete_covers_rows_that_are_only_in_memory() -> Outcome {
     let (directory, t) = (tempfile::tempdir().expect("a directory"), indexed());
     let (shard, mut rows) = (open(directory.path(), StorageKind::Disk), Vec::new());
     for first in (0..N_ROWS).step_by(500) {

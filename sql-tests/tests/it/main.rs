@@ -9,6 +9,7 @@ mod change_kind;
 mod clients;
 mod cluster;
 mod console;
+mod continuous_backup;
 mod copy;
 mod cortexql;
 mod cross_shard;

@@ -105,6 +105,11 @@ fn vector_searches_follow_commits_under_faults() -> Result<()> {
 }
 
 #[test]
+fn held_logs_have_no_gap_under_faults() -> Result<()> {
+    check(workloads::log_consumer::run, &seeds(0..3)?)
+}
+
+#[test]
 fn read_on_frozen_follower_is_retried() -> Result<()> {
     check(frozen_followers::run, &seeds(0..1)?)
 }

@@ -34,6 +34,7 @@ mod network;
 mod node_manual;
 mod nodes;
 mod open_ports;
+mod point_in_time;
 mod promotions;
 mod recovery;
 mod replicas;

@@ -6,6 +6,7 @@ pub mod constraints;
 pub mod delegation;
 pub mod late_snapshots;
 mod ledger;
+pub mod log_consumer;
 pub mod membership;
 pub mod migrations;
 mod moves;
