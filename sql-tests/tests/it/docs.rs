@@ -28,8 +28,9 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use cortex_gateway::config::{
-    AllGatewayFlags, BackupFlags, CertsFlags, CheckFlags, ClusterNodeFlags, DemoFlags, InitFlags,
-    MetaFlags, NodeFlags, ReadyFlags, RecoverFlags, RestoreFlags, ShardFlags, StartFlags,
+    AllGatewayFlags, BackupFlags, BackupModeFlags, CertsFlags, CheckFlags, ClusterNodeFlags,
+    DemoFlags, InitFlags, MetaFlags, MomentFlag, NodeFlags, ReadyFlags, RecoverFlags, RestoreFlags,
+    ShardFlags, StartFlags,
 };
 use cortex_sql_tests::{Client, ClientError, CortexServer, KillAtEnd, client::Target};
 
@@ -55,8 +56,8 @@ pub(crate) const COMMANDS: [(&str, GivesFlags); 13] = [
     ("demo", DemoFlags::augment_args),
     ("ready", ReadyFlags::augment_args),
     ("certs", CertsFlags::augment_args),
-    ("backup", BackupFlags::augment_args),
-    ("restore", RestoreFlags::augment_args),
+    ("backup", |it| BackupModeFlags::augment_args(BackupFlags::augment_args(it))),
+    ("restore", |it| MomentFlag::augment_args(RestoreFlags::augment_args(it))),
     ("recover", RecoverFlags::augment_args),
     ("check", CheckFlags::augment_args),
 ];
@@ -483,6 +484,7 @@ fn commands_have_flags_that_exist() -> Result<()> {
         "COMPAT.md",
         "CHANGELOG.md",
         "docs/cluster.md",
+        "docs/backups.md",
         "docs/operations.md",
         "docs/logins.md",
         "docs/privileges.md",

@@ -194,7 +194,9 @@ const GIVEN: [(&str, &str); 1] =
 
 #[test]
 fn commands_of_the_operations_do_what_they_say() -> Result<()> {
-    let text = page("docs/operations.md")?;
+    // The other commands of that page need a bucket.
+    let backups = page("docs/backups.md")?;
+    let text = page("docs/operations.md")? + "\n## Backups\n" + section(&backups, "Full backups")?;
     let mut n_commands = 0;
     for part in text.split("\n## ").skip(1) {
         let heading = part.lines().next().unwrap_or_default();
