@@ -157,6 +157,8 @@ fn batch_sorts_the_table_only_for_the_query_without_a_vector() -> Result<()> {
     let short = "EXPLAIN ANALYZE SELECT id FROM p WHERE b < 9 ORDER BY e <-> '[0,0]' LIMIT 10";
     let plan = value(&mut client, short)?;
     ensure!(plan.matches("all matching rows are sorted").count() == 1, "{plan}");
+    let plan = value(&mut client, &short.replace("b < 9", "b < 7"))?;
+    ensure!(!plan.contains("are sorted"), "{plan}");
     Ok(())
 }
 

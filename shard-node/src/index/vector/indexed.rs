@@ -95,8 +95,9 @@ impl Indexed {
     /// graph may hold many invisible rows.
     pub(super) fn is_quick(&self, search: &Search) -> bool {
         let numbers = self.built.contents.rows.counts();
-        let is_filter_quick =
-            search.asked.filter.is_none() || numbers.open + numbers.ended <= QUICK_NUMBERS;
+        let is_filter_quick = search.asked.filter.is_none()
+            || numbers.open + numbers.ended <= QUICK_NUMBERS
+                && self.built.contents.null_vectors.n_keys() <= QUICK_ROWS;
         let n_rows: usize = search.asked.queries.iter().map(|query| query.k).sum();
         if search.table.ttl.is_some() || !is_filter_quick || self.apart.len() + n_rows > QUICK_ROWS
         {
@@ -194,10 +195,14 @@ impl Indexed {
                 Engine::Graph(graph) => query.traverse(&**graph)?,
                 Engine::Lists(lists) => query.probe(lists)?,
             };
+            // Rows without a vector matter only to a short result.
+            let may_lack_rows = lacks_vectors
+                && done.strategy != exact::STRATEGY
+                && (query.n_good >= search.asked.queries[n].k
+                    || query.may_match_without_vector()?);
             done.candidates += n_apart;
             done.nanos = started.elapsed().as_nanos() as u64;
-            done.is_complete =
-                !(found.lacks_vector[n] || lacks_vectors && done.strategy != exact::STRATEGY);
+            done.is_complete = !(found.lacks_vector[n] || may_lack_rows);
             statistics.push(done);
             if search.is_filter_shared() {
                 shared = Some(selection);
@@ -221,6 +226,22 @@ struct OneQuery<'a, 'f> {
 }
 
 impl OneQuery<'_, '_> {
+    fn may_match_without_vector(&self) -> Result<bool, ShardError> {
+        let (indexed, search) = (self.indexed, self.search);
+        let Some(keys) = indexed.built.contents.null_vectors.keys_at(indexed.at) else {
+            return Ok(true);
+        };
+        for key in keys {
+            if let Some(row) =
+                self.view.row(&search.table, &key).map_err(|it| search.storage_error(it))?
+                && search.matches(&row, self.n)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Asks the lists for more candidates until enough of their rows match.
     fn probe(&mut self, lists: &Lists) -> Result<SearchStatistics, ShardError> {
         let (search, filter, begun) =

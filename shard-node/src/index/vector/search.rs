@@ -114,6 +114,12 @@ impl Search {
         Ok(scalar::holds(filter, row, &query.parameters, &self.eval)?)
     }
 
+    /// True if a row is owned and passes the filter of a query.
+    pub(super) fn matches(&self, stored: &StoredRow, n: usize) -> Result<bool, ShardError> {
+        Ok(self.is_owned(&stored.key)
+            && self.passes(&self.needed.read(&stored.value)?, &self.asked.queries[n])?)
+    }
+
     /// Offers an owned row to some queries. Returns true if it passes the filter of the last query.
     pub(super) fn judge(
         &self,
