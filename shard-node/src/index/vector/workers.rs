@@ -39,10 +39,20 @@ pub(super) fn start(
 }
 
 fn run(core: &Core, jobs: &Receiver<Job>) {
+    let mut has_worked = false;
     loop {
         match jobs.recv_timeout(TICK) {
-            Ok(Job::Index(index)) => take_turn(core, &index),
-            Err(RecvTimeoutError::Timeout) => core.vectors.wake_aged(core),
+            Ok(Job::Index(index)) => {
+                take_turn(core, &index);
+                has_worked = true;
+            }
+            Err(RecvTimeoutError::Timeout) => {
+                // The allocator returns the free pages of a thread only on that thread.
+                if std::mem::take(&mut has_worked) {
+                    cortex_limits::process::purge();
+                }
+                core.vectors.wake_aged(core);
+            }
             Ok(Job::Stop) | Err(RecvTimeoutError::Disconnected) => return,
         }
     }
