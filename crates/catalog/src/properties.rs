@@ -4,9 +4,12 @@
 //! public fields. Code that copies or drops an object goes through these structs, so it misses no
 //! property.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use cortex_shard_api::{Oid, ScalarExpr};
+use cortex_shard_api::{Oid, ScalarExpr, descriptor::IndexDescriptor};
 
 use crate::{Deferral, IndexCollation, Table};
 
@@ -67,6 +70,27 @@ impl Table {
         self.statistics_targets.retain(|(relation, _), _| *relation != index);
         let targets = statistics_targets.into_iter();
         self.statistics_targets.extend(targets.map(|(place, target)| ((index, place), target)));
+    }
+
+    /// Removes an index with its properties, and shifts the positions after it.
+    #[doc(hidden)]
+    pub fn remove_index(&mut self, position: usize) {
+        let removed = self.unlist_index(position);
+        self.set_index_properties(removed.oid, IndexProperties::default());
+    }
+
+    /// Removes an index from the descriptor, and keeps its properties.
+    #[doc(hidden)]
+    pub fn unlist_index(&mut self, position: usize) -> IndexDescriptor {
+        self.unique_constraints.retain(|(_, _, index)| *index != position);
+        for (_, _, index) in &mut self.unique_constraints {
+            if *index > position {
+                *index -= 1;
+            }
+        }
+        let descriptor = Arc::make_mut(&mut self.descriptor);
+        descriptor.version += 1;
+        descriptor.indexes.remove(position)
     }
 
     pub fn constraint_properties(&self, constraint: Oid) -> ConstraintProperties {

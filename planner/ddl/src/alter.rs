@@ -22,7 +22,6 @@ use super::{
     constraint::columns_of,
     cross_shard::{check_keys, check_local_keys},
     placement::{check_options, is_same_kind, same_columns},
-    remove::remove_index,
     table::column_position,
     vector_index::{check_metric, names_column},
 };
@@ -392,7 +391,7 @@ impl Ddl<'_> {
             let Some(index) = index else { break };
             self.check_unreferenced_index(&table, index, cascade)?;
             let mut table = Table::clone(&*self.table_by_oid(oid)?);
-            remove_index(&mut table, index);
+            table.remove_index(index);
             self.catalog.put_table(table);
         }
         let table = self.table_by_oid(oid)?;

@@ -16,9 +16,7 @@ use cortex_sql_parser::ddl::{
     ConstraintDefinition, ConstraintKind, KeyColumns, SourceExpr, Triggers,
 };
 
-use super::{
-    Ddl, DefaultShardBy, Work, cross_shard::check_keys, domain::is_of_domain, remove::remove_index,
-};
+use super::{Ddl, DefaultShardBy, Work, cross_shard::check_keys, domain::is_of_domain};
 
 impl Ddl<'_> {
     pub(crate) fn add_constraint(
@@ -196,7 +194,7 @@ impl Ddl<'_> {
         if primary || deferral.is_some() {
             // Neither has the entries of a unique index.
             let mut without = Table::clone(&table);
-            remove_index(&mut without, position);
+            without.remove_index(position);
             self.catalog.put_table(without);
             return match primary {
                 true => self.add_primary_key(oid, Some(name), &key),
@@ -230,7 +228,7 @@ impl Ddl<'_> {
             let index = *index;
             self.check_unreferenced_index(&table, index, cascade)?;
             let mut table = Table::clone(&*self.table_by_oid(oid)?);
-            remove_index(&mut table, index);
+            table.remove_index(index);
             self.catalog.put_table(table);
             return Ok(());
         }

@@ -13,7 +13,7 @@ use cortex_query_planner::{
 };
 use cortex_shard_api::Oid;
 
-use super::{Ddl, Work, remove::remove_index};
+use super::{Ddl, Work};
 
 /// Maximum number of dependents that a DETAIL lists, as in PostgreSQL.
 const DEPENDENTS_SHOWN_MAX: usize = 100;
@@ -203,7 +203,7 @@ impl Ddl<'_> {
             Object::Default(_, position) => table.columns[position].default = None,
             Object::Relation(oid) => {
                 if let Some((_, Some(position))) = self.catalog.index(oid) {
-                    remove_index(&mut table, position);
+                    table.remove_index(position);
                 }
             }
             Object::Schema(_)

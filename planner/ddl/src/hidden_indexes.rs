@@ -16,7 +16,7 @@ use cortex_shard_api::{
 };
 use cortex_sql_parser::ddl::{ConversionStep, QualifiedName};
 
-use super::{Ddl, Work, remove::remove_from_list, table::ascending};
+use super::{Ddl, Work, table::ascending};
 
 /// True if a conversion has work to do for the table.
 pub fn needs_conversion(table: &TableDescriptor) -> bool {
@@ -87,7 +87,7 @@ impl Ddl<'_> {
             };
             for position in positions.rev().filter(|at| is_dropped(&descriptor.indexes[*at])) {
                 let mut table = Table::clone(&self.catalog.tables[&descriptor.oid]);
-                remove_from_list(&mut table, position);
+                table.unlist_index(position);
                 self.catalog.put_table(table);
             }
         }
@@ -163,7 +163,7 @@ fn publish(table: &mut Table, filled: &[StorageId]) {
             indexes[position].state = IndexState::Public;
             continue;
         }
-        let IndexDescriptor { oid, storage, included, .. } = remove_from_list(table, position);
+        let IndexDescriptor { oid, storage, included, .. } = table.unlist_index(position);
         let indexes = &mut Arc::make_mut(&mut table.descriptor).indexes;
         if let Some(index) = indexes.iter_mut().find(|index| index.oid == oid) {
             (index.storage, index.omits_slot, index.included) = (storage, true, included);

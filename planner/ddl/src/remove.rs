@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use cortex_catalog::{ConstraintProperties, IndexProperties};
+use cortex_catalog::ConstraintProperties;
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{Table, dependencies::Object},
 };
-use cortex_shard_api::{Oid, descriptor::IndexDescriptor};
+use cortex_shard_api::Oid;
 use cortex_sql_parser::ddl::{Drop, ObjectKind, QualifiedName};
 
 use super::{Ddl, Work};
@@ -108,7 +108,7 @@ impl Ddl<'_> {
             let Some((table, Some(position))) = self.catalog.index(oid) else { continue };
             let mut table = Table::clone(table);
             self.work.push(Work::Lock(table.descriptor.clone()));
-            remove_index(&mut table, position);
+            table.remove_index(position);
             self.catalog.put_table(table);
         }
         Ok(())
@@ -182,23 +182,4 @@ impl Ddl<'_> {
         }
         self.drop_with_dependents(&targets, command.cascade)
     }
-}
-
-/// Removes an index from a table and shifts the positions after it.
-pub(crate) fn remove_index(table: &mut Table, position: usize) {
-    let removed = remove_from_list(table, position);
-    table.set_index_properties(removed.oid, IndexProperties::default());
-}
-
-/// Removes an index from the descriptor, and keeps what the table records under its OID.
-pub(crate) fn remove_from_list(table: &mut Table, position: usize) -> IndexDescriptor {
-    table.unique_constraints.retain(|(_, _, index)| *index != position);
-    for (_, _, index) in &mut table.unique_constraints {
-        if *index > position {
-            *index -= 1;
-        }
-    }
-    let descriptor = Arc::make_mut(&mut table.descriptor);
-    descriptor.version += 1;
-    descriptor.indexes.remove(position)
 }

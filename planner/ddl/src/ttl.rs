@@ -13,7 +13,6 @@ use cortex_sql_parser::parse_fragment;
 
 use super::{
     Ddl, Work,
-    remove::remove_index,
     table::{ascending, column_position},
 };
 
@@ -33,7 +32,7 @@ impl Ddl<'_> {
         let mut indexes = table.descriptor.indexes.iter();
         let old = indexes.position(|index| matches!(index.method, IndexMethod::Expiry));
         if let Some(old) = old {
-            remove_index(table, old);
+            table.remove_index(old);
         }
         if let Some(column) = column {
             check_unreferenced(&table.descriptor)?;

@@ -36,6 +36,8 @@ pub mod placement_changes;
 
 mod rescue;
 
+mod mixed_rows;
+
 pub(crate) mod mirror;
 
 mod lost_intents;

@@ -14,7 +14,7 @@ use cortex_catalog::{
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
-    ShardError, ShardId, TxnId,
+    ShardError, ShardId, TableDescriptor, TxnId,
     client::{MetaWrite, ShardClient},
     version::is_spoken_by_all,
 };
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     CatalogStore,
     head::{Head, LOCKS_SINCE},
-    mirror, rescue,
+    mirror, mixed_rows, rescue,
 };
 use crate::{
     dependencies::{Confirmations, Dependencies},
@@ -45,20 +45,38 @@ struct Stored {
     #[serde(default)]
     base_version: u64,
     shards: Vec<ShardId>,
-    /// The shards that remove old values, if the transaction may have copied them to new tables.
     #[serde(default)]
-    removers: Vec<ShardId>,
+    remains: Remains,
     #[serde(default)]
     confirmations: Confirmations,
     /// The entries of the publication, without the head.
     writes: Vec<(Bytes, Option<Bytes>)>,
 }
 
+/// What a partial commit would leave behind.
+#[doc(hidden)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Remains {
+    /// The shards that write rows.
+    pub writers: Vec<ShardId>,
+    /// The shards that remove old values, if the transaction may have copied them to new tables.
+    pub removers: Vec<ShardId>,
+    /// The last unpublished descriptor with which the transaction wrote to each old table.
+    pub descriptors: Vec<Arc<TableDescriptor>>,
+}
+
+impl Remains {
+    /// Returns the shards whose commit rules out `Outcome::Aborted`.
+    fn shards(&self) -> &[ShardId] {
+        if self.descriptors.is_empty() { &self.removers } else { &self.writers }
+    }
+}
+
 /// The outcome of a pending commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Committed,
-    /// One shard has removed old values, and another has failed. Only the new tables are kept.
+    /// One shard has failed. Only the changes that the rows of the others need are kept.
     Rescued,
     Aborted,
 }
@@ -79,12 +97,16 @@ impl PendingCommit {
         intent: Option<&Intent>,
         txn: TxnId,
         shards: Vec<ShardId>,
-        removers: Vec<ShardId>,
+        mut remains: Remains,
         dependencies: &Dependencies,
     ) -> Result<Option<PendingCommit>, PgError> {
         if !is_spoken_by_all(LOCKS_SINCE) || Protection::PendingCommits.is_off() {
             return Ok(None);
         }
+        remains.descriptors.retain(|used| {
+            let old = base.tables.get(&used.oid).filter(|_| remains.writers.len() > 1);
+            old.is_some_and(|old| mixed_rows::conflicts(&old.descriptor, used))
+        });
         let (mut writes, next) = match store.merge_view(base, next)? {
             Some((whole, merged)) => (format::difference(&whole, &merged)?, merged),
             None => (format::difference(base, next)?, next.clone()),
@@ -101,7 +123,7 @@ impl PendingCommit {
             txn,
             base_version: base.version,
             shards,
-            removers,
+            remains,
             confirmations,
             writes: writes.collect(),
         };
@@ -129,9 +151,25 @@ impl PendingCommit {
         self.stored.resolve(store).await
     }
 
-    /// Returns the schema of the tables that `Outcome::Rescued` keeps, if that outcome is possible.
-    pub fn rescue_schema(&self) -> Option<String> {
-        (!self.stored.removers.is_empty()).then(|| rescue::schema_name(self.stored.txn))
+    /// Returns the hint for `Outcome::Rescued`, if that outcome is possible.
+    pub fn rescue_hint(&self) -> Option<String> {
+        let Remains { removers, descriptors, .. } = &self.stored.remains;
+        let mut hints = Vec::new();
+        if !removers.is_empty() {
+            hints.push(format!(
+                "Look for the transaction's new tables in schema {} before you retry.",
+                rescue::schema_name(self.stored.txn)
+            ));
+        }
+        if !descriptors.is_empty() {
+            let names: Vec<_> = descriptors.iter().map(|it| format!("\"{}\"", it.name)).collect();
+            hints.push(format!(
+                "Check the columns, indexes and constraints of {}: they change to fit the \
+                 committed rows.",
+                names.join(", ")
+            ));
+        }
+        (!hints.is_empty()).then(|| hints.join(" "))
     }
 
     /// Unlocks the catalog. The caller knows that a shard has not committed and never will.
@@ -218,7 +256,7 @@ impl Stored {
                 Ok(false) => aborted.push(shard),
                 Err(error) => failure = Err(error),
             }
-            if !aborted.is_empty() && self.removers.iter().all(|it| aborted.contains(it)) {
+            if !aborted.is_empty() && self.remains.shards().iter().all(|it| aborted.contains(it)) {
                 return Ok(Outcome::Aborted);
             }
         }
@@ -261,7 +299,9 @@ impl Stored {
             }
             let mut writes = match outcome {
                 Outcome::Committed => self.writes.iter().map(write).collect(),
-                Outcome::Rescued => Box::pin(rescue::writes(store, self.txn, &self.writes)).await?,
+                Outcome::Rescued => {
+                    Box::pin(rescue::writes(store, self.txn, &self.writes, &self.remains)).await?
+                }
                 Outcome::Aborted => Vec::new(),
             };
             writes.push(MetaWrite { key: PENDING_COMMIT.to_vec(), value: None });
@@ -314,7 +354,7 @@ pub(super) async fn finish_any(store: &CatalogStore, is_forced: bool) -> Result<
     }
     let outcome = match stored.resolve(store).await {
         Ok(outcome) => outcome,
-        Err(_) if is_forced && stored.removers.is_empty() => Outcome::Aborted,
+        Err(_) if is_forced && stored.remains.shards().is_empty() => Outcome::Aborted,
         Err(_) if is_forced => Outcome::Rescued,
         Err(error) => return Err(blocked("finish an interrupted schema change", &error)),
     };

@@ -16,18 +16,19 @@ use cortex_catalog::{
 use cortex_errors::PgError;
 use cortex_shard_api::{Oid, TableDescriptor, TxnId, client::MetaWrite, descriptor::Placement};
 
-use super::CatalogStore;
+use super::{CatalogStore, mixed_rows, pending::Remains};
 
 /// Returns the name of the schema that keeps a transaction's new tables.
 pub(super) fn schema_name(txn: TxnId) -> String {
     format!("partial_commit_{}", txn.0)
 }
 
-/// Returns the writes that publish the new tables of a pending commit, instead of its `changes`.
+/// Returns the writes that publish the remains of a pending commit, instead of its `changes`.
 pub(super) async fn writes(
     store: &CatalogStore,
     txn: TxnId,
     changes: &[(Bytes, Option<Bytes>)],
+    remains: &Remains,
 ) -> Result<Vec<MetaWrite>, PgError> {
     let entries = store.meta().meta_scan(&[format::PREFIX]).await?;
     let base = format::load(&entries)?.unwrap_or_default();
@@ -43,8 +44,13 @@ pub(super) async fn writes(
     store.reserve_ids(&kept.ids).await?;
     let mut rescue = Rescue { txn, next: &next, kept, schemas: BTreeMap::new() };
     let storages = base.storages();
-    for table in next.tables.values().filter(|it| !storages.contains(&it.descriptor.storage)) {
-        rescue.keep_table(table)?;
+    if !remains.removers.is_empty() {
+        for table in next.tables.values().filter(|it| !storages.contains(&it.descriptor.storage)) {
+            rescue.keep_table(table)?;
+        }
+    }
+    for used in &remains.descriptors {
+        mixed_rows::adapt(&mut rescue.kept, &next, used, &schema_name(txn));
     }
     for ty in next.types.values().filter(|it| !base.types.contains_key(&it.oid)) {
         rescue.keep_type(ty)?;

@@ -36,7 +36,7 @@ use cortex_cluster::{
         CatalogStore,
         changes::ChangeHandle,
         objects,
-        pending::{Outcome, PendingCommit},
+        pending::{Outcome, PendingCommit, Remains},
         store::FENCES_PER_REQUEST,
     },
     clock::now_micros,
@@ -57,7 +57,7 @@ use cortex_shard_api::{
     Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId,
     advisory::AdvisoryLock,
     client::{MetaWrite, RequestContext},
-    descriptor::Fence,
+    descriptor::{Fence, ForeignKeyDescriptor, ReferentialAction},
     value::enumerated::{EnumTypes, place},
     version::is_spoken_by_all,
 };
@@ -128,6 +128,7 @@ pub struct CatalogSavepoint {
     catalog: Arc<Catalog>,
     /// The number of progress entries at the savepoint.
     progress: usize,
+    written_with: BTreeMap<Oid, Arc<TableDescriptor>>,
 }
 
 /// A session's uncommitted schema changes.
@@ -140,6 +141,8 @@ pub struct CatalogTransaction {
     /// Storage that any statement of the transaction allocated and may have filled.
     fresh: BTreeSet<StorageId>,
     shards: BTreeSet<ShardId>,
+    /// The last unpublished descriptor that wrote to the published storage of each table.
+    written_with: BTreeMap<Oid, Arc<TableDescriptor>>,
     /// Written by `fence`.
     intent: Option<Intent>,
     dependencies: Dependencies,
@@ -177,6 +180,7 @@ impl CatalogTransaction {
             base,
             fresh: BTreeSet::new(),
             shards: BTreeSet::new(),
+            written_with: BTreeMap::new(),
             intent: None,
             pending: None,
             has_rows: false,
@@ -251,6 +255,29 @@ impl CatalogTransaction {
         }
     }
 
+    /// Records a write to a table, and to the tables that its referential actions can reach.
+    pub(crate) fn note_write(&mut self, table: Oid) {
+        use ReferentialAction::{NoAction, Restrict};
+        let (mut reached, mut unvisited) = (BTreeSet::from([table]), vec![table]);
+        let current = |oid: &Oid| self.current.tables.get(oid).map(|it| &it.descriptor);
+        while let Some(oid) = unvisited.pop() {
+            let Some(used) = current(&oid) else { continue };
+            let old = self.base.tables.get(&oid).map(|it| &it.descriptor);
+            if old.is_some_and(|old| old.storage == used.storage && old.version != used.version) {
+                self.written_with.insert(oid, used.clone());
+            }
+            let acts = |key: &ForeignKeyDescriptor| {
+                let actions = [key.on_delete, key.on_update];
+                key.parent == oid && actions.iter().any(|it| !matches!(it, NoAction | Restrict))
+            };
+            for child in used.referenced_by.iter().filter_map(current) {
+                if child.foreign_keys.iter().any(acts) && reached.insert(child.oid) {
+                    unvisited.push(child.oid);
+                }
+            }
+        }
+    }
+
     /// Whether a commit would write anything.
     pub fn is_changed(&self) -> bool {
         !Arc::ptr_eq(&self.base, &self.current)
@@ -264,7 +291,8 @@ impl CatalogTransaction {
 
     pub fn savepoint(&self) -> CatalogSavepoint {
         let (base, catalog) = (self.base.clone(), self.current.clone());
-        CatalogSavepoint { base, catalog, progress: self.progress.len() }
+        let written_with = self.written_with.clone();
+        CatalogSavepoint { base, catalog, progress: self.progress.len(), written_with }
     }
 
     /// Discards the catalog changes since the savepoint. `ShardClient::rollback_to` undoes the work
@@ -272,12 +300,14 @@ impl CatalogTransaction {
     pub fn rollback_to(&mut self, savepoint: &CatalogSavepoint) {
         self.base = savepoint.base.clone();
         self.current = savepoint.catalog.clone();
+        self.written_with.clone_from(&savepoint.written_with);
         self.progress.truncate(savepoint.progress);
     }
 
     /// Discards all catalog changes of the transaction.
     pub fn rollback_all(&mut self) {
         self.current = self.base.clone();
+        self.written_with.clear();
         self.progress.clear();
     }
 
@@ -491,13 +521,18 @@ impl CatalogTransaction {
         if self.is_changed() && self.has_rows {
             let shards = touched.iter().copied().filter(|it| *it != ShardId::TEMPORARY).collect();
             let (change, intent) = ((&*self.base, &*self.current), self.intent.as_ref());
+            let remains = Remains {
+                writers: written.clone(),
+                removers: self.removers(&written, removals),
+                descriptors: self.written_with.values().cloned().collect(),
+            };
             let pending = PendingCommit::begin(
                 &self.store,
                 change,
                 intent,
                 txn,
                 shards,
-                self.removers(&written, removals),
+                remains,
                 &self.dependencies,
             )
             .await?;
@@ -544,10 +579,8 @@ impl CatalogTransaction {
                 error = ShardError::TransactionLost { shard }.into()
             }
             (Some(Outcome::Rescued) | None, _) => {
-                if let Some(schema) = pending.rescue_schema() {
-                    error.hint = Some(format!(
-                        "Look for the transaction's new tables in schema {schema} before you retry."
-                    ));
+                if let Some(hint) = pending.rescue_hint() {
+                    error.hint = Some(hint);
                 }
             }
             _ => {}

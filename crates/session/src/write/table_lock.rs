@@ -69,6 +69,9 @@ pub(crate) async fn share_table(
         .with_hint("Run the statement again.")
         .stale());
     }
+    if let Some(ddl) = &mut session.ddl {
+        ddl.note_write(table.oid);
+    }
     Ok(guard)
 }
 

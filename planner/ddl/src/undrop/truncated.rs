@@ -9,7 +9,7 @@ use cortex_query_planner::PlanError;
 use cortex_shard_api::{Datum, Oid, ScalarExpr};
 
 use super::cannot_restore;
-use crate::{Ddl, Work, remove::remove_index};
+use crate::{Ddl, Work};
 
 impl Ddl<'_> {
     /// Makes a new table of the columns, the primary key and the TTL. All other parts, and the
@@ -18,7 +18,7 @@ impl Ddl<'_> {
         let ids = &self.catalog.ids;
         while let Some(position) = table.descriptor.indexes.iter().rposition(|it| !it.is_internal())
         {
-            remove_index(table, position);
+            table.remove_index(position);
         }
         for constraint in table.constraint_oids() {
             table.set_constraint_properties(constraint, ConstraintProperties::default());

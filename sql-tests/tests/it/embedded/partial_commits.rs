@@ -1,6 +1,6 @@
 //! Tests `cortex.partial_commits`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, patience::await_value};
 
 use super::{
@@ -89,4 +89,79 @@ fn failed_commit_with_schema_changes_is_partial_only_if_rows_stay() -> Result<()
     expect_error(&mut client, "COMMENT ON TABLE t IS 'new'; UPDATE t SET v = 1", "CX001")?;
     let listed = "SELECT count(*) FROM cortex.partial_commits WHERE has_schema_changes";
     await_value(&mut client, listed, "2")
+}
+
+#[test]
+fn altered_table_fits_the_rows_of_a_partial_commit() -> Result<()> {
+    const ADD: &str = "ALTER TABLE t ADD c text NOT NULL DEFAULT ''; UPDATE t SET v = 1, c = 'new'";
+    const SOME: &str = "SELECT count(*) BETWEEN 1 AND 99 FROM t WHERE";
+    const INVALID: &str = "SELECT NOT convalidated FROM pg_constraint WHERE conname = 'k'";
+    const CHILD: &str = "CREATE TABLE u (id int, tag text, CONSTRAINT k FOREIGN KEY (id, tag) \
+        REFERENCES t ON DELETE SET NULL (tag)) WITH (shard_by = 'hash(id)'); \
+        INSERT INTO u SELECT id, tag FROM t";
+    let has_new = &*format!("{SOME} t::text LIKE '%1,new%'");
+    let cases: &[(&str, &str, &str)] = &[
+        ("", ADD, has_new),
+        ("", &format!("{ADD}; ALTER TABLE t ALTER v TYPE bigint"), has_new),
+        ("", &format!("{ADD}; DROP TABLE t"), has_new),
+        (
+            "",
+            "CREATE TYPE e AS ENUM ('new'); ALTER TABLE t ADD c e; UPDATE t SET v = 1, c = 'new'",
+            has_new,
+        ),
+        (
+            "",
+            &format!("BEGIN; SAVEPOINT s; {ADD}; ROLLBACK TO s; UPDATE t SET v = 1; COMMIT"),
+            &format!("{SOME} t::text LIKE '%,1)'"),
+        ),
+        ("CREATE INDEX i ON t (v)", "DROP INDEX i; UPDATE t SET v = 1", &format!("{SOME} v = 1")),
+        (
+            "CREATE INDEX i ON t (v) WHERE v = 1",
+            "REINDEX TABLE t; UPDATE t SET v = 1",
+            &format!("{SOME} v = 1"),
+        ),
+        (
+            "CREATE INDEX i ON t (v)",
+            "UPDATE t SET v = 1; DROP INDEX i",
+            "SELECT to_regclass('i') IS NOT NULL",
+        ),
+        (
+            "ALTER TABLE t ALTER v SET NOT NULL",
+            "ALTER TABLE t ALTER v DROP NOT NULL; UPDATE t SET v = NULL",
+            &format!("{SOME} v IS NULL"),
+        ),
+        (
+            "ALTER TABLE t ADD n numeric(2)",
+            "ALTER TABLE t ALTER n TYPE numeric; UPDATE t SET n = 1000.5",
+            "SELECT max(n) = 1000.5 FROM t",
+        ),
+        (
+            "ALTER TABLE t ADD CONSTRAINT k CHECK (v = 0)",
+            "ALTER TABLE t DROP CONSTRAINT k; UPDATE t SET v = 1",
+            INVALID,
+        ),
+        (
+            "ALTER TABLE t ADD CONSTRAINT q UNIQUE (id); \
+             CREATE TABLE u (id int CONSTRAINT k REFERENCES t (id)) WITH (shard_by = 'hash(id)')",
+            "ALTER TABLE t DROP CONSTRAINT q CASCADE; UPDATE t SET v = 1",
+            "SELECT count(*) = 0 FROM pg_constraint WHERE conname IN ('k', 'q')",
+        ),
+        (CHILD, "ALTER TABLE u DROP CONSTRAINT k; DELETE FROM t", INVALID),
+        (
+            CHILD,
+            "ALTER TABLE u ADD c bigint; DELETE FROM t",
+            "SELECT count(tag) BETWEEN 1 AND 99 FROM u",
+        ),
+    ];
+    for (before, migration, query) in cases {
+        let (database, mut client) = start()?;
+        client.simple(&format!("{before}; SELECT 1"))?;
+        database.faults.plan([(2, Refuse)]);
+        expect_error(&mut client, migration, "CX001")?;
+        await_value(&mut client, query, "t").context(migration.to_string())?;
+        let retry = "ALTER TABLE t ADD c int; UPDATE t SET c = 2, v = 0";
+        client.simple(retry).context(migration.to_string())?;
+        await_value(&mut client, "SELECT bool_and(c = 2) FROM t", "t")?;
+    }
+    Ok(())
 }
