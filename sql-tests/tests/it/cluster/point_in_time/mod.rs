@@ -207,6 +207,10 @@ fn restores_from_faulty_s3_with_skewed_clocks_match_the_ledger() -> Result<()> {
     let scenario = Scenario { location, variables, skew: 2_001_000, n_rounds: 6, n_restores: 20 };
     scenario.run(&mut cluster)?;
 
+    // The first full backup expires only after another one is older than `--keep`.
+    let full = backup(&cluster.target(1)?, location, "--incremental --full-every 1s")?;
+    done(&mut scenario.with_variables(full))?;
+    thread::sleep(std::time::Duration::from_secs(2));
     let expire = backup(&cluster.target(1)?, location, "--incremental --keep 1s --full-every 1d")?;
     let said = output(&mut scenario.with_variables(expire))?;
     ensure!(!said.contains("could not"), "{said}");
