@@ -115,7 +115,7 @@ pub use databases::Database;
 pub use earlier_releases::is_restore_path;
 pub use ids::IdSource;
 pub use output_column::OutputColumn;
-pub use properties::{ConstraintProperties, IndexProperties};
+pub use properties::{ConstraintProperties, IndexProperties, is_of_domain};
 pub use user_types::{Domain, DomainCheck, DomainLevel, TypeDefinition, UserType};
 
 /// The protocol version that added nested domains, arrays of domains, NOT VALID on domains,

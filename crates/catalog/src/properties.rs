@@ -9,7 +9,10 @@ use std::{
     sync::Arc,
 };
 
-use cortex_shard_api::{Oid, ScalarExpr, descriptor::IndexDescriptor};
+use cortex_shard_api::{
+    Oid, ScalarExpr,
+    descriptor::{CheckDescriptor, IndexDescriptor},
+};
 
 use crate::{Deferral, IndexCollation, Table};
 
@@ -34,6 +37,11 @@ pub struct ConstraintProperties {
     pub deferral: Option<Deferral>,
     pub is_not_valid: bool,
     pub is_no_inherit: bool,
+}
+
+/// True if a check belongs to a column's domain. It is then listed under the domain, not the table.
+pub fn is_of_domain(check: &CheckDescriptor) -> bool {
+    check.oid == Oid::INVALID
 }
 
 impl Table {
@@ -91,6 +99,15 @@ impl Table {
         let descriptor = Arc::make_mut(&mut self.descriptor);
         descriptor.version += 1;
         descriptor.indexes.remove(position)
+    }
+
+    /// Removes a foreign key with its properties. The caller must refresh its parent.
+    #[doc(hidden)]
+    pub fn remove_foreign_key(&mut self, key: Oid) {
+        let descriptor = Arc::make_mut(&mut self.descriptor);
+        descriptor.foreign_keys.retain(|it| it.oid != key);
+        descriptor.version += 1;
+        self.set_constraint_properties(key, ConstraintProperties::default());
     }
 
     pub fn constraint_properties(&self, constraint: Oid) -> ConstraintProperties {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+pub use cortex_catalog::is_of_domain;
 use cortex_catalog::new_table::empty_table;
 use cortex_functions::{
     collation::Collation,
@@ -301,11 +302,6 @@ impl Ddl<'_> {
         }
         Ok(())
     }
-}
-
-/// True if a check belongs to a column's domain. It is then listed under the domain, not the table.
-pub fn is_of_domain(check: &CheckDescriptor) -> bool {
-    check.oid == Oid::INVALID
 }
 
 /// Returns expressions that are true, or fail because the value violates a constraint of the level.

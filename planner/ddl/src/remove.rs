@@ -1,8 +1,5 @@
 //! DROP: finds the named objects. `cascade` drops them with their dependents.
 
-use std::sync::Arc;
-
-use cortex_catalog::ConstraintProperties;
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{Table, dependencies::Object},
@@ -87,12 +84,9 @@ impl Ddl<'_> {
     pub(crate) fn remove_foreign_key(&mut self, table: Oid, key: Oid) -> Result<(), PlanError> {
         let mut table = Table::clone(&*self.table_by_oid(table)?);
         self.work.push(Work::Lock(table.descriptor.clone()));
-        let descriptor = Arc::make_mut(&mut table.descriptor);
         let parent =
-            descriptor.foreign_keys.iter().find(|other| other.oid == key).map(|k| k.parent);
-        descriptor.foreign_keys.retain(|other| other.oid != key);
-        descriptor.version += 1;
-        table.set_constraint_properties(key, ConstraintProperties::default());
+            table.descriptor.foreign_keys.iter().find(|it| it.oid == key).map(|it| it.parent);
+        table.remove_foreign_key(key);
         self.catalog.put_table(table);
         self.catalog.remove_comments(key);
         if let Some(parent) = parent {

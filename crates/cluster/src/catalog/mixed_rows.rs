@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use cortex_catalog::{Catalog, Table};
+use cortex_catalog::{Catalog, Table, is_of_domain};
 use cortex_shard_api::{
     Oid, TableDescriptor, TypeMod,
-    descriptor::{ColumnDescriptor, IndexDescriptor},
+    descriptor::{CheckDescriptor, ColumnDescriptor, IndexDescriptor},
+    expr::columns_of,
 };
 
 /// Returns true if `old` may be false for rows that were written with `used`.
@@ -18,6 +19,8 @@ pub(super) fn conflicts(old: &TableDescriptor, used: &TableDescriptor) -> bool {
         || columns.any(|(old, used)| old.ty != used.ty || old.not_null && !used.not_null)
         || old.indexes.iter().any(|it| !is_maintained(it, used))
         || unchecked(old, used).next().is_some()
+        || !outside_domains(old, used).is_empty()
+        || old.generated.iter().any(|it| used.generation(it.column).is_none())
         || old.referenced_by.iter().any(|it| !used.referenced_by.contains(it))
 }
 
@@ -26,11 +29,31 @@ fn is_maintained(index: &IndexDescriptor, used: &TableDescriptor) -> bool {
 }
 
 fn constraints(table: &TableDescriptor) -> impl Iterator<Item = Oid> {
-    table.checks.iter().map(|it| it.oid).chain(table.foreign_keys.iter().map(|it| it.oid))
+    let checks = table.checks.iter().filter(|it| !is_of_domain(it));
+    checks.map(|it| it.oid).chain(table.foreign_keys.iter().map(|it| it.oid))
 }
 
 fn unchecked(old: &TableDescriptor, used: &TableDescriptor) -> impl Iterator<Item = Oid> {
     constraints(old).filter(move |oid| constraints(used).all(|it| it != *oid))
+}
+
+/// Returns the columns whose new values may violate their domain.
+fn outside_domains(old: &TableDescriptor, used: &TableDescriptor) -> Vec<usize> {
+    let is_lost = |check: &&CheckDescriptor| {
+        is_of_domain(check) && used.checks.iter().all(|it| !it.expr.is_same(&check.expr))
+    };
+    old.checks.iter().filter(is_lost).flat_map(|it| columns_of(&it.expr)).collect()
+}
+
+/// Gives a column the base type of its domain.
+fn remove_domain(table: &mut Table, column: usize) {
+    (table.columns[column].domain, table.columns[column].inherits_default) = (None, None);
+    let checks = &mut Arc::make_mut(&mut table.descriptor).checks;
+    let is_own = |it: &CheckDescriptor| is_of_domain(it) && columns_of(&it.expr).contains(&column);
+    while let Some(position) = checks.iter().position(is_own) {
+        checks.remove(position);
+        table.check_sql.remove(position);
+    }
 }
 
 /// `discarded` is the migration's catalog. The names of its added columns begin with `prefix`.
@@ -40,6 +63,13 @@ pub(super) fn adapt(kept: &mut Catalog, discarded: &Catalog, used: &TableDescrip
     adapt_columns(Arc::make_mut(&mut table.descriptor), used, prefix);
     table.columns.resize(table.descriptor.columns.len(), Default::default());
     table.not_valid.extend(unchecked(old, used));
+    for column in outside_domains(old, used) {
+        remove_domain(&mut table, column);
+    }
+    for lost in old.generated.iter().filter(|it| used.generation(it.column).is_none()) {
+        Arc::make_mut(&mut table.descriptor).generated.retain(|it| it.column != lost.column);
+        table.columns[lost.column].default = None;
+    }
     // The indexes for the primary key and for TTL are only replaced together with the rows.
     for (position, index) in old.indexes.iter().enumerate().rev() {
         if is_maintained(index, used) {
@@ -83,8 +113,7 @@ fn adapt_references(kept: &mut Catalog, discarded: &Catalog, child: Oid, parent:
         let unique = parent.indexes.iter().filter(|it| it.unique);
         let has_index = unique.filter_map(IndexDescriptor::plain_columns).any(|it| is_key(&it));
         if !has_index && !is_key(&parent.primary_key) {
-            Arc::make_mut(&mut table.descriptor).foreign_keys.retain(|it| it.oid != key.oid);
-            table.set_constraint_properties(key.oid, Default::default());
+            table.remove_foreign_key(key.oid);
             kept.remove_comments(key.oid);
         } else if last.is_none_or(|it| constraints(&it.descriptor).all(|oid| oid != key.oid)) {
             table.not_valid.insert(key.oid);

@@ -151,6 +151,12 @@ impl PendingCommit {
         self.stored.resolve(store).await
     }
 
+    /// Returns the shards that write rows.
+    #[doc(hidden)]
+    pub fn writers(&self) -> &[ShardId] {
+        &self.stored.remains.writers
+    }
+
     /// Returns the hint for `Outcome::Rescued`, if that outcome is possible.
     pub fn rescue_hint(&self) -> Option<String> {
         let Remains { removers, descriptors, .. } = &self.stored.remains;

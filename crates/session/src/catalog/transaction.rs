@@ -46,9 +46,12 @@ use cortex_cluster::{
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::{
     PlanError,
-    bind::ddl::{
-        DdlCommand,
-        plan::{self, DdlEnvironment, DdlNotice, DdlPlan, Work},
+    bind::{
+        ddl::{
+            DdlCommand,
+            plan::{self, DdlEnvironment, DdlNotice, DdlPlan, Work},
+        },
+        write::{BoundConflict, BoundWrite},
     },
     catalog::Catalog,
 };
@@ -131,6 +134,25 @@ pub struct CatalogSavepoint {
     written_with: BTreeMap<Oid, Arc<TableDescriptor>>,
 }
 
+/// What a write can do to the rows of its table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RowChange {
+    /// It starts no referential action.
+    Insert,
+    Any,
+}
+
+impl RowChange {
+    pub fn of(write: &BoundWrite) -> RowChange {
+        match write {
+            BoundWrite::Insert(it) if !matches!(it.on_conflict, BoundConflict::DoUpdate { .. }) => {
+                RowChange::Insert
+            }
+            _ => RowChange::Any,
+        }
+    }
+}
+
 /// A session's uncommitted schema changes.
 pub struct CatalogTransaction {
     store: Arc<CatalogStore>,
@@ -148,8 +170,8 @@ pub struct CatalogTransaction {
     dependencies: Dependencies,
     /// True if rows commit before the publication.
     has_rows: bool,
-    /// Set by `tie_to_rows`, with the shards that have writes.
-    pending: Option<(Box<PendingCommit>, Vec<ShardId>)>,
+    /// Set by `tie_to_rows`.
+    pending: Option<Box<PendingCommit>>,
     /// Progress entries, visible to other sessions until the transaction ends.
     progress: Vec<ChangeHandle>,
     /// The DDL lock, held from `fence` on.
@@ -256,15 +278,33 @@ impl CatalogTransaction {
     }
 
     /// Records a write to a table, and to the tables that its referential actions can reach.
-    pub(crate) fn note_write(&mut self, table: Oid) {
+    pub(crate) fn note_write(&mut self, table: Oid, change: RowChange) {
         use ReferentialAction::{NoAction, Restrict};
         let (mut reached, mut unvisited) = (BTreeSet::from([table]), vec![table]);
         let current = |oid: &Oid| self.current.tables.get(oid).map(|it| &it.descriptor);
         while let Some(oid) = unvisited.pop() {
             let Some(used) = current(&oid) else { continue };
             let old = self.base.tables.get(&oid).map(|it| &it.descriptor);
-            if old.is_some_and(|old| old.storage == used.storage && old.version != used.version) {
-                self.written_with.insert(oid, used.clone());
+            // The parent's descriptor stays the same if a child drops one of two keys to it.
+            let has_lost_key = |child: &Oid| {
+                let keys = self.base.tables.get(child).into_iter();
+                let keys = keys.flat_map(|it| &it.descriptor.foreign_keys);
+                keys.filter(|key| key.parent == oid).any(|key| {
+                    current(child)
+                        .is_none_or(|it| it.foreign_keys.iter().all(|it| it.oid != key.oid))
+                })
+            };
+            let mut written = used.clone();
+            if used.referenced_by.iter().any(has_lost_key) {
+                Arc::make_mut(&mut written).referenced_by.retain(|it| !has_lost_key(it));
+            }
+            if let Some(old) = old.filter(|old| old.storage == used.storage)
+                && (old.version != written.version || old.referenced_by != written.referenced_by)
+            {
+                self.written_with.insert(oid, written);
+            }
+            if change == RowChange::Insert {
+                return;
             }
             let acts = |key: &ForeignKeyDescriptor| {
                 let actions = [key.on_delete, key.on_update];
@@ -522,8 +562,8 @@ impl CatalogTransaction {
             let shards = touched.iter().copied().filter(|it| *it != ShardId::TEMPORARY).collect();
             let (change, intent) = ((&*self.base, &*self.current), self.intent.as_ref());
             let remains = Remains {
-                writers: written.clone(),
                 removers: self.removers(&written, removals),
+                writers: written,
                 descriptors: self.written_with.values().cloned().collect(),
             };
             let pending = PendingCommit::begin(
@@ -536,7 +576,7 @@ impl CatalogTransaction {
                 &self.dependencies,
             )
             .await?;
-            self.pending = pending.map(|pending| (Box::new(pending), written));
+            self.pending = pending.map(Box::new);
         }
         Ok(())
     }
@@ -567,13 +607,13 @@ impl CatalogTransaction {
 
     /// Handles an error of the commit on the shards. Succeeds if all have committed nevertheless.
     pub(crate) async fn resolve(&self, mut error: PgError) -> Result<(), PgError> {
-        let Some((pending, written)) = &self.pending else { return Err(error) };
+        let Some(pending) = &self.pending else { return Err(error) };
         let is_unknown = error.code == SqlState::STATEMENT_COMPLETION_UNKNOWN;
         let outcome = match is_unknown || error.code == SqlState::PARTIAL_COMMIT {
             true => pending.outcome(&self.store).await.ok(),
             false => Some(Outcome::Aborted),
         };
-        match (outcome, &written[..]) {
+        match (outcome, pending.writers()) {
             (Some(Outcome::Committed), _) if is_unknown => return Ok(()),
             (Some(Outcome::Aborted), &[shard]) if is_unknown => {
                 error = ShardError::TransactionLost { shard }.into()
@@ -593,7 +633,7 @@ impl CatalogTransaction {
     }
 
     async fn publish(&self) -> Result<Arc<Catalog>, PgError> {
-        if let Some((pending, _)) = &self.pending {
+        if let Some(pending) = &self.pending {
             return pending.publish(&self.store, &self.dependencies).await;
         }
         match self.dependencies.secure(&self.store).await {

@@ -27,6 +27,7 @@ use super::{
     reader::{Layout, RowReader},
 };
 use crate::{
+    catalog::transaction::RowChange,
     cross_shard::local_keys::localize,
     session::{Session, functions::SessionHandle, scope::LentScope},
     write::{
@@ -72,7 +73,7 @@ pub(super) async fn copy_from(
         }
     };
     session.ensure_transaction().next_mark();
-    share_table(session, &table.descriptor, false).await?;
+    share_table(session, &table.descriptor, RowChange::Insert, false).await?;
     share_on_shard(session, table).await?;
     let catalog = session.catalog();
     session.functions.begin_write(table.descriptor.oid);

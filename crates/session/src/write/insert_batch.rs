@@ -19,6 +19,7 @@ use super::{
     unbound_run, undo_from,
 };
 use crate::{
+    catalog::transaction::RowChange,
     plans::plan::{Plan, PreparedPlan},
     session::{Session, sequence_cache::sequence_of},
 };
@@ -64,7 +65,7 @@ pub(crate) async fn insert_together(
 ) -> Result<Option<Vec<Vec<Row>>>, PgError> {
     /// A second attempt would ignore a cancellation, or wait again for a shard.
     const FINAL: [&str; 2] = ["57", "58"];
-    match share_table(session, &inserts[0].bound.table.descriptor, false).await {
+    match share_table(session, &inserts[0].bound.table.descriptor, RowChange::Insert, false).await {
         Err(error) if error.is_stale => return Ok(None),
         shared => drop(shared?),
     }

@@ -83,6 +83,7 @@ use self::{
     update::{attempt_delete_by_key, attempt_update_by_key, update_found},
 };
 use super::{
+    catalog::transaction::RowChange,
     plans::plan::WritePlan,
     session::{Session, shared::Gateway},
     transaction::{Transaction, constraints::deferred},
@@ -116,7 +117,7 @@ pub(crate) async fn run_write(
     }
     let table = write.table();
     let autocommit = autocommit && session.transaction.is_none();
-    let guard = share_table(session, &table.descriptor, autocommit).await?;
+    let guard = share_table(session, &table.descriptor, RowChange::of(write), autocommit).await?;
     let mut unlocked = None;
     if let Some(cursor) = &plan.cursor {
         unlocked = Box::pin(current_of::find_current_row(
@@ -212,7 +213,7 @@ pub(crate) async fn write_unbound(
     op: cortex_shard_api::client::WriteOp,
 ) -> Result<(), PgError> {
     session.ensure_transaction().next_mark();
-    table_lock::share_table(session, &table.descriptor, false).await?;
+    table_lock::share_table(session, &table.descriptor, RowChange::Any, false).await?;
     let run = unbound_run(session, &session.catalog(), table);
     session.scope().send_request(&run, shard, op, request::Part::Only).await?;
     session.scope().run_remote_checks().await

@@ -43,6 +43,7 @@ use super::{
     table_lock::share_table,
 };
 use crate::{
+    catalog::transaction::RowChange,
     command::running,
     plans::plan::{QueryPlan, WritePlan},
     read::query::run_select,
@@ -153,7 +154,7 @@ async fn lock_tables(
         if table.descriptor.shards() != [ShardId::TEMPORARY] {
             session.refuse_in_read_only(write.verb)?;
         }
-        share_table(session, &table.descriptor, false).await?;
+        share_table(session, &table.descriptor, RowChange::of(&write.bound), false).await?;
         let reached = related(&session.catalog(), table);
         if !reached.is_empty() || table.descriptor.refers_to_itself() {
             let tables = reached.iter().cloned().chain([table.written_as()]);

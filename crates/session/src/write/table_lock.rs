@@ -12,6 +12,7 @@ use cortex_shard_api::{
 
 use super::related;
 use crate::{
+    catalog::transaction::RowChange,
     plans::plan::PreparedPlan,
     session::{Session, shared::Gateway},
     settings::Settings,
@@ -36,6 +37,7 @@ impl Drop for Shared {
 pub(crate) async fn share_table(
     session: &mut Session,
     table: &Arc<TableDescriptor>,
+    change: RowChange,
     autocommit: bool,
 ) -> Result<impl Drop + Send + use<>, PgError> {
     let store = session.gateway.store.clone();
@@ -70,7 +72,7 @@ pub(crate) async fn share_table(
         .stale());
     }
     if let Some(ddl) = &mut session.ddl {
-        ddl.note_write(table.oid);
+        ddl.note_write(table.oid, change);
     }
     Ok(guard)
 }

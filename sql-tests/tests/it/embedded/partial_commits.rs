@@ -146,6 +146,38 @@ fn altered_table_fits_the_rows_of_a_partial_commit() -> Result<()> {
             "ALTER TABLE t DROP CONSTRAINT q CASCADE; UPDATE t SET v = 1",
             "SELECT count(*) = 0 FROM pg_constraint WHERE conname IN ('k', 'q')",
         ),
+        (
+            &format!("{CHILD}; ALTER TABLE u ADD o text, ADD FOREIGN KEY (id, o) REFERENCES t"),
+            "ALTER TABLE u DROP CONSTRAINT k; DELETE FROM t",
+            INVALID,
+        ),
+        (
+            &format!("{CHILD}; CREATE INDEX i ON u (tag)"),
+            "REINDEX TABLE u; INSERT INTO t SELECT id, 'b', 0 FROM t",
+            "SELECT to_regclass('i') IS NOT NULL",
+        ),
+        (
+            "ALTER TABLE t ADD g int GENERATED ALWAYS AS (v) STORED",
+            "ALTER TABLE t ALTER g DROP EXPRESSION; UPDATE t SET g = 7",
+            "SELECT attgenerated = '' AND NOT atthasdef FROM pg_attribute WHERE attname = 'g'",
+        ),
+        (
+            "CREATE DOMAIN d int CONSTRAINT k CHECK (VALUE = 0) CHECK (VALUE < 9); \
+             ALTER TABLE t ADD g d",
+            "ALTER DOMAIN d DROP CONSTRAINT k; UPDATE t SET g = 7",
+            "SELECT atttypid = 'int'::regtype FROM pg_attribute WHERE attname = 'g'",
+        ),
+        (
+            "CREATE TYPE e AS ENUM ('old')",
+            "ALTER TYPE e RENAME VALUE 'old' TO 'new'; ALTER TABLE t ADD c e; \
+             UPDATE t SET v = 1, c = 'new'",
+            has_new,
+        ),
+        (
+            "CREATE TYPE r AS (a int)",
+            "ALTER TYPE r ADD ATTRIBUTE b text; ALTER TABLE t ADD c r; UPDATE t SET c = '(1,new)'",
+            has_new,
+        ),
         (CHILD, "ALTER TABLE u DROP CONSTRAINT k; DELETE FROM t", INVALID),
         (
             CHILD,
