@@ -20,6 +20,9 @@ use parking_lot::{Mutex, MutexGuard};
 /// all rows. Tests use a small value.
 const KEYS_MAX: usize = if cfg!(test) { 1_000 } else { 1 << 20 };
 
+/// An idle index keeps room for this many keys.
+const SPARE_KEYS: usize = 64;
+
 /// A row that was written or deleted.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
@@ -204,6 +207,13 @@ impl Delta {
             }
         }
         known.gaps.retain(|gap| gap.to > oldest);
+        // Every index would otherwise keep the memory of its largest burst of changes.
+        let room = 2 * known.len() + SPARE_KEYS;
+        if known.order.capacity().max(known.gaps.capacity()) > 2 * room {
+            known.open.shrink_to(room);
+            known.order.shrink_to(room);
+            known.gaps.shrink_to(room);
+        }
     }
 }
 
@@ -243,6 +253,17 @@ mod tests {
         let next = delta.next(LogIndex(60), 10);
         delta.taken(next, LogIndex(60));
         assert_eq!((delta.len(), unseen(&delta, 25).len()), (0, 0));
+    }
+
+    #[test]
+    fn indexed_burst_returns_its_memory() {
+        let (delta, at) = (Delta::default(), LogIndex(1));
+        delta.append((0..KEYS_MAX).map(|n| Change { at, key: n.to_string().into() }));
+        while delta.len() > 0 {
+            delta.taken(delta.next(at, 100), at);
+        }
+        let known = delta.known();
+        assert!(known.open.capacity().max(known.order.capacity()) <= 4 * SPARE_KEYS);
     }
 
     #[test]
