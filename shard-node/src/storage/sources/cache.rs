@@ -7,7 +7,7 @@
 use std::{
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -55,6 +55,10 @@ const PURGE_PAUSE: Duration = Duration::from_secs(3);
 const SWEEP_PART: u64 = 8;
 const CLOSED_FILES_MAX: usize = 1_024;
 
+/// A full cache takes this part of the extents that vector searches miss. The other reads evict
+/// nothing, and reuse buffers that are still in the CPU's cache.
+const ADMITTED_PART: u64 = 8;
+
 /// A number that is unique to a file in this process, and an offset in the file.
 pub(super) type PageId = (u64, u64);
 
@@ -77,6 +81,8 @@ struct Shared {
     shares: AtomicU64,
     /// Bytes inserted since the last sweep.
     inserted: AtomicU64,
+    /// True if the last attempt to grow found too little free memory.
+    is_full: AtomicBool,
     closed_files: Mutex<HashSet<u64>>,
     /// Held while the capacity changes.
     paused_until: Mutex<Instant>,
@@ -105,6 +111,7 @@ impl Shared {
             pages: Cache::with_options(options, ByMemory, hasher, lifecycle),
             shares: AtomicU64::new(0),
             inserted: AtomicU64::new(0),
+            is_full: AtomicBool::new(false),
             closed_files: Mutex::default(),
             paused_until: Mutex::new(Instant::now()),
             machine_polled_at: Mutex::new(Instant::now()),
@@ -132,6 +139,7 @@ impl Shared {
         let bytes = self.weigh();
         let next = 4 * next_page_bytes * self.pages.num_shards() as u64;
         let wanted = (bytes / 4).max(next).max(2 * STEP_BYTES);
+        self.is_full.store(free < wanted, Relaxed);
         let capacity = rounded((bytes + wanted.min(free)).max(self.minimum()));
         if capacity > self.pages.capacity() {
             self.pages.set_capacity(capacity);
@@ -255,11 +263,16 @@ impl Drop for PageCache {
 pub(crate) struct SegmentCache {
     pages: PageCache,
     file: u64,
+    n_misses: AtomicU64,
 }
 
 impl SegmentCache {
     pub(crate) fn new() -> SegmentCache {
-        SegmentCache { pages: PageCache::new(0), file: NEXT_FILE.fetch_add(1, Relaxed) }
+        SegmentCache {
+            pages: PageCache::new(0),
+            file: NEXT_FILE.fetch_add(1, Relaxed),
+            n_misses: AtomicU64::new(0),
+        }
     }
 }
 
@@ -269,7 +282,11 @@ impl cortex_vector_index::ivf::Cache for SegmentCache {
     }
 
     fn insert(&self, key: u64, bytes: Bytes) {
-        self.pages.insert((self.file, key), Arc::new(Page::of_bytes(bytes)));
+        if !self.pages.shared.is_full.load(Relaxed)
+            || self.n_misses.fetch_add(1, Relaxed).is_multiple_of(ADMITTED_PART)
+        {
+            self.pages.insert((self.file, key), Arc::new(Page::of_bytes(bytes)));
+        }
     }
 }
 
