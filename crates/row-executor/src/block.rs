@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cortex_shard_api::{
     Datum, LogIndex, ValueError, ValueErrorKind,
-    client::{Key, LockedRow, Row},
+    client::{Key, LockedRow, Row, StoredRow},
     key::{KeyOrder, encode_datum},
 };
 use futures::future::BoxFuture;
@@ -14,7 +14,7 @@ use crate::{
     Halt,
     groups::Groups,
     merge::Stage,
-    plan::{Block, Expr, Extent, LockWait, Outputs, Source, Step},
+    plan::{Block, Expr, Extent, LockWait, Outputs, Source, Step, TableAccess},
     rows_to_lock,
     run::Run,
     scan::Scan,
@@ -23,6 +23,10 @@ use crate::{
 
 /// Bytes of a value that count as one unit of work each time the value is copied.
 const BYTES_PER_UNIT: usize = 512;
+
+/// A repeated locking search asks for this many more rows, and a multiple of the previous number.
+const SPARE_ROWS: usize = 16;
+const SPARE_FACTOR: usize = 3;
 
 /// The position of a step within its relation.
 struct Cursor<'p> {
@@ -59,6 +63,15 @@ impl Run<'_> {
         })
     }
 
+    /// Repeats a locking search that has skipped too many of its rows.
+    fn search_further<'r>(
+        &'r mut self,
+        block: &'r Block,
+        n_searched: usize,
+    ) -> BoxFuture<'r, Result<Vec<Row>, Halt>> {
+        Box::pin(self.select(block, Stage::WithSpares(SPARE_ROWS + SPARE_FACTOR * n_searched)))
+    }
+
     /// Returns the saved registers of each result row.
     pub(crate) async fn select(&mut self, block: &Block, stage: Stage) -> Result<Vec<Row>, Halt> {
         let mut offset = self.count(block.offset.as_ref()).await?.unwrap_or(0);
@@ -71,6 +84,8 @@ impl Run<'_> {
             (limit, offset) = (limit.map(|limit| limit.saturating_add(offset)), 0);
         }
         let mut n_wanted = limit.map_or(usize::MAX, |limit| limit.saturating_add(offset));
+        let n_spare = if let Stage::WithSpares(n_spare) = stage { n_spare } else { 0 };
+        let n_searched = n_wanted.saturating_add(n_spare);
         let streams = block.sort.is_empty() && block.grouping.is_none();
         let mut groups = block.grouping.as_ref().map(Groups::new);
         let (mut cursors, mut collected) =
@@ -95,8 +110,8 @@ impl Run<'_> {
                 }
                 None => self.open(first, guess).await?,
             });
-            has_row =
-                self.advance(&block.steps, &mut cursors, Demand { n_found: 0, n_wanted }).await?;
+            let demand = Demand { n_found: 0, n_wanted: n_searched };
+            has_row = self.advance(&block.steps, &mut cursors, demand).await?;
         }
         while has_row {
             match &mut groups {
@@ -108,7 +123,7 @@ impl Run<'_> {
                 let candidates = collected.rows.drain(..).map(|(_, row)| row).collect();
                 rows.extend(self.lock(block, candidates).await?);
             }
-            let demand = Demand { n_found: collected.rows.len(), n_wanted };
+            let demand = Demand { n_found: collected.rows.len(), n_wanted: n_searched };
             has_row =
                 rows.len() < n_wanted && self.advance(&block.steps, &mut cursors, demand).await?;
         }
@@ -124,10 +139,18 @@ impl Run<'_> {
             }
         }
         collected.rows.sort_by(|left, right| left.0.cmp(&right.0));
+        // Beyond these rows, a search may have left gaps.
+        let is_cut = collected.rows.len() >= n_searched && block.steps.iter().any(is_search);
+        if is_cut {
+            collected.rows.truncate(n_searched);
+        }
         let mut candidates = collected.rows.into_iter().map(|(_, row)| row);
         while rows.len() < n_wanted && candidates.len() > 0 {
             let next: Vec<Row> = candidates.by_ref().take(n_wanted - rows.len()).collect();
             rows.extend(self.lock(block, next).await?);
+        }
+        if is_cut && rows.len() < n_wanted {
+            return self.search_further(block, n_searched).await;
         }
         rows.drain(..offset.min(rows.len()));
         Ok(rows)
@@ -342,6 +365,19 @@ impl Run<'_> {
             rows.retain(|_| is_kept.next().unwrap_or_default());
         }
         Ok(rows)
+    }
+}
+
+fn is_search(step: &Step) -> bool {
+    matches!(&step.source, Source::Table(it) if it.search.is_some())
+}
+
+/// Puts the row key and the version after the registers of a table's columns, if they are needed.
+pub(crate) fn load_identity(access: &TableAccess, row: &StoredRow, registers: &mut [Datum]) {
+    if access.needs_identity {
+        let n_columns = access.table.columns.len();
+        registers[n_columns] = Datum::Bytea(row.key[..].into());
+        registers[n_columns + 1] = Datum::Int8(row.version.0.cast_signed());
     }
 }
 

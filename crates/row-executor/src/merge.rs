@@ -15,6 +15,8 @@ use crate::{
 /// The share of a block's work that `Run::select` does.
 pub(crate) enum Stage {
     Whole,
+    /// Like `Whole`. A vector search finds so many spare rows, to replace those that are locked.
+    WithSpares(usize),
     Part,
     /// The work after the grouping, on the groups of all parts.
     Merge(Vec<Row>),

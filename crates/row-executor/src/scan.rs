@@ -23,6 +23,7 @@ use hashbrown::HashSet;
 
 use crate::{
     Halt, SMALL_TABLE_ROWS,
+    block::load_identity,
     plan::{Direction, Path, TableAccess},
     ranges::Ranges,
     run::Run,
@@ -415,11 +416,7 @@ impl<'p> Scan<'p> {
             stored = stream.fetched.pop_front().ok_or(Halt::Invalid)?;
         }
         let registers = &mut run.registers[self.first_register..];
-        if access.needs_identity {
-            let n_columns = access.table.columns.len();
-            registers[n_columns] = Datum::Bytea(stored.key[..].into());
-            registers[n_columns + 1] = Datum::Int8(stored.version.0.cast_signed());
-        }
+        load_identity(access, &stored, registers);
         match path.index.filter(|_| path.is_index_only) {
             Some(index) => decode_entry(access, path, index, &stored, registers)?,
             None => run.decode(

@@ -12,6 +12,7 @@ use hashbrown::HashSet;
 
 use crate::{
     Halt,
+    block::load_identity,
     plan::{Search, TableAccess},
     run::Run,
 };
@@ -109,6 +110,7 @@ impl<'p> Stream<'p> {
             {
                 let access = self.access;
                 run.count_read(self.first_register, 1);
+                load_identity(access, &row, &mut run.registers[self.first_register..]);
                 run.decode(&access.table, self.first_register, (&row.value, &access.columns))?;
                 return Ok(true);
             }

@@ -66,7 +66,7 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
         "CREATE INDEX ON @ (document)",
         "CREATE INDEX ON @ ((meta ->> 'team'))",
         "CREATE INDEX ON @ (((meta ->> 'team')::int) DESC)",
-        "GRANT SELECT ON @, documents TO reader; ALTER TABLE @ ENABLE ROW LEVEL SECURITY",
+        "GRANT ALL ON @, documents TO reader; ALTER TABLE @ ENABLE ROW LEVEL SECURITY",
         "CREATE POLICY p ON @ USING (tenant IN (SELECT owner FROM documents WHERE id < 20))",
     ] {
         on_both(client, sql)?;
@@ -106,8 +106,10 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
             let rest = pick(rng, &["LIMIT 5", "LIMIT ?", ", c.tenant DESC LIMIT 3 OFFSET ?"]);
             let rank = format!("rank() OVER (ORDER BY c.e <-> {vector})");
             let rank = pick(rng, &["0", "0", &rank]);
+            let locks = ["", "", "FOR UPDATE OF c", "FOR SHARE OF c SKIP LOCKED"];
+            let lock = pick(rng, if rank == "0" { &locks } else { &[""] });
             let search = format!(
-                "SELECT c.id, {rank} FROM @ c {join} WHERE {filter} ORDER BY c.e <-> {vector} {rest}"
+                "SELECT c.id, {rank} FROM @ c {join} WHERE {filter} ORDER BY c.e <-> {vector} {rest} {lock}"
             );
             let around =
                 "SELECT * FROM (#) s FULL JOIN (VALUES (?)) v (id) USING (id) ORDER BY 1, 2";
@@ -390,5 +392,32 @@ fn correlated_search_with_a_join_or_policy_keeps_its_index_for_any_outer_rows() 
         );
         assert_eq!(value(&mut client, &format!("SELECT s.* FROM qs, LATERAL {empty} s"))?, "0 0");
     }
+    Ok(())
+}
+
+#[test]
+fn locking_searches_use_the_index_and_lock_only_their_rows() -> Result<()> {
+    let cluster = ClusterServer::start(2, 2)?;
+    let (mut one, mut other) = (cluster.connect(1)?, cluster.connect(2)?);
+    one.simple(POINTS)?;
+    let search = "SELECT id FROM p ORDER BY e <-> '[0,0]' LIMIT 2 FOR UPDATE";
+    let skipping = format!("{search} SKIP LOCKED");
+    let claim = format!("UPDATE p SET b = 0 WHERE id IN ({skipping})");
+    for sql in [search, &skipping, &claim] {
+        let plan = value(&mut one, &format!("EXPLAIN {sql}"))?;
+        ensure!(plan.contains("VectorScan"), "{plan}");
+    }
+    one.simple("BEGIN")?;
+    ensure!(value(&mut one, search)? == "1 2");
+    ensure!(value(&mut other, &skipping)? == "3 4");
+    let refused = other.simple(&format!("{search} NOWAIT"));
+    ensure!(refused.is_err_and(|it| it.code() == Some("55P03")));
+    one.simple("SELECT FROM p WHERE id <= 60 AND id <> 4 FOR UPDATE")?;
+    other.simple(&format!("BEGIN; {claim}"))?;
+    ensure!(value(&mut other, "SELECT id FROM p WHERE b = 0 ORDER BY id")? == "4 61");
+    ensure!(
+        value(&mut one, "SELECT count(*) FROM (SELECT FROM p FOR UPDATE SKIP LOCKED) s")? == "398"
+    );
+    ensure!(value(&mut other, &skipping.replace("LIMIT 2", "LIMIT 3"))? == "4 61");
     Ok(())
 }

@@ -9,7 +9,10 @@ use std::sync::Arc;
 
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{Relational, subplan::with_arguments, volatile::any_node};
+use super::{
+    Relational, locked::LockedSubquery, locked_per_row::locks_in, subplan::with_arguments,
+    volatile::any_node,
+};
 use crate::{
     PlanError,
     bind::{Binder, TypedExpr, typed::Kind},
@@ -80,7 +83,10 @@ impl Binder<'_> {
             return Ok(rows);
         }
         if self.streamed_searches == StreamedSearches::Apart {
-            return self.rows_of_subplan(rows, arguments, true);
+            // The session takes the locks of a statement's own plan only.
+            let locks =
+                !LockedSubquery::all_in(&rows.plan).is_empty() || !locks_in(&rows.plan).is_empty();
+            return if locks { Ok(rows) } else { self.rows_of_subplan(rows, arguments, true) };
         }
         self.streamed_searches = StreamedSearches::Found;
         Ok(rows)

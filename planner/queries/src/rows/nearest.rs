@@ -33,7 +33,6 @@ pub(super) fn find(select: &Select, subqueries: &Subqueries) -> Option<Nearest> 
     let is_plain = *order == KeyOrder { descending: false, nulls_first: false }
         && select.limit.is_some()
         && select.groups.is_none()
-        && select.locks.is_empty()
         && !select.is_distinct;
     is_plain.then_some(())?;
     let [left, right] = &args[..] else { return None };

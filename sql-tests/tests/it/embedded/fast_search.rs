@@ -40,7 +40,7 @@ const FORMS: &[(&str, bool)] = &[
     ("SELECT id FROM items ORDER BY e <-> @, id LIMIT 20000", false),
     ("SELECT id FROM items ORDER BY e <-> @, id LIMIT -1", false),
     ("SELECT id FROM items ORDER BY e <-> @ DESC, id LIMIT 3", false),
-    ("SELECT id FROM items ORDER BY e <-> @, id LIMIT 4 FOR UPDATE", false),
+    ("SELECT id FROM items ORDER BY e <-> @, id LIMIT 4 FOR UPDATE", true),
 ];
 
 const VECTORS: &[&str] = &["[1,2,3]", "[9,0,1]", "[0,0,0]", "[1,2]"];

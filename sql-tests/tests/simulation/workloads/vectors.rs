@@ -49,8 +49,10 @@ impl Vectors {
         let outcome = if id < 0 { self.deletes.outcome(-id - 1) } else { self.inserts.outcome(id) };
         let filter =
             random::pick(&["", "WHERE n >= 0", "JOIN rates ON rates.id = 1 WHERE rate >= 0"]);
-        let sql =
-            format!("SELECT points.id FROM points {filter} ORDER BY e <-> '[{id},1]' LIMIT {K}");
+        let lock = random::pick(&["", "", "FOR KEY SHARE OF points"]);
+        let sql = format!(
+            "SELECT points.id FROM points {filter} ORDER BY e <-> '[{id},1]' LIMIT {K} {lock}"
+        );
         client.run("SET cortex.vector_exact_below = 0").await?;
         let found = integers(&client.run(sql).await?, 0);
         let is_whole = std::collections::BTreeSet::from_iter(&found).len() == K

@@ -54,12 +54,17 @@ impl Planner {
             distance_max: nearest.radius.as_ref().map(|it| self.expr(&it.1)),
             may_reject,
         };
+        let key = registers.end - 2;
         let source = Source::Table(TableAccess {
             table: table.clone(),
             shards: table.written_shards(),
-            columns: self.read.range(registers.clone()).map(|it| it.0 - registers.start).collect(),
+            columns: self
+                .read
+                .range(registers.start..key)
+                .map(|it| it.0 - registers.start)
+                .collect(),
             columns_after_search: None,
-            needs_identity: false,
+            needs_identity: self.read.contains_key(&key),
             extent: Extent::Narrow,
             paths: Vec::new(),
             search: Some(search.into()),
