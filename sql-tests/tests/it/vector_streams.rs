@@ -225,10 +225,11 @@ fn hybrid_searches_and_thresholds_keep_the_index_under_a_correlated_policy() -> 
         let unread = hybrid.replacen("SELECT id,", &format!("SELECT id, {failing} AS x,"), 1);
         ensure!(value(&mut client, &unread)? == "2 1 4 2 6 3 9 0", "{unread}");
     }
+    // The plan must not show whether a guess of a hidden value is right.
     for guess in [2, 3] {
         let sql = format!("SELECT id FROM p WHERE id = 3 AND b > {guess} AND e <=> '[0]' < 1");
         let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql} {first}"))?;
-        ensure!(!plan.contains("VectorScan") && !plan.contains("warning"), "{plan}");
+        ensure!(!plan.contains("VectorScan") && plan.contains("warning"), "{plan}");
     }
     for rest in ["", first] {
         let sql = format!("EXPLAIN (ANALYZE, VERBOSE) SELECT id FROM p WHERE b = 7 {rest}");
@@ -419,5 +420,33 @@ fn locking_searches_use_the_index_and_lock_only_their_rows() -> Result<()> {
         value(&mut one, "SELECT count(*) FROM (SELECT FROM p FOR UPDATE SKIP LOCKED) s")? == "398"
     );
     ensure!(value(&mut other, &skipping.replace("LIMIT 2", "LIMIT 3"))? == "4 61");
+    Ok(())
+}
+
+#[test]
+fn search_that_sorts_is_explained_and_listed() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    let listed = "SELECT count(*) FROM cortex.problems WHERE kind = 'vector_search_sorted'";
+    let search = "SELECT id FROM p WHERE b < 9 ORDER BY e <-> '[0,0]' LIMIT";
+    for sql in [
+        format!("{search} 10"),
+        format!("{search} 10 FOR SHARE"),
+        format!("SELECT FROM ({search} 2) s FOR UPDATE"),
+        format!("WITH d AS (DELETE FROM p WHERE id = 9) SELECT FROM ({search} 2) s FOR UPDATE"),
+        format!("{search} 2 FOR UPDATE").replace("id", "random()"),
+        format!("SELECT FROM ({search} 2 FOR UPDATE) s FULL JOIN (VALUES (1)) v (id) USING (id)"),
+    ] {
+        client.simple(&format!("DROP TABLE IF EXISTS p; {POINTS}"))?;
+        client.simple(&format!("{search} 2; {search} 2 FOR UPDATE"))?;
+        ensure!(value(&mut client, listed)? == "0");
+        client.simple(&sql)?;
+        ensure!(value(&mut client, listed)? == "1", "{sql}");
+        let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
+        ensure!(plan.contains("all matching rows are sorted"), "{plan}");
+    }
+    client.simple(&format!("DROP TABLE p; {POINTS}"))?;
+    client.simple(&format!("BEGIN; DECLARE c CURSOR FOR {search} 2 FOR UPDATE; FETCH c; END"))?;
+    ensure!(value(&mut client, listed)? == "1");
     Ok(())
 }

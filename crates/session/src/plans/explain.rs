@@ -282,7 +282,7 @@ async fn explain_query(
     let (plan, execution) = planned(session, query, &inner.parameters, parameters, analyze).await?;
     let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
     let mut plan = explain::explain(&plan, analyze);
-    if is_search(query) && !plan.has_search() {
+    if query.sorts_for_search || is_search(query) && !plan.has_search() {
         plan.warn_of_sort();
     }
     Ok(ExplainedPlan { plan, planning, execution })

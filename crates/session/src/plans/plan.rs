@@ -17,7 +17,10 @@ use cortex_planner::{
     },
     catalog::{Catalog, Namespace},
     operators::tables_read,
-    query::{BoundQuery, Locking, has_effects, locked::LockedSubquery, locked_per_row},
+    query::{
+        BoundQuery, Locking, has_effects, locked::LockedSubquery, locked_per_row,
+        streamed_search::has_top_k,
+    },
 };
 use cortex_session_api::{
     parse::{Ast, CopyDirection, DiscardTarget, Parsed, TransactionStatement},
@@ -81,6 +84,8 @@ pub(crate) struct QueryPlan {
     pub rows: Option<Compiled>,
     /// The plans that replace `rows` once there are statistics.
     pub costed: Option<CostedPlans>,
+    /// True if DataFusion answers a vector search of the query without the index.
+    pub sorts_for_search: bool,
     pub columns: Arc<[OutputColumn]>,
     /// The form for a cursor, if this one joins subqueries to the rows of `locked`.
     pub without_joins: Option<Box<(Plan, Access)>>,
@@ -99,6 +104,8 @@ impl QueryPlan {
         let shape = bound.shape.take().filter(|_| !is_limited);
         let rows = shape.as_deref().and_then(Compiled::new);
         QueryPlan {
+            sorts_for_search: rows.as_ref().is_some_and(|it| it.plan.has_search)
+                && !has_top_k(&bound.plan).unwrap_or(false),
             costed: shape.filter(|_| rows.is_some()).map(CostedPlans::new),
             locked,
             locked_per_row: locked_per_row::locks_in(&bound.plan),
@@ -135,7 +142,8 @@ impl QueryPlan {
     /// Returns a copy of the query with another logical plan.
     pub fn with_plan(&self, plan: LogicalPlan) -> QueryPlan {
         let identified = self.identified.clone();
-        QueryPlan { identified, ..QueryPlan::new(BoundQuery { plan, ..self.bound.clone() }) }
+        let copy = QueryPlan::new(BoundQuery { plan, ..self.bound.clone() });
+        QueryPlan { identified, sorts_for_search: self.sorts_for_search, ..copy }
     }
 
     /// Plans a locking query whose rows keep the identity columns after `columns`.
@@ -152,7 +160,9 @@ impl QueryPlan {
                 true => self.bound.with_lifted_locks()?,
                 false => self.bound.clone(),
             };
-            Some(Arc::new(Plan::Query(Box::new(QueryPlan::with_identities(bound)))))
+            let mut query = QueryPlan::with_identities(bound);
+            query.sorts_for_search = self.sorts_for_search;
+            Some(Arc::new(Plan::Query(Box::new(query))))
         };
         self.for_cursor.get_or_init(plan).clone()
     }
@@ -338,6 +348,22 @@ impl Plan {
             Plan::Query(query) => Some(query),
             Plan::Write(write) => write.read.as_deref(),
             _ => None,
+        }
+    }
+
+    /// Records that a search of the statement sorts. The binder does not say in which part.
+    pub fn mark_sorted_search(&mut self) {
+        let queries = match self {
+            Plan::Query(query) => vec![query],
+            Plan::Write(write) => Vec::from_iter(&mut write.read),
+            Plan::Parts(plan) => Vec::from_iter(plan.parts.iter_mut().filter_map(|it| match it {
+                PartPlan::Query(query) => Some(query),
+                PartPlan::Write(write) => write.read.as_mut(),
+            })),
+            _ => return,
+        };
+        if !queries.iter().any(|it| it.sorts_for_search) {
+            queries.into_iter().for_each(|it| it.sorts_for_search = !it.tables_read().is_empty());
         }
     }
 

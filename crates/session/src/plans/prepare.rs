@@ -354,6 +354,9 @@ fn bind_statement(
             (binder, plan) = (other, apart);
         }
     }
+    if binder.n_sorted_searches > 0 || binder.streamed_searches == StreamedSearches::Found {
+        plan.mark_sorted_search();
+    }
     if let (Plan::Query(plan), Statement::Query(query)) = (&mut plan, statement)
         && binder.routines.over_locked_rows == OverLockedRows::Joined
     {

@@ -54,6 +54,7 @@ pub(crate) async fn run_fast_search(
             })
         }
         None => {
+            session.gateway.monitoring.note_sorted_search(search.fast.table.descriptor.oid);
             let sorted = spare_query(&session.environment(), &search.sorted, types)?;
             run_query(session, sorted, types, parameters).await
         }

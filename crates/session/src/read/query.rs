@@ -54,7 +54,7 @@ use super::{
 use crate::{
     command::{CommandState, snapshot::open_everywhere},
     plans::{counters::Counters, plan::QueryPlan},
-    row_executor::{Purpose, try_rows},
+    row_executor::{Purpose, note_fallback, try_rows},
     session::{Session, environment::Environment, reads::Reads, shared::Gateway},
     settings::Settings,
 };
@@ -264,16 +264,14 @@ pub(crate) async fn run_select(
     if session.command.is_pinned && query.has_effects() {
         Box::pin(open_everywhere(&session.reads())).await;
     }
-    match try_rows(session, query, parameters, Purpose::Statement).await? {
-        Some(rows) => Ok(Execution::Rows {
-            columns: query.columns.clone(),
-            rows: RowSource::Rows(rows.into_iter()),
-            tag: RowsTag::Select,
-        }),
-        None if query.locks_rows() => {
-            Box::pin(run_locking_query(session, query, types, parameters)).await
-        }
-        None => Box::pin(run_query(session, query, types, parameters)).await,
+    if let Some(rows) = try_rows(session, query, parameters, Purpose::Statement).await? {
+        let (columns, rows) = (query.columns.clone(), RowSource::Rows(rows.into_iter()));
+        return Ok(Execution::Rows { columns, rows, tag: RowsTag::Select });
+    }
+    note_fallback(session, query);
+    match query.locks_rows() {
+        true => Box::pin(run_locking_query(session, query, types, parameters)).await,
+        false => Box::pin(run_query(session, query, types, parameters)).await,
     }
 }
 

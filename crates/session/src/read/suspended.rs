@@ -36,6 +36,7 @@ use crate::{
     },
     retry::rekey::RekeyRetries,
     routines::served::ServedQuery,
+    row_executor::note_fallback,
     session::Session,
     transaction::snapshots::schema_changed,
 };
@@ -254,6 +255,7 @@ impl SuspendedQuery {
     ) -> Result<RowSource, PgError> {
         let prepared = self.prepared.clone();
         let (plan, query) = plans_of(&prepared)?;
+        note_fallback(session, query);
         if !query.locked.is_empty() || !query.locked_per_row.is_empty() {
             self.is_over = true;
             return locked_rows(session, query, &plan.parameters, &self.parameters)

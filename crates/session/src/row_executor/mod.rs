@@ -115,6 +115,15 @@ pub(crate) async fn try_rows(
     Ok(answer.map(|answer| answer.rows))
 }
 
+/// Lists the tables of a query that DataFusion runs in `cortex.problems`, if a search then sorts.
+pub(crate) fn note_fallback(session: &Session, query: &QueryPlan) {
+    if query.sorts_for_search {
+        for table in query.tables_read() {
+            session.gateway.monitoring.note_sorted_search(*table);
+        }
+    }
+}
+
 /// Returns the only shard that a variant of the query reads first, apart from reference tables.
 pub(crate) async fn shard_of_query(
     session: &mut Session,

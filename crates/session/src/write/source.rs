@@ -17,7 +17,7 @@ use crate::{
         rows::BatchRows,
     },
     routines::served::ServedQuery,
-    row_executor::{Purpose, try_rows},
+    row_executor::{Purpose, note_fallback, try_rows},
     session::Session,
 };
 
@@ -60,6 +60,7 @@ impl Source {
         {
             return Ok(Source::Rows(Some(rows)));
         }
+        note_fallback(session, query);
         let batches = if query.locks_rows() {
             Producer::Ahead(Box::pin(locked_rows(session, query, types, parameters)).await?)
         } else if code.calls || has_effects {

@@ -125,6 +125,7 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
     }
     found.of_sessions(&activity);
     found.of_gateway(monitoring);
+    found.of_sorted_searches(monitoring);
     found.0.sort_by_key(|it| it.severity);
     found.0
 }

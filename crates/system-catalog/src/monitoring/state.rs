@@ -1,12 +1,13 @@
 //! The statistics and the sessions of one gateway.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, OnceLock},
 };
 
 use cortex_cluster::catalog::CatalogStore;
 use cortex_session_api::statement::Connections;
+use cortex_shard_api::Oid;
 use parking_lot::Mutex;
 
 use super::{history::Load, sessions::ActivityRow, statements::Statements, totals::Totals};
@@ -20,6 +21,8 @@ pub struct Monitoring {
     pub totals: Totals,
     pub connections: OnceLock<Arc<dyn Connections>>,
     pub(crate) history: Mutex<VecDeque<Load>>,
+    /// The time at which a vector search that reads the table last sorted rows.
+    pub(crate) sorted_searches: Mutex<BTreeMap<Oid, i64>>,
     activities: Arc<Activities>,
 }
 
@@ -28,6 +31,7 @@ impl Monitoring {
         Monitoring {
             store,
             activities,
+            sorted_searches: Mutex::default(),
             history: Mutex::default(),
             statements: Statements::default(),
             totals: Totals::default(),

@@ -180,6 +180,9 @@ pub struct Binder<'a> {
     /// True if vector indexes may be used. Otherwise ORDER BY distance LIMIT k sorts all matching
     /// rows.
     pub uses_vector_indexes: bool,
+    /// The searches that sort their rows if DataFusion runs the statement.
+    #[doc(hidden)]
+    pub n_sorted_searches: usize,
     /// True once the statement needs the statistics of a BM25 index.
     pub ranks_text: bool,
     /// True if non-system views may be read.
@@ -234,6 +237,7 @@ impl<'a> Binder<'a> {
             describes_only: false,
             is_stored_query: false,
             uses_vector_indexes: true,
+            n_sorted_searches: 0,
             ranks_text: false,
             allows_views: true,
             records_shapes: false,

@@ -190,6 +190,9 @@ impl Binder<'_> {
         } else if !locks && !counts.has_subquery() {
             self.search_index(&mut stage, &counts)?;
         }
+        if counts.limit.is_some() {
+            self.count_sorted_search(&stage)?;
+        }
         if counts.limit.is_some() && !is_numbered {
             self.stop_calls_at_limit(&mut stage)?;
         }

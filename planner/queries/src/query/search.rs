@@ -24,14 +24,15 @@ use super::{
     expr::lower,
     project,
     search_below::Below,
-    select::{Stage, compared_key},
+    select::{Stage, compared_key, sorted},
+    streamed_search::has_top_k,
     ties::tie_breakers,
 };
 use crate::{
     PlanError,
     bind::{
         Binder, TypedExpr,
-        search::{FirstKey, Search, needs_ties},
+        search::{FirstKey, Search, TableRows, needs_ties},
         typed::{Kind, SortKey},
     },
     operators::{
@@ -111,6 +112,27 @@ impl Binder<'_> {
         };
         let plan = std::mem::take(&mut stage.plan);
         stage.plan = plan.transform_down(replace).map_err(engine_error)?.data;
+        Ok(())
+    }
+
+    /// Counts a stage with a LIMIT that sorts its rows in the order of a vector index.
+    pub(super) fn count_sorted_search(&mut self, stage: &Stage) -> Result<(), PlanError> {
+        let Some(first) = stage.order_by.first().filter(|_| stage.unlockable.is_none()) else {
+            return Ok(());
+        };
+        let expr = sorted(&stage.items, first);
+        let key = FirstKey { expr, ascending: first.ascending, nulls_first: first.nulls_first };
+        let has_index = |rows: &TableRows| {
+            rows.search(key)
+                .is_some_and(|it| it.table.descriptor.indexes[it.index].vector().is_some())
+        };
+        let mut is_indexed = |part: &TypedExpr| {
+            let Kind::Column { column, level: 0 } = &part.kind else { return false };
+            column.table.as_ref().and_then(TableRows::of_table).is_some_and(|it| has_index(&it))
+        };
+        if stage.rows.as_ref().is_some_and(has_index) || expr.any(&mut is_indexed) {
+            self.n_sorted_searches += usize::from(!has_top_k(&stage.plan)?);
+        }
         Ok(())
     }
 

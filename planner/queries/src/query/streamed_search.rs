@@ -32,7 +32,9 @@ pub enum StreamedSearches {
     Apart,
 }
 
-fn has_top_k(plan: &LogicalPlan) -> Result<bool, PlanError> {
+/// True if DataFusion can read a vector index for the plan.
+#[doc(hidden)]
+pub fn has_top_k(plan: &LogicalPlan) -> Result<bool, PlanError> {
     any_node(plan, &mut |node| {
         Ok(matches!(node, LogicalPlan::Extension(it) if it.node.as_any().is::<VectorTopK>()))
     })
@@ -86,7 +88,11 @@ impl Binder<'_> {
             // The session takes the locks of a statement's own plan only.
             let locks =
                 !LockedSubquery::all_in(&rows.plan).is_empty() || !locks_in(&rows.plan).is_empty();
-            return if locks { Ok(rows) } else { self.rows_of_subplan(rows, arguments, true) };
+            if locks {
+                return Ok(rows);
+            }
+            self.n_sorted_searches = self.n_sorted_searches.saturating_sub(1);
+            return self.rows_of_subplan(rows, arguments, true);
         }
         self.streamed_searches = StreamedSearches::Found;
         Ok(rows)

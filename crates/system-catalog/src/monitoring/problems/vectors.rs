@@ -1,14 +1,47 @@
 //! Finds the vector indexes that searches cannot fully use.
 
-use cortex_cluster::catalog::store::CatalogStore;
-use cortex_shard_api::ShardId;
+use cortex_cluster::{catalog::store::CatalogStore, clock::now_micros};
+use cortex_shard_api::{Oid, ShardId};
 
-use super::{Problems, Severity, ask_shards};
+use super::{Monitoring, Problems, Severity, ask_shards, seconds_since};
 
 const HINT: &str = "If memory is short, raise --memory, add shards, or create the index with \
                     quantization = 'int4'. After another failure, run REINDEX. Otherwise wait.";
 
+/// How long a search without its index stays listed.
+const SORTED_SECONDS: i64 = 300;
+
+impl Monitoring {
+    /// Notes a table of a vector search that sorts rows instead of using the index.
+    #[doc(hidden)]
+    pub fn note_sorted_search(&self, table: Oid) {
+        let mut times = self.sorted_searches.lock();
+        if times.insert(table, now_micros()).is_none() {
+            times.retain(|_, time| seconds_since(*time) < SORTED_SECONDS);
+        }
+    }
+}
+
 impl Problems {
+    pub(super) fn of_sorted_searches(&mut self, monitoring: &Monitoring) {
+        let catalog = monitoring.store.current();
+        for (table, time) in monitoring.sorted_searches.lock().iter() {
+            let age = seconds_since(*time);
+            if age < SORTED_SECONDS
+                && let Some(table) = catalog.tables.get(table).map(|it| &it.descriptor)
+                && table.indexes.iter().any(|it| it.vector().is_some())
+            {
+                self.add(
+                    (Severity::Info, "vector_search_sorted"),
+                    &format!("table {}", table.qualified_name()),
+                    &format!("was read {age} s ago by a search that sorted all matching rows"),
+                    "Find the query in pg_stat_statements, and run EXPLAIN ANALYZE on it.",
+                    None,
+                );
+            }
+        }
+    }
+
     pub(super) async fn of_vector_indexes(&mut self, store: &CatalogStore, shards: Vec<ShardId>) {
         let reported =
             ask_shards(store, shards, |shard| async move { shard.vector_problems().await }).await;
