@@ -450,3 +450,35 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
     ensure!(value(&mut client, listed)? == "1");
     Ok(())
 }
+
+#[test]
+fn search_in_a_branch_runs_only_for_the_rows_that_take_it() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple(POINTS)?;
+    client.simple(
+        "CREATE TABLE q (k int, v vector); INSERT INTO q VALUES (1, '[4,0]'), (2, '[1]')",
+    )?;
+    for from in ["p", "p JOIN p o ON o.id = p.b AND o.b > 1", "(TABLE p OFFSET 0) p"] {
+        let search = format!("(SELECT p.id FROM {from} ORDER BY p.e <-> v LIMIT 1)");
+        for (item, expected) in [
+            ("CASE k WHEN 1 THEN # ELSE 0 END", "2 0"),
+            ("CASE WHEN k = 1 THEN ARRAY# ELSE '{}' END", "{2} {}"),
+            ("coalesce(nullif(k, 1), #)", "2 2"),
+            ("CASE WHEN k = 1 AND random() < 2 THEN # ELSE 0 END", "2 0"),
+            ("k = 2 OR 3 IN #", "f t"),
+        ] {
+            let sql = format!("SELECT {item} FROM q ORDER BY k").replace('#', &search);
+            let rows = value(&mut client, &sql);
+            ensure!(rows.as_ref().is_ok_and(|it| it == expected), "{sql}: {rows:?}");
+        }
+    }
+    client.simple(
+        "CREATE FUNCTION f(int) RETURNS int STABLE LANGUAGE sql
+         AS 'SELECT 6 / (2 - $1) FROM p LIMIT 1'",
+    )?;
+    let joined = "SELECT sum(id) FROM q LEFT JOIN p
+        ON id = CASE WHEN k = 1 THEN (SELECT f(k) FROM p WHERE id = 2) END";
+    ensure!(value(&mut client, joined)? == "6");
+    Ok(())
+}

@@ -63,10 +63,7 @@ impl Calls {
     }
 
     pub fn in_logical(self, expr: &Expr) -> bool {
-        expr.exists(|it| {
-            Ok(matches!(it, Expr::ScalarFunction(call) if self.in_function(&call.func)))
-        })
-        .unwrap_or(true)
+        has_call(expr, &|signature| self.contain(signature))
     }
 
     pub fn in_physical(self, expr: &Arc<dyn PhysicalExpr>) -> bool {
@@ -81,4 +78,13 @@ impl Calls {
     fn in_function(self, function: &ScalarUDF) -> bool {
         function_calls(function, &|signature| self.contain(signature))
     }
+}
+
+/// Returns true if the expression calls a function whose signature passes the test.
+#[doc(hidden)]
+pub fn has_call(expr: &Expr, test: &dyn Fn(&str) -> bool) -> bool {
+    expr.exists(|it| {
+        Ok(matches!(it, Expr::ScalarFunction(call) if function_calls(&call.func, test)))
+    })
+    .unwrap_or(true)
 }

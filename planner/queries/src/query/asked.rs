@@ -6,7 +6,9 @@
 //! CASE branch or a later operand of COALESCE, AND or OR, these are only the rows that reach the
 //! subquery.
 
-use cortex_functions::{lower::can_refuse, walk::WalkPlan};
+use cortex_functions::{
+    effects::has_call, lower::can_refuse, registry::is_routine, walk::WalkPlan,
+};
 use cortex_shard_api::{Datum, SqlType};
 use datafusion::{
     common::tree_node::TreeNodeRecursion,
@@ -14,6 +16,7 @@ use datafusion::{
 };
 
 use super::{
+    dependent::looks_further,
     expr::lower_all,
     filtered,
     volatile::{any_node, is_volatile_plan},
@@ -21,6 +24,7 @@ use super::{
 use crate::{
     PlanError,
     bind::{
+        search::conjuncts,
         typed::{Kind, SubqueryExpr, SubqueryKind, TypedExpr},
         write::is_stable,
     },
@@ -28,16 +32,31 @@ use crate::{
 
 /// True if the subquery is volatile, or can fail for an inner row that no outer row needs.
 pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
-    let mut refuses = |plan: &LogicalPlan| {
+    is_correlated_with(subquery, &can_refuse) || differs_by_row(subquery)
+}
+
+/// True if the subquery compares vectors or calls a routine, which may be a search. That is slow,
+/// and can fail for the outer rows that do not take its branch.
+pub(super) fn needs_its_branch(subquery: &SubqueryExpr, rows: &LogicalPlan) -> bool {
+    let is_costly = |it: &str| {
+        is_routine(it) || ["(vector,", "(halfvec,", "(sparsevec,"].iter().any(|ty| it.contains(ty))
+    };
+    // Fewer rows do not restrict the values of a query further out.
+    is_correlated_with(subquery, &|expr| has_call(expr, &is_costly))
+        && !looks_further(&subquery.plan, rows.schema())
+}
+
+/// True if the subquery is correlated, and one of its expressions passes the test.
+fn is_correlated_with(subquery: &SubqueryExpr, test: &dyn Fn(&Expr) -> bool) -> bool {
+    let mut passes = |plan: &LogicalPlan| {
         let mut found = false;
         plan.walk_expressions(|expr| {
-            found |= can_refuse(expr);
+            found |= test(expr);
             Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;
         Ok(found)
     };
-    !subquery.outer.is_empty() && any_node(&subquery.plan, &mut refuses).unwrap_or(true)
-        || differs_by_row(subquery)
+    !subquery.outer.is_empty() && any_node(&subquery.plan, &mut passes).unwrap_or(true)
 }
 
 /// True if equal outer rows must not share a result of the subquery.
@@ -67,9 +86,10 @@ pub(super) fn row_count_checks(subquery: &SubqueryExpr) -> usize {
 }
 
 /// Returns true if a subquery in the expression can fail for a row that does not reach it.
-pub(super) fn any_needs_care(expr: &TypedExpr) -> bool {
+pub(super) fn any_needs_care(expr: &TypedExpr, rows: &LogicalPlan) -> bool {
     expr.any(&mut |expr| {
-        matches!(&expr.kind, Kind::Subquery(it) if needs_care(it) || row_count_checks(it) > 0)
+        let Kind::Subquery(it) = &expr.kind else { return false };
+        needs_care(it) || needs_its_branch(it, rows) || row_count_checks(it) > 0
     })
 }
 
@@ -100,7 +120,8 @@ impl Asked {
 
     /// Restricts the rows to those for which the condition is true.
     pub fn if_true(&mut self, condition: &TypedExpr) {
-        self.add(condition.clone());
+        // A term that is left out may protect the later ones from an error.
+        self.conditions.extend(conjuncts(condition.clone()).into_iter().take_while(is_movable));
     }
 
     /// Excludes the rows for which the condition equals `value`.
@@ -118,16 +139,9 @@ impl Asked {
         self.add(TypedExpr::boolean(Kind::IsNull(Box::new(value.clone()))));
     }
 
-    /// Adds a condition, unless its value depends on where it is evaluated. Omitting it only admits
-    /// more rows.
+    /// Omitting a condition only admits more rows.
     fn add(&mut self, condition: TypedExpr) {
-        let is_bound = |expr: &TypedExpr| matches!(expr.kind, Kind::Again(_) | Kind::Once { .. });
-        if is_stable(&condition)
-            && !condition.has_subquery()
-            && !condition.any(&mut |expr| is_bound(expr))
-        {
-            self.conditions.push(condition);
-        }
+        self.conditions.extend(Some(condition).filter(is_movable));
     }
 
     /// Returns the rows of the plan that reach the expression.
@@ -137,4 +151,10 @@ impl Asked {
             false => filtered(plan.clone(), lower_all(&self.conditions)?),
         }
     }
+}
+
+/// True if the value of a condition does not depend on where it is evaluated.
+fn is_movable(condition: &TypedExpr) -> bool {
+    let mut is_bound = |expr: &TypedExpr| matches!(expr.kind, Kind::Again(_) | Kind::Once { .. });
+    is_stable(condition) && !condition.has_subquery() && !condition.any(&mut is_bound)
 }

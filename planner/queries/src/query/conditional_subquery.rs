@@ -11,7 +11,7 @@ use datafusion::{
 };
 
 use super::{
-    asked::{Asked, needs_care, row_count_checks},
+    asked::{Asked, needs_care, needs_its_branch, row_count_checks},
     by_key::argument_of_single_value,
     correlated::take_aggregate,
     engine_error, project,
@@ -56,6 +56,7 @@ impl Binder<'_> {
     ) -> Result<Option<(LogicalPlan, Expr)>, PlanError> {
         if !matches!(subquery.kind, SubqueryKind::Scalar)
             || needs_care(subquery)
+            || needs_its_branch(subquery, plan)
             || row_count_checks(subquery) > 1
         {
             return Ok(None);

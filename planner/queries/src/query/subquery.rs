@@ -29,7 +29,9 @@ use sqlparser::ast::{Expr as AstExpr, Query, Spanned};
 
 use super::{
     PlanColumn, Relational,
-    asked::{Asked, any_needs_care, is_careful_term, needs_care, row_count_checks},
+    asked::{
+        Asked, any_needs_care, is_careful_term, needs_care, needs_its_branch, row_count_checks,
+    },
     correlated::{is_native, is_native_predicate, predicate_rows},
     dependent::{join_on_domain, looks_further},
     distinct_rows, engine_error,
@@ -341,7 +343,7 @@ impl Binder<'_> {
             if !has_no_rows(&plan) {
                 plan = self.join_conditional_subqueries(plan, expr, false)?;
             }
-            let asked = any_needs_care(expr).then(Asked::default);
+            let asked = any_needs_care(expr, &plan).then(Asked::default);
             plan = self.mark_in(plan, expr, asked.as_ref())?;
         }
         Ok(plan)
@@ -371,7 +373,9 @@ impl Binder<'_> {
         }
         let Kind::Subquery(subquery) = &expr.kind else { return Ok(plan) };
         let reached = asked.filter(|asked| asked.is_conditional());
-        let asked = asked.filter(|_| needs_care(subquery));
+        let asked = asked.filter(|it| {
+            needs_care(subquery) || it.is_conditional() && needs_its_branch(subquery, &plan)
+        });
         match &subquery.kind {
             SubqueryKind::Scalar | SubqueryKind::Array => {
                 if let Some(asked) = asked {
