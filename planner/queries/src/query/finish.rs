@@ -24,7 +24,7 @@ use super::{
     grouped,
     input_order::joins_subquery,
     project,
-    select::{Item, SortTarget, Stage, StageDistinct, StageSort, sorted, source_of, target_expr},
+    select::{Item, SortTarget, Stage, StageDistinct, StageSort, sorted, source_of, stage_exprs},
     ties::tie_breakers,
     volatile::computed_once,
 };
@@ -53,6 +53,15 @@ impl Binder<'_> {
     ) -> Result<Relational, PlanError> {
         self.settle_types(&mut stage, targets)?;
         self.check_distinct(&stage)?;
+        // A value that is also a sort key is computed once.
+        let mut shared_keys = Vec::new();
+        if let StageDistinct::On(targets) = &mut stage.distinct {
+            targets.retain(|target| {
+                let key = stage.order_by.iter().position(|sort| is_same(target, sort));
+                shared_keys.extend(key);
+                key.is_none()
+            });
+        }
         let mut input_keys = Vec::new();
         if stage.order_by.is_empty()
             && matches!(stage.distinct, StageDistinct::No)
@@ -73,9 +82,7 @@ impl Binder<'_> {
         let late = stage.items.iter_mut().zip(&is_late).filter(|(_, is_late)| **is_late);
         let mut late: Vec<_> = late.map(|(item, _)| &mut item.expr).collect();
         stage.plan = self.project_subqueries(stage.plan, &mut late)?;
-        let mut exprs: Vec<&mut TypedExpr> =
-            stage.items.iter_mut().map(|item| &mut item.expr).collect();
-        exprs.extend(stage.order_by.iter_mut().filter_map(|key| target_expr(&mut key.target)));
+        let mut exprs = stage_exprs(&mut stage.items, &mut stage.order_by, &mut stage.distinct);
         let mut plan = self.mark_subqueries(stage.plan, &mut exprs)?;
         // One projection computes the visible columns (with unique names), the hidden sort keys and
         // the row identities. DISTINCT and the sort see only columns. Hidden columns are dropped at
@@ -101,9 +108,12 @@ impl Binder<'_> {
                 collated: item.expr.collation().as_column(),
             });
         }
-        let mut keys = Vec::new();
-        for key in &stage.order_by {
+        let (mut keys, mut on) = (Vec::new(), Vec::new());
+        for (position, key) in stage.order_by.iter().enumerate() {
             let (column, ty) = self.sort_column(&key.target, &columns, &mut projection)?;
+            if shared_keys.contains(&position) {
+                on.push(functions::comparison_key(Expr::Column(column.clone()), ty.ty));
+            }
             let value = TypedExpr::new(Kind::Plan(Expr::Column(column)), ty);
             let expr = super::expr::key(&key.compared(value)?)?;
             keys.push(SortExpr::new(expr, key.ascending, key.nulls_first));
@@ -121,7 +131,6 @@ impl Binder<'_> {
             projection.push(Expr::Column(number.clone()));
             keys.push(SortExpr::new(Expr::Column(number.clone()), true, false));
         }
-        let mut on = Vec::new();
         if let StageDistinct::On(targets) = &stage.distinct {
             for target in targets {
                 let (column, ty) = self.sort_column(target, &columns, &mut projection)?;
@@ -305,13 +314,16 @@ impl Binder<'_> {
     }
 }
 
-/// Fails if a key of ORDER BY that is not in DISTINCT ON comes before one of its expressions.
-fn check_distinct_on(targets: &[SortTarget], order_by: &[StageSort]) -> Result<(), PlanError> {
-    let is_same = |target: &SortTarget, sort: &StageSort| match (target, &sort.target) {
+fn is_same(target: &SortTarget, sort: &StageSort) -> bool {
+    match (target, &sort.target) {
         (SortTarget::Output(a), SortTarget::Output(b)) => a == b,
         (SortTarget::Expr(a), SortTarget::Expr(b)) => a.same(b),
         _ => false,
-    };
+    }
+}
+
+/// Fails if a key of ORDER BY that is not in DISTINCT ON comes before one of its expressions.
+fn check_distinct_on(targets: &[SortTarget], order_by: &[StageSort]) -> Result<(), PlanError> {
     let is_distinct = |sort: &&StageSort| targets.iter().any(|target| is_same(target, sort));
     let leading: Vec<&StageSort> = order_by.iter().take_while(is_distinct).collect();
     let is_leading = |target: &SortTarget| leading.iter().any(|sort| is_same(target, sort));

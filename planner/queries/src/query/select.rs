@@ -84,7 +84,7 @@ impl Item {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum SortTarget {
     Output(usize),
     Expr(TypedExpr),
@@ -266,19 +266,27 @@ impl Binder<'_> {
             None => None,
         };
         let groups = self.bind_group_by(&select.group_by, &items, &scope)?;
+        let written = match order_by.map(|it| &it.kind) {
+            Some(OrderByKind::Expressions(keys)) => &keys[..],
+            _ => &[],
+        };
+        let order_by = self.bind_order_by(order_by, &items, &scope)?;
         let distinct = match &select.distinct {
             None | Some(Distinct::All) => StageDistinct::No,
             Some(Distinct::Distinct) => StageDistinct::All,
             Some(Distinct::On(exprs)) => {
                 let mut targets = Vec::new();
                 for expr in exprs {
-                    // Equality is the same in every collation.
-                    targets.push(self.sort_target(expr, &items, &scope, Clause::DistinctOn)?.0);
+                    // A subquery that is bound twice would not equal itself.
+                    targets.push(match written.iter().position(|key| key.expr == *expr) {
+                        Some(position) => order_by[position].target.clone(),
+                        // Equality is the same in every collation.
+                        None => self.sort_target(expr, &items, &scope, Clause::DistinctOn)?.0,
+                    });
                 }
                 StageDistinct::On(targets)
             }
         };
-        let order_by = self.bind_order_by(order_by, &items, &scope)?;
         Ok(Clauses { scope, plan, rows, selected, items, having, groups, distinct, order_by })
     }
 
@@ -537,7 +545,7 @@ pub(super) fn sorted<'s>(items: &'s [Item], key: &'s StageSort) -> &'s TypedExpr
 }
 
 /// Every expression over the plan below the select list.
-fn stage_exprs<'s>(
+pub(super) fn stage_exprs<'s>(
     items: &'s mut [Item],
     order_by: &'s mut [StageSort],
     distinct: &'s mut StageDistinct,
@@ -550,7 +558,7 @@ fn stage_exprs<'s>(
     exprs
 }
 
-pub(super) fn target_expr(target: &mut SortTarget) -> Option<&mut TypedExpr> {
+fn target_expr(target: &mut SortTarget) -> Option<&mut TypedExpr> {
     match target {
         SortTarget::Expr(expr) => Some(expr),
         SortTarget::Output(_) => None,
