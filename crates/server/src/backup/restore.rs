@@ -119,9 +119,6 @@ fn lock(target: &Path) -> Result<fs::File> {
 /// Returns the target to its state before the restore. The file that marks it as incomplete is
 /// deleted last.
 fn discard(target: &Path, existed: bool) -> io::Result<()> {
-    if !target.exists() {
-        return Ok(());
-    }
     let mut paths =
         fs::read_dir(target)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.retain(|it| !it.ends_with("lost+found"));
