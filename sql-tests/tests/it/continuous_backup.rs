@@ -72,7 +72,7 @@ fn restore_reaches_a_time_a_restore_point_and_the_end() -> Result<()> {
     client.simple(
         "DELETE FROM hashed WHERE id > 5; TRUNCATE refs; ALTER TABLE ranged ALTER v TYPE text",
     )?;
-    client.simple("BEGIN; SELECT pg_create_restore_point('it''s named'); ROLLBACK")?;
+    client.simple("BEGIN READ ONLY; SELECT pg_create_restore_point('it''s named'); ROLLBACK")?;
     let second = answers(&mut client)?;
     // The checkpoint of a shutdown must keep the log.
     server.stop()?;

@@ -130,16 +130,17 @@ async fn read_all(
 
 fn check_may_administrate(session: &Session, function: &Function) -> Result<(), PgError> {
     let name = function.qualified_name();
-    // As in PostgreSQL, a restore point stays after a rollback.
-    let allows_block = function.in_block || function.id == Administration::CreateRestorePoint;
-    if session.transaction.is_some() && !allows_block && !function.reads_only {
+    // As in PostgreSQL, a restore point is no write, and stays after a rollback.
+    let writes = !function.reads_only && function.id != Administration::CreateRestorePoint;
+    if writes && session.transaction.is_some() && !function.in_block {
         return Err(PgError::new(
             SqlState::ACTIVE_SQL_TRANSACTION,
             format!("{name}() cannot run inside a transaction block"),
         )
         .with_hint("Call it outside a transaction block: it cannot be rolled back."));
     }
-    if !function.reads_only && function.id != Administration::EndStandby {
+    let is_standby = session.gateway.store.cluster().is_standby();
+    if (writes || is_standby && !function.reads_only) && function.id != Administration::EndStandby {
         session.refuse_in_read_only(&format!("{name}()"))?;
     }
     let catalog = session.catalog();
