@@ -42,7 +42,9 @@ fn outside_domains(old: &TableDescriptor, used: &TableDescriptor) -> Vec<usize> 
     let is_lost = |check: &&CheckDescriptor| {
         is_of_domain(check) && used.checks.iter().all(|it| !it.expr.is_same(&check.expr))
     };
-    old.checks.iter().filter(is_lost).flat_map(|it| columns_of(&it.expr)).collect()
+    let columns = old.columns.iter().zip(&used.columns).enumerate();
+    let widened = columns.filter(|(_, (old, used))| old.ty.typmod != used.ty.typmod).map(|it| it.0);
+    old.checks.iter().filter(is_lost).flat_map(|it| columns_of(&it.expr)).chain(widened).collect()
 }
 
 /// Gives a column the base type of its domain.

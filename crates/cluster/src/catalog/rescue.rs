@@ -14,7 +14,10 @@ use cortex_catalog::{
     new_table::empty_table,
 };
 use cortex_errors::PgError;
-use cortex_shard_api::{Oid, TableDescriptor, TxnId, client::MetaWrite, descriptor::Placement};
+use cortex_shard_api::{
+    Oid, SqlType, TableDescriptor, TxnId, TypeMod, client::MetaWrite, descriptor::Placement,
+    value::row_type::RowTypeId,
+};
 
 use super::{CatalogStore, mixed_rows, pending::Remains};
 
@@ -42,7 +45,14 @@ pub(super) async fn writes(
     let next = format::load(&Vec::from_iter(entries))?.unwrap_or_default();
     let kept = Catalog { ids: store.current().ids.clone(), ..base.clone() };
     store.reserve_ids(&kept.ids).await?;
-    let mut rescue = Rescue { txn, next: &next, kept, schemas: BTreeMap::new() };
+    let mut rescue = Rescue {
+        txn,
+        base: &base,
+        next: &next,
+        kept,
+        schemas: BTreeMap::new(),
+        copies: BTreeMap::new(),
+    };
     let storages = base.storages();
     if !remains.removers.is_empty() {
         for table in next.tables.values().filter(|it| !storages.contains(&it.descriptor.storage)) {
@@ -50,7 +60,16 @@ pub(super) async fn writes(
         }
     }
     for used in &remains.descriptors {
-        mixed_rows::adapt(&mut rescue.kept, &next, used, &schema_name(txn));
+        let mut used = TableDescriptor::clone(used);
+        // A change of a type after the write would have given the table a new storage.
+        if let Some((old, last)) = base.tables.get(&used.oid).zip(next.tables.get(&used.oid))
+            && last.descriptor.storage == used.storage
+        {
+            for added in used.columns.iter_mut().skip(old.columns.len()) {
+                added.ty = rescue.type_of_values(added.ty)?;
+            }
+        }
+        mixed_rows::adapt(&mut rescue.kept, &next, &used, &schema_name(txn));
     }
     for ty in next.types.values().filter(|it| !base.types.contains_key(&it.oid)) {
         rescue.keep_type(ty)?;
@@ -60,10 +79,13 @@ pub(super) async fn writes(
 
 struct Rescue<'a> {
     txn: TxnId,
+    base: &'a Catalog,
     next: &'a Catalog,
     kept: Catalog,
     /// The replacement of each schema. Separate schemas keep equal names apart.
     schemas: BTreeMap<Oid, Schema>,
+    /// For each visited type: its copy, if the migration has changed its values.
+    copies: BTreeMap<Oid, Option<TypeMod>>,
 }
 
 impl Rescue<'_> {
@@ -111,6 +133,9 @@ impl Rescue<'_> {
             generated: Vec::new(),
             ..TableDescriptor::clone(old)
         });
+        for column in &mut Arc::make_mut(&mut kept.descriptor).columns {
+            column.ty = self.type_of_values(column.ty)?;
+        }
         kept.columns.resize(table.columns.len(), Default::default());
         if table.primary_key_oids.is_some() {
             kept.primary_key_oids = Some((ids.oid()?, ids.oid()?));
@@ -124,6 +149,43 @@ impl Rescue<'_> {
         Ok(())
     }
 
+    /// Returns the type for the migration's values. They contain its labels and fields, so they
+    /// need a copy of a type that it has changed.
+    fn type_of_values(&mut self, ty: TypeMod) -> Result<TypeMod, PgError> {
+        let oid = match (ty.ty.element().unwrap_or(ty.ty), RowTypeId::of(ty)) {
+            (SqlType::Enum(it), _) => Oid(it.oid),
+            (_, Some(RowTypeId::Composite(oid))) => oid,
+            _ => return Ok(ty),
+        };
+        if !self.copies.contains_key(&oid) {
+            let copy = self.copy_if_changed(oid)?;
+            self.copies.extend([(oid, copy)]);
+        }
+        let Some(copy) = self.copies[&oid] else { return Ok(ty) };
+        Ok(TypeMod { ty: ty.ty.element().and(copy.ty.array()).unwrap_or(copy.ty), ..copy })
+    }
+
+    fn copy_if_changed(&mut self, oid: Oid) -> Result<Option<TypeMod>, PgError> {
+        let Some((old, new)) = self.base.types.get(&oid).zip(self.next.types.get(&oid)) else {
+            return Ok(None);
+        };
+        let mut is_changed = match (&old.definition, &new.definition) {
+            (TypeDefinition::Enum(old), TypeDefinition::Enum(new)) => {
+                old.iter().any(|it| new.binary_search(it).is_err())
+            }
+            (old, new) => format::encode(old)? != format::encode(new)?,
+        };
+        for field in new.composite().into_iter().flat_map(|it| it.live()) {
+            is_changed |= self.type_of_values(field.1.ty)? != field.1.ty;
+        }
+        if !is_changed {
+            return Ok(None);
+        }
+        let copy = UserType { oid: self.kept.ids.type_oid()?, ..UserType::clone(new) };
+        self.keep_type(&copy)?;
+        Ok(Some(copy.sql_type()))
+    }
+
     /// Keeps a type that stored values may need. Columns of a domain keep only its base type.
     fn keep_type(&mut self, ty: &UserType) -> Result<(), PgError> {
         let mut ty =
@@ -131,7 +193,12 @@ impl Rescue<'_> {
         match &mut ty.definition {
             TypeDefinition::Domain(_) => return Ok(()),
             TypeDefinition::Composite(row) => {
-                row.attributes.iter_mut().for_each(|it| it.domain = None)
+                for field in &mut row.attributes {
+                    field.domain = None;
+                    if !field.is_dropped {
+                        field.ty = self.type_of_values(field.ty)?;
+                    }
+                }
             }
             TypeDefinition::Enum(_) => {}
         }

@@ -298,6 +298,11 @@ impl CatalogTransaction {
             if used.referenced_by.iter().any(has_lost_key) {
                 Arc::make_mut(&mut written).referenced_by.retain(|it| !has_lost_key(it));
             }
+            // A check that has returned as NOT VALID does not hold for the earlier writes.
+            if let Some(earlier) = self.written_with.get(&oid).filter(|it| !Arc::ptr_eq(it, used)) {
+                let checks = &mut Arc::make_mut(&mut written).checks;
+                checks.retain(|check| earlier.checks.iter().any(|it| it.expr.is_same(&check.expr)));
+            }
             if let Some(old) = old.filter(|old| old.storage == used.storage)
                 && (old.version != written.version || old.referenced_by != written.referenced_by)
             {

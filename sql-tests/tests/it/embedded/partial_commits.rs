@@ -171,12 +171,26 @@ fn altered_table_fits_the_rows_of_a_partial_commit() -> Result<()> {
             "CREATE TYPE e AS ENUM ('old')",
             "ALTER TYPE e RENAME VALUE 'old' TO 'new'; ALTER TABLE t ADD c e; \
              UPDATE t SET v = 1, c = 'new'",
-            has_new,
+            &format!(
+                "{has_new} AND 'new' IN (SELECT enumlabel FROM pg_enum, pg_attribute \
+                 WHERE atttypid = enumtypid)"
+            ),
+        ),
+        (
+            "CREATE DOMAIN d varchar(2); ALTER TABLE t ADD g d",
+            "ALTER TABLE t ALTER g TYPE text; UPDATE t SET g = 'long'",
+            "SELECT atttypid <> 'd'::regtype FROM pg_attribute WHERE attname = 'g'",
+        ),
+        (
+            "CREATE DOMAIN d int CONSTRAINT k CHECK (VALUE = 0); ALTER TABLE t ADD g d",
+            "ALTER DOMAIN d DROP CONSTRAINT k; UPDATE t SET g = 7; \
+             ALTER DOMAIN d ADD CHECK (VALUE = 0) NOT VALID; DELETE FROM t WHERE id = 1",
+            "SELECT atttypid <> 'd'::regtype FROM pg_attribute WHERE attname = 'g'",
         ),
         (
             "CREATE TYPE r AS (a int)",
             "ALTER TYPE r ADD ATTRIBUTE b text; ALTER TABLE t ADD c r; UPDATE t SET c = '(1,new)'",
-            has_new,
+            &format!("{has_new} AND 'r'::regtype NOT IN (SELECT atttypid FROM pg_attribute)"),
         ),
         (CHILD, "ALTER TABLE u DROP CONSTRAINT k; DELETE FROM t", INVALID),
         (
