@@ -105,6 +105,11 @@ fn vector_searches_follow_commits_under_faults() -> Result<()> {
 }
 
 #[test]
+fn altered_tables_fit_their_rows_under_faults() -> Result<()> {
+    check(workloads::alterations::run, &seeds(6..10)?)
+}
+
+#[test]
 fn held_logs_have_no_gap_under_faults() -> Result<()> {
     check(workloads::log_consumer::run, &seeds(0..3)?)
 }

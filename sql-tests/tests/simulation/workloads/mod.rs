@@ -2,6 +2,7 @@
 
 pub mod administration;
 mod advisory_locks;
+pub mod alterations;
 pub mod constraints;
 pub mod delegation;
 pub mod late_snapshots;
