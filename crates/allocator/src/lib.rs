@@ -14,6 +14,7 @@ use std::{
     alloc::{GlobalAlloc, Layout},
     cell::Cell,
     ptr,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
 };
 
 use cortex_limits::count_bytes;
@@ -39,7 +40,11 @@ struct Stack {
     room: Cell<u32>,
 }
 
+static N_PURGES: AtomicU32 = AtomicU32::new(0);
+
 thread_local! {
+    static N_PURGES_SEEN: Cell<u32> = const { Cell::new(0) };
+
     // It has no destructor, because registering one may allocate.
     static STACKS: [Stack; CLASSES] =
         const { [const { Stack { top: Cell::new(ptr::null_mut()), room: Cell::new(0) } }; CLASSES] };
@@ -75,23 +80,40 @@ pub fn begin_thread() {
 
 /// Returns the calling thread's free blocks to mimalloc.
 pub fn end_thread() {
-    STACKS.with(|stacks| {
-        for stack in stacks {
-            while let Some(block) = stack.pop(0) {
-                // SAFETY: the block is free and came from mimalloc, which does not need its layout.
-                unsafe { MiMalloc.dealloc(block, Layout::new::<u8>()) };
-            }
-            stack.room.set(0);
-        }
-    });
+    empty_stacks();
+    STACKS.with(|stacks| stacks.iter().for_each(|stack| stack.room.set(0)));
 }
 
-/// Returns the free memory of mimalloc to the system.
-pub fn purge() {
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
+fn empty_stacks() {
+    let mut least = 1;
+    while let Some((at, size)) = class_of(least, ALIGN) {
+        while let Some(block) = STACKS.with(|stacks| stacks[at].pop(size)) {
+            count_bytes(-(size as isize));
+            // SAFETY: the block is free and came from mimalloc, which does not need its layout.
+            unsafe { MiMalloc.dealloc(block, Layout::new::<u8>()) };
+        }
+        least = size as usize + 1;
     }
+}
+
+/// Returns the free memory of mimalloc to the system. Other threads release theirs when they next
+/// need a new block, so the following purge returns that.
+pub fn purge() {
+    N_PURGES.fetch_add(1, Relaxed);
+    release_own_memory();
     mi_collect(true);
+}
+
+/// Each block on a stack can keep a whole page, and only its thread can free a page.
+#[cold]
+fn release_own_memory() {
+    N_PURGES_SEEN.set(N_PURGES.load(Relaxed));
+    empty_stacks();
+    mi_collect(false);
+}
+
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
 }
 
 pub struct Allocator;
@@ -108,6 +130,9 @@ unsafe impl GlobalAlloc for Allocator {
                 return MiMalloc.alloc(layout);
             };
             let fresh = || {
+                if N_PURGES_SEEN.get() != N_PURGES.load(Relaxed) {
+                    release_own_memory();
+                }
                 count_bytes(size as isize);
                 MiMalloc.alloc(Layout::from_size_align_unchecked(size as usize, ALIGN))
             };
@@ -186,6 +211,18 @@ mod tests {
             assert_eq!(*sizes[at].get_or_insert(block), block);
         }
         assert_eq!((class_of(LARGE_BYTES_MAX + 1, 1), class_of(1, 2 * ALIGN)), (None, None));
+    }
+
+    #[test]
+    fn purge_on_another_thread_empties_the_stacks() {
+        let keeps_block = || STACKS.with(|stacks| !stacks[CLASSES - 1].top.get().is_null());
+        begin_thread();
+        drop(std::hint::black_box(vec![1_u8; LARGE_BYTES_MAX]));
+        assert!(keeps_block());
+        std::thread::spawn(purge).join().expect("no panic");
+        drop(std::hint::black_box(vec![1_u8; LARGE_BYTES_MAX / 2]));
+        assert!(!keeps_block());
+        end_thread();
     }
 
     /// The test binary allocates through `Allocator`.
