@@ -202,6 +202,9 @@ unsafe impl GlobalAlloc for Allocator {
 mod tests {
     use super::*;
 
+    #[global_allocator]
+    static ALLOCATOR: Allocator = Allocator;
+
     #[test]
     fn each_class_has_one_size_that_fits_all_of_its_layouts() {
         let mut sizes = [None; CLASSES];
@@ -225,7 +228,6 @@ mod tests {
         end_thread();
     }
 
-    /// The test binary allocates through `Allocator`.
     #[test]
     fn reused_blocks_are_zeroed_and_growing_ones_keep_their_bytes() {
         begin_thread();
