@@ -35,6 +35,7 @@ pub mod pending;
 pub mod placement_changes;
 
 mod rescue;
+mod value_types;
 
 mod mixed_rows;
 

@@ -5,7 +5,7 @@
 //! shard has that marker. Any gateway can find that out, so the outcome does not depend on the
 //! session, on the DDL lock or on the meta leader.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use cortex_catalog::{
@@ -14,7 +14,7 @@ use cortex_catalog::{
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
-    ShardError, ShardId, TableDescriptor, TxnId,
+    Oid, ShardError, ShardId, TableDescriptor, TxnId,
     client::{MetaWrite, ShardClient},
     version::is_spoken_by_all,
 };
@@ -26,6 +26,7 @@ use super::{
     CatalogStore,
     head::{Head, LOCKS_SINCE},
     mirror, mixed_rows, rescue,
+    value_types::{self, ValueTypes},
 };
 use crate::{
     dependencies::{Confirmations, Dependencies},
@@ -62,10 +63,25 @@ pub struct Remains {
     /// The shards that remove old values, if the transaction may have copied them to new tables.
     pub removers: Vec<ShardId>,
     /// The last unpublished descriptor with which the transaction wrote to each old table.
-    pub descriptors: Vec<Arc<TableDescriptor>>,
+    pub(super) descriptors: Vec<Arc<TableDescriptor>>,
+    /// For each of those tables: its types at the time of that write.
+    #[serde(default)]
+    pub(super) types: BTreeMap<Oid, ValueTypes>,
 }
 
 impl Remains {
+    /// `writes` has each unpublished descriptor with the catalog of its write.
+    pub fn new<'a>(
+        writers: Vec<ShardId>,
+        removers: Vec<ShardId>,
+        writes: impl Iterator<Item = &'a (Arc<TableDescriptor>, Arc<Catalog>)>,
+    ) -> Remains {
+        let (descriptors, types) = writes
+            .map(|(used, catalog)| (used.clone(), (used.oid, value_types::of_table(catalog, used))))
+            .unzip();
+        Remains { writers, removers, descriptors, types }
+    }
+
     /// Returns the shards whose commit rules out `Outcome::Aborted`.
     fn shards(&self) -> &[ShardId] {
         if self.descriptors.is_empty() { &self.removers } else { &self.writers }

@@ -15,11 +15,14 @@ use cortex_catalog::{
 };
 use cortex_errors::PgError;
 use cortex_shard_api::{
-    Oid, SqlType, TableDescriptor, TxnId, TypeMod, client::MetaWrite, descriptor::Placement,
-    value::row_type::RowTypeId,
+    Oid, TableDescriptor, TxnId, TypeMod, client::MetaWrite, descriptor::Placement,
 };
 
-use super::{CatalogStore, mixed_rows, pending::Remains};
+use super::{
+    CatalogStore, mixed_rows,
+    pending::Remains,
+    value_types::{self, ValueTypes},
+};
 
 /// Returns the name of the schema that keeps a transaction's new tables.
 pub(super) fn schema_name(txn: TxnId) -> String {
@@ -61,18 +64,12 @@ pub(super) async fn writes(
     }
     for used in &remains.descriptors {
         let mut used = TableDescriptor::clone(used);
-        // A change of a type after the write would have given the table a new storage.
-        if let Some((old, last)) = base.tables.get(&used.oid).zip(next.tables.get(&used.oid))
-            && last.descriptor.storage == used.storage
-        {
+        if let Some((old, types)) = base.tables.get(&used.oid).zip(remains.types.get(&used.oid)) {
             for added in used.columns.iter_mut().skip(old.columns.len()) {
-                added.ty = rescue.type_of_values(added.ty)?;
+                added.ty = rescue.type_of_values(added.ty, old, types)?;
             }
         }
         mixed_rows::adapt(&mut rescue.kept, &next, &used, &schema_name(txn));
-    }
-    for ty in next.types.values().filter(|it| !base.types.contains_key(&it.oid)) {
-        rescue.keep_type(ty)?;
     }
     format::difference(&base, &rescue.kept)
 }
@@ -84,8 +81,8 @@ struct Rescue<'a> {
     kept: Catalog,
     /// The replacement of each schema. Separate schemas keep equal names apart.
     schemas: BTreeMap<Oid, Schema>,
-    /// For each visited type: its copy, if the migration has changed its values.
-    copies: BTreeMap<Oid, Option<TypeMod>>,
+    /// The copy for each OID and encoded definition of a type.
+    copies: BTreeMap<(Oid, Vec<u8>), TypeMod>,
 }
 
 impl Rescue<'_> {
@@ -98,7 +95,7 @@ impl Rescue<'_> {
         if let Some(schema) = self.schemas.get(&original) {
             return Ok(schema.clone());
         }
-        let old = self.next.schemas.get(&original);
+        let old = self.next.schemas.get(&original).or(self.base.schemas.get(&original));
         let old = old.ok_or_else(|| PgError::internal("a pending commit lacks a schema"))?;
         let mut name = schema_name(self.txn);
         while self.kept.schemas.values().any(|it| it.name == name) {
@@ -133,8 +130,9 @@ impl Rescue<'_> {
             generated: Vec::new(),
             ..TableDescriptor::clone(old)
         });
+        let types = value_types::of_table(self.next, old);
         for column in &mut Arc::make_mut(&mut kept.descriptor).columns {
-            column.ty = self.type_of_values(column.ty)?;
+            column.ty = self.type_of_values(column.ty, table, &types)?;
         }
         kept.columns.resize(table.columns.len(), Default::default());
         if table.primary_key_oids.is_some() {
@@ -149,61 +147,54 @@ impl Rescue<'_> {
         Ok(())
     }
 
-    /// Returns the type for the migration's values. They contain its labels and fields, so they
-    /// need a copy of a type that it has changed.
-    fn type_of_values(&mut self, ty: TypeMod) -> Result<TypeMod, PgError> {
-        let oid = match (ty.ty.element().unwrap_or(ty.ty), RowTypeId::of(ty)) {
-            (SqlType::Enum(it), _) => Oid(it.oid),
-            (_, Some(RowTypeId::Composite(oid))) => oid,
-            _ => return Ok(ty),
-        };
-        if !self.copies.contains_key(&oid) {
-            let copy = self.copy_if_changed(oid)?;
-            self.copies.extend([(oid, copy)]);
+    /// Returns the type for values of `table` that were written with `types`. It is a copy if the
+    /// migration has created or changed the type.
+    fn type_of_values(
+        &mut self,
+        ty: TypeMod,
+        table: &Table,
+        types: &ValueTypes,
+    ) -> Result<TypeMod, PgError> {
+        let written = value_types::object_of(ty).and_then(|it| types.get(&it));
+        let Some(mut written) = written.cloned() else { return Ok(ty) };
+        if let TypeDefinition::Composite(row) = &mut written.definition {
+            for field in &mut row.attributes {
+                field.ty = self.type_of_values(field.ty, table, types)?;
+            }
         }
-        let Some(copy) = self.copies[&oid] else { return Ok(ty) };
+        if value_types::definition(self.base, ty).is_some_and(|it| value_types::fits(&written, &it))
+        {
+            return Ok(ty);
+        }
+        let version = (written.oid, format::encode(&written.definition)?);
+        let copy = match self.copies.get(&version) {
+            Some(copy) => *copy,
+            None => self.keep_type(written, table)?,
+        };
+        self.copies.insert(version, copy);
         Ok(TypeMod { ty: ty.ty.element().and(copy.ty.array()).unwrap_or(copy.ty), ..copy })
     }
 
-    fn copy_if_changed(&mut self, oid: Oid) -> Result<Option<TypeMod>, PgError> {
-        let Some((old, new)) = self.base.types.get(&oid).zip(self.next.types.get(&oid)) else {
-            return Ok(None);
-        };
-        let mut is_changed = match (&old.definition, &new.definition) {
-            (TypeDefinition::Enum(old), TypeDefinition::Enum(new)) => {
-                old.iter().any(|it| new.binary_search(it).is_err())
-            }
-            (old, new) => format::encode(old)? != format::encode(new)?,
-        };
-        for field in new.composite().into_iter().flat_map(|it| it.live()) {
-            is_changed |= self.type_of_values(field.1.ty)? != field.1.ty;
+    /// Stores a type beside the first table that needs it. Its own schema may no longer exist.
+    fn keep_type(&mut self, mut ty: UserType, table: &Table) -> Result<TypeMod, PgError> {
+        (ty.owner, ty.grants) = (self.owner(ty.owner), Default::default());
+        ty.schema = self.schema(table.schema, self.owner(table.owner))?.oid;
+        // Records name the enum types of their fields, so those keep a free OID.
+        if ty.composite().is_some() || self.kept.types.contains_key(&ty.oid) {
+            ty.oid = self.kept.ids.type_oid()?;
         }
-        if !is_changed {
-            return Ok(None);
+        if let TypeDefinition::Composite(row) = &mut ty.definition {
+            row.relation = self.kept.ids.oid()?;
+            row.attributes.iter_mut().for_each(|it| it.domain = None);
         }
-        let copy = UserType { oid: self.kept.ids.type_oid()?, ..UserType::clone(new) };
-        self.keep_type(&copy)?;
-        Ok(Some(copy.sql_type()))
-    }
-
-    /// Keeps a type that stored values may need. Columns of a domain keep only its base type.
-    fn keep_type(&mut self, ty: &UserType) -> Result<(), PgError> {
-        let mut ty =
-            UserType { owner: self.owner(ty.owner), grants: Default::default(), ..ty.clone() };
-        match &mut ty.definition {
-            TypeDefinition::Domain(_) => return Ok(()),
-            TypeDefinition::Composite(row) => {
-                for field in &mut row.attributes {
-                    field.domain = None;
-                    if !field.is_dropped {
-                        field.ty = self.type_of_values(field.ty)?;
-                    }
-                }
-            }
-            TypeDefinition::Enum(_) => {}
+        let is_table = |it: &Arc<Table>| it.schema == table.schema && it.descriptor.name == ty.name;
+        if self.kept.type_by_name(ty.schema, &ty.name).is_some()
+            || self.next.tables.values().any(is_table)
+        {
+            ty.name = format!("type_{}", ty.oid.0);
         }
-        ty.schema = self.schema(ty.schema, ty.owner)?.oid;
+        let kept = ty.sql_type();
         self.kept.put_type(ty);
-        Ok(())
+        Ok(kept)
     }
 }

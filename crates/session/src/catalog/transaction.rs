@@ -131,7 +131,7 @@ pub struct CatalogSavepoint {
     catalog: Arc<Catalog>,
     /// The number of progress entries at the savepoint.
     progress: usize,
-    written_with: BTreeMap<Oid, Arc<TableDescriptor>>,
+    written_with: BTreeMap<Oid, (Arc<TableDescriptor>, Arc<Catalog>)>,
 }
 
 /// What a write can do to the rows of its table.
@@ -163,8 +163,9 @@ pub struct CatalogTransaction {
     /// Storage that any statement of the transaction allocated and may have filled.
     fresh: BTreeSet<StorageId>,
     shards: BTreeSet<ShardId>,
-    /// The last unpublished descriptor that wrote to the published storage of each table.
-    written_with: BTreeMap<Oid, Arc<TableDescriptor>>,
+    /// The last unpublished descriptor that wrote to the published storage of each table, and the
+    /// catalog of that write.
+    written_with: BTreeMap<Oid, (Arc<TableDescriptor>, Arc<Catalog>)>,
     /// Written by `fence`.
     intent: Option<Intent>,
     dependencies: Dependencies,
@@ -299,14 +300,16 @@ impl CatalogTransaction {
                 Arc::make_mut(&mut written).referenced_by.retain(|it| !has_lost_key(it));
             }
             // A check that has returned as NOT VALID does not hold for the earlier writes.
-            if let Some(earlier) = self.written_with.get(&oid).filter(|it| !Arc::ptr_eq(it, used)) {
+            if let Some((earlier, _)) = self.written_with.get(&oid)
+                && !Arc::ptr_eq(earlier, used)
+            {
                 let checks = &mut Arc::make_mut(&mut written).checks;
                 checks.retain(|check| earlier.checks.iter().any(|it| it.expr.is_same(&check.expr)));
             }
             if let Some(old) = old.filter(|old| old.storage == used.storage)
                 && (old.version != written.version || old.referenced_by != written.referenced_by)
             {
-                self.written_with.insert(oid, written);
+                self.written_with.insert(oid, (written, self.current.clone()));
             }
             if change == RowChange::Insert {
                 return;
@@ -566,11 +569,8 @@ impl CatalogTransaction {
         if self.is_changed() && self.has_rows {
             let shards = touched.iter().copied().filter(|it| *it != ShardId::TEMPORARY).collect();
             let (change, intent) = ((&*self.base, &*self.current), self.intent.as_ref());
-            let remains = Remains {
-                removers: self.removers(&written, removals),
-                writers: written,
-                descriptors: self.written_with.values().cloned().collect(),
-            };
+            let removers = self.removers(&written, removals);
+            let remains = Remains::new(written, removers, self.written_with.values());
             let pending = PendingCommit::begin(
                 &self.store,
                 change,

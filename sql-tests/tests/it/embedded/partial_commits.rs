@@ -211,3 +211,39 @@ fn altered_table_fits_the_rows_of_a_partial_commit() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn partial_commit_keeps_the_types_with_which_its_rows_were_written() -> Result<()> {
+    const ENUM: &str = "CREATE TYPE e AS ENUM ('old')";
+    const RENAME: &str = "ALTER TYPE e RENAME VALUE 'old' TO 'new'";
+    const REWRITE: &str = "ALTER TABLE t ALTER v TYPE bigint";
+    let nested = &*format!("{ENUM}; CREATE TYPE r AS (a e)");
+    for (before, change, ty, value, after) in [
+        (ENUM, RENAME, "e", "new", REWRITE),
+        (ENUM, RENAME, "e[]", "{new}", "ALTER TYPE e RENAME VALUE 'new' TO 'newer'"),
+        ("", ENUM, "e", "old", RENAME),
+        ("", "CREATE SCHEMA s; CREATE TYPE s.e AS ENUM ('a')", "s.e", "a", "DROP SCHEMA s CASCADE"),
+        (nested, RENAME, "r", "(new)", "DROP TABLE t"),
+        ("", nested, "r", "(old)", REWRITE),
+        ("CREATE TYPE r AS (a int)", "ALTER TYPE r ADD ATTRIBUTE b text", "r", "(1,x)", REWRITE),
+        ("CREATE TABLE r (a int)", "ALTER TABLE r ADD b text", "r", "(1,x)", ""),
+        ("", "CREATE TABLE r (a int)", "r", "(1)", ""),
+    ] {
+        let (database, mut client) = start()?;
+        client.simple(&format!("{before}; SELECT 1"))?;
+        database.faults.plan([(2, Refuse)]);
+        let sql =
+            format!("{change}; ALTER TABLE t ADD c {ty}; UPDATE t SET c = '{value}'; {after}");
+        expect_error(&mut client, &sql, "CX001")?;
+        let added = "FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum = 4";
+        await_value(&mut client, &format!("SELECT count(*) {added}"), "1")?;
+        let equal = format!(
+            "SELECT format('SELECT count(*) BETWEEN 1 AND 99 FROM t WHERE %I = %L::%s', \
+             attname, '{value}', atttypid::regtype) {added}"
+        );
+        let equal = crate::locks::value(&mut client, &equal)?;
+        await_value(&mut client, &equal, "t").context(sql)?;
+        await_value(&mut client, "SELECT count(*) = count(DISTINCT oid) FROM pg_class", "t")?;
+    }
+    Ok(())
+}
