@@ -101,6 +101,13 @@ impl Table {
         descriptor.indexes.remove(position)
     }
 
+    /// Turns a generated column into a plain one.
+    #[doc(hidden)]
+    pub fn remove_generation(&mut self, column: usize) {
+        Arc::make_mut(&mut self.descriptor).generated.retain(|it| it.column != column);
+        self.columns[column].default = None;
+    }
+
     /// Removes a foreign key with its properties. The caller must refresh its parent.
     #[doc(hidden)]
     pub fn remove_foreign_key(&mut self, key: Oid) {

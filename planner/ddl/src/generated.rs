@@ -79,8 +79,7 @@ impl Ddl<'_> {
             }
             return Err(PlanError::new(PlanErrorKind::WrongState, message));
         }
-        Arc::make_mut(&mut table.descriptor).generated.retain(|it| it.column != position);
-        table.columns[position].default = None;
+        table.remove_generation(position);
         self.catalog.put_table(table);
         Ok(())
     }

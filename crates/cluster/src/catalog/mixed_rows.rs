@@ -69,8 +69,7 @@ pub(super) fn adapt(kept: &mut Catalog, discarded: &Catalog, used: &TableDescrip
         remove_domain(&mut table, column);
     }
     for lost in old.generated.iter().filter(|it| used.generation(it.column).is_none()) {
-        Arc::make_mut(&mut table.descriptor).generated.retain(|it| it.column != lost.column);
-        table.columns[lost.column].default = None;
+        table.remove_generation(lost.column);
     }
     // The indexes for the primary key and for TTL are only replaced together with the rows.
     for (position, index) in old.indexes.iter().enumerate().rev() {
