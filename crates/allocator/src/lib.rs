@@ -100,16 +100,15 @@ fn empty_stacks() {
 /// need a new block, so the following purge returns that.
 pub fn purge() {
     N_PURGES.fetch_add(1, Relaxed);
-    release_own_memory();
-    mi_collect(true);
+    release_own_memory(true);
 }
 
 /// Each block on a stack can keep a whole page, and only its thread can free a page.
 #[cold]
-fn release_own_memory() {
+fn release_own_memory(returns_pages: bool) {
     N_PURGES_SEEN.set(N_PURGES.load(Relaxed));
     empty_stacks();
-    mi_collect(false);
+    mi_collect(returns_pages);
 }
 
 unsafe extern "C" {
@@ -131,7 +130,7 @@ unsafe impl GlobalAlloc for Allocator {
             };
             let fresh = || {
                 if N_PURGES_SEEN.get() != N_PURGES.load(Relaxed) {
-                    release_own_memory();
+                    release_own_memory(false);
                 }
                 count_bytes(size as isize);
                 MiMalloc.alloc(Layout::from_size_align_unchecked(size as usize, ALIGN))
