@@ -446,7 +446,13 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
         ensure!(plan.contains("all matching rows are sorted"), "{plan}");
     }
     client.simple(&format!("DROP TABLE p; {POINTS}"))?;
-    client.simple(&format!("BEGIN; DECLARE c CURSOR FOR {search} 2 FOR UPDATE; FETCH c; END"))?;
+    client.simple(&format!("BEGIN; DECLARE c CURSOR FOR {search} 3 FOR UPDATE"))?;
+    ensure!(value(&mut client, "FETCH 2 FROM c")? == "1 2");
+    ensure!(value(&mut client, "DELETE FROM p WHERE CURRENT OF c RETURNING id")? == "2");
+    ensure!(value(&mut client, listed)? == "0");
+    // A sort replaces a row that the transaction deletes before its fetch.
+    client.simple("DELETE FROM p WHERE id = 3")?;
+    ensure!(value(&mut client, "FETCH ALL c")? == "4");
     ensure!(value(&mut client, listed)? == "1");
     Ok(())
 }

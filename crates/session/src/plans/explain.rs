@@ -282,7 +282,7 @@ async fn explain_query(
     let (plan, execution) = planned(session, query, &inner.parameters, parameters, analyze).await?;
     let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
     let mut plan = explain::explain(&plan, analyze);
-    if query.sorts_for_search || is_search(query) && !plan.has_search() {
+    if query.sorts_for_search || query.is_search() && !plan.has_search() {
         plan.warn_of_sort();
     }
     Ok(ExplainedPlan { plan, planning, execution })
@@ -299,7 +299,7 @@ async fn explain_subplans(
 ) -> Result<(), PgError> {
     let hides_rows = inner.access.hides_rows(&session.catalog());
     let subplans = inner.access.command.iter().flat_map(|it| &it.subplans);
-    for subplan in Vec::from_iter(subplans.filter(|it| is_search(&it.query))) {
+    for subplan in Vec::from_iter(subplans.filter(|it| it.query.is_search())) {
         // A search has no effects, so ANALYZE can run it again unless it needs outer values.
         let (search, analyze) = (&subplan.query, analyze && subplan.n_arguments == 0);
         let parameters = &[parameters, &vec![Datum::Null; subplan.n_arguments]].concat();
@@ -311,10 +311,6 @@ async fn explain_subplans(
         }
     }
     Ok(())
-}
-
-fn is_search(query: &QueryPlan) -> bool {
-    query.rows.as_ref().is_some_and(|it| it.plan.has_search)
 }
 
 /// Explains a search, or its fallback query if the index cannot answer it.
@@ -336,7 +332,7 @@ async fn explain_search(
     let Some(prepared) = prepared.filter(|_| is_answered) else {
         let sorted = spare_query(&session.environment(), &search.sorted, &inner.parameters)?;
         let mut shown = explain_query(session, sorted, inner, parameters, analyze, tables).await?;
-        if !is_search(sorted) && !shown.plan.has_search() {
+        if !sorted.is_search() && !shown.plan.has_search() {
             shown.plan.warn_of_sort();
         }
         return Ok(shown);

@@ -146,10 +146,11 @@ impl QueryPlan {
         QueryPlan { identified, sorts_for_search: self.sorts_for_search, ..copy }
     }
 
-    /// Plans a locking query whose rows keep the identity columns after `columns`.
-    pub fn with_identities(bound: BoundQuery) -> QueryPlan {
+    /// Plans a form of this locking query whose rows keep the identity columns after `columns`.
+    pub fn with_identities(&self, bound: BoundQuery) -> QueryPlan {
         let (columns, identified) = (bound.columns.clone().into(), bound.locking.clone());
-        QueryPlan { columns, identified, ..QueryPlan::new(bound.with_identities()) }
+        let copy = QueryPlan::new(bound.with_identities());
+        QueryPlan { columns, identified, sorts_for_search: self.sorts_for_search, ..copy }
     }
 
     /// Returns the query `with_identities`, if each of its rows comes from certain locked rows.
@@ -158,13 +159,20 @@ impl QueryPlan {
             let bound = match self.bound.locking.is_empty() {
                 true if self.has_effects() || self.without_joins.is_some() => return None,
                 true => self.bound.with_lifted_locks()?,
-                false => self.bound.clone(),
+                false => {
+                    // Only the row executor reads a vector index for a locking query.
+                    let search = self.costed.as_ref().filter(|_| self.is_search());
+                    BoundQuery { shape: search.map(CostedPlans::shape), ..self.bound.clone() }
+                }
             };
-            let mut query = QueryPlan::with_identities(bound);
-            query.sorts_for_search = self.sorts_for_search;
-            Some(Arc::new(Plan::Query(Box::new(query))))
+            Some(Arc::new(Plan::Query(Box::new(self.with_identities(bound)))))
         };
         self.for_cursor.get_or_init(plan).clone()
+    }
+
+    /// True if the row executor's plan reads a vector index.
+    pub fn is_search(&self) -> bool {
+        self.rows.as_ref().is_some_and(|it| it.plan.has_search)
     }
 
     pub fn locks_rows(&self) -> bool {

@@ -496,10 +496,8 @@ pub(crate) fn with_unlocked_identities(
         && !access.has_subplans()
         && access.check(env).is_ok()
         && !access.hides_rows(&env.catalog());
-    let mut bound =
-        bound.query().filter(|it| is_same && it.bound.locking.len() == 1)?.bound.clone();
-    bound.shape = None;
-    let mut query = QueryPlan::with_identities(bound);
+    let locking = bound.query().filter(|it| is_same && it.bound.locking.len() == 1)?;
+    let mut query = locking.with_identities(locking.bound.clone());
     query.bound.locking.clear();
     with_plan(prepared, Arc::new(Plan::Query(Box::new(query)))).ok()
 }

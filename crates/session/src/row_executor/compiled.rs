@@ -72,6 +72,10 @@ impl CostedPlans {
     pub fn new(shape: Arc<Shape>) -> CostedPlans {
         CostedPlans { shape, cached: Mutex::default() }
     }
+
+    pub fn shape(&self) -> Arc<Shape> {
+        self.shape.clone()
+    }
 }
 
 /// A plan that keeps reaching the work limit is tried once in 2 to the power of this executions.
