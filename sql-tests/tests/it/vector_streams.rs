@@ -230,6 +230,8 @@ fn hybrid_searches_and_thresholds_keep_the_index_under_a_correlated_policy() -> 
         let sql = format!("SELECT id FROM p WHERE id = 3 AND b > {guess} AND e <=> '[0]' < 1");
         let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql} {first}"))?;
         ensure!(!plan.contains("VectorScan") && plan.contains("warning"), "{plan}");
+        let plan = value(&mut client, &format!("EXPLAIN {sql} {first}"))?;
+        ensure!(!plan.contains("VectorScan") && plan.contains("warning"), "{plan}");
     }
     for rest in ["", first] {
         let sql = format!("EXPLAIN (ANALYZE, VERBOSE) SELECT id FROM p WHERE b = 7 {rest}");
@@ -432,6 +434,9 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
     for sql in [
         format!("{search} 10"),
         format!("{search} 10 FOR SHARE"),
+        format!("{search} 2 FOR UPDATE").replace("FROM p", "FROM (SELECT * FROM p) s"),
+        format!("{search} 2").replace("FROM p", "FROM (SELECT e, b, id FROM p FOR UPDATE) s"),
+        "SELECT FROM (SELECT e <-> '[0,0]' AS d FROM p FOR SHARE) s ORDER BY d LIMIT 2".to_owned(),
         format!("SELECT FROM ({search} 2) s FOR UPDATE"),
         format!("WITH d AS (DELETE FROM p WHERE id = 9) SELECT FROM ({search} 2) s FOR UPDATE"),
         format!("{search} 2 FOR UPDATE").replace("id", "random()"),

@@ -54,7 +54,10 @@ pub(crate) async fn run_fast_search(
             })
         }
         None => {
-            session.gateway.monitoring.note_sorted_search(search.fast.table.descriptor.oid);
+            let table = &search.fast.table.descriptor;
+            if table.indexes[search.fast.index].vector().is_some() {
+                session.gateway.monitoring.note_sorted_search(table.oid);
+            }
             let sorted = spare_query(&session.environment(), &search.sorted, types)?;
             run_query(session, sorted, types, parameters).await
         }

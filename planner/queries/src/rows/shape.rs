@@ -172,9 +172,12 @@ impl Binder<'_> {
 
     fn shape_relation(&self, relation: &ScopeRelation) -> Option<ShapeRelation> {
         let instance = relation.instance()?;
+        // The row executor does not pass identities through a relation.
         let source = match &relation.table {
             Some(table) => ShapeSource::Table(table.clone()),
-            None => ShapeSource::Query(self.shapes.get(&instance)?.clone()),
+            None => ShapeSource::Query(
+                self.shapes.get(&instance).filter(|it| !it.has_identities)?.clone(),
+            ),
         };
         Some(ShapeRelation { instance, source, outer_on: None, lock: None })
     }
