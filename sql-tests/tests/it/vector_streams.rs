@@ -478,10 +478,18 @@ fn search_in_a_branch_runs_only_for_the_rows_that_take_it() -> Result<()> {
             ("coalesce(nullif(k, 1), #)", "2 2"),
             ("CASE WHEN k = 1 AND random() < 2 THEN # ELSE 0 END", "2 0"),
             ("k = 2 OR 3 IN #", "f t"),
+            ("(SELECT CASE WHEN k = 1 THEN # ELSE 0 END)", "2 0"),
+            ("(SELECT sum(CASE WHEN k = 1 THEN # ELSE x.b END) FROM p x WHERE x.b < 3)", "4 3"),
+            ("(SELECT count(*) FROM p x WHERE k = 2 OR x.id IN #)", "1 400"),
         ] {
             let sql = format!("SELECT {item} FROM q ORDER BY k").replace('#', &search);
             let rows = value(&mut client, &sql);
             ensure!(rows.as_ref().is_ok_and(|it| it == expected), "{sql}: {rows:?}");
+        }
+        for on in ["x.id = CASE WHEN k = 1 THEN # END", "CASE WHEN k = 1 THEN x.id = # END"] {
+            let sql = format!("SELECT count(*), sum(x.id) FROM q LEFT JOIN p x ON {on}");
+            let rows = value(&mut client, &sql.replace('#', &search));
+            ensure!(rows.as_ref().is_ok_and(|it| it == "2 2"), "{from}: {sql}: {rows:?}");
         }
     }
     client.simple(
@@ -491,5 +499,7 @@ fn search_in_a_branch_runs_only_for_the_rows_that_take_it() -> Result<()> {
     let joined = "SELECT sum(id) FROM q LEFT JOIN p
         ON id = CASE WHEN k = 1 THEN (SELECT f(k) FROM p WHERE id = 2) END";
     ensure!(value(&mut client, joined)? == "6");
+    let beside = "SELECT sum(id) FROM q LEFT JOIN p ON id = 2 - k AND b < (SELECT 6 / (2 - k))";
+    ensure!(value(&mut client, beside)? == "1");
     Ok(())
 }

@@ -6,48 +6,58 @@
 //! CASE branch or a later operand of COALESCE, AND or OR, these are only the rows that reach the
 //! subquery.
 
+use std::sync::Arc;
+
 use cortex_functions::{
-    effects::has_call, lower::can_refuse, registry::is_routine, walk::WalkPlan,
+    effects::has_call,
+    lower::can_refuse,
+    registry::is_routine,
+    walk::{Walk, WalkPlan},
 };
 use cortex_shard_api::{Datum, SqlType};
 use datafusion::{
-    common::tree_node::TreeNodeRecursion,
+    common::{
+        Column,
+        tree_node::{Transformed, TreeNodeRecursion},
+    },
     logical_expr::{Expr, LogicalPlan},
 };
 
 use super::{
-    dependent::looks_further,
+    dependent::outer_columns,
+    engine_error,
     expr::lower_all,
-    filtered,
+    filtered, project,
     volatile::{any_node, is_volatile_plan},
 };
 use crate::{
     PlanError,
     bind::{
+        Binder,
         search::conjuncts,
         typed::{Kind, SubqueryExpr, SubqueryKind, TypedExpr},
         write::is_stable,
     },
+    operators::for_each_row::map_exprs,
 };
 
 /// True if the subquery is volatile, or can fail for an inner row that no outer row needs.
 pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
-    is_correlated_with(subquery, &can_refuse) || differs_by_row(subquery)
+    !subquery.outer.is_empty() && has_expression(subquery, &can_refuse) || differs_by_row(subquery)
 }
 
-/// True if the subquery compares vectors or calls a routine, which may be a search. That is slow,
-/// and can fail for the outer rows that do not take its branch.
-pub(super) fn needs_its_branch(subquery: &SubqueryExpr, rows: &LogicalPlan) -> bool {
+/// True if a subquery with outer values of any level can fail or be slow for the rows that do not
+/// take its branch. It can be slow if it compares vectors or calls a routine.
+pub(super) fn needs_its_branch(subquery: &SubqueryExpr) -> bool {
     let is_costly = |it: &str| {
         is_routine(it) || ["(vector,", "(halfvec,", "(sparsevec,"].iter().any(|ty| it.contains(ty))
     };
-    // Fewer rows do not restrict the values of a query further out.
-    is_correlated_with(subquery, &|expr| has_call(expr, &is_costly))
-        && !looks_further(&subquery.plan, rows.schema())
+    !outer_columns(&subquery.plan).is_empty()
+        && has_expression(subquery, &|expr| can_refuse(expr) || has_call(expr, &is_costly))
+        && !is_volatile_plan(&subquery.plan).unwrap_or(true)
 }
 
-/// True if the subquery is correlated, and one of its expressions passes the test.
-fn is_correlated_with(subquery: &SubqueryExpr, test: &dyn Fn(&Expr) -> bool) -> bool {
+fn has_expression(subquery: &SubqueryExpr, test: &dyn Fn(&Expr) -> bool) -> bool {
     let mut passes = |plan: &LogicalPlan| {
         let mut found = false;
         plan.walk_expressions(|expr| {
@@ -56,7 +66,7 @@ fn is_correlated_with(subquery: &SubqueryExpr, test: &dyn Fn(&Expr) -> bool) -> 
         })?;
         Ok(found)
     };
-    !subquery.outer.is_empty() && any_node(&subquery.plan, &mut passes).unwrap_or(true)
+    any_node(&subquery.plan, &mut passes).unwrap_or(true)
 }
 
 /// True if equal outer rows must not share a result of the subquery.
@@ -86,10 +96,10 @@ pub(super) fn row_count_checks(subquery: &SubqueryExpr) -> usize {
 }
 
 /// Returns true if a subquery in the expression can fail for a row that does not reach it.
-pub(super) fn any_needs_care(expr: &TypedExpr, rows: &LogicalPlan) -> bool {
+pub(super) fn any_needs_care(expr: &TypedExpr) -> bool {
     expr.any(&mut |expr| {
         let Kind::Subquery(it) = &expr.kind else { return false };
-        needs_care(it) || needs_its_branch(it, rows) || row_count_checks(it) > 0
+        needs_care(it) || needs_its_branch(it) || row_count_checks(it) > 0
     })
 }
 
@@ -103,6 +113,39 @@ pub(super) fn is_careful_term(term: &TypedExpr) -> bool {
                 || differs_by_row(subquery)
         }
         _ => false,
+    }
+}
+
+impl Binder<'_> {
+    /// Lets a subquery read the values of queries further out from new columns of `rows`. Only then
+    /// does a condition on the rows restrict those values.
+    pub(super) fn pass_outer_values(
+        &mut self,
+        rows: LogicalPlan,
+        subquery: &mut SubqueryExpr,
+    ) -> Result<LogicalPlan, PlanError> {
+        let mut passed = Vec::new();
+        for reference in subquery.plan.all_out_ref_exprs() {
+            if matches!(&reference, Expr::OuterReferenceColumn(_, it) if !rows.schema().has_column(it))
+            {
+                passed.push((reference, self.fresh("passed")));
+            }
+        }
+        if passed.is_empty() {
+            return Ok(rows);
+        }
+        let rename = |expr: Expr| {
+            Ok(match (passed.iter().find(|it| it.0 == expr), expr) {
+                (Some((_, name)), Expr::OuterReferenceColumn(field, _)) => {
+                    Transformed::yes(Expr::OuterReferenceColumn(field, Column::from_name(name)))
+                }
+                (_, expr) => Transformed::no(expr),
+            })
+        };
+        let plan = map_exprs(LogicalPlan::clone(&subquery.plan), &mut |it| it.transform(rename));
+        subquery.plan = Arc::new(plan.map_err(engine_error)?);
+        let own = rows.schema().columns().into_iter().map(Expr::Column);
+        project(rows, own.chain(passed.into_iter().map(|(value, name)| value.alias(name))))
     }
 }
 

@@ -56,7 +56,7 @@ impl Binder<'_> {
     ) -> Result<Option<(LogicalPlan, Expr)>, PlanError> {
         if !matches!(subquery.kind, SubqueryKind::Scalar)
             || needs_care(subquery)
-            || needs_its_branch(subquery, plan)
+            || needs_its_branch(subquery)
             || row_count_checks(subquery) > 1
         {
             return Ok(None);

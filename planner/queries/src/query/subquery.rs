@@ -343,7 +343,7 @@ impl Binder<'_> {
             if !has_no_rows(&plan) {
                 plan = self.join_conditional_subqueries(plan, expr, false)?;
             }
-            let asked = any_needs_care(expr, &plan).then(Asked::default);
+            let asked = any_needs_care(expr).then(Asked::default);
             plan = self.mark_in(plan, expr, asked.as_ref())?;
         }
         Ok(plan)
@@ -371,11 +371,16 @@ impl Binder<'_> {
             // The comparison moves into the subquery, and can name columns alone.
             plan = self.project_subqueries(plan, &mut left.iter_mut().collect::<Vec<_>>())?;
         }
-        let Kind::Subquery(subquery) = &expr.kind else { return Ok(plan) };
+        let Kind::Subquery(subquery) = &mut expr.kind else { return Ok(plan) };
         let reached = asked.filter(|asked| asked.is_conditional());
-        let asked = asked.filter(|it| {
-            needs_care(subquery) || it.is_conditional() && needs_its_branch(subquery, &plan)
-        });
+        let asked = asked
+            .filter(|it| needs_care(subquery) || it.is_conditional() && needs_its_branch(subquery));
+        if asked.is_some()
+            && needs_its_branch(subquery)
+            && !matches!(subquery.kind, SubqueryKind::Field(_))
+        {
+            plan = self.pass_outer_values(plan, subquery)?;
+        }
         match &subquery.kind {
             SubqueryKind::Scalar | SubqueryKind::Array => {
                 if let Some(asked) = asked {
