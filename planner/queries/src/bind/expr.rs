@@ -33,6 +33,7 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
+        let start = self.expression_start();
         let mut bound = self.deeper(|binder| binder.bind_form(expr, scope, clause))?;
         if (self.marks_syntax || clause == Clause::Default)
             && self.view_depth == 0
@@ -41,6 +42,7 @@ impl Binder<'_> {
             bound = super::syntax_marks::mark_call(None, &[], bound);
         }
         self.note_type(expr, bound.ty);
+        self.number_subquery(&mut bound, expr, scope, start);
         match bound.collated {
             Collated::Contradictory(left, right) => {
                 Err(contradictory(left, right).at(bound.position))

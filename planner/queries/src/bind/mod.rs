@@ -40,6 +40,9 @@ pub(crate) mod operators;
 /// Calls of functions, aggregates and window functions.
 mod calls;
 
+/// Repetitions of a subquery in one SELECT.
+pub(crate) mod equal_subqueries;
+
 /// Aggregates that belong to an outer query.
 pub(crate) mod outer_aggregates;
 
@@ -195,6 +198,8 @@ pub struct Binder<'a> {
     pub(crate) shapes: HashMap<usize, Arc<crate::rows::Shape>>,
     /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
     pub(crate) lateral_joins: Vec<names::Joined>,
+    pub(crate) equal_subqueries: equal_subqueries::EqualSubqueries,
+    resolved_names: Vec<equal_subqueries::ResolvedName>,
     pub(crate) security: security::Security,
     /// The lockable tables inside views and subqueries in FROM.
     pub(crate) inner_tables: Vec<crate::query::locked_inside::Lockable>,
@@ -243,6 +248,8 @@ impl<'a> Binder<'a> {
             records_shapes: false,
             streamed_searches: Default::default(),
             shapes: HashMap::new(),
+            equal_subqueries: Default::default(),
+            resolved_names: Vec::new(),
             lateral_joins: Vec::new(),
             security: security::Security::new(principal),
             inner_tables: Vec::new(),

@@ -60,7 +60,9 @@ impl Binder<'_> {
         };
         match operand {
             Expr::Subquery(query) if is_row => {
-                let fields = self.bind_row_subquery(query, scope, clause)?;
+                let start = self.expression_start();
+                let mut fields = self.bind_row_subquery(query, scope, clause)?;
+                fields.iter_mut().for_each(|it| self.number_subquery(it, operand, scope, start));
                 Ok(TypedExpr::new(Kind::Row(fields), SqlType::Record))
             }
             _ => self.bind_expr(operand, scope, clause),

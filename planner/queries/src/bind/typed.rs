@@ -29,6 +29,8 @@ pub struct TypedExpr {
     pub(crate) collated: Collated,
     /// Set on the columns of a scope whose use needs a privilege.
     pub(crate) origin: Option<super::security::Origin>,
+    /// See `equal_subqueries`.
+    pub(crate) subquery_number: Option<u32>,
 }
 
 /// A column of one relation of one FROM clause.
@@ -227,7 +229,7 @@ impl TypedExpr {
     pub fn new(kind: Kind, ty: impl Into<TypeMod>) -> TypedExpr {
         let ty = ty.into();
         let collated = collated(&kind, ty.ty);
-        TypedExpr { kind, ty, position: None, collated, origin: None }
+        TypedExpr { kind, ty, position: None, collated, origin: None, subquery_number: None }
     }
 
     pub fn literal(value: Datum, ty: SqlType) -> TypedExpr {
@@ -431,9 +433,12 @@ impl TypedExpr {
     }
 
     /// True if both compute the same value, ignoring source positions and collations. Subqueries
-    /// are equal only if they are copies of one subquery.
+    /// are equal only if they are copies or repetitions of one subquery.
     pub fn same(&self, other: &TypedExpr) -> bool {
-        self.ty == other.ty && same_kind(&self.kind, &other.kind)
+        let is_repeated = self.subquery_number.is_some()
+            && self.subquery_number == other.subquery_number
+            && matches!((&self.kind, &other.kind), (Kind::Subquery(_), Kind::Subquery(_)));
+        self.ty == other.ty && (is_repeated || same_kind(&self.kind, &other.kind))
     }
 
     /// Like `to_scalar`, but also accepts `= ANY`. Used where no query can run instead, as in CHECK

@@ -133,7 +133,7 @@ pub(super) fn inner_tables(
 }
 
 /// Moves the clauses after a query in parentheses into it, unless they must follow its LIMIT.
-pub(super) fn without_parentheses(query: &Query) -> Option<Query> {
+pub(crate) fn without_parentheses(query: &Query) -> Option<Query> {
     let SetExpr::Query(inner) = &*query.body else { return None };
     if has_counts(inner) && (has_counts(query) || query.order_by.is_some()) {
         return None;

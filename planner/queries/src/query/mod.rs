@@ -98,7 +98,7 @@ mod dependent;
 pub mod distinct_groups;
 
 /// Volatile columns.
-mod volatile;
+pub(crate) mod volatile;
 
 /// Conditions with effects.
 mod effects;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cortex_functions::collation::Collation;
 use datafusion::{common::Column, logical_expr::LogicalPlan};
 use sqlparser::ast::{
-    self, Distinct, Expr as AstExpr, OrderBy, OrderByKind, Select, SelectItem,
+    self, Distinct, Expr as AstExpr, GroupByExpr, OrderBy, OrderByKind, Select, SelectItem,
     SelectItemQualifiedWildcardKind, Spanned, Value, WildcardAdditionalOptions,
 };
 
@@ -26,6 +26,7 @@ use crate::{
     bind::{
         Binder, Clause, Scope,
         collation::key,
+        equal_subqueries::EqualSubqueries,
         names::fold_ident,
         search::{TableRows, conjuncts},
         typed::{Kind, SortKey, TypedExpr},
@@ -178,7 +179,10 @@ impl Binder<'_> {
     ) -> Result<Stage, PlanError> {
         refuse_foreign(select)?;
         // Bind all clauses before grouping, because any clause may make the query an aggregate.
-        let mut clauses = self.bind_clauses(select, order_by, identity)?;
+        let around = std::mem::take(&mut self.equal_subqueries);
+        let clauses = self.bind_clauses(select, order_by, identity);
+        self.equal_subqueries = around;
+        let mut clauses = clauses?;
         let shape = self.shape_of_from(&select.from, &clauses.scope, None);
         let shape = shape.and_then(|from| clauses.shape(from, self));
         // Then follow SQL's evaluation order. Each step replaces what it computed by columns, so
@@ -260,6 +264,11 @@ impl Binder<'_> {
             rows = rows.and_then(|rows| rows.filtered(&predicate));
             plan = self.filter_in_place(with_narrow_domains(plan, &selected)?, predicate)?;
         }
+        let is_ungrouped =
+            matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
+        if !is_ungrouped || select.distinct.is_some() {
+            self.equal_subqueries = EqualSubqueries::of(&scope);
+        }
         let items = self.bind_items(&select.projection, &scope)?;
         let having = match &select.having {
             Some(having) => Some(self.bind_predicate(having, &scope, Clause::Having)?),
@@ -277,7 +286,7 @@ impl Binder<'_> {
             Some(Distinct::On(exprs)) => {
                 let mut targets = Vec::new();
                 for expr in exprs {
-                    // A subquery that is bound twice would not equal itself.
+                    // A volatile subquery that is bound twice would not equal itself.
                     targets.push(match written.iter().position(|key| key.expr == *expr) {
                         Some(position) => order_by[position].target.clone(),
                         // Equality is the same in every collation.
