@@ -486,6 +486,15 @@ fn search_in_a_branch_runs_only_for_the_rows_that_take_it() -> Result<()> {
             let rows = value(&mut client, &sql);
             ensure!(rows.as_ref().is_ok_and(|it| it == expected), "{sql}: {rows:?}");
         }
+        for condition in [
+            "k IN (SELECT b FROM p WHERE id < 2)",
+            "k NOT IN (SELECT b FROM p WHERE id = 2)",
+            "EXISTS (SELECT FROM p WHERE b = k AND id < 2)",
+        ] {
+            let sql = format!("SELECT id FROM q, LATERAL {search} s WHERE {condition}");
+            let rows = value(&mut client, &sql);
+            ensure!(rows.as_ref().is_ok_and(|it| it == "2"), "{sql}: {rows:?}");
+        }
         for on in ["x.id = CASE WHEN k = 1 THEN # END", "CASE WHEN k = 1 THEN x.id = # END"] {
             let sql = format!("SELECT count(*), sum(x.id) FROM q LEFT JOIN p x ON {on}");
             let rows = value(&mut client, &sql.replace('#', &search));

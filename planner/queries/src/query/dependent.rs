@@ -59,6 +59,9 @@ use crate::{
 /// Begins the names of a domain's columns.
 pub(super) const DOMAIN: &str = "domain";
 
+/// Begins the names of the columns of outer rows that replace a domain.
+pub(super) const OUTER_ROW: &str = "outer";
+
 /// A decorrelated subquery, with the domain's columns in addition to its own.
 #[derive(Clone, Debug)]
 pub(super) struct Dependent {
@@ -375,7 +378,7 @@ impl Push<'_, '_> {
                 let Some(rows) = rows.take() else { return Ok(None) };
                 let (mut exprs, mut domain) = (Vec::new(), Vec::new());
                 for column in carried(&self.named, &rows) {
-                    let name = self.binder.fresh("outer");
+                    let name = self.binder.fresh(OUTER_ROW);
                     exprs.push(Expr::Column(column).alias(&name));
                     domain.push(Column::from_name(name));
                 }

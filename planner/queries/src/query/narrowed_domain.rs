@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use cortex_functions::{
-    effects::Calls,
-    lower::{Mark, can_fail, marked},
+    effects::{Calls, has_call},
+    lower::{Mark, can_fail, can_refuse, marked},
+    registry::is_routine,
     walk::Walk,
 };
 use datafusion::{
@@ -16,18 +17,31 @@ use datafusion::{
         tree_node::{Transformed, TreeNodeRecursion},
     },
     error::Result,
-    logical_expr::{Expr, Filter, LogicalPlan, utils::conjunction},
+    logical_expr::{
+        Expr, Filter, LogicalPlan,
+        expr::{Exists, InSubquery},
+        utils::conjunction,
+    },
 };
 
-use super::{dependent::DOMAIN, engine_error, expr::lower};
-use crate::{PlanError, bind::TypedExpr};
+use super::{
+    dependent::{DOMAIN, OUTER_ROW, outer_columns},
+    engine_error,
+    expr::lower,
+    subquery::native_term,
+    volatile::{any_node, is_volatile_plan},
+};
+use crate::{
+    PlanError,
+    bind::{TypedExpr, typed::Kind},
+};
 
 /// Returns a plan that has the same rows as `from` where all conditions hold.
 pub(super) fn with_narrow_domains(
     from: LogicalPlan,
     conditions: &[TypedExpr],
 ) -> Result<LogicalPlan, PlanError> {
-    if !from.exists(|it| Ok(is_domain(it))).map_err(engine_error)? {
+    if !from.exists(|it| Ok(is_domain(it) || calls_routine(it))).map_err(engine_error)? {
         return Ok(from);
     }
     let plain = conditions.iter().filter(|it| !it.has_subquery() && !it.has(Calls::Ordered));
@@ -35,17 +49,57 @@ pub(super) fn with_narrow_domains(
     terms.retain(|it| it.any_column_refs() && !it.is_volatile() && !it.contains_outer());
     // Another condition may exclude the rows on which a term fails.
     let tolerant = |it: Expr| if can_fail(&it) { marked(Mark::OrFails, it) } else { it };
-    narrowed(from, &Vec::from_iter(terms.into_iter().map(tolerant))).map_err(engine_error)
+    let mut terms = Vec::from_iter(terms.into_iter().map(tolerant));
+    for condition in conditions.iter().filter(|it| it.has_subquery() && is_repeatable(it)) {
+        terms.extend(native_term(condition, from.schema())?);
+    }
+    narrowed(from, &terms).map_err(engine_error)
+}
+
+/// True if a term only tests columns against subqueries that cannot fail, and that return the same
+/// rows each time. A LIMIT, for example, may not.
+fn is_repeatable(term: &TypedExpr) -> bool {
+    use LogicalPlan::{Filter, Join, Projection, SubqueryAlias, TableScan, Values};
+    let mut may_vary = |it: &LogicalPlan| {
+        Ok(!matches!(
+            it,
+            Filter(_) | Join(_) | Projection(_) | SubqueryAlias(_) | TableScan(_) | Values(_)
+        ) || it.expressions().iter().any(can_refuse))
+    };
+    !term.any(&mut |it| match &it.kind {
+        Kind::Subquery(it) => {
+            is_volatile_plan(&it.plan).unwrap_or(true)
+                || any_node(&it.plan, &mut may_vary).unwrap_or(true)
+        }
+        Kind::Not(_) | Kind::Column { level: 0, .. } => false,
+        _ => true,
+    })
+}
+
+fn calls_routine(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Projection(it) if it.expr.iter().any(|it| has_call(it, &is_routine)))
 }
 
 fn is_domain(plan: &LogicalPlan) -> bool {
+    names_columns(plan, DOMAIN)
+}
+
+fn names_columns(plan: &LogicalPlan, prefix: &str) -> bool {
     let LogicalPlan::Projection(projection) = plan else { return false };
     let Some(Expr::Alias(first)) = projection.expr.first() else { return false };
-    first.name.split_once('#').is_some_and(|it| it.0 == DOMAIN)
+    first.name.split_once('#').is_some_and(|it| it.0 == prefix)
 }
 
 fn terms_of(plan: &LogicalPlan, terms: &[Expr]) -> Vec<Expr> {
-    terms.iter().filter(|it| super::held_conditions::is_of(it, plan.schema())).cloned().collect()
+    let is_own = |term: &&Expr| match term {
+        Expr::Exists(Exists { subquery, .. }) | Expr::InSubquery(InSubquery { subquery, .. }) => {
+            let mut columns = outer_columns(&subquery.subquery);
+            columns.extend(term.column_refs().into_iter().cloned());
+            !columns.is_empty() && columns.iter().all(|it| plan.schema().has_column(it))
+        }
+        _ => super::held_conditions::is_of(term, plan.schema()),
+    };
+    terms.iter().filter(is_own).cloned().collect()
 }
 
 /// Never enters the nullable side of a join, where a missing row would add a result.
@@ -65,8 +119,31 @@ fn narrowed(plan: LogicalPlan, terms: &[Expr]) -> Result<LogicalPlan> {
             }
             LogicalPlan::Join(it)
         }
+        LogicalPlan::Projection(_) if plan.exists(|it| Ok(calls_routine(it)))? => {
+            // The optimizer moves the other terms by itself.
+            let mut terms = terms_of(&plan, terms);
+            terms.retain(|it| matches!(it, Expr::Exists(_) | Expr::InSubquery(_)));
+            filter_outer_rows(plan, &terms)?
+        }
         other => other,
     })
+}
+
+/// Filters the input of a subquery that works row by row, and so has no domain.
+fn filter_outer_rows(mut plan: LogicalPlan, terms: &[Expr]) -> Result<LogicalPlan> {
+    let reads_outer_rows = names_columns(&plan, OUTER_ROW);
+    let input = match &mut plan {
+        LogicalPlan::Projection(it) => &mut it.input,
+        LogicalPlan::Filter(it) => &mut it.input,
+        LogicalPlan::Unnest(it) => &mut it.input,
+        _ => return Ok(plan),
+    };
+    let mut rows = filter_outer_rows(LogicalPlan::clone(input), terms)?;
+    if reads_outer_rows && let Some(all) = conjunction(terms_of(&rows, terms)) {
+        rows = LogicalPlan::Filter(Filter::try_new(all, rows.into())?);
+    }
+    *input = rows.into();
+    Ok(plan)
 }
 
 /// Column names are unique in a statement, so only a copy of the outer rows fits a term.

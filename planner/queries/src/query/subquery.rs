@@ -310,12 +310,7 @@ impl Binder<'_> {
         let mut plain = Vec::new();
         let mut others = Vec::new();
         for term in terms {
-            let native = match lower_native_subquery(&term)? {
-                Some(native) => Some(native),
-                None => native_quantified(&term, plan.schema())?,
-            };
-            let is_native = |native: &Expr| is_native_form(native, plan.schema());
-            match native.filter(|native| is_native(native) && !is_careful_term(&term)) {
+            match native_term(&term, plan.schema())? {
                 Some(native) => plain.push(native),
                 None if term.has_subquery() => others.push(term),
                 None => plain.push(lower(&term)?),
@@ -634,6 +629,15 @@ impl Binder<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns a term of WHERE as an EXISTS or IN that DataFusion turns into a join.
+pub(super) fn native_term(term: &TypedExpr, rows: &DFSchema) -> Result<Option<Expr>, PlanError> {
+    let native = match lower_native_subquery(term)? {
+        Some(native) => Some(native),
+        None => native_quantified(term, rows)?,
+    };
+    Ok(native.filter(|it| is_native_form(it, rows) && !is_careful_term(term)))
 }
 
 /// True if DataFusion can turn this EXISTS or IN into a join. It assumes that all outer references
