@@ -14,7 +14,10 @@ use datafusion::{
         Column, DFSchema, JoinType, TableReference,
         tree_node::{self, Transformed, TransformedResult},
     },
-    logical_expr::{Aggregate, Expr, LogicalPlan, LogicalPlanBuilder, Operator, lit},
+    logical_expr::{
+        Aggregate, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, lit,
+        utils::split_conjunction,
+    },
     optimizer::decorrelate::PullUpCorrelatedExpr,
     scalar::ScalarValue,
 };
@@ -38,7 +41,7 @@ pub(super) fn is_native(plan: &LogicalPlan) -> bool {
         LogicalPlan::Aggregate(it) if it.group_expr.is_empty() => &it.input,
         other => other,
     };
-    if has_row_for_nothing(inner) {
+    if has_row_for_nothing(inner) || splits_distinct_rows(inner, false) {
         return false;
     }
     let pull_up = PullUpCorrelatedExpr::new().with_need_handle_count_bug(true);
@@ -119,7 +122,7 @@ fn pulled_up(
     plan: &LogicalPlan,
     mut pull_up: PullUpCorrelatedExpr,
 ) -> Option<(PullUpCorrelatedExpr, LogicalPlan)> {
-    if computes_over_outer(plan) || gives_outer_to_subquery(plan) {
+    if computes_over_outer(below_limits(plan)) || gives_outer_to_subquery(plan) {
         return None;
     }
     let mut correlated = HashSet::new();
@@ -129,6 +132,50 @@ fn pulled_up(
         && plan.all_out_ref_exprs().is_empty()
         && aliases_have_distinct_names(&plan, &correlated);
     is_whole.then_some((pull_up, plan))
+}
+
+/// Skips the limits that do not decide whether a plan has a row. DataFusion removes all limits of
+/// an EXISTS, and refuses those of other subqueries.
+fn below_limits(plan: &LogicalPlan) -> &LogicalPlan {
+    match plan {
+        LogicalPlan::Projection(it) => below_limits(&it.input),
+        LogicalPlan::Limit(it)
+            if it.skip.is_none()
+                && matches!(
+                    it.fetch.as_deref(),
+                    Some(Expr::Literal(ScalarValue::Int64(Some(1..)), _))
+                ) =>
+        {
+            below_limits(&it.input)
+        }
+        _ => plan,
+    }
+}
+
+/// True if a condition below DISTINCT lets an outer row match several values of a column.
+/// DataFusion would add that column to the keys, and so keep duplicates.
+fn splits_distinct_rows(plan: &LogicalPlan, mut is_below: bool) -> bool {
+    let fixes =
+        |column: &Expr, value: &Expr| matches!(column, Expr::Column(_)) && !value.any_column_refs();
+    let matches_several = |term: &Expr| match term {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right })
+            if fixes(left, right) || fixes(right, left) =>
+        {
+            false
+        }
+        _ => term.contains_outer(),
+    };
+    match plan {
+        LogicalPlan::Filter(it)
+            if is_below && split_conjunction(&it.predicate).into_iter().any(matches_several) =>
+        {
+            return true;
+        }
+        LogicalPlan::Distinct(_) => is_below = true,
+        LogicalPlan::Aggregate(it) => is_below |= it.aggr_expr.is_empty(),
+        _ => {}
+    }
+    plan.inputs().into_iter().any(|it| splits_distinct_rows(it, is_below))
 }
 
 /// True if an aggregation without groups is correlated. It returns a row even without a match, and
@@ -192,17 +239,11 @@ fn aliases_have_distinct_names(plan: &LogicalPlan, aliases: &HashSet<TableRefere
 /// True if a multi-row operator is above an outer reference. After the condition is pulled up, it
 /// would see the rows of all outer rows. DataFusion does not check windows and conditions on
 /// aggregates.
-fn computes_over_outer(plan: &LogicalPlan) -> bool {
+pub(super) fn computes_over_outer(plan: &LogicalPlan) -> bool {
     let correlated = |plan: &LogicalPlan| !plan.all_out_ref_exprs().is_empty();
     let here = match plan {
         LogicalPlan::Window(window) => correlated(&window.input),
-        LogicalPlan::Limit(limit) => {
-            let some = matches!(
-                limit.fetch.as_deref(),
-                Some(Expr::Literal(ScalarValue::Int64(Some(1..)), _))
-            );
-            correlated(&limit.input) && (limit.skip.is_some() || !some)
-        }
+        LogicalPlan::Limit(limit) => correlated(&limit.input),
         LogicalPlan::Filter(filter) => {
             matches!(&*filter.input, LogicalPlan::Aggregate(it) if correlated(&it.input))
         }
@@ -228,7 +269,7 @@ impl Binder<'_> {
             return Ok(None);
         }
         let (input, substitutions) = take_projections(&aggregate.input)?;
-        if computes_over_outer(&input) {
+        if computes_over_outer(&input) || splits_distinct_rows(&input, false) {
             return Ok(None);
         }
         let mut pull_up = PullUpCorrelatedExpr::new();

@@ -32,7 +32,7 @@ use super::{
     asked::{
         Asked, any_needs_care, is_careful_term, needs_care, needs_its_branch, row_count_checks,
     },
-    correlated::{is_native, is_native_predicate, predicate_rows},
+    correlated::{computes_over_outer, is_native, is_native_predicate, predicate_rows},
     dependent::{join_on_domain, looks_further},
     distinct_rows, engine_error,
     expr::{lower, lower_native_subquery, subquery_node},
@@ -646,6 +646,7 @@ fn is_native_form(expr: &Expr, outer: &DFSchema) -> bool {
     let subquery = match expr {
         Expr::Exists(exists) => &exists.subquery.subquery,
         Expr::InSubquery(within) if within.expr.contains_outer() => return false,
+        Expr::InSubquery(within) if computes_over_outer(&within.subquery.subquery) => return false,
         Expr::InSubquery(within) => &within.subquery.subquery,
         _ => return true,
     };
