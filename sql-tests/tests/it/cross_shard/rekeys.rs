@@ -1,6 +1,9 @@
 //! Statements meet a transaction that changes the shard key of a row.
 
-use std::{thread, time::Duration};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, ClusterServer, cluster::Node, patience::await_value};
@@ -15,12 +18,24 @@ fn beside_mover<const N: usize>(
     clients: [&mut Client; N],
     work: impl Fn(&mut Client) -> Result<()> + Sync,
 ) -> Result<()> {
+    beside_resting_mover(mover, clients, || false, work)
+}
+
+/// Like `beside_mover`, but the row stays in its place while `rests` returns true.
+fn beside_resting_mover<const N: usize>(
+    mover: &mut Client,
+    clients: [&mut Client; N],
+    rests: impl Fn() -> bool,
+    work: impl Fn(&mut Client) -> Result<()> + Sync,
+) -> Result<()> {
     thread::scope(|scope| {
         let workers = clients.map(|client| scope.spawn(|| work(client)));
         while !workers.iter().all(|it| it.is_finished()) {
-            mover.simple(
-                "UPDATE parents SET tenant = coalesce(nullif(tenant + 1, 10), 0) WHERE id = 1",
-            )?;
+            if !rests() {
+                mover.simple(
+                    "UPDATE parents SET tenant = coalesce(nullif(tenant + 1, 10), 0) WHERE id = 1",
+                )?;
+            }
             thread::sleep(Duration::from_millis(20));
         }
         workers.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)
@@ -107,9 +122,13 @@ fn writers_of_a_key_meet_its_row_while_it_changes_shards() -> Result<()> {
         ("UPDATE parents SET code = 1 FROM (VALUES (1)) s (n) WHERE id = n", "", 20),
         ("INSERT INTO parents VALUES (1, 5)", "23505", 20),
     ];
-    beside_mover(&mut mover, [&mut other], |client| {
+    // On a busy machine, every attempt can lose the race. After 15 s, 40001 would be correct.
+    let begun = parking_lot::Mutex::new(Instant::now());
+    let rests = || begun.lock().elapsed() > Duration::from_secs(5);
+    beside_resting_mover(&mut mover, [&mut other], rests, |client| {
         for (sql, expected, n_runs) in writes {
             for _ in 0..n_runs {
+                *begun.lock() = Instant::now();
                 let found = code(client, sql);
                 ensure!(found == expected, "{sql}: {found:?}");
             }
