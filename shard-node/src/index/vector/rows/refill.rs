@@ -7,10 +7,13 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use cortex_shard_api::{LogIndex, TableDescriptor};
+use hashbrown::HashTable;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     Added, CHUNK_ROWS, RowVersions, State,
     columns::{Columns, ColumnsBuilder},
+    key_of,
     keys::Since,
 };
 use crate::entry::{EntryError, get_bytes, get_varint, put_bytes, put_varint};
@@ -43,6 +46,9 @@ pub(crate) struct Refill {
     n_coming: usize,
     /// The part and offset for each number, or `None` if its row has not arrived.
     places: Vec<Option<(usize, usize)>>,
+    /// The likely number of the next row: a build numbers rows in the order in which they arrive.
+    /// `None` if a saved version has replaced another, which would still match its row.
+    next: Option<usize>,
 }
 
 impl RowVersions {
@@ -91,6 +97,7 @@ impl Refill {
             coming: ColumnsBuilder::new(table),
             n_coming: 0,
             places: Vec::new(),
+            next: Some(0),
         }
     }
 
@@ -117,17 +124,26 @@ impl Refill {
             return Err(NumberingError::Storage(storage));
         }
         let mut refill = Refill::new(table);
-        for number in 0..get_varint(&mut rest)? as usize {
+        let n_numbers = get_varint(&mut rest)? as usize;
+        // A growing table would read all keys again, in random order.
+        refill.state.open = HashTable::with_capacity(n_numbers.min(rest.len()));
+        for number in 0..n_numbers {
             let since = get_varint(&mut rest)?;
             let key = get_bytes(&mut rest)?;
-            if let Added::Known(_) = refill.place(&key, since >> 1) {
-                return Err(EntryError::Malformed("a version with two numbers").into());
+            match refill.place(&key, since >> 1) {
+                Added::Known(_) => {
+                    return Err(EntryError::Malformed("a version with two numbers").into());
+                }
+                Added::New { ended: Some(_), .. } => refill.next = None,
+                Added::New { .. } => {}
             }
             refill.places.push(None);
             if since & 1 == 1 {
                 refill.state.end(number, &key, 0);
             }
         }
+        let State { chunks, tail, open, .. } = &mut refill.state;
+        open.shrink_to_fit(|it| xxh3_64(key_of(chunks, tail, *it as usize)));
         Ok(refill)
     }
 
@@ -153,13 +169,18 @@ impl Refill {
 
     /// Like `add`, but returns false and adds nothing unless the result would be `Known`.
     pub fn add_known(&mut self, key: &[u8], version: LogIndex, row: &[u8]) -> bool {
-        let number = self.state.find(key.get(self.state.prefix().len()..).unwrap_or_default());
+        let (state, key) = (&self.state, key.get(self.state.prefix().len()..).unwrap_or_default());
+        // An ended version is saved as version 0.
+        let is_open =
+            |it: &usize| *it < state.len() && state.since(*it) > 0 && state.key(*it) == key;
+        let number = self.next.filter(is_open).or_else(|| state.find(key));
         let number = number.filter(|it| self.state.since(*it) == version.0);
         number.inspect(|it| self.push_columns(*it, row)).is_some()
     }
 
     fn push_columns(&mut self, number: usize, row: &[u8]) {
         self.places[number] = Some((self.parts.len(), self.n_coming));
+        self.next = self.next.and(Some(number + 1));
         self.coming.push(row);
         self.n_coming += 1;
         if self.n_coming == CHUNK_ROWS {
