@@ -123,6 +123,7 @@ impl PendingCommit {
             let old = base.tables.get(&used.oid).filter(|_| remains.writers.len() > 1);
             old.is_some_and(|old| mixed_rows::conflicts(&old.descriptor, used))
         });
+        remains.types.retain(|oid, _| remains.descriptors.iter().any(|it| it.oid == *oid));
         let (mut writes, next) = match store.merge_view(base, next)? {
             Some((whole, merged)) => (format::difference(&whole, &merged)?, merged),
             None => (format::difference(base, next)?, next.clone()),

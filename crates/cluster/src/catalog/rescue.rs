@@ -65,8 +65,9 @@ pub(super) async fn writes(
     for used in &remains.descriptors {
         let mut used = TableDescriptor::clone(used);
         if let Some((old, types)) = base.tables.get(&used.oid).zip(remains.types.get(&used.oid)) {
+            let mut types = TableTypes { written: types, copies: BTreeMap::new() };
             for added in used.columns.iter_mut().skip(old.columns.len()) {
-                added.ty = rescue.type_of_values(added.ty, old, types)?;
+                added.ty = rescue.type_of_values(added.ty, old, &mut types)?;
             }
         }
         mixed_rows::adapt(&mut rescue.kept, &next, &used, &schema_name(txn));
@@ -83,6 +84,12 @@ struct Rescue<'a> {
     schemas: BTreeMap<Oid, Schema>,
     /// The copy for each OID and encoded definition of a type.
     copies: BTreeMap<(Oid, Vec<u8>), TypeMod>,
+}
+
+struct TableTypes<'a> {
+    written: &'a ValueTypes,
+    /// The results of `copy_of`. Nested types can repeat a field's type exponentially often.
+    copies: BTreeMap<Oid, Option<TypeMod>>,
 }
 
 impl Rescue<'_> {
@@ -130,9 +137,10 @@ impl Rescue<'_> {
             generated: Vec::new(),
             ..TableDescriptor::clone(old)
         });
-        let types = value_types::of_table(self.next, old);
+        let written = &value_types::of_table(self.next, old);
+        let mut types = TableTypes { written, copies: BTreeMap::new() };
         for column in &mut Arc::make_mut(&mut kept.descriptor).columns {
-            column.ty = self.type_of_values(column.ty, table, &types)?;
+            column.ty = self.type_of_values(column.ty, table, &mut types)?;
         }
         kept.columns.resize(table.columns.len(), Default::default());
         if table.primary_key_oids.is_some() {
@@ -153,10 +161,30 @@ impl Rescue<'_> {
         &mut self,
         ty: TypeMod,
         table: &Table,
-        types: &ValueTypes,
+        types: &mut TableTypes<'_>,
     ) -> Result<TypeMod, PgError> {
-        let written = value_types::object_of(ty).and_then(|it| types.get(&it));
-        let Some(mut written) = written.cloned() else { return Ok(ty) };
+        let Some(written) = value_types::object_of(ty).and_then(|it| types.written.get(&it)) else {
+            return Ok(ty);
+        };
+        let copy = match types.copies.get(&written.oid) {
+            Some(known) => *known,
+            None => self.copy_of(ty, written.clone(), table, types)?,
+        };
+        types.copies.insert(written.oid, copy);
+        Ok(copy.map_or(ty, |copy| TypeMod {
+            ty: ty.ty.element().and(copy.ty.array()).unwrap_or(copy.ty),
+            ..copy
+        }))
+    }
+
+    /// Returns `None` if the published type describes the values.
+    fn copy_of(
+        &mut self,
+        ty: TypeMod,
+        mut written: UserType,
+        table: &Table,
+        types: &mut TableTypes<'_>,
+    ) -> Result<Option<TypeMod>, PgError> {
         if let TypeDefinition::Composite(row) = &mut written.definition {
             for field in &mut row.attributes {
                 field.ty = self.type_of_values(field.ty, table, types)?;
@@ -164,7 +192,7 @@ impl Rescue<'_> {
         }
         if value_types::definition(self.base, ty).is_some_and(|it| value_types::fits(&written, &it))
         {
-            return Ok(ty);
+            return Ok(None);
         }
         let version = (written.oid, format::encode(&written.definition)?);
         let copy = match self.copies.get(&version) {
@@ -172,7 +200,7 @@ impl Rescue<'_> {
             None => self.keep_type(written, table)?,
         };
         self.copies.insert(version, copy);
-        Ok(TypeMod { ty: ty.ty.element().and(copy.ty.array()).unwrap_or(copy.ty), ..copy })
+        Ok(Some(copy))
     }
 
     /// Stores a type beside the first table that needs it. Its own schema may no longer exist.
