@@ -127,10 +127,13 @@ fn writers_of_a_key_meet_its_row_while_it_changes_shards() -> Result<()> {
     let rests = || begun.lock().elapsed() > Duration::from_secs(5);
     beside_resting_mover(&mut mover, [&mut other], rests, |client| {
         for (sql, expected, n_runs) in writes {
+            let mut n_starved = 0;
             for _ in 0..n_runs {
                 *begun.lock() = Instant::now();
                 let found = code(client, sql);
                 ensure!(found == expected, "{sql}: {found:?}");
+                n_starved += usize::from(rests());
+                ensure!(n_starved <= n_runs / 2, "{sql} succeeds only while its row rests");
             }
         }
         Ok(())
