@@ -15,20 +15,15 @@ use std::{
 };
 
 use cortex_async_impl::async_impl;
-use cortex_functions::{leaf, operator, walk::WalkPlan};
+use cortex_functions::{bounded::Spool, leaf, operator, walk::WalkPlan};
 use datafusion::{
-    arrow::record_batch::RecordBatch,
     catalog::Session,
     common::{
         DFSchemaRef, internal_err,
         tree_node::{Transformed, TreeNodeRecursion},
-        utils::memory::RecordBatchMemoryCounter,
     },
     error::{DataFusionError, Result},
-    execution::{
-        SendableRecordBatchStream, TaskContext,
-        memory_pool::{MemoryConsumer, MemoryReservation},
-    },
+    execution::{SendableRecordBatchStream, TaskContext},
     logical_expr::{
         Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore,
         physical_planning_context::PhysicalPlanningContext,
@@ -233,12 +228,7 @@ fn is_sorted(plan: &Arc<dyn ExecutionPlan>) -> bool {
 #[derive(Default)]
 pub struct SharedRows(Mutex<Option<Answer>>);
 
-type Answer = Shared<BoxFuture<'static, Result<Arc<Rows>, Arc<DataFusionError>>>>;
-
-struct Rows {
-    batches: Vec<RecordBatch>,
-    _memory: MemoryReservation,
-}
+type Answer = Shared<BoxFuture<'static, Result<Arc<Spool>, Arc<DataFusionError>>>>;
 
 impl fmt::Debug for SharedRows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -249,8 +239,8 @@ impl fmt::Debug for SharedRows {
 /// The physical operator for `Once`.
 ///
 /// - With one reader, it passes the input's streams through.
-/// - With several, it has one partition. The first reader collects the rows within the query
-///   memory budget, and all readers use them.
+/// - With several, it has one partition. The first reader collects the rows, which spill beyond
+///   the memory budget, and all readers use them.
 #[derive(Debug)]
 pub struct OnceExec {
     input: Arc<dyn ExecutionPlan>,
@@ -344,8 +334,7 @@ impl ExecutionPlan for OnceExec {
         let answer = shared.0.lock().get_or_insert_with(collected).clone();
         let rows = async move {
             let rows = answer.await.map_err(DataFusionError::Shared)?;
-            let n_batches = rows.batches.len();
-            let batches = (0..n_batches).map(move |place| Ok(rows.batches[place].clone()));
+            let batches = (0..rows.n_batches()).map(move |place| rows.get(place));
             Ok::<_, DataFusionError>(stream::iter(batches))
         };
         let rows = stream::once(rows).try_flatten();
@@ -356,13 +345,11 @@ impl ExecutionPlan for OnceExec {
 async fn collect(
     input: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
-) -> Result<Arc<Rows>, Arc<DataFusionError>> {
-    let memory = MemoryConsumer::new("rows with several readers").register(context.memory_pool());
-    let (mut batches, mut counter) = (Vec::new(), RecordBatchMemoryCounter::new());
+) -> Result<Arc<Spool>, Arc<DataFusionError>> {
+    let mut spool = Spool::within_budget("rows with several readers", &context);
     let mut rows = input.execute(0, context)?;
     while let Some(batch) = rows.try_next().await? {
-        memory.try_grow(counter.count_batch(&batch))?;
-        batches.push(batch);
+        spool.push(batch)?;
     }
-    Ok(Arc::new(Rows { batches, _memory: memory }))
+    Ok(Arc::new(spool))
 }

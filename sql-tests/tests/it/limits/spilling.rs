@@ -40,6 +40,7 @@ pub(crate) fn queries() -> Vec<String> {
                      first_value(id) OVER w, last_value(id) OVER w";
     let whole = "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING";
     queries.extend([
+        "WITH c AS (SELECT id, pad FROM b LIMIT 9000) SELECT x.pad FROM c x JOIN c y USING (id)".to_owned(),
         "SELECT k, pad FROM a EXCEPT SELECT k, pad FROM b".to_owned(),
         "SELECT count(DISTINCT pad), count(DISTINCT k) FILTER (WHERE g > 0), count(*), avg(id) FROM a".to_owned(),
         "SELECT g, count(DISTINCT pad), sum(DISTINCT k), min(pad) FROM b GROUP BY g".to_owned(),

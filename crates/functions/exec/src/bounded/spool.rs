@@ -10,11 +10,17 @@ use arrow::{
 use cortex_limits::spill::{Space, TempFile};
 use cortex_shard_api::ValueError;
 use datafusion::{
-    common::internal_datafusion_err, error::Result, execution::memory_pool::MemoryReservation,
+    common::internal_datafusion_err,
+    error::Result,
+    execution::{TaskContext, memory_pool::MemoryReservation},
 };
 use futures::StreamExt;
 
-use super::{check, source::Batches};
+use super::{
+    check,
+    runtime::{space, spillable},
+    source::Batches,
+};
 use crate::lower::external;
 
 /// Returns the memory of a batch. A slice of a much larger buffer counts as twice its own part.
@@ -48,8 +54,9 @@ impl Spool {
         Spool { batches: Vec::new(), file: TempFile::new(space), memory: None, n_rows: 0, bytes: 0 }
     }
 
-    pub(super) fn with_memory(self, memory: MemoryReservation) -> Spool {
-        Spool { memory: Some(memory), ..self }
+    /// Returns a spool that keeps batches in memory as far as the query's budget allows.
+    pub fn within_budget(name: &'static str, context: &TaskContext) -> Spool {
+        Spool { memory: Some(spillable(name, context)), ..Spool::new(space(context)) }
     }
 
     pub fn n_batches(&self) -> usize {

@@ -34,7 +34,7 @@ use super::{
     operator::execute_for,
     plan::{Plan, with_children},
     row_bytes,
-    runtime::{space, spillable},
+    runtime::spillable,
     slices,
     source::{Batches, Source, in_memory},
 };
@@ -231,7 +231,7 @@ impl Partitions {
             return Ok(());
         }
         let context = &self.window.context;
-        let new = || Spool::new(space(context)).with_memory(spillable("window", context));
+        let new = || Spool::within_budget("window", context);
         self.open.get_or_insert_with(new).push(rows)
     }
 

@@ -32,7 +32,6 @@ use super::{Window, peers::Peers};
 use crate::bounded::{
     Spool, guard,
     plan::Plan,
-    runtime::{space, spillable},
     source::{Batches, Source},
 };
 
@@ -143,8 +142,7 @@ impl Pass {
 
     /// Returns the values of a column in the opposite order.
     async fn reversed(&self, mut column: Column) -> Result<Column> {
-        let memory = spillable("window", &self.context);
-        let mut values = Spool::new(space(&self.context)).with_memory(memory);
+        let mut values = Spool::within_budget("window", &self.context);
         while let Some(array) = column.try_next().await? {
             values.push(RecordBatch::try_from_iter([("value", array)])?)?;
         }
