@@ -198,6 +198,8 @@ pub struct Binder<'a> {
     pub(crate) shapes: HashMap<usize, Arc<crate::rows::Shape>>,
     /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
     pub(crate) lateral_joins: Vec<names::Joined>,
+    /// Correlated plans whose copies must share their rows once they are decorrelated.
+    pub(crate) repeated_rows: Vec<datafusion::logical_expr::LogicalPlan>,
     pub(crate) equal_subqueries: equal_subqueries::EqualSubqueries,
     resolved_names: Vec<equal_subqueries::ResolvedName>,
     pub(crate) security: security::Security,
@@ -250,6 +252,7 @@ impl<'a> Binder<'a> {
             shapes: HashMap::new(),
             equal_subqueries: Default::default(),
             resolved_names: Vec::new(),
+            repeated_rows: Vec::new(),
             lateral_joins: Vec::new(),
             security: security::Security::new(principal),
             inner_tables: Vec::new(),

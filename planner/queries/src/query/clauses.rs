@@ -136,9 +136,7 @@ impl Binder<'_> {
         inner: Option<(LockMode, &mut Vec<Arc<Table>>)>,
         n_moved: usize,
     ) -> Result<(Relational, Vec<Locking>), PlanError> {
-        if let Some(with) = &query.with {
-            self.bind_with(with)?;
-        }
+        self.bind_with(query)?;
         let locks = !query.locks.is_empty() || inner.is_some();
         if locks && let Some(plain) = without_parentheses(query) {
             return self.deeper(|it| it.bind_parts(&plain, targets, inner, query.locks.len()));

@@ -85,6 +85,8 @@ struct Push<'b, 'n> {
     named: Vec<Column>,
     /// The recursive queries whose recursive term is being rewritten.
     work: Vec<WorkTable>,
+    /// The results for `Binder::repeated_rows`, by position.
+    shared: HashMap<usize, Pushed>,
 }
 
 /// The work table of a recursive query, with the domain's columns before its own.
@@ -98,6 +100,7 @@ struct WorkTable {
 }
 
 /// A plan with the domain's columns in the order of `Push::named`, followed by the carried columns.
+#[derive(Clone)]
 struct Pushed {
     plan: LogicalPlan,
     domain: Vec<Column>,
@@ -131,8 +134,14 @@ impl Binder<'_> {
             .collect();
         let domain =
             Domain::Values(distinct_rows(project(source_of(outer, &named).clone(), exprs)?)?);
-        let pushed =
-            Push { binder: self, domain, named: named.clone(), work: Vec::new() }.push(subquery)?;
+        let pushed = Push {
+            binder: self,
+            domain,
+            named: named.clone(),
+            work: Vec::new(),
+            shared: HashMap::new(),
+        }
+        .push(subquery)?;
         Ok(pushed.map(|pushed| Dependent {
             keys: named.into_iter().zip(pushed.domain).collect(),
             plan: pushed.plan,
@@ -163,7 +172,8 @@ impl Binder<'_> {
         let columns = carried(&named, outer);
         let domain = Domain::Rows(Some(outer.clone()));
         let Some(pushed) =
-            (Push { binder: self, domain, named, work: Vec::new() }).push(subquery)?
+            (Push { binder: self, domain, named, work: Vec::new(), shared: HashMap::new() })
+                .push(subquery)?
         else {
             return Ok(None);
         };
@@ -185,7 +195,7 @@ impl Binder<'_> {
 
 /// Returns the smallest factor of a cross product that has all of the columns. The domain then
 /// does not cost the whole product.
-fn source_of<'p>(plan: &'p LogicalPlan, columns: &[Column]) -> &'p LogicalPlan {
+pub(super) fn source_of<'p>(plan: &'p LogicalPlan, columns: &[Column]) -> &'p LogicalPlan {
     let LogicalPlan::Join(join) = plan else { return plan };
     if join.join_type != JoinType::Inner || !join.on.is_empty() || join.filter.is_some() {
         return plan;
@@ -195,7 +205,7 @@ fn source_of<'p>(plan: &'p LogicalPlan, columns: &[Column]) -> &'p LogicalPlan {
 }
 
 /// Returns the columns of `outer` that a subquery references.
-fn columns_of(outer: &LogicalPlan, subquery: &LogicalPlan) -> Vec<Column> {
+pub(super) fn columns_of(outer: &LogicalPlan, subquery: &LogicalPlan) -> Vec<Column> {
     let mut columns = outer_columns(subquery);
     columns.retain(|column| outer.schema().has_column(column));
     columns
@@ -282,6 +292,29 @@ pub(super) fn join_on_domain(
 
 impl Push<'_, '_> {
     fn push(&mut self, plan: &LogicalPlan) -> Result<Option<Pushed>, PlanError> {
+        let repeated = self.binder.repeated_rows.iter().position(|it| it == plan);
+        let Some(at) = repeated.filter(|_| matches!(self.domain, Domain::Values(_))) else {
+            return self.push_node(plan);
+        };
+        let shared = match self.shared.get(&at) {
+            Some(shared) => shared.clone(),
+            None => {
+                let Some(pushed) = self.push_node(plan)? else { return Ok(None) };
+                Pushed { plan: self.binder.steady(pushed.plan)?, ..pushed }
+            }
+        };
+        self.shared.insert(at, shared.clone());
+        // The copies are joined, so each needs its own names for the domain.
+        let names = Vec::from_iter(shared.domain.iter().map(|_| self.binder.fresh("copy")));
+        let domain = domain_exprs(&shared.domain).zip(&names).map(|(it, name)| it.alias(name));
+        let plan = project(
+            shared.plan,
+            domain.chain(plan.schema().columns().into_iter().map(Expr::Column)),
+        )?;
+        Ok(Some(Pushed { plan, domain: names.into_iter().map(Column::from_name).collect() }))
+    }
+
+    fn push_node(&mut self, plan: &LogicalPlan) -> Result<Option<Pushed>, PlanError> {
         if !self.needs_domain(plan) {
             return self.place(plan);
         }
@@ -516,8 +549,9 @@ impl Push<'_, '_> {
         let kept = queries.domain.iter().map(|it| it.name.clone()).collect();
         let open = Once { kept, name: None, input: queries.plan.clone() }.into_plan();
         let all = std::mem::replace(&mut self.domain, Domain::Values(open));
+        let shared = std::mem::take(&mut self.shared);
         let exact = self.push(&search.exact);
-        self.domain = all;
+        (self.domain, self.shared) = (all, shared);
         let Some(exact) = exact? else { return Ok(None) };
         let mut asked = search.asking.clone();
         for expr in [&mut asked.limit, &mut asked.offset, &mut asked.vector]

@@ -97,6 +97,9 @@ mod dependent;
 /// DISTINCT aggregates of large inputs.
 pub mod distinct_groups;
 
+/// Results that can differ between two runs.
+mod arrival_order;
+
 /// Volatile columns.
 pub(crate) mod volatile;
 

@@ -71,7 +71,8 @@ impl Binder<'_> {
                 let (write, rows) = self.bind_write_part(cte, with.recursive, parts.len())?;
                 (Some(BoundPart::Write(Box::new(write))), rows)
             } else {
-                let rows = self.bind_cte(cte, with.recursive)?;
+                // A query with several readers becomes a part, which runs it once.
+                let rows = self.bind_cte(cte, with.recursive, &|| 1)?;
                 if n_reads > 1 {
                     let query = self.bound_query(rows, Vec::new())?;
                     let rows = self.rows_of_part(parts.len(), &query.columns, &query.collated)?;

@@ -5,8 +5,8 @@ use std::{convert::Infallible, ops::ControlFlow, ptr};
 use cortex_sql_parser::walk;
 use sqlparser::{
     ast::{
-        Expr, FunctionArguments, JoinOperator, Query, Select, SetExpr, SetOperator, SetQuantifier,
-        Spanned, TableFactor, TableWithJoins, Visitor, With,
+        Expr, FunctionArguments, JoinOperator, LimitClause, Query, Select, SetExpr, SetOperator,
+        SetQuantifier, Spanned, TableFactor, TableWithJoins, Visitor, With,
     },
     tokenizer::Span,
 };
@@ -20,8 +20,8 @@ type Flow = ControlFlow<Infallible>;
 
 /// A query of the form `start UNION [ALL] step`, whose step reads the query itself.
 pub(super) struct Recursion<'q> {
-    /// WITH queries that both terms may read.
-    pub with: Option<&'q With>,
+    /// Both terms may read its WITH queries.
+    pub query: &'q Query,
     pub start: &'q SetExpr,
     pub step: &'q SetExpr,
     pub all: bool,
@@ -108,7 +108,7 @@ impl Binder<'_> {
             return Err(misplaced("more than once", second.span));
         }
         let all = *set_quantifier == SetQuantifier::All;
-        Ok(Some(Recursion { with: query.with.as_ref(), start: left, step: right, all }))
+        Ok(Some(Recursion { query, start: left, step: right, all }))
     }
 }
 
@@ -126,6 +126,28 @@ fn trailing_clause(query: &Query) -> Option<&'static str> {
 /// Returns the number of FROM items in a query that read the WITH query `name`.
 pub(super) fn count_references(query: &Query, name: &str) -> usize {
     references(query, name).len()
+}
+
+/// Counts the references to one of a query's own WITH queries, apart from recursive ones.
+pub(super) fn count_reads(query: &Query, index: usize) -> usize {
+    let Some(with) = &query.with else { return 0 };
+    let name = &fold_ident(&with.cte_tables[index].alias.name);
+    let others = with
+        .cte_tables
+        .iter()
+        .enumerate()
+        .filter(|it| it.0 > index || with.recursive && it.0 < index);
+    let counts = match &query.limit_clause {
+        Some(LimitClause::LimitOffset { limit, offset, .. }) => {
+            [limit.as_ref(), offset.as_ref().map(|it| &it.value)]
+        }
+        _ => [None, None],
+    };
+    let counts = counts.into_iter().flatten().chain(query.fetch.iter().flat_map(|it| &it.quantity));
+    others.map(|it| count_references(&it.1.query, name)).sum::<usize>()
+        + references(&*query.body, name).len()
+        + query.order_by.as_ref().map_or(0, |it| references(it, name).len())
+        + counts.map(|it| references(it, name).len()).sum::<usize>()
 }
 
 /// A FROM item that names a WITH query. The address identifies the item and is never read.

@@ -25,7 +25,7 @@ use super::{
     project,
     search_below::Below,
     select::{Stage, compared_key, sorted},
-    streamed_search::has_top_k,
+    streamed_search::has_own_top_k,
     ties::tie_breakers,
 };
 use crate::{
@@ -138,7 +138,7 @@ impl Binder<'_> {
         };
         if stage.rows.as_ref().is_some_and(|it| has_index(it, written)) || expr.any(&mut is_indexed)
         {
-            self.n_sorted_searches += usize::from(!has_top_k(&stage.plan)?);
+            self.n_sorted_searches += usize::from(!has_own_top_k(&stage.plan)?);
         }
         Ok(())
     }

@@ -7,7 +7,8 @@
 
 use std::sync::Arc;
 
-use datafusion::logical_expr::LogicalPlan;
+use cortex_functions::walk::WalkPlan;
+use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan};
 
 use super::{
     Relational, locked::LockedSubquery, locked_per_row::locks_in, subplan::with_arguments,
@@ -35,16 +36,24 @@ pub enum StreamedSearches {
 /// True if DataFusion can read a vector index for the plan.
 #[doc(hidden)]
 pub fn has_top_k(plan: &LogicalPlan) -> Result<bool, PlanError> {
-    any_node(plan, &mut |node| {
-        Ok(matches!(node, LogicalPlan::Extension(it) if it.node.as_any().is::<VectorTopK>()))
-    })
+    let mut found = false;
+    let walked = plan.walk_with_subqueries(|node| {
+        found |= VectorTopK::of(node).is_some();
+        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    walked.map(|_| found).map_err(super::engine_error)
+}
+
+/// Like `has_top_k`, without the searches of shared rows, such as those of a WITH query.
+pub(super) fn has_own_top_k(plan: &LogicalPlan) -> Result<bool, PlanError> {
+    any_node(plan, &mut |node| Ok(VectorTopK::of(node).is_some()))
 }
 
 /// Lets a query that ranks its first rows by distance find them first.
 pub(super) fn search_below_ranks(rows: &mut Relational) -> Result<(), PlanError> {
     let limited = rows.shape.as_ref().and_then(|it| it.limited_below_ranks());
     if let Some(limited) = limited.filter(|it| it.has_search())
-        && !has_top_k(&rows.plan)?
+        && !has_own_top_k(&rows.plan)?
     {
         rows.shape = Some(Arc::new(limited));
     }
@@ -78,7 +87,7 @@ impl Binder<'_> {
             return Ok(rows);
         };
         let Some(arguments) = self.outer_arguments(&rows.plan, &[]) else { return Ok(rows) };
-        if has_top_k(&rows.plan)?
+        if has_own_top_k(&rows.plan)?
             || !with_arguments(Shape::clone(shape), &arguments)
                 .is_some_and(|it| it.has_search() && !computes_outer_value(&it))
         {

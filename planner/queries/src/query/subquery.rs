@@ -19,9 +19,10 @@ use datafusion::{
         Column, DFSchema, ExprSchema, JoinType,
         tree_node::{Transformed, TransformedResult},
     },
+    functions_aggregate::count::count,
     logical_expr::{
         Case, Distinct, Expr, LogicalPlan, LogicalPlanBuilder, Operator, SortExpr,
-        expr::AggregateFunction, lit,
+        expr::AggregateFunction, lit, when,
     },
     scalar::ScalarValue,
 };
@@ -29,6 +30,7 @@ use sqlparser::ast::{Expr as AstExpr, Query, Spanned};
 
 use super::{
     PlanColumn, Relational,
+    arrival_order::rows_vary,
     asked::{
         Asked, any_needs_care, is_careful_term, needs_care, needs_its_branch, row_count_checks,
     },
@@ -41,7 +43,7 @@ use super::{
     project,
     set_returning::limit_series,
     subplan::run_keys_first,
-    volatile::is_volatile_plan,
+    volatile::{computed_once, is_open, is_volatile_plan},
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -439,10 +441,16 @@ impl Binder<'_> {
                     (false, Some(_)) => Expr::IsTrue(Box::new(condition.clone())),
                     (false, None) => condition.clone(),
                 };
-                let mut inner = subquery.plan.as_ref().clone();
-                if is_volatile_plan(&inner)? {
-                    inner = self.steady(inner)?;
+                let inner = subquery.plan.as_ref().clone();
+                if is_open(&inner) && (rows_vary(&inner)? || is_volatile_plan(&inner)?) {
+                    // The two joins below would see different rows.
+                    let row = self.quantified_row(inner, condition, all)?;
+                    let (joined, value) =
+                        self.join_dependent(plan, &row, asked.unwrap_or(&Asked::default()))?;
+                    expr.kind = Kind::Plan(value);
+                    return Ok(joined);
                 }
+                let inner = self.steady(inner)?;
                 let decides = filtered(inner.clone(), vec![decided])?;
                 let unknown = filtered(inner, vec![condition.is_null()])?;
                 let (marked, decided) = self.mark_join(plan, decides, asked)?;
@@ -458,6 +466,32 @@ impl Binder<'_> {
                 Ok(marked)
             }
         }
+    }
+
+    /// Returns one row with the result of ANY or ALL.
+    fn quantified_row(
+        &mut self,
+        rows: LogicalPlan,
+        condition: Expr,
+        all: bool,
+    ) -> Result<LogicalPlan, PlanError> {
+        let [compared, n_rows, n_known, n_deciding] =
+            ["compared", "rows", "known", "deciding"].map(|it| self.fresh(it));
+        let column = |name: &String| Expr::Column(Column::from_name(name));
+        let rows = computed_once(project(rows, [condition.alias(&compared)])?);
+        let row = || {
+            let deciding = when(column(&compared).eq(lit(!all)), lit(true)).end()?;
+            let counts =
+                [(lit(1_i64), &n_rows), (column(&compared), &n_known), (deciding, &n_deciding)];
+            let result = when(column(&n_deciding).gt(lit(0_i64)), lit(!all))
+                .when(column(&n_known).eq(column(&n_rows)), lit(all))
+                .end()?;
+            LogicalPlanBuilder::from(rows)
+                .aggregate(Vec::<Expr>::new(), counts.map(|(it, name)| count(it).alias(name)))?
+                .project([result.alias(&compared)])?
+                .build()
+        };
+        row().map_err(engine_error)
     }
 
     /// Marks the subqueries in each part of an expression, for only the rows that reach that part.
@@ -528,7 +562,7 @@ impl Binder<'_> {
         subquery: &LogicalPlan,
         asked: &Asked,
     ) -> Result<LogicalPlan, PlanError> {
-        let (plan, key) = self.steady_for(plan, subquery)?;
+        let (plan, key) = self.steady_for(plan, subquery, asked)?;
         match self.dependent(&asked.rows(&plan)?, subquery, key)? {
             Some(rows) => join_on_domain(plan, rows.plan, &rows.keys, JoinType::Left, None),
             None => self.for_each_row(plan, subquery.clone(), JoinType::Left),
@@ -542,7 +576,7 @@ impl Binder<'_> {
         subquery: &LogicalPlan,
         asked: &Asked,
     ) -> Result<(LogicalPlan, Expr), PlanError> {
-        let (plan, key) = self.steady_for(plan, subquery)?;
+        let (plan, key) = self.steady_for(plan, subquery, asked)?;
         let own = self.fresh("mark");
         let Some(rows) = self.dependent(&asked.rows(&plan)?, subquery, key)? else {
             let any = LogicalPlanBuilder::from(subquery.clone())

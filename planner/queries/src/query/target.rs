@@ -103,7 +103,8 @@ impl Binder<'_> {
         outputs: impl FnOnce(&mut Self, &Scope, &TableRow) -> Result<Outputs, PlanError>,
     ) -> Result<BoundQuery, PlanError> {
         if let Some(with) = target.with {
-            self.bind_with(with)?;
+            // The readers in `outputs` cannot be counted.
+            self.bind_ctes(with, &|_| usize::MAX)?;
         }
         let own_alias = target.alias.filter(|_| views.is_empty());
         let mut own = match self.namespace.catalog.views.get(&target.table.descriptor.oid) {

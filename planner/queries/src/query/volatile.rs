@@ -19,7 +19,16 @@ use datafusion::{
     optimizer::{OptimizerConfig, OptimizerRule},
 };
 
-use super::{effects::has_effects, engine_error, expr::lower, project};
+use super::{
+    arrival_order::{rows_vary, values_vary},
+    asked::Asked,
+    dependent::{columns_of, source_of},
+    effects::has_effects,
+    engine_error,
+    expr::lower,
+    project,
+    shared_columns::REPEATED,
+};
 use crate::{
     PlanError,
     bind::{Binder, TypedExpr, typed::Kind, write::is_stable},
@@ -168,18 +177,23 @@ impl OptimizerRule for OnlyReader {
 impl Binder<'_> {
     /// Returns the plan in a form that returns the same rows wherever it is used.
     pub(super) fn steady(&mut self, plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
-        self.steady_as(plan, super::shared_columns::REPEATED)
+        let varies = rows_vary(&plan)?;
+        if varies && is_open(&plan) {
+            self.repeated_rows.push(plan.clone());
+        }
+        self.steady_as(plan, REPEATED, varies)
     }
 
-    /// Like `steady`, with the start of the name under which the rows are shared.
+    /// Shares the rows under a name that begins with `name`, if they can differ between runs.
     pub(super) fn steady_as(
         &mut self,
         plan: LogicalPlan,
         name: &str,
+        varies: bool,
     ) -> Result<LogicalPlan, PlanError> {
-        // LIMIT takes the first rows to arrive, which may differ between runs.
+        // Limited rows are few, and often expensive to find again.
         let has_limit = any_node(&plan, &mut |plan| Ok(matches!(plan, LogicalPlan::Limit(_))))?;
-        if !(has_limit || is_volatile_plan(&plan)?) || is_open(&plan) {
+        if !(varies || has_limit || is_volatile_plan(&plan)?) || is_open(&plan) {
             return Ok(plan);
         }
         Ok(Once { kept: Vec::new(), name: Some(self.fresh(name)), input: plan }.into_plan())
@@ -191,13 +205,22 @@ impl Binder<'_> {
         &mut self,
         plan: LogicalPlan,
         subquery: &LogicalPlan,
+        asked: &Asked,
     ) -> Result<(LogicalPlan, Option<Column>), PlanError> {
         if has_effects(subquery) {
             // `ForEachRow` reads the outer rows once.
             return Ok((plan, None));
         }
         if !is_volatile_plan(subquery)? || !is_open(subquery) || is_open(&plan) {
-            return Ok((self.steady(plan)?, None));
+            // No condition narrows shared rows, so only the values of the domain count.
+            let named = columns_of(&plan, subquery);
+            let varies =
+                !named.is_empty() && values_vary(source_of(&asked.rows(&plan)?, &named), &named)?;
+            if varies && is_open(&plan) {
+                let source = if asked.is_conditional() { &plan } else { source_of(&plan, &named) };
+                self.repeated_rows.push(source.clone());
+            }
+            return Ok((self.steady_as(plan, REPEATED, varies)?, None));
         }
         let (input, number) = self.number_rows(plan)?;
         Ok((

@@ -11,11 +11,17 @@ use datafusion::{
     datasource::provider_as_source,
     logical_expr::{LogicalPlan, LogicalPlanBuilder},
 };
-use sqlparser::ast::{Ident, SetExpr, With};
+use sqlparser::ast::{CteAsMaterialized, Ident, Query, SetExpr, With};
 
 use super::{
-    Identity, PlanColumn, Relational, engine_error, finish::check_groupable, from::plan_alias,
-    project, recursion::Recursion, volatile::is_work_table,
+    Identity, PlanColumn, Relational,
+    arrival_order::rows_vary,
+    engine_error,
+    finish::check_groupable,
+    from::plan_alias,
+    project,
+    recursion::{Recursion, count_reads},
+    volatile::is_work_table,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -30,12 +36,21 @@ pub use super::Cte;
 
 impl Binder<'_> {
     /// Plans the WITH queries and adds them to the scope. The caller removes them.
-    pub(crate) fn bind_with(&mut self, with: &With) -> Result<(), PlanError> {
+    pub(crate) fn bind_with(&mut self, query: &Query) -> Result<(), PlanError> {
+        let Some(with) = &query.with else { return Ok(()) };
+        self.bind_ctes(with, &|index| count_reads(query, index))
+    }
+
+    pub(super) fn bind_ctes(
+        &mut self,
+        with: &With,
+        n_reads: &dyn Fn(usize) -> usize,
+    ) -> Result<(), PlanError> {
         let first = self.ctes.len();
         for index in self.binding_order(with)? {
             let cte = &with.cte_tables[index];
             let name = self.new_cte_name(cte, first)?;
-            let relational = self.bind_cte(cte, with.recursive)?;
+            let relational = self.bind_cte(cte, with.recursive, &|| n_reads(index))?;
             self.add_cte(name, relational);
         }
         Ok(())
@@ -62,6 +77,7 @@ impl Binder<'_> {
         &mut self,
         cte: &sqlparser::ast::Cte,
         is_recursive: bool,
+        n_reads: &dyn Fn() -> usize,
     ) -> Result<Relational, PlanError> {
         let name = fold_ident(&cte.alias.name);
         let names: Vec<&Ident> = cte.alias.columns.iter().map(|column| &column.name).collect();
@@ -79,10 +95,13 @@ impl Binder<'_> {
             }
         };
         let plan = &relational.plan;
-        if super::volatile::is_open(plan) && super::volatile::is_volatile_plan(plan)? {
+        let varies = cte.materialized != Some(CteAsMaterialized::NotMaterialized)
+            && rows_vary(plan)?
+            && n_reads() > 1;
+        if super::volatile::is_open(plan) && (varies || super::volatile::is_volatile_plan(plan)?) {
             self.routines.subplans.correlated_with.push(plan.clone());
         }
-        Ok(Relational { plan: self.steady_as(relational.plan, "rows")?, ..relational })
+        Ok(Relational { plan: self.steady_as(relational.plan, "rows", varies)?, ..relational })
     }
 
     pub(super) fn add_cte(&mut self, name: String, relational: Relational) {
@@ -128,9 +147,7 @@ impl Binder<'_> {
         recursion: &Recursion<'_>,
         names: &[&Ident],
     ) -> Result<Relational, PlanError> {
-        if let Some(with) = recursion.with {
-            self.bind_with(with)?;
-        }
+        self.bind_with(recursion.query)?;
         let start = self.bind_body_finished(recursion.start)?;
         let mut start = self.rename(start, names, name)?;
         start.plan = under_names(start.plan, None)?;

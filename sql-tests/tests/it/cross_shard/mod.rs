@@ -1,5 +1,6 @@
 //! Tests unique keys and foreign keys across shards, and the placement of tables by tenant.
 
+mod arrival_order;
 mod generated;
 mod online;
 mod races;

@@ -15,7 +15,10 @@ impl Generator {
         let first = self.below(GROUPS.len());
         let second = (first + 1 + self.below(GROUPS.len() - 1)) % GROUPS.len();
         let ((x, x_value), (y, _)) = (GROUPS[first], GROUPS[second]);
-        let sets = match self.below(5) {
+        // PostgreSQL 15 evaluates such a key again in HAVING, so every set must contain it.
+        let is_subquery = self.one_in(6);
+        let (x, x_value) = if is_subquery { ("(SELECT id % 4)", "3") } else { (x, x_value) };
+        let sets = match if is_subquery { 4 } else { self.below(5) } {
             0 => format!("ROLLUP ({x}, {y})"),
             1 => format!("CUBE ({x}, {y})"),
             2 => format!("GROUPING SETS (({x}), ({y}), ())"),

@@ -472,10 +472,15 @@ impl Generator {
         let (items, inner) = (self.items("o."), self.source());
         let mut filters = self.filters("o.");
         let condition = self.condition("i.", 1);
-        filters.push(match self.below(4) {
+        let rows = format!("FROM {inner} i WHERE i.a <= o.a AND {condition}");
+        filters.push(match self.below(8) {
             0 => format!("o.a IN (SELECT i.a FROM {inner} i WHERE {condition})"),
             1 => format!("EXISTS (SELECT 1 FROM {inner} i WHERE i.a = o.a AND {condition})"),
             2 => format!("NOT EXISTS (SELECT 1 FROM {inner} i WHERE i.id = o.a AND {condition})"),
+            3 => format!("(SELECT count(*) FROM (SELECT DISTINCT i.e {rows}) d) = 2"),
+            4 => format!("(o.b IN (SELECT i.b {rows} ORDER BY 1 DESC LIMIT 3)) IS NOT FALSE"),
+            5 => format!("(o.b >= ALL (SELECT i.b {rows} ORDER BY 1 LIMIT 3)) IS TRUE"),
+            6 => format!("(WITH w AS (SELECT i.id {rows} LIMIT 1) SELECT count(*) FROM w JOIN w x USING (id)) = 1"),
             _ => format!("o.a >= (SELECT min(i.a) FROM {inner} i WHERE {condition})"),
         });
         let from = format!("{} AS o", self.source());

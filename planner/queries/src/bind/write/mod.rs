@@ -90,7 +90,7 @@ impl Binder<'_> {
                     "WITH RECURSIVE is not supported for MERGE statement",
                 ));
             }
-            self.bind_with(with)?;
+            self.bind_with(query)?;
         }
         let bound = self.bind_write(write, by_key);
         self.ctes.truncate(in_sight);

@@ -268,7 +268,7 @@ impl Binder<'_> {
         // Numbered rows are collected, so no condition would narrow their scan.
         let (left, key) = match key {
             Some(key) if is_volatile_plan(&right)? => (self.steady(left)?, Some(key)),
-            _ => self.steady_for(left, &right)?,
+            _ => self.steady_for(left, &right, &Default::default())?,
         };
         match (self.dependent(&left, &right, key)?, predicate) {
             (Some(rows), predicate) => {
@@ -477,7 +477,6 @@ impl Binder<'_> {
                 .at(position));
             }
         };
-        let kept = self.steady(kept)?;
         self.join_dependent_rows((kept, None), other, JoinType::Left, Some(predicate))
     }
 }

@@ -1,0 +1,55 @@
+//! All readers of a query see the same rows, in whichever order the shards answer.
+
+use anyhow::{Result, ensure};
+use cortex_sql_tests::CortexServer;
+
+use crate::locks::value;
+
+/// Each has a column `r` that depends on the order of the rows.
+const VARYING: [&str; 5] = [
+    "SELECT string_agg(k::text, ',') AS r FROM t GROUP BY z",
+    "SELECT sum(1 / k::float8) AS r FROM t GROUP BY z",
+    "SELECT k * 10000 + row_number() OVER () AS r FROM t",
+    "SELECT DISTINCT ON (z) k AS r FROM t",
+    "SELECT (SELECT array_agg(k) FROM t WHERE z = o.z)::text AS r FROM o",
+];
+
+/// Each counts the rows that two reads of `#` do not have in common.
+const READERS: [&str; 4] = [
+    "WITH c AS (#) SELECT count(*) FROM (TABLE c EXCEPT TABLE c) s",
+    "WITH b AS (#), c AS (SELECT r FROM b) SELECT count(*) FROM c WHERE r NOT IN (SELECT r FROM b)",
+    "SELECT count(*) FROM (#) s LEFT JOIN LATERAL (SELECT max(r::text || z) AS m FROM o WHERE z < 2) w ON true WHERE m IS NULL",
+    "SELECT count(*) FROM (SELECT FROM (SELECT r FROM (#) a GROUP BY GROUPING SETS (r, r)) b GROUP BY r HAVING count(*) <> 2) c",
+];
+
+/// None holds for a row of `o`. The values of `v` are 1 and NULL.
+const IMPOSSIBLE: [&str; 6] = [
+    "(1 IN (SELECT v FROM t LIMIT 1)) IS FALSE",
+    "(1 IN (SELECT v FROM t WHERE z = o.z ORDER BY random() LIMIT 1)) IS FALSE",
+    "(2 = ALL (SELECT v FROM t WHERE z = o.z ORDER BY random() LIMIT 1)) IS TRUE",
+    "(2 = ALL (SELECT v FROM t WHERE z = -o.z - 1 LIMIT 1)) IS NOT TRUE",
+    "(WITH c AS (SELECT k FROM t WHERE z = o.z LIMIT 1) SELECT count(*) FROM c FULL JOIN c d USING (k)) > 1",
+    "(SELECT m FROM (SELECT string_agg(k::text, ',') AS r FROM t WHERE z = o.z) s,
+        LATERAL (SELECT max(r || z) AS m FROM o p) w) IS NULL",
+];
+
+#[test]
+fn readers_share_rows_that_depend_on_their_order() -> Result<()> {
+    let server = CortexServer::start(4)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TABLE t (k int PRIMARY KEY, z int, v int) WITH (shard_by = 'hash(k)');
+         INSERT INTO t SELECT n, n % 20, nullif(n / 20 % 2, 0) FROM generate_series(1, 1000) n;
+         CREATE TABLE o AS SELECT generate_series(0, 19) AS z",
+    )?;
+    for mode in ["off", "auto", "always"] {
+        client.simple(&format!("SET cortex.row_executor = {mode}"))?;
+        let repeated = READERS.iter().flat_map(|it| VARYING.map(|rows| it.replace('#', rows)));
+        for sql in repeated.chain(IMPOSSIBLE.map(|it| format!("SELECT count(*) FROM o WHERE {it}")))
+        {
+            let found = value(&mut client, &sql);
+            ensure!(found.as_ref().is_ok_and(|it| it == "0"), "{mode}: {sql}: {found:?}");
+        }
+    }
+    Ok(())
+}
