@@ -434,6 +434,11 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
     for sql in [
         format!("{search} 10"),
         format!("{search} 10 FOR SHARE"),
+        format!("{search} 2").replace("FROM p", "FROM (TABLE p UNION ALL TABLE p) s"),
+        format!("{search} 2").replace("FROM p", "FROM (SELECT *, count(*) OVER () FROM p) s"),
+        format!("{search} 2").replace("id", "count(*) OVER ()"),
+        format!("SELECT FROM ({search}) s LIMIT 2").replace("LIMIT)", ")"),
+        "SELECT 1 UNION ALL SELECT e <-> '[0,0]' FROM p ORDER BY 1 LIMIT 2".to_owned(),
         format!("{search} 2 FOR UPDATE").replace("FROM p", "FROM (SELECT * FROM p) s"),
         format!("{search} 2").replace("FROM p", "FROM (SELECT e, b, id FROM p FOR UPDATE) s"),
         "SELECT FROM (SELECT e <-> '[0,0]' AS d FROM p FOR SHARE) s ORDER BY d LIMIT 2".to_owned(),
@@ -451,6 +456,13 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
         ensure!(plan.contains("all matching rows are sorted"), "{plan}");
     }
     client.simple(&format!("DROP TABLE p; {POINTS}"))?;
+    for (offset, sorts) in [("", false), ("OFFSET 1", true)] {
+        let plan = value(
+            &mut client,
+            &format!("EXPLAIN DECLARE c CURSOR FOR {search} 3 {offset} FOR UPDATE"),
+        )?;
+        ensure!(plan.contains("are sorted") == sorts, "{plan}");
+    }
     client.simple(&format!("BEGIN; DECLARE c CURSOR FOR {search} 3 FOR UPDATE"))?;
     ensure!(value(&mut client, "FETCH 2 FROM c")? == "1 2");
     ensure!(value(&mut client, "DELETE FROM p WHERE CURRENT OF c RETURNING id")? == "2");

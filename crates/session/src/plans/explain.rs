@@ -36,7 +36,7 @@ use futures::{
 
 use super::{
     plan::{Plan, PreparedPlan, QueryPlan, SearchPlan, WritePlan},
-    prepare::{refreshed, spare_query},
+    prepare::{refreshed, spare_query, with_plan},
     prepared::executed,
 };
 use crate::{
@@ -79,7 +79,16 @@ pub(crate) fn run_explain<'a>(
             return explain_prepared(session, options, &prepared, values.into()).await;
         }
         if let Plan::Declare(query) = &*inner.plan {
-            return explain_prepared(session, options, query, parameters).await;
+            // A locking cursor has its own plan, which may lack the index.
+            let search = PreparedPlan::of(query)?
+                .plan
+                .query()
+                .filter(|it| it.is_search() && it.locks_rows());
+            let query = match search.and_then(QueryPlan::for_cursor) {
+                Some(plan) => with_plan(query, plan)?,
+                None => query.clone(),
+            };
+            return explain_prepared(session, options, &query, parameters).await;
         }
         let shows_costs = options.costs != Some(false);
         let (gateway, catalog) = (&session.gateway, session.catalog());

@@ -196,6 +196,8 @@ pub struct Binder<'a> {
     pub streamed_searches: crate::query::streamed_search::StreamedSearches,
     /// The shapes of subqueries in FROM, by relation instance.
     pub(crate) shapes: HashMap<usize, Arc<crate::rows::Shape>>,
+    /// By `ColumnRef::instance`.
+    pub(crate) sources: HashMap<usize, crate::query::sorted_search::Sources>,
     /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
     pub(crate) lateral_joins: Vec<names::Joined>,
     /// Correlated plans whose copies must share their rows once they are decorrelated.
@@ -250,6 +252,7 @@ impl<'a> Binder<'a> {
             records_shapes: false,
             streamed_searches: Default::default(),
             shapes: HashMap::new(),
+            sources: HashMap::new(),
             equal_subqueries: Default::default(),
             resolved_names: Vec::new(),
             repeated_rows: Vec::new(),

@@ -216,6 +216,7 @@ impl Binder<'_> {
             };
             relational.rows = None;
             relational.constants = None;
+            relational.sources = Default::default();
         }
         if is_numbered && locking.iter().any(|it| it.wait == LockWait::SkipLocked) {
             relational.shape = None;

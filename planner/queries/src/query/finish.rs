@@ -53,6 +53,7 @@ impl Binder<'_> {
     ) -> Result<Relational, PlanError> {
         self.settle_types(&mut stage, targets)?;
         self.check_distinct(&stage)?;
+        let sources = self.sources_of_stage(&stage);
         // A value that is also a sort key is computed once.
         let mut shared_keys = Vec::new();
         if let StageDistinct::On(targets) = &mut stage.distinct {
@@ -166,7 +167,7 @@ impl Binder<'_> {
             builder = builder.project(kept.into_iter().map(shown)).map_err(engine_error)?;
         }
         let plan = builder.build().map_err(engine_error)?;
-        Ok(Relational { plan, columns, rows, constants, shape: None })
+        Ok(Relational { plan, columns, rows, constants, shape: None, sources })
     }
 
     /// Types untyped literals as their target columns, or else as text. DISTINCT compares them as

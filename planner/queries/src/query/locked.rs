@@ -75,7 +75,8 @@ impl Binder<'_> {
         let fields = rows.plan.schema().fields().iter().take(rows.columns.len());
         let fields = fields.map(|field| field.as_ref().clone().with_name(self.fresh("locked")));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let (columns, shape) = (rows.columns.clone(), rows.shape.clone());
+        let (columns, shape, sources) =
+            (rows.columns.clone(), rows.shape.clone(), rows.sources.clone());
         let query = Arc::new(self.bound_query(rows, locking)?);
         let source = provider_as_source(Arc::new(LockedSubquery { query, schema, is_in_from }));
         let plan =
@@ -84,7 +85,7 @@ impl Binder<'_> {
                 .map_err(engine_error)?;
         let columns = columns.into_iter().zip(plan.schema().columns());
         let columns = columns.map(|(known, column)| PlanColumn { column, ..known }).collect();
-        Ok(Relational { plan, columns, rows: None, constants: None, shape })
+        Ok(Relational { shape, sources, ..Relational::new(plan, columns) })
     }
 }
 

@@ -16,7 +16,6 @@ use crate::{
     PlanError,
     bind::{Binder, Scope},
     catalog::Table,
-    rows::Shape,
 };
 
 /// A table whose rows a query can lock: the name of its relation in FROM, its key and its version.
@@ -165,9 +164,9 @@ impl Binder<'_> {
         self.ctes.truncate(in_sight);
         let (relational, mut locking) = bound?;
         // The row executor and vector indexes do not pass identities through a relation.
-        let (shape, rows, unused) = match tables.is_empty() {
-            true => (relational.shape, relational.rows, None),
-            false => (None, None, relational.shape),
+        let (shape, rows) = match tables.is_empty() {
+            true => (relational.shape, relational.rows),
+            false => (None, None),
         };
         let mut rows = Relational { shape, rows, ..relational };
         let is_limited =
@@ -184,11 +183,6 @@ impl Binder<'_> {
         if is_locked_outside {
             if lock.wait == LockWait::SkipLocked && is_counted(query) && !locking.is_empty() {
                 rows.plan = self.skipping_for_outer(rows.plan, locking)?;
-            }
-            // It still shows whether the outer query is a search.
-            if let Some(shape) = unused {
-                rows.shape =
-                    Some(Arc::new(Shape { has_identities: true, ..Arc::unwrap_or_clone(shape) }));
             }
             return Ok((rows, tables));
         }

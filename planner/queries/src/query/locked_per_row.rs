@@ -94,13 +94,7 @@ impl Binder<'_> {
     ) -> Result<Relational, PlanError> {
         let own = rows.plan.schema().columns().into_iter().take(rows.columns.len());
         let marks = self.marks(&rows.plan, locking, false);
-        Ok(Relational {
-            plan: project(marks.in_own(rows.plan)?, own.map(Expr::Column))?,
-            columns: rows.columns,
-            rows: None,
-            constants: None,
-            shape: None,
-        })
+        Ok(Relational::new(project(marks.in_own(rows.plan)?, own.map(Expr::Column))?, rows.columns))
     }
 
     /// Makes a subquery with counts leave out the rows that the locks of an outer query skip.

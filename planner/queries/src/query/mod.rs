@@ -100,6 +100,9 @@ pub mod distinct_groups;
 /// Results that can differ between two runs.
 mod arrival_order;
 
+/// Searches that cannot use their index.
+pub(crate) mod sorted_search;
+
 /// Volatile columns.
 pub(crate) mod volatile;
 
@@ -266,6 +269,20 @@ pub struct Relational {
     /// Its columns, where it is one row of constants: `SELECT $1::vector AS v`.
     pub(crate) constants: Option<Arc<[TypedExpr]>>,
     pub(crate) shape: Option<Arc<Shape>>,
+    pub(crate) sources: sorted_search::Sources,
+}
+
+impl Relational {
+    pub(crate) fn new(plan: LogicalPlan, columns: Vec<PlanColumn>) -> Relational {
+        Relational {
+            plan,
+            columns,
+            rows: None,
+            constants: None,
+            shape: None,
+            sources: Default::default(),
+        }
+    }
 }
 
 /// The plan with these expressions as its columns.

@@ -151,7 +151,7 @@ impl Binder<'_> {
             collated: collated.get(index).copied().unwrap_or_else(|| self.collation_of(output)),
         });
         let columns = columns.collect();
-        Ok(Relational { plan, columns, rows: None, constants: None, shape: None })
+        Ok(Relational::new(plan, columns))
     }
 
     /// Returns the collation of a RETURNING item: that of its column, if it is a plain column.

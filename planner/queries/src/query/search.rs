@@ -24,15 +24,14 @@ use super::{
     expr::lower,
     project,
     search_below::Below,
-    select::{Stage, compared_key, sorted},
-    streamed_search::has_own_top_k,
+    select::{Stage, compared_key},
     ties::tie_breakers,
 };
 use crate::{
     PlanError,
     bind::{
         Binder, TypedExpr,
-        search::{FirstKey, Search, TableRows, needs_ties},
+        search::{FirstKey, Search, needs_ties},
         typed::{Kind, SortKey},
     },
     operators::{
@@ -113,54 +112,6 @@ impl Binder<'_> {
         let plan = std::mem::take(&mut stage.plan);
         stage.plan = plan.transform_down(replace).map_err(engine_error)?.data;
         Ok(())
-    }
-
-    /// Counts a stage with a LIMIT that sorts its rows in the order of a vector index.
-    pub(super) fn count_sorted_search(&mut self, stage: &Stage) -> Result<(), PlanError> {
-        let Some(first) = stage.order_by.first().filter(|_| stage.unlockable.is_none()) else {
-            return Ok(());
-        };
-        let has_index = |rows: &TableRows, expr: &TypedExpr| {
-            let key = FirstKey { expr, ascending: first.ascending, nulls_first: first.nulls_first };
-            rows.search(key)
-                .is_some_and(|it| it.table.descriptor.indexes[it.index].vector().is_some())
-        };
-        let written = sorted(&stage.items, first);
-        let mut expr = self.inner_item(written).clone();
-        self.use_inner_columns(&mut expr);
-        let mut is_indexed = |part: &TypedExpr| {
-            let Kind::Column { column, level: 0 } = &part.kind else { return false };
-            column
-                .table
-                .as_ref()
-                .and_then(TableRows::of_table)
-                .is_some_and(|it| has_index(&it, &expr))
-        };
-        if stage.rows.as_ref().is_some_and(|it| has_index(it, written)) || expr.any(&mut is_indexed)
-        {
-            self.n_sorted_searches += usize::from(!has_own_top_k(&stage.plan)?);
-        }
-        Ok(())
-    }
-
-    /// Follows a column through the subqueries that pass on all of their matching rows.
-    fn inner_item<'e>(&'e self, mut expr: &'e TypedExpr) -> &'e TypedExpr {
-        while let Kind::Column { column, level: 0 } = &expr.kind
-            && let Some(shape) = self.shapes.get(&column.instance)
-            && shape.limit.is_none()
-            && shape.groups.is_none()
-            && let Some(item) = shape.items.get(column.position)
-        {
-            expr = item;
-        }
-        expr
-    }
-
-    fn use_inner_columns(&self, expr: &mut TypedExpr) {
-        match self.inner_item(expr) {
-            inner @ TypedExpr { kind: Kind::Column { .. }, .. } => *expr = inner.clone(),
-            _ => expr.children_mut().into_iter().for_each(|it| self.use_inner_columns(it)),
-        }
     }
 
     /// The first rows of a part of a stage, in its order.

@@ -57,6 +57,8 @@ pub(crate) struct Stage {
     pub set_order: Option<Column>,
     /// Lacks LIMIT, locks and the types of untyped items.
     pub shape: Option<Shape>,
+    /// Those of the finished query below the stage, if any.
+    pub sources: super::sorted_search::Sources,
 }
 
 /// One column of a select list.
@@ -240,6 +242,7 @@ impl Binder<'_> {
             below,
             set_order,
             shape,
+            sources: if is_grouped { Default::default() } else { self.inherited_order(&scope) },
         })
     }
 

@@ -245,6 +245,7 @@ impl Binder<'_> {
             .zip(&right.columns)
             .map(|(left, right)| Expr::Column(right.column.clone()).alias(&left.column.name))
             .collect();
+        let sources = left.sources.union(right.sources);
         let right = project(right.plan, renamed)?;
         let plan = LogicalPlanBuilder::from(left.plan)
             .union(right)
@@ -256,7 +257,7 @@ impl Binder<'_> {
             .map(|column| PlanColumn { source: (0, 0), ..column })
             .collect();
         let plan = if all { plan } else { self.distinct(plan, &columns)? };
-        Ok(Relational { plan, columns, rows: None, constants: None, shape: None })
+        Ok(Relational { sources, ..Relational::new(plan, columns) })
     }
 
     fn intersect_or_except(
@@ -292,7 +293,7 @@ impl Binder<'_> {
             .into_iter()
             .map(|column| PlanColumn { source: (0, 0), ..column })
             .collect();
-        Ok(Relational { plan, columns, rows: None, constants: None, shape: None })
+        Ok(Relational { sources: left.sources, ..Relational::new(plan, columns) })
     }
 
     /// The plan under a qualifier of its own, with the columns that its rows are compared by; `numbered`: equal rows are counted.
@@ -375,6 +376,7 @@ pub(super) fn plain_stage(
         below: None,
         set_order: None,
         shape: None,
+        sources: Default::default(),
     }
 }
 
@@ -391,5 +393,5 @@ pub(super) fn stage_of(relational: Relational, unlockable: Option<&'static str>)
             )
         })
         .collect();
-    plain_stage(relational.plan, items, unlockable)
+    Stage { sources: relational.sources, ..plain_stage(relational.plan, items, unlockable) }
 }

@@ -352,7 +352,7 @@ impl Binder<'_> {
         let plan = project(plan, renamed)?;
         let Subplans { plans, searches, .. } = &mut self.routines.subplans;
         searches.extend(is_search.then_some((plans.len() - 1, names)));
-        Ok(Relational { plan, columns: rows.columns, rows: None, constants: None, shape: None })
+        Ok(Relational::new(plan, rows.columns))
     }
 
     fn add_record_subplan(

@@ -103,10 +103,7 @@ impl Binder<'_> {
                 PlanColumn { name, ty: *ty, column, source: (0, 0), collated }
             })
             .collect();
-        Ok(stage_of(
-            Relational { plan, columns, rows: None, constants: None, shape: None },
-            Some("VALUES"),
-        ))
+        Ok(stage_of(Relational::new(plan, columns), Some("VALUES")))
     }
 
     /// Binds the VALUES of an INSERT that contain subqueries. Each value is cast to its column

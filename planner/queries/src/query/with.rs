@@ -113,7 +113,7 @@ impl Binder<'_> {
     pub(super) fn add_cte_without_rows(&mut self, name: String) -> Result<(), PlanError> {
         let (plan, columns) =
             (LogicalPlanBuilder::empty(false).build().map_err(engine_error)?, Vec::new());
-        self.add_cte(name, Relational { plan, columns, rows: None, constants: None, shape: None });
+        self.add_cte(name, Relational::new(plan, columns));
         self.ctes.last_mut().into_iter().for_each(|cte| cte.has_no_rows = true);
         Ok(())
     }
@@ -180,7 +180,7 @@ impl Binder<'_> {
             .collect();
         let id = self.next_instance();
         let shape = Some(Arc::new(Self::shape_of_last_rows(id, columns.iter().map(|it| it.ty))));
-        let own = Relational { plan: scan, columns, rows: None, constants: None, shape };
+        let own = Relational { shape, ..Relational::new(scan, columns) };
         self.add_cte(name.to_owned(), own);
         let step = self.bind_step(name, recursion.step, &start.columns)?;
         let all = recursion.all;
@@ -213,7 +213,7 @@ impl Binder<'_> {
             .zip(plan.schema().columns())
             .map(|(column, plan)| PlanColumn { column: plan, source: (0, 0), ..column })
             .collect();
-        Ok(Relational { plan, columns, rows: None, constants: None, shape })
+        Ok(Relational { shape, ..Relational::new(plan, columns) })
     }
 
     /// Binds the recursive term, whose columns must fit into those of the non-recursive term.

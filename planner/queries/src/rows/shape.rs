@@ -117,7 +117,7 @@ impl Shape {
     }
 }
 
-pub(super) fn is_shallow(expr: &TypedExpr) -> bool {
+pub(crate) fn is_shallow(expr: &TypedExpr) -> bool {
     fn fits(expr: &TypedExpr, depth: usize) -> bool {
         depth > 0 && expr.children().into_iter().all(|child| fits(child, depth - 1))
     }
@@ -172,12 +172,9 @@ impl Binder<'_> {
 
     fn shape_relation(&self, relation: &ScopeRelation) -> Option<ShapeRelation> {
         let instance = relation.instance()?;
-        // The row executor does not pass identities through a relation.
         let source = match &relation.table {
             Some(table) => ShapeSource::Table(table.clone()),
-            None => ShapeSource::Query(
-                self.shapes.get(&instance).filter(|it| !it.has_identities)?.clone(),
-            ),
+            None => ShapeSource::Query(self.shapes.get(&instance)?.clone()),
         };
         Some(ShapeRelation { instance, source, outer_on: None, lock: None })
     }

@@ -241,6 +241,7 @@ impl Binder<'_> {
             rows: None,
             constants: None,
             shape: None,
+            sources: Default::default(),
         }))
     }
 

@@ -330,7 +330,7 @@ impl Binder<'_> {
             .at(function.position));
         }
         let mut right = self.derived_item(
-            Relational { plan: plan.clone(), columns, rows: None, constants: None, shape: None },
+            Relational::new(plan.clone(), columns),
             &shown,
             function.alias,
             None,

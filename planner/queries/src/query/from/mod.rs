@@ -91,8 +91,7 @@ pub(super) fn plan_alias(
         ..column
     };
     let columns = relational.columns.into_iter().map(renamed).collect();
-    let Relational { rows, constants, shape, .. } = relational;
-    Ok(Relational { plan, columns, rows, constants, shape })
+    Ok(Relational { plan, columns, ..relational })
 }
 
 impl Binder<'_> {
@@ -266,6 +265,7 @@ impl Binder<'_> {
             if is_locked { self.identities(&joined.scope, &joined.plan) } else { Vec::new() };
         let (mut exprs, mut columns) = (Vec::new(), Vec::new());
         let origins: Vec<_> = joined.scope.visible.iter().map(|it| it.expr.origin).collect();
+        let sources = self.sources_of_columns(joined.scope.visible.iter().map(|it| &it.expr), None);
         for ScopeColumn { name, expr } in joined.scope.visible {
             let own = self.fresh(&name);
             exprs.push(lower(&expr)?.alias(&own));
@@ -282,13 +282,7 @@ impl Binder<'_> {
             exprs.extend([&key, &version].map(|it| it.clone().into()));
             self.inner_tables.push((fold_ident(&alias.name), table, key, version));
         }
-        let rows = Relational {
-            plan: project(joined.plan, exprs)?,
-            columns,
-            rows: None,
-            constants: None,
-            shape: None,
-        };
+        let rows = Relational { sources, ..Relational::new(project(joined.plan, exprs)?, columns) };
         let mut item = self.derived_item(rows, &fold_ident(&alias.name), Some(alias), None)?;
         let relations = item.scope.relations.iter_mut().map(|it| &mut it.columns);
         for columns in relations.chain([&mut item.scope.visible]) {
@@ -419,7 +413,7 @@ impl Binder<'_> {
                     })
                     .collect();
                 let mut item = self.derived_item(
-                    Relational { plan, columns, rows: None, constants: None, shape: None },
+                    Relational::new(plan, columns),
                     shown,
                     alias,
                     Some(system.oid),
@@ -583,6 +577,7 @@ impl Binder<'_> {
         oid: Option<Oid>,
     ) -> Result<FromItem, PlanError> {
         let instance = self.next_instance();
+        self.sources.insert(instance, relational.sources);
         self.shapes.extend(relational.shape.map(|shape| (instance, shape)));
         let columns = relational
             .columns
