@@ -524,3 +524,31 @@ fn search_in_a_branch_runs_only_for_the_rows_that_take_it() -> Result<()> {
     ensure!(value(&mut client, beside)? == "1");
     Ok(())
 }
+
+#[test]
+fn search_of_a_materialized_query_is_exact() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple(POINTS)?;
+    let first = "ORDER BY c.e <-> '[0,0]' LIMIT 2";
+    for (sql, uses_index) in [
+        (format!("(SELECT * FROM p) SELECT id FROM c {first}"), false),
+        (format!("(SELECT * FROM p) SELECT id FROM (SELECT * FROM c) c {first}"), false),
+        (format!("(SELECT * FROM p) SELECT c.id FROM c JOIN p ON p.id = c.b {first}"), false),
+        (format!("(SELECT * FROM p c {first}) SELECT id FROM c {first}"), true),
+        (
+            "(SELECT e FROM p WHERE id = 1) SELECT id FROM p, c ORDER BY c.e <-> p.e LIMIT 2"
+                .to_owned(),
+            true,
+        ),
+    ] {
+        let sql = format!("WITH c AS MATERIALIZED {sql}");
+        let plan = value(&mut client, &format!("EXPLAIN {sql}"))?;
+        ensure!(
+            plan.contains("Vector") == uses_index && !plan.contains("are sorted"),
+            "{sql}: {plan}"
+        );
+        ensure!(value(&mut client, &sql)? == "1 2", "{sql}");
+    }
+    Ok(())
+}

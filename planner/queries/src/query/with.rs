@@ -82,7 +82,7 @@ impl Binder<'_> {
         let name = fold_ident(&cte.alias.name);
         let names: Vec<&Ident> = cte.alias.columns.iter().map(|column| &column.name).collect();
         let recursion = if is_recursive { self.recursion(&name, &cte.query)? } else { None };
-        let relational = match recursion {
+        let mut relational = match recursion {
             Some(recursion) => {
                 let in_sight = self.ctes.len();
                 let bound = self.deeper(|it| it.bind_recursive(&name, &recursion, &names));
@@ -94,6 +94,11 @@ impl Binder<'_> {
                 self.rename(bound, &names, &name)?
             }
         };
+        if cte.materialized == Some(CteAsMaterialized::Materialized) {
+            // Users of pgvector write this for an exact search.
+            (relational.rows, relational.sources) = (None, Default::default());
+            relational.shape.iter_mut().for_each(|it| Arc::make_mut(it).is_materialized = true);
+        }
         let plan = &relational.plan;
         let varies = cte.materialized != Some(CteAsMaterialized::NotMaterialized)
             && rows_vary(plan)?

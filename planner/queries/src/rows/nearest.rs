@@ -73,7 +73,7 @@ pub(super) fn find(select: &Select, subqueries: &Subqueries) -> Option<Nearest> 
             (usable.min()?.1, Vec::from_iter(table.primary_key.iter().copied().map(column)));
         let is_ordered = !ties.is_empty() && ties.iter().all(|it| is_keyed(it.ty().ty));
         let is_known = subqueries.inputs(vector).range(relation.registers.clone()).next().is_none();
-        (is_ordered && is_known).then(|| Nearest {
+        (is_ordered && is_known && !select.materialized.contains(&position)).then(|| Nearest {
             relation: position,
             index,
             vector: vector.clone(),

@@ -50,6 +50,8 @@ pub(super) struct Select {
     pub locks: Vec<Lock>,
     pub then: Option<(Operator, Option<Arc<Nested>>)>,
     pub nearest: Option<Nearest>,
+    /// The positions of the relations of merged MATERIALIZED queries.
+    pub materialized: Vec<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -274,10 +276,14 @@ impl Resolver {
         for relation in &shape.from {
             let (registers, rows) = match &relation.source {
                 ShapeSource::Query(query) if relation.outer_on.is_none() && can_merge(query) => {
+                    let n_before = select.relations.len();
                     let items = self.nested(|this| {
                         this.add_from(query, select)?;
                         query.items.iter().map(|item| this.typed(item)).collect()
                     })?;
+                    if query.is_materialized {
+                        select.materialized.extend(n_before..select.relations.len());
+                    }
                     self.columns.insert(relation.instance, Columns::Items(items));
                     continue;
                 }

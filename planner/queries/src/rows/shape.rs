@@ -42,6 +42,8 @@ pub struct Shape {
     pub(crate) is_target: bool,
     /// True if the row key and version of each relation follow the items.
     pub(crate) has_identities: bool,
+    /// True if an outer query must not search the vector indexes of its tables.
+    pub(crate) is_materialized: bool,
     /// An operator over the finished rows, with its other side. See `operators`.
     pub(crate) then: Option<(Operator, Option<Arc<Shape>>)>,
     /// In a subplan, the parameter for each column of an outer query, by instance and position.
