@@ -13,7 +13,7 @@ use sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart, Query, Value, Visi
 use super::{
     Binder, Scope, TypedExpr,
     names::fold_ident,
-    typed::{ColumnRef, Kind, SubqueryKind},
+    typed::{ColumnRef, Kind},
 };
 use crate::query::{locked_inside::without_parentheses, volatile::is_volatile_plan};
 
@@ -73,9 +73,7 @@ impl Binder<'_> {
                     && bound.subquery_number.is_none()
                     && !is_volatile_plan(&it.plan).unwrap_or(true) =>
             {
-                let field =
-                    if let SubqueryKind::Field(place) = it.kind { Some(place) } else { None };
-                let form = (self.normal_form(written, start), field);
+                let form = (self.normal_form(written, start), it.field());
                 // Each repetition takes a number, so that the instances after it stay comparable.
                 let Ok(new) = u32::try_from(self.next_instance()) else { return };
                 let numbers = &mut self.equal_subqueries.numbers;

@@ -51,6 +51,13 @@ pub struct ColumnRef {
     pub system: Option<Oid>,
 }
 
+impl SubqueryExpr {
+    /// Returns the position of the value in a row subquery.
+    pub(super) fn field(&self) -> Option<usize> {
+        if let SubqueryKind::Field(place) = self.kind { Some(place) } else { None }
+    }
+}
+
 impl ColumnRef {
     /// (table OID, attribute number), or (0, 0).
     pub fn source(&self) -> (u32, i16) {
@@ -624,11 +631,7 @@ fn same_kind(left: &Kind, right: &Kind) -> bool {
         (Kind::Plan(left), Kind::Plan(right)) => left == right,
         // Two references to one select item share its plan.
         (Kind::Subquery(left), Kind::Subquery(right)) => {
-            let place = |kind: &SubqueryKind| match kind {
-                SubqueryKind::Field(place) => Some(*place),
-                _ => None,
-            };
-            Arc::ptr_eq(&left.plan, &right.plan) && place(&left.kind) == place(&right.kind)
+            Arc::ptr_eq(&left.plan, &right.plan) && left.field() == right.field()
         }
         _ => false,
     }

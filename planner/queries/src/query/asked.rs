@@ -24,7 +24,7 @@ use datafusion::{
 };
 
 use super::{
-    dependent::outer_columns,
+    dependent::{further_out, outer_columns},
     engine_error,
     expr::lower_all,
     filtered, project,
@@ -124,13 +124,8 @@ impl Binder<'_> {
         rows: LogicalPlan,
         subquery: &mut SubqueryExpr,
     ) -> Result<LogicalPlan, PlanError> {
-        let mut passed = Vec::new();
-        for reference in subquery.plan.all_out_ref_exprs() {
-            if matches!(&reference, Expr::OuterReferenceColumn(_, it) if !rows.schema().has_column(it))
-            {
-                passed.push((reference, self.fresh("passed")));
-            }
-        }
+        let further = further_out(&subquery.plan, rows.schema()).into_iter();
+        let passed = Vec::from_iter(further.map(|it| (it.1, self.fresh("passed"))));
         if passed.is_empty() {
             return Ok(rows);
         }

@@ -61,7 +61,7 @@ impl Binder<'_> {
             return Ok(None);
         }
         // Give the columns unique names, and mark each row.
-        let mut names = further_out(subquery, outer.schema());
+        let mut names = std::collections::HashMap::from_iter(further_out(subquery, outer.schema()));
         let mut projection = Vec::new();
         for column in rows.schema().columns() {
             let name = self.fresh("row");

@@ -291,7 +291,7 @@ impl Binder<'_> {
         let matched = self.fresh("matched");
         projection.push(lit(true).alias(&matched));
         let rows = project(rows, projection)?;
-        let further = further_out(subquery, outer.schema());
+        let further: HashMap<_, _> = further_out(subquery, outer.schema()).into_iter().collect();
         names.extend(further.clone());
         // The outer rows, numbered.
         let columns = outer.schema().columns();

@@ -212,7 +212,7 @@ pub(super) fn columns_of(outer: &LogicalPlan, subquery: &LogicalPlan) -> Vec<Col
 }
 
 /// Returns the subquery's references to queries outside `outer`.
-pub(super) fn further_out(subquery: &LogicalPlan, outer: &DFSchema) -> HashMap<Column, Expr> {
+pub(super) fn further_out(subquery: &LogicalPlan, outer: &DFSchema) -> Vec<(Column, Expr)> {
     let named = subquery.all_out_ref_exprs().into_iter().filter_map(|expr| match &expr {
         Expr::OuterReferenceColumn(_, column) => Some((column.clone(), expr)),
         _ => None,

@@ -370,12 +370,9 @@ impl Binder<'_> {
         }
         let Kind::Subquery(subquery) = &mut expr.kind else { return Ok(plan) };
         let reached = asked.filter(|asked| asked.is_conditional());
-        let asked = asked
-            .filter(|it| needs_care(subquery) || it.is_conditional() && needs_its_branch(subquery));
-        if asked.is_some()
-            && needs_its_branch(subquery)
-            && !matches!(subquery.kind, SubqueryKind::Field(_))
-        {
+        let has_branch = asked.is_some() && needs_its_branch(subquery);
+        let asked = asked.filter(|it| needs_care(subquery) || it.is_conditional() && has_branch);
+        if asked.is_some() && has_branch && !matches!(subquery.kind, SubqueryKind::Field(_)) {
             plan = self.pass_outer_values(plan, subquery)?;
         }
         match &subquery.kind {
