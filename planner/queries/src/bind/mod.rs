@@ -200,7 +200,7 @@ pub struct Binder<'a> {
     pub(crate) sources: HashMap<usize, crate::query::sorted_search::Sources>,
     /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
     pub(crate) lateral_joins: Vec<names::Joined>,
-    /// Correlated plans whose copies must share their rows once they are decorrelated.
+    /// See `share_later`.
     pub(crate) repeated_rows: Vec<datafusion::logical_expr::LogicalPlan>,
     pub(crate) equal_subqueries: equal_subqueries::EqualSubqueries,
     resolved_names: Vec<equal_subqueries::ResolvedName>,

@@ -43,6 +43,9 @@ use futures::{
 };
 use parking_lot::Mutex;
 
+use super::for_each_row::ForEachRow;
+use crate::query::shared_columns::repeated;
+
 /// Logical node that computes its input once and blocks optimizer rules.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Hash)]
 pub struct Once {
@@ -145,16 +148,29 @@ pub(crate) fn share_in_statement(
     Ok(shared?.data)
 }
 
-/// Counts the nodes with each name. Other queries of the statement count as one reader.
+/// Counts the nodes with each name. Other queries of the statement count as one reader, and so do
+/// the later runs of a recursion's step or of a subquery for each row.
 pub fn readers(plan: &LogicalPlan) -> Result<HashMap<String, usize>> {
     let mut readers: HashMap<String, usize> = HashMap::new();
+    let mut rerun = HashSet::new();
     plan.walk_with_subqueries(|plan| {
         if let Some(name) = Once::of(plan).and_then(|once| once.name.clone()) {
             let n_others = usize::from(name.starts_with(OF_STATEMENT));
             *readers.entry(name).or_insert(n_others) += 1;
         }
+        if matches!(plan, LogicalPlan::RecursiveQuery(_)) || ForEachRow::of(plan).is_some() {
+            plan.inputs()[1].walk_with_subqueries(|plan| {
+                rerun.extend(
+                    Once::of(plan)
+                        .filter(|_| repeated(plan).is_none())
+                        .and_then(|it| it.name.clone()),
+                );
+                Ok(TreeNodeRecursion::Continue)
+            })?;
+        }
         Ok(TreeNodeRecursion::Continue)
     })?;
+    rerun.into_iter().for_each(|name| *readers.entry(name).or_default() += 1);
     Ok(readers)
 }
 

@@ -487,7 +487,9 @@ impl Push<'_, '_> {
             return self.push_limit(&Limit { input: Arc::new(input), ..limit.clone() });
         }
         // A projection drops sort columns on the way: it works row by row, so the limit moves below it.
-        if let LogicalPlan::Projection(projection) = &*limit.input {
+        if let LogicalPlan::Projection(projection) = &*limit.input
+            && !self.binder.repeated_rows.contains(&limit.input)
+        {
             let below = Limit { input: projection.input.clone(), ..limit.clone() };
             let moved = Projection::try_new_with_schema(
                 projection.expr.clone(),

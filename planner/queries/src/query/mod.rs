@@ -137,7 +137,7 @@ pub mod returned;
 /// The unread columns of subplans.
 mod read_columns;
 
-mod shared_columns;
+pub(crate) mod shared_columns;
 
 /// LIMIT and OFFSET as numbers.
 pub mod row_count;

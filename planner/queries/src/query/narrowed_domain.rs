@@ -3,7 +3,7 @@
 //! FROM is planned first, so a domain has the values of all outer rows. `WHERE a.id = 1` would then
 //! run the subquery for the whole table, and the optimizer cannot tell that both sides read `a`.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use cortex_functions::{
     effects::{Calls, has_call},
@@ -28,12 +28,14 @@ use super::{
     dependent::{DOMAIN, OUTER_ROW, outer_columns},
     engine_error,
     expr::lower,
+    shared_columns::repeated,
     subquery::native_term,
     volatile::{any_node, is_volatile_plan},
 };
 use crate::{
     PlanError,
     bind::{TypedExpr, typed::Kind},
+    operators::once::Once,
 };
 
 /// Returns a plan that has the same rows as `from` where all conditions hold.
@@ -53,7 +55,40 @@ pub(super) fn with_narrow_domains(
     for condition in conditions.iter().filter(|it| it.has_subquery() && is_repeatable(it)) {
         terms.extend(native_term(condition, from.schema())?);
     }
-    narrowed(from, &terms).map_err(engine_error)
+    narrow_shared(from, &terms).and_then(|it| narrowed(it, &terms)).map_err(engine_error)
+}
+
+/// Filters the outer rows that a join shares with its domain. The optimizer moves no condition into
+/// shared rows, because it cannot know that no other reader needs them.
+fn narrow_shared(mut from: LogicalPlan, terms: &[Expr]) -> Result<LogicalPlan> {
+    let (mut shared, mut pending) = (HashMap::new(), vec![&from]);
+    while let Some(plan) = pending.pop() {
+        match plan {
+            LogicalPlan::Filter(it) => pending.push(&it.input),
+            LogicalPlan::Join(it) if it.join_type == JoinType::Left => pending.push(&it.left),
+            LogicalPlan::Join(it) if it.join_type == JoinType::Inner => {
+                pending.extend([&*it.left, &*it.right])
+            }
+            _ => {}
+        }
+        if let Some((once, name)) = repeated(plan)
+            && let Some(all) = conjunction(terms_of(plan, terms))
+        {
+            let rows = narrowed(narrow_shared(once.input.clone(), terms)?, terms)?;
+            let input = LogicalPlan::Filter(Filter::try_new(all, rows.into())?);
+            shared.insert(name.clone(), Once { input, ..once.clone() }.into_plan());
+        }
+    }
+    if !shared.is_empty() {
+        let replace = |node: LogicalPlan| {
+            Ok(match repeated(&node).and_then(|it| shared.get(it.1)) {
+                Some(rows) => Transformed::new(rows.clone(), true, TreeNodeRecursion::Jump),
+                None => Transformed::no(node),
+            })
+        };
+        from = from.transform_down(replace)?.data;
+    }
+    Ok(from)
 }
 
 /// True if a term only tests columns against subqueries that cannot fail, and that return the same

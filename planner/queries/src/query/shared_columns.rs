@@ -20,7 +20,7 @@ use crate::operators::once::Once;
 /// readers keeps all its columns, as in PostgreSQL.
 pub(super) const REPEATED: &str = "repeated rows";
 
-pub(super) fn repeated(plan: &LogicalPlan) -> Option<(&Once, &String)> {
+pub(crate) fn repeated(plan: &LogicalPlan) -> Option<(&Once, &String)> {
     let once = Once::of(plan)?;
     Some((once, once.name.as_ref().filter(|it| it.starts_with(REPEATED))?))
 }

@@ -179,6 +179,10 @@ impl Binder<'_> {
 
     /// Returns the queries of `Subplans::correlated_with` that a plan reads more than once.
     fn repeated_with(&self, plan: &LogicalPlan) -> Vec<LogicalPlan> {
+        Self::repeated_in(plan, &self.routines.subplans.correlated_with)
+    }
+
+    fn repeated_in(plan: &LogicalPlan, queries: &[LogicalPlan]) -> Vec<LogicalPlan> {
         let is_repeated = |query: &&LogicalPlan| {
             let mut n_reads = 0;
             let mut count = |node: &LogicalPlan| {
@@ -189,13 +193,13 @@ impl Binder<'_> {
             query.all_out_ref_exprs().iter().all(|it| outer.contains(it))
                 && any_node(plan, &mut count).unwrap_or(false)
         };
-        self.routines.subplans.correlated_with.iter().filter(is_repeated).cloned().collect()
+        queries.iter().filter(is_repeated).cloned().collect()
     }
 
     /// Lets all readers of a correlated WITH query in a subplan share its rows.
     fn share_with(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
         // A later query can contain an earlier one, and would not be recognized after its change.
-        for query in self.repeated_with(&plan).into_iter().rev() {
+        for query in Self::repeated_in(&plan, &self.repeated_rows).into_iter().rev() {
             let name = Some(self.fresh("rows"));
             let shared = Once { kept: Vec::new(), name, input: query.clone() }.into_plan();
             let replace = |node: LogicalPlan| {

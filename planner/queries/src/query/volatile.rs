@@ -178,10 +178,17 @@ impl Binder<'_> {
     /// Returns the plan in a form that returns the same rows wherever it is used.
     pub(super) fn steady(&mut self, plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
         let varies = rows_vary(&plan)?;
-        if varies && is_open(&plan) {
-            self.repeated_rows.push(plan.clone());
+        if varies {
+            self.share_later(&plan);
         }
         self.steady_as(plan, REPEATED, varies)
+    }
+
+    /// Notes a correlated plan. Its copies share their rows once the outer values have a source.
+    pub(super) fn share_later(&mut self, plan: &LogicalPlan) {
+        if is_open(plan) && !reads_recursion(plan) && !self.repeated_rows.contains(plan) {
+            self.repeated_rows.push(plan.clone());
+        }
     }
 
     /// Shares the rows under a name that begins with `name`, if they can differ between runs.
@@ -212,13 +219,13 @@ impl Binder<'_> {
             return Ok((plan, None));
         }
         if !is_volatile_plan(subquery)? || !is_open(subquery) || is_open(&plan) {
-            // No condition narrows shared rows, so only the values of the domain count.
+            // Sharing hinders the optimizer, so only the values of the domain count.
             let named = columns_of(&plan, subquery);
             let varies =
                 !named.is_empty() && values_vary(source_of(&asked.rows(&plan)?, &named), &named)?;
-            if varies && is_open(&plan) {
+            if varies {
                 let source = if asked.is_conditional() { &plan } else { source_of(&plan, &named) };
-                self.repeated_rows.push(source.clone());
+                self.share_later(source);
             }
             return Ok((self.steady_as(plan, REPEATED, varies)?, None));
         }

@@ -100,11 +100,16 @@ impl Binder<'_> {
             relational.shape.iter_mut().for_each(|it| Arc::make_mut(it).is_materialized = true);
         }
         let plan = &relational.plan;
-        let varies = cte.materialized != Some(CteAsMaterialized::NotMaterialized)
-            && rows_vary(plan)?
-            && n_reads() > 1;
-        if super::volatile::is_open(plan) && (varies || super::volatile::is_volatile_plan(plan)?) {
+        let varies = match cte.materialized {
+            Some(CteAsMaterialized::NotMaterialized) => false,
+            Some(CteAsMaterialized::Materialized) => rows_vary(plan)?,
+            None => rows_vary(plan)? && n_reads() > 1,
+        };
+        if super::volatile::is_open(plan) && super::volatile::is_volatile_plan(plan)? {
             self.routines.subplans.correlated_with.push(plan.clone());
+            self.share_later(plan);
+        } else if varies {
+            self.share_later(plan);
         }
         Ok(Relational { plan: self.steady_as(relational.plan, "rows", varies)?, ..relational })
     }

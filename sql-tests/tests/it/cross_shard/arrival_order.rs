@@ -23,7 +23,12 @@ const READERS: [&str; 4] = [
 ];
 
 /// None holds for a row of `o`. The values of `v` are 1 and NULL.
-const IMPOSSIBLE: [&str; 6] = [
+const IMPOSSIBLE: [&str; 8] = [
+    "(WITH c AS (SELECT string_agg(k::text, ',') AS r FROM t WHERE z = o.z GROUP BY v)
+        SELECT count(*) FROM c JOIN c d USING (r)) <> 2",
+    "(WITH RECURSIVE c AS (SELECT random() AS x),
+        r (x, n) AS (SELECT NULL::float8, 0 UNION ALL SELECT c.x, n + 1 FROM r, c WHERE n < 5)
+        SELECT count(DISTINCT x) FROM r) > 1",
     "(1 IN (SELECT v FROM t LIMIT 1)) IS FALSE",
     "(1 IN (SELECT v FROM t WHERE z = o.z ORDER BY random() LIMIT 1)) IS FALSE",
     "(2 = ALL (SELECT v FROM t WHERE z = o.z ORDER BY random() LIMIT 1)) IS TRUE",
@@ -33,8 +38,8 @@ const IMPOSSIBLE: [&str; 6] = [
         LATERAL (SELECT max(r || z) AS m FROM o p) w) IS NULL",
 ];
 
-#[test]
-fn readers_share_rows_that_depend_on_their_order() -> Result<()> {
+/// Runs statements with each executor, and compares their results.
+fn check(cases: &[(impl AsRef<str>, &str)]) -> Result<()> {
     let server = CortexServer::start(4)?;
     let mut client = server.connect()?;
     client.simple(
@@ -44,12 +49,24 @@ fn readers_share_rows_that_depend_on_their_order() -> Result<()> {
     )?;
     for mode in ["off", "auto", "always"] {
         client.simple(&format!("SET cortex.row_executor = {mode}"))?;
-        let repeated = READERS.iter().flat_map(|it| VARYING.map(|rows| it.replace('#', rows)));
-        for sql in repeated.chain(IMPOSSIBLE.map(|it| format!("SELECT count(*) FROM o WHERE {it}")))
-        {
-            let found = value(&mut client, &sql);
-            ensure!(found.as_ref().is_ok_and(|it| it == "0"), "{mode}: {sql}: {found:?}");
+        for (sql, expected) in cases {
+            let (sql, found) = (sql.as_ref(), value(&mut client, sql.as_ref()));
+            ensure!(found.as_ref().is_ok_and(|it| it == expected), "{mode}: {sql}: {found:?}");
         }
     }
     Ok(())
+}
+
+#[test]
+fn readers_share_rows_that_depend_on_their_order() -> Result<()> {
+    let repeated = READERS.iter().flat_map(|it| VARYING.map(|rows| it.replace('#', rows)));
+    let impossible = IMPOSSIBLE.map(|it| format!("SELECT count(*) FROM o WHERE {it}"));
+    check(&Vec::from_iter(repeated.chain(impossible).map(|it| (it, "0"))))
+}
+
+#[test]
+fn condition_applies_before_the_subqueries_of_shared_rows() -> Result<()> {
+    let sql = "SELECT count(b.k) FROM o LEFT JOIN LATERAL (SELECT k FROM t WHERE k = 100 / o.z LIMIT 1) a ON true
+        LEFT JOIN LATERAL (SELECT k FROM t WHERE k = a.k LIMIT 1) b ON true WHERE o.z > 0";
+    check(&[(sql, "19")])
 }
