@@ -128,6 +128,10 @@ impl Binder<'_> {
             // that where possible.
             return Ok(None);
         }
+        if super::volatile::reads_recursion(source_of(outer, &named)) {
+            // DataFusion can read the rows of the previous step only once.
+            return Ok(None);
+        }
         let exprs: Vec<Expr> = named
             .iter()
             .map(|column| Expr::Column(column.clone()).alias(self.fresh(DOMAIN)))

@@ -70,3 +70,14 @@ fn condition_applies_before_the_subqueries_of_shared_rows() -> Result<()> {
         LEFT JOIN LATERAL (SELECT k FROM t WHERE k = a.k LIMIT 1) b ON true WHERE o.z > 0";
     check(&[(sql, "19")])
 }
+
+#[test]
+fn step_of_a_recursion_can_have_a_lateral_limit() -> Result<()> {
+    check(&[
+        (
+            "WITH RECURSIVE r (n, d) AS (SELECT 1, 0 UNION ALL SELECT k, d + 1 FROM r,
+             LATERAL (SELECT k FROM t WHERE k > n ORDER BY k LIMIT 2) s WHERE d < 2) SELECT sum(n) FROM r",
+            "22",
+        ),
+    ])
+}
