@@ -12,9 +12,12 @@ use datafusion::{
     datasource::provider_as_source,
     logical_expr::LogicalPlanBuilder,
 };
-use sqlparser::ast::{Cte, Query, SetExpr};
+use sqlparser::ast::{Cte, OnConflictAction, OnInsert, Query, SetExpr, Statement};
 
-use super::{BoundQuery, PlanColumn, Relational, engine_error, recursion::count_references};
+use super::{
+    BoundQuery, PlanColumn, Relational, engine_error,
+    recursion::{count_reads, count_references},
+};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
@@ -43,9 +46,35 @@ pub struct BoundParts {
     pub main: usize,
 }
 
-/// True if the statement's own WITH clause contains a write.
+/// True if the statement's own WITH clause contains a write, or if the clauses of a write that
+/// run as separate queries may share a WITH query.
 pub fn has_writes_in_with(query: &Query) -> bool {
-    query.with.iter().flat_map(|with| &with.cte_tables).any(|cte| is_write(&cte.query))
+    let Some(all) = query.with.as_ref().map(|it| &it.cte_tables) else { return false };
+    all.iter().any(|cte| is_write(&cte.query))
+        || all.iter().any(|cte| is_read_after_write(&query.body, &fold_ident(&cte.alias.name)))
+            && (0..all.len()).any(|index| count_reads(query, index) > 1)
+}
+
+/// True if RETURNING or ON CONFLICT reads a WITH query.
+fn is_read_after_write(body: &SetExpr, name: &str) -> bool {
+    let (returning, on) = match body {
+        SetExpr::Insert(Statement::Insert(it)) => (&it.returning, it.on.as_ref()),
+        SetExpr::Update(Statement::Update(it)) => (&it.returning, None),
+        SetExpr::Delete(Statement::Delete(it)) => (&it.returning, None),
+        _ => return false,
+    };
+    if let Some(OnInsert::OnConflict(on)) = on
+        && let OnConflictAction::DoUpdate(update) = &on.action
+        && update
+            .assignments
+            .iter()
+            .map(|it| &it.value)
+            .chain(&update.selection)
+            .any(|it| count_references(it, name) > 0)
+    {
+        return true;
+    }
+    returning.iter().flatten().any(|it| count_references(it, name) > 0)
 }
 
 impl Binder<'_> {

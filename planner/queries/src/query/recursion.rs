@@ -124,8 +124,8 @@ fn trailing_clause(query: &Query) -> Option<&'static str> {
 }
 
 /// Returns the number of FROM items in a query that read the WITH query `name`.
-pub(super) fn count_references(query: &Query, name: &str) -> usize {
-    references(query, name).len()
+pub(super) fn count_references(part: &impl walk::Tree, name: &str) -> usize {
+    references(part, name).len()
 }
 
 /// Counts the references to one of a query's own WITH queries, apart from recursive ones.

@@ -81,3 +81,19 @@ fn step_of_a_recursion_can_have_a_lateral_limit() -> Result<()> {
         ),
     ])
 }
+
+#[test]
+fn clauses_of_a_write_share_a_with_query() -> Result<()> {
+    check(&[
+        (
+            "WITH c AS (SELECT (random() * 1e9)::int AS r) INSERT INTO t SELECT 1, r FROM c
+             ON CONFLICT (k) DO UPDATE SET z = excluded.z - (TABLE c) RETURNING z",
+            "0",
+        ),
+        (
+            "WITH c AS (SELECT (random() * 1e9)::int AS r)
+             UPDATE t SET z = r FROM c WHERE k = 1 RETURNING z - (TABLE c)",
+            "0",
+        ),
+    ])
+}
