@@ -121,7 +121,7 @@ fn add_inputs(
 }
 
 /// An ORDER BY does not help, because its keys can have ties.
-fn depends_on_order(expr: &Expr, ty: &DataType) -> bool {
+pub(super) fn depends_on_order(expr: &Expr, ty: &DataType) -> bool {
     let is_commutative = |name: &str| {
         matches!(name, "count" | "min" | "max" | "bool_and" | "bool_or" | "single_value")
             || name == "sum" && !ty.is_floating()
@@ -133,7 +133,8 @@ fn depends_on_order(expr: &Expr, ty: &DataType) -> bool {
             let (name, frame) = (it.fun.name(), &it.params.window_frame);
             let has_all_peers = frame.units != WindowFrameUnits::Rows
                 || frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded();
-            !(matches!(name, "rank" | "dense_rank") || has_all_peers && is_commutative(name))
+            !(matches!(name, "rank" | "dense_rank" | "percent_rank" | "cume_dist")
+                || has_all_peers && is_commutative(name))
         }
         _ => false,
     }

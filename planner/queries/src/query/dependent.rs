@@ -30,12 +30,14 @@ use datafusion::{
     functions::core::expr_fn::coalesce,
     logical_expr::{
         Aggregate, Distinct, Expr, Join, Limit, LogicalPlan, LogicalPlanBuilder, Operator,
-        Projection, RecursiveQuery, TableScan, Union, Window, cast, lit,
+        Projection, RecursiveQuery, TableScan, Union, Window, WindowFrame, WindowFrameUnits, cast,
+        lit,
     },
     scalar::ScalarValue,
 };
 
 use super::{
+    arrival_order::depends_on_order,
     correlated::only_matched,
     distinct_rows,
     effects::has_effects,
@@ -507,7 +509,9 @@ impl Push<'_, '_> {
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => {
                 (sort.input.as_ref().clone(), sort.expr.clone())
             }
-            rows => self.binder.input_order(rows)?.unwrap_or_else(|| (rows.clone(), Vec::new())),
+            rows => {
+                self.binder.order_before_joins(rows)?.unwrap_or_else(|| (rows.clone(), Vec::new()))
+            }
         };
         let columns = limit.input.schema().columns();
         let Some(input) = self.push(&input)? else { return Ok(None) };
@@ -581,15 +585,42 @@ impl Push<'_, '_> {
     }
 
     fn push_window(&mut self, window: &Window) -> Result<Option<Pushed>, PlanError> {
-        let Some(input) = self.push(&window.input)? else { return Ok(None) };
+        // Partitioning sorts the rows, so a call that takes them as they come needs sort keys.
+        let takes_arrivals = |call: &Expr, field: &arrow::datatypes::Field| {
+            matches!(call.clone().unalias(), Expr::WindowFunction(it) if it.params.order_by.is_empty())
+                && !field.name().starts_with(ARRIVAL)
+                && depends_on_order(call, field.data_type())
+        };
+        let n_inputs = window.input.schema().fields().len();
+        let fields = &window.schema.fields()[n_inputs..];
+        let ordered =
+            match window.window_expr.iter().zip(fields).any(|it| takes_arrivals(it.0, it.1)) {
+                true => self.binder.order_before_joins(&window.input)?,
+                false => None,
+            };
+        let (input, mut keys) =
+            ordered.unwrap_or_else(|| (LogicalPlan::clone(&window.input), Vec::new()));
+        let Some(input) = self.push(&input)? else { return Ok(None) };
+        for key in &mut keys {
+            key.expr = self.replace(key.expr.clone(), &input.domain)?;
+        }
         let mut exprs: Vec<Expr> = domain_exprs(&input.domain).collect();
         exprs.extend(window.input.schema().columns().into_iter().map(Expr::Column));
-        let n_inputs = window.input.schema().fields().len();
         let names = window.schema.columns();
         let mut calls = WindowParts::default();
-        for (call, column) in window.window_expr.iter().zip(names.into_iter().skip(n_inputs)) {
+        for ((call, field), column) in
+            window.window_expr.iter().zip(fields).zip(names.into_iter().skip(n_inputs))
+        {
+            let needs_keys = !keys.is_empty() && takes_arrivals(call, field);
             let call = self.replace(call.clone().unalias(), &input.domain)?;
             let Expr::WindowFunction(mut call) = call else { return Ok(None) };
+            if needs_keys {
+                call.params.order_by.clone_from(&keys);
+                if call.params.window_frame.units != WindowFrameUnits::Rows {
+                    // All rows were peers.
+                    call.params.window_frame = WindowFrame::new(None);
+                }
+            }
             // Partitioning would sort the rows, and only the relative order of these numbers counts.
             if !column.name.starts_with(ARRIVAL) {
                 call.params.partition_by.extend(domain_exprs(&input.domain));

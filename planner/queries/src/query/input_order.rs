@@ -8,7 +8,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use cortex_functions::{effects::Calls, walk::Walk};
 use datafusion::{
-    common::{Column, tree_node::Transformed},
+    common::{Column, JoinType, tree_node::Transformed},
     logical_expr::{Expr, Filter, Limit, LogicalPlan, Projection, Sort, SortExpr, SubqueryAlias},
 };
 
@@ -16,6 +16,8 @@ use super::{
     dependent::{looks_further, outer_columns},
     engine_error,
     locked::LockedSubquery,
+    narrowed_domain::is_domain,
+    shared_columns::repeated,
 };
 use crate::{
     PlanError,
@@ -169,8 +171,23 @@ impl Binder<'_> {
             _ if let Some(once @ Once { name: None, .. }) = Once::of(plan) => self
                 .input_order(&once.input)?
                 .map(|(input, keys)| (Once { input, ..once.clone() }.into_plan(), keys)),
+            // PostgreSQL runs a LATERAL subquery for one outer row after the other.
+            LogicalPlan::Join(join)
+                if matches!(join.join_type, JoinType::Inner | JoinType::Left)
+                    && let Some(keys) = self.present_keys(&join.left)?
+                    && join.right.exists(|it| Ok(is_domain(it))).map_err(engine_error)? =>
+            {
+                Some((plan.clone(), keys))
+            }
             _ => None,
         })
+    }
+
+    /// Returns the sort keys of rows that cannot get new columns, because they have other readers.
+    fn present_keys(&mut self, plan: &LogicalPlan) -> Result<Option<Vec<SortExpr>>, PlanError> {
+        let ordered = self.input_order(repeated(plan).map_or(plan, |it| &it.0.input))?;
+        let n_columns = plan.schema().fields().len();
+        Ok(ordered.filter(|it| it.0.schema().fields().len() == n_columns).map(|it| it.1))
     }
 
     /// Makes a projection give the columns that its input is sorted by.

@@ -115,7 +115,7 @@ fn calls_routine(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Projection(it) if it.expr.iter().any(|it| has_call(it, &is_routine)))
 }
 
-fn is_domain(plan: &LogicalPlan) -> bool {
+pub(super) fn is_domain(plan: &LogicalPlan) -> bool {
     names_columns(plan, DOMAIN)
 }
 

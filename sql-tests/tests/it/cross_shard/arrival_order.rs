@@ -97,3 +97,29 @@ fn clauses_of_a_write_share_a_with_query() -> Result<()> {
         ),
     ])
 }
+
+#[test]
+fn correlated_rows_keep_their_order() -> Result<()> {
+    check(&[
+        ("SELECT min(x) FROM t, LATERAL (SELECT x FROM unnest(ARRAY[k, 0, -1]) x LIMIT 2) s", "0"),
+        (
+            "SELECT min(x) FROM t, LATERAL (SELECT x FROM (VALUES (k), (0), (-1)) v (x) LIMIT 2) s",
+            "0",
+        ),
+        (
+            "SELECT DISTINCT n, a[2] FROM t, LATERAL (SELECT x, row_number() OVER () AS n,
+             array_agg(x) OVER () AS a FROM unnest(ARRAY[k, 0, -1]) x) s WHERE x < 0",
+            "3 0",
+        ),
+        (
+            "SELECT DISTINCT a[2] FROM t, LATERAL (SELECT array_agg(x) AS a FROM unnest(ARRAY[k, 0, -1]) x) s",
+            "0",
+        ),
+        (
+            "SELECT DISTINCT a FROM o, LATERAL (SELECT array_agg(y.k - o.z) AS a
+             FROM (SELECT k FROM t WHERE z = o.z AND k < 100 ORDER BY -k LIMIT 3) x
+             LEFT JOIN LATERAL (SELECT k FROM t WHERE k = x.k LIMIT 1) y ON true) s",
+            "{80,60,40}",
+        ),
+    ])
+}

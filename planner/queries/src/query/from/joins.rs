@@ -265,6 +265,8 @@ impl Binder<'_> {
         if let Some(condition) = predicate.take_if(|it| it.has_subquery()) {
             right = self.filter(right, seen_from_inside(condition, left.schema()))?;
         }
+        // An aggregate above the join may need the sort keys of the outer rows.
+        let left = self.input_order(&left)?.map_or(left, |it| it.0);
         // Numbered rows are collected, so no condition would narrow their scan.
         let (left, key) = match key {
             Some(key) if is_volatile_plan(&right)? => (self.steady(left)?, Some(key)),
