@@ -537,6 +537,12 @@ fn search_of_a_materialized_query_is_exact() -> Result<()> {
         (format!("(SELECT * FROM p) SELECT c.id FROM c JOIN p ON p.id = c.b {first}"), false),
         (format!("(SELECT * FROM p c {first}) SELECT id FROM c {first}"), true),
         (
+            format!(
+                "(SELECT id FROM p c {first}) SELECT c.id FROM c m JOIN p c USING (id) GROUP BY c.id {first}"
+            ),
+            true,
+        ),
+        (
             "(SELECT e FROM p WHERE id = 1) SELECT id FROM p, c ORDER BY c.e <-> p.e LIMIT 2"
                 .to_owned(),
             true,

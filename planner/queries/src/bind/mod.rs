@@ -186,6 +186,8 @@ pub struct Binder<'a> {
     /// The searches that sort their rows if DataFusion runs the statement.
     #[doc(hidden)]
     pub n_sorted_searches: usize,
+    /// Counts the vector searches, and the references to WITH queries that have one.
+    pub(crate) n_searches: usize,
     /// True once the statement needs the statistics of a BM25 index.
     pub ranks_text: bool,
     /// True if non-system views may be read.
@@ -247,6 +249,7 @@ impl<'a> Binder<'a> {
             is_stored_query: false,
             uses_vector_indexes: true,
             n_sorted_searches: 0,
+            n_searches: 0,
             ranks_text: false,
             allows_views: true,
             records_shapes: false,

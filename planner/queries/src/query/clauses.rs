@@ -152,6 +152,7 @@ impl Binder<'_> {
             has_subquery: false,
         });
         let around = std::mem::replace(&mut self.security.locked, locked.collect());
+        let n_searches = self.n_searches;
         let stage = self.bind_body(&query.body, query.order_by.as_ref(), identity);
         let locked = std::mem::replace(&mut self.security.locked, around);
         let mut stage = stage?;
@@ -189,7 +190,7 @@ impl Binder<'_> {
             self.search_index(&mut stage, &counts)?;
         }
         if counts.limit.is_some() {
-            self.count_sorted_search(&stage)?;
+            self.count_sorted_search(&stage, n_searches)?;
         }
         if counts.limit.is_some() && !is_numbered {
             self.stop_calls_at_limit(&mut stage)?;

@@ -3,7 +3,7 @@
 
 use super::{
     select::{Stage, sorted},
-    streamed_search::has_own_top_k,
+    streamed_search::has_top_k,
 };
 use crate::{
     PlanError,
@@ -21,11 +21,13 @@ pub(crate) struct Sources {
     columns: Vec<(usize, TypedExpr)>,
     /// True if the rows are sorted by the distance of an index.
     is_by_distance: bool,
+    /// True for a WITH query that contains a search.
+    pub(super) has_search: bool,
 }
 
 impl Sources {
     pub(super) fn union(self, other: Sources) -> Sources {
-        Sources { columns: [self.columns, other.columns].concat(), is_by_distance: false }
+        Sources { columns: [self.columns, other.columns].concat(), ..Sources::default() }
     }
 
     fn at(&self, position: usize) -> Vec<TypedExpr> {
@@ -42,7 +44,7 @@ impl Binder<'_> {
     /// Returns what a SELECT without groups inherits from its relations.
     pub(super) fn inherited_order(&self, scope: &Scope) -> Sources {
         let mut all = scope.relations.iter().filter_map(|it| self.sources.get(&it.instance()?));
-        Sources { columns: Vec::new(), is_by_distance: all.any(|it| it.is_by_distance) }
+        Sources { is_by_distance: all.any(|it| it.is_by_distance), ..Sources::default() }
     }
 
     pub(super) fn sources_of_columns<'e>(
@@ -53,7 +55,7 @@ impl Binder<'_> {
         let columns = exprs.enumerate().filter(|it| is_shallow(it.1)).flat_map(|(at, expr)| {
             self.sources_of(expr, stage).into_iter().filter(is_shallow).map(move |it| (at, it))
         });
-        Sources { columns: columns.collect(), is_by_distance: false }
+        Sources { columns: columns.collect(), ..Sources::default() }
     }
 
     pub(super) fn sources_of_stage(&self, stage: &Stage) -> Sources {
@@ -64,10 +66,18 @@ impl Binder<'_> {
         }
     }
 
-    /// Counts a stage with a LIMIT that sorts its rows by the distance of a vector index.
-    pub(super) fn count_sorted_search(&mut self, stage: &Stage) -> Result<(), PlanError> {
-        self.n_sorted_searches +=
-            usize::from(self.is_by_distance(stage) && !has_own_top_k(&stage.plan)?);
+    /// Counts a stage with a LIMIT that sorts its rows by the distance of a vector index. If it has
+    /// raised `n_searches` from `n_before`, it only reranks the results of another search.
+    pub(super) fn count_sorted_search(
+        &mut self,
+        stage: &Stage,
+        n_before: usize,
+    ) -> Result<(), PlanError> {
+        if self.is_by_distance(stage) {
+            self.n_sorted_searches +=
+                usize::from(self.n_searches == n_before && !has_top_k(&stage.plan)?);
+            self.n_searches += 1;
+        }
         Ok(())
     }
 

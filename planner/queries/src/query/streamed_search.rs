@@ -45,7 +45,7 @@ pub fn has_top_k(plan: &LogicalPlan) -> Result<bool, PlanError> {
 }
 
 /// Like `has_top_k`, without the searches of shared rows, such as those of a WITH query.
-pub(super) fn has_own_top_k(plan: &LogicalPlan) -> Result<bool, PlanError> {
+fn has_own_top_k(plan: &LogicalPlan) -> Result<bool, PlanError> {
     any_node(plan, &mut |node| Ok(VectorTopK::of(node).is_some()))
 }
 

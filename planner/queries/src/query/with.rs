@@ -82,6 +82,7 @@ impl Binder<'_> {
         let name = fold_ident(&cte.alias.name);
         let names: Vec<&Ident> = cte.alias.columns.iter().map(|column| &column.name).collect();
         let recursion = if is_recursive { self.recursion(&name, &cte.query)? } else { None };
+        let n_searches = self.n_searches;
         let mut relational = match recursion {
             Some(recursion) => {
                 let in_sight = self.ctes.len();
@@ -99,6 +100,7 @@ impl Binder<'_> {
             (relational.rows, relational.sources) = (None, Default::default());
             relational.shape.iter_mut().for_each(|it| Arc::make_mut(it).is_materialized = true);
         }
+        relational.sources.has_search = self.n_searches > n_searches;
         let plan = &relational.plan;
         let varies = match cte.materialized {
             Some(CteAsMaterialized::NotMaterialized) => false,
@@ -308,6 +310,7 @@ impl Binder<'_> {
                 cte.name
             )));
         }
+        self.n_searches += usize::from(cte.relational.sources.has_search);
         plan_alias(self, cte.relational.as_ref().clone(), alias)
     }
 }
