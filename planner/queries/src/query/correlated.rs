@@ -236,6 +236,16 @@ fn aliases_have_distinct_names(plan: &LogicalPlan, aliases: &HashSet<TableRefere
     here && plan.inputs().into_iter().all(|input| aliases_have_distinct_names(input, aliases))
 }
 
+/// True if both plans read the same correlated WITH query. The columns that are pulled up from its
+/// copies would have the same names.
+fn share_outer_condition(left: &LogicalPlan, right: &LogicalPlan) -> bool {
+    let is_shared = |node: &LogicalPlan| {
+        Ok(matches!(node, LogicalPlan::Filter(it) if it.predicate.contains_outer())
+            && left.exists(|it| Ok(it == node))?)
+    };
+    right.exists(is_shared).unwrap_or(true)
+}
+
 /// True if a multi-row operator is above an outer reference. After the condition is pulled up, it
 /// would see the rows of all outer rows. DataFusion does not check windows and conditions on
 /// aggregates.
@@ -247,7 +257,11 @@ pub(super) fn computes_over_outer(plan: &LogicalPlan) -> bool {
         LogicalPlan::Filter(filter) => {
             matches!(&*filter.input, LogicalPlan::Aggregate(it) if correlated(&it.input))
         }
-        LogicalPlan::Join(join) => join.join_type != JoinType::Inner && correlated(plan),
+        LogicalPlan::Join(join) => {
+            correlated(plan)
+                && (join.join_type != JoinType::Inner
+                    || share_outer_condition(&join.left, &join.right))
+        }
         // A pulled-up column would be added to the non-recursive term but not to the recursive
         // term.
         LogicalPlan::RecursiveQuery(_) => correlated(plan),

@@ -128,7 +128,7 @@ pub(super) fn count_references(part: &impl walk::Tree, name: &str) -> usize {
     references(part, name).len()
 }
 
-/// Counts the references to one of a query's own WITH queries, apart from recursive ones.
+/// Counts the reads of one of a query's WITH queries, apart from its own.
 pub(super) fn count_reads(query: &Query, index: usize) -> usize {
     let Some(with) = &query.with else { return 0 };
     let name = &fold_ident(&with.cte_tables[index].alias.name);
@@ -144,7 +144,15 @@ pub(super) fn count_reads(query: &Query, index: usize) -> usize {
         _ => [None, None],
     };
     let counts = counts.into_iter().flatten().chain(query.fetch.iter().flat_map(|it| &it.quantity));
-    others.map(|it| count_references(&it.1.query, name)).sum::<usize>()
+    // Each step of a recursion reads it again.
+    let in_query = |cte: &sqlparser::ast::Cte| {
+        let n_reads = count_references(&cte.query, name);
+        let repeats = n_reads > 0
+            && with.recursive
+            && count_references(&cte.query, &fold_ident(&cte.alias.name)) > 0;
+        n_reads + usize::from(repeats)
+    };
+    others.map(|it| in_query(it.1)).sum::<usize>()
         + references(&*query.body, name).len()
         + query.order_by.as_ref().map_or(0, |it| references(it, name).len())
         + counts.map(|it| references(it, name).len()).sum::<usize>()

@@ -15,7 +15,9 @@ const VARYING: [&str; 5] = [
 ];
 
 /// Each counts the rows that two reads of `#` do not have in common.
-const READERS: [&str; 4] = [
+const READERS: [&str; 5] = [
+    "WITH RECURSIVE c AS (#), w (x, n) AS (SELECT '', 0 UNION ALL SELECT r::text, n + 1 FROM w, c WHERE x = '' OR x = r::text AND n < 2)
+        SELECT sum(2 * n - 3) FROM w WHERE n > 0",
     "WITH c AS (#) SELECT count(*) FROM (TABLE c EXCEPT TABLE c) s",
     "WITH b AS (#), c AS (SELECT r FROM b) SELECT count(*) FROM c WHERE r NOT IN (SELECT r FROM b)",
     "SELECT count(*) FROM (#) s LEFT JOIN LATERAL (SELECT max(r::text || z) AS m FROM o WHERE z < 2) w ON true WHERE m IS NULL",
