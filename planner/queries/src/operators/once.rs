@@ -15,7 +15,11 @@ use std::{
 };
 
 use cortex_async_impl::async_impl;
-use cortex_functions::{bounded::Spool, leaf, operator, walk::WalkPlan};
+use cortex_functions::{
+    bounded::Spool,
+    leaf, operator,
+    walk::{Walk, WalkPlan},
+};
 use datafusion::{
     catalog::Session,
     common::{
@@ -128,6 +132,25 @@ impl UserDefinedLogicalNodeCore for Once {
 /// Begins the names of rows that several queries of a statement read.
 const OF_STATEMENT: &str = "statement ";
 
+/// Begins the names of rows that belong to one run of the subquery of a `ForEachRow`.
+pub(crate) const OF_RUN: &str = "rows of a run";
+
+/// Gives the nodes of a subquery empty places for such rows.
+pub(super) fn for_next_run(subquery: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let mut places = HashMap::new();
+    let renewed = subquery.transform_up(|node: Arc<dyn ExecutionPlan>| {
+        if let Some(once) = node.downcast_ref::<OnceExec>()
+            && let Some(old) = once.shared.as_ref().filter(|it| it.is_of_run)
+        {
+            let new = places.entry(Arc::as_ptr(old)).or_insert_with(|| SharedRows::new(OF_RUN));
+            let once = OnceExec::new(once.input.clone(), Some(new.clone()), once.order.clone());
+            return Ok(Transformed::yes(Arc::new(once) as Arc<dyn ExecutionPlan>));
+        }
+        Ok(Transformed::no(node))
+    });
+    Ok(renewed?.data)
+}
+
 /// Marks the nodes with these names as shared with the statement's other queries.
 pub(crate) fn share_in_statement(
     plan: LogicalPlan,
@@ -183,7 +206,9 @@ pub struct OncePlanner {
 impl OncePlanner {
     pub fn new(plan: &LogicalPlan) -> Result<OncePlanner> {
         let several = readers(plan)?.into_iter().filter(|(_, readers)| *readers > 1);
-        Ok(OncePlanner { shared: several.map(|(name, _)| (name, Arc::default())).collect() })
+        Ok(OncePlanner {
+            shared: several.map(|(name, _)| (name.clone(), SharedRows::new(&name))).collect(),
+        })
     }
 }
 
@@ -242,7 +267,16 @@ fn is_sorted(plan: &Arc<dyn ExecutionPlan>) -> bool {
 
 /// The shared rows, set when the first reader requests them.
 #[derive(Default)]
-pub struct SharedRows(Mutex<Option<Answer>>);
+pub struct SharedRows {
+    answer: Mutex<Option<Answer>>,
+    is_of_run: bool,
+}
+
+impl SharedRows {
+    fn new(name: &str) -> Arc<SharedRows> {
+        Arc::new(SharedRows { answer: Mutex::default(), is_of_run: name.starts_with(OF_RUN) })
+    }
+}
 
 type Answer = Shared<BoxFuture<'static, Result<Arc<Spool>, Arc<DataFusionError>>>>;
 
@@ -347,7 +381,7 @@ impl ExecutionPlan for OnceExec {
     ) -> Result<SendableRecordBatchStream> {
         let Some(shared) = &self.shared else { return self.input.execute(partition, context) };
         let collected = || collect(self.input.clone(), context).boxed().shared();
-        let answer = shared.0.lock().get_or_insert_with(collected).clone();
+        let answer = shared.answer.lock().get_or_insert_with(collected).clone();
         let rows = async move {
             let rows = answer.await.map_err(DataFusionError::Shared)?;
             let batches = (0..rows.n_batches()).map(move |place| rows.get(place));

@@ -53,7 +53,7 @@ use crate::{
     operators::{
         distinct_recursion::DistinctRecursion,
         for_each_row::ForEachRow,
-        once::Once,
+        once::{OF_RUN, Once},
         vector_top_k::{Output, VectorTopK},
     },
 };
@@ -161,6 +161,7 @@ impl Binder<'_> {
         subquery: LogicalPlan,
         join_type: JoinType,
     ) -> Result<LogicalPlan, PlanError> {
+        let subquery = self.share_with(subquery, OF_RUN)?;
         let each = ForEachRow::try_new(self.fresh("each"), outer, subquery, join_type);
         each.map(ForEachRow::into_plan).map_err(engine_error)
     }

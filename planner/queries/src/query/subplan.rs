@@ -196,11 +196,15 @@ impl Binder<'_> {
         queries.iter().filter(is_repeated).cloned().collect()
     }
 
-    /// Lets all readers of a correlated WITH query in a subplan share its rows.
-    fn share_with(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
+    /// Lets all readers of a correlated query share its rows, in a plan that runs for one outer row.
+    pub(super) fn share_with(
+        &mut self,
+        mut plan: LogicalPlan,
+        name: &str,
+    ) -> Result<LogicalPlan, PlanError> {
         // A later query can contain an earlier one, and would not be recognized after its change.
         for query in Self::repeated_in(&plan, &self.repeated_rows).into_iter().rev() {
-            let name = Some(self.fresh("rows"));
+            let name = Some(self.fresh(name));
             let shared = Once { kept: Vec::new(), name, input: query.clone() }.into_plan();
             let replace = |node: LogicalPlan| {
                 Ok(if node == query {
@@ -433,7 +437,7 @@ impl Binder<'_> {
         result: SubplanResult,
         arguments: Vec<Argument>,
     ) -> Result<TypedExpr, PlanError> {
-        let plan = self.share_with(plan)?;
+        let plan = self.share_with(plan, "rows")?;
         let read = readers(&plan).map_err(engine_error)?;
         for cte in self.ctes.iter().filter(|_| !read.is_empty()) {
             let names = readers(&cte.relational.plan).map_err(engine_error)?.into_keys();

@@ -35,7 +35,7 @@ const IMPOSSIBLE: [&str; 8] = [
     "(1 IN (SELECT v FROM t WHERE z = o.z ORDER BY random() LIMIT 1)) IS FALSE",
     "(2 = ALL (SELECT v FROM t WHERE z = o.z ORDER BY random() LIMIT 1)) IS TRUE",
     "(2 = ALL (SELECT v FROM t WHERE z = -o.z - 1 LIMIT 1)) IS NOT TRUE",
-    "(WITH c AS (SELECT k FROM t WHERE z = o.z LIMIT 1) SELECT count(*) FROM c FULL JOIN c d USING (k)) > 1",
+    "(WITH c AS (SELECT k FROM t WHERE z = o.z LIMIT 1) SELECT sum(k % 20) FROM c FULL JOIN c d USING (k)) <> z",
     "(SELECT m FROM (SELECT string_agg(k::text, ',') AS r FROM t WHERE z = o.z) s,
         LATERAL (SELECT max(r || z) AS m FROM o p) w) IS NULL",
 ];

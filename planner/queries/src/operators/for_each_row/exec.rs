@@ -34,6 +34,8 @@ use datafusion::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
+use crate::operators::once::for_next_run;
+
 /// The metric of how often the subquery ran.
 pub const RUNS: &str = "runs";
 
@@ -246,7 +248,7 @@ impl Running {
         let values = asked.iter().map(|values| ScalarValue::try_from_array(values, place));
         self.each.row.set(values.collect::<Result<_>>()?);
         self.runs.add(1);
-        let subquery = reset_plan_states(self.subquery.clone())?;
+        let subquery = for_next_run(reset_plan_states(self.subquery.clone())?)?;
         let mut batches = subquery.execute(0, self.context.clone())?;
         let (schema, mut rows) = (self.subquery.schema(), Vec::new());
         let memory = self.answers.memory.new_empty();
