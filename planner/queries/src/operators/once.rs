@@ -72,6 +72,11 @@ impl Once {
             _ => None,
         }
     }
+
+    /// Returns the name of the plan's root node if it begins with `OF_OUTER_ROW`.
+    pub(crate) fn correlated_name(plan: &LogicalPlan) -> Option<&str> {
+        Once::of(plan)?.name.as_deref().filter(|it| it.starts_with(OF_OUTER_ROW))
+    }
 }
 
 impl UserDefinedLogicalNodeCore for Once {
@@ -134,6 +139,10 @@ const OF_STATEMENT: &str = "statement ";
 
 /// Begins the names of rows that belong to one run of the subquery of a `ForEachRow`.
 pub(crate) const OF_RUN: &str = "rows of a run";
+
+/// Begins the names of correlated WITH queries with several readers. The name outlasts the
+/// decorrelation of the subqueries that read them, which changes their plans.
+pub(crate) const OF_OUTER_ROW: &str = "rows of an outer row";
 
 /// Gives the nodes of a subquery empty places for such rows.
 pub(super) fn for_next_run(subquery: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {

@@ -28,7 +28,7 @@ use super::{
     finish::row_number,
     project,
 };
-use crate::{PlanError, bind::Binder};
+use crate::{PlanError, bind::Binder, operators::once::Once};
 
 /// True if DataFusion can decorrelate this subquery.
 pub(super) fn is_native(plan: &LogicalPlan) -> bool {
@@ -265,7 +265,7 @@ pub(super) fn computes_over_outer(plan: &LogicalPlan) -> bool {
         // A pulled-up column would be added to the non-recursive term but not to the recursive
         // term.
         LogicalPlan::RecursiveQuery(_) => correlated(plan),
-        _ => false,
+        _ => Once::correlated_name(plan).is_some(),
     };
     here || plan.inputs().into_iter().any(computes_over_outer)
 }

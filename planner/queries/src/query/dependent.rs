@@ -121,7 +121,9 @@ impl Binder<'_> {
         if named.is_empty() {
             return Ok(Some(Dependent { plan: subquery.clone(), keys: Vec::new() }));
         }
-        if is_volatile_plan(subquery)? && (key.is_none() || has_effects(subquery)) {
+        if is_volatile_plan(subquery)? && (key.is_none() || has_effects(subquery))
+            || self.defines_correlated_with(subquery)
+        {
             return Ok(None);
         }
         named.extend(key.filter(|key| !named.contains(key)));
@@ -172,7 +174,7 @@ impl Binder<'_> {
         outer: &LogicalPlan,
         subquery: &LogicalPlan,
     ) -> Result<Option<LogicalPlan>, PlanError> {
-        if has_effects(subquery) {
+        if has_effects(subquery) || self.defines_correlated_with(subquery) {
             return Ok(None);
         }
         let named = columns_of(outer, subquery);

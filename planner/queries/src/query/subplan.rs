@@ -13,7 +13,10 @@ use cortex_functions::{
 };
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::arrow::plan_field};
 use datafusion::{
-    common::{Column, tree_node::Transformed},
+    common::{
+        Column,
+        tree_node::{Transformed, TreeNodeRecursion},
+    },
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Operator, expr::Placeholder},
 };
 
@@ -36,7 +39,7 @@ use crate::{
     },
     operators::{
         for_each_row::map_exprs,
-        once::{Once, readers},
+        once::{OF_OUTER_ROW, Once, readers},
     },
     rows::Shape,
 };
@@ -81,9 +84,8 @@ pub(crate) struct Subplans {
     pub(super) read: ReadColumns,
     /// The `Once` nodes whose rows the statement shares with its subplans.
     pub shared_rows: HashSet<String>,
-    /// The volatile WITH queries with outer references. Only a subplan can share their rows,
-    /// because it has one set of outer values.
-    pub correlated_with: Vec<LogicalPlan>,
+    /// True if a plan may have rows that are named by `OF_OUTER_ROW`.
+    pub has_correlated_with: bool,
 }
 
 /// An outer reference in a plan, and its value in the enclosing query.
@@ -174,12 +176,28 @@ impl Binder<'_> {
         self.routines.subplans.is_enabled
             && (matches!(clause, Clause::OnConflict)
                 || has_effects(plan)
-                || !self.repeated_with(plan).is_empty())
+                || self.defines_correlated_with(plan))
     }
 
-    /// Returns the queries of `Subplans::correlated_with` that a plan reads more than once.
-    fn repeated_with(&self, plan: &LogicalPlan) -> Vec<LogicalPlan> {
-        Self::repeated_in(plan, &self.routines.subplans.correlated_with)
+    /// True for the shared rows of a correlated WITH query whose scope has ended.
+    fn is_closed_with(&self, node: &LogicalPlan) -> bool {
+        Once::correlated_name(node).is_some_and(|name| {
+            self.ctes.iter().all(|it| Once::correlated_name(&it.relational.plan) != Some(name))
+        })
+    }
+
+    /// True if a plan has all readers of a correlated WITH query. It must then run for one outer row
+    /// at a time, so that they can share their rows.
+    pub(super) fn defines_correlated_with(&self, plan: &LogicalPlan) -> bool {
+        self.routines.subplans.has_correlated_with
+            && plan
+                .walk_with_subqueries(|node| {
+                    Ok(match self.is_closed_with(node) {
+                        true => TreeNodeRecursion::Stop,
+                        false => TreeNodeRecursion::Continue,
+                    })
+                })
+                .is_ok_and(|it| it == TreeNodeRecursion::Stop)
     }
 
     fn repeated_in(plan: &LogicalPlan, queries: &[LogicalPlan]) -> Vec<LogicalPlan> {
@@ -202,6 +220,18 @@ impl Binder<'_> {
         mut plan: LogicalPlan,
         name: &str,
     ) -> Result<LogicalPlan, PlanError> {
+        if self.defines_correlated_with(&plan) {
+            let rename = |node: LogicalPlan| {
+                Ok(match Once::of(&node).filter(|_| self.is_closed_with(&node)) {
+                    Some(once) => {
+                        let name = once.name.as_ref().map(|old| format!("{name} {old}"));
+                        Transformed::yes(Once { name, ..once.clone() }.into_plan())
+                    }
+                    None => Transformed::no(node),
+                })
+            };
+            plan = plan.rewrite_up_with_subqueries(rename).map_err(engine_error)?.data;
+        }
         // A later query can contain an earlier one, and would not be recognized after its change.
         for query in Self::repeated_in(&plan, &self.repeated_rows).into_iter().rev() {
             let name = Some(self.fresh(name));
@@ -324,7 +354,7 @@ impl Binder<'_> {
             |it: &LogicalPlan| Ok(matches!(it, LogicalPlan::TableScan(_) | LogicalPlan::Limit(_)));
         let is_needed = !self.outer.is_empty()
             && (has_effects(&rows.plan) && any_node(&rows.plan, &mut is_costly)?
-                || !self.repeated_with(&rows.plan).is_empty());
+                || self.defines_correlated_with(&rows.plan));
         if !is_needed {
             return Ok(rows);
         }
@@ -441,7 +471,8 @@ impl Binder<'_> {
         let read = readers(&plan).map_err(engine_error)?;
         for cte in self.ctes.iter().filter(|_| !read.is_empty()) {
             let names = readers(&cte.relational.plan).map_err(engine_error)?.into_keys();
-            self.routines.subplans.shared_rows.extend(names.filter(|it| read.contains_key(it)));
+            let names = names.filter(|it| read.contains_key(it) && !it.starts_with(OF_OUTER_ROW));
+            self.routines.subplans.shared_rows.extend(names);
         }
         let columns = vec![OutputColumn { name: String::new(), ty, source: (0, 0) }];
         let query = BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape };

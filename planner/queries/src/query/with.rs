@@ -21,7 +21,7 @@ use super::{
     from::plan_alias,
     project,
     recursion::{Recursion, count_reads},
-    volatile::is_work_table,
+    volatile::{is_open, is_volatile_plan, is_work_table, reads_recursion},
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -29,7 +29,10 @@ use crate::{
         Binder,
         names::{fold_ident, stand_in},
     },
-    operators::distinct_recursion::DistinctRecursion,
+    operators::{
+        distinct_recursion::DistinctRecursion,
+        once::{OF_OUTER_ROW, Once},
+    },
 };
 
 pub use super::Cte;
@@ -107,10 +110,13 @@ impl Binder<'_> {
             Some(CteAsMaterialized::Materialized) => rows_vary(plan)?,
             None => rows_vary(plan)? && n_reads() > 1,
         };
-        if super::volatile::is_open(plan) && super::volatile::is_volatile_plan(plan)? {
-            self.routines.subplans.correlated_with.push(plan.clone());
-            self.share_later(plan);
-        } else if varies {
+        if is_open(plan) && !reads_recursion(plan) && (varies || is_volatile_plan(plan)?) {
+            if n_reads() > 1 {
+                self.routines.subplans.has_correlated_with = true;
+                let (name, input) = (Some(self.fresh(OF_OUTER_ROW)), relational.plan);
+                let plan = Once { kept: Vec::new(), name, input }.into_plan();
+                return Ok(Relational { plan, ..relational });
+            }
             self.share_later(plan);
         }
         Ok(Relational { plan: self.steady_as(relational.plan, "rows", varies)?, ..relational })

@@ -67,6 +67,29 @@ fn readers_share_rows_that_depend_on_their_order() -> Result<()> {
 }
 
 #[test]
+fn readers_share_a_correlated_with_query() -> Result<()> {
+    let queries = [
+        "SELECT random() + o.z AS r",
+        "SELECT random() AS r FROM t WHERE z = o.z",
+        "SELECT string_agg(k::text, ',') AS r FROM t WHERE z = o.z",
+    ];
+    let readers = [
+        "SELECT FROM c WHERE r NOT IN (SELECT r FROM c)",
+        "SELECT FROM c a WHERE NOT EXISTS (SELECT FROM c WHERE r = a.r)",
+        "SELECT FROM c a WHERE (SELECT count(*) FROM c WHERE r = a.r) = 0",
+        "SELECT FROM c a LEFT JOIN LATERAL (SELECT r FROM c WHERE r = a.r LIMIT 1) b ON true WHERE b.r IS NULL",
+    ];
+    let outer = [
+        "SELECT count(*) FROM (VALUES (0), (1)) o (z) WHERE EXISTS (#)",
+        "SELECT count(*) FROM (VALUES (0), (1)) o (z), LATERAL (#) s",
+        "WITH RECURSIVE o (z) AS (SELECT 0 UNION ALL SELECT z + 1 FROM o WHERE z < 1 AND NOT EXISTS (#))
+         SELECT 2 - count(*) FROM o",
+    ];
+    let inner = queries.iter().flat_map(|c| readers.map(|it| format!("WITH c AS ({c}) {it}")));
+    check(&Vec::from_iter(inner.flat_map(|inner| outer.map(|it| (it.replace('#', &inner), "0")))))
+}
+
+#[test]
 fn condition_applies_before_the_subqueries_of_shared_rows() -> Result<()> {
     let sql = "SELECT count(b.k) FROM o LEFT JOIN LATERAL (SELECT k FROM t WHERE k = 100 / o.z LIMIT 1) a ON true
         LEFT JOIN LATERAL (SELECT k FROM t WHERE k = a.k LIMIT 1) b ON true WHERE o.z > 0";
