@@ -438,6 +438,9 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
         format!("{search} 2").replace("FROM p", "FROM (SELECT *, count(*) OVER () FROM p) s"),
         format!("{search} 2").replace("id", "count(*) OVER ()"),
         format!("SELECT FROM ({search}) s LIMIT 2").replace("LIMIT)", ")"),
+        format!("({search} 2) UNION ALL SELECT e <-> '[0,0]' FROM p ORDER BY 1 LIMIT 2"),
+        format!("SELECT count(*) OVER () FROM p ORDER BY e <-> ({search} 1) LIMIT 2")
+            .replace("SELECT id", "SELECT e"),
         "SELECT 1 UNION ALL SELECT e <-> '[0,0]' FROM p ORDER BY 1 LIMIT 2".to_owned(),
         format!("{search} 2 FOR UPDATE").replace("FROM p", "FROM (SELECT * FROM p) s"),
         format!("{search} 2").replace("FROM p", "FROM (SELECT e, b, id FROM p FOR UPDATE) s"),

@@ -152,7 +152,6 @@ impl Binder<'_> {
             has_subquery: false,
         });
         let around = std::mem::replace(&mut self.security.locked, locked.collect());
-        let n_searches = self.n_searches;
         let stage = self.bind_body(&query.body, query.order_by.as_ref(), identity);
         let locked = std::mem::replace(&mut self.security.locked, around);
         let mut stage = stage?;
@@ -186,11 +185,10 @@ impl Binder<'_> {
                 "FOR UPDATE and FOR SHARE are not supported with a subquery in LIMIT or OFFSET",
                 "Run the subquery first and pass the number as a parameter.",
             ));
-        } else if !locks && !counts.has_subquery() {
-            self.search_index(&mut stage, &counts)?;
         }
+        let has_index = !locks && !is_numbered && self.search_index(&mut stage, &counts)?;
         if counts.limit.is_some() {
-            self.count_sorted_search(&stage, n_searches)?;
+            self.count_sorted_search(&stage, has_index);
         }
         if counts.limit.is_some() && !is_numbered {
             self.stop_calls_at_limit(&mut stage)?;

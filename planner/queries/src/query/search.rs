@@ -44,22 +44,25 @@ use crate::{
 const COUNT_MAX: i64 = i64::MAX / 2;
 
 impl Binder<'_> {
-    /// Adds an index search to a stage if an index provides the order and there is a LIMIT.
+    /// Adds an index search to a stage if an index provides the order and there is a LIMIT. Returns
+    /// true if it has.
     pub(super) fn search_index(
         &mut self,
         stage: &mut Stage,
         counts: &Counts,
-    ) -> Result<(), PlanError> {
-        let (true, Some(limit)) = (self.uses_vector_indexes, &counts.limit) else { return Ok(()) };
-        let Some(below) = searched(stage) else { return Ok(()) };
-        let Some((first, others)) = below.keys.split_first() else { return Ok(()) };
+    ) -> Result<bool, PlanError> {
+        let (true, Some(limit)) = (self.uses_vector_indexes, &counts.limit) else {
+            return Ok(false);
+        };
+        let Some(below) = searched(stage) else { return Ok(false) };
+        let Some((first, others)) = below.keys.split_first() else { return Ok(false) };
         let others_are_plain = others.iter().all(|key| !key.expr.has_subquery());
         let SortKey { expr, ascending, nulls_first } = first;
         let key = FirstKey { expr, ascending: *ascending, nulls_first: *nulls_first };
         let Some(search) = below.rows.search(key).filter(|_| others_are_plain) else {
-            return Ok(());
+            return Ok(false);
         };
-        let Some((mut outputs, search)) = search.outputs_of(&below.rows) else { return Ok(()) };
+        let Some((mut outputs, search)) = search.outputs_of(&below.rows) else { return Ok(false) };
         let fields = below.plan.schema().fields();
         let identity = fields.iter().skip(outputs.len()).map_while(|field| match &**field.name() {
             IDENTITY_KEY => Some(Output::Key),
@@ -68,7 +71,7 @@ impl Binder<'_> {
         });
         outputs.extend(identity.collect::<Vec<_>>());
         if outputs.len() != fields.len() {
-            return Ok(());
+            return Ok(false);
         }
         let number = |count: Option<&TypedExpr>, none: Option<i64>| match count {
             Some(count) => lower(count),
@@ -111,7 +114,7 @@ impl Binder<'_> {
         };
         let plan = std::mem::take(&mut stage.plan);
         stage.plan = plan.transform_down(replace).map_err(engine_error)?.data;
-        Ok(())
+        Ok(true)
     }
 
     /// The first rows of a part of a stage, in its order.

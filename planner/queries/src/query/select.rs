@@ -127,6 +127,8 @@ struct Clauses {
     rows: Option<TableRows>,
     /// The conditions of WHERE.
     selected: Vec<TypedExpr>,
+    /// True if FROM or WHERE has a vector search.
+    has_search: bool,
     items: Vec<Item>,
     having: Option<TypedExpr>,
     groups: Option<Groups>,
@@ -201,6 +203,9 @@ impl Binder<'_> {
             ),
             _ => None,
         };
+        let mut sources =
+            if is_grouped { Default::default() } else { self.inherited_order(&clauses.scope) };
+        sources.has_search = clauses.has_search;
         let Clauses { scope, mut plan, rows, mut items, mut distinct, mut order_by, .. } = clauses;
         let mut exprs = stage_exprs(&mut items, &mut order_by, &mut distinct);
         let is_windowed = exprs.iter().any(|expr| expr.has_window());
@@ -242,7 +247,7 @@ impl Binder<'_> {
             below,
             set_order,
             shape,
-            sources: if is_grouped { Default::default() } else { self.inherited_order(&scope) },
+            sources,
         })
     }
 
@@ -256,6 +261,7 @@ impl Binder<'_> {
     ) -> Result<Clauses, PlanError> {
         self.note_whole_rows(&select.from, select);
         order_by.into_iter().for_each(|order_by| self.note_whole_rows(&select.from, order_by));
+        let n_searches = self.n_searches;
         let from = self.bind_from(&select.from, identity)?;
         let (mut scope, mut plan) = (from.scope, from.plan);
         let mut rows = only_rows(&scope);
@@ -267,6 +273,7 @@ impl Binder<'_> {
             rows = rows.and_then(|rows| rows.filtered(&predicate));
             plan = self.filter_in_place(with_narrow_domains(plan, &selected)?, predicate)?;
         }
+        let has_search = self.n_searches > n_searches;
         let is_ungrouped =
             matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
         if !is_ungrouped || select.distinct.is_some() {
@@ -299,7 +306,18 @@ impl Binder<'_> {
                 StageDistinct::On(targets)
             }
         };
-        Ok(Clauses { scope, plan, rows, selected, items, having, groups, distinct, order_by })
+        Ok(Clauses {
+            scope,
+            plan,
+            rows,
+            selected,
+            has_search,
+            items,
+            having,
+            groups,
+            distinct,
+            order_by,
+        })
     }
 
     /// GROUP BY, aggregates and HAVING; whether there are any.

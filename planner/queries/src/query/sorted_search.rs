@@ -1,12 +1,8 @@
 //! Recognizes a search that sorts its rows although their table has a vector index, for EXPLAIN and
 //! `cortex.problems`. Each relation says which of its columns come from such a table.
 
-use super::{
-    select::{Stage, sorted},
-    streamed_search::has_top_k,
-};
+use super::select::{Stage, sorted};
 use crate::{
-    PlanError,
     bind::{Binder, Scope, TypedExpr, search::TableRows, typed::Kind},
     rows::shape::is_shallow,
 };
@@ -21,7 +17,8 @@ pub(crate) struct Sources {
     columns: Vec<(usize, TypedExpr)>,
     /// True if the rows are sorted by the distance of an index.
     is_by_distance: bool,
-    /// True for a WITH query that contains a search.
+    /// True for a WITH query that contains a search, and for a SELECT with a search in FROM or WHERE.
+    /// Such a SELECT only reranks the rows that the other search has found.
     pub(super) has_search: bool,
 }
 
@@ -59,6 +56,9 @@ impl Binder<'_> {
     }
 
     pub(super) fn sources_of_stage(&self, stage: &Stage) -> Sources {
+        if stage.sources.has_search {
+            return Sources::default();
+        }
         let items = stage.items.iter().map(|it| &it.expr);
         Sources {
             is_by_distance: self.is_by_distance(stage),
@@ -66,19 +66,12 @@ impl Binder<'_> {
         }
     }
 
-    /// Counts a stage with a LIMIT that sorts its rows by the distance of a vector index. If it has
-    /// raised `n_searches` from `n_before`, it only reranks the results of another search.
-    pub(super) fn count_sorted_search(
-        &mut self,
-        stage: &Stage,
-        n_before: usize,
-    ) -> Result<(), PlanError> {
+    /// Counts a stage with a LIMIT that orders its rows by the distance of a vector index.
+    pub(super) fn count_sorted_search(&mut self, stage: &Stage, has_index: bool) {
         if self.is_by_distance(stage) {
-            self.n_sorted_searches +=
-                usize::from(self.n_searches == n_before && !has_top_k(&stage.plan)?);
+            self.n_sorted_searches += usize::from(!has_index && !stage.sources.has_search);
             self.n_searches += 1;
         }
-        Ok(())
     }
 
     fn is_by_distance(&self, stage: &Stage) -> bool {
