@@ -28,6 +28,7 @@ use crate::{
         ReplicaState, barrier::Barrier, election::Election, followers::Followers, quorum::Quorum,
         tail::Tail,
     },
+    row_changes::definitions::Definitions,
     scan::DroppedStorages,
     space::Space,
     statistics::Samples,
@@ -86,6 +87,9 @@ pub(crate) struct Core {
     pub meta_changed: watch::Sender<LogIndex>,
     /// Signals that notifications were published.
     pub notified: watch::Sender<()>,
+    /// Signals that row changes of published tables were committed.
+    pub rows_changed: watch::Sender<()>,
+    pub definitions: Definitions,
     /// The reason why the shard rejects writes, if it does.
     pub poison: OnceLock<String>,
     /// Bytes logged since the last checkpoint.

@@ -15,7 +15,7 @@ use crate::{
     notifications,
     reference_copies::{Link, position_of},
     rekeys::{self, SeenRekeys},
-    stamps,
+    row_changes, stamps,
     storage::{Keyspace, Op, StorageError},
 };
 
@@ -33,6 +33,7 @@ pub(crate) struct Effects {
     incarnations: Vec<Op>,
     log_holds: Vec<(Bytes, Option<LogHold>)>,
     has_notifications: bool,
+    has_row_changes: bool,
     pub rekeys: Option<SeenRekeys>,
     /// Storages that are to be deleted.
     pub dropped: Vec<(StorageId, LogIndex)>,
@@ -72,6 +73,8 @@ impl Effects {
             self.missing.push((storage, op.value.is_some()));
         } else if op.key == notifications::HEAD_KEY {
             self.has_notifications = true;
+        } else if op.key == row_changes::HEADER_KEY {
+            self.has_row_changes = true;
         } else if op.key == stamps::KEY {
             stamps::observe(op.value.as_deref());
         } else if op.key.starts_with(log_holds::PREFIX) {
@@ -113,6 +116,9 @@ impl Effects {
         }
         if self.has_notifications {
             core.notified.send_replace(());
+        }
+        if self.has_row_changes {
+            core.rows_changed.send_replace(());
         }
         if let Some(index) = self.meta {
             core.meta_changed.send_replace(index);

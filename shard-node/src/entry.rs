@@ -6,6 +6,7 @@
 //! Format: docs/format/entries.md.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+pub(crate) use cortex_shard_api::varint::{put_varint, take_varint};
 use cortex_shard_api::{
     LogIndex, StorageId,
     copies::{CopyCursor, CopyPart},
@@ -35,6 +36,9 @@ const TAG_DELETE: u8 = 0x80;
 
 /// Set in an operation's tag when its stored value begins with the entry's log index.
 const TAG_PLACED: u8 = 0x40;
+
+/// The tag of the row changes of published tables. They precede an entry's operations.
+const TAG_CHANGES: u8 = 5;
 
 const TAG_FLAGS: u8 = TAG_DELETE | TAG_PLACED;
 
@@ -180,6 +184,16 @@ impl OpWriter {
         OpWriter { bytes, n_ops: 0 }
     }
 
+    /// Writes row changes of published tables, before any operation.
+    pub(crate) fn push_changes(&mut self, records: &[u8]) {
+        debug_assert!(self.is_empty());
+        if !records.is_empty() {
+            self.n_ops += 1;
+            self.bytes.push(TAG_CHANGES);
+            put_bytes(&mut self.bytes, records);
+        }
+    }
+
     /// Appends a change. A row's version is the log index of the entry that commits it.
     pub(crate) fn push(&mut self, keyspace: Keyspace, key: &[u8], value: Option<&[u8]>) {
         match value {
@@ -279,10 +293,12 @@ impl Entry {
             other => return Err(EntryError::Version(other)),
         };
         let entry = match rest.get_u8() {
-            KIND_BATCH => Entry::Batch { deltas: get_deltas(&mut rest)?, ops: OpReader(rest) },
+            KIND_BATCH => {
+                Entry::Batch { deltas: get_deltas(&mut rest)?, ops: OpReader::new(rest)? }
+            }
             KIND_CHUNK => {
                 let id = if is_first { 0 } else { get_u64(&mut rest)? };
-                Entry::Chunk { id, ops: OpReader(rest) }
+                Entry::Chunk { id, ops: OpReader::new(rest)? }
             }
             KIND_COMMIT => {
                 let named = get_u64(&mut rest)?;
@@ -292,19 +308,20 @@ impl Entry {
                 let deltas = get_deltas(&mut rest)?;
                 match n_chunks {
                     // A large transaction that deleted all of its own rows has nothing to apply.
-                    0 => Entry::Batch { deltas, ops: OpReader(Bytes::new()) },
-                    _ => Entry::Commit { chunks, n_chunks, deltas, ops: OpReader(Bytes::new()) },
+                    0 => Entry::Batch { deltas, ops: OpReader::default() },
+                    _ => Entry::Commit { chunks, n_chunks, deltas, ops: OpReader::default() },
                 }
             }
             KIND_STAGE => Entry::Stage,
-            KIND_STAGED_CHUNK => {
-                Entry::StagedChunk { first: LogIndex(get_u64(&mut rest)?), ops: OpReader(rest) }
-            }
+            KIND_STAGED_CHUNK => Entry::StagedChunk {
+                first: LogIndex(get_u64(&mut rest)?),
+                ops: OpReader::new(rest)?,
+            },
             KIND_STAGED_COMMIT => Entry::Commit {
                 chunks: Chunks::Staged(LogIndex(get_u64(&mut rest)?)),
                 n_chunks: get_u64(&mut rest)?,
                 deltas: get_deltas(&mut rest)?,
-                ops: OpReader(rest),
+                ops: OpReader::new(rest)?,
             },
             KIND_DISCARD => Entry::Discard { first: LogIndex(get_u64(&mut rest)?) },
             KIND_DROP => {
@@ -323,17 +340,36 @@ impl Entry {
 }
 
 /// The operations of a batch or chunk, before their log index is known.
-#[derive(Debug)]
-pub(crate) struct OpReader(Bytes);
+#[derive(Debug, Default)]
+pub(crate) struct OpReader {
+    ops: Bytes,
+    changes: Bytes,
+}
 
 impl OpReader {
+    fn new(mut ops: Bytes) -> Result<OpReader, EntryError> {
+        let mut changes = Bytes::new();
+        if ops.first() == Some(&TAG_CHANGES) {
+            ops.advance(1);
+            let length = get_varint(&mut ops)? as usize;
+            changes = (length <= ops.len()).then(|| ops.split_to(length)).ok_or(TRUNCATED_OP)?;
+        }
+        Ok(OpReader { ops, changes })
+    }
+
+    /// Returns the bytes of the unread operations.
     pub(crate) fn n_bytes(&self) -> usize {
-        self.0.len()
+        self.ops.len()
+    }
+
+    /// Like `n_bytes`, with the row changes.
+    pub(crate) fn n_logged_bytes(&self) -> usize {
+        self.ops.len() + self.changes.len()
     }
 
     /// Returns the keyspace of the next operation.
     pub(crate) fn keyspace(&self) -> Result<Option<Keyspace>, EntryError> {
-        self.0.first().copied().map(keyspace_of).transpose()
+        self.ops.first().copied().map(keyspace_of).transpose()
     }
 
     /// Takes the next operations while they are of this keyspace. See `at` for `place`.
@@ -342,7 +378,7 @@ impl OpReader {
         (keyspace, place): (Keyspace, LogIndex),
         sink: Sink<'_>,
     ) -> Result<(), StorageError> {
-        let (mut rest, mut placed) = (&self.0[..], place.0.to_be_bytes().to_vec());
+        let (mut rest, mut placed) = (&self.ops[..], place.0.to_be_bytes().to_vec());
         while let Some(tag) = rest.first().filter(|tag| **tag & !TAG_FLAGS == keyspace as u8) {
             match take_op(&mut rest).ok_or(TRUNCATED_OP)? {
                 (key, Some(value)) if tag & TAG_PLACED != 0 => {
@@ -353,14 +389,14 @@ impl OpReader {
                 (key, value) => sink(key, value)?,
             }
         }
-        self.0.advance(self.0.len() - rest.len());
+        self.ops.advance(self.ops.len() - rest.len());
         Ok(())
     }
 
     /// Returns the operations in stored form, in order. `place` is the log index of the entry, or
     /// of the commit record for a chunk.
     pub(crate) fn at(self, place: LogIndex) -> StoredOps {
-        StoredOps { ops: self.0, place, values: BytesMut::new() }
+        StoredOps { ops: self.ops, changes: self.changes, place, values: BytesMut::new() }
     }
 }
 
@@ -368,6 +404,8 @@ impl OpReader {
 #[derive(Clone, Debug)]
 pub(crate) struct StoredOps {
     ops: Bytes,
+    /// Row changes of published tables. They are not applied.
+    pub changes: Bytes,
     place: LogIndex,
     /// Buffer for values that are prefixed with their log index.
     values: BytesMut,
@@ -446,33 +484,10 @@ fn get_deltas(bytes: &mut Bytes) -> Result<Vec<Delta>, EntryError> {
     Ok(deltas)
 }
 
-/// LEB128.
-#[inline]
-pub(crate) fn put_varint(bytes: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        bytes.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value as u8);
-}
-
 #[inline]
 pub(crate) fn put_bytes(bytes: &mut Vec<u8>, value: &[u8]) {
     put_varint(bytes, value.len() as u64);
     bytes.extend_from_slice(value);
-}
-
-#[inline]
-pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..10).map(|n| 7 * n) {
-        let byte = *bytes.split_off_first()?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
 }
 
 pub(crate) fn get_varint(bytes: &mut Bytes) -> Result<u64, EntryError> {

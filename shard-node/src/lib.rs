@@ -140,8 +140,11 @@ pub mod salvage;
 /// Reads the log for replicas, moves, reference copies and backups.
 mod log_reader;
 
-/// Retention of the log for backups.
+/// Retention of the log for backups and replication slots.
 mod log_holds;
+
+/// The row changes of published tables, in the log.
+mod row_changes;
 
 /// Stamps and restore points in the log.
 #[doc(hidden)]

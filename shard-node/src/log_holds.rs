@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use crate::{
     core::Core,
-    stamps,
+    row_changes, stamps,
     storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot},
     txn::staging::stages::Stages,
 };
@@ -103,18 +103,25 @@ impl Core {
         obeyed.map(|it| it.after.index).fold(index, LogIndex::min)
     }
 
-    pub(crate) fn log_status(&self) -> Result<LogStatus, ShardError> {
+    /// Returns the holds. Those whose entries are purged are invalid.
+    pub(crate) fn holds(&self) -> Vec<LogHold> {
         // In this order: a purge follows the advance that allows it.
         let first = self.log.first_index();
         let mut holds = Vec::from_iter(self.log_holds.0.read().values().cloned());
         holds.iter_mut().for_each(|it| it.is_invalid |= it.after.index.0 < first.0 - 1);
-        let state = self.published.load_full();
-        let mut stages = Stages::load(&*state.snapshot).map_err(|it| self.storage_error(it))?;
+        holds
+    }
+
+    pub(crate) fn log_status(&self) -> Result<LogStatus, ShardError> {
+        let (holds, state) = (self.holds(), self.published.load_full());
+        let failed = |error| self.storage_error(error);
+        let mut stages = Stages::load(&*state.snapshot).map_err(failed)?;
         Ok(LogStatus {
             end: state.place(),
             opening: self.incarnations.of(state.applied),
             replay_after: stages.purge_limit(state.applied),
             holds,
+            n_change_bytes: row_changes::n_logged_bytes(&*state.snapshot).map_err(failed)?,
         })
     }
 }

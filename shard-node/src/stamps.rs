@@ -29,7 +29,12 @@ pub(crate) fn entry() -> Bytes {
 
 /// Advances the clock to a value of `KEY`, so that stamps also rise after a restart or a failover.
 pub(crate) fn observe(value: Option<&[u8]>) {
-    hybrid_clock::observe(value.and_then(|mut it| it.try_get_i64().ok()).unwrap_or_default());
+    hybrid_clock::observe(decode(value));
+}
+
+/// Returns the stamp in a value of `KEY`, or 0.
+pub(crate) fn decode(value: Option<&[u8]>) -> Stamp {
+    value.and_then(|mut it| it.try_get_i64().ok()).unwrap_or_default()
 }
 
 pub(crate) fn point_op(point: &RestorePoint) -> Op {

@@ -131,6 +131,7 @@ impl Catalog {
             class::PROC => {
                 Oid::EXTENSIONS.contains(&object.0) || self.routines.contains_key(&object)
             }
+            class::PUBLICATION => self.publications.contains_key(&object),
             class::TRIGGER => self.trigger(object).is_some(),
             _ => true,
         };
@@ -156,6 +157,7 @@ impl Catalog {
         view.sequences.retain(|_, it| schemas.contains_key(&it.schema));
         view.types.retain(|_, it| schemas.contains_key(&it.schema));
         view.routines.retain(|_, it| schemas.contains_key(&it.schema));
+        view.publications.retain(|_, it| it.database == database);
         view.drop_unused_groups();
         view.rebuild_names();
         view
@@ -175,6 +177,7 @@ impl Catalog {
         self.tables.keys().eq(other.tables.keys())
             && self.schemas.is_same(&other.schemas)
             && self.types.is_same(&other.types)
+            && self.publications.is_same(&other.publications)
             && self.routine_names.is_same(&other.routine_names)
             && self.views.is_same(&other.views)
             && self.sequences.is_same(&other.sequences)
@@ -263,6 +266,7 @@ impl Catalog {
         self.database_access.remove(&oid);
         self.session_defaults.remove(&oid);
         self.dropped.retain(|_, it| it.database != oid);
+        self.publications.retain(|_, it| it.database != oid);
         self.schemas.retain(|_, schema| schema.database != oid);
         let schemas = &self.schemas;
         let is_left = |schema: Oid| schemas.contains_key(&schema);
@@ -289,6 +293,7 @@ impl Catalog {
             .keys()
             .chain(self.types.keys())
             .chain(self.roles.keys())
+            .chain(self.publications.keys())
             .chain(self.routines.keys());
         let constraints = constraints.chain(self.all_triggers().map(|it| it.1.oid));
         relations.chain(constraints).chain(others.chain(self.databases.keys()).copied())

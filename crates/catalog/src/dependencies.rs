@@ -44,6 +44,11 @@ pub enum Object {
     Routine(Oid),
     /// A trigger: its relation and its own OID.
     Trigger(Oid, Oid),
+    #[doc(hidden)]
+    Publication(Oid),
+    /// A table, and its row in `pg_publication_rel`.
+    #[doc(hidden)]
+    Member(Oid, Oid),
 }
 
 impl Object {
@@ -59,6 +64,8 @@ impl Object {
             | Object::Policy(oid, _)
             | Object::Routine(oid)
             | Object::Trigger(oid, _)
+            | Object::Publication(oid)
+            | Object::Member(oid, _)
             | Object::Rule(oid) => oid,
         }
     }
@@ -253,6 +260,15 @@ impl Graph {
             let uses =
                 without_implied(policy.conditions().flat_map(|it| &it.uses).copied().collect());
             self.add(this, Kind::Normal, uses.filter(|it| *it != Object::Relation(oid)));
+        }
+        for member in &table.replication.members {
+            let this = Object::Member(oid, member.oid);
+            let whole = [Object::Relation(oid), Object::Publication(member.publication)];
+            self.add(this, Kind::Automatic, whole);
+            let listed = member.columns.iter().flatten().copied();
+            let columns = listed.chain(member.filter.iter().flat_map(columns_of));
+            self.add(this, Kind::Normal, columns.map(|it| Object::Column(oid, it)));
+            member.filter.iter().for_each(|it| self.add_expression(this, it));
         }
         for check in table.own_checks() {
             let this = Object::Constraint(oid, check.oid);

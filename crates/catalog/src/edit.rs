@@ -34,6 +34,9 @@ pub mod class {
     pub const POLICY: Oid = Oid(3256);
     pub const TRIGGER: Oid = Oid(2620);
     pub const DEFAULT_ACL: Oid = Oid(826);
+    pub const PUBLICATION: Oid = Oid(6104);
+    pub const PUBLICATION_TABLE: Oid = Oid(6106);
+    pub const PUBLICATION_SCHEMA: Oid = Oid(6237);
 }
 
 /// Extensions, whose objects are part of every database.

@@ -52,11 +52,12 @@ enum Kind {
     RestrictedRoles = 15,
     Routine = 16,
     DroppedTable = 37,
+    Publication = 38,
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 18] = [
+        const KINDS: [Kind; 19] = [
             Kind::Head,
             Kind::Ids,
             Kind::Schema,
@@ -75,6 +76,7 @@ impl Kind {
             Kind::DatabaseAccess,
             Kind::RestrictedRoles,
             Kind::Routine,
+            Kind::Publication,
         ];
         KINDS.into_iter().find(|kind| *kind as u8 == byte)
     }
@@ -183,6 +185,7 @@ pub fn difference(old: &Catalog, new: &Catalog) -> Result<Vec<MetaWrite>, PgErro
     map_difference(&mut writes, Kind::Role, &old.roles, &new.roles, encode)?;
     map_difference(&mut writes, Kind::Type, &old.types, &new.types, encode)?;
     map_difference(&mut writes, Kind::Routine, &old.routines, &new.routines, encode)?;
+    map_difference(&mut writes, Kind::Publication, &old.publications, &new.publications, encode)?;
     map_difference(&mut writes, Kind::Database, &old.databases, &new.databases, encode)?;
     let (before, after) = (&old.database_access, &new.database_access);
     map_difference(&mut writes, Kind::DatabaseAccess, before, after, encode)?;
@@ -303,6 +306,7 @@ fn store(catalog: &mut Catalog, key: &[u8], value: Option<&[u8]>) -> Result<(), 
         Kind::Database => put(&mut catalog.databases, oid, read(value)?),
         Kind::DatabaseAccess => put(&mut catalog.database_access, oid, read(value)?),
         Kind::Routine => put(&mut catalog.routines, oid, read(value)?),
+        Kind::Publication => put(&mut catalog.publications, oid, read(value)?),
         Kind::Type => put(&mut catalog.types, oid, read(value)?),
         Kind::Defaults => put(&mut catalog.session_defaults, oid, read(value)?),
         Kind::RestrictedRoles => catalog.restricts_new_roles = value.is_some(),
@@ -439,6 +443,7 @@ mod tests {
             grants: Default::default(),
             row_security: Default::default(),
             triggers: Vec::new(),
+            replication: Default::default(),
         }
     }
 

@@ -39,6 +39,9 @@
 //!   - `crates/catalog/src/dropped.rs`
 //!   - `planner/ddl/src/undrop/`
 //!   - `crates/cluster/src/catalog/retention.rs`
+//! - **Publications**: the tables whose row changes shards log for subscribers (docs/adr/0055).
+//!   - `crates/catalog/src/publications.rs`
+//!   - `planner/ddl/src/publication/`
 //! - **Definitions of earlier releases**: adapted in memory when the catalog is loaded.
 //!   - `crates/catalog/src/earlier_releases.rs`
 
@@ -101,6 +104,8 @@ mod user_types;
 pub mod format;
 
 pub mod merge;
+#[doc(hidden)]
+pub mod publications;
 pub mod routines;
 pub mod row_types;
 pub mod triggers;
@@ -157,6 +162,8 @@ pub struct Catalog {
     pub routines: Objects<routines::Routine>,
     /// The schema of each routine, by its name and OID. Derived from `routines`.
     pub routine_names: SharedMap<(String, Oid), Oid>,
+    #[doc(hidden)]
+    pub publications: Objects<publications::Publication>,
     /// The labels of enum types, for parsing their values.
     pub enums: EnumTypes,
     /// Default settings of new sessions, keyed by `SessionDefaults::of`.
@@ -275,6 +282,9 @@ pub struct Table {
     pub row_security: RowSecurity,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<triggers::Trigger>,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "publications::Replication::is_default")]
+    pub replication: publications::Replication,
 }
 
 /// The collation of an index key, if it differs from the column's.

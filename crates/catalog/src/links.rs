@@ -20,7 +20,7 @@ pub enum Link {
     Parent(Oid),
     /// The table is a reference table.
     Reference,
-    /// The table has the constraint, default, trigger or policy with this OID.
+    /// The table has the constraint, default, trigger, policy or publication member with this OID.
     Part(Oid),
     /// The table has a constraint whose name has this hash. See `Link::constraint_name`.
     ConstraintName(u64),
@@ -32,6 +32,9 @@ pub enum Link {
     Computed,
     Policies,
     Ttl,
+    /// This publication names the table.
+    #[doc(hidden)]
+    Publication(Oid),
 }
 
 impl Link {
@@ -110,10 +113,12 @@ fn links_of(table: &Table) -> impl Iterator<Item = Link> {
     let parts = (table.constraint_oids().into_iter())
         .chain(table.columns.iter().filter_map(|it| Some(it.default.as_ref()?.oid)))
         .chain(table.triggers.iter().map(|it| it.oid))
+        .chain(table.replication.members.iter().map(|it| it.oid))
         .chain(table.row_security.policies.iter().map(|it| it.oid));
     (descriptor.foreign_keys.iter().map(|key| Link::Parent(key.parent)))
         .chain(descriptor.group().map(Link::Group))
         .chain(flags.into_iter().filter_map(|(is_set, link)| is_set.then_some(link)))
+        .chain(table.replication.members.iter().map(|it| Link::Publication(it.publication)))
         .chain(parts.map(Link::Part))
         .chain(table.constraint_names().into_iter().map(Link::constraint_name))
 }

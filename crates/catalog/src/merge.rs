@@ -22,6 +22,7 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
     expect_untouched(&base.roles, &ours.roles, &newest.roles, encode)?;
     expect_untouched(&base.types, &ours.types, &newest.types, encode)?;
     expect_untouched(&base.routines, &ours.routines, &newest.routines, encode)?;
+    expect_untouched(&base.publications, &ours.publications, &newest.publications, encode)?;
     // REASSIGN OWNED changes the owners of databases.
     expect_untouched(&base.databases, &ours.databases, &newest.databases, encode)?;
     expect_untouched(
@@ -44,6 +45,10 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
         merged.know_types();
     }
     check(base, ours, newest, &merged)?;
+    // No lock orders a new table and a publication that covers it.
+    if !merged.publications.is_empty() || !base.publications.is_empty() {
+        merged.follow_publications(base);
+    }
     Ok(merged)
 }
 
@@ -160,7 +165,16 @@ fn check(
             || changed(&base.sequences, &side.sequences, &merged.sequences)
                 .any(|it| lacks_schema(it.schema))
     });
-    if lacks || breaks_roles(base, ours, merged) { Err(conflict()) } else { Ok(()) }
+    let breaks_publication = changed(&base.publications, &ours.publications, &merged.publications)
+        .any(|own| {
+            let mut others = merged.publications.values().filter(|it| it.oid != own.oid);
+            others.any(|it| (it.database, &it.name) == (own.database, &own.name))
+                || merged.database_name(own.database).is_none()
+        });
+    if lacks || breaks_publication || breaks_roles(base, ours, merged) {
+        return Err(conflict());
+    }
+    Ok(())
 }
 
 /// Returns the merged form of the objects that one side has changed.

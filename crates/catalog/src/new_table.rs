@@ -39,6 +39,7 @@ pub fn empty_table(oid: Oid, schema: &Schema, name: &str, storage: StorageId, ow
         grants: Default::default(),
         row_security: Default::default(),
         triggers: Vec::new(),
+        replication: Default::default(),
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SnapshotId,
     client::{RequestContext, ShardClient},
-    isolation::{CopyVersion, RECENT_KEPT_FOR, RecentSnapshot},
+    isolation::{CopyVersion, RECENT_KEPT_FOR, RecentSnapshot, RecentState},
     rekeys::Ticket,
 };
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
@@ -284,7 +284,8 @@ impl LateSnapshots {
         for _ in 0..ATTEMPTS_MAX {
             let sent = Instant::now();
             let age = sent - self.begun;
-            let opened = client.open_recent(&self.context, age - age / DRIFT_PARTS).await?;
+            let state = RecentState::Aged(age - age / DRIFT_PARTS);
+            let opened = client.open_recent(&self.context, state).await?;
             // A commit that the first statement's answer has caused must travel to the shard too.
             let lag = opened.age + self.states.distance(shard, sent.elapsed());
             if self.settled.get().is_none_or(|settled| settled.elapsed() <= lag) {

@@ -9,7 +9,9 @@ use std::{
     panic::Location,
 };
 
-use cortex_shard_api::{ShardError, ShardId, ValueError, ValueErrorKind, cluster::ClusterError};
+use cortex_shard_api::{
+    ShardError, ShardId, ValueError, ValueErrorKind, cluster::ClusterError, published::Refusal,
+};
 
 use crate::plan::{PlanError, PlanErrorKind};
 
@@ -550,6 +552,34 @@ impl From<cortex_sql_parser::ParseError> for PgError {
     }
 }
 
+/// Returns the error for an UPDATE or DELETE that a subscriber could not apply.
+fn unidentified(message: String, is_delete: bool, refusal: Refusal) -> PlanError {
+    let invalid = |detail| {
+        PlanError::new(PlanErrorKind::InvalidColumnReference, &message).with_detail(detail)
+    };
+    match refusal {
+        Refusal::NoIdentity => {
+            let (changes, action) =
+                if is_delete { ("deletes", "deleting from") } else { ("updates", "updating") };
+            let message = format!(
+                "{message} because it does not have a replica identity and publishes {changes}"
+            );
+            PlanError::new(PlanErrorKind::WrongState, message).with_hint(format!(
+                "To enable {action} the table, set REPLICA IDENTITY using ALTER TABLE."
+            ))
+        }
+        Refusal::Filter => invalid(
+            "Column used in the publication WHERE expression is not part of the replica identity.",
+        ),
+        Refusal::ColumnList => {
+            invalid("Column list used by the publication does not cover the replica identity.")
+        }
+        Refusal::Generated => {
+            invalid("Replica identity must not contain unpublished generated columns.")
+        }
+    }
+}
+
 impl From<ShardError> for PgError {
     #[track_caller]
     fn from(error: ShardError) -> PgError {
@@ -591,6 +621,9 @@ impl From<ShardError> for PgError {
                 "Ensure that no rows proposed for insertion within the same command have \
                  duplicate constrained values.",
             ),
+            ShardError::Unidentified { table: _, is_delete, refusal } => {
+                unidentified(message, is_delete, refusal).into()
+            }
             ShardError::Value(error) => error.into(),
             ShardError::Deadlock { detail } => with(SqlState::DEADLOCK_DETECTED)
                 .with_detail(detail)

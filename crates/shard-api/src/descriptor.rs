@@ -13,6 +13,7 @@ use crate::{
     expr::ScalarExpr,
     ids::{Oid, ShardId, StorageId},
     key::KeyOrder,
+    published::Published,
     types::{SqlType, TypeMod},
     value::Datum,
     vector::VectorIndexSpec,
@@ -62,6 +63,10 @@ pub struct TableDescriptor {
     /// with the shard key (docs/adr/0036).
     #[serde(default, with = "Since::<14>")]
     pub omits_slot: bool,
+    /// Set if the table is in a publication. Shards then log its row changes (docs/adr/0055).
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<14>")]
+    pub published: Option<Arc<Published>>,
 }
 
 /// `GENERATED ALWAYS AS (expr) STORED`
@@ -444,6 +449,7 @@ impl TableDescriptor {
             ttl: None,
             generated: Vec::new(),
             omits_slot: false,
+            published: None,
         }
     }
 

@@ -138,6 +138,10 @@ pub enum ShardError {
     /// SQLSTATE 40001, unless the gateway retries: `RequestContext::rekey_check` has failed.
     #[error("could not serialize access due to a concurrent change of a shard key")]
     Rekeyed { ticket: crate::rekeys::Ticket },
+
+    /// SQLSTATE 55000 or 42P10: a subscriber could not apply the change of a published table.
+    #[error("cannot {} table \"{table}\"", if *is_delete { "delete from" } else { "update" })]
+    Unidentified { table: String, is_delete: bool, refusal: crate::published::Refusal },
 }
 
 impl ShardError {

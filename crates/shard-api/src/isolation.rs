@@ -18,6 +18,16 @@ pub const RECENT_AGE_MAX: Duration = Duration::from_secs(3);
 /// How long after the last `open_recent` it goes on keeping them.
 pub const RECENT_KEPT_FOR: Duration = Duration::from_secs(60);
 
+/// Selects the state for `ShardClient::open_recent`.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum RecentState {
+    /// The state that was the newest so long ago, or else the oldest.
+    Aged(Duration),
+    /// The last state without a higher stamp. Fails with `ShardError::Conflict` if it is not kept.
+    Stamped(crate::hybrid_clock::Stamp),
+}
+
 /// The answer to `ShardClient::open_recent`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecentSnapshot {
@@ -28,6 +38,9 @@ pub struct RecentSnapshot {
     pub copies: Vec<(ShardId, CopyVersion)>,
     /// The newest rekey that it may show.
     pub rekey: Option<crate::rekeys::Ticket>,
+    /// For `RecentState::Stamped`, the position after its row changes.
+    #[doc(hidden)]
+    pub cursor: Option<crate::changes::ChangeCursor>,
 }
 
 /// The snapshot that all statements of a transaction read on one shard.

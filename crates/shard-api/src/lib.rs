@@ -74,6 +74,15 @@ pub mod hybrid_clock;
 pub mod log_holds;
 
 #[doc(hidden)]
+pub mod published;
+
+#[doc(hidden)]
+pub mod changes;
+
+#[doc(hidden)]
+pub mod varint;
+
+#[doc(hidden)]
 pub mod takeover;
 
 pub mod moves;

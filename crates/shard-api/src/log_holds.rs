@@ -16,6 +16,9 @@ pub const SINCE: u32 = 14;
 /// The name of a new shard's hold, until the shard inherits the holds of the cluster.
 pub const PROVISIONAL: &str = "";
 
+/// The prefix of the holds of replication slots. The name of a backup's hold has no colon.
+pub const SLOT_PREFIX: &str = "slot:";
+
 /// The limit of the provisional hold, and the default of others. A restart reads the retained log.
 pub const BYTES_DEFAULT: u64 = 4 << 30;
 
@@ -26,13 +29,18 @@ pub struct LogHold {
     /// The consumer needs the entries after this one.
     pub after: Place,
     pub bytes_max: u64,
-    /// The consumer has the changes of all shards up to this stamp.
+    /// A backup has the changes of all shards up to this stamp. 0 for a replication slot.
     pub confirmed: Stamp,
     /// True if a shard has purged entries that the consumer needs.
     pub is_invalid: bool,
 }
 
 impl LogHold {
+    /// Returns the name of the replication slot that owns the hold.
+    pub fn slot(&self) -> Option<&str> {
+        self.name.strip_prefix(SLOT_PREFIX)?.split(':').next()
+    }
+
     /// Returns the bytes that the hold retains of a log with this end.
     pub fn n_bytes(&self, end: Lsn) -> u64 {
         if self.is_invalid { 0 } else { end.0.saturating_sub(self.after.lsn.0) }
@@ -71,6 +79,8 @@ pub struct LogStatus {
     /// No later commit has chunks up to this entry.
     pub replay_after: LogIndex,
     pub holds: Vec<LogHold>,
+    /// The bytes of all row changes of published tables that the shard has logged.
+    pub n_change_bytes: u64,
 }
 
 impl LogStatus {

@@ -20,9 +20,9 @@ macro_rules! shard_requests {
             /// valid until it is closed.
             fn open_snapshot(context: &RequestContext, tables: &[Arc<TableDescriptor>]) -> SnapshotId;
 
-            /// Like `open_snapshot`, for the state that was the newest `age` ago, or else the oldest
-            /// one that the leader has kept. It keeps states only for a while after this request.
-            fn open_recent(context: &RequestContext, age: Duration) -> $crate::isolation::RecentSnapshot;
+            /// Like `open_snapshot`, for an earlier state. The leader keeps states only for a while
+            /// after this request.
+            fn open_recent(context: &RequestContext, state: $crate::isolation::RecentState) -> $crate::isolation::RecentSnapshot;
 
             fn get(request: GetRequest) -> Vec<Option<StoredRow>>;
 
@@ -375,6 +375,9 @@ macro_rules! shard_requests {
 
                 /// Returns the next entries up to `last`, or `None` if the log lacks either position.
                 ReadHeld = long fn read_held(after: $crate::copies::CopyCursor, last: $crate::copies::CopyCursor) -> Option<$crate::log_holds::HeldEntries>;
+
+                /// Returns the next row changes of published tables.
+                ReadRowChanges = long fn read_row_changes(request: $crate::changes::RowChangesRequest) -> $crate::changes::RowChanges;
             }
         }
     };

@@ -151,6 +151,18 @@ impl Ddl<'_> {
             }
             AlterAction::SetStatistics { .. }
                 if matches!(kind, ObjectKind::Index | ObjectKind::MaterializedView) => {}
+            AlterAction::ReplicaIdentity(_) if kind == ObjectKind::MaterializedView => {}
+            AlterAction::ReplicaIdentity(_) if kind != ObjectKind::Table => {
+                let name =
+                    cortex_query_planner::catalog::deparse::relation_name(&self.catalog, oid);
+                let message = format!(
+                    "ALTER action REPLICA IDENTITY cannot be performed on relation \"{name}\""
+                );
+                let plural = if kind == ObjectKind::Index { "es" } else { "s" };
+                return Err(PlanError::new(PlanErrorKind::WrongObjectType, message).with_detail(
+                    format!("This operation is not supported for {}{plural}.", kind.word()),
+                ));
+            }
             _ if kind != ObjectKind::Table => {
                 let article = if kind == ObjectKind::Index { "an" } else { "a" };
                 return Err(PlanError::unsupported(
@@ -212,6 +224,7 @@ impl Ddl<'_> {
                 self.set_statistics(oid, column, *target)
             }
             AlterAction::SetLogged(is_logged) => self.set_logged(oid, *is_logged),
+            AlterAction::ReplicaIdentity(identity) => self.set_replica_identity(oid, identity),
             AlterAction::AlreadySo => Ok(()),
             AlterAction::SetRowSecurity(is_on) => {
                 self.edit_row_security(oid, |it| it.is_enabled = *is_on)

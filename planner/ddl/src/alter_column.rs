@@ -82,6 +82,7 @@ impl Ddl<'_> {
                     format!("column \"{column}\" is in a primary key"),
                 ));
             }
+            super::publication::refuse_nullable(&table, position)?;
         }
         if not_null {
             self.verify_not_null(&table, position);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cortex_catalog::{ConstraintProperties, IndexProperties};
+use cortex_catalog::{ConstraintProperties, IndexProperties, publications::ReplicaIdentity};
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{Deferral, Table},
@@ -196,10 +196,18 @@ impl Ddl<'_> {
             let mut without = Table::clone(&table);
             without.remove_index(position);
             self.catalog.put_table(without);
-            return match primary {
-                true => self.add_primary_key(oid, Some(name), &key),
-                false => self.add_unique_to(oid, Some(name), &key, deferral),
-            };
+            if !primary {
+                return self.add_unique_to(oid, Some(name), &key, deferral);
+            }
+            self.add_primary_key(oid, Some(name), &key)?;
+            let mut new = Table::clone(&*self.table_by_oid(oid)?);
+            if let Some((_, index)) = new.primary_key_oids
+                && new.replication.identity == ReplicaIdentity::Index(found.oid)
+            {
+                new.replication.identity = ReplicaIdentity::Index(index);
+                self.catalog.put_table(new);
+            }
+            return Ok(());
         }
         let mut table = self.next_version(oid)?;
         self.check_constraint_name(&table, name)?;

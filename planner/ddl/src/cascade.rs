@@ -130,7 +130,9 @@ impl Ddl<'_> {
     /// True for an object with a catalog record of its own.
     pub(crate) fn is_standalone(&self, object: Object) -> bool {
         match object {
-            Object::Schema(_) | Object::Type(_) | Object::Routine(_) => true,
+            Object::Schema(_) | Object::Type(_) | Object::Routine(_) | Object::Publication(_) => {
+                true
+            }
             Object::Relation(oid) => self.catalog.relation_by_oid(oid).is_some(),
             _ => false,
         }
@@ -148,6 +150,7 @@ impl Ddl<'_> {
             }
             Object::Type(_) => self.catalog.remove_type(oid),
             Object::Routine(_) => self.catalog.remove_routine(oid),
+            Object::Publication(_) => self.remove_publication(oid),
             _ => {
                 if let Some(table) = self.catalog.tables.get(&oid) {
                     self.work.push(Work::Lock(table.descriptor.clone()));
@@ -200,6 +203,7 @@ impl Ddl<'_> {
             Object::Policy(_, oid) => {
                 return self.edit_row_security(owner, |it| it.policies.retain(|it| it.oid != oid));
             }
+            Object::Member(_, oid) => table.replication.members.retain(|it| it.oid != oid),
             Object::Default(_, position) => table.columns[position].default = None,
             Object::Relation(oid) => {
                 if let Some((_, Some(position))) = self.catalog.index(oid) {
@@ -210,6 +214,7 @@ impl Ddl<'_> {
             | Object::Type(_)
             | Object::Rule(_)
             | Object::Routine(_)
+            | Object::Publication(_)
             | Object::Trigger(..) => {}
         }
         self.catalog.put_table(table);

@@ -146,6 +146,9 @@ mod routine;
 /// Triggers.
 mod trigger;
 
+/// Publications and replica identities.
+mod publication;
+
 /// Composite types.
 mod composite;
 
@@ -374,6 +377,7 @@ pub fn plan(
     ddl.drop_obsolete_indexes(catalog);
     // A restored table has followed all changes, and keeps its own privileges.
     if matches!(command, DdlCommand::Undrop(_)) {
+        ddl.follow_publications(catalog);
         ddl.lock_across_shards(catalog);
         ddl.authorize_result(command, catalog)?;
         return Ok(ddl.into_plan(command.tag()));
@@ -388,6 +392,7 @@ pub fn plan(
         ddl.adopt_storages(catalog, filled);
     }
     ddl.follow_privileges(catalog);
+    ddl.follow_publications(catalog);
     ddl.lock_across_shards(catalog);
     ddl.authorize_result(command, catalog)?;
     Ok(ddl.into_plan(command.tag()))
@@ -453,6 +458,7 @@ impl<'a> Ddl<'a> {
                 self.create_composite(name, attributes)
             }
             DdlCommand::Routine(command) => self.routine_command(command),
+            DdlCommand::Publication(command) => self.publication_command(command),
             DdlCommand::CreateDomain(domain) => self.create_domain(domain),
             DdlCommand::AlterDomain(alter) => self.alter_domain(alter),
             DdlCommand::CreateSchema(schema) => self.create_schema(schema),

@@ -231,6 +231,9 @@ impl Ddl<'_> {
             CommentTarget::Routine(name) => key(class::PROC, self.routine(name)?.oid),
             CommentTarget::Type(name) => key(class::TYPE, self.user_type(name)?.oid),
             CommentTarget::Schema(name) => key(class::SCHEMA, self.schema(name)?.oid),
+            CommentTarget::Publication(name) => {
+                key(class::PUBLICATION, self.own_publication(name)?.oid)
+            }
             CommentTarget::Role(name) => key(class::ROLE, self.role(name)?),
             CommentTarget::Extension(name) => match extension(name) {
                 Some(oid) => key(class::EXTENSION, oid),

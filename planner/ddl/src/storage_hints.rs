@@ -47,6 +47,13 @@ impl Ddl<'_> {
             if table.unlogged == unlogged {
                 return Ok(());
             }
+            if unlogged && !table.replication.members.is_empty() {
+                let message = format!(
+                    "cannot change table \"{name}\" to unlogged because it is part of a publication"
+                );
+                return Err(PlanError::new(PlanErrorKind::WrongState, message)
+                    .with_detail("Unlogged relations cannot be replicated."));
+            }
             if unlogged {
                 self.refuse_logged_references(&table)?;
             }

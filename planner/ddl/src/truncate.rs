@@ -58,6 +58,10 @@ impl Ddl<'_> {
             let mut table = Table::clone(&*self.table_by_oid(oid)?);
             self.work.push(Work::Lock(table.descriptor.clone()));
             self.move_storage(&mut table)?;
+            if table.descriptor.published.is_some() {
+                table.replication.generation = table.descriptor.storage.0;
+                table.replication.restarts_identity = restart_identity;
+            }
             self.catalog.put_table(table);
             if restart_identity {
                 self.restart_sequences_of(oid)?;

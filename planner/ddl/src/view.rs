@@ -186,10 +186,20 @@ impl Ddl<'_> {
         let Some(edge) = dependents.find(|edge| {
             matches!(
                 edge.dependent,
-                Object::Rule(_) | Object::Policy(..) | Object::Trigger(..) | Object::Routine(_)
+                Object::Rule(_)
+                    | Object::Policy(..)
+                    | Object::Trigger(..)
+                    | Object::Routine(_)
+                    | Object::Member(..)
             )
         }) else {
             return Ok(());
+        };
+        let message = match edge.dependent {
+            Object::Member(..) => {
+                "cannot alter type of a column used by a publication WHERE clause"
+            }
+            _ => message,
         };
         let rule = self.describe(edge.dependent);
         Err(PlanError::new(PlanErrorKind::Unsupported, message)

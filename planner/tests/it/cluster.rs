@@ -323,6 +323,7 @@ impl TableBuilder {
                 primary_key_name: (!key.is_empty()).then(|| format!("{name}_pkey")),
                 placement: Placement::Home(ShardId(1)),
                 placement_epoch: 0,
+                published: None,
                 omits_slot: false,
                 indexes: vec![],
                 checks: vec![],
@@ -472,6 +473,7 @@ impl TableBuilder {
             written_keys: Default::default(),
             grants: Default::default(),
             row_security: Default::default(),
+            replication: Default::default(),
             triggers: Vec::new(),
         })
     }

@@ -23,7 +23,7 @@ use cortex_shard_api::{
     expiry::{EXPIRING_TABLES_MAX, ExpiryStatus},
     ids::{NodeId, Term},
     isolation::CopyVersion,
-    isolation::RecentSnapshot,
+    isolation::{RecentSnapshot, RecentState},
     moves::{
         ApplyMoving, HoldRanges, MovePosition, MovingRequest, MovingRows, RangeChecksum,
         TableRanges,
@@ -378,9 +378,9 @@ impl Admitted<'_> {
     pub(super) async fn open_recent(
         &self,
         context: &RequestContext,
-        age: Duration,
+        state: RecentState,
     ) -> Result<RecentSnapshot, ShardError> {
-        self.open_recent_lease(context, age)
+        self.open_recent_lease(context, state)
     }
 
     pub(super) async fn read_copies(

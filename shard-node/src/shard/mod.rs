@@ -214,6 +214,8 @@ impl Shard {
             rekey_queue: RekeyQueue::new(role != ReplicaRole::Leader),
             is_upgraded: AtomicBool::new(role == ReplicaRole::Leader || cfg!(test)),
             notified: watch::Sender::new(()),
+            rows_changed: watch::Sender::new(()),
+            definitions: Default::default(),
             counters: Mutex::new(recovered.counters),
             samples: Default::default(),
             usage: Arc::default(),

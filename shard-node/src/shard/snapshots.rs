@@ -9,12 +9,12 @@ use std::{
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SnapshotId, TableDescriptor,
     client::RequestContext,
-    isolation::{Base, CopyVersion, RecentSnapshot},
+    isolation::{Base, CopyVersion, RecentSnapshot, RecentState},
 };
 
 use super::{SNAPSHOTS_MAX, Shard};
 use crate::{
-    reference_copies,
+    reference_copies, row_changes,
     txn::{Txn, TxnBase, read_set::ReadSet, snapshot::ReadView},
 };
 
@@ -51,16 +51,25 @@ impl Shard {
     pub(super) fn open_recent_lease(
         &self,
         context: &RequestContext,
-        age: Duration,
+        state: RecentState,
     ) -> Result<RecentSnapshot, ShardError> {
         self.check_open()?;
         self.core.expiring.hear(context.statement_micros);
         let tenure = self.core.replica_state.tenure();
-        let (published, age) = self.core.published.recent(tenure, age);
+        let (published, age, cursor) = match state {
+            RecentState::Aged(age) => {
+                let (published, age) = self.core.published.recent(tenure, age);
+                (published, age, None)
+            }
+            RecentState::Stamped(stamp) => {
+                let (published, cursor) = row_changes::read::state_at(&self.core, tenure, stamp)?;
+                (published, Duration::ZERO, Some(cursor))
+            }
+        };
         let rekey = published.rekeys.newest();
         let view = ReadView::pin(published, None, context.statement_micros);
         let copies = self.copy_versions(&view)?.into_iter().collect();
-        Ok(RecentSnapshot { id: self.add_lease(view, tenure)?, age, copies, rekey })
+        Ok(RecentSnapshot { id: self.add_lease(view, tenure)?, age, copies, rekey, cursor })
     }
 
     fn add_lease(&self, view: ReadView, tenure: u64) -> Result<SnapshotId, ShardError> {

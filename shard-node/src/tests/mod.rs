@@ -56,6 +56,8 @@ mod receipts;
 
 mod replicas;
 
+mod row_changes;
+
 mod speed;
 
 mod staging;
@@ -97,6 +99,7 @@ pub(crate) fn table(oid: u32) -> TableDescriptor {
         placement: Placement::Home(ShardId(1)),
         placement_epoch: 0,
         omits_slot: false,
+        published: None,
         indexes: Vec::new(),
         checks: Vec::new(),
         foreign_keys: Vec::new(),

@@ -86,6 +86,8 @@ pub(super) struct CommitEntry<'l> {
     left: &'l CommitMetadata,
     /// The position of a move after this step, a commit marker, queued notifications, or a note.
     others: Vec<Op>,
+    /// The header of its row changes, and their new definitions.
+    header: Vec<Op>,
 }
 
 impl CommitEntry<'_> {
@@ -93,8 +95,9 @@ impl CommitEntry<'_> {
         linked: &'l Linked,
         left: &'l CommitMetadata,
         others: Vec<Op>,
+        header: Vec<Op>,
     ) -> CommitEntry<'l> {
-        CommitEntry { linked, left, others }
+        CommitEntry { linked, left, others, header }
     }
 
     /// Returns the commit record, if the rows are already in the log.
@@ -107,9 +110,10 @@ impl CommitEntry<'_> {
     }
 
     /// Writes the part before the first row: the link that followers of reference tables navigate
-    /// by.
+    /// by, and the header that the readers of row changes do.
     pub fn begin(&self, writer: &mut OpWriter) {
         self.linked.write(&self.left.copied, writer);
+        self.header.iter().for_each(|op| writer.put(op));
     }
 
     /// Writes the part after the last row.
@@ -129,13 +133,16 @@ pub(super) struct CommitRows {
     /// A follower of another shard has the rows as stored there, including their versions.
     are_stored: bool,
     sums: DeltaSum,
+    /// The number of blocks of row changes that were written.
+    n_blocks: usize,
 }
 
 impl CommitRows {
     pub fn new(txn: &Txn) -> Result<CommitRows, StorageError> {
         let are_stored = txn.state.lock().follows.is_some();
         let writes = txn.writes.write().final_writes()?;
-        Ok(CommitRows { set: txn.writes.clone(), writes, are_stored, sums: DeltaSum::default() })
+        let (set, sums) = (txn.writes.clone(), DeltaSum::default());
+        Ok(CommitRows { set, writes, are_stored, sums, n_blocks: 0 })
     }
 
     /// Fills the writer up to `n_bytes`. Returns false if the rows have ended before that.
@@ -151,6 +158,21 @@ impl CommitRows {
             self.sums.add((keyspace, key), base, size);
             if writer.len() < n_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
+    }
+
+    /// Writes the next block of row changes, if there is one, into an empty chunk.
+    pub fn fill_changes(&mut self, writer: &mut OpWriter) -> Result<(), StorageError> {
+        if let Some(block) = self.set.read().changes().block(self.n_blocks)? {
+            writer.push_changes(&block);
+            self.n_blocks += 1;
+        }
+        Ok(())
+    }
+
+    /// Writes all row changes into an empty entry. A transaction with many of them is staged.
+    pub fn put_changes(&self, writer: &mut OpWriter) -> Result<(), StorageError> {
+        writer.push_changes(&self.set.read().changes().whole()?);
+        Ok(())
     }
 
     pub fn revision(&self) -> u64 {

@@ -36,14 +36,25 @@ impl<T> Recent<T> {
         &self.states[0].1
     }
 
-    /// Returns the state that was the newest `age` ago, or else the oldest, with its own age.
-    pub(super) fn at(&mut self, tenure: u64, age: Duration) -> (&T, Duration) {
+    /// Keeps the states from now on. Returns the current time.
+    fn ask(&mut self, tenure: u64) -> Instant {
         // A follower publishes late, so its states may lack commits that were acknowledged by then.
         if self.asked.take_if(|it| it.0 != tenure).is_some() {
             self.trim();
         }
         let now = Instant::now();
         self.asked = Some((tenure, now));
+        now
+    }
+
+    pub(super) fn all(&mut self, tenure: u64) -> impl Iterator<Item = &T> {
+        self.ask(tenure);
+        self.states.iter().map(|it| &it.1)
+    }
+
+    /// Returns the state that was the newest `age` ago, or else the oldest, with its own age.
+    pub(super) fn at(&mut self, tenure: u64, age: Duration) -> (&T, Duration) {
+        let now = self.ask(tenure);
         let n_older = self.states.partition_point(|it| now - it.0 >= age);
         let (published, state) = &self.states[n_older.saturating_sub(1)];
         (state, now - *published)

@@ -111,6 +111,11 @@ impl Readers {
         (state.clone(), age)
     }
 
+    /// Returns the states that the leader has kept, the oldest first.
+    pub(crate) fn all_recent(&self, tenure: u64) -> Vec<Arc<Published>> {
+        self.recent.lock().all(tenure).cloned().collect()
+    }
+
     /// Releases the recent states of a shard that publishes no more.
     pub(crate) fn trim_recent(&self) {
         self.recent.lock().trim();

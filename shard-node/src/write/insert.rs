@@ -312,6 +312,7 @@ impl Statement<'_> {
         let key = (!table.primary_key.is_empty()).then_some(&new.key);
         self.require_free_in_snapshot(key, &new.entries)?;
         self.put_row(table, &new.key, &new.row, None)?;
+        self.capture_insert(table, &new.row)?;
         self.shard.core.usage.tenants.count(table, Use::Write, &new.row);
         new.entries.iter().try_for_each(|entry| self.put_entry(table, entry))
     }

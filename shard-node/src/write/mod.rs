@@ -12,6 +12,8 @@
 
 mod build;
 
+mod capture;
+
 mod constraints;
 
 mod cross_shard;

@@ -24,7 +24,7 @@ pub(crate) fn key_columns(table: &TableDescriptor) -> impl Iterator<Item = usize
 }
 
 impl PlannedUpdate {
-    fn changes(&self, position: usize) -> bool {
+    pub(super) fn changes(&self, position: usize) -> bool {
         let values = self.old_row.get(position).zip(self.new_row.get(position));
         values.is_none_or(|(old, new)| !old.is_identical(new))
     }

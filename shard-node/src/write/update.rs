@@ -41,6 +41,14 @@ pub(super) struct PlannedUpdate {
     pub is_unchecked: bool,
 }
 
+/// An update with its effect on the keys of the table and its indexes.
+pub(super) struct Change {
+    pub update: PlannedUpdate,
+    pub new_key: Bytes,
+    pub removed: Vec<IndexEntry>,
+    pub added: Vec<IndexEntry>,
+}
+
 /// An update that the shard computes.
 pub(super) struct KeyedUpdate<'a> {
     pub key: Bytes,
@@ -263,12 +271,6 @@ impl Statement<'_> {
         table: &Arc<TableDescriptor>,
         planned: Vec<PlannedUpdate>,
     ) -> Result<(), ShardError> {
-        struct Change {
-            update: PlannedUpdate,
-            new_key: Bytes,
-            removed: Vec<IndexEntry>,
-            added: Vec<IndexEntry>,
-        }
         let mut changes = Vec::with_capacity(planned.len());
         let mut keys = Vec::new();
         for mut update in planned {
@@ -308,6 +310,7 @@ impl Statement<'_> {
             });
             Box::pin(self.clear_expired(table, wanted.collect())).await?;
         }
+        self.capture_updates(table, &changes)?;
         for change in &changes {
             if change.new_key != change.update.old.key {
                 self.delete_row(&change.update.old)?;
@@ -381,6 +384,7 @@ impl Statement<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<Vec<Row>, ShardError> {
         self.note_removed(self.context.removal, &stored);
+        self.capture_deletes(table, &stored)?;
         let follows = !table.referenced_by.is_empty();
         let mut returned = Vec::new();
         if table.indexes.is_empty() && !follows && !returning {

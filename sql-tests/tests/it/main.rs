@@ -51,6 +51,7 @@ mod portals;
 mod precedence;
 mod privileges;
 mod process;
+mod publications;
 mod released;
 mod released_paths;
 mod restart;

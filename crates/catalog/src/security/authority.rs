@@ -130,9 +130,10 @@ impl Authority<'_> {
                     _ if !self.acts_as(role) => Privileges::NONE,
                     SecurableKind::Table | SecurableKind::Sequence => on_relations,
                     SecurableKind::Schema => Privileges::USAGE,
-                    SecurableKind::Type | SecurableKind::Database | SecurableKind::Function => {
-                        Privileges::NONE
-                    }
+                    SecurableKind::Type
+                    | SecurableKind::Database
+                    | SecurableKind::Function
+                    | SecurableKind::Publication => Privileges::NONE,
                 };
         }
         held & object.kind.privileges()

@@ -113,6 +113,9 @@ pub enum SecurableKind {
     Database,
     /// Only default privileges have this kind.
     Function,
+    /// It has an owner, but no privileges.
+    #[doc(hidden)]
+    Publication,
 }
 
 impl SecurableKind {
@@ -127,6 +130,7 @@ impl SecurableKind {
                 Privileges::CREATE | Privileges::TEMPORARY | Privileges::CONNECT
             }
             SecurableKind::Function => Privileges::EXECUTE,
+            SecurableKind::Publication => Privileges::NONE,
         }
     }
 
@@ -139,15 +143,17 @@ impl SecurableKind {
             SecurableKind::Type => "type",
             SecurableKind::Database => "database",
             SecurableKind::Function => "function",
+            SecurableKind::Publication => "publication",
         }
     }
 
     /// Returns the list of a new object: PostgreSQL's `acldefault`.
     pub fn default_acl(self, owner: Oid) -> Acl {
         let public = match self {
-            SecurableKind::Table | SecurableKind::Sequence | SecurableKind::Schema => {
-                Privileges::NONE
-            }
+            SecurableKind::Table
+            | SecurableKind::Sequence
+            | SecurableKind::Schema
+            | SecurableKind::Publication => Privileges::NONE,
             SecurableKind::Type | SecurableKind::Function => self.privileges(),
             SecurableKind::Database => Privileges::TEMPORARY | Privileges::CONNECT,
         };
@@ -198,9 +204,9 @@ impl<'a> Securable<'a> {
 }
 
 impl Catalog {
-    /// Returns a user relation other than an index, a schema, a user type or a database.
+    /// Returns a user relation other than an index, a schema, type, routine, publication or database.
     pub fn securable(&self, oid: Oid) -> Option<Securable<'_>> {
-        use SecurableKind::{Database, Function, Schema, Sequence, Table, Type};
+        use SecurableKind::{Database, Function, Publication, Schema, Sequence, Table, Type};
         let (kind, word, name, schema, owner, grants) = if let Some(it) = self.tables.get(&oid) {
             let word = if self.views.contains_key(&oid) { "materialized view" } else { "table" };
             (Table, word, &*it.descriptor.name, Some(it.schema), it.owner, &it.grants)
@@ -214,6 +220,8 @@ impl Catalog {
             (Type, "type", &*it.name, Some(it.schema), it.owner, &it.grants)
         } else if let Some(it) = self.routines.get(&oid) {
             (Function, it.word(), &*it.name, Some(it.schema), it.owner, &it.grants)
+        } else if let Some(it) = self.publications.get(&oid) {
+            (Publication, "publication", &*it.name, None, it.owner, &NO_GRANTS)
         } else {
             let grants = self.database_access.get(&oid).map_or(&NO_GRANTS, |it| &it.grants);
             (Database, "database", self.database_name(oid)?, None, self.database_owner(oid), grants)
@@ -226,6 +234,7 @@ impl Catalog {
         let oids = stored
             .chain(self.types.keys())
             .chain(self.routines.keys())
+            .chain(self.publications.keys())
             .copied()
             .chain(self.plain_views().map(|it| it.oid));
         oids.chain(self.all_databases().map(|it| it.0)).filter_map(|oid| self.securable(oid))
@@ -305,6 +314,8 @@ impl Catalog {
         } else if let Some(it) = self.types.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;
         } else if let Some(it) = self.routines.get_mut(&oid) {
+            Arc::make_mut(it).owner = owner;
+        } else if let Some(it) = self.publications.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;
         } else if let Some(it) = self.databases.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;

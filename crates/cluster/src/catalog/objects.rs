@@ -13,6 +13,7 @@ use cortex_catalog::{
     dependencies::{Dependency, Object},
     edit::{Grouped, SUPERUSER, class},
     expressions::nextval_sequence,
+    publications::Publication,
     security::DatabaseAccess,
 };
 use cortex_shard_api::{
@@ -216,6 +217,14 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
             [old, new].map(|it| it.map(|it| vec![(it.schema, format!("routine {}", it.name))])),
         );
     }
+    for (old, new) in changed(&before.publications, &after.publications) {
+        locks.own.extend(old.map(|it| object(class::PUBLICATION, it.oid, false)));
+        locks.owners.extend(new.map(|it| it.owner));
+        locks.schemas.extend(new.into_iter().flat_map(|it| it.schemas.keys()));
+        let name =
+            |it: &Publication| vec![(Oid(0), format!("publication {} {}", it.database, it.name))];
+        locks.names([old, new].map(|it| it.map(name)));
+    }
     for (old, new) in changed(&before.session_defaults, &after.session_defaults) {
         for of in [old, new].into_iter().flatten().map(|defaults| defaults.of) {
             locks.own.insert(object(class::SESSION_DEFAULTS, of, false));
@@ -229,6 +238,10 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
         );
         locks.names([old, new].map(|it| it.map(names_of)));
         locks.shared.extend(new.into_iter().flat_map(sequences_of));
+        let members = new.into_iter().flat_map(|it| &it.replication.members);
+        let known = old.map_or(&[][..], |it| &it.replication.members);
+        let added = members.filter(|member| known.iter().all(|it| it.oid != member.oid));
+        locks.publications.extend(added.map(|it| it.publication));
         locks.routines.extend(new.into_iter().flat_map(|it| &it.triggers).map(|it| it.function));
         // Serialize the creation of a default group, so that later tables join it.
         let group = new.and_then(|table| table.descriptor.group());
@@ -300,6 +313,7 @@ struct Locks {
     shared: BTreeSet<Oid>,
     types: BTreeSet<Oid>,
     routines: BTreeSet<Oid>,
+    publications: BTreeSet<Oid>,
     schemas: BTreeSet<Oid>,
     owners: BTreeSet<Oid>,
 }
@@ -344,6 +358,8 @@ impl Locks {
         let relations = relations.map(|relation| object(class::RELATION, *relation, true));
         let types = self.types.iter().map(|ty| object(class::TYPE, *ty, true));
         let types = types.chain(self.routines.iter().map(|it| object(class::PROC, *it, true)));
+        let types =
+            types.chain(self.publications.iter().map(|it| object(class::PUBLICATION, *it, true)));
         let shared: Vec<AdvisoryLock> =
             schemas.chain(owners).chain(relations).chain(types).collect();
         for lock in shared {

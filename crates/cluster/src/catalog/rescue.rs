@@ -72,6 +72,7 @@ pub(super) async fn writes(
         }
         mixed_rows::adapt(&mut rescue.kept, &next, &used, &schema_name(txn));
     }
+    rescue.kept.follow_publications(&base);
     format::difference(&base, &rescue.kept)
 }
 
@@ -135,6 +136,7 @@ impl Rescue<'_> {
             referenced_by: Vec::new(),
             ttl: None,
             generated: Vec::new(),
+            published: None,
             ..TableDescriptor::clone(old)
         });
         let written = &value_types::of_table(self.next, old);

@@ -59,6 +59,8 @@ fn with_valid_checks(
         columns.get(at).is_some_and(|column| !is_copy(column))
     };
     let mut table = to.clone();
+    // Subscribers have these rows, unless `cortex.undrop` adds them from a retained table.
+    table.published.take_if(|_| from.oid == to.oid);
     // A stored value may come from an earlier body of a function.
     let computed = Vec::from_iter((0..columns.len()).filter(|at| is_computed(*at)));
     table.generated.retain(|it| {

@@ -18,6 +18,8 @@ pub(crate) mod online_index;
 
 pub(crate) mod online_placement;
 
+mod publications;
+
 pub(crate) mod table_locks;
 
 mod environment;
@@ -157,6 +159,9 @@ async fn run_ddl(
         && Box::pin(online_placement::change_online(session, vec![request])).await?
     {
         return Ok(Execution::command(command.tag()));
+    }
+    if matches!(command, DdlCommand::Publication(_)) {
+        Box::pin(publications::lock_tables(session, command)).await?;
     }
     let completed = match with_query_columns(&session.environment(), command, sql, lent.as_ref())? {
         Some(completed) => Some(completed),

@@ -34,6 +34,8 @@ mod window;
 
 mod policy;
 
+mod published;
+
 mod reference;
 
 mod related;
@@ -135,7 +137,7 @@ pub(crate) async fn run_write(
         related(&catalog, table),
         types,
         parameters,
-    );
+    )?;
     run.autocommit = autocommit;
     let subqueries = open_returning(&session.environment(), write.returning()).await?;
     let start = session.transaction.as_ref().map_or(0, |it| it.mark + 1);
@@ -161,11 +163,19 @@ fn new_run(
     related: Arc<[Arc<TableDescriptor>]>,
     types: &[SqlType],
     parameters: Arc<[Datum]>,
-) -> WriteRun {
+) -> Result<WriteRun, PgError> {
     let (write, table) = (&plan.bound, plan.bound.table());
+    let mut descriptor = written_as(env, table);
+    // The UPDATE of ALTER TABLE stands for a rewrite, which subscribers do not receive.
+    if descriptor.published.is_some()
+        && env.routines.rewritten == Some((descriptor.oid, env.routines.depth))
+    {
+        Arc::make_mut(&mut descriptor).published = None;
+    }
+    published::require_identity(write, &descriptor)?;
     env.functions.begin_write(table.descriptor.oid);
-    WriteRun {
-        table: written_as(env, table),
+    Ok(WriteRun {
+        table: descriptor,
         deferred: deferred(env.reads.transaction, catalog, table, &related),
         related,
         parameters,
@@ -180,7 +190,7 @@ fn new_run(
         command: None,
         removal: Default::default(),
         reads: env.reads.command.pinned().map(|it| it.reads(&env.reads).clone()),
-    }
+    })
 }
 
 /// Returns the state for a write that has no plan, and neither parameters nor RETURNING.

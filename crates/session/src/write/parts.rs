@@ -196,7 +196,7 @@ async fn run_attempt(
                     related,
                     types,
                     parameters.clone(),
-                );
+                )?;
                 run.parts = Some(parts.clone());
                 let subqueries =
                     open_returning(&session.environment(), write.bound.returning()).await?;

@@ -3,10 +3,7 @@
 //! Transactions and snapshots belong to a connection, so each of these requests has its own code.
 //! All others are generated from the table of requests (`calls`).
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
 use cortex_shard_api::{
@@ -21,7 +18,7 @@ use cortex_shard_api::{
     cross_shard::{ProbeRequest, Probed, RemoteChecks},
     delegation::{DelegateAnswer, DelegateRequest},
     descriptor::Fence,
-    isolation::RecentSnapshot,
+    isolation::{RecentSnapshot, RecentState},
     moves::{ApplyMoving, MovingFrom, MovingRequest, MovingRows, RangeChecksum, TableRanges},
     notifications::Notification,
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
@@ -113,12 +110,12 @@ pub async fn open_snapshot(
 pub async fn open_recent(
     shared: &Arc<Shared>,
     context: &RequestContext,
-    age: Duration,
+    state: RecentState,
 ) -> Result<RecentSnapshot, ShardError> {
     let mut epoch = 0;
     let build = |tables: &mut Tables<'_>| {
         epoch = tables.epoch;
-        Ok(Call::OpenRecent { context: shared.reading(context, epoch)?, age })
+        Ok(Call::OpenRecent { context: shared.reading(context, epoch)?, state })
     };
     let opened: RecentSnapshot = shared.call(build).await?;
     Ok(RecentSnapshot { id: opened_in(shared, opened.id, epoch)?, ..opened })

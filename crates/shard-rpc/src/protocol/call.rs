@@ -1,7 +1,7 @@
 //! The wire form of `ShardClient` requests. Tables are per-connection numbers, and snapshots are
 //! the server's IDs.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cortex_shard_api::{
@@ -200,7 +200,7 @@ pub(crate) enum Call {
     },
     OpenRecent {
         context: RequestContext,
-        age: Duration,
+        state: cortex_shard_api::isolation::RecentState,
     },
 }
 

@@ -77,6 +77,7 @@ travel_as_they_are!(
     cortex_shard_api::takeover::Takeover,
     bool,
     u8,
+    cortex_shard_api::changes::RowChangesRequest,
     cortex_shard_api::commits::Receipt,
     cortex_shard_api::commits::RecordHead,
     cortex_shard_api::centroids::CentroidRequest,

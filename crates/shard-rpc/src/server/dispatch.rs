@@ -182,10 +182,10 @@ pub(super) fn work(
         Call::Delegate { context, is_open, query_memory, body } => {
             delegate(session, DelegateRequest { context, is_open, query_memory, body })
         }
-        Call::OpenRecent { context, age } => {
+        Call::OpenRecent { context, state } => {
             let owner = session.clone();
             ask(session, move |shard| async move {
-                let opened = shard.open_recent(&context, age).await?;
+                let opened = shard.open_recent(&context, state).await?;
                 owner.keep_snapshot(opened.id);
                 Ok(opened)
             })

@@ -168,6 +168,7 @@ pub fn table(oid: u32, version: u32) -> Arc<TableDescriptor> {
         placement: Placement::Home(ShardId(7)),
         placement_epoch: 0,
         omits_slot: false,
+        published: None,
         indexes: vec![],
         checks: vec![],
         foreign_keys: vec![],

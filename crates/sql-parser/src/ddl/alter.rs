@@ -129,6 +129,8 @@ pub enum AlterAction {
     /// by foreign keys.
     BringFamilyHome,
     ResetOptions(Vec<String>),
+    #[doc(hidden)]
+    ReplicaIdentity(super::publication::IdentityClause),
 }
 
 /// A column of a table or an index.

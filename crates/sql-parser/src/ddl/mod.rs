@@ -39,8 +39,11 @@ mod parse_access;
 mod parse_role;
 
 mod parse_defaults;
+mod parse_publication;
 mod parse_routine;
 mod parse_trigger;
+#[doc(hidden)]
+pub mod publication;
 pub mod routine;
 
 pub use alter::{AlterAction, AlterTable, ColumnReference, Triggers};
@@ -160,6 +163,8 @@ pub enum DdlCommand {
         attributes: Vec<AttributeDefinition>,
     },
     Routine(Box<routine::RoutineCommand>),
+    #[doc(hidden)]
+    Publication(Box<publication::PublicationCommand>),
     CreateDomain(Box<CreateDomain>),
     AlterDomain(AlterDomain),
     CreateSchema(CreateSchema),
@@ -716,6 +721,7 @@ pub enum CommentTarget {
     Role(String),
     Database(String),
     Extension(String),
+    Publication(String),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -749,6 +755,7 @@ impl DdlCommand {
             DdlCommand::Database(_) => "ALTER DATABASE",
             DdlCommand::CreateEnum { .. } | DdlCommand::CreateComposite { .. } => "CREATE TYPE",
             DdlCommand::Routine(command) => command.tag(),
+            DdlCommand::Publication(command) => command.tag(),
             DdlCommand::AlterType(_) => "ALTER TYPE",
             DdlCommand::CreateDomain(_) => "CREATE DOMAIN",
             DdlCommand::AlterDomain(_) => "ALTER DOMAIN",

@@ -35,6 +35,8 @@ impl Cursor<'_, '_> {
             Ok(command.into())
         } else if let Some(command) = self.routine_command()? {
             Ok(command.into())
+        } else if let Some(command) = self.publication_command()? {
+            Ok(DdlCommand::Publication(Box::new(command)))
         } else if self.eat("create") {
             self.create()
         } else if self.eat("drop") {
@@ -175,7 +177,6 @@ impl Cursor<'_, '_> {
             "policy",
             "procedural",
             "procedure",
-            "publication",
             "routine",
             "rule",
             "server",
@@ -335,11 +336,10 @@ impl Cursor<'_, '_> {
 
     /// Scripts begin by dropping what an earlier run may have left.
     fn drop_absent(&mut self) -> Parsed<DdlCommand> {
-        const TAGS: [&str; 7] = [
+        const TAGS: [&str; 6] = [
             "DROP AGGREGATE",
             "DROP EVENT TRIGGER",
             "DROP FOREIGN TABLE",
-            "DROP PUBLICATION",
             "DROP RULE",
             "DROP SERVER",
             "DROP STATISTICS",
@@ -410,7 +410,7 @@ fn instead_of(word: &str) -> &'static str {
 
         "collation" => "SELECT collname FROM pg_collation lists the available collations.",
         "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
-        "publication" | "subscription" => "cortex.add_replica() gives a shard a follower.",
+        "subscription" => "cortex.add_replica() gives a shard a follower.",
         "tablespace" => "Each process keeps its data in its --data-dir.",
 
         _ => "CortexDB supports tables, indexes, views, sequences, types, functions and triggers.",

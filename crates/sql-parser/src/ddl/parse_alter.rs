@@ -174,18 +174,17 @@ impl Cursor<'_, '_> {
                 return Ok(action);
             }
         }
-        const ALREADY_SO: [&str; 4] = [
-            "set without cluster",
-            "set without oids",
-            "set tablespace pg_default",
-            "replica identity default",
-        ];
+        if self.eat("replica identity") {
+            return Ok(AlterAction::ReplicaIdentity(self.replica_identity()?));
+        }
+        const ALREADY_SO: [&str; 3] =
+            ["set without cluster", "set without oids", "set tablespace pg_default"];
         if ALREADY_SO.iter().any(|words| self.eat(words)) {
             return Ok(AlterAction::AlreadySo);
         }
         const KNOWN: &[&str] = &[
-            "set", "reset", "enable", "disable", "cluster", "inherit", "no", "of", "not",
-            "replica", "force", "attach", "detach",
+            "set", "reset", "enable", "disable", "cluster", "inherit", "no", "of", "not", "force",
+            "attach", "detach",
         ];
         match self.peek_word() {
             Some(word) if KNOWN.contains(&word.as_str()) => Err(ParseError::unsupported(

@@ -108,6 +108,8 @@ impl Cursor<'_, '_> {
             CommentTarget::Trigger(name, table)
         } else if let Some(class) = self.routine_class() {
             CommentTarget::Routine(self.routine_name(class)?)
+        } else if self.eat("publication") {
+            CommentTarget::Publication(self.name()?)
         } else if self.eat("database") {
             CommentTarget::Database(self.name()?)
         } else {

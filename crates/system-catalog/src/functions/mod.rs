@@ -28,6 +28,8 @@ mod definitions;
 
 mod privileges;
 
+mod publications;
+
 mod sequences;
 
 mod sizes;
@@ -161,7 +163,9 @@ impl Call<'_> {
             "column_to_column_name" => self.column_of_partkey(),
             "pg_relation_filenode" => self.relation_filenode(),
             "pg_tablespace_location" => Ok(text("")),
-            "pg_relation_is_publishable" => Ok(Datum::Bool(false)),
+            "pg_relation_is_publishable" => Ok(self.is_publishable()),
+            "pg_get_publication_tables" => self.publication_tables(),
+            "pg_get_replica_identity_index" => Ok(self.replica_identity_index()),
             "row_security_active" => self.row_security_active(),
             "pg_index_column_has_property" => {
                 Ok(self.index_column_has_property().map_or(Datum::Null, Datum::Bool))

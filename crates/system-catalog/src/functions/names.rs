@@ -322,6 +322,11 @@ impl Call<'_> {
         ));
         Ok(maybe_text(match class {
             class::ROLE => catalog.role(object).map(|role| format!("role {}", role.name)),
+            class::PUBLICATION_SCHEMA => catalog.publications.values().find_map(|it| {
+                let schema = it.schemas.iter().find(|(_, row)| **row == object)?.0;
+                let schema = &catalog.schemas.get(schema)?.name;
+                Some(format!("publication of schema {schema} in publication {}", it.name))
+            }),
             class::TYPE => SqlType::from_oid(object.0).map(|ty| format!("type {}", ty.sql_name())),
             class::REWRITE => system.map(|(_, name)| format!("rule _RETURN on view {name}")),
             class::RELATION => system.map(|(facts, name)| {
@@ -341,6 +346,10 @@ fn user_object(catalog: &Catalog, class: Oid, oid: Oid, column: i64) -> Option<O
         class::REWRITE => catalog.views.get(&oid).map(|_| Object::Rule(oid)),
         class::PROC => catalog.routines.get(&oid).map(|_| Object::Routine(oid)),
         class::TRIGGER => catalog.trigger(oid).map(|it| Object::Trigger(it.0, oid)),
+        class::PUBLICATION => catalog.publications.get(&oid).map(|_| Object::Publication(oid)),
+        class::PUBLICATION_TABLE => tables
+            .find(|table| table.replication.members.iter().any(|it| it.oid == oid))
+            .map(|table| Object::Member(table.descriptor.oid, oid)),
         class::RELATION if column == 0 => {
             deparse::relation_parts(catalog, oid).map(|_| Object::Relation(oid))
         }

@@ -215,7 +215,7 @@ fn table_classes(catalog: &Catalog, table: &Table, is_dump: bool, rows: &mut Row
         ("relhastriggers", Datum::Bool(refers || !table.triggers.is_empty())),
         ("relhasrules", Datum::Bool(definition.is_some())),
         ("relispopulated", Datum::Bool(definition.is_none_or(|view| view.is_populated))),
-        ("relreplident", letter('d')),
+        ("relreplident", letter(table.replication.identity.kind().letter().into())),
         ("reloptions", options_array(dumped.as_ref().or(Some(&table.options)))),
     ]);
     for (oid_of_index, name) in names.into_iter().skip(1) {

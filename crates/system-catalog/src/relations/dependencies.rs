@@ -51,6 +51,8 @@ fn address(catalog: &Catalog, object: Object) -> Option<(Oid, Oid, i32)> {
         Object::Routine(oid) => (class::PROC, oid, 0),
         Object::Trigger(_, oid) => (class::TRIGGER, oid, 0),
         Object::Policy(_, oid) => (class::POLICY, oid, 0),
+        Object::Publication(oid) => (class::PUBLICATION, oid, 0),
+        Object::Member(_, oid) => (class::PUBLICATION_TABLE, oid, 0),
         Object::Type(oid) => (class::TYPE, oid, 0),
         Object::Constraint(_, oid) => (class::CONSTRAINT, oid, 0),
         Object::Default(table, position) => {
@@ -88,6 +90,13 @@ fn pg_depend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         source.catalog.types.values().filter_map(|it| Some((it, it.composite()?)))
     {
         depend(rows, (class::RELATION, composite.relation, 0), (class::TYPE, ty.oid, 0), 'i');
+    }
+    for publication in source.catalog.publications.values() {
+        for (schema, row) in &publication.schemas {
+            for on in [(class::PUBLICATION, publication.oid, 0), (class::SCHEMA, *schema, 0)] {
+                depend(rows, (class::PUBLICATION_SCHEMA, *row, 0), on, 'a');
+            }
+        }
     }
     for (class, object, extension) in extensions::members(source.catalog) {
         depend(rows, (class, object, 0), (class::EXTENSION, extension, 0), 'e');

@@ -370,6 +370,13 @@ impl IndexRow {
             ("indnullsnotdistinct", Datum::Bool(index.is_some_and(|it| it.nulls_not_distinct))),
             ("indisprimary", Datum::Bool(self.is_primary)),
             ("indimmediate", Datum::Bool(self.is_immediate)),
+            (
+                "indisreplident",
+                Datum::Bool(
+                    table.replication.identity
+                        == cortex_planner::catalog::publications::ReplicaIdentity::Index(self.oid),
+                ),
+            ),
             ("indisvalid", Datum::Bool(true)),
             ("indisready", Datum::Bool(true)),
             ("indislive", Datum::Bool(true)),

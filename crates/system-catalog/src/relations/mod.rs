@@ -73,6 +73,8 @@ mod partial_commits;
 
 pub(crate) mod privileges;
 
+pub(crate) mod publications;
+
 mod visibility;
 
 mod locks;
@@ -133,7 +135,8 @@ enum Content {
 
 static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = LazyLock::new(|| {
     let mut contents = HashMap::new();
-    let lists: [(&str, &[(&str, Fill)]); 18] = [
+    let lists: [(&str, &[(&str, Fill)]); 19] = [
+        ("pg_catalog", publications::RELATIONS),
         ("pg_catalog", citus::RELATIONS),
         ("pg_catalog", text_search::RELATIONS),
         ("pg_catalog", routines::RELATIONS),

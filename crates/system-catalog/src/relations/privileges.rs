@@ -132,6 +132,7 @@ fn pg_shdepend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             SecurableKind::Schema => class::SCHEMA,
             SecurableKind::Type => class::TYPE,
             SecurableKind::Database => class::DATABASE,
+            SecurableKind::Publication => class::PUBLICATION,
             SecurableKind::Function => class::PROC,
         };
         push(class, object.oid, 0, [object.owner].into(), 'o');
@@ -157,7 +158,7 @@ fn pg_default_acl(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError
             SecurableKind::Sequence => 'S',
             SecurableKind::Schema => 'n',
             SecurableKind::Type => 'T',
-            SecurableKind::Function | SecurableKind::Database => 'f',
+            SecurableKind::Function | SecurableKind::Database | SecurableKind::Publication => 'f',
         };
         rows.push([
             ("oid", oid(it.oid)),

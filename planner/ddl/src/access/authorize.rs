@@ -128,6 +128,7 @@ impl Ddl<'_> {
             | DdlCommand::RenameRole { .. }
             | DdlCommand::Grant(_)
             | DdlCommand::Routine(_)
+            | DdlCommand::Publication(_)
             | DdlCommand::Undrop(_)
             | DdlCommand::Place(_)
             | DdlCommand::Access(_)
@@ -188,6 +189,7 @@ impl Ddl<'_> {
                 .catalog
                 .database_by_name(name)
                 .map_or(Ok(()), |it| self.authority().require_owner(it)),
+            CommentTarget::Publication(name) => self.own_publication(name).map(drop),
             CommentTarget::Role(name) => self.require_role_change(self.role(name)?, false),
             CommentTarget::Extension(name) => {
                 Err(denied(format!("must be owner of extension {name}")))

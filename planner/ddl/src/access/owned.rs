@@ -24,6 +24,7 @@ fn node(object: &Securable<'_>) -> Option<Object> {
         SecurableKind::Schema => Some(Object::Schema(object.oid)),
         SecurableKind::Type => Some(Object::Type(object.oid)),
         SecurableKind::Function => Some(Object::Routine(object.oid)),
+        SecurableKind::Publication => Some(Object::Publication(object.oid)),
         SecurableKind::Database => None,
     }
 }
@@ -51,9 +52,10 @@ impl Ddl<'_> {
         let (whole, mut elsewhere) = (self.env.whole_catalog, BTreeMap::<Oid, usize>::new());
         for object in whole.securables().filter(|it| whole.roles_of(it).contains(&role)) {
             let schema = whole.schemas.get(&object.schema.unwrap_or(object.oid));
-            if let Some(schema) = schema.filter(|it| it.database != self.catalog.current_database())
-            {
-                *elsewhere.entry(schema.database).or_default() += 1;
+            let publication = whole.publications.get(&object.oid);
+            let database = schema.map(|it| it.database).or(publication.map(|it| it.database));
+            if let Some(database) = database.filter(|it| *it != self.catalog.current_database()) {
+                *elsewhere.entry(database).or_default() += 1;
             }
         }
         lines.extend(elsewhere.into_iter().map(|(database, count)| {
@@ -91,6 +93,9 @@ impl Ddl<'_> {
             .filter(|it| roles.contains(&it.owner))
             .map(|it| it.oid)
             .collect();
+        for publication in owned.iter().filter_map(|it| self.catalog.publications.get(it)) {
+            self.check_publication_owner(publication, owner)?;
+        }
         let before = self.catalog.clone();
         self.catalog.reassign_dropped(|it| roles.contains(&it.owner(&before)), owner);
         owned.into_iter().for_each(|oid| self.catalog.set_owner(oid, owner));

@@ -48,6 +48,8 @@ impl Ddl<'_> {
         table.descriptor = table.without_foreign_keys();
         // The drop has raised the fence by one.
         Arc::make_mut(&mut table.descriptor).version += 2;
+        // Copies of its rows are no changes, and its publications may have changed since.
+        Arc::make_mut(&mut table.descriptor).published = None;
         if record.is_truncated {
             self.reduce_to_rows(&mut table)?;
         }

@@ -595,8 +595,16 @@ impl Binder<'_> {
             let odd = exprs.iter().find(|expr| expr.ty.ty != exprs[0].ty.ty);
             PlanError::from(error).at(odd.and_then(|expr| expr.position))
         })?;
+        // `int2vector` and `oidvector` are types of their own, which NULL takes too.
+        let mut values = exprs.iter().filter(|it| !matches!(it.kind, Kind::Literal(Datum::Null)));
+        let vector = values.next().filter(|first| {
+            first.ty.vector_oid().is_some()
+                && first.ty.ty == common
+                && values.all(|it| it.ty == first.ty)
+        });
         // The modifier survives when all agree.
         let typmod = match exprs.first() {
+            _ if vector.is_some() => TypeMod::VECTOR,
             Some(first) if exprs.iter().all(|expr| expr.ty == first.ty && expr.ty.ty == common) => {
                 first.ty.typmod
             }

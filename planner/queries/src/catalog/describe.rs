@@ -57,6 +57,17 @@ impl Describer<'_> {
                     .map_or("", |it| &it.name),
                 self.relation(oid)
             ),
+            Object::Publication(_) => {
+                format!("publication {}", catalog.publications.get(&oid).map_or("", |it| &it.name))
+            }
+            Object::Member(_, member) => {
+                let mut all =
+                    catalog.tables.get(&oid).into_iter().flat_map(|it| &it.replication.members);
+                let publication = all.find(|it| it.oid == member).map(|it| it.publication);
+                let publication =
+                    self.describe(Object::Publication(publication.unwrap_or_default()));
+                format!("publication of {} in {publication}", self.relation(oid))
+            }
             Object::Rule(_) => format!("rule _RETURN on {}", self.relation(oid)),
             Object::Type(_) => format!("type {}", self.visible_type_name(oid).unwrap_or_default()),
             Object::Constraint(_, constraint) => match catalog.tables.get(&oid) {

@@ -254,8 +254,15 @@ fn call_list(expr: &TypedExpr) -> Result<(Expr, Vec<(String, TypeMod)>), PlanErr
             .iter()
             .map(|arg| Ok((lower(arg)?, arg.ty)))
             .collect::<Result<Vec<_>, PlanError>>()?;
-        // The modifier of a record identifies its fields.
-        let typed = |ty| if ty == SqlType::Record { expr.ty } else { TypeMod::plain(ty) };
+        let typed = |ty| match ty {
+            // The modifier of a record identifies its fields.
+            SqlType::Record => expr.ty,
+            // Subscribers parse the column list as an `int2vector`.
+            SqlType::Array(_) if function_name(&call.signature) == "pg_get_publication_tables" => {
+                TypeMod { ty, typmod: TypeMod::VECTOR }
+            }
+            _ => TypeMod::plain(ty),
+        };
         let columns: Vec<(String, TypeMod)> =
             registry::set_columns(call).into_iter().map(|(name, ty)| (name, typed(ty))).collect();
         let list = match columns.len() {

@@ -1,9 +1,18 @@
-//! Logs stamps and changes of the log holds.
+//! Logs stamps, changes of the log holds, and the headers of row changes.
 
-use cortex_shard_api::{LogIndex, log_holds::LogChange};
+use std::sync::Arc;
+
+use cortex_shard_api::{LogIndex, ShardError, log_holds::LogChange, replica::Place};
 
 use super::{Group, Sequencer};
-use crate::{entry::OpWriter, log_holds, stamps, txn::request::Reply};
+use crate::{
+    entry::OpWriter,
+    log_holds,
+    row_changes::{definitions::Definition, headers::Headers},
+    stamps,
+    storage::Op,
+    txn::request::Reply,
+};
 
 impl Sequencer {
     /// Logs one stamp for the requests that have arrived together, if the log has a consumer.
@@ -13,6 +22,22 @@ impl Sequencer {
         {
             self.push_entry(group, stamps::entry());
         }
+    }
+
+    /// Returns the operations that announce so many bytes of row changes.
+    pub(super) fn header(
+        &mut self,
+        n_bytes: u64,
+        definitions: &[Arc<Definition>],
+    ) -> Result<Vec<Op>, ShardError> {
+        if n_bytes == 0 {
+            return Ok(Vec::new());
+        }
+        let (core, state) = (&*self.core, self.core.published.load());
+        let headers = self.headers.take().map_or_else(|| Headers::load(&*state.snapshot), Ok);
+        let headers = self.headers.insert(headers.map_err(|error| core.storage_error(error))?);
+        let held = Place { index: self.stages.before_open(state.applied), lsn: state.lsn };
+        headers.ops(core, held, n_bytes, definitions).map_err(|error| core.storage_error(error))
     }
 
     /// Runs between groups, so the published state has all holds and stages.

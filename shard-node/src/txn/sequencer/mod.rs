@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, MoveId, ShardError,
+    changes::CATALOG_EVENT_KEY,
     ids::{Lsn, Term},
     moves::TableRanges,
     replica::{Place, ReplicaRole},
@@ -56,6 +57,7 @@ use crate::{
     recovery::End,
     reference_copies::Linked,
     rekeys::SeenRekeys,
+    row_changes::headers::Headers,
     stats::DeltaSum,
     storage::{Keyspace, Op},
 };
@@ -92,6 +94,8 @@ pub(crate) struct Sequencer {
     /// The ID for the next transaction with several entries.
     next_chunks: ChunksId,
     slots: Option<Slots>,
+    /// Loaded with the first row changes of a tenure.
+    headers: Option<Headers>,
     linked: Linked,
     stages: Stages,
 }
@@ -151,6 +155,7 @@ impl Sequencer {
             // log.
             next_chunks: LogId::random().0 as ChunksId,
             slots: None,
+            headers: None,
             linked,
             stages,
             core,
@@ -321,11 +326,15 @@ impl Sequencer {
             let op = group.rekeys.insert(seen.with(rekey)).op();
             others.push(op.map_err(|error| self.core.storage_error(error))?);
         }
+        let (n_bytes, definitions) = txn.writes.read().changes().summary();
+        let header = self.header(n_bytes, &definitions)?;
         self.open(group);
         let linked = std::mem::take(&mut self.linked);
-        let logged = self.log_writes(group, &CommitEntry::new(&linked, &left, others), txn);
+        let entry = CommitEntry::new(&linked, &left, others, header.clone());
+        let logged = self.log_writes(group, &entry, txn);
         self.linked = linked;
         let index = logged?;
+        self.headers.iter_mut().for_each(|it| it.logged(n_bytes, &header, index));
         // It will be in the log with this group.
         self.linked.logged(&left.copied);
         if let Some((slots, receipt)) = self.slots.as_mut().zip(left.note.receipt) {
@@ -400,7 +409,10 @@ impl Sequencer {
         if rows.fill(&mut ops, CHUNK_BYTES).map_err(|error| self.core.storage_error(error))? {
             return self.log_chunks(group, entry, &ops, rows);
         }
+        let mut changes = OpWriter::default();
+        rows.put_changes(&mut changes).map_err(|error| self.core.storage_error(error))?;
         let mut writer = OpWriter::batch(&rows.deltas());
+        writer.append(&changes);
         writer.append(&ops);
         entry.end(&mut writer);
         Ok(self.push(group, writer.finish()))
@@ -415,15 +427,16 @@ impl Sequencer {
         first_ops: &OpWriter,
         mut rows: CommitRows,
     ) -> Result<LogIndex, ShardError> {
+        let id = self.next_chunks;
+        let mut writer = OpWriter::chunk(id);
+        rows.put_changes(&mut writer).map_err(|error| self.core.storage_error(error))?;
         // What was collected before must come first.
         self.write_out(group)?;
-        let id = self.next_chunks;
         self.next_chunks = id.wrapping_add(1);
         // Represents all chunks. Their contents are read from the log.
         let first = Place { index: self.next, lsn: self.end };
         group.to_apply.push((first, OpWriter::chunk(id).finish()));
         let mut n_chunks = 0;
-        let mut writer = OpWriter::chunk(id);
         writer.append(first_ops);
         let mut has_more = true;
         while has_more {
@@ -574,26 +587,33 @@ impl Sequencer {
         group: &mut Group,
         tenure: u64,
         guard: Option<Guard>,
-        ops: Vec<Op>,
+        mut ops: Vec<Op>,
         reply: Reply<LogIndex>,
     ) {
+        let is_event = |op: &mut Op| op.keyspace == Keyspace::Kv && op.key[..] == CATALOG_EVENT_KEY;
+        let event = ops.extract_if(.., is_event).last().and_then(|op| op.value).unwrap_or_default();
         let checked = self.core.check_writable().and(self.core.check_tenure(tenure));
         let checked = checked.and_then(|()| match &guard {
             Some(guard) => self.check_guard(group, guard),
             None => Ok(()),
         });
-        if let Err(error) = checked {
-            let _ = reply.send(Err(error));
-            return;
-        }
+        let header = match checked.and_then(|()| self.header(event.len() as u64, &[])) {
+            Ok(header) => header,
+            Err(error) => {
+                let _ = reply.send(Err(error));
+                return;
+            }
+        };
         let mut writer = OpWriter::batch(&[]);
-        for op in &ops {
+        writer.push_changes(&event);
+        for op in header.iter().chain(&ops) {
             writer.push(op.keyspace, &op.key, op.value.as_deref());
             if op.keyspace == Keyspace::Kv {
                 group.kv.push((op.key.clone(), op.value.clone()));
             }
         }
         let index = self.push(group, writer.finish());
+        self.headers.iter_mut().for_each(|it| it.logged(event.len() as u64, &header, index));
         group.answers.push(Answer::Write { index, reply });
     }
 

@@ -135,7 +135,7 @@ impl Sequencer {
             match &entry {
                 Entry::Stage => self.stages.start(place.index),
                 Entry::StagedChunk { first, ops } => {
-                    self.stages.add(&self.core, *first, place.index, ops.n_bytes());
+                    self.stages.add(&self.core, *first, place.index, ops.n_logged_bytes());
                 }
                 Entry::Commit { chunks: Chunks::Staged(first), .. } => {
                     let builder = self.stages.end(core, *first, place.index);

@@ -42,6 +42,7 @@ impl Sequencer {
             let end = log.end();
             (self.next, self.end) = (LogIndex(end.index.0 + 1), end.lsn);
             (self.term, self.has_opened, self.slots) = (term, false, None);
+            self.headers = None;
             let commits_alone = core.quorum.request().is_none();
             if commits_alone {
                 log.commit(end.index);

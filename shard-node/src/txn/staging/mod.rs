@@ -69,6 +69,9 @@ fn encode(
     {
         let mut writer = OpWriter::staged_chunk(first);
         rows.fill(&mut writer, chunk_bytes)?;
+        if writer.is_empty() {
+            rows.fill_changes(&mut writer)?;
+        }
         is_last = writer.is_empty();
         chunks.push(writer.finish());
     }

@@ -111,7 +111,12 @@ impl Stages {
     /// needs its chunks.
     pub(crate) fn purge_limit(&mut self, index: LogIndex) -> LogIndex {
         self.ended.retain(|it| it.last > index);
-        let needed = self.ended.iter().map(|it| &it.first).chain(self.open.keys());
-        needed.map(|first| LogIndex(first.0 - 1)).fold(index, LogIndex::min)
+        let needed = self.ended.iter().map(|it| LogIndex(it.first.0 - 1));
+        needed.fold(self.before_open(index), LogIndex::min)
+    }
+
+    /// Returns the entry before the first open stage, at most `index`.
+    pub(crate) fn before_open(&self, index: LogIndex) -> LogIndex {
+        self.open.keys().next().map_or(index, |first| index.min(LogIndex(first.0 - 1)))
     }
 }

@@ -10,6 +10,7 @@
 //! The exact counts of `stats` are derived from these sizes.
 
 mod buffer;
+mod changes;
 mod cursor;
 mod file;
 mod final_writes;
@@ -38,6 +39,7 @@ use self::{
     version::{Origin, Value},
 };
 pub(crate) use self::{
+    changes::ChangeBuffer,
     cursor::WriteCursor,
     final_writes::{FinalWrite, FinalWrites},
     version::{NEWEST, Visibility},
@@ -99,11 +101,12 @@ pub(crate) struct WriteSet {
     /// The file of the newest run.
     file: Weak<SpillFile>,
     pub(crate) removed: Removed,
+    changes: ChangeBuffer,
 }
 
 impl WriteSet {
     pub(crate) fn new(directory: PathBuf, budget: usize) -> WriteSet {
-        let (parts, memory, file, removed) = Default::default();
+        let (parts, memory, file, removed, changes) = Default::default();
         WriteSet {
             parts,
             epoch: 0,
@@ -115,6 +118,7 @@ impl WriteSet {
             directory,
             file,
             removed,
+            changes,
         }
     }
 
@@ -134,7 +138,8 @@ impl WriteSet {
     /// Returns about the most bytes that the commit will log.
     pub(crate) fn log_bytes(&self) -> u64 {
         let runs = self.parts.iter().filter_map(|part| Some(part.spilled.as_ref()?.log_bytes));
-        runs.chain(self.parts.iter().map(|part| part.buffer.log_bytes())).sum()
+        let buffers = self.parts.iter().map(|part| part.buffer.log_bytes());
+        runs.chain(buffers).sum::<u64>() + self.changes.len()
     }
 
     /// Pins the writes that a new reader may see, even while the transaction continues.
@@ -318,6 +323,7 @@ impl WriteSet {
     /// Undoes everything with this mark or a later one.
     pub(crate) fn rollback_to(&mut self, mark: u32) {
         self.removed.rollback_to(mark);
+        self.revision += u64::from(self.changes.rollback_to(mark));
         let before = (std::mem::take(&mut self.bytes), self.generation);
         self.parts.retain_mut(|Part { buffer, spilled, .. }| {
             buffer.rollback_to(mark);

@@ -216,6 +216,7 @@ impl Table {
             referenced_by: Vec::new(),
             ttl: self.ttl,
             omits_slot: self.omits_slot,
+            published: None,
             generated: Vec::new(),
         }
     }

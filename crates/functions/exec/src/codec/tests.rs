@@ -128,6 +128,7 @@ fn table() -> TableDescriptor {
         primary_key_name: Some("t_pkey".to_owned()),
         placement: Placement::Home(ShardId(3)),
         placement_epoch: 5,
+        published: None,
         omits_slot: false,
         indexes: vec![],
         checks: vec![CheckDescriptor { oid: Oid(1), name: "c".to_owned(), expr: check }],

@@ -84,6 +84,10 @@ pub(super) const SET_FUNCTIONS: &[Entry] = &[
         };
         array(&args[0])?.elements.iter().map(row).collect()
     }),
+    set(&["pg_get_publication_tables"], |call, args| {
+        let values = ask(call, "pg_get_publication_tables(text)", args[0].clone())?;
+        Ok(array(&values)?.elements.chunks(3).map(<[Datum]>::to_vec).collect())
+    }),
     set(&["pg_listening_channels"], |call, _| {
         let channels = ask(call, "pg_listening_channels()", Datum::Null)?;
         Ok(text(&channels)?.split_terminator('\0').map(|it| vec![make_text(it)]).collect())

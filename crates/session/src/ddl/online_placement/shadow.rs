@@ -64,7 +64,7 @@ impl Shadow {
         let adopted = with_storages(to, &copy.storages);
         let adopted = adopted.ok_or_else(|| PgError::internal("the copy has other indexes"))?;
         // The fence of the cutover then rejects requests that arrive late.
-        let to = Arc::new(TableDescriptor { version: from.version, ..adopted });
+        let to = Arc::new(TableDescriptor { version: from.version, published: None, ..adopted });
         let directories = to.global_indexes().map(|at| Directory::new(&to, at, true));
         let origins = |shard| {
             let (oid, name) = (Oid(copy.origins.0), (&*to.schema, &*to.name));

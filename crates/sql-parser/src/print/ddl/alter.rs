@@ -77,6 +77,7 @@ impl Printer {
             AlterAction::ForceRowSecurity(is_on) => {
                 self.text_if(!is_on, "NO ").text("FORCE ROW LEVEL SECURITY")
             }
+            AlterAction::ReplicaIdentity(identity) => self.replica_identity(identity),
             AlterAction::AlreadySo => self.text("SET WITHOUT OIDS"),
             AlterAction::DropConstraint { name, if_exists, cascade } => {
                 self.text("DROP CONSTRAINT ").if_exists(*if_exists).label(name).cascade(*cascade)

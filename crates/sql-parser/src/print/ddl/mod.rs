@@ -11,6 +11,7 @@ mod cluster;
 
 mod index;
 
+mod publication;
 mod routine;
 mod sequence;
 
@@ -50,6 +51,7 @@ impl Printer {
                 self.list(attributes, Self::attribute).text(")")
             }
             DdlCommand::Routine(command) => self.routine_command(command),
+            DdlCommand::Publication(command) => self.publication_command(command),
             DdlCommand::CreateDomain(domain) => self.create_domain(domain),
             DdlCommand::AlterDomain(alter) => self.alter_domain(alter),
             DdlCommand::CreateSchema(schema) => self.create_schema(schema),
@@ -151,6 +153,7 @@ impl Printer {
             CommentTarget::Routine(target) => self.routine_class(target).routine_name(target),
             CommentTarget::Type(name) => self.text("TYPE ").qualified(name),
             CommentTarget::Schema(name) => self.text("SCHEMA ").label(name),
+            CommentTarget::Publication(name) => self.text("PUBLICATION ").label(name),
             CommentTarget::Role(name) => self.text("ROLE ").role(name),
             CommentTarget::Database(name) => self.text("DATABASE ").label(name),
             CommentTarget::Extension(name) => self.text("EXTENSION ").label(name),

@@ -85,6 +85,7 @@ const RELATIONS: &[Keyed] = &[
     catalog("pg_type", &[("oid", Own), ("typnamespace", Schema), ("typname", TypeName)]),
     catalog("pg_trigger", &[("tgrelid", Own)]),
     catalog("pg_policy", &[("polrelid", Own)]),
+    catalog("pg_publication_rel", &[("prrelid", Own)]),
     catalog("pg_rewrite", &[("oid", Own), ("ev_class", Own)]),
     Keyed { has_shared: false, ..catalog("pg_depend", &[("objid", Own), ("refobjid", Used)]) },
     Keyed { has_shared: false, ..catalog("pg_description", &[("objoid", Own)]) },
