@@ -18,6 +18,7 @@
 //! - `rekeys`, `follower_horizon`: hiding the two commits of a shard key change from readers.
 //! - `partial_commits`: finding the transactions that only some of their shards committed.
 //! - `backup`, `log_holds`: reading the states and the retained logs of all shards.
+//! - `changes`: replication slots, and one stream of the row changes of all shards.
 //! - `catalog`: loading, locking and publishing catalog versions.
 //! - `advisory_client`, `shield`: the locks of sessions, and ending a session that lost them.
 //! - `moves`: moving rows between shards.
@@ -129,6 +130,9 @@ pub mod partial_commits;
 
 #[doc(hidden)]
 pub mod log_holds;
+
+#[doc(hidden)]
+pub mod changes;
 
 mod meta_keys;
 

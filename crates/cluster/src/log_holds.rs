@@ -23,8 +23,8 @@ use crate::{Cluster, meta_keys, promotion::ANSWER_WAIT};
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long the removal of a shard waits for consumers: three default intervals of a backup.
-const REMOVAL_WAIT: Duration = Duration::from_secs(30);
-const REMOVAL_POLL: Duration = Duration::from_millis(200);
+pub(crate) const REMOVAL_WAIT: Duration = Duration::from_secs(30);
+pub(crate) const REMOVAL_POLL: Duration = Duration::from_millis(200);
 
 /// A stamp after all earlier commits and before all later ones.
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,6 +58,11 @@ async fn on_all<F: Future<Output = Result<LogStatus, PgError>>>(
     Ok(shards.into_iter().zip(answers).collect())
 }
 
+/// Returns the status of the meta shard and of every data shard.
+pub(crate) async fn statuses(cluster: &Cluster) -> Result<BTreeMap<ShardId, LogStatus>, PgError> {
+    on_all(cluster, |shard| status(cluster, shard)).await
+}
+
 /// Returns the holds of the cluster, as the meta shard has them.
 pub async fn list(cluster: &Cluster) -> Result<Vec<LogHold>, PgError> {
     if !cluster.supports(cortex_shard_api::log_holds::SINCE) {
@@ -83,7 +88,7 @@ pub async fn release(cluster: &Cluster, name: &str) -> Result<(), PgError> {
 /// Returns the current moment. All shards must answer.
 pub(crate) async fn moment(cluster: &Cluster) -> Result<Moment, PgError> {
     // The answers bring the clocks of the shards.
-    on_all(cluster, |shard| status(cluster, shard)).await?;
+    statuses(cluster).await?;
     let stamp = hybrid_clock::tick();
     let heartbeat = |shard| async move {
         let status = change(cluster, shard, LogChange::Heartbeat).await?;
@@ -110,7 +115,7 @@ pub async fn create_restore_point(cluster: &Cluster, name: &str) -> Result<(bool
     Ok((confirmed.is_some_and(|it| it > 0), end))
 }
 
-/// Waits until all consumers have the log of a shard that is empty in this catalog version.
+/// Waits until all backups have the log of a shard that is empty in this catalog version.
 pub async fn await_consumers(
     cluster: &Cluster,
     shard: ShardId,
@@ -118,7 +123,8 @@ pub async fn await_consumers(
 ) -> Result<(), PgError> {
     let (deadline, mut emptied) = (Instant::now() + REMOVAL_WAIT, None);
     loop {
-        let valid = list(cluster).await?.into_iter().filter(|it| !it.is_invalid);
+        let backups = list(cluster).await?.into_iter().filter(|it| it.slot().is_none());
+        let valid = backups.filter(|it| !it.is_invalid);
         let Some(slowest) = valid.min_by_key(|it| it.confirmed) else { return Ok(()) };
         match emptied {
             None => emptied = Some(emptied_at(cluster, shard, version).await?),

@@ -23,6 +23,11 @@ pub(crate) const PARTIAL_COMMITS: [u8; 2] = [PREFIX, 5];
 /// The prefix of the online changes of placements, which their ID follows.
 pub(crate) const PLACEMENT_CHANGES: [u8; 2] = [PREFIX, 6];
 
+/// The prefixes of the replication slots, and of the removed shards that had row changes. Key 26 is
+/// `CATALOG_EVENT_KEY`.
+pub(crate) const SLOTS: [u8; 2] = [PREFIX, 27];
+pub(crate) const RETIRED_SHARDS: [u8; 2] = [PREFIX, 28];
+
 /// Limit on the attempts of a guarded write. Each conflict is another process's success.
 pub(crate) const TRIES_MAX: usize = 10;
 
@@ -41,6 +46,14 @@ pub(crate) fn journal(version: u64) -> Vec<u8> {
 /// Returns the key of the catalog version and the stamp at which a shard was found empty.
 pub(crate) fn emptied(shard: ShardId) -> Vec<u8> {
     [&[PREFIX, 25][..], &shard.0.to_be_bytes()].concat()
+}
+
+pub(crate) fn slot(name: &str) -> Vec<u8> {
+    [&SLOTS[..], name.as_bytes(), &[0]].concat()
+}
+
+pub(crate) fn retired(shard: ShardId) -> Vec<u8> {
+    [&RETIRED_SHARDS[..], &shard.0.to_be_bytes()].concat()
 }
 
 pub(crate) fn required_position(shard: ShardId) -> Vec<u8> {

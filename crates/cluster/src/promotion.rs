@@ -234,6 +234,7 @@ pub async fn promote_with(
         if may_lack_storage {
             StorageHold::begin(meta_shard).await?;
             if members.version >= LOCKS_SINCE {
+                crate::changes::invalidate_slots(meta_shard).await?;
                 takeover.missing = missing::find(meta_shard, &*chosen.client).await?;
             }
         }

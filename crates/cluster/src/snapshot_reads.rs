@@ -103,6 +103,11 @@ pub fn borrowed(shard: Arc<dyn ShardClient>, snapshot: SnapshotId) -> Shards {
 }
 
 impl SnapshotShard {
+    pub(crate) fn owned(shard: &Arc<dyn ShardClient>, id: SnapshotId) -> Arc<dyn ShardClient> {
+        let snapshot = Source::Owned(id);
+        Arc::new(SnapshotShard { shard: shard.clone(), snapshot, shows_writes: true })
+    }
+
     pub(crate) fn late(
         shard: &Arc<dyn ShardClient>,
         late: &Arc<LateSnapshots>,

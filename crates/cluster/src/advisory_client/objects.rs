@@ -73,8 +73,18 @@ impl AdvisoryLocks {
         objects: impl IntoIterator<Item = AdvisoryLock>,
         wait: Duration,
     ) -> Result<Option<ObjectsHeld>, PgError> {
+        self.hold_objects_as(0, objects, wait).await
+    }
+
+    /// Like `hold_objects`, with the process ID that the list of locks shows.
+    pub(crate) async fn hold_objects_as(
+        self: &Arc<Self>,
+        process_id: i32,
+        objects: impl IntoIterator<Item = AdvisoryLock>,
+        wait: Duration,
+    ) -> Result<Option<ObjectsHeld>, PgError> {
         let until = Instant::now() + wait;
-        let locks = Arc::new(SessionLocks::new(self.clone(), 0, Arc::default()));
+        let locks = Arc::new(SessionLocks::new(self.clone(), process_id, Arc::default()));
         // Releases the earlier locks if a later one times out.
         let held = ObjectsHeld { gateway: self.clone(), locks: locks.clone() };
         for object in objects {
@@ -87,6 +97,13 @@ impl AdvisoryLocks {
             }
         }
         Ok(Some(held))
+    }
+}
+
+impl ObjectsHeld {
+    /// Like a drop, but waits for the release.
+    pub(crate) async fn release(self) {
+        self.locks.close().await;
     }
 }
 

@@ -198,6 +198,7 @@ pub(super) async fn restore(store: &CatalogStore, is_forced: bool) -> Result<Hea
         }
         let mut moves = Records(store.meta().clone()).all().await?;
         moves.retain(Record::is_open);
+        let mut has_gap = newest.1.is_some() || has_skipped;
         let (mut next, catalog, mut writes) = match newest.1 {
             Some(shard) => restoration(store, head, &*shard, &mut moves).await?,
             None => {
@@ -209,13 +210,17 @@ pub(super) async fn restore(store: &CatalogStore, is_forced: bool) -> Result<Hea
         for shard in reached {
             fences.extend(shard.fences().await?);
             if let Some((txn, write)) = pending::find_copy(store, &*shard, newest.0).await? {
-                next.pending = Some(txn);
+                has_gap |= next.pending.replace(txn) != Some(txn);
                 writes.push(write);
             }
         }
         writes.extend(lost_intents::writes(&catalog, &fences, &moves)?);
         if has_skipped {
             writes.push(StorageHold { version: next.version }.write()?);
+        }
+        // The lost versions may have truncated published tables.
+        if has_gap {
+            crate::changes::invalidate_slots(meta).await?;
         }
         // The last write of each key counts.
         let writes = BTreeMap::from_iter(writes.into_iter().map(|it| (it.key.clone(), it)));

@@ -119,6 +119,11 @@ pub(super) fn dropped_table(id: Oid) -> AdvisoryLock {
     name(Oid(0), &format!("dropped table {}", id.0))
 }
 
+/// Returns the lock of the session that uses a replication slot.
+pub(crate) fn replication_slot(slot: &str) -> AdvisoryLock {
+    name(Oid(0), &format!("replication slot {slot}"))
+}
+
 /// The classes of the objects that have a `privileges` lock.
 const GRANTABLE: [Oid; 4] = [class::RELATION, class::SCHEMA, class::TYPE, class::PROC];
 

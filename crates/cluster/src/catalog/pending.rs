@@ -29,6 +29,7 @@ use super::{
     value_types::{self, ValueTypes},
 };
 use crate::{
+    changes::events,
     dependencies::{Confirmations, Dependencies},
     meta_keys::{self, PENDING_COMMIT, TRIES_MAX},
 };
@@ -52,6 +53,9 @@ struct Stored {
     confirmations: Confirmations,
     /// The entries of the publication, without the head.
     writes: Vec<(Bytes, Option<Bytes>)>,
+    /// True if change streams wait for the outcome.
+    #[serde(default)]
+    has_event: bool,
 }
 
 /// What a partial commit would leave behind.
@@ -124,10 +128,10 @@ impl PendingCommit {
             old.is_some_and(|old| mixed_rows::conflicts(&old.descriptor, used))
         });
         remains.types.retain(|oid, _| remains.descriptors.iter().any(|it| it.oid == *oid));
-        let (mut writes, next) = match store.merge_view(base, next)? {
-            Some((whole, merged)) => (format::difference(&whole, &merged)?, merged),
-            None => (format::difference(base, next)?, next.clone()),
-        };
+        let merged = store.merge_view(base, next)?;
+        let (old, next) = merged.as_ref().map_or((base, next), |it| (&it.0, &it.1));
+        let (mut writes, event) = (format::difference(old, next)?, events::of_pending(old, next)?);
+        let next = next.clone();
         writes.extend(intent.map(Intent::delete));
         let receipt = (meta_keys::receipt(base.version), txn.0.to_be_bytes().to_vec());
         writes.push(MetaWrite { key: receipt.0, value: Some(receipt.1) });
@@ -143,6 +147,7 @@ impl PendingCommit {
             remains,
             confirmations,
             writes: writes.collect(),
+            has_event: event.is_some(),
         };
         let write =
             MetaWrite { key: PENDING_COMMIT.to_vec(), value: Some(format::encode(&stored)?) };
@@ -151,7 +156,8 @@ impl PendingCommit {
             if let Some(shard) = clients.first() {
                 mirror::attach(&**store.meta(), &**shard, head, write.clone()).await?;
             }
-            head.replace(&**store.meta(), Head { pending: Some(txn), ..head }, vec![write]).await
+            let writes = event.into_iter().chain([write]).collect();
+            head.replace(&**store.meta(), Head { pending: Some(txn), ..head }, writes).await
         };
         match locked.await {
             Ok(()) => Ok(Some(PendingCommit { stored, next })),
@@ -328,6 +334,9 @@ impl Stored {
                 Outcome::Aborted => Vec::new(),
             };
             writes.push(MetaWrite { key: PENDING_COMMIT.to_vec(), value: None });
+            if self.has_event {
+                writes.push(events::of_outcome(outcome == Outcome::Committed)?);
+            }
             let version = head.version + u64::from(publishes);
             if publishes {
                 super::journal::record(store, version, &mut writes)?;

@@ -156,6 +156,7 @@ impl CatalogStore {
         mirror::create_absent(&store);
         crate::partial_commits::audit_periodically(&store);
         crate::log_holds::align_periodically(&store.cluster);
+        crate::changes::remove_abandoned_periodically(&store);
         expiring::tell(&store);
         super::retention::start(&store);
         if store.cluster.is_standby() {
@@ -469,6 +470,7 @@ impl CatalogStore {
         writes.push(MetaWrite { key: key.clone(), value: Some(value) });
         writes.push(MetaWrite { key: author.clone(), value: Some(mark.clone()) });
         writes.extend(others);
+        writes.extend(crate::changes::events::of_version(base, &next)?);
         // The watcher is notified before the write returns, and would decode the whole catalog.
         let loading = self.loading.lock().await;
         match self.meta.meta_write((key, Some(old)), writes.clone()).await {

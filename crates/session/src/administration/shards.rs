@@ -164,6 +164,7 @@ pub(super) async fn remove_shard(
         Box::pin(log_holds::await_consumers(&cluster, shard, catalog.version)).await?;
         refuse_used(&*gateway.store.refresh().await?, shard)?;
     }
+    Box::pin(cortex_cluster::changes::retire(&gateway.store, shard, is_forced)).await?;
     for it in &members.replicas {
         if is_forced && it.shard == shard && !it.leads {
             cluster.meta().change_replicas(shard, ReplicaChange::Remove(it.node)).await?;

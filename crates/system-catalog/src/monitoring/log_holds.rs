@@ -1,4 +1,4 @@
-//! Reports the log holds of continuous backups.
+//! Reports the log holds of continuous backups and replication slots.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,8 @@ pub async fn statuses(store: &CatalogStore) -> BTreeMap<ShardId, Option<LogStatu
 /// Returns the newest moment that the backup of each hold can restore, or 0.
 pub(super) async fn restorable_until(store: &CatalogStore) -> BTreeMap<String, Stamp> {
     let mut newest = BTreeMap::new();
-    for hold in statuses(store).await.into_values().flatten().flat_map(|it| it.holds) {
+    let holds = statuses(store).await.into_values().flatten().flat_map(|it| it.holds);
+    for hold in holds.filter(|it| it.slot().is_none()) {
         let stamp = newest.entry(hold.name).or_default();
         *stamp = hold.confirmed.max(*stamp);
     }
@@ -43,13 +44,14 @@ pub(super) async fn problems(store: &CatalogStore) -> Vec<Problem> {
         let Some(status) = status else { continue };
         for hold in status.holds.into_iter().filter(|it| it.name != PROVISIONAL) {
             let own = (hold.is_invalid, hold.n_bytes(status.end.lsn), hold.bytes_max, shard);
-            worst.entry(hold.name).and_modify(|it| *it = own.max(*it)).or_insert(own);
+            let slot = hold.slot().map(str::to_owned);
+            worst.entry((hold.name, slot)).and_modify(|it| *it = own.max(*it)).or_insert(own);
         }
     }
     let mut found = Vec::from_iter(clock_skew().filter(|_| !worst.is_empty()));
-    for (name, (is_invalid, n_bytes, bytes_max, shard)) in worst {
+    for ((name, slot), (is_invalid, n_bytes, bytes_max, shard)) in worst {
         let (severity, kind, predicate) = if is_invalid {
-            let predicate = "is invalid: a shard has purged log that the backup lacks";
+            let predicate = "is invalid: a shard has purged or lost log that its consumer lacks";
             (Severity::Critical, "log_hold_invalid", predicate.to_owned())
         } else if n_bytes > bytes_max / 2 {
             let (used, limit) = (n_bytes >> 20, bytes_max >> 20);
@@ -61,9 +63,18 @@ pub(super) async fn problems(store: &CatalogStore) -> Vec<Problem> {
         } else {
             continue;
         };
-        let subject = format!("log hold \"{name}\"");
-        let hint = "Run cortexdb backup with --incremental or --follow. If the backup is no longer \
-                    needed, call cortex.release_log_hold.";
+        let (subject, hint) = match slot {
+            Some(slot) => (
+                format!("replication slot \"{slot}\""),
+                "Start the slot's consumer. If the slot is invalid or no longer needed, call \
+                 pg_drop_replication_slot.",
+            ),
+            None => (
+                format!("log hold \"{name}\""),
+                "Run cortexdb backup with --incremental or --follow. If the backup is no longer \
+                 needed, call cortex.release_log_hold.",
+            ),
+        };
         let message = format!("{subject} {predicate}");
         found.push(Problem { severity, kind, subject, message, hint, fix: None });
     }
