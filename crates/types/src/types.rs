@@ -89,6 +89,10 @@ pub enum SqlType {
     Jsonpath,
     /// A point in the plane.
     Point,
+    /// A position in the log, such as `16/B374D848`.
+    PgLsn,
+    /// A transaction ID of 64 bits.
+    Xid8,
     /// The type of an untyped literal. Never stored.
     Unknown,
     Void,
@@ -232,12 +236,14 @@ types! {
     Record, 2249, 2287, "record", "record", VERSION_UNSAID;
     Void, 2278, 10_002_278, "void", "void", VERSION_UNSAID;
     Uuid, 2950, 2951, "uuid", "uuid", VERSION_UNSAID;
+    PgLsn, 3220, 3221, "pg_lsn", "pg_lsn", 14;
     Regconfig, 3734, 3735, "regconfig", "regconfig", 10;
     Regdictionary, 3769, 3770, "regdictionary", "regdictionary", 10;
     Jsonb, 3802, 3807, "jsonb", "jsonb", VERSION_UNSAID;
     Regnamespace, 4089, 4090, "regnamespace", "regnamespace", VERSION_UNSAID;
     Regrole, 4096, 4097, "regrole", "regrole", VERSION_UNSAID;
     Regcollation, 4191, 4192, "regcollation", "regcollation", 10;
+    Xid8, 5069, 271, "xid8", "xid8", 14;
     Vector, 9_000_001, 9_000_002, "vector", "vector", VERSION_UNSAID;
     Halfvec, 9_000_003, 9_000_004, "halfvec", "halfvec", VERSION_UNSAID;
     Sparsevec, 9_000_005, 9_000_006, "sparsevec", "sparsevec", VERSION_UNSAID;
@@ -319,6 +325,11 @@ impl SqlType {
         matches!(self, SqlType::Macaddr | SqlType::Macaddr8)
     }
 
+    /// Returns true for `pg_lsn` and `xid8`, which are unsigned 64-bit numbers.
+    pub const fn is_counter(self) -> bool {
+        matches!(self, SqlType::PgLsn | SqlType::Xid8)
+    }
+
     /// Returns true for `tsvector` and `tsquery`.
     pub const fn is_text_search(self) -> bool {
         matches!(self, SqlType::Tsvector | SqlType::Tsquery)
@@ -388,6 +399,8 @@ impl SqlType {
             | SqlType::Float8
             | SqlType::Money
             | SqlType::Macaddr8
+            | SqlType::PgLsn
+            | SqlType::Xid8
             | SqlType::Time
             | SqlType::Timestamp
             | SqlType::Timestamptz => 8,

@@ -23,7 +23,6 @@ const STAND_INS: &[(&str, &str)] = &[
     ("cardinal_number", "int4"),
     ("yes_or_no", "varchar"),
     ("time_stamp", "timestamptz"),
-    ("pg_lsn", "text"),
     ("anyarray", "text"),
     ("pg_ndistinct", "text"),
     ("pg_dependencies", "text"),

@@ -117,6 +117,8 @@ pub const SESSION_FUNCTIONS: &[&str] = &[
     "pg_current_wal_flush_lsn",
     "pg_current_wal_insert_lsn",
     "pg_current_wal_lsn",
+    "pg_current_xact_id",
+    "pg_current_xact_id_if_assigned",
     "pg_describe_object",
     "pg_export_snapshot",
     "pg_function_is_visible",

@@ -336,6 +336,8 @@ impl<'a> Values<'a> {
                 | SqlType::Cidr
                 | SqlType::Macaddr
                 | SqlType::Macaddr8
+                | SqlType::PgLsn
+                | SqlType::Xid8
                 | SqlType::Record
                 | SqlType::Enum(_),
                 _,
@@ -433,6 +435,8 @@ mod tests {
             SqlType::Tsquery => vec![Datum::Text("'a':* <-> !'b'".into())],
             SqlType::Point => vec![Datum::Text("(1,2.5)".into())],
             SqlType::Jsonpath => vec![Datum::Text("$.\"a\"".into())],
+            SqlType::PgLsn => vec![Datum::Text("16/B374D848".into())],
+            SqlType::Xid8 => vec![Datum::Text("4294967298".into())],
             SqlType::Macaddr => vec![Datum::Text("08:00:2b:01:02:03".into())],
             SqlType::Macaddr8 => vec![Datum::Text("08:00:2b:01:02:03:04:05".into())],
             SqlType::Bytea => vec![Datum::Bytea([0u8, 0xab, 0xff].as_slice().into())],

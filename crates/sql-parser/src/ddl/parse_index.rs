@@ -265,6 +265,7 @@ fn is_default_operator_class(name: &str) -> bool {
         "name_ops",
         "numeric_ops",
         "oid_ops",
+        "pg_lsn_ops",
         "sparsevec_ops",
         "text_ops",
         "time_ops",
@@ -276,6 +277,7 @@ fn is_default_operator_class(name: &str) -> bool {
         "varbit_ops",
         "varchar_ops",
         "vector_ops",
+        "xid8_ops",
     ];
     CLASSES.contains(&name)
 }

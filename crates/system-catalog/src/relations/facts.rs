@@ -1,8 +1,8 @@
 //! Loads the system relations and their columns from `facts/relations.tsv`, which follows
 //! PostgreSQL 15.
 //!
-//! The file replaces unsupported types: `pg_lsn` with text, `int2vector` and `oidvector` with
-//! arrays, and the domains of information_schema with their base types.
+//! The file replaces unsupported types: `int2vector` and `oidvector` with arrays, and the domains
+//! of information_schema with their base types.
 
 use std::{collections::HashMap, sync::LazyLock};
 

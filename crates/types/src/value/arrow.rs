@@ -84,6 +84,8 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::Cidr
         | SqlType::Macaddr
         | SqlType::Macaddr8
+        | SqlType::PgLsn
+        | SqlType::Xid8
         | SqlType::Json
         | SqlType::Jsonb
         | SqlType::Aclitem

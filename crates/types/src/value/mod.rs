@@ -69,6 +69,9 @@ pub mod calendar;
 
 pub mod check_settings;
 
+#[doc(hidden)]
+pub mod counter;
+
 pub mod enumerated;
 
 pub mod json;

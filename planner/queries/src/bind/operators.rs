@@ -127,6 +127,25 @@ impl Binder<'_> {
         right: TypedExpr,
         position: Option<usize>,
     ) -> Result<(ResolvedCall, TypedExpr, TypedExpr), PlanError> {
+        // A string is read as an LSN. The implicit cast to text would order `0/9` after `0/10`.
+        // That cast also makes `||` ambiguous.
+        let (lsn, text) = (TypeMod::plain(SqlType::PgLsn), TypeMod::plain(SqlType::Text));
+        let (left, right) = match (left.ty.ty, right.ty.ty) {
+            (SqlType::PgLsn, other) if op == "||" && other.element().is_none() => {
+                (self.coerce(left, text, CastContext::Explicit)?, right)
+            }
+            (other, SqlType::PgLsn) if op == "||" && other.element().is_none() => {
+                (left, self.coerce(right, text, CastContext::Explicit)?)
+            }
+            _ if !matches!(op, "=" | "<>" | "<" | "<=" | ">" | ">=") => (left, right),
+            (SqlType::PgLsn, other) if other.is_string() => {
+                (left, self.coerce(right, lsn, CastContext::Explicit)?)
+            }
+            (other, SqlType::PgLsn) if other.is_string() => {
+                (self.coerce(left, lsn, CastContext::Explicit)?, right)
+            }
+            _ => (left, right),
+        };
         let call = registry::resolve_operator(op, Some(left.ty.ty), right.ty.ty)
             .map_err(|error| PlanError::from(error).at(position))?;
         let [to_left, to_right] = call.arg_types.as_slice() else {

@@ -680,6 +680,7 @@ fn folds(from: SqlType, to: SqlType) -> bool {
             || ty == SqlType::Hstore
             || ty.is_network()
             || ty.is_macaddr()
+            || ty.is_counter()
             || matches!(ty, SqlType::Bool | SqlType::Uuid | SqlType::Date | SqlType::Timestamp)
     };
     timeless(from)

@@ -324,7 +324,12 @@ fn datum_of_key(key: &ScalarValue, ty: SqlType) -> Option<Datum> {
             Some(Datum::Interval(Interval { months: 0, days: 0, micros }))
         }
         (
-            SqlType::Jsonb | SqlType::Hstore | SqlType::Inet | SqlType::Cidr,
+            SqlType::Jsonb
+            | SqlType::Hstore
+            | SqlType::Inet
+            | SqlType::Cidr
+            | SqlType::PgLsn
+            | SqlType::Xid8,
             ScalarValue::Binary(Some(bytes)),
         ) => Some(decode_datum(bytes, ty, KeyOrder::default()).ok()?.0),
         (SqlType::Bpchar | SqlType::Float4 | SqlType::Float8, value) => datum(value, ty),
@@ -382,6 +387,8 @@ fn arrow_comparison(comparison: Comparison, ty: SqlType) -> Option<Comparison> {
         | SqlType::Jsonb
         | SqlType::Hstore
         | SqlType::Inet
+        | SqlType::PgLsn
+        | SqlType::Xid8
         | SqlType::Cidr => (comparison == Comparison::Equal).then_some(comparison),
         _ => None,
     }

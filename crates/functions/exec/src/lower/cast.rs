@@ -65,7 +65,9 @@ fn relabels(from: SqlType, to: SqlType) -> bool {
             | SqlType::Hstore
             | SqlType::Cidr
             | SqlType::Macaddr
-            | SqlType::Macaddr8,
+            | SqlType::Macaddr8
+            | SqlType::PgLsn
+            | SqlType::Xid8,
             SqlType::Text | SqlType::Varchar,
         ) => true,
         (from, to) if from.is_bits() && to.is_bits() => true,

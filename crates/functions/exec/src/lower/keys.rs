@@ -79,6 +79,8 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Hstore
         | SqlType::Inet
         | SqlType::Cidr
+        | SqlType::PgLsn
+        | SqlType::Xid8
         | SqlType::Bit
         | SqlType::Varbit
         | SqlType::Vector

@@ -82,6 +82,8 @@ pub(super) fn extremes(ty: SqlType) -> &'static [&'static str] {
         SqlType::Hstore => &["", "a=>1,b=>NULL", "\"\"=>\"\"", "é=>\"\\\"\\\\\""],
         SqlType::Inet => &["0.0.0.0", "255.255.255.255", "::", "ffff::/1", "1.2.3.4/0"],
         SqlType::Cidr => &["0/0", "255.255.255.255", "::/0", "ffff::", "::100/120"],
+        SqlType::PgLsn => &["0/0", "FFFFFFFF/FFFFFFFF"],
+        SqlType::Xid8 => &["0", "18446744073709551615"],
         SqlType::Macaddr => &["0:0:0:0:0:0", "ff:ff:ff:ff:ff:ff"],
         SqlType::Macaddr8 => &["000000000000", "ff:ff:ff:ff:ff:ff:ff:ff"],
         SqlType::Vector => &["[1,2,3]", "[0,0,0]", "[3e38,-3e38,3e38]", "[1]"],

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError,
-    value::{ArrayValue, Interval, Numeric, text::fold_case},
+    value::{ArrayValue, Interval, Numeric, counter, text::fold_case},
 };
 
 use super::{
@@ -105,7 +105,7 @@ pub(super) fn order(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int4(order as i32))
 }
 
-fn pick(call: &Call<'_>, args: &[Datum], wanted: Ordering) -> Result<Datum> {
+pub(super) fn pick(call: &Call<'_>, args: &[Datum], wanted: Ordering) -> Result<Datum> {
     let order = compare(&args[0], call.args[0], &args[1], call.args[1], call.context);
     Ok(if order == wanted { args[0].clone() } else { args[1].clone() })
 }
@@ -168,6 +168,8 @@ pub(crate) fn compare(
                 records::order(l, r, context)
             } else if left_type.is_network() && right_type.is_network() {
                 inet::compare(l, r)
+            } else if left_type.is_counter() {
+                counter::number(l).cmp(&counter::number(r))
             } else {
                 l.as_bytes().cmp(r.as_bytes())
             }

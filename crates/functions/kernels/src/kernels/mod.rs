@@ -24,6 +24,7 @@ mod catalogs;
 mod collation;
 pub mod compare;
 mod cortexql;
+pub(crate) mod counter;
 mod crypto;
 pub mod cursor;
 pub mod datetime;
@@ -66,6 +67,7 @@ const OF_TYPES: &[(IsType, &[&[Entry]])] = &[
     (SqlType::is_text_search, &[text_search::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_network, &[inet::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_macaddr, &[macaddr::FUNCTIONS, compare::FUNCTIONS]),
+    (SqlType::is_counter, &[counter::FUNCTIONS]),
     (|ty| ty == SqlType::Point, &[point::FUNCTIONS]),
     (|ty| ty == SqlType::Hstore, &[hstore::FUNCTIONS, compare::FUNCTIONS]),
 ];
@@ -99,6 +101,7 @@ const GENERAL: &[&[Entry]] = &[
     point::CONSTRUCTORS,
     crypto::FUNCTIONS,
     system::FUNCTIONS,
+    counter::FUNCTIONS,
     hstore::FUNCTIONS,
     variadic::FUNCTIONS,
     json::path::FUNCTIONS,

@@ -2,9 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cortex_shard_api::{
-    Datum, Oid, SqlType, ValueError, ValueErrorKind, encoding::Encoding, value::Numeric,
-};
+use cortex_shard_api::{Datum, Oid, SqlType, ValueErrorKind, encoding::Encoding};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{
@@ -39,11 +37,6 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["pg_char_to_encoding"], |_, args| {
         Ok(Datum::Int4(Encoding::by_name(text(&args[0])?).map_or(-1, Encoding::number)))
     }),
-    scalar(&["pg_lsn"], |_, args| lsn(text(&args[0])?).map(|_| args[0].clone())),
-    scalar(&["pg_wal_lsn_diff"], |_, args| {
-        let difference = lsn(text(&args[0])?)? as i128 - lsn(text(&args[1])?)? as i128;
-        Ok(Datum::Numeric(Numeric::parse(&difference.to_string())?))
-    }),
     scalar(&["getdatabaseencoding"], |_, _| Ok(make_text("UTF8"))),
     scalar(&["pg_sleep"], sleep),
     scalar(&["gen_random_uuid"], |_, _| Ok(Datum::Uuid(*uuid::Uuid::new_v4().as_bytes()))),
@@ -73,17 +66,6 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     })
     .when(|args| matches!(args, [Some(_)])),
 ];
-
-/// A position in a log, as PostgreSQL writes them: `16/B374D848`.
-fn lsn(text: &str) -> Result<u64> {
-    let half = |text: &str| match text.len() {
-        1..=8 => u64::from_str_radix(text, 16).ok(),
-        _ => None,
-    };
-    let halves = text.split_once('/').and_then(|(high, low)| half(high).zip(half(low)));
-    let (high, low) = halves.ok_or_else(|| ValueError::invalid_text("pg_lsn", text))?;
-    Ok(high << 32 | low)
-}
 
 /// Names of the functions that implement casts.
 const CONVERSIONS: &[&str] = &[

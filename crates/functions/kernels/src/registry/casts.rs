@@ -51,6 +51,10 @@ pub(crate) fn pathway(from: SqlType, to: SqlType, context: CastContext) -> Optio
             _ => Pathway::Array,
         });
     }
+    // LSNs were text up to 0.4, and statements may pass them to functions of text.
+    if (from, to) == (SqlType::PgLsn, SqlType::Text) {
+        return Some(Pathway::Text);
+    }
     if context != CastContext::Implicit && category(to) == 'S' {
         return Some(Pathway::Text);
     }

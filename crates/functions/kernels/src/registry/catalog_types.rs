@@ -6,7 +6,7 @@ use cortex_shard_api::{SqlType, TypeMod, value::text::type_name};
 use super::type_by_name;
 
 /// OIDs and names, as `format_type` prints them.
-const NAMED: [(u32, &str); 37] = [
+const NAMED: [(u32, &str); 35] = [
     (22, "int2vector"),
     (27, "tid"),
     (29, "cid"),
@@ -27,7 +27,6 @@ const NAMED: [(u32, &str); 37] = [
     (2283, "anyelement"),
     (2776, "anynonarray"),
     (3115, "fdw_handler"),
-    (3220, "pg_lsn"),
     (3310, "tsm_handler"),
     (3500, "anyenum"),
     (3831, "anyrange"),
@@ -38,7 +37,6 @@ const NAMED: [(u32, &str); 37] = [
     (5078, "anycompatiblearray"),
     (5079, "anycompatiblenonarray"),
     (5080, "anycompatiblerange"),
-    (5069, "xid8"),
     (13221, "information_schema.cardinal_number"),
     (13224, "information_schema.character_data"),
     (13226, "information_schema.sql_identifier"),

@@ -103,6 +103,8 @@ pub fn category(ty: SqlType) -> char {
         | SqlType::Hstore
         | SqlType::Macaddr
         | SqlType::Macaddr8
+        | SqlType::PgLsn
+        | SqlType::Xid8
         | SqlType::Xid
         | SqlType::Aclitem
         | SqlType::Refcursor

@@ -13,7 +13,7 @@ use crate::{
     kernels::{
         bits,
         calendar::{DAY_MICROS, date_out_of_range, midnight},
-        datetime, hstore, inet, macaddr, money, object_names, output, values, vector,
+        counter, datetime, hstore, inet, macaddr, money, object_names, output, values, vector,
     },
     session::EvalContext,
 };
@@ -96,6 +96,9 @@ pub fn cast_value(
         return cast;
     }
     if let Some(cast) = macaddr::cast(&value, from, to) {
+        return cast;
+    }
+    if let Some(cast) = counter::cast(&value, from, to) {
         return cast;
     }
     if let Some(cast) = inet::cast(&value, from, to) {

@@ -91,6 +91,8 @@ pub fn decode_with(
         | SqlType::Cidr
         | SqlType::Macaddr
         | SqlType::Macaddr8
+        | SqlType::PgLsn
+        | SqlType::Xid8
         | SqlType::Tsvector
         | SqlType::Tsquery
         | SqlType::Point

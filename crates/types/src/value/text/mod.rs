@@ -82,6 +82,8 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
         | SqlType::Cidr
         | SqlType::Macaddr
         | SqlType::Macaddr8
+        | SqlType::PgLsn
+        | SqlType::Xid8
         | SqlType::Tsvector
         | SqlType::Tsquery
         | SqlType::Point
