@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use cortex_shard_api::{LogIndex, ShardId, client::ShardClient, rekeys::Ticket};
+use cortex_shard_api::{
+    LogIndex, ShardId, client::ShardClient, log_holds::LogStatus, rekeys::Ticket,
+};
 use futures::future::{join_all, try_join};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -45,6 +47,14 @@ impl Cluster {
     pub(crate) async fn confirm_standby(&self) -> bool {
         let clients = || self.shards.data().into_iter().flat_map(|it| self.shards.client(it));
         self.confirm_followers(|| clients().collect()).await
+    }
+
+    /// Returns the status of a shard's leader, if a standby's follower reaches its position soon.
+    pub(crate) async fn replayed_status(&self, shard: ShardId) -> Option<LogStatus> {
+        let status = self.leader_client(shard)?.log_status().await.ok()?;
+        let follower = self.shards.client(shard).ok()?;
+        timeout(CATCH_UP_WAIT, await_applied(&*follower, status.end.index)).await.ok()?.ok()?;
+        Some(status)
     }
 
     /// Raises the follower horizon to the current one. Returns false if a follower lags.

@@ -24,3 +24,6 @@ pub mod encode;
 pub mod copy;
 
 pub mod auth;
+
+#[doc(hidden)]
+pub mod replication;

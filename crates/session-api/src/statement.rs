@@ -19,8 +19,11 @@ use cortex_shard_api::{
 };
 use futures::Stream;
 
-use crate::cursor::{Cursor, Suspended};
 pub use crate::names::Names;
+use crate::{
+    cursor::{Cursor, Suspended},
+    replication::Reply,
+};
 
 /// One parsed, unbound statement of a query string.
 #[derive(Clone, Debug)]
@@ -313,6 +316,20 @@ pub trait SqlSession: Send {
     /// An entry of `None` means all statements.
     fn take_deallocated(&mut self) -> Vec<Option<String>> {
         Vec::new()
+    }
+
+    /// Makes this the session of a logical replication connection, before its first statement.
+    fn begin_replication(&mut self) -> Result<(), PgError> {
+        Err(PgError::unsupported(
+            "replication connections are not supported",
+            "Connect without the replication parameter.",
+        ))
+    }
+
+    /// Runs a simple query of a replication connection. Returns `None` if it is SQL and not a
+    /// replication command.
+    async fn run_replication_command(&mut self, _text: &str) -> Result<Option<Reply>, PgError> {
+        Ok(None)
     }
 
     /// Rolls back and releases all resources after the connection has closed.

@@ -75,6 +75,9 @@
 //! - **Reads from followers**: the choice of a replica for each session, and the lag check.
 //!   - `crates/session/src/read/readers.rs`
 //!   - `crates/cluster/src/followers.rs`
+//! - **Logical replication out**: replication connections, slot functions and pgoutput.
+//!   - `crates/session/src/replication/`
+//!   - `gateway/wire/src/connection/replication.rs`
 //! - **Administration**: functions that change the cluster, each called as its own statement.
 //!   - `crates/session/src/administration/`
 //!   - `crates/system-catalog/src/administration/`
@@ -112,6 +115,8 @@ pub(crate) mod notifications;
 pub(crate) mod plans;
 
 pub(crate) mod read;
+
+mod replication;
 
 pub(crate) mod retry;
 

@@ -58,6 +58,8 @@ fn rejected_login_receives_the_reason() {
         (&[("user", "postgres"), ("database", "nowhere")], "3D000"),
         (&[("database", "postgres")], "28000"),
         (&[("user", "postgres"), ("replication", "database")], "0A000"),
+        (&[("user", "postgres"), ("replication", "true")], "0A000"),
+        (&[("user", "postgres"), ("replication", "maybe")], "22023"),
         (&[("user", "postgres"), ("options", "--nonsense")], "42601"),
     ] {
         let mut client = server.connect();

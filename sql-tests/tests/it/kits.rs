@@ -29,6 +29,8 @@ pub enum Kit {
     SearchApps,
     /// Sentence Transformers and PyTorch, for the vector tutorial.
     EmbeddingModel,
+    /// The embedded engine of Debezium, which needs Java.
+    Debezium,
     /// node-postgres and the ORMs over it.
     Node,
     /// graphile-worker, PostGraphile and Sequelize.
@@ -50,6 +52,7 @@ impl Kit {
             Self::RagStores => Some("rag_stores/requirements.txt"),
             Self::SearchApps => Some("search_apps/requirements.txt"),
             Self::EmbeddingModel => Some("tutorial/requirements.txt"),
+            Self::Debezium => Some("debezium/requirements.txt"),
             Self::Node => Some("node/package.json"),
             Self::NodeApps => Some("node_apps/package.json"),
             Self::Browser => Some("browser/package.json"),
@@ -66,6 +69,7 @@ impl Kit {
             | Self::Superset
             | Self::RagStores
             | Self::SearchApps
+            | Self::Debezium
             | Self::EmbeddingModel => {
                 "python3 -m venv . && bin/python -m pip install --quiet -r requirements.txt"
             }
@@ -85,6 +89,7 @@ impl Kit {
             | Self::Superset
             | Self::RagStores
             | Self::SearchApps
+            | Self::Debezium
             | Self::EmbeddingModel => "bin/python",
             Self::Node | Self::NodeApps | Self::Browser => "node_modules",
             Self::Jdbc => "usr/share/java/postgresql.jar",

@@ -38,6 +38,7 @@ mod large_values;
 mod limits;
 mod locking_cursors;
 mod locks;
+mod logical_replication;
 mod logins;
 mod long_conditions;
 mod matrix;

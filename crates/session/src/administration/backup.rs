@@ -14,7 +14,10 @@ use cortex_shard_api::{Datum, client::Row};
 use cortex_system_catalog::{monitoring, relations::replicas::lsn_text};
 
 use super::Arguments;
-use crate::session::{Session, shared::Gateway};
+use crate::{
+    replication::position::merged_lsn,
+    session::{Session, shared::Gateway},
+};
 
 /// Runs `cortex.backup_begin`, which returns one row for each shard.
 pub(super) async fn backup_begin(gateway: &Arc<Gateway>) -> Result<Vec<Row>, PgError> {
@@ -101,5 +104,6 @@ pub(super) async fn create_restore_point(
             "the restore point may be unusable: no continuous backup has a full backup yet";
         session.notices.warning(SqlState::WARNING.0, message);
     }
+    let lsn = merged_lsn(&session.gateway, session.database).await?.unwrap_or(lsn);
     Ok(vec![vec![Datum::Text(lsn_text(lsn).into())]])
 }

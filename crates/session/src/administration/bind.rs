@@ -10,13 +10,14 @@ use cortex_planner::{
     catalog::{Namespace, SystemRelation, SystemRelations},
 };
 use cortex_shard_api::{Datum, ScalarExpr, TypeMod, value::text};
+use cortex_sql_parser::marks::variadic_array;
 use cortex_system_catalog::{
     administration,
     administration::{DefaultValue, Function},
 };
 use sqlparser::ast::{
-    CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident,
-    ObjectName, ObjectNamePart, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor,
+    Array, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
+    Ident, ObjectName, ObjectNamePart, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor,
     TableWithJoins, WildcardAdditionalOptions,
 };
 
@@ -51,7 +52,7 @@ impl<'q> Call<'q> {
         let SetExpr::Select(select) = &*query.body else { return None };
         match (&select.from[..], &select.projection[..]) {
             (
-                from,
+                _,
                 [
                     SelectItem::UnnamedExpr(Expr::Function(call))
                     | SelectItem::ExprWithAlias { expr: Expr::Function(call), .. },
@@ -66,7 +67,7 @@ impl<'q> Call<'q> {
                 let bare = select.selection.is_none()
                     && select.having.is_none()
                     && matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty())
-                    || !from.is_empty() && select.distinct.is_none();
+                    || has_source(function, select) && select.distinct.is_none();
                 (plain && bare).then_some(Call {
                     function,
                     arguments: &list.args,
@@ -95,7 +96,7 @@ impl<'q> Call<'q> {
     fn over_source(&self, arguments: &[Option<&Expr>]) -> Option<Query> {
         let mut query = self.query.clone();
         let SetExpr::Select(select) = &mut *query.body else { return None };
-        if !self.in_select || select.from.is_empty() {
+        if !self.in_select || !has_source(self.function, select) {
             return None;
         }
         let null = Expr::value(sqlparser::ast::Value::Null);
@@ -124,7 +125,7 @@ impl<'q> Call<'q> {
             return Err(PlanError::new(PlanErrorKind::Internal, "a call without its SELECT"));
         };
         if self.in_select {
-            if !select.from.is_empty() {
+            if has_source(self.function, select) {
                 // These clauses belong to `over_source`.
                 (select.selection, select.having) = (None, None);
                 select.group_by = GroupByExpr::Expressions(Vec::new(), Vec::new());
@@ -154,6 +155,12 @@ impl<'q> Call<'q> {
         }
         Ok(query)
     }
+}
+
+/// Returns true if a call in the select list is made for each row of the rest of the statement.
+fn has_source(function: &Function, select: &Select) -> bool {
+    // Scripts drop a slot `WHERE EXISTS (...)`.
+    !select.from.is_empty() || function.id.uses_slot() && select.selection.is_some()
 }
 
 fn function_of(name: &ObjectName) -> Option<&'static Function> {
@@ -205,7 +212,8 @@ fn result_relation(name: &str, alias: Option<TableAlias>) -> TableFactor {
 impl AdministrationPlan {
     pub fn bind(call: Call<'_>, binder: &mut Binder<'_>) -> Result<AdministrationPlan, PlanError> {
         let function = call.function;
-        let given = place_arguments(function, call.arguments)?;
+        let packed = pack_variadic(function, call.arguments);
+        let given = place_arguments(function, packed.as_deref().unwrap_or(call.arguments))?;
         let source = call
             .over_source(&given)
             .map(|it| binder.bind_query(&it).map(QueryPlan::new))
@@ -268,6 +276,24 @@ impl SystemRelations for WithResult {
     fn is_administration(&self, schema: &str, name: &str) -> bool {
         self.inner.is_administration(schema, name)
     }
+}
+
+/// Returns the arguments of a variadic function with the trailing ones in an array.
+fn pack_variadic(function: &Function, given: &[FunctionArg]) -> Option<Vec<FunctionArg>> {
+    let n_fixed = function.arguments.len().checked_sub(1).filter(|_| function.id.is_variadic())?;
+    let (fixed, trailing) = given.split_at_checked(n_fixed)?;
+    let positional = |argument: &FunctionArg| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
+        _ => None,
+    };
+    let elem: Vec<Expr> = trailing.iter().map(positional).collect::<Option<_>>()?;
+    let array = match variadic_array(elem.first()?) {
+        Some(array) => array.clone(),
+        None => Expr::Array(Array { elem, named: true }),
+    };
+    Some(
+        fixed.iter().cloned().chain([FunctionArg::Unnamed(FunctionArgExpr::Expr(array))]).collect(),
+    )
 }
 
 /// Returns the expression that a call gives for each argument, by position or by name.

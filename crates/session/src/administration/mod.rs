@@ -98,7 +98,12 @@ pub(crate) async fn run_administration(
         rows.extend(call_administration(session, &arguments).await?);
     }
     plan.result.set(rows)?;
-    run_query(session, &plan.query, types, parameters).await
+    let execution = run_query(session, &plan.query, types, parameters).await;
+    if function.id.uses_slot() {
+        // The running query has the rows. A cached plan must not keep so large a result.
+        plan.result.set(Vec::new())?;
+    }
+    execution
 }
 
 /// Returns the rows whose values are the arguments of the calls.
@@ -129,6 +134,10 @@ async fn read_all(
 }
 
 fn check_may_administrate(session: &Session, function: &Function) -> Result<(), PgError> {
+    // These have their own checks, and also run in a read-only transaction.
+    if function.id.uses_slot() {
+        return Ok(());
+    }
     let name = function.qualified_name();
     // As in PostgreSQL, a restore point is no write, and stays after a rollback.
     let writes = !function.reads_only && function.id != Administration::CreateRestorePoint;
@@ -263,6 +272,13 @@ async fn call_administration(
                 .await
                 .map(|()| void())
         }
+        id @ (Administration::CreateSlot
+        | Administration::DropSlot
+        | Administration::AdvanceSlot
+        | Administration::GetChanges
+        | Administration::PeekChanges) => {
+            Box::pin(crate::replication::functions::call(session, id, arguments)).await
+        }
         Administration::CreateRestorePoint => {
             Box::pin(backup::create_restore_point(session, arguments.maybe_text(0))).await
         }
@@ -296,6 +312,10 @@ impl Arguments {
             SqlState::NULL_VALUE_NOT_ALLOWED,
             format!("argument \"{name}\" of {}() must not be NULL", self.function.qualified_name()),
         )
+    }
+
+    pub fn value(&self, position: usize) -> Option<&Datum> {
+        self.values.get(position)
     }
 
     /// Returns a text argument, or `None` for NULL.

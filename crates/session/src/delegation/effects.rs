@@ -21,7 +21,7 @@ use crate::session::functions::SessionHandle;
 const VALUES_MAX: usize = 1024;
 
 /// The session functions that depend only on the catalog, the settings and the transaction's ID.
-const PORTABLE_FUNCTIONS: [&str; 24] = [
+const PORTABLE_FUNCTIONS: [&str; 25] = [
     "current_catalog",
     "current_database",
     "current_role",
@@ -32,6 +32,7 @@ const PORTABLE_FUNCTIONS: [&str; 24] = [
     "currval",
     "lastval",
     "nextval",
+    "pg_current_xact_id",
     "pg_get_serial_sequence",
     "pg_get_userbyid",
     "pg_has_role",

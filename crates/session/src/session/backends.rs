@@ -12,7 +12,7 @@ use cortex_limits::in_place;
 use cortex_shard_api::{
     Datum, SqlType, TxnId, ValueError, ValueErrorKind,
     backend::{BackendSignal, SignalKind},
-    value::{ArrayValue, inet::Inet},
+    value::{ArrayValue, counter::xid8, inet::Inet},
 };
 use cortex_system_catalog::{
     functions::wait_for,
@@ -22,13 +22,16 @@ use cortex_system_catalog::{
 };
 
 use super::functions::SessionHandle;
-use crate::reload;
+use crate::{reload, replication::position::merged_lsn};
 
 /// Polling interval while waiting for a terminated session to exit.
 const TERMINATE_SLICE: Duration = Duration::from_millis(10);
 
 /// Maximum wait for a termination in milliseconds. The wait blocks a thread.
 const TERMINATE_WAIT_MAX: i64 = 600_000;
+
+/// Maximum wait for the LSN of all shards, which covers a failover. The wait blocks a thread.
+const MERGED_LSN_WAIT: Duration = Duration::from_secs(15);
 
 /// Converts a transaction ID to its SQL value.
 fn shown(txn: TxnId) -> Datum {
@@ -54,6 +57,10 @@ impl SessionHandle {
             "current_query" => Ok(Datum::Text(self.running().query().into())),
             "txid_current" => Ok(shown(self.running().transaction(|| gateway.next_txn()))),
             "txid_current_if_assigned" => Ok(self.running().assigned().map_or(Datum::Null, shown)),
+            "pg_current_xact_id" => Ok(xid8(self.running().transaction(|| gateway.next_txn()).0)),
+            "pg_current_xact_id_if_assigned" => {
+                Ok(self.running().assigned().map_or(Datum::Null, |txn| xid8(txn.0)))
+            }
             "pg_postmaster_start_time" => Ok(Datum::Timestamptz(gateway.started_micros)),
             "pg_conf_load_time" => {
                 Ok(Datum::Timestamptz(reload::reloaded_micros().max(gateway.started_micros)))
@@ -109,7 +116,7 @@ impl SessionHandle {
         }
     }
 
-    /// Returns the log position of the home shard. One LSN cannot describe several logs.
+    /// Returns the position of logical replication, or else the log position of the home shard.
     fn place_in_log(&self, name: &str) -> Result<Datum, ValueError> {
         let (store, is_last) = (&self.gateway.store, name.starts_with("pg_last"));
         match (store.cluster().is_standby(), is_last) {
@@ -121,6 +128,21 @@ impl SessionHandle {
                 ));
             }
             _ => {}
+        }
+        if name.ends_with("_lsn") {
+            let (gateway, database) = (self.gateway.clone(), self.database);
+            let merged = async move { merged_lsn(&gateway, database).await };
+            match wait_for(merged, Some(MERGED_LSN_WAIT), &Stop::default()) {
+                Some(Ok(Some(lsn))) => return Ok(Datum::Text(lsn_text(lsn).into())),
+                Some(Ok(None)) => {}
+                None if is_last => {}
+                failed => {
+                    let cause = failed.and_then(Result::err).map(|error| error.message.clone());
+                    let cause = cause.as_deref().unwrap_or("a shard does not answer");
+                    let message = format!("could not determine the current LSN: {cause}");
+                    return Err(ValueError::new(ValueErrorKind::ShardUnavailable, message));
+                }
+            }
         }
         // The first shard is the home shard, unless that was removed.
         let home = store.data_shards().first().and_then(|it| store.shard(*it).ok());

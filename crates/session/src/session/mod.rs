@@ -115,6 +115,7 @@ pub(crate) struct Session {
     lent: Option<Returned>,
     pub(crate) routines: super::routines::Routines,
     pub(crate) delegation: super::delegation::Delegation,
+    pub(crate) replication: super::replication::Replication,
 }
 
 impl Session {
@@ -172,6 +173,7 @@ impl Session {
             lent: None,
             routines: Default::default(),
             delegation: Default::default(),
+            replication: Default::default(),
         }
     }
 

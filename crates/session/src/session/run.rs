@@ -35,6 +35,7 @@ use cortex_session_api::{
     names::{Names, PortalState},
     parse,
     parse::{Ast, FetchDirection, Parsed, TransactionStatement},
+    replication::Reply,
     statement::{
         CommitShield, Execution, LogSettings, Notice, ParsedStatement, Prepared, SqlSession,
         TransactionStatus,
@@ -76,6 +77,7 @@ use crate::{
         readers::choose_readers,
         suspended::{Suspension, is_suspendable, resume, run_suspended},
     },
+    replication::{self, drop_temporary_slots},
     retry::{
         conflict::{is_conflict, run_after_conflict},
         election::{Rerun, awaited_leader, failover_error, run_when_led, take_back},
@@ -334,6 +336,18 @@ impl SqlSession for Session {
             Box::pin(remove_unfinished_index(self)).await;
             Box::pin(abandon_unfinished_change(self)).await;
         }
+        if self.replication.has_temporary_slots() {
+            Box::pin(drop_temporary_slots(self)).await;
+        }
+    }
+
+    fn begin_replication(&mut self) -> Result<(), PgError> {
+        replication::begin_replication(self)
+    }
+
+    async fn run_replication_command(&mut self, text: &str) -> Result<Option<Reply>, PgError> {
+        self.reclaim();
+        replication::run_command(self, text).await
     }
 
     async fn close(&mut self) {
@@ -342,6 +356,7 @@ impl SqlSession for Session {
         self.subscription = None;
         Box::pin(remove_unfinished_index(self)).await;
         Box::pin(abandon_unfinished_change(self)).await;
+        Box::pin(drop_temporary_slots(self)).await;
         self.advisory().close().await;
     }
 
@@ -613,8 +628,11 @@ impl Session {
                     | TransactionStatement::RollbackTo(_)
             )
         );
-        let has_failed = self.transaction.as_ref().is_some_and(|transaction| transaction.failed);
-        if !has_failed || ends_transaction {
+        if ends_transaction { Ok(()) } else { self.check_transaction_not_failed() }
+    }
+
+    pub(crate) fn check_transaction_not_failed(&self) -> Result<(), PgError> {
+        if self.transaction.as_ref().is_none_or(|transaction| !transaction.failed) {
             return Ok(());
         }
         Err(PgError::new(

@@ -591,6 +591,17 @@ impl Settings {
         Duration::from_millis(self.milliseconds("cortex.undrop_retention"))
     }
 
+    pub(crate) fn wal_sender_timeout(&self) -> Option<Duration> {
+        Some(Duration::from_millis(self.milliseconds("wal_sender_timeout")))
+            .filter(|it| !it.is_zero())
+    }
+
+    /// `max_slot_wal_keep_size` in bytes.
+    pub(crate) fn slot_bytes_max(&self) -> u64 {
+        let bytes = self.get("max_slot_wal_keep_size").and_then(|it| parse_bytes(&it, "MB"));
+        bytes.map_or(cortex_shard_api::log_holds::BYTES_DEFAULT, |it| it as u64)
+    }
+
     /// `cortex.query_memory` in bytes.
     pub fn query_memory(&self) -> usize {
         self.cached.query_memory

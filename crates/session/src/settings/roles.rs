@@ -24,7 +24,7 @@ pub(super) const KEPT_BY_RESET: [&str; 6] =
     [DEFINER, "role", "session_authorization", "is_superuser", SESSION_OID, CURRENT_OID];
 
 /// The settings that affect other sessions, the logs or the integrity of data.
-const FOR_SUPERUSERS: [&str; 11] = [
+const FOR_SUPERUSERS: [&str; 12] = [
     "cortex.column_memory",
     "cortex.create_superusers",
     "cortex.undrop_retention",
@@ -33,6 +33,7 @@ const FOR_SUPERUSERS: [&str; 11] = [
     "log_disconnections",
     "log_min_duration_statement",
     "log_min_error_statement",
+    "max_slot_wal_keep_size",
     "session_replication_role",
     "synchronous_standby_names",
     "track_activities",

@@ -76,7 +76,7 @@ impl Snapshot {
 pub(crate) struct Exported(Mutex<(u64, HashMap<String, Weak<Snapshot>>)>);
 
 impl Exported {
-    pub(super) fn export(&self, snapshot: &Arc<Snapshot>) -> String {
+    pub(crate) fn export(&self, snapshot: &Arc<Snapshot>) -> String {
         let mut exported = self.0.lock();
         let (count, snapshots) = &mut *exported;
         snapshots.retain(|_, snapshot| snapshot.strong_count() > 0);

@@ -194,7 +194,11 @@ fn may_need_validation(settings: &Settings, transaction: Option<&Transaction>) -
     modes.isolation == IsolationLevel::Serializable && may_write
 }
 
-fn keep_snapshot(session: &mut Session, snapshot: Arc<Snapshot>, footprint: Option<Footprint>) {
+pub(crate) fn keep_snapshot(
+    session: &mut Session,
+    snapshot: Arc<Snapshot>,
+    footprint: Option<Footprint>,
+) {
     session.functions.show_snapshot(Some(&snapshot));
     let transaction = session.ensure_transaction();
     transaction.has_read = true;

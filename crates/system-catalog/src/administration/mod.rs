@@ -73,6 +73,11 @@ pub enum Administration {
     LogHolds,
     ReleaseLogHold,
     CreateRestorePoint,
+    CreateSlot,
+    DropSlot,
+    AdvanceSlot,
+    GetChanges,
+    PeekChanges,
 }
 
 /// An administration function, which must be called as its own statement.
@@ -165,6 +170,7 @@ impl Function {
             let default = match argument.default {
                 DefaultValue::Value(text) if defaults => match argument.ty {
                     SqlType::Text => format!(" DEFAULT '{text}'::text"),
+                    SqlType::Array(_) => format!(" DEFAULT '{text}'::{ty}"),
                     _ => format!(" DEFAULT {text}"),
                 },
                 DefaultValue::Null if defaults => format!(" DEFAULT NULL::{ty}"),
@@ -172,13 +178,26 @@ impl Function {
                     String::new()
                 }
             };
-            format!("{} {ty}{default}", argument.name)
+            let is_variadic = self.id.is_variadic() && argument.ty.element().is_some();
+            format!("{}{} {ty}{default}", if is_variadic { "VARIADIC " } else { "" }, argument.name)
         });
         arguments.collect::<Vec<_>>().join(", ")
     }
 }
 
 impl Administration {
+    /// Returns true for PostgreSQL's functions on replication slots.
+    #[doc(hidden)]
+    pub fn uses_slot(self) -> bool {
+        matches!(self, Self::CreateSlot | Self::DropSlot | Self::AdvanceSlot) || self.is_variadic()
+    }
+
+    /// Returns true if the last argument is an array, whose elements a call may list.
+    #[doc(hidden)]
+    pub fn is_variadic(self) -> bool {
+        matches!(self, Self::GetChanges | Self::PeekChanges)
+    }
+
     /// Returns true if a role may call the function.
     pub fn is_open_to(self, authority: &Authority<'_>, reads_only: bool) -> bool {
         match self {
@@ -188,6 +207,8 @@ impl Administration {
             | Administration::LocateTenant
             | Administration::ShardOfTenant
             | Administration::CitusVersion => true,
+            // These check the attribute REPLICATION, with the error of PostgreSQL.
+            _ if self.uses_slot() => true,
             // These check the privileges on their table.
             Administration::CreateDistributedTable
             | Administration::CreateReferenceTable

@@ -12,6 +12,8 @@ pub mod metrics;
 pub mod log_holds;
 pub(crate) mod problems;
 pub(crate) mod samples;
+#[doc(hidden)]
+pub mod senders;
 pub(crate) mod sessions;
 mod state;
 pub mod statements;

@@ -19,6 +19,8 @@ pub struct Monitoring {
     pub store: Arc<CatalogStore>,
     pub statements: Statements,
     pub totals: Totals,
+    #[doc(hidden)]
+    pub senders: super::senders::Senders,
     pub connections: OnceLock<Arc<dyn Connections>>,
     pub(crate) history: Mutex<VecDeque<Load>>,
     /// The time at which a vector search that reads the table last sorted rows.
@@ -35,6 +37,7 @@ impl Monitoring {
             history: Mutex::default(),
             statements: Statements::default(),
             totals: Totals::default(),
+            senders: Default::default(),
             connections: OnceLock::new(),
         }
     }

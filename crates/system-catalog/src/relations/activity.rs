@@ -82,11 +82,16 @@ pub async fn pg_stat_activity(source: &Source<'_>, rows: &mut Rows) {
             ("usesysid", role.map_or(Datum::Null, |role| oid(role.oid))),
         ]);
         if is_visible(source, session) {
+            let sender =
+                source.session.monitoring().and_then(|it| it.senders.get(session.process_id));
             columns.extend([
                 // PostgreSQL shows -1 for a Unix socket.
                 ("client_port", Datum::Int4(session.client.map_or(-1, |it| it.port().into()))),
                 ("state_change", Datum::Timestamptz(session.state_changed_micros)),
-                ("backend_type", text("client backend")),
+                (
+                    "backend_type",
+                    text(if sender.is_some() { "walsender" } else { "client backend" }),
+                ),
             ]);
         }
         rows.push(columns);

@@ -52,6 +52,9 @@ pub(super) const VIEWS: &[LiveView] = &[
     view("pg_catalog", "pg_stat_replication", Unused, |it, rows| {
         replicas::pg_stat_replication(it.source.session, rows).boxed()
     }),
+    view("pg_catalog", "pg_replication_slots", Unused, |it, rows| {
+        super::slots::pg_replication_slots(it.source, rows).boxed()
+    }),
     view("pg_catalog", "pg_stat_user_tables", Unused, |it, rows| {
         statistics::pg_stat_user_tables(it.source, rows).map(Ok).boxed()
     }),

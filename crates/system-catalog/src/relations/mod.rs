@@ -97,6 +97,8 @@ mod tenants;
 
 pub mod replicas;
 
+mod slots;
+
 mod collections;
 
 mod descriptions;

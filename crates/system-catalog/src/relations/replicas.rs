@@ -68,7 +68,7 @@ pub async fn replicas(store: &CatalogStore, rows: &mut Rows) -> Result<(), Value
     Ok(())
 }
 
-/// pg_stat_replication: a row for each follower of each shard.
+/// pg_stat_replication: a row for each follower of each shard, and for each replication connection.
 pub async fn pg_stat_replication(
     session: &dyn SessionInfo,
     rows: &mut Rows,
@@ -76,6 +76,7 @@ pub async fn pg_stat_replication(
     let (store, names) = (session.store(), session.setting("synchronous_standby_names"));
     let names = names.unwrap_or_default();
     let (members, leaders) = tokio::join!(members(store), leaders(store));
+    super::slots::push_senders(session, rows);
     for replica in members.replicas.iter().filter(|replica| !replica.leads) {
         let Some((leader, follower)) = leaders.get(&replica.shard).zip(follower(&leaders, replica))
         else {

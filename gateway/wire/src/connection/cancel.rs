@@ -224,6 +224,14 @@ impl Guard {
         .await
     }
 
+    /// Returns the error that ends a replication stream. A shutdown does not wait for its end.
+    pub(super) fn stream_interrupted(&mut self, cx: &mut Context<'_>) -> Option<PgError> {
+        match self.signal.poll_idle_stop(false, cx) {
+            Poll::Ready(()) => Some(self.signal.reason()),
+            Poll::Pending => self.interrupted(cx),
+        }
+    }
+
     fn interrupted(&mut self, cx: &mut Context<'_>) -> Option<PgError> {
         if self.shield.is_settled() {
             return self.signal.poll_terminate(cx).is_ready().then(|| self.signal.reason());
@@ -245,6 +253,6 @@ impl Guard {
 
 /// Returns the error that ends a session whose client disconnected during a statement. It is never
 /// delivered.
-fn client_gone() -> PgError {
+pub(super) fn client_gone() -> PgError {
     PgError::fatal(SqlState::CONNECTION_FAILURE, "the client has closed the connection")
 }

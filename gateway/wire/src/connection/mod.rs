@@ -40,6 +40,8 @@ mod portal;
 
 pub(crate) mod registry;
 
+mod replication;
+
 mod simple;
 
 pub mod startup;
@@ -77,6 +79,8 @@ struct Connection {
     log: SessionLog,
     /// True after ReadyForQuery was sent. Idle time counts from then.
     is_ready: bool,
+    /// True if simple queries may be replication commands.
+    is_replication: bool,
 }
 
 /// Whether the loop goes on.
@@ -165,7 +169,7 @@ async fn serve(
         })?,
         () = shared.stopping.cancelled() => return Err(cancel::admin_shutdown()),
     };
-    let Some(Started { sql, registration, log }) = started else { return Ok(()) };
+    let Some(Started { sql, registration, log, is_replication }) = started else { return Ok(()) };
     // The session may have been registered after the others were told to drain.
     if shared.stopping.is_cancelled() {
         return Err(cancel::admin_shutdown());
@@ -185,6 +189,7 @@ async fn serve(
         flushes_when_idle: false,
         log,
         is_ready: true,
+        is_replication,
     };
     session.log.connected(session.sql.log_settings());
     let result = AssertUnwindSafe(monitor.over(session.serve())).catch_unwind().await;
@@ -212,6 +217,7 @@ struct Started {
     sql: Box<dyn SqlSession>,
     registration: Registration,
     log: SessionLog,
+    is_replication: bool,
 }
 
 /// Runs the startup. Returns `None` if the connection needs no session.
@@ -261,6 +267,10 @@ async fn open(
     let Parameters { user, database, options, .. } = parameters;
     let process_id = registration.process_id;
     let mut sql = service.open(user, database, process_id, options).await?;
+    let is_replication = parameters.is_replication;
+    if is_replication {
+        sql.begin_replication()?;
+    }
     report_parameters(wire, sql.as_mut());
     encode::backend_key_data(&mut wire.out, process_id, registration.secret);
     for notice in sql.take_notices() {
@@ -269,7 +279,7 @@ async fn open(
     encode::ready_for_query(&mut wire.out, sql.transaction_status());
     wire.flush().await;
     let log = SessionLog::new(user, database, peer, process_id);
-    Ok(Started { sql, registration, log })
+    Ok(Started { sql, registration, log, is_replication })
 }
 
 /// Sends the changed settings. A new `client_encoding` takes effect from that point.

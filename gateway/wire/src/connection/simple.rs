@@ -79,6 +79,9 @@ impl Connection {
         drop(self.names.take_portal(""));
         let text = text.read(self.wire.encoding())?;
         self.guard.begin(&*self.sql);
+        if self.is_replication && Box::pin(self.run_replication_command(&text)).await? {
+            return Ok(());
+        }
         if let Some((prepared, values)) = self.sql.repeated(&text) {
             let done = self.run_prepared(&prepared, values, true).await?;
             self.end_implicit().await?;
@@ -152,7 +155,7 @@ impl Connection {
     }
 
     /// Sends a statement's result, except for CommandComplete.
-    async fn deliver(
+    pub(super) async fn deliver(
         &mut self,
         execution: Execution,
         autocommit: bool,

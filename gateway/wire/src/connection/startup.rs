@@ -47,6 +47,8 @@ pub struct Parameters {
     pub database: String,
     /// Session settings, including those parsed from `options`.
     pub options: Vec<(String, String)>,
+    /// True for a logical replication connection.
+    pub(super) is_replication: bool,
     /// Unrecognized protocol options, which are reported to the client.
     unknown: Vec<String>,
     minor: i32,
@@ -54,7 +56,7 @@ pub struct Parameters {
 
 impl Parameters {
     pub fn new(user: String, database: String, options: Vec<(String, String)>) -> Parameters {
-        Parameters { user, database, options, unknown: Vec::new(), minor: 0 }
+        Parameters { user, database, options, is_replication: false, unknown: Vec::new(), minor: 0 }
     }
 }
 
@@ -144,7 +146,7 @@ async fn answer_tls(wire: &mut Wire, tls: Option<&TlsAcceptor>) -> Result<bool, 
 }
 
 fn parameters(mut body: Body, minor: i32) -> Result<Parameters, PgError> {
-    let (mut user, mut database) = (None, None);
+    let (mut user, mut database, mut is_replication) = (None, None, false);
     let (mut options, mut unknown) = (Vec::new(), Vec::new());
     loop {
         let name = owned(&body.text()?)?;
@@ -156,7 +158,7 @@ fn parameters(mut body: Body, minor: i32) -> Result<Parameters, PgError> {
             "user" => user = Some(value),
             "database" => database = Some(value),
             "options" => options.extend(split_options(&value)?),
-            "replication" => refuse_replication(&value)?,
+            "replication" => is_replication = is_logical_replication(&value)?,
             name if name.starts_with("_pq_.") => unknown.push(name.to_owned()),
             _ => options.push((name, value)),
         }
@@ -169,20 +171,26 @@ fn parameters(mut body: Body, minor: i32) -> Result<Parameters, PgError> {
         )
     })?;
     let database = database.filter(|name| !name.is_empty()).unwrap_or_else(|| user.clone());
-    Ok(Parameters { user, database, options, unknown, minor })
+    Ok(Parameters { user, database, options, is_replication, unknown, minor })
 }
 
 fn owned(text: &Text) -> Result<String, PgError> {
     cortex_session_api::message::utf8(text.as_bytes()).map(str::to_owned)
 }
 
-fn refuse_replication(value: &str) -> Result<(), PgError> {
+/// Parses the parameter `replication`.
+fn is_logical_replication(value: &str) -> Result<bool, PgError> {
+    let hint = "Connect with replication=database for logical replication, or use cortexdb backup.";
     match value.to_ascii_lowercase().as_str() {
-        "false" | "off" | "no" | "0" => Ok(()),
-        _ => Err(PgError::unsupported(
-            "replication connections are not supported",
-            "Connect without the replication parameter.",
-        )),
+        "database" => Ok(true),
+        "false" | "off" | "no" | "0" => Ok(false),
+        "true" | "on" | "yes" | "1" => {
+            Err(PgError::unsupported("physical replication is not supported", hint))
+        }
+        _ => {
+            let message = format!("invalid value for parameter \"replication\": \"{value}\"");
+            Err(PgError::new(SqlState::INVALID_PARAMETER_VALUE, message).with_hint(hint))
+        }
     }
 }
 

@@ -15,7 +15,8 @@ const SIGNATURES: &str = "SELECT CASE WHEN nspname = 'cortex' THEN 'cortex.' ELS
     FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
     WHERE nspname = 'cortex' OR proname IN ('create_distributed_table', 'create_reference_table',
         'create_distributed_table_concurrently', 'alter_distributed_table', 'undistribute_table',
-        'measure_recall', 'pg_create_restore_point')";
+        'measure_recall', 'pg_create_restore_point')
+        OR proname LIKE 'pg%replication\\_slot%' OR proname LIKE 'pg\\_logical\\_slot%'";
 
 /// Lists each column of each view as `view position column type`.
 const COLUMNS: &str = "SELECT 'cortex.' || relname || ' ' || attnum::text || ' ' || attname

@@ -50,7 +50,7 @@ enum Database {
     All,
     SameUser,
     SameRole,
-    /// Never matches, because the server rejects replication connections.
+    /// Never matches, because the server rejects physical replication.
     Replication,
     Named(String),
 }
