@@ -186,8 +186,9 @@ fn current_lsn_is_the_merged_one_only_with_a_publication_or_slot() -> Result<()>
     // These ran when LSNs were text.
     let of_text =
         "SELECT split_part(pg_current_wal_lsn(), '/', 1), pg_current_wal_lsn() > '9/0'::text,
-        pg_wal_lsn_diff(pg_current_wal_lsn(), '10000/0'::text) >= 0, pg_lsn('0/a'::text)";
-    assert_eq!(value(&mut client, of_text)?, "10000 t t 0/A");
+        pg_wal_lsn_diff(pg_current_wal_lsn(), '10000/0'::text) >= 0, pg_lsn('0/a'::text),
+        coalesce(pg_last_wal_replay_lsn(), 'none'::text)";
+    assert_eq!(value(&mut client, of_text)?, "10000 t t 0/A none");
     Ok(())
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn pathway(from: SqlType, to: SqlType, context: CastContext) -> Optio
             _ => Pathway::Array,
         });
     }
-    // LSNs were text up to 0.4, and statements may pass them to functions of text.
+    // LSNs were text up to 0.3, and statements may pass them to functions of text.
     if (from, to) == (SqlType::PgLsn, SqlType::Text) {
         return Some(Pathway::Text);
     }

@@ -335,8 +335,13 @@ pub fn common_type(types: &[SqlType], context: &str) -> Result<SqlType, ResolveE
     if first != SqlType::Unknown && types.iter().all(|ty| *ty == first) {
         return Ok(first);
     }
-    let mut chosen = first;
-    for next in types[1..].iter().copied() {
+    // Earlier releases had LSNs as text, so they still mix with strings.
+    let has_string = types.iter().any(|ty| ty.is_string());
+    let mut types_read = types
+        .iter()
+        .map(|ty| if has_string && *ty == SqlType::PgLsn { SqlType::Text } else { *ty });
+    let mut chosen = types_read.next().unwrap_or(first);
+    for next in types_read {
         if next == SqlType::Unknown || next == chosen {
             continue;
         }
