@@ -115,6 +115,11 @@ fn held_logs_have_no_gap_under_faults() -> Result<()> {
 }
 
 #[test]
+fn subscriber_ends_with_equal_rows_under_faults() -> Result<()> {
+    check(workloads::change_stream::run, &seeds(0..3)?)
+}
+
+#[test]
 fn read_on_frozen_follower_is_retried() -> Result<()> {
     check(frozen_followers::run, &seeds(0..1)?)
 }

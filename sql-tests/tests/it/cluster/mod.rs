@@ -4,6 +4,7 @@
 mod advisory;
 mod backup;
 mod backup_order;
+mod change_stream;
 mod chaos;
 mod commit_index;
 mod damage;

@@ -3,6 +3,7 @@
 pub mod administration;
 mod advisory_locks;
 pub mod alterations;
+pub mod change_stream;
 pub mod constraints;
 pub mod delegation;
 pub mod late_snapshots;

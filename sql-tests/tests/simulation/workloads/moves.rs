@@ -27,9 +27,19 @@ async fn unfinished(client: &mut Client) -> Result<Vec<(i64, bool)>> {
     Ok(integers(&rows, 0).into_iter().zip(has_failed).collect())
 }
 
-async fn move_slots(client: &mut Client) -> Result<()> {
+/// Retries the failed moves. Fails until all moves have ended.
+pub async fn finish(client: &mut Client) -> Result<()> {
+    let moves = unfinished(client).await?;
+    for (id, _) in moves.iter().filter(|(_, has_failed)| *has_failed) {
+        client.run(format!("SELECT cortex.retry({id})")).await?;
+    }
+    ensure!(moves.is_empty(), "moves do not finish: {moves:?}");
+    Ok(())
+}
+
+pub async fn move_slots(client: &mut Client, table: &str) -> Result<()> {
     let (from, to) = random::pick(&[(1, 2), (2, 1)]);
-    let moved = client.run(format!("SELECT cortex.move_slots('items', {from}, {to})")).await;
+    let moved = client.run(format!("SELECT cortex.move_slots('{table}', {from}, {to})")).await;
     if moved.is_err() && random::one_in(2) {
         for (id, _) in unfinished(client).await? {
             client.run(format!("SELECT cortex.abort({id})")).await?;
@@ -58,7 +68,7 @@ impl Workload for Moves {
     async fn step(&self, client: &mut Client) -> Result<()> {
         let n_items = self.items.n_writes() as u64;
         if n_items > 2 && random::one_in(3) && !self.is_moving.replace(true) {
-            let result = move_slots(client).await;
+            let result = move_slots(client, "items").await;
             self.is_moving.set(false);
             result
         } else if n_items > 0 && random::one_in(3) {
@@ -83,11 +93,7 @@ impl Workload for Moves {
 
     async fn check(&self, client: &mut Client) -> Result<()> {
         self.items.check_table(client, "items").await?;
-        let moves = unfinished(client).await?;
-        for (id, _) in moves.iter().filter(|(_, has_failed)| *has_failed) {
-            client.run(format!("SELECT cortex.retry({id})")).await?;
-        }
-        ensure!(moves.is_empty(), "moves do not finish: {moves:?}");
+        finish(client).await?;
         self.items.check_table(client, "items WHERE body::int = id").await
     }
 }

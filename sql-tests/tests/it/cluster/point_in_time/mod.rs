@@ -1,6 +1,6 @@
 //! Tests continuous backups of a cluster, across schema changes, moves, failovers and new shards.
 
-mod ledger;
+pub(super) mod ledger;
 mod s3;
 
 use std::{
@@ -51,11 +51,43 @@ struct Scenario<'a> {
     n_restores: usize,
 }
 
-fn use_raft(client: &mut Client) -> Result<()> {
+pub(super) fn use_raft(client: &mut Client) -> Result<()> {
     let pairs = "generate_series(1, 3) s, generate_series(1, 3) n WHERE s <> n";
     client.simple(&format!("SELECT cortex.add_replica(s, n) FROM {pairs}"))?;
     client.simple("SELECT cortex.set_replication(s, 'raft') FROM generate_series(1, 3) s")?;
     await_value(client, "SELECT count(*) FROM cortex.replicas WHERE votes AND shard_id > 0", "9")
+}
+
+/// Kills the leader of a shard, and restarts it after the ledger's accounts are readable again.
+pub(super) fn kill_leader(
+    cluster: &mut ClusterServer,
+    client: &mut Client,
+    shard: usize,
+) -> Result<()> {
+    let leader = format!("FROM cortex.replicas WHERE shard_id = {shard} AND role = 'leader'");
+    let node = value(client, &format!("SELECT node_id {leader}"))?.parse()?;
+    cluster.kill(Node::Shard(node))?;
+    await_value(client, "SELECT count(*) FROM accounts", "300")?;
+    cluster.restart(Node::Shard(node))
+}
+
+/// Starts a cluster whose clocks differ by up to 5 s. `programs` has libfaketime.
+pub(super) fn skewed_cluster(programs: &Path) -> Result<ClusterServer> {
+    let programs = programs.to_owned();
+    let host = Box::new(move |node| {
+        let seconds = match node {
+            Node::Shard(1) | Node::Gateway(2) => "-3",
+            Node::Shard(2) => "+2",
+            _ => return Host::loopback(),
+        };
+        let library = format!("LD_PRELOAD={}/lib/faketime/libfaketimeMT.so.1", programs.display());
+        let prefix = ["env", &library, "DONT_FAKE_MONOTONIC=1", &format!("FAKETIME={seconds}")];
+        Host { prefix: prefix.map(str::to_owned).into(), ..Host::loopback() }
+    });
+    let cluster = ClusterServer::start_with(ClusterOptions { host, ..ClusterOptions::new(3, 2)? })?;
+    let is_slow = format!("SELECT extract(epoch FROM now()) < {}", ledger::now() / 1_000_000);
+    ensure!(value(&mut cluster.connect(2)?, &is_slow)? == "t", "the clocks are not skewed");
+    Ok(cluster)
 }
 
 impl Scenario<'_> {
@@ -80,14 +112,7 @@ impl Scenario<'_> {
             ] {
                 value(&mut client, &sql)?;
             }
-            let leader = format!(
-                "FROM cortex.replicas WHERE shard_id = {} AND role = 'leader'",
-                round % 3 + 1
-            );
-            let node = value(&mut client, &format!("SELECT node_id {leader}"))?.parse()?;
-            cluster.kill(Node::Shard(node))?;
-            await_value(&mut client, "SELECT count(*) FROM accounts", "300")?;
-            cluster.restart(Node::Shard(node))?;
+            kill_leader(cluster, &mut client, round % 3 + 1)?;
             let now = value(&mut client, "SELECT now()")?;
             await_value(
                 &mut client,
@@ -188,20 +213,7 @@ fn restores_from_faulty_s3_with_skewed_clocks_match_the_ledger() -> Result<()> {
     let programs =
         PathBuf::from(std::env::var("CORTEX_BACKUP_PROGRAMS").context("CORTEX_BACKUP_PROGRAMS")?);
     let (_alone, s3) = (super::alone(), s3::S3::start(&programs.join("bin/weed"))?);
-    let host = Box::new(move |node| {
-        let seconds = match node {
-            Node::Shard(1) | Node::Gateway(2) => "-3",
-            Node::Shard(2) => "+2",
-            _ => return Host::loopback(),
-        };
-        let library = format!("LD_PRELOAD={}/lib/faketime/libfaketimeMT.so.1", programs.display());
-        let prefix = ["env", &library, "DONT_FAKE_MONOTONIC=1", &format!("FAKETIME={seconds}")];
-        Host { prefix: prefix.map(str::to_owned).into(), ..Host::loopback() }
-    });
-    let mut cluster =
-        ClusterServer::start_with(ClusterOptions { host, ..ClusterOptions::new(3, 2)? })?;
-    let is_slow = format!("SELECT extract(epoch FROM now()) < {}", ledger::now() / 1_000_000);
-    ensure!(value(&mut cluster.connect(2)?, &is_slow)? == "t", "the clocks are not skewed");
+    let mut cluster = skewed_cluster(&programs)?;
     let location = Path::new("s3://backups/some/prefix");
     let variables = &[("AWS_ENDPOINT_URL", &*s3.faulty), ("AWS_SKIP_SIGNATURE", "true")];
     let scenario = Scenario { location, variables, skew: 2_001_000, n_rounds: 6, n_restores: 20 };
