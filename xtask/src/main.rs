@@ -7,6 +7,7 @@
 //!   PostgreSQL.
 //! - `bench bulk`: compares COPY, CREATE INDEX and DELETE with PostgreSQL.
 //! - `bench routines`: compares PL/pgSQL with PostgreSQL, and measures inlined code.
+//! - `bench replication`: compares logical decoding and applying with PostgreSQL.
 //! - `bench text`: compares GIN and BM25 indexes with PostgreSQL and tantivy.
 //! - `bench pgbench`: checks that pgbench runs without errors and with consistent balances, in
 //!   every protocol and placement.
@@ -110,6 +111,8 @@ enum Against {
     Bulk(bench_applications::bulk::Plan),
     /// Compares PL/pgSQL with PostgreSQL, and measures the cost of inlined functions and triggers
     Routines(bench_applications::routines::Plan),
+    /// Compares logical decoding and applying with PostgreSQL
+    Replication(bench_applications::replication::Plan),
     /// Compares GIN and BM25 indexes with PostgreSQL and tantivy
     Text(bench_applications::text::Plan),
     /// Measures how a large join spreads over shard processes
@@ -245,6 +248,9 @@ fn measure(against: Against) -> Result<()> {
         Against::Shuffle(plan) => bench_shuffle::run(&bench::measured_binary()?, &plan),
         Against::Bulk(plan) => bench::beside_postgres(bench_applications::bulk::run, &plan),
         Against::Routines(plan) => bench::beside_postgres(bench_applications::routines::run, &plan),
+        Against::Replication(plan) => {
+            bench::beside_postgres(bench_applications::replication::run, &plan)
+        }
         Against::Text(plan) => bench::beside_postgres(bench_applications::text::run, &plan),
         Against::Pg { seconds, runs, scale, copies } => {
             bench::against_postgres(&bench::Plan { seconds, runs, scale, copies })

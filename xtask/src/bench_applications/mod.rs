@@ -19,6 +19,8 @@ pub mod bulk;
 
 pub mod routines;
 
+pub mod replication;
+
 pub mod text;
 
 pub mod tenants;

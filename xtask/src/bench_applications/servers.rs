@@ -5,11 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use cortex_sql_tests::{
     Client, ClusterServer, CortexServer,
     client::{Parameter, Target},
+    cluster::ClusterOptions,
+    patience::await_value,
     postgres::Postgres,
 };
 
@@ -25,6 +27,8 @@ const POSTGRES_SETTINGS: [&str; 5] = [
     "max_parallel_workers_per_gather=0",
     "max_parallel_maintenance_workers=0",
 ];
+
+const N_GATEWAYS: usize = 2;
 
 /// A statement that takes longer has hung.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -67,6 +71,31 @@ pub fn start_postgres(bin: &Path, settings: &[&str]) -> Result<(Postgres, Side)>
     let (target, processes) =
         (postgres.target.clone(), ServerProcesses::of_postgres(&mut postgres.connect()?)?);
     Ok((postgres, Side { name: "PostgreSQL", target, is_cortex: false, processes }))
+}
+
+/// Starts a cluster with the tables of `create`. Its clients use the first gateway.
+pub fn start_cluster(
+    binary: &Path,
+    n_shards: usize,
+    has_raft: bool,
+    create: fn(&Side) -> Result<()>,
+) -> Result<(ClusterServer, Side)> {
+    ensure!(!has_raft || n_shards >= 3, "--raft needs three shard processes");
+    let options =
+        ClusterOptions { binary: binary.into(), ..ClusterOptions::new(n_shards, N_GATEWAYS)? };
+    let cluster = ClusterServer::start_with(options)?;
+    let side = Side::of_cluster(&cluster)?;
+    create(&side)?;
+    if has_raft {
+        for shard in 1..=n_shards {
+            let add = |nth| format!("SELECT cortex.add_replica({shard}, {})", nth % n_shards + 1);
+            let elect = format!("SELECT cortex.set_replication({shard}, 'raft')");
+            side.execute(&[add(shard), add(shard + 1), elect])?;
+        }
+        let voters = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'";
+        await_value(&mut side.connect()?, voters, &(2 * n_shards).to_string())?;
+    }
+    Ok((cluster, side))
 }
 
 impl Servers {

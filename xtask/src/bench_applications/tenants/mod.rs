@@ -12,16 +12,12 @@ use std::{
 
 use anyhow::{Result, anyhow, ensure};
 use clap::{Args, ValueEnum, value_parser};
-use cortex_sql_tests::{
-    ClusterServer,
-    cluster::{ClusterOptions, Node},
-    patience::await_value,
-};
+use cortex_sql_tests::cluster::Node;
 
 use self::shop::N_TENANTS;
 use super::{
     clients::{Session, Transaction, run_for},
-    servers::{Side, start_postgres},
+    servers::{Side, start_cluster, start_postgres},
 };
 use crate::{
     bench::POSTGRES_AND_US,
@@ -30,7 +26,6 @@ use crate::{
 };
 
 const N_SHARDS: usize = 3;
-const N_GATEWAYS: usize = 2;
 const N_CLIENTS: u64 = 16;
 
 /// The numbers of shard processes that `scale-out` compares.
@@ -83,26 +78,6 @@ pub fn run(bin: &Path, binary: &Path, plan: &Plan) -> Result<()> {
     }
 }
 
-/// Starts a cluster with the shop. Its clients use the first gateway.
-fn open_shop(binary: &Path, n_shards: usize, has_raft: bool) -> Result<(ClusterServer, Side)> {
-    ensure!(!has_raft || n_shards >= 3, "--raft needs three shard processes");
-    let options =
-        ClusterOptions { binary: binary.into(), ..ClusterOptions::new(n_shards, N_GATEWAYS)? };
-    let cluster = ClusterServer::start_with(options)?;
-    let side = Side::of_cluster(&cluster)?;
-    shop::create(&side)?;
-    if has_raft {
-        for shard in 1..=n_shards {
-            let add = |nth| format!("SELECT cortex.add_replica({shard}, {})", nth % n_shards + 1);
-            let elect = format!("SELECT cortex.set_replication({shard}, 'raft')");
-            side.execute(&[add(shard), add(shard + 1), elect])?;
-        }
-        let voters = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'";
-        await_value(&mut side.connect()?, voters, &(2 * n_shards).to_string())?;
-    }
-    Ok((cluster, side))
-}
-
 /// Measures two sides in alternating runs. Returns the medians of each of their figures.
 fn alternate<const N: usize>(
     plan: &Plan,
@@ -132,7 +107,7 @@ fn cpu_micros(side: &Side, work: impl FnOnce() -> Result<u64>) -> Result<f64> {
 fn speed(bin: &Path, binary: &Path, plan: &Plan) -> Result<()> {
     let (_postgres, baseline) = start_postgres(bin, &["autovacuum=off", "jit=off"])?;
     shop::create(&baseline)?;
-    let (_cluster, side) = open_shop(binary, N_SHARDS, plan.raft)?;
+    let (_cluster, side) = start_cluster(binary, N_SHARDS, plan.raft, shop::create)?;
     let sides = [baseline, side];
     let mut sessions =
         [Session::open_all(&sides[0], N_CLIENTS)?, Session::open_all(&sides[1], N_CLIENTS)?];
@@ -188,7 +163,7 @@ fn bulk_writes(side: &Side, input: &str, plan: &Plan) -> Result<[f64; 4]> {
 fn scale_out(binary: &Path, plan: &Plan) -> Result<()> {
     let mut clusters = Vec::new();
     for n_shards in SIZES {
-        let (cluster, side) = open_shop(binary, n_shards, plan.raft)?;
+        let (cluster, side) = start_cluster(binary, n_shards, plan.raft, shop::create)?;
         let mut sessions = Session::open_all(&side, plan.clients * n_shards as u64)?;
         run_for(&mut sessions, 1, &shop::checkout)?;
         clusters.push((cluster, sessions));
@@ -223,7 +198,7 @@ fn scale_out(binary: &Path, plan: &Plan) -> Result<()> {
 }
 
 fn beside_scans(binary: &Path, plan: &Plan) -> Result<()> {
-    let (_cluster, side) = open_shop(binary, N_SHARDS, plan.raft)?;
+    let (_cluster, side) = start_cluster(binary, N_SHARDS, plan.raft, shop::create)?;
     let mut scanner = side.connect()?;
     scanner.copy_in("COPY readings FROM STDIN", readings(plan.rows)?.as_bytes())?;
     scanner.simple(SCAN)?;
