@@ -257,6 +257,11 @@ fn ttl_examples_match_their_output() -> Result<()> {
 }
 
 #[test]
+fn logical_replication_examples_match_their_output() -> Result<()> {
+    examples_run("docs/logical-replication.md")
+}
+
+#[test]
 fn examples_of_migrating_run() -> Result<()> {
     examples_run("docs/migrating.md")
 }
