@@ -121,6 +121,9 @@ pub mod backup;
 
 pub mod standby_names;
 
+#[doc(hidden)]
+pub mod subscriptions;
+
 mod sequences;
 
 pub mod dependencies;

@@ -69,6 +69,9 @@ pub async fn renew(meta: Arc<dyn ShardClient>, to: &Renewed) -> Result<(), Shard
         let new = ShardRecord { is_draining, term: term.0, ..new };
         records.change(&*meta, head.clone(), Some(Change::Shard(*shard, new))).await?;
     }
+    let detached = super::subscriptions::detach_all(&*meta).await;
+    detached
+        .map_err(|it| ShardError::Internal { shard: ShardId::META, what: it.message.clone() })?;
     let moves = Moves(meta);
     for record in moves.all().await?.iter().filter(|record| record.is_open()) {
         moves.wish(record.id, MoveRequest::Abort).await?;

@@ -78,6 +78,10 @@
 //! - **Logical replication out**: replication connections, slot functions and pgoutput.
 //!   - `crates/session/src/replication/`
 //!   - `gateway/wire/src/connection/replication.rs`
+//! - **Subscriptions**: the changes of a publisher, applied exactly once (docs/adr/0056).
+//!   - `crates/session/src/subscriptions/`
+//!   - `crates/cluster/src/subscriptions.rs`
+//!   - `crates/pg-client/src/`
 //! - **Administration**: functions that change the cluster, each called as its own statement.
 //!   - `crates/session/src/administration/`
 //!   - `crates/system-catalog/src/administration/`
@@ -103,6 +107,8 @@ pub(crate) mod copy;
 mod ddl;
 
 mod administration;
+
+mod subscriptions;
 
 mod utility;
 

@@ -46,6 +46,7 @@ pub(crate) async fn run_utility(
         Ast::Analyze(statement) => run_analyze(session, statement).await,
         Ast::Checkpoint => require_checkpoint(&session.catalog(), &session.settings)
             .map(|()| Execution::command("CHECKPOINT")),
+        Ast::Subscription(command) => Box::pin(super::subscriptions::run(session, command)).await,
         Ast::LockTable(lock) => run_lock_table(session, lock).await,
         Ast::Prepare { name, types, statement } => {
             run_prepare(&session.environment(), name, types, statement, parsed)

@@ -21,6 +21,12 @@ pub struct Receipt {
     pub serial: u64,
 }
 
+impl Receipt {
+    /// The slots from here on belong to subscriptions, and are never deleted (docs/adr/0056).
+    #[doc(hidden)]
+    pub const FIRST_PERMANENT_SLOT: u64 = u64::MAX << 32;
+}
+
 /// The final outcome of a commit with a receipt.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Resolution {

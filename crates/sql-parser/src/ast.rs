@@ -62,6 +62,7 @@ pub enum Ast {
     /// CALL. The expression is a function call.
     Call(Box<sqlparser::ast::Expr>),
     LockTable(LockTable),
+    Subscription(Box<crate::subscription::SubscriptionCommand>),
     Prepare {
         name: String,
         types: Vec<String>,

@@ -51,6 +51,9 @@ mod copy;
 
 mod lock;
 
+#[doc(hidden)]
+pub mod subscription;
+
 mod notify;
 pub mod plpgsql;
 

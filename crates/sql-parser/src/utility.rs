@@ -29,6 +29,9 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
     if first.quote_style.is_some() {
         return Ok(None);
     }
+    if let Some(command) = super::subscription::parse(&mut cursor)? {
+        return Ok(Some(Ast::Subscription(Box::new(command))));
+    }
     let parse: fn(&mut Cursor<'_>) -> Result<Ast, ParseError> =
         match first.value.to_ascii_lowercase().as_str() {
             "begin" | "start" => begin,

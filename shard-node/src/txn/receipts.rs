@@ -128,12 +128,18 @@ impl Slots {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.0.len() > SLOTS_MAX
+        self.0.len() > SLOTS_MAX && self.evictable().count() > SLOTS_MAX
+    }
+
+    /// Returns the last use and the number of each slot that may be deleted.
+    fn evictable(&self) -> impl Iterator<Item = (u64, u64)> {
+        let slots = self.0.iter().map(|(slot, (_, near))| (*near, *slot));
+        slots.filter(|it| it.1 < Receipt::FIRST_PERMANENT_SLOT)
     }
 
     /// Returns the operations that delete the older half of the slots.
     pub(crate) fn evictions(&self, state: &dyn StorageSnapshot) -> Result<Vec<Op>, StorageError> {
-        let mut slots: Vec<_> = self.0.iter().map(|(slot, (_, near))| (*near, *slot)).collect();
+        let mut slots: Vec<_> = self.evictable().collect();
         slots.sort_unstable();
         slots.truncate(slots.len() / 2);
         let floor = slots.iter().map(|it| it.1).max().max(floor(state)?);

@@ -62,6 +62,7 @@ mod session_defaults;
 mod sessions;
 mod soak;
 mod subqueries_in_from;
+mod subscriptions;
 mod tpch;
 mod ttl;
 mod undrop;

@@ -144,7 +144,7 @@ pub(crate) fn covering(lock: AdvisoryLock) -> impl Iterator<Item = AdvisoryLock>
     covering.into_iter().flatten()
 }
 
-pub(super) fn name(schema: Oid, name: &str) -> AdvisoryLock {
+pub(crate) fn name(schema: Oid, name: &str) -> AdvisoryLock {
     // The hash must be the same in all releases.
     let object = xxh3_64(name.as_bytes()) as u32;
     AdvisoryLock {

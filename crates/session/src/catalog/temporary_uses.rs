@@ -76,6 +76,7 @@ pub(super) async fn refuse_used(
     if plan.restricted.is_empty() && retyped.is_empty() && dropped_roles.is_empty() {
         return Ok(());
     }
+    crate::subscriptions::refuse_owners(store, before, &dropped_roles).await?;
     let own = (store.cluster().number(), context.process_id);
     let entries = store.advisory().entries(ANSWER_WAIT).await;
     let others = entries.iter().filter(|it| (it.gateway, it.request.process_id) != own);

@@ -69,6 +69,7 @@ pub(crate) async fn change_databases(
     authorize(&session.gateway.catalog(), command, role)?;
     match command {
         DatabaseCommand::Drop { name, force, .. } => {
+            crate::subscriptions::refuse_database(&session.gateway.store, name).await?;
             await_unused(&session.gateway, &session.settings, session.database, name, *force).await
         }
         DatabaseCommand::Rename { name, .. } => {

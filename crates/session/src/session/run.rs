@@ -543,7 +543,8 @@ impl Session {
         let mark = self.transaction.as_ref().map_or(0, |it| it.mark);
         self.advisory().begin_statement(mark, self.has_touched_shards())?;
         check_parameters(&prepared, &parameters)?;
-        self.begin_statement(&plan.parsed.sql);
+        let masked = crate::subscriptions::without_password(&plan.parsed.ast);
+        self.begin_statement(masked.as_ref().unwrap_or(&plan.parsed.sql));
         share_read_tables(&self.gateway, self.transaction.as_ref(), self.advisory(), plan);
         choose_readers(self, &plan.plan, &plan.parsed.ast).await;
         let execution = run_or_delegate(self, (&prepared, plan), parameters, autocommit).await?;

@@ -161,6 +161,7 @@ impl Gateway {
         self.recovery.call_once(|| {
             tokio::spawn(restore_periodically(Arc::downgrade(self)));
             tokio::spawn(resume_periodically(Arc::downgrade(self)));
+            tokio::spawn(crate::subscriptions::supervise(Arc::downgrade(self)));
         });
     }
 

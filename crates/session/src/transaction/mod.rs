@@ -148,7 +148,8 @@ pub(crate) struct Transaction {
     hub: Option<Hub>,
     /// In a delegate, true if the gateway has also written or locked on other shards.
     pub has_other_shards: bool,
-    /// In a delegate, the gateway's receipt for the commit.
+    /// The receipt for the commit, from a delegate's gateway or from a subscription. Either finds
+    /// the outcome itself, so the shards log no participant record.
     pub note: Option<CommitNote>,
 }
 
@@ -265,6 +266,11 @@ impl Transaction {
         self.commit_before(new, old, reason);
     }
 
+    /// Records that rows of a table have changed shards, in no particular order.
+    pub fn note_rekey(&mut self, table: Oid) {
+        self.rekeyed.entry(table).or_insert(self.mark);
+    }
+
     pub fn needs_order(&self) -> bool {
         !self.preferred_order.is_empty()
     }
@@ -357,6 +363,11 @@ impl Transaction {
     /// Returns true if the commit on a shard stores rows or notifications.
     fn has_writes_on(&self, shard: ShardId) -> bool {
         self.writes.get(&shard).is_some_and(|count| *count > 0) || self.carrier == Some(shard)
+    }
+
+    /// Returns the shards whose commits store rows or notifications.
+    pub fn written_shards(&self) -> BTreeSet<ShardId> {
+        self.touched.iter().copied().filter(|it| self.has_writes_on(*it)).collect()
     }
 
     /// Returns true if a statement other than DDL wrote rows outside of temporary tables.

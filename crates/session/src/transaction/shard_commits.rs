@@ -182,7 +182,10 @@ impl Transaction {
     ) -> Result<(), ShardError> {
         note.record.take_if(|it| it.participants.iter().all(|it| it.0 != client.id()));
         match (self.depends_on(client.id(), has_ddl), &self.note) {
-            (true, Some(note)) => client.commit_noted(self.id, note.clone()).await.map(drop),
+            (true, Some(own)) => {
+                let note = CommitNote { rekey: own.rekey.clone().or(note.rekey), ..own.clone() };
+                client.commit_noted(self.id, note).await.map(drop)
+            }
             (true, None) => receipts::commit(gateway, client, self.id, note).await,
             (false, _) => client.commit(self.id).await.map(drop),
         }

@@ -40,6 +40,8 @@ mod reference;
 
 mod related;
 
+pub(crate) mod replicated;
+
 mod request;
 
 mod returning;

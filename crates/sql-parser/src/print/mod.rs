@@ -11,6 +11,7 @@ mod expr;
 
 mod query;
 
+mod subscription;
 mod utility;
 
 mod write;

@@ -57,6 +57,7 @@ impl Printer {
                 self.text("DO LANGUAGE ").string(language).text(" ").string(body)
             }
             Ast::Call(call) => self.text("CALL ").expr(call),
+            Ast::Subscription(command) => self.subscription(command),
             Ast::Checkpoint => self.text("CHECKPOINT"),
             Ast::LockTable(LockTable { tables, mode, nowait }) => {
                 self.text("LOCK TABLE ").list(tables, |it, name| it.dotted(name));

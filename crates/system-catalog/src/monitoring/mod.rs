@@ -17,6 +17,7 @@ pub mod senders;
 pub(crate) mod sessions;
 mod state;
 pub mod statements;
+pub(crate) mod subscriptions;
 pub mod totals;
 pub mod waits;
 

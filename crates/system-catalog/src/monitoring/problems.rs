@@ -109,6 +109,7 @@ pub(crate) async fn find(monitoring: &Monitoring) -> Vec<Problem> {
     }
     found.of_vector_indexes(store, status.keys().copied().collect()).await;
     found.of_damage(store, &members).await;
+    found.0.extend(super::subscriptions::problems(store).await);
     for record in moves.ok().flatten().unwrap_or_default().iter().filter(|it| it.is_open()) {
         if let Some(error) = &record.failed {
             let (id, hint) =

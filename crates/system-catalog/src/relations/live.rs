@@ -90,6 +90,18 @@ pub(super) const VIEWS: &[LiveView] = &[
     view("pg_catalog", "pg_stats", TableName, |it, rows| {
         column_statistics::pg_stats(it.source, it.filters, rows).map(Ok).boxed()
     }),
+    view("pg_catalog", "pg_subscription", Unused, |it, rows| {
+        super::subscriptions::pg_subscription(it.source, rows).boxed()
+    }),
+    view("pg_catalog", "pg_subscription_rel", Unused, |it, rows| {
+        super::subscriptions::pg_subscription_rel(it.source, rows).boxed()
+    }),
+    view("pg_catalog", "pg_stat_subscription", Unused, |it, rows| {
+        super::subscriptions::pg_stat_subscription(it.source, rows).boxed()
+    }),
+    view("pg_catalog", "pg_stat_subscription_stats", Unused, |it, rows| {
+        super::subscriptions::error_counts(it.source, rows).boxed()
+    }),
     view("pg_catalog", "pg_locks", Unused, |it, rows| {
         locks::pg_locks(it.source.session, rows).boxed()
     }),

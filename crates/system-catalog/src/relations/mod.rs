@@ -95,6 +95,8 @@ mod citus;
 
 mod tenants;
 
+mod subscriptions;
+
 pub mod replicas;
 
 mod slots;

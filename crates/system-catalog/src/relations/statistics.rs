@@ -213,7 +213,12 @@ pub(super) fn require_monitor(source: &Source<'_>, view: &str) -> Result<(), Val
 pub async fn problems(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     require_monitor(source, "problems")?;
     let Some(monitoring) = source.session.monitoring() else { return Ok(()) };
-    for problem in problems::find(monitoring).await {
+    for mut problem in problems::find(monitoring).await {
+        if problem.kind == crate::monitoring::subscriptions::FAILED
+            && !source.authority().is_superuser
+        {
+            problem.message = format!("{} has stopped; a superuser sees why", problem.subject);
+        }
         rows.push([
             ("severity", text(Severity::NAMES[problem.severity as usize])),
             ("kind", text(problem.kind)),

@@ -16,6 +16,10 @@ const STATEMENT_BYTES_MAX: usize = 8 << 10;
 
 /// Replacement for a password.
 const MASK: &str = "********";
+
+/// The words before SUBSCRIPTION in a statement with a connection string, or the end of a comment.
+const VERBS: [&str; 3] = ["create", "alter", "*/"];
+const CONNECTION: &str = "connection";
 const PASSWORD: &str = "password";
 
 /// The identity of a client and its current statement.
@@ -140,9 +144,17 @@ fn logged(sql: &str) -> String {
 }
 
 /// Masks the value after the word "password": any kind of literal, or a word after `=` as in
-/// connection strings.
+/// connection strings. Masks everything after the CONNECTION of a subscription.
 fn without_passwords(sql: &str) -> Cow<'_, str> {
     let lower = sql.to_ascii_lowercase();
+    // A connection string has too many ways to write a password.
+    let follows_verb = |at: &usize| VERBS.iter().any(|it| lower[..*at].trim_end().ends_with(it));
+    let command = lower.match_indices("subscription").map(|it| it.0).find(follows_verb);
+    let keyword = command.and_then(|at| Some(at + lower[at..].find(CONNECTION)?));
+    if let Some(at) = keyword.filter(|at| sql[*at..].contains(['\'', '$'])) {
+        let (head, _) = sql.split_at(at + CONNECTION.len());
+        return format!("{} {MASK}", without_passwords(head)).into();
+    }
     let mut masked = String::new();
     let mut copied = 0;
     let mut from = 0;
@@ -211,6 +223,10 @@ mod tests {
             ("ALTER ROLE a PASSWORD NULL", "ALTER ROLE a PASSWORD NULL"),
             ("ALTER ROLE a PASSWORD 'cut", "ALTER ROLE a PASSWORD ********"),
             ("SELECT 'host=h password=abc user=u'", "SELECT 'host=h password=******** user=u'"),
+            (
+                "ALTER SUBSCRIPTION s CONNECTION 'postgres://u:abc@h'",
+                "ALTER SUBSCRIPTION s CONNECTION ********",
+            ),
             ("SELECT password FROM users", "SELECT password FROM users"),
             (
                 "UPDATE u SET Password = 'ß' WHERE id = 1",

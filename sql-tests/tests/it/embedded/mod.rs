@@ -24,6 +24,7 @@ mod requests;
 mod simulation;
 mod stale;
 mod statistics;
+mod subscriptions;
 
 use std::{
     sync::{Arc, mpsc},
