@@ -1,7 +1,7 @@
 //! `cortexdb import`: loads a CSV, JSON Lines or Parquet file, or copies a PostgreSQL database.
 //!
-//! The command is an ordinary client of a gateway, so this crate depends on no other CortexDB
-//! crate. docs/import.md describes it for users.
+//! The command is an ordinary client of a gateway, so this crate depends on no crate of the
+//! server. docs/import.md describes it for users.
 
 mod connect;
 mod error;

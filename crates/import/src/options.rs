@@ -30,6 +30,15 @@ pub struct Options {
     /// Role that may have more access to the copy than to the source, or `public`; repeatable
     #[arg(long, value_name = "NAME", help_heading = "PostgreSQL")]
     pub(crate) trust_role: Vec<String>,
+    /// Keeps applying the source's changes after the copy, through a subscription
+    #[arg(long, help_heading = "PostgreSQL")]
+    pub(crate) follow: bool,
+    /// Ends --follow: waits for the last changes, compares checksums and sets the sequences
+    #[arg(long, help_heading = "PostgreSQL", conflicts_with_all = ["follow", "check"])]
+    pub(crate) cutover: bool,
+    /// Omits the comparison of --cutover, which reads all rows while the writers are stopped
+    #[arg(long, help_heading = "PostgreSQL", requires = "cutover")]
+    pub(crate) skip_checksums: bool,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -161,6 +170,8 @@ impl Options {
 
     pub(crate) fn refuse_database_flags(&self) -> Result<()> {
         ensure!(!self.skip_refused, "--skip-refused applies only to a postgres:// URL");
+        ensure!(!self.follow, "--follow applies only to a postgres:// URL");
+        ensure!(!self.cutover, "--cutover applies only to a postgres:// URL");
         ensure!(self.trust_role.is_empty(), "--trust-role applies only to a postgres:// URL");
         ensure!(self.shard_by.len() <= 1, "a file has one --shard-by, such as 'hash(a, b)'");
         Ok(())

@@ -2,7 +2,9 @@
 
 mod access;
 mod copy;
+mod cutover;
 mod dump;
+mod follow;
 mod partitions;
 mod schema;
 mod snapshot;
@@ -18,6 +20,7 @@ use self::{
     access::{PRIVILEGES, REVOCATION},
     copy::Copies,
     dump::Object,
+    follow::Feed,
     schema::Schema,
     snapshot::{Kind, Relation, Snapshot},
     url::Origin,
@@ -35,7 +38,14 @@ use crate::{
 
 pub async fn import(url: &str, options: &Options, target: &Target) -> Result<()> {
     let (since, origin) = (Instant::now(), Origin::parse(url)?);
+    if options.cutover {
+        return cutover::run(&origin, options, target).await;
+    }
     let client = target.connect().await?;
+    if options.follow {
+        let role = client.query_one("SHOW is_superuser", &[]).await.map_err(server)?;
+        ensure!(role.try_get::<_, &str>(0)? == "on", "--follow needs a superuser of CortexDB");
+    }
     // pg_dump qualifies every name, and expects that no schema is searched. It defines routines
     // before the tables that they read.
     client
@@ -43,24 +53,77 @@ pub async fn import(url: &str, options: &Options, target: &Target) -> Result<()>
         .await
         .map_err(server)?;
     let snapshot = Snapshot::take(&origin).await?;
+    if options.check || options.follow {
+        follow::check(&snapshot, options.follow).await?;
+    }
     let schema = check(&origin, &snapshot, &client, options).await?;
     if options.check {
         return Ok(());
     }
     let n_tables = snapshot.relations.iter().filter(|it| it.kind == Kind::Table).count();
-    let mut pairs = Vec::new();
-    while pairs.len() < n_tables.min(options.jobs.into()) {
-        pairs.push((origin.begin(Some(&snapshot.id)).await?, target.connect().await?));
-    }
+    let connect = async |snapshot: &str| {
+        let mut pairs = Vec::new();
+        while pairs.len() < n_tables.min(options.jobs.into()) {
+            pairs.push((origin.begin(Some(snapshot)).await?, target.connect().await?));
+        }
+        anyhow::Ok(pairs)
+    };
+    let mut pairs = if options.follow { Vec::new() } else { connect(&snapshot.id).await? };
     schema.create(&client).await?;
 
     let empty = "the tables were created and are empty";
     let created = schema::existing(&client, &snapshot.relations).await.context(empty)?;
-    let copies = Copies::new(created.iter().copied().filter(|it| it.kind == Kind::Table));
+    let tables = Vec::from_iter(created.iter().copied().filter(|it| it.kind == Kind::Table));
     let mut interrupts = Interrupts::catch().context(empty)?;
+    let mut feed = match options.follow {
+        true => Some(Feed::publish(&origin, &tables).await.context(empty)?),
+        false => None,
+    };
+    let copied = async {
+        if let Some(feed) = &mut feed {
+            // The locks of the first snapshot keep the definitions valid for that of the slot.
+            let exported = tokio::select! {
+                exported = feed.create_slot(&origin) => exported.context(empty)?,
+                () = interrupts.next() => bail!("the import was interrupted, and {empty}"),
+            };
+            pairs = connect(&exported).await.context(empty)?;
+        }
+        let n_rows = copy_tables(&tables, &pairs, &mut interrupts).await?;
+        let steps = last_steps(&snapshot, &schema, &created).await;
+        let missing = "all rows were copied, but no index, foreign key or sequence value";
+        anyhow::Ok((n_rows, steps.context(missing)?))
+    };
+    let (n_rows, steps) = match copied.await {
+        Ok(copied) => copied,
+        Err(error) => {
+            if let Some(feed) = feed {
+                feed.remove().await;
+            }
+            return Err(error);
+        }
+    };
+    // The old snapshots keep the source from removing dead rows.
+    drop((pairs, snapshot.client));
+    let finished = finish(&client, &steps, &mut interrupts).await;
+    if let Some(feed) = feed {
+        feed.subscribe(&origin, &client).await?;
+    }
+    finished?;
+    let (rows, tables) = (counted(n_rows, "row"), counted(tables.len() as u64, "table"));
+    say!("Copied {rows} of {tables} in {:.1} s.", since.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// Prints the content of each table, and returns the number of rows if all tables are complete.
+async fn copy_tables(
+    tables: &[&Relation],
+    pairs: &[(Client, Client)],
+    interrupts: &mut Interrupts,
+) -> Result<u64> {
+    let copies = Copies::new(tables.iter().copied());
     let progress = Progress::new("Copying", Unit::Rows, None);
     tokio::select! {
-        () = copies.run(&pairs, &progress) => {}
+        () = copies.run(pairs, &progress) => {}
         () = interrupts.next() => say!("The import was interrupted."),
     }
     progress.finish();
@@ -68,19 +131,11 @@ pub async fn import(url: &str, options: &Options, target: &Target) -> Result<()>
         copies.tables.iter().map(|(it, state)| (&it.name, state.lock().clone())).collect();
     states.sort_by_key(|(name, _)| *name);
     states.iter().for_each(|(name, state)| say!("{name}: {state}"));
-    let n_rows = copies.total().context(
+    copies.total().context(
         "the copy is incomplete, and the list above gives the content of each table. Indexes, \
          constraints other than primary keys, privileges and sequence values are missing: drop \
          the copied objects before you import again",
-    )?;
-
-    let steps = last_steps(&snapshot, &schema, &created).await;
-    let steps =
-        steps.context("all rows were copied, but no index, foreign key or sequence value")?;
-    finish(&client, &steps, &mut interrupts).await?;
-    let (rows, tables) = (counted(n_rows, "row"), counted(states.len() as u64, "table"));
-    say!("Copied {rows} of {tables} in {:.1} s.", since.elapsed().as_secs_f64());
-    Ok(())
+    )
 }
 
 /// Lists what CortexDB refuses, and returns the other definitions. Changes nothing.
@@ -165,14 +220,7 @@ async fn last_steps(
     let mut steps = Vec::new();
     // Sequences ignore snapshots. Their current values are at least those of the copied rows.
     for sequence in created.iter().filter(|it| it.kind == Kind::Sequence) {
-        let sql = format!("SELECT last_value, is_called FROM {}", sequence.quoted);
-        let row = snapshot.client.query_one(&sql, &[]).await.map_err(server)?;
-        let (value, is_called): (i64, bool) = (row.try_get(0)?, row.try_get(1)?);
-        let sql = format!(
-            "SELECT pg_catalog.setval({}, {value}, {is_called})",
-            literal(&sequence.quoted)
-        );
-        steps.push(step("SEQUENCE VALUE", sequence, sql));
+        steps.push(step("SEQUENCE VALUE", sequence, sequence_value(snapshot, sequence).await?));
     }
     steps.extend(schema.after.iter().cloned());
     // The order of the definitions refreshes a view after the views that it reads.
@@ -184,6 +232,14 @@ async fn last_steps(
         }
     }
     Ok(steps)
+}
+
+/// Returns the statement that gives a sequence its current value in the source.
+async fn sequence_value(snapshot: &Snapshot, sequence: &Relation) -> Result<String> {
+    let sql = format!("SELECT last_value, is_called FROM {}", sequence.quoted);
+    let row = snapshot.client.query_one(&sql, &[]).await.map_err(server)?;
+    let (value, is_called): (i64, bool) = (row.try_get(0)?, row.try_get(1)?);
+    Ok(format!("SELECT pg_catalog.setval({}, {value}, {is_called})", literal(&sequence.quoted)))
 }
 
 /// Runs each step in a transaction of its own, and prints the statements that remain to be run.

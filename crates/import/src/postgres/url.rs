@@ -79,8 +79,7 @@ impl Origin {
         Ok(Origin { config, host, port, ssl_mode, ca })
     }
 
-    /// Opens a read-only transaction, on the exported `snapshot` if one is given.
-    pub async fn begin(&self, snapshot: Option<&str>) -> Result<Client> {
+    pub async fn connect(&self) -> Result<Client> {
         let connecting = async {
             let connected = self.config.connect(tls::connector(self.ca.as_deref())?).await;
             connected.map_err(|error| match describe(&error) {
@@ -99,12 +98,39 @@ impl Origin {
         // With row_security off, a policy that would hide rows is an error.
         let settings = format!("{SESSION}; SET row_security = off; SET search_path = ''");
         client.batch_execute(&settings).await.map_err(server)?;
+        Ok(client)
+    }
+
+    /// Opens a read-only transaction, on the exported `snapshot` if one is given.
+    pub async fn begin(&self, snapshot: Option<&str>) -> Result<Client> {
+        let client = self.connect().await?;
         let mut begin = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY".to_owned();
         if let Some(snapshot) = snapshot {
             begin += &format!("; SET TRANSACTION SNAPSHOT {}", crate::sql::literal(snapshot));
         }
         client.batch_execute(&begin).await.map_err(server)?;
         Ok(client)
+    }
+
+    /// Returns the server and the login as `keyword=value` pairs, with the password.
+    pub fn connection_string(&self) -> String {
+        let password = self.config.get_password().map(String::from_utf8_lossy);
+        let ca = self.ca.as_ref().map(|it| std::path::absolute(it).unwrap_or_else(|_| it.clone()));
+        let pairs = [
+            ("host", Some(self.host.clone())),
+            ("port", Some(self.port.to_string())),
+            ("sslmode", Some(self.ssl_mode.to_owned())),
+            ("sslrootcert", ca.map(|it| it.display().to_string())),
+            ("dbname", self.config.get_dbname().map(str::to_owned)),
+            ("user", self.config.get_user().map(str::to_owned)),
+            ("options", self.config.get_options().map(str::to_owned)),
+            ("password", password.map(String::from)),
+        ];
+        let quoted = |value: String| value.replace('\\', "\\\\").replace('\'', "\\'");
+        let pair = |(keyword, value): (&str, Option<String>)| {
+            Some(format!("{keyword}='{}'", quoted(value?)))
+        };
+        Vec::from_iter(pairs.into_iter().filter_map(pair)).join(" ")
     }
 
     /// Points a libpq program at the server. Variables are hidden from other users, unlike flags.

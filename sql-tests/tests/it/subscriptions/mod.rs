@@ -14,6 +14,7 @@ use cortex_sql_tests::{
     client::Target,
     note_skip,
     patience::await_value,
+    pgbench,
     postgres::{Postgres, bin_dir},
 };
 
@@ -286,4 +287,52 @@ fn restored_backup_leaves_the_slot_to_the_original() -> Result<()> {
     copy.simple("ALTER SUBSCRIPTION s SET (slot_name = s)")?;
     copy.simple("ALTER SUBSCRIPTION s ENABLE")?;
     await_value(&mut copy, &format!("SELECT message ~ 'restored backup ends' {PROBLEM}"), "t")
+}
+
+#[test]
+fn import_follows_pgbench_into_hash_tables_until_the_cutover() -> Result<()> {
+    let (Some((postgres, mut source)), Some(bench)) = (publisher()?, pgbench::program()) else {
+        return Ok(());
+    };
+    let server = CortexServer::start(2)?;
+    // The tables of `pgbench -i`, with fewer accounts.
+    source.simple(
+        "CREATE TABLE pgbench_branches (bid int PRIMARY KEY, bbalance int, filler char(88)); \
+         CREATE TABLE pgbench_tellers (tid int PRIMARY KEY, bid int, tbalance int); \
+         CREATE TABLE pgbench_accounts (aid int PRIMARY KEY, bid int, abalance int); \
+         CREATE TABLE pgbench_history (n serial, tid int, bid int, aid int, delta int, mtime timestamp); \
+         INSERT INTO pgbench_branches VALUES (1, 0, ''); \
+         INSERT INTO pgbench_tellers SELECT generate_series(1, 10), 1, 0; \
+         INSERT INTO pgbench_accounts SELECT generate_series(1, 100000, 20), 1, 0",
+    )?;
+    let import = |flags: &[&str], is_ok: bool, part: &str| {
+        let mut command = program("import")?;
+        command.arg(format!("postgres://127.0.0.1:{}/postgres", postgres.target.port)).args(flags);
+        let out =
+            command.args(["--connect", &format!("127.0.0.1:{}", server.target.port)]).output()?;
+        let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
+        ensure!(out.status.success() == is_ok && text.contains(part), "{flags:?}: {text}");
+        Ok(())
+    };
+    import(&["--check"], true, "table public.pgbench_history has no replica identity")?;
+    import(&["--follow"], false, "nothing was changed")?;
+    source.simple("ALTER TABLE pgbench_history ADD PRIMARY KEY (n)")?;
+    thread::scope(|scope| {
+        let load = scope.spawn(|| pgbench::tpcb(&bench, &postgres.target, 1, 2));
+        let flags = ["--follow", "--shard-by=pgbench_accounts=aid", "--shard-by=pgbench_history=n"];
+        import(&flags, true, "now applies")?;
+        load.join().map_err(|_| anyhow::anyhow!("pgbench's thread panicked"))?
+    })?;
+    source.simple("INSERT INTO pgbench_history (tid) VALUES (0)")?;
+    let mut client = server.connect()?;
+    client.simple(
+        "UPDATE pgbench_accounts SET bid = 2 WHERE aid = 1; INSERT INTO pgbench_tellers VALUES (0)",
+    )?;
+    import(&["--cutover"], false, "differ, and the subscription continues")?;
+    client.simple("UPDATE pgbench_accounts SET bid = 1 WHERE aid = 1; DELETE FROM pgbench_tellers WHERE tid = 0")?;
+    import(&["--cutover"], true, "Start the writers")?;
+    let next = "SELECT nextval('pgbench_history_n_seq')";
+    assert_eq!(value(&mut client, next)?, value(&mut source, next)?);
+    let left = "SELECT (SELECT count(*) FROM pg_replication_slots) + count(*) FROM pg_publication";
+    await_value(&mut source, left, "0")
 }
