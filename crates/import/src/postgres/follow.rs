@@ -29,6 +29,9 @@ const UNPUBLISHABLE: &str = "
                     AND CASE c.relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END)
             THEN 'has no replica identity, so publishing it would make its updates and deletes '
                 'fail. HINT: Add a primary key, or use ALTER TABLE ... REPLICA IDENTITY FULL.'
+            WHEN c.relreplident <> 'f' AND c.relreplident <> root.relreplident
+            THEN 'has another replica identity than its partitioned table, so its updates would '
+                'find no row. HINT: Use ALTER TABLE ... REPLICA IDENTITY FULL.'
             WHEN c.relreplident = 'f' AND current_setting('server_version_num')::int >= 180000
                 AND EXISTS (SELECT FROM pg_attribute
                             WHERE attrelid = c.oid AND attgenerated <> '' AND NOT attisdropped)
@@ -36,7 +39,9 @@ const UNPUBLISHABLE: &str = "
                 'updates and deletes fail. HINT: Use a primary key as the replica identity.'
             END AS problem
         FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-        WHERE c.relkind = 'r' AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
+            LEFT JOIN pg_class root ON root.oid = pg_partition_root(c.oid)
+        WHERE (c.relkind = 'r' OR c.oid = root.oid)
+            AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
             AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass
                             AND objid = c.oid AND deptype = 'e')
     ) t WHERE problem IS NOT NULL ORDER BY 1";
