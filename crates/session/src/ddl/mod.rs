@@ -197,19 +197,11 @@ async fn run_ddl(
             return Err(PgError::internal("the materialized view is not in the catalog"));
         };
         let query = parse::parse_stored_query(&view.sql)?;
-        // The query runs as the owner, who has chosen what it calls. An error or a cancellation
-        // rolls the transaction back, and with it the role.
-        let (mark, catalog) = (session.settings.mark(), session.catalog());
-        session.settings.confine_to(&catalog, view.owner);
-        let was_restricted = std::mem::replace(&mut session.routines.is_restricted, true);
-        session.sync_settings();
+        let outer = session.act_as_owner(view.owner);
         let filled =
             fill_table(session, view.oid, &query, &Arc::from(view.sql.as_str()), Origin::Catalog)
                 .await;
-        session.functions.take_changes();
-        session.settings.return_to(mark);
-        session.routines.is_restricted = was_restricted;
-        session.sync_settings();
+        session.stop_acting(outer);
         filled?;
     }
     if matches!(command, DdlCommand::CreateIndex(_)) {

@@ -12,6 +12,7 @@ mod interpreter;
 mod loops;
 pub(crate) mod nested;
 mod reports;
+mod restricted;
 pub(crate) mod served;
 mod statements;
 pub(crate) mod trigger_columns;

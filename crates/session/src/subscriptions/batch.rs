@@ -139,8 +139,10 @@ impl Batch {
                 return Err(PgError::schema_changed("The table has moved."));
             }
             let committed = Committed::new(&subscription.progress.partial, descriptor);
+            let outer = session.act_as_owner(table.owner);
             let target = Target::new(session, table.clone(), &relation)?;
             self.write_table(session, (&target, &relation), &committed, &changes).await?;
+            session.stop_acting(outer);
         }
         place.table = None;
         Ok(())

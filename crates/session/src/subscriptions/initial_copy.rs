@@ -50,7 +50,9 @@ impl Worker<'_> {
     /// Empties the table, if it has only the rows that some shards have committed.
     async fn delete_partial_copy(&mut self, table: &Table, n_rows: u64) -> Result<(), PgError> {
         self.session.begin(Block::Explicit);
+        let outer = self.session.act_as_owner(table.owner);
         let deleted = execute(self.session, &format!("DELETE FROM {}", quoted_name(table))).await?;
+        self.session.stop_acting(outer);
         let expected = [0, n_rows].map(|count| format!("DELETE {count}"));
         if !matches!(deleted, Execution::Command(tag) if expected.contains(&tag)) {
             let message = "only some shards have committed the copy, and the table has other rows";
@@ -79,6 +81,7 @@ impl Worker<'_> {
         let begun = async { publisher.connection.begin_copy(&read).await.map_err(failed(action)) };
         self.ledger.watching(begun, true).await?;
         self.session.begin(Block::Explicit);
+        let outer = self.session.act_as_owner(table.owner);
         let list =
             if columns.is_empty() { String::new() } else { format!("({})", quoted_list(&columns)) };
         let write = format!("COPY {} {list} FROM STDIN", quoted_name(table));
@@ -92,6 +95,7 @@ impl Worker<'_> {
         }
         let n_rows = sink.finish().await?;
         self.session.finish_copy(n_rows).await?;
+        self.session.stop_acting(outer);
         let transaction = self.session.ensure_transaction();
         let (txn, written, mut shards) =
             (transaction.id, transaction.written_shards(), BTreeMap::new());

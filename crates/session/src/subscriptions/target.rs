@@ -25,6 +25,11 @@ pub(super) fn find_table(
         return Ok(None);
     };
     match catalog.tables.get(oid).filter(|_| !catalog.views.contains_key(oid)) {
+        // A row could expire here before the update arrives that extends its life.
+        Some(table) if table.descriptor.ttl.is_some() => Err(PgError::unsupported(
+            format!("logical replication target relation \"{schema}.{name}\" has a TTL"),
+            "Use ALTER TABLE ... RESET (ttl), and let the publisher delete the rows.",
+        )),
         Some(table) => Ok(Some(table.clone())),
         None => {
             let message =
@@ -74,13 +79,20 @@ pub(super) fn positions<'n>(
             "Publish the column, or choose another shard key.",
         ));
     }
-    if let Some(trigger) = table.triggers.iter().find(|it| it.is_enabled(true)) {
-        return Err(PgError::unsupported(
-            format!("{subject} has trigger \"{}\", which would fire on a replica", trigger.name),
-            "Use ALTER TABLE ... ENABLE TRIGGER, without REPLICA or ALWAYS.",
-        ));
-    }
+    refuse_triggers(table)?;
     Ok(positions)
+}
+
+pub(super) fn refuse_triggers(table: &Table) -> Result<(), PgError> {
+    let Some(trigger) = table.triggers.iter().find(|it| it.is_enabled(true)) else { return Ok(()) };
+    let (table, trigger) = (table.descriptor.qualified_name(), &trigger.name);
+    Err(PgError::unsupported(
+        format!(
+            "logical replication target relation \"{table}\" has trigger \"{trigger}\", which \
+             would fire on a replica"
+        ),
+        "Use ALTER TABLE ... ENABLE TRIGGER, without REPLICA or ALWAYS.",
+    ))
 }
 
 pub(super) struct Target {

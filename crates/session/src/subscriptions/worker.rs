@@ -23,7 +23,7 @@ use super::{
     initial_copy::quoted_name,
     ledger::Ledger,
     publisher::{Publisher, failed},
-    target::require_table,
+    target::{refuse_triggers, require_table},
 };
 use crate::{
     session::{Session, shared::Gateway},
@@ -357,16 +357,26 @@ impl Worker<'_> {
     async fn truncate(&mut self, at: Position, ids: &[u32], restarts: bool) -> Result<(), PgError> {
         self.commit(at).await?;
         self.note(at.commit_lsn);
-        let (catalog, mut names) = (self.session.shared_catalog(), Vec::new());
+        let (catalog, mut targets) = (self.session.shared_catalog(), Vec::new());
         for id in ids {
-            let table = require_table(&catalog, &*self.relation(*id)?)?;
-            names.extend(applies(&self.ledger.stored, &table, at).then(|| quoted_name(&table)));
+            let relation = self.relation(*id)?;
+            let table = require_table(&catalog, &relation)?;
+            if applies(&self.ledger.stored, &table, at) {
+                targets.push((quoted_name(&table), relation));
+            }
         }
-        if !names.is_empty() {
-            self.place.table = Some(names.join(", "));
+        if !targets.is_empty() {
+            let names = Vec::from_iter(targets.iter().map(|it| it.0.as_str())).join(", ");
+            self.place.table = Some(names.clone());
             let option = if restarts { " RESTART IDENTITY" } else { "" };
             self.session.begin(Block::Explicit);
-            execute(self.session, &format!("TRUNCATE {}{option}", names.join(", "))).await?;
+            // A trigger would run as the superuser. The lock keeps an owner from enabling one.
+            execute(self.session, &format!("LOCK TABLE {names}")).await?;
+            let catalog = self.session.shared_catalog();
+            for (_, relation) in &targets {
+                refuse_triggers(&*require_table(&catalog, relation)?)?;
+            }
+            execute(self.session, &format!("TRUNCATE {names}{option}")).await?;
             // The tables are locked now. A replaced worker must not empty them.
             self.ledger.save(Changed::Progress).await?;
             self.session.commit().await?;

@@ -178,6 +178,54 @@ fn conflict_and_new_column_stop_the_worker_until_their_repair() -> Result<()> {
 }
 
 #[test]
+fn code_of_a_table_owner_gets_no_other_privileges() -> Result<()> {
+    let Some((postgres, mut source)) = publisher()? else { return Ok(()) };
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    source.simple(
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); \
+         CREATE PUBLICATION p FOR TABLE t",
+    )?;
+    client.simple(
+        "CREATE FUNCTION who() RETURNS text LANGUAGE plpgsql AS $$ BEGIN \
+           RESET ROLE; RESET SESSION AUTHORIZATION; RETURN current_user; END $$; \
+         CREATE FUNCTION fire() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
+         CREATE TABLE t (id int PRIMARY KEY, called text DEFAULT who(), \
+           named text DEFAULT current_user) WITH (shard_by = 'hash(id)'); \
+         CREATE ROLE ann; ALTER TABLE t OWNER TO ann",
+    )?;
+    client.simple(&subscribe(&postgres.target, ""))?;
+    let writers = "SELECT string_agg(called || named, ' ' ORDER BY id) FROM t";
+    await_value(&mut client, writers, "annann")?;
+    source.simple("INSERT INTO t VALUES (2)")?;
+    await_value(&mut client, writers, "annann annann")?;
+    client.simple(
+        "CREATE TRIGGER fires AFTER TRUNCATE ON t EXECUTE FUNCTION fire(); \
+         ALTER TABLE t ENABLE ALWAYS TRIGGER fires",
+    )?;
+    source.simple("TRUNCATE t")?;
+    await_value(&mut client, &format!("SELECT message ~ 'trigger \"fires\"' {PROBLEM}"), "t")?;
+    assert_eq!(value(&mut client, writers)?, "annann annann");
+    Ok(())
+}
+
+#[test]
+fn table_with_a_ttl_is_refused() -> Result<()> {
+    let Some((postgres, mut source)) = publisher()? else { return Ok(()) };
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    let table = "CREATE TABLE t (id int PRIMARY KEY, expires timestamptz)";
+    source.simple(&format!("{table}; CREATE PUBLICATION p FOR TABLE t"))?;
+    client.simple(&format!("{table} WITH (ttl = 'expires')"))?;
+    fails(&mut client, &subscribe(&postgres.target, ""), "0A000")?;
+    client.simple("ALTER TABLE t RESET (ttl)")?;
+    client.simple(&subscribe(&postgres.target, "WITH (copy_data = false)"))?;
+    client.simple("ALTER TABLE t SET (ttl = 'expires')")?;
+    source.simple("INSERT INTO t VALUES (1)")?;
+    await_value(&mut client, &format!("SELECT message ~ 'has a TTL' {PROBLEM}"), "t")
+}
+
+#[test]
 fn statements_check_their_input_and_hide_the_password() -> Result<()> {
     let server = CortexServer::start(1)?;
     let mut client = server.connect()?;
@@ -317,6 +365,14 @@ fn import_follows_pgbench_into_hash_tables_until_the_cutover() -> Result<()> {
     import(&["--check"], true, "table public.pgbench_history has no replica identity")?;
     import(&["--follow"], false, "nothing was changed")?;
     source.simple("ALTER TABLE pgbench_history ADD PRIMARY KEY (n)")?;
+    source.simple(
+        "CREATE TABLE whole (d int) PARTITION BY RANGE (d); \
+         CREATE TABLE part PARTITION OF whole (PRIMARY KEY (d)) DEFAULT",
+    )?;
+    import(&["--follow"], false, "table public.whole has no replica identity")?;
+    source.simple("ALTER TABLE whole REPLICA IDENTITY FULL")?;
+    import(&["--follow"], false, "table public.part has another replica identity")?;
+    source.simple("DROP TABLE whole")?;
     thread::scope(|scope| {
         let load = scope.spawn(|| pgbench::tpcb(&bench, &postgres.target, 1, 2));
         let flags = ["--follow", "--shard-by=pgbench_accounts=aid", "--shard-by=pgbench_history=n"];
