@@ -75,11 +75,15 @@ pub struct RowChange {
     pub new: Vec<Datum>,
     /// Positions of the large values that an update has kept. They are NULL in `new`.
     pub unchanged: Vec<usize>,
+    /// True for an update of a row whose old key an earlier row takes, and for the delete of that
+    /// row, which precedes the earlier row's update.
+    pub is_displaced: bool,
 }
 
 const HAS_OLD: u8 = 1;
 const HAS_NEW: u8 = 2;
 const IS_UPDATE: u8 = 4;
+const IS_DISPLACED: u8 = 8;
 
 const NULL: u64 = 0;
 const UNCHANGED: u64 = 1;
@@ -90,7 +94,7 @@ const LENGTH_BIAS: u64 = 2;
 pub fn put_record(
     out: &mut Vec<u8>,
     (relation, table, key): (usize, &TableDescriptor, &[usize]),
-    kind: ChangeKind,
+    (kind, is_displaced): (ChangeKind, bool),
     [old, new]: [Option<&[Datum]>; 2],
 ) {
     let put_value = |out: &mut Vec<u8>, row: &[Datum], position: usize| match row.get(position) {
@@ -101,6 +105,7 @@ pub fn put_record(
     with_length(out, 0, |out| {
         put_varint(out, relation as u64);
         let flags = old.map_or(0, |_| HAS_OLD) | new.map_or(0, |_| HAS_NEW);
+        let flags = if is_displaced { flags | IS_DISPLACED } else { flags };
         out.push(if kind == ChangeKind::Update { flags | IS_UPDATE } else { flags });
         if let Some(old) = old {
             key.iter().for_each(|position| put_value(out, old, *position));
@@ -178,6 +183,7 @@ impl<'a> Record<'a> {
             old: old.transpose()?,
             new: new.transpose()?.unwrap_or_default(),
             unchanged,
+            is_displaced: flags & IS_DISPLACED != 0,
         })
     }
 }

@@ -142,7 +142,7 @@ async fn row_whose_key_an_earlier_row_takes_is_deleted_first() -> Outcome {
     let expected = [
         (ChangeKind::Delete, Some(2), None),
         (ChangeKind::Update, Some(1), Some(2)),
-        (ChangeKind::Insert, None, Some(3)),
+        (ChangeKind::Update, Some(2), Some(3)),
     ];
     assert_eq!(read(shard, &mut cursor).await?[1], expected);
 

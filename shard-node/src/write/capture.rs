@@ -32,7 +32,7 @@ impl Statement<'_> {
     fn capture(
         &self,
         (table, published): (&Arc<TableDescriptor>, &Published),
-        kind: ChangeKind,
+        kind: (ChangeKind, bool),
         rows: [Option<&[Datum]>; 2],
     ) -> Result<(), ShardError> {
         self.storage(self.txn.writes.write().put_change(
@@ -49,7 +49,7 @@ impl Statement<'_> {
         row: &[Datum],
     ) -> Result<(), ShardError> {
         let Some(published) = publishing(table, |it| it.insert) else { return Ok(()) };
-        self.capture((table, published), ChangeKind::Insert, [None, Some(row)])
+        self.capture((table, published), (ChangeKind::Insert, false), [None, Some(row)])
     }
 
     /// Runs before the rows are deleted, because it may read their large values.
@@ -59,14 +59,23 @@ impl Statement<'_> {
         rows: &[StoredRow],
     ) -> Result<(), ShardError> {
         let Some(published) = publishing(table, |it| it.delete) else { return Ok(()) };
-        let skipped = SkippedColumns::ALL.except(published.key.iter().copied());
         for stored in rows {
             check(table, published.delete_refusal, true)?;
-            let mut row = apart::decode(table, &stored.value, skipped)?;
-            self.read_values((None, table, stored), &mut [&mut row], || skipped)?;
-            self.capture((table, published), ChangeKind::Delete, [Some(&row), None])?;
+            self.capture_delete((table, published), stored, false)?;
         }
         Ok(())
+    }
+
+    fn capture_delete(
+        &self,
+        (table, published): (&Arc<TableDescriptor>, &Published),
+        stored: &StoredRow,
+        is_displaced: bool,
+    ) -> Result<(), ShardError> {
+        let skipped = SkippedColumns::ALL.except(published.key.iter().copied());
+        let mut row = apart::decode(table, &stored.value, skipped)?;
+        self.read_values((None, table, stored), &mut [&mut row], || skipped)?;
+        self.capture((table, published), (ChangeKind::Delete, is_displaced), [Some(&row), None])
     }
 
     /// Runs before the rows are replaced, because it may read their large values.
@@ -76,9 +85,9 @@ impl Statement<'_> {
         changes: &[Change],
     ) -> Result<(), ShardError> {
         let Some(published) = publishing(table, |it| it.update) else { return Ok(()) };
-        let (of, displaced) = ((table, published), displaced(table, published, changes));
+        let (of, displaced) = ((table, published), displaced(table, changes));
         for at in &displaced {
-            self.capture_deletes(table, std::slice::from_ref(&changes[*at].update.old))?;
+            self.capture_delete(of, &changes[*at].update.old, true)?;
         }
         for (at, Change { update, .. }) in changes.iter().enumerate() {
             check(table, published.update_refusal, false)?;
@@ -99,12 +108,8 @@ impl Statement<'_> {
                 whole = (old_row, new_row);
                 (old, new) = (&whole.0, &whole.1);
             }
-            match is_displaced {
-                true => self.capture_insert(table, new)?,
-                false => {
-                    self.capture(of, ChangeKind::Update, [has_old.then_some(old), Some(new)])?
-                }
-            }
+            let rows = [has_old.then_some(&old[..]), Some(new)];
+            self.capture(of, (ChangeKind::Update, is_displaced), rows)?;
         }
         Ok(())
     }
@@ -112,9 +117,8 @@ impl Statement<'_> {
 
 /// Returns the positions of the rows whose old key an earlier row takes, as in `SET id = id + 1`. A
 /// subscriber checks each row at once, so these rows are deleted first and inserted again.
-fn displaced(table: &TableDescriptor, published: &Published, changes: &[Change]) -> Vec<usize> {
-    let sends_all = |it: &Actions| !it.update || it.insert && it.delete;
-    if changes.len() < 2 || !published.publications.iter().all(|it| sends_all(&it.actions)) {
+fn displaced(table: &TableDescriptor, changes: &[Change]) -> Vec<usize> {
+    if changes.len() < 2 {
         return Vec::new();
     }
     // A subscriber does not check deferrable constraints.

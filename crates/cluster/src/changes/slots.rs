@@ -125,8 +125,8 @@ pub async fn list(store: &Arc<CatalogStore>) -> Result<Vec<SlotInfo>, PgError> {
     if records.is_empty() {
         return Ok(Vec::new());
     }
-    let mut requests = Vec::new();
-    for client in store.cluster().shards.all().values().cloned() {
+    let (shards, mut requests) = (store.cluster().shards.all(), Vec::new());
+    for client in shards.values() {
         requests.push(async move {
             Some((client.id(), timeout(ANSWER_WAIT, client.log_status()).await.ok()?.ok()?))
         });

@@ -4,7 +4,7 @@
 //! on the logs, so every gateway computes the same LSNs.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
     sync::Arc,
     time::Duration,
 };
@@ -63,8 +63,18 @@ pub struct Transaction {
 #[derive(Debug)]
 pub enum Event {
     Begin(Transaction),
-    Row { lsn: Lsn, relation: Arc<Relation>, change: RowChange },
-    Truncate { lsn: Lsn, relations: Vec<Arc<Relation>> },
+    /// `is_truncated` marks a change that preceded a TRUNCATE of its transaction. It follows that
+    /// event, so only a client that does not receive TRUNCATE may receive it.
+    Row {
+        lsn: Lsn,
+        relation: Arc<Relation>,
+        change: RowChange,
+        is_truncated: bool,
+    },
+    Truncate {
+        lsn: Lsn,
+        relations: Vec<Arc<Relation>>,
+    },
     Commit(Transaction),
 }
 
@@ -76,11 +86,26 @@ struct Open {
     /// False if the client has it already, or if it belongs to another database.
     is_sent: bool,
     truncated: Vec<Arc<Relation>>,
-    /// By the position in the records. `None` for a relation whose rows are not sent.
-    relations: Vec<Option<Arc<Relation>>>,
+    /// By the position in the records, each with `is_truncated`. `None` if its rows are not sent.
+    relations: Vec<Option<(Arc<Relation>, bool)>>,
     /// The bytes that are still in the source.
     n_missing: u64,
     next_lsn: Lsn,
+}
+
+/// The pending commit whose rows are being merged.
+#[derive(Debug)]
+struct Pending {
+    is_committed: bool,
+    /// The generation of each of its tables that remains.
+    generations: HashMap<Oid, Option<u32>>,
+}
+
+impl Pending {
+    fn discards(&self, relation: &Relation) -> bool {
+        let remaining = self.generations.get(&relation.oid);
+        remaining.is_some_and(|it| *it != Some(relation.published.generation))
+    }
 }
 
 /// The changes of one database, from the position of a slot on.
@@ -100,8 +125,7 @@ pub struct ChangeStream {
     /// Records of the open transaction, of which `n_decoded` bytes are returned.
     records: Vec<u8>,
     n_decoded: usize,
-    /// During a pending commit, the only generation of each of its tables whose rows count.
-    generations: Option<HashMap<Oid, Option<u32>>>,
+    pending: Option<Pending>,
     relations: HashMap<RelationId, Arc<Relation>>,
     meta_changed: Option<LogIndex>,
     round: Option<JoinHandle<Result<Answers, PgError>>>,
@@ -133,7 +157,7 @@ impl ChangeStream {
             open: None,
             records: Vec::new(),
             n_decoded: 0,
-            generations: None,
+            pending: None,
             relations: HashMap::new(),
             meta_changed: None,
             round: None,
@@ -167,9 +191,10 @@ impl ChangeStream {
                     (open.next_lsn, self.records.len() - self.n_decoded - unread.len());
                 self.n_decoded += length;
                 open.next_lsn.0 += length as u64;
-                if let Some(relation) = open.relations.get(record.relation).ok_or_else(malformed)? {
-                    let change = record.decode(relation)?;
-                    return Ok(Some(Event::Row { lsn, relation: relation.clone(), change }));
+                let sent = open.relations.get(record.relation).ok_or_else(malformed)?;
+                if let Some((relation, is_truncated)) = sent.clone() {
+                    let change = record.decode(&relation)?;
+                    return Ok(Some(Event::Row { lsn, relation, change, is_truncated }));
                 }
                 continue;
             }
@@ -201,7 +226,7 @@ impl ChangeStream {
     fn note_passed(&mut self) {
         for (shard, source) in &mut self.sources {
             // A restart within a pending commit must see its start again.
-            if *shard != ShardId::META || self.generations.is_none() {
+            if *shard != ShardId::META || self.pending.is_none() {
                 source.note_passed(self.merged);
             }
         }
@@ -233,12 +258,11 @@ impl ChangeStream {
             |all: &[Relation]| all.iter().filter(|it| is_own(it)).cloned().map(Arc::new).collect();
         match body {
             Body::Rows { relations, .. } => {
-                let counts = |it: &Relation| {
-                    let only = self.generations.as_ref().and_then(|all| all.get(&it.oid));
-                    only.is_none_or(|only| *only == Some(it.published.generation))
-                };
-                let sent =
-                    relations.iter().map(|it| (is_own(it) && counts(it)).then(|| it.clone()));
+                let sent = relations.iter().map(|it| {
+                    let discarding = self.pending.as_ref().filter(|pending| pending.discards(it));
+                    let is_sent = is_own(it) && discarding.is_none_or(|it| it.is_committed);
+                    is_sent.then(|| (it.clone(), discarding.is_some()))
+                });
                 (open.relations, open.n_missing) = (sent.collect(), n_bytes);
             }
             Body::Catalog(CatalogEvent::Truncated(relations)) => open.truncated = own(relations),
@@ -252,10 +276,10 @@ impl ChangeStream {
                 let only = generations
                     .iter()
                     .map(|it| (it.table, if is_committed { Some(it.new) } else { it.old }));
-                self.generations = Some(only.collect());
+                self.pending = Some(Pending { is_committed, generations: only.collect() });
                 open.truncated = own(if is_committed { truncated } else { &[] });
             }
-            Body::Catalog(CatalogEvent::Resolved { .. }) => self.generations = None,
+            Body::Catalog(CatalogEvent::Resolved { .. }) => self.pending = None,
         }
         if open.n_missing == 0 {
             source.take();
@@ -323,8 +347,8 @@ impl ChangeStream {
             self.relations.clear();
         }
         for (id, stored) in found.relations {
-            if !self.relations.contains_key(&id) {
-                self.relations.insert(id, Arc::new(meta_keys::decode(&stored)?));
+            if let Entry::Vacant(place) = self.relations.entry(id) {
+                place.insert(Arc::new(meta_keys::decode(&stored)?));
             }
         }
         let part = |Piece { stamp, start, end, relations, records }| {

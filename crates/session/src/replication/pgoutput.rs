@@ -91,8 +91,11 @@ impl Output {
     pub fn encode(&mut self, event: Event, emit: &mut Emit<'_>) -> Result<(), PgError> {
         match event {
             Event::Begin(transaction) => self.writer.unannounced = Some(transaction),
-            Event::Row { lsn, relation, change } => {
+            Event::Row { lsn, relation, change, is_truncated } => {
                 let (table, writer) = self.table(&relation)?;
+                if is_truncated && table.sends_truncate {
+                    return Ok(());
+                }
                 if let Some(kind) = table.published_kind(&change, &writer.context)? {
                     writer.announce(table, lsn, emit);
                     writer.row(table, kind, &change)?;

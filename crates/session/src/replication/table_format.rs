@@ -26,6 +26,8 @@ pub(super) struct TableFormat {
     /// True if the client has received `description`.
     pub is_described: bool,
     pub sends_truncate: bool,
+    /// True if the update of a displaced row is sent as a delete and an insert.
+    splits_updates: bool,
     inserts: Selection,
     updates: Selection,
     deletes: Selection,
@@ -73,12 +75,14 @@ impl TableFormat {
         if !memberships.is_empty() {
             description.push(relation_message(relation, &columns, encoding)?);
         }
+        let sends = |has: fn(Actions) -> bool| memberships.iter().any(|it| has(it.actions));
         Ok(TableFormat {
             relation: relation.clone(),
             columns: columns.iter().map(|it| (it.position, it.ty.ty)).collect(),
             description,
             is_described: false,
-            sends_truncate: memberships.iter().any(|it| it.actions.truncate),
+            sends_truncate: sends(|it| it.truncate),
+            splits_updates: sends(|it| it.insert) && sends(|it| it.delete),
             inserts: Selection::new(&memberships, |it| it.insert),
             updates: Selection::new(&memberships, |it| it.update),
             deletes: Selection::new(&memberships, |it| it.delete),
@@ -93,6 +97,14 @@ impl TableFormat {
         context: &EvalContext,
     ) -> Result<Option<ChangeKind>, PgError> {
         let (selection, row) = match (change.kind, &change.old) {
+            (ChangeKind::Update, _) if change.is_displaced && self.splits_updates => {
+                let is_in = self.updates.contains(&change.new, context)?;
+                return Ok(is_in.then_some(ChangeKind::Insert));
+            }
+            (ChangeKind::Delete, Some(old)) if change.is_displaced => match self.splits_updates {
+                true => (&self.updates, old),
+                false => return Ok(None),
+            },
             (ChangeKind::Insert, _) => (&self.inserts, &change.new),
             (ChangeKind::Update, None) => (&self.updates, &change.new),
             (ChangeKind::Delete, Some(old)) => (&self.deletes, old),

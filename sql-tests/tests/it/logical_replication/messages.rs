@@ -7,7 +7,7 @@ use cortex_sql_tests::{
     skip,
 };
 
-use super::pgoutput::{Message, call, create_slot, read};
+use super::pgoutput::{Message, call, create_slot, peek_changes, read, row_changes};
 
 const SCHEMA: &[&str] = &[
     "CREATE TYPE mood AS ENUM ('sad', 'ok')",
@@ -119,5 +119,39 @@ fn messages_equal_those_of_postgresql() -> Result<()> {
         }
         assert_eq!(ours.len(), theirs.len(), "{reading:?}");
     }
+    Ok(())
+}
+
+/// Returns the changes that each publication sends, without their transactions.
+fn changes(writes: &str, publications: &[&str]) -> Result<Vec<String>> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")?;
+    for (at, actions) in publications.iter().enumerate() {
+        client.simple(&format!(
+            "CREATE PUBLICATION p{at} FOR TABLE t WITH (publish = '{actions}')"
+        ))?;
+    }
+    create_slot(&mut client, "s")?;
+    client.simple(writes)?;
+    let sent = (0..publications.len())
+        .map(|at| Ok(row_changes(&peek_changes(&mut client, "s", &format!("p{at}"))?).join("; ")));
+    sent.collect()
+}
+
+#[test]
+fn truncated_rows_are_sent_only_without_their_truncate() -> Result<()> {
+    let writes = "INSERT INTO t VALUES (3); TRUNCATE t; INSERT INTO t VALUES (4)";
+    let sent = changes(writes, &["insert, truncate", "insert"])?;
+    assert_eq!(sent, ["TRUNCATE t 0; INSERT t (4)", "INSERT t (3); INSERT t (4)"]);
+    Ok(())
+}
+
+#[test]
+fn shift_of_keys_is_sent_as_each_publication_allows() -> Result<()> {
+    let publications = ["insert, update, delete", "update", "insert, delete"];
+    let sent = changes("UPDATE t SET id = id + 1", &publications)?;
+    let split = "DELETE t K(2); UPDATE t K(1) (2); INSERT t (3)";
+    assert_eq!(sent, [split, "UPDATE t K(1) (2); UPDATE t K(2) (3)", ""]);
     Ok(())
 }
