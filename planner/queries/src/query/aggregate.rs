@@ -731,13 +731,22 @@ impl Rewrite {
                 expr.kind = Kind::Plan(Expr::Column(Column::from_name(name)));
             }
             _ => {
+                // As in PostgreSQL, a constant operand keeps its value where its key is NULL.
                 for child in expr.children_mut() {
-                    self.apply(child)?;
+                    if self.single_set || !is_same_for_all_rows(child) {
+                        self.apply(child)?;
+                    }
                 }
             }
         }
         Ok(())
     }
+}
+
+fn is_same_for_all_rows(expr: &TypedExpr) -> bool {
+    let mut is_correlated =
+        |it: &TypedExpr| matches!(&it.kind, Kind::Subquery(query) if !query.outer.is_empty());
+    is_stable(expr) && !expr.has_column() && !expr.has_aggregate() && !expr.any(&mut is_correlated)
 }
 
 /// True for aggregates such as `array_agg(x)` that expose their input order and have no ORDER BY.
