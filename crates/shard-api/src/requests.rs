@@ -356,8 +356,8 @@ macro_rules! shard_requests {
                 /// the progress.
                 RebuildVectorIndex = long fn rebuild_vector_index(index: StorageId) -> ();
 
-                /// Returns the vector indexes that searches cannot fully use, each with the reason.
-                VectorProblems = long fn vector_problems() -> Vec<(StorageId, String)>;
+                /// Returns the vector indexes that searches cannot fully use, or have not used.
+                VectorProblems = long fn vector_problems() -> Vec<(StorageId, $crate::vector::VectorProblem)>;
 
                 /// Like `lock_waits`, without the waits that are about to give way.
                 FirmLockWaits = quick fn firm_lock_waits() -> Vec<LockWait>;

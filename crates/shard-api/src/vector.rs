@@ -205,6 +205,16 @@ pub struct VectorIndexStatus {
     pub bytes: u64,
 }
 
+/// A reason to report a vector index of a shard.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VectorProblem {
+    /// Searches cannot fully use the index. The text continues a sentence about the index.
+    Bypassed(String),
+    /// A search compared all rows this many seconds ago.
+    Scanned(u64),
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BuildPhase {
     /// Reading rows.

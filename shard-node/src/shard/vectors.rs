@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cortex_shard_api::{
     ShardError, StorageId, TableDescriptor,
     centroids::{CentroidRequest, CentroidStatus},
-    vector::VectorIndexStatus,
+    vector::{VectorIndexStatus, VectorProblem},
 };
 
 use super::gate::Admitted;
@@ -36,7 +36,9 @@ impl Admitted<'_> {
         vector::share_centroids(self, table, index, request).await
     }
 
-    pub(super) async fn vector_problems(&self) -> Result<Vec<(StorageId, String)>, ShardError> {
+    pub(super) async fn vector_problems(
+        &self,
+    ) -> Result<Vec<(StorageId, VectorProblem)>, ShardError> {
         Ok(self.core.vectors.problems())
     }
 }

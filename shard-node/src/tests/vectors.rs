@@ -20,6 +20,7 @@ use cortex_shard_api::{
     vector::{
         BuildPhase, NearestQuery, NearestRequest, NearestRows, NearestSearch, Quantization,
         SearchEffort, VectorEngine, VectorIndexSpec, VectorIndexStatus, VectorMetric,
+        VectorProblem,
     },
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -1045,7 +1046,11 @@ async fn rebuild_follows_changes_and_leaves_the_index_in_use() {
     shard.core.vectors.memory.is_full.store(true, Ordering::Relaxed);
     shard.rebuild_vector_index(StorageId(101)).await.expect_err("no memory");
     assert!(check(&shard, auto(), &t, &model, &mut rng).await);
-    until("a problem", async || shard.vector_problems().await.expect("problems").len() == 1).await;
+    let n_bypassed = async || {
+        let problems = shard.vector_problems().await.expect("problems");
+        problems.iter().filter(|it| matches!(it.1, VectorProblem::Bypassed(_))).count()
+    };
+    until("a problem", async || n_bypassed().await == 1).await;
     shard.core.vectors.memory.is_full.store(false, Ordering::Relaxed);
     shard.rebuild_vector_index(StorageId(101)).await.expect("a rebuild");
     for _ in 0..40 {
@@ -1055,7 +1060,7 @@ async fn rebuild_follows_changes_and_leaves_the_index_in_use() {
     ready(&shard, &t).await;
     assert!(shard.core.vectors.rows_linked() >= 8_000);
     assert!(check(&shard, auto(), &t, &model, &mut rng).await);
-    assert_eq!(shard.vector_problems().await.expect("problems"), []);
+    assert_eq!(n_bypassed().await, 0);
 }
 
 /// Returns a table whose rows are linked much more slowly than they are stored.

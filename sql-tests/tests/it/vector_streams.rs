@@ -448,6 +448,16 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
         format!("SELECT FROM ({search} 2) s FOR UPDATE"),
         format!("WITH d AS (DELETE FROM p WHERE id = 9) SELECT FROM ({search} 2) s FOR UPDATE"),
         format!("{search} 2 FOR UPDATE").replace("id", "random()"),
+        format!("{search} 2").replace("FROM p", "FROM (TABLE p OFFSET 0) s"),
+        "SELECT b FROM p GROUP BY b ORDER BY min(e <-> '[0,0]') LIMIT 2".to_owned(),
+        "SELECT FROM (SELECT min(e <-> '[0,0]') AS d FROM p GROUP BY b) s ORDER BY d LIMIT 2"
+            .to_owned(),
+        format!(
+            "SELECT count(*) OVER () FROM p WHERE b IN ({search} 2) ORDER BY e <-> '[0,0]' LIMIT 2"
+        ),
+        format!(
+            "SELECT FROM (TABLE p UNION ALL TABLE p) u JOIN ({search} 2) s ON s.id = b ORDER BY e <-> '[0,0]' LIMIT 2"
+        ),
         format!("SELECT FROM ({search} 2 FOR UPDATE) s FULL JOIN (VALUES (1)) v (id) USING (id)"),
     ] {
         client.simple(&format!("DROP TABLE IF EXISTS p; {POINTS}"))?;
@@ -459,6 +469,16 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
         ensure!(plan.contains("all matching rows are sorted"), "{plan}");
     }
     client.simple(&format!("DROP TABLE p; {POINTS}"))?;
+    for reranked in [
+        format!("p WHERE id IN ({search} 5)"),
+        format!("p WHERE id = ANY (ARRAY({search} 5))"),
+        format!("p JOIN ({search} 5) s USING (id)"),
+        format!("p WHERE EXISTS (SELECT FROM ({search} 5) s WHERE s.id = p.id)"),
+    ] {
+        let sql = format!("SELECT count(*) OVER () FROM {reranked} ORDER BY e <-> '[9,0]' LIMIT 2");
+        ensure!(value(&mut client, &sql)? == "5 5");
+        ensure!(value(&mut client, listed)? == "0", "{sql}");
+    }
     for (offset, sorts) in [("", false), ("OFFSET 1", true)] {
         let plan = value(
             &mut client,
@@ -474,6 +494,24 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
     client.simple("DELETE FROM p WHERE id = 3")?;
     ensure!(value(&mut client, "FETCH ALL c")? == "4");
     ensure!(value(&mut client, listed)? == "1");
+    Ok(())
+}
+
+#[test]
+fn search_that_scans_a_shard_is_listed() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    let listed = "SELECT kind FROM cortex.problems WHERE kind LIKE 'vector%' GROUP BY 1";
+    let search = "SELECT id FROM p ORDER BY e <-> '[0,0]' LIMIT 1";
+    client.simple(POINTS)?;
+    ensure!(value(&mut client, search)? == "1" && value(&mut client, listed)?.is_empty());
+    client.simple(
+        "BEGIN; INSERT INTO p SELECT n, n, ARRAY[n, 9] FROM generate_series(401, 3400) n",
+    )?;
+    let plan = value(&mut client, &format!("EXPLAIN ANALYZE {search}"))?;
+    ensure!(plan.contains("strategy=all rows"), "{plan}");
+    client.simple("ROLLBACK")?;
+    ensure!(value(&mut client, listed)? == "vector_search_scanned");
     Ok(())
 }
 

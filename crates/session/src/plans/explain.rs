@@ -26,7 +26,8 @@ use cortex_session_api::{
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType, TableDescriptor, TypeMod, vector::VectorEngine,
+    Datum, Oid, ScalarExpr, SqlType, TableDescriptor, TypeMod,
+    vector::{VectorEngine, VectorProblem},
 };
 use datafusion::physical_plan::ExecutionPlan;
 use futures::{
@@ -208,9 +209,12 @@ async fn warn_of_bypassed(
             let ask = |shard| async move {
                 let client = gateway.store.shard(shard).ok()?;
                 let problems = tokio::time::timeout(ANSWER_WAIT, client.vector_problems()).await;
-                let (_, problem) =
-                    problems.ok()?.ok()?.into_iter().find(|it| it.0 == index.storage)?;
-                Some(format!("the index on shard {shard} {problem}"))
+                match problems.ok()?.ok()?.into_iter().find(|it| it.0 == index.storage)?.1 {
+                    VectorProblem::Bypassed(why) => {
+                        Some(format!("the index on shard {shard} {why}"))
+                    }
+                    VectorProblem::Scanned(_) => None,
+                }
             };
             if let Some(warning) = join_all(table.written_shards().into_iter().map(ask))
                 .await

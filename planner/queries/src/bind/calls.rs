@@ -683,7 +683,7 @@ fn take_distinct_order(
 }
 
 /// Strips implicit casts.
-fn uncast(expr: &TypedExpr) -> &TypedExpr {
+pub(crate) fn uncast(expr: &TypedExpr) -> &TypedExpr {
     match &expr.kind {
         Kind::Cast { arg, explicit: false } => uncast(arg),
         _ => expr,

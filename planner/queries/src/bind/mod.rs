@@ -38,7 +38,7 @@ pub mod collation;
 pub(crate) mod operators;
 
 /// Calls of functions, aggregates and window functions.
-mod calls;
+pub(crate) mod calls;
 
 /// Repetitions of a subquery in one SELECT.
 pub(crate) mod equal_subqueries;

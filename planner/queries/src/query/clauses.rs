@@ -208,6 +208,9 @@ impl Binder<'_> {
             relational.shape = self.complete_shape(shape, targets, &locking);
             super::streamed_search::search_below_ranks(&mut relational)?;
         }
+        if counts.limit.is_some() {
+            relational.sources = Default::default();
+        }
         if counts.limit.is_some() || counts.offset.is_some() {
             relational.plan = match counts.has_subquery() {
                 true => self.computed_limit(relational.plan, counts, n_keys)?,
@@ -215,7 +218,6 @@ impl Binder<'_> {
             };
             relational.rows = None;
             relational.constants = None;
-            relational.sources = Default::default();
         }
         if is_numbered && locking.iter().any(|it| it.wait == LockWait::SkipLocked) {
             relational.shape = None;

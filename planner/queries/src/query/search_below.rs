@@ -281,7 +281,7 @@ fn column(expr: &TypedExpr) -> Option<&ColumnRef> {
     }
 }
 
-fn equality(term: &TypedExpr) -> Option<(&TypedExpr, &TypedExpr)> {
+pub(super) fn equality(term: &TypedExpr) -> Option<(&TypedExpr, &TypedExpr)> {
     match &term.kind {
         Kind::Call { call, args } if comparison(&call.signature) == Some(Comparison::Equal) => {
             match &args[..] {

@@ -127,8 +127,8 @@ struct Clauses {
     rows: Option<TableRows>,
     /// The conditions of WHERE.
     selected: Vec<TypedExpr>,
-    /// True if FROM or WHERE has a vector search.
-    has_search: bool,
+    /// True if a vector search in FROM or WHERE chooses the rows by their keys.
+    reranks: bool,
     items: Vec<Item>,
     having: Option<TypedExpr>,
     groups: Option<Groups>,
@@ -191,6 +191,11 @@ impl Binder<'_> {
         let shape = shape.and_then(|from| clauses.shape(from, self));
         // Then follow SQL's evaluation order. Each step replaces what it computed by columns, so
         // the next step sees aggregates, window functions and sets as plain values.
+        let mut sources = match clauses.is_grouped() {
+            true => self.sources_of_groups(&clauses.items, clauses.order_by.first()),
+            false => self.inherited_order(&clauses.scope),
+        };
+        sources.has_search = clauses.reranks;
         let is_grouped = self.group(&mut clauses)?;
         let below = match clauses.distinct {
             StageDistinct::No if !is_grouped => below(
@@ -203,9 +208,6 @@ impl Binder<'_> {
             ),
             _ => None,
         };
-        let mut sources =
-            if is_grouped { Default::default() } else { self.inherited_order(&clauses.scope) };
-        sources.has_search = clauses.has_search;
         let Clauses { scope, mut plan, rows, mut items, mut distinct, mut order_by, .. } = clauses;
         let mut exprs = stage_exprs(&mut items, &mut order_by, &mut distinct);
         let is_windowed = exprs.iter().any(|expr| expr.has_window());
@@ -273,7 +275,7 @@ impl Binder<'_> {
             rows = rows.and_then(|rows| rows.filtered(&predicate));
             plan = self.filter_in_place(with_narrow_domains(plan, &selected)?, predicate)?;
         }
-        let has_search = self.n_searches > n_searches;
+        let reranks = self.n_searches > n_searches && self.has_key_condition(&scope, &selected);
         let is_ungrouped =
             matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
         if !is_ungrouped || select.distinct.is_some() {
@@ -311,7 +313,7 @@ impl Binder<'_> {
             plan,
             rows,
             selected,
-            has_search,
+            reranks,
             items,
             having,
             groups,

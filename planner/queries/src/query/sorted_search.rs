@@ -1,9 +1,17 @@
 //! Recognizes a search that sorts its rows although their table has a vector index, for EXPLAIN and
 //! `cortex.problems`. Each relation says which of its columns come from such a table.
 
-use super::select::{Stage, sorted};
+use super::{
+    search_below::equality,
+    select::{Item, Stage, StageSort, sorted},
+};
 use crate::{
-    bind::{Binder, Scope, TypedExpr, search::TableRows, typed::Kind},
+    bind::{
+        Binder, Scope, TypedExpr,
+        calls::uncast,
+        search::TableRows,
+        typed::{ColumnRef, Kind, SubqueryKind},
+    },
     rows::shape::is_shallow,
 };
 
@@ -17,8 +25,10 @@ pub(crate) struct Sources {
     columns: Vec<(usize, TypedExpr)>,
     /// True if the rows are sorted by the distance of an index.
     is_by_distance: bool,
-    /// True for a WITH query that contains a search, and for a SELECT with a search in FROM or WHERE.
-    /// Such a SELECT only reranks the rows that the other search has found.
+    /// True if a SELECT sorts its groups by the distance of an index.
+    has_sorted_groups: bool,
+    /// True for a WITH query that contains a search, and for a SELECT that only reranks the rows
+    /// that another search has found.
     pub(super) has_search: bool,
 }
 
@@ -42,6 +52,30 @@ impl Binder<'_> {
     pub(super) fn inherited_order(&self, scope: &Scope) -> Sources {
         let mut all = scope.relations.iter().filter_map(|it| self.sources.get(&it.instance()?));
         Sources { is_by_distance: all.any(|it| it.is_by_distance), ..Sources::default() }
+    }
+
+    /// Traces the items of a SELECT with groups, before their aggregates become columns.
+    pub(super) fn sources_of_groups(&self, items: &[Item], first: Option<&StageSort>) -> Sources {
+        Sources {
+            has_sorted_groups: first.is_some_and(|key| self.is_nearest_first(items, key, None)),
+            ..self.sources_of_columns(items.iter().map(|it| &it.expr), None)
+        }
+    }
+
+    /// True if WHERE or a join looks up the rows of a table with a vector index by a unique key.
+    pub(super) fn has_key_condition(&self, scope: &Scope, selected: &[TypedExpr]) -> bool {
+        let joins = scope.joins.iter().chain(&self.lateral_joins);
+        let terms = selected.iter().chain(joins.flat_map(|it| &it.on));
+        terms.filter(|it| is_shallow(it)).any(|term| match &term.kind {
+            Kind::Subquery(query) if matches!(query.kind, SubqueryKind::Exists) => {
+                query.outer.iter().any(|it| completes_key(&it.column))
+            }
+            _ => compared_operands(term).into_iter().any(|operand| {
+                self.sources_of(uncast(operand), None).iter().any(
+                    |it| matches!(&it.kind, Kind::Column { column, .. } if completes_key(column)),
+                )
+            }),
+        })
     }
 
     pub(super) fn sources_of_columns<'e>(
@@ -76,7 +110,11 @@ impl Binder<'_> {
 
     fn is_by_distance(&self, stage: &Stage) -> bool {
         let Some(first) = stage.order_by.first() else { return stage.sources.is_by_distance };
-        let keys = self.sources_of_columns([sorted(&stage.items, first)].into_iter(), Some(stage));
+        stage.sources.has_sorted_groups || self.is_nearest_first(&stage.items, first, Some(stage))
+    }
+
+    fn is_nearest_first(&self, items: &[Item], first: &StageSort, stage: Option<&Stage>) -> bool {
+        let keys = self.sources_of_columns([sorted(items, first)].into_iter(), stage);
         keys.columns.iter().any(|(_, key)| {
             key.any(&mut |part| {
                 let Kind::Column { column, level: 0 } = &part.kind else { return false };
@@ -105,6 +143,12 @@ impl Binder<'_> {
                     .unwrap_or_default(),
             };
         }
+        if let Kind::Aggregate(it) = &expr.kind {
+            return match (it.call.signature.split('(').next(), &it.args[..]) {
+                (Some("min" | "max"), [argument]) => self.sources_of(argument, stage),
+                _ => Vec::new(),
+            };
+        }
         let traced = expr.children().into_iter().enumerate().flat_map(|(at, child)| {
             self.sources_of(child, stage).into_iter().map(move |source| {
                 let mut copy = expr.clone();
@@ -116,4 +160,26 @@ impl Binder<'_> {
         });
         traced.take(SOURCES_MAX).collect()
     }
+}
+
+/// Returns the operands that a condition looks up: both sides of `=`, or the left side of IN.
+fn compared_operands(term: &TypedExpr) -> Vec<&TypedExpr> {
+    match &term.kind {
+        Kind::Subquery(query) => match &query.kind {
+            SubqueryKind::Quantified { left, all: false, .. } => left.iter().collect(),
+            _ => Vec::new(),
+        },
+        Kind::Quantified { left, all: false, .. } => vec![left],
+        _ => equality(term).map_or_else(Vec::new, |(left, right)| vec![left, right]),
+    }
+}
+
+/// True for the last column of a unique key. The columns before it usually name a tenant.
+fn completes_key(column: &ColumnRef) -> bool {
+    column.table.as_ref().is_some_and(|table| {
+        let unique = table.descriptor.indexes.iter().filter(|it| it.unique);
+        let mut last = unique.map(|it| it.columns.last().and_then(|it| it.column));
+        table.descriptor.primary_key.last() == Some(&column.position)
+            || last.any(|it| it == Some(column.position))
+    })
 }

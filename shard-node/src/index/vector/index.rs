@@ -13,7 +13,10 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use cortex_limits::budget::{Charge, Part};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SqlType, StorageId, TableDescriptor,
-    vector::{self, BuildPhase, VectorEngine, VectorIndexSpec, VectorIndexStatus, VectorMetric},
+    vector::{
+        self, BuildPhase, VectorEngine, VectorIndexSpec, VectorIndexStatus, VectorMetric,
+        VectorProblem,
+    },
 };
 use cortex_vector_index::{Element, Engine, Metric, Options, Quantization};
 
@@ -83,6 +86,8 @@ pub(super) struct Index {
     pub rebuilds: Mutex<Vec<oneshot::Sender<Result<(), ShardError>>>>,
     pub failed_at: Mutex<Option<Instant>>,
     pub searched_at: Mutex<Option<Instant>>,
+    /// The time of the last search that compared all rows although it had asked for the index.
+    pub scanned_at: Mutex<Option<Instant>>,
     /// Until then, a build expects the centroids of another shard.
     pub trains_after: Mutex<Option<tokio::time::Instant>>,
     pub progress: Progress,
@@ -122,6 +127,7 @@ impl Index {
             rebuilds: Mutex::default(),
             failed_at: Mutex::default(),
             searched_at: Mutex::default(),
+            scanned_at: Mutex::default(),
             trains_after: Mutex::default(),
             progress: Progress::default(),
             failure: Mutex::default(),
@@ -168,8 +174,14 @@ impl Index {
         self.searched_at.lock().is_some_and(|it| it.elapsed() < IN_USE)
     }
 
+    pub(super) fn problem(&self) -> Option<VectorProblem> {
+        let scanned =
+            || Some(VectorProblem::Scanned(self.scanned_at.lock().as_ref()?.elapsed().as_secs()));
+        self.obstacle().map(VectorProblem::Bypassed).or_else(scanned)
+    }
+
     /// Returns why searches cannot use the whole index.
-    pub(super) fn problem(&self) -> Option<String> {
+    fn obstacle(&self) -> Option<String> {
         if let Some(error) = &*self.failure.lock() {
             return Some(format!("is unusable, so searches scan all rows: {error}"));
         }

@@ -105,6 +105,9 @@ const WAIT_PER_ROW: Duration = Duration::from_millis(2);
 /// scan with an empty cache.
 const LOAD_WAIT_PER_ROW: Duration = Duration::from_micros(15);
 
+/// A scan of fewer rows is about as fast as the index, and is not reported.
+const REPORTED_ROWS_MIN: u64 = 1_000;
+
 /// Answers `nearest`.
 pub(crate) async fn nearest(
     shard: &Shard,
@@ -120,19 +123,28 @@ pub(crate) async fn nearest(
     let eval = eval_context(&context);
     let _stop = StopOnDrop(eval.stop.clone());
     let search = Search::new(shard.core.id, table, spec, asked, eval)?;
-    let indexed = match index {
+    let indexed = match &index {
         Some(index) => {
-            await_load(shard, &index).await;
-            Indexed::new(&index, &view)?
+            await_load(shard, index).await;
+            Indexed::new(index, &view)?
         }
         None => None,
     };
     let answer = match indexed {
-        Some(indexed) if indexed.is_quick(&search) => return indexed.nearest(&search, &view),
+        Some(indexed) if indexed.is_quick(&search) => Ok(indexed.nearest(&search, &view)),
         Some(indexed) => crate::blocking(move || indexed.nearest(&search, &view)).await,
         None => crate::blocking(move || compare_all(&search, &view)).await,
     };
-    answer.map_err(|_| shard.stopped())?
+    let answer = answer.map_err(|_| shard.stopped())??;
+    let has_scanned = |it: &NearestRows| {
+        it.statistics.strategy == exact::STRATEGY && it.statistics.candidates >= REPORTED_ROWS_MIN
+    };
+    if let Some(index) = index
+        && answer.iter().any(has_scanned)
+    {
+        *index.scanned_at.lock() = Some(Instant::now());
+    }
+    Ok(answer)
 }
 
 /// Waits while a saved index is loaded, which is cheaper than one scan of its table.

@@ -8,7 +8,7 @@ use std::{
     thread::JoinHandle,
 };
 
-use cortex_shard_api::{ShardId, StorageId, TableDescriptor};
+use cortex_shard_api::{ShardId, StorageId, TableDescriptor, vector::VectorProblem};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::{Mutex, RwLock};
 
@@ -108,7 +108,7 @@ impl VectorIndexes {
     }
 
     /// Answers `vector_problems`.
-    pub(crate) fn problems(&self) -> Vec<(StorageId, String)> {
+    pub(crate) fn problems(&self) -> Vec<(StorageId, VectorProblem)> {
         self.find(|_| true).iter().filter_map(|it| Some((it.id.index, it.problem()?))).collect()
     }
 

@@ -1,12 +1,15 @@
 //! Finds the vector indexes that searches cannot fully use.
 
 use cortex_cluster::{catalog::store::CatalogStore, clock::now_micros};
-use cortex_shard_api::{Oid, ShardId};
+use cortex_shard_api::{Oid, ShardId, vector::VectorProblem};
 
 use super::{Monitoring, Problems, Severity, ask_shards, seconds_since};
 
 const HINT: &str = "If memory is short, raise --memory, add shards, or create the index with \
                     quantization = 'int4'. After another failure, run REINDEX. Otherwise wait.";
+
+const SCAN_HINT: &str = "Commit large writes and CREATE INDEX before searching, and index the \
+                         columns of selective filters. EXPLAIN ANALYZE shows each shard's strategy.";
 
 /// How long a search without its index stays listed.
 const SORTED_SECONDS: i64 = 300;
@@ -47,17 +50,22 @@ impl Problems {
             ask_shards(store, shards, |shard| async move { shard.vector_problems().await }).await;
         let catalog = store.current();
         for (shard, problems) in reported {
-            for (storage, predicate) in problems {
+            for (storage, problem) in problems {
                 let mut indexes = catalog.tables.values().flat_map(|it| &it.descriptor.indexes);
-                if let Some(index) = indexes.find(|it| it.storage == storage) {
-                    let subject = format!("index \"{}\" on shard {shard}", index.name);
-                    self.add(
-                        (Severity::Warning, "vector_index_bypassed"),
-                        &subject,
-                        &predicate,
-                        HINT,
-                        None,
-                    );
+                let Some(index) = indexes.find(|it| it.storage == storage) else { continue };
+                let subject = format!("index \"{}\" on shard {shard}", index.name);
+                match problem {
+                    VectorProblem::Bypassed(why) => {
+                        let kind = (Severity::Warning, "vector_index_bypassed");
+                        self.add(kind, &subject, &why, HINT, None);
+                    }
+                    VectorProblem::Scanned(age) if age < SORTED_SECONDS.unsigned_abs() => {
+                        let kind = (Severity::Info, "vector_search_scanned");
+                        let what =
+                            format!("was bypassed {age} s ago by a search that scanned all rows");
+                        self.add(kind, &subject, &what, SCAN_HINT, None);
+                    }
+                    VectorProblem::Scanned(_) => {}
                 }
             }
         }
