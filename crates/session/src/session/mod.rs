@@ -12,6 +12,7 @@
 //! A function takes the whole `Session` if it can run a nested statement, such as the body of a
 //! trigger. So does a function that spans several parts, as SET and transaction control do.
 
+mod dispatch;
 mod run;
 
 pub(crate) mod functions;
