@@ -6,6 +6,7 @@
 //! pg_proc shows. `cortex_session::administration` recognizes and executes calls.
 
 mod functions;
+mod slots;
 
 use cortex_planner::catalog::{
     edit::{CORTEX, PG_CATALOG},
