@@ -192,6 +192,16 @@ impl Subscription {
 
     /// Reads the guard first, so that `save` fails if the other entries are newer.
     pub async fn read(meta: &dyn ShardClient, oid: Oid) -> Result<Option<Subscription>, PgError> {
+        let Some(found) = Subscription::read_for_view(meta, oid).await? else { return Ok(None) };
+        let placements = read(meta, PLACEMENTS, oid).await?.unwrap_or_default();
+        Ok(Some(Subscription { placements, ..found }))
+    }
+
+    /// Like `read`, but without the placements. The result must not be saved.
+    pub async fn read_for_view(
+        meta: &dyn ShardClient,
+        oid: Oid,
+    ) -> Result<Option<Subscription>, PgError> {
         let Some(guard) = meta_keys::read(meta, &key(PROGRESS, oid)).await? else {
             return Ok(None);
         };
@@ -200,7 +210,7 @@ impl Subscription {
             definition,
             progress: meta_keys::decode(&guard)?,
             tables: read(meta, TABLES, oid).await?.unwrap_or_default(),
-            placements: read(meta, PLACEMENTS, oid).await?.unwrap_or_default(),
+            placements: Placements::new(),
             guard: Some(guard.to_vec()),
         }))
     }

@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cortex_errors::PgError;
+use cortex_shard_api::value::binary::EPOCH_2000_MICROS;
 
 use crate::{encode::message, statement::Execution};
-
-/// The start of PostgreSQL's clock, 2000-01-01 UTC.
-pub const EPOCH_MICROS: i64 = 946_684_800_000_000;
 
 /// The result of a replication command.
 pub enum Reply {
@@ -91,7 +89,7 @@ pub fn xlog_data(out: &mut Vec<u8>, lsn: u64, now: i64, data: &[u8]) {
         out.push(b'w');
         out.extend_from_slice(&lsn.to_be_bytes());
         out.extend_from_slice(&lsn.to_be_bytes());
-        out.extend_from_slice(&(now - EPOCH_MICROS).to_be_bytes());
+        out.extend_from_slice(&(now - EPOCH_2000_MICROS).to_be_bytes());
         out.extend_from_slice(data);
     });
 }
@@ -101,7 +99,7 @@ pub fn keepalive(out: &mut Vec<u8>, lsn: u64, now: i64, wants_reply: bool) {
     message(out, b'd', |out| {
         out.push(b'k');
         out.extend_from_slice(&lsn.to_be_bytes());
-        out.extend_from_slice(&(now - EPOCH_MICROS).to_be_bytes());
+        out.extend_from_slice(&(now - EPOCH_2000_MICROS).to_be_bytes());
         out.push(u8::from(wants_reply));
     });
 }

@@ -54,6 +54,9 @@ mod lock;
 #[doc(hidden)]
 pub mod subscription;
 
+#[doc(hidden)]
+pub mod options;
+
 mod notify;
 pub mod plpgsql;
 

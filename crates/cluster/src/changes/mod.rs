@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::slots::remove_abandoned_periodically;
 pub use self::{
     cut::SlotSnapshot,
-    slots::{NewSlot, SLOTS_MAX, Slot, SlotInfo, has_slot, list},
+    slots::{NewSlot, SLOTS_MAX, Slot, SlotInfo, check_available, check_slot_name, has_slot, list},
     stream::{ChangeStream, Event, Transaction},
 };
 use crate::{

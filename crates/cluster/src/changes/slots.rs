@@ -9,12 +9,12 @@ use cortex_catalog::{Catalog, format::encode};
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{
     Oid, ShardId,
-    advisory::AdvisoryLock,
     client::RequestContext,
     hybrid_clock,
     ids::Lsn,
     log_holds::{LogHold, LogStatus, SLOT_PREFIX},
     published::SINCE,
+    value::counter::format_lsn,
 };
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ use super::{ChangeStream, Position, SlotSnapshot, current_lsn, cut, lost};
 use crate::{
     advisory_client::objects::ObjectsHeld,
     backup::log::NAME_BYTES_MAX,
-    catalog::{CatalogStore, objects},
+    catalog::{CatalogStore, objects::replication_slot},
     log_holds, meta_keys,
     promotion::ANSWER_WAIT,
 };
@@ -134,7 +134,7 @@ pub async fn list(store: &Arc<CatalogStore>) -> Result<Vec<SlotInfo>, PgError> {
     let statuses = Vec::from_iter(join_all(requests).await.into_iter().flatten());
     let locks = store.advisory().entries(ANSWER_WAIT).await;
     let info = |record: Record| {
-        let lock = lock_of(&record.name);
+        let lock = replication_slot(&record.name);
         let owner = locks.iter().find(|it| it.is_granted && it.request.lock == lock);
         let position =
             record.position.as_ref().filter(|_| owner.is_some() || !record.is_temporary)?;
@@ -202,12 +202,12 @@ impl Slot {
         process_id: i32,
         context: &RequestContext,
     ) -> Result<(Slot, SlotSnapshot), PgError> {
-        check_name(&name)?;
+        check_slot_name(&name)?;
         let exists = || {
             let message = format!("replication slot \"{name}\" already exists");
             PgError::new(SqlState::DUPLICATE_OBJECT, message)
         };
-        let lock = lock(store, &name, process_id, Duration::ZERO).await?.ok_or_else(exists)?;
+        let lock = lock(store, &name, process_id).await?.ok_or_else(exists)?;
         if read_locked(store, &name).await?.is_some() {
             return Err(exists());
         }
@@ -242,17 +242,17 @@ impl Slot {
         Ok((slot, snapshot))
     }
 
-    /// Fails with 55006 if another session uses the slot for longer than `wait`.
+    /// Fails with 55006 if another session uses the slot for longer than `RELEASE_WAIT`.
     pub async fn acquire(
         store: &Arc<CatalogStore>,
         name: &str,
         process_id: i32,
-        wait: Duration,
     ) -> Result<Slot, PgError> {
-        check_name(name).map_err(|_| undefined(name))?;
-        let Some(lock) = lock(store, name, process_id, wait).await? else {
+        check_slot_name(name).map_err(|_| undefined(name))?;
+        let Some(lock) = lock(store, name, process_id).await? else {
             let owners = store.advisory().entries(ANSWER_WAIT).await;
-            let owner = owners.iter().find(|it| it.is_granted && it.request.lock == lock_of(name));
+            let owner =
+                owners.iter().find(|it| it.is_granted && it.request.lock == replication_slot(name));
             return Err(active(name, owner.map(|it| it.request.process_id)));
         };
         let record = read_locked(store, name).await?.ok_or_else(|| undefined(name))?;
@@ -305,11 +305,9 @@ impl Slot {
         }
         // Such a client has seen another history, and would silently skip transactions.
         if start > position.confirmed && start > current_lsn(store).await? {
-            let message = format!(
-                "requested starting point {:X}/{:X} is ahead of the changes of this cluster",
-                start.0 >> 32,
-                start.0 as u32
-            );
+            let start = format_lsn(start.0);
+            let message =
+                format!("requested starting point {start} is ahead of the changes of this cluster");
             return Err(PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
                 .with_hint("Reset the consumer's stored position, and copy the tables again."));
         }
@@ -337,16 +335,8 @@ async fn end_use(store: &CatalogStore, record: &Record, lock: ObjectsHeld) {
     lock.release().await;
 }
 
-fn lock_of(name: &str) -> AdvisoryLock {
-    objects::replication_slot(name)
-}
-
-async fn lock(
-    store: &CatalogStore,
-    name: &str,
-    process_id: i32,
-    wait: Duration,
-) -> Result<Option<ObjectsHeld>, PgError> {
+/// Fails on a standby, and during a rolling upgrade.
+pub fn check_available(store: &CatalogStore) -> Result<(), PgError> {
     if store.cluster().is_standby() {
         return Err(PgError::unsupported(
             "logical decoding cannot be used on a read-only gateway",
@@ -358,7 +348,16 @@ async fn lock(
         return Err(PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
             .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."));
     }
-    store.advisory().hold_objects_as(process_id, [lock_of(name)], wait.max(RELEASE_WAIT)).await
+    Ok(())
+}
+
+async fn lock(
+    store: &CatalogStore,
+    name: &str,
+    process_id: i32,
+) -> Result<Option<ObjectsHeld>, PgError> {
+    check_available(store)?;
+    store.advisory().hold_objects_as(process_id, [replication_slot(name)], RELEASE_WAIT).await
 }
 
 /// Reads a slot whose lock the caller has just taken. An abandoned slot is removed instead.
@@ -390,8 +389,10 @@ pub(crate) fn remove_abandoned_periodically(store: &Arc<CatalogStore>) {
 async fn remove_abandoned(store: &CatalogStore) -> Result<(), PgError> {
     for record in Record::all(store).await? {
         if (record.needs_owner() || !record.has_database(&store.current()))
-            && let Some(_lock) =
-                store.advisory().hold_objects([lock_of(&record.name)], Duration::ZERO).await?
+            && let Some(_lock) = store
+                .advisory()
+                .hold_objects([replication_slot(&record.name)], Duration::ZERO)
+                .await?
         {
             read_locked(store, &record.name).await?;
         }
@@ -399,7 +400,7 @@ async fn remove_abandoned(store: &CatalogStore) -> Result<(), PgError> {
     Ok(())
 }
 
-fn check_name(name: &str) -> Result<(), PgError> {
+pub fn check_slot_name(name: &str) -> Result<(), PgError> {
     let is_allowed = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'_';
     let (code, fault) = match name.len() {
         0 => (SqlState::INVALID_NAME, "is too short"),

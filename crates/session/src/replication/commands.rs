@@ -16,7 +16,7 @@ use cortex_system_catalog::monitoring::senders::SENDERS_MAX;
 use super::{
     options::{SnapshotAction, snapshot_action},
     parse::{Command, CommandOption, parse},
-    slots::{check_available, create_slot, drop_slot},
+    slots::{create_slot, drop_slot},
     stream::SlotStream,
 };
 use crate::{
@@ -74,7 +74,7 @@ pub(crate) async fn run_command(
 }
 
 async fn identify_system(session: &mut Session) -> Result<Execution, PgError> {
-    check_available(session)?;
+    cortex_cluster::changes::check_available(&session.gateway.store)?;
     let lsn = changes::current_lsn(&session.gateway.store).await?;
     let identifier = super::position::system_identifier(&session.gateway);
     let catalog = session.catalog();

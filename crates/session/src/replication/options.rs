@@ -1,8 +1,9 @@
 //! Validates the options of CREATE_REPLICATION_SLOT and of pgoutput.
 
 use cortex_errors::{PgError, SqlState};
+use cortex_sql_parser::options::{Options, identifier_list};
 
-use super::parse::{CommandOption, identifiers};
+use super::parse::CommandOption;
 
 /// The newest protocol of pgoutput. The messages that versions above 1 add are optional: they
 /// stream open transactions, and prepared ones.
@@ -17,30 +18,21 @@ pub(super) enum SnapshotAction {
 }
 
 pub(super) fn snapshot_action(options: &[CommandOption]) -> Result<SnapshotAction, PgError> {
-    check_distinct(options)?;
-    let mut action = SnapshotAction::Export;
-    for option in options {
-        match option.0.as_str() {
-            "snapshot" => {
-                action = match text(option)? {
-                    "export" => SnapshotAction::Export,
-                    "use" => SnapshotAction::Use,
-                    "nothing" => SnapshotAction::Nothing,
-                    other => {
-                        return Err(invalid(format!(
-                            "unrecognized value for CREATE_REPLICATION_SLOT option \"snapshot\": \
-                             \"{other}\""
-                        )));
-                    }
-                }
-            }
-            "two_phase" => refuse_two_phase(boolean(option)?)?,
-            // Every slot survives a failover.
-            "failover" => _ = boolean(option)?,
-            other => return Err(invalid(format!("unrecognized option: {other}"))),
+    let mut options = Options::new(options)?;
+    let action = match options.text("snapshot")?.as_deref() {
+        None | Some("export") => SnapshotAction::Export,
+        Some("use") => SnapshotAction::Use,
+        Some("nothing") => SnapshotAction::Nothing,
+        Some(other) => {
+            return Err(invalid(format!(
+                "unrecognized value for CREATE_REPLICATION_SLOT option \"snapshot\": \"{other}\""
+            )));
         }
-    }
-    Ok(action)
+    };
+    refuse_two_phase(options.flag("two_phase")? == Some(true))?;
+    // Every slot survives a failover.
+    options.flag("failover")?;
+    options.unread().map_or(Ok(action), |name| Err(invalid(format!("unrecognized option: {name}"))))
 }
 
 /// The options of pgoutput that affect its messages.
@@ -51,30 +43,23 @@ pub(super) struct OutputOptions {
 
 impl OutputOptions {
     pub fn new(options: &[CommandOption]) -> Result<OutputOptions, PgError> {
-        check_distinct(options)?;
-        let (mut version, mut streams) = (0, false);
-        let mut output = OutputOptions { publications: Vec::new(), is_binary: false };
-        for option in options {
-            match option.0.as_str() {
-                "proto_version" => {
-                    version =
-                        text(option)?.parse().map_err(|_| invalid("invalid proto_version"))?;
-                }
-                "publication_names" => {
-                    output.publications = identifiers(text(option)?).ok_or_else(|| {
-                        PgError::new(SqlState::INVALID_NAME, "invalid publication_names syntax")
-                    })?;
-                }
-                "binary" => output.is_binary = boolean(option)?,
-                // There is no `pg_logical_emit_message`, and so there are no messages to send.
-                "messages" => _ = boolean(option)?,
-                "streaming" => {
-                    streams = option.1.as_deref() == Some("parallel") || boolean(option)?
-                }
-                "two_phase" => refuse_two_phase(boolean(option)?)?,
-                "origin" => check_origin(text(option)?)?,
-                other => return Err(invalid(format!("unrecognized pgoutput option: {other}"))),
-            }
+        let mut options = Options::new(options)?;
+        let version = options.text("proto_version")?.map_or(Ok(0), |it| it.parse());
+        let version: u32 = version.map_err(|_| invalid("invalid proto_version"))?;
+        let names = identifier_list(&options.text("publication_names")?.unwrap_or_default());
+        let bad_list = || PgError::new(SqlState::INVALID_NAME, "invalid publication_names syntax");
+        let output = OutputOptions {
+            publications: names.ok_or_else(bad_list)?,
+            is_binary: options.flag("binary")? == Some(true),
+        };
+        // There is no `pg_logical_emit_message`, and so there are no messages to send.
+        options.flag("messages")?;
+        let streams =
+            options.take("streaming", "parallel") || options.flag("streaming")? == Some(true);
+        refuse_two_phase(options.flag("two_phase")? == Some(true))?;
+        options.text("origin")?.as_deref().map_or(Ok(()), check_origin)?;
+        if let Some(name) = options.unread() {
+            return Err(invalid(format!("unrecognized pgoutput option: {name}")));
         }
         let problem = match version {
             0 => "client sent proto_version=0 but we only support protocol 1 or higher".to_owned(),
@@ -113,29 +98,6 @@ fn check_origin(origin: &str) -> Result<(), PgError> {
             "Use origin 'any', and do not publish tables that a subscription writes.",
         )),
         _ => Err(invalid(format!("unrecognized origin value: \"{origin}\""))),
-    }
-}
-
-fn check_distinct(options: &[CommandOption]) -> Result<(), PgError> {
-    let mut names = std::collections::BTreeSet::new();
-    match options.iter().all(|it| names.insert(&it.0)) {
-        true => Ok(()),
-        false => Err(PgError::new(SqlState::SYNTAX_ERROR, "conflicting or redundant options")),
-    }
-}
-
-fn text((name, value): &CommandOption) -> Result<&str, PgError> {
-    let missing = || PgError::new(SqlState::SYNTAX_ERROR, format!("{name} requires a parameter"));
-    value.as_deref().ok_or_else(missing)
-}
-
-fn boolean((name, value): &CommandOption) -> Result<bool, PgError> {
-    match value.as_deref().map(str::to_ascii_lowercase).as_deref() {
-        None | Some("true" | "on" | "1") => Ok(true),
-        Some("false" | "off" | "0") => Ok(false),
-        Some(_) => {
-            Err(PgError::new(SqlState::SYNTAX_ERROR, format!("{name} requires a Boolean value")))
-        }
     }
 }
 

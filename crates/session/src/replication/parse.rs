@@ -88,22 +88,6 @@ fn start(input: &mut Input<'_>) -> Result<Command, PgError> {
     Ok(Command::Start { slot, lsn, options: input.options()? })
 }
 
-/// Splits a list of identifiers, such as `a, "B"`. Returns `None` for invalid syntax.
-pub(super) fn identifiers(list: &str) -> Option<Vec<String>> {
-    let (mut input, mut names) = (Input(list), Vec::new());
-    while !input.0.trim_ascii().is_empty() {
-        if !names.is_empty() && !input.symbol(',') {
-            return None;
-        }
-        let name = match input.quoted('"').ok()? {
-            Some(name) => name,
-            None => input.take(|it| it != ',' && !it.is_ascii_whitespace()).to_ascii_lowercase(),
-        };
-        names.push(Some(name).filter(|it| !it.is_empty())?);
-    }
-    Some(names)
-}
-
 /// The rest of a command. Each method skips leading whitespace.
 struct Input<'t>(&'t str);
 
@@ -232,15 +216,6 @@ mod tests {
             "START_REPLICATION SLOT s LOGICAL 0/0 (a 'b'",
         ] {
             assert_eq!(parse(text).expect_err(text).code, SqlState::SYNTAX_ERROR);
-        }
-    }
-
-    #[test]
-    fn identifier_list_folds_unquoted_names() {
-        let names = ["my-pub", "B,\"c"].map(String::from).to_vec();
-        assert_eq!(identifiers(" My-Pub , \"B,\"\"c\" "), Some(names));
-        for list in ["a,", "a b", ",a", "\"a"] {
-            assert_eq!(identifiers(list), None, "{list}");
         }
     }
 }

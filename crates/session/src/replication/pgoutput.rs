@@ -6,12 +6,9 @@ use cortex_cluster::changes::{Event, Transaction};
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::session::EvalContext;
 use cortex_planner::catalog::Catalog;
-use cortex_session_api::{
-    encode::{
-        rows::check_row_length,
-        text::{self, TextContext},
-    },
-    replication::EPOCH_MICROS,
+use cortex_session_api::encode::{
+    rows::check_row_length,
+    text::{self, TextContext},
 };
 use cortex_shard_api::{
     Datum, Oid, SqlType,
@@ -186,7 +183,7 @@ impl Writer {
         if let Some(transaction) = self.unannounced.take() {
             self.message.push(b'B');
             self.message.extend(transaction.commit_lsn.0.to_be_bytes());
-            self.message.extend((transaction.micros - EPOCH_MICROS).to_be_bytes());
+            self.message.extend((transaction.micros - binary::EPOCH_2000_MICROS).to_be_bytes());
             self.message.extend(transaction.xid.to_be_bytes());
             self.send(lsn, emit);
         }
@@ -200,7 +197,7 @@ impl Writer {
             self.message.extend([b'C', 0]);
             self.message.extend(transaction.commit_lsn.0.to_be_bytes());
             self.message.extend(transaction.end_lsn.0.to_be_bytes());
-            self.message.extend((transaction.micros - EPOCH_MICROS).to_be_bytes());
+            self.message.extend((transaction.micros - binary::EPOCH_2000_MICROS).to_be_bytes());
             self.send(transaction.end_lsn, emit);
         }
     }

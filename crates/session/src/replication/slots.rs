@@ -1,22 +1,18 @@
 //! A session's use of replication slots: the checks, and the temporary slots that it owns.
 
-use std::{ops::Deref, sync::Arc, time::Duration};
+use std::{ops::Deref, sync::Arc};
 
 use cortex_cluster::{
     changes::{NewSlot, Slot, SlotSnapshot},
     clock::now_micros,
 };
 use cortex_errors::{PgError, SqlState};
-use cortex_shard_api::{client::RequestContext, ids::Lsn, published};
+use cortex_shard_api::{client::RequestContext, ids::Lsn};
 
-use crate::session::{Session, shared::needs_upgrade};
+use crate::session::Session;
 
 /// The only output plugin.
 const PLUGIN: &str = "pgoutput";
-
-/// How long a slot may stay active elsewhere. A client can reconnect before its last session has
-/// released the slot.
-const RELEASE_WAIT: Duration = Duration::from_millis(500);
 
 /// A slot that a command uses. A temporary slot is shared with its session.
 pub(super) struct HeldSlot(Arc<Slot>);
@@ -32,12 +28,11 @@ impl Deref for HeldSlot {
 impl HeldSlot {
     /// Acquires a slot of the session's database.
     pub async fn acquire(session: &Session, name: &str) -> Result<HeldSlot, PgError> {
-        check_available(session)?;
         if let Some(own) = session.replication.temporary_slots.iter().find(|it| it.name() == name) {
             return Ok(HeldSlot(own.clone()));
         }
         let (store, process_id) = (&session.gateway.store, session.functions.process_id);
-        let slot = Slot::acquire(store, name, process_id, RELEASE_WAIT).await?;
+        let slot = Slot::acquire(store, name, process_id).await?;
         if slot.database() != session.database {
             slot.release().await;
             let message = format!("replication slot \"{name}\" was not created in this database");
@@ -54,20 +49,6 @@ impl HeldSlot {
     }
 }
 
-/// Fails on a standby, and during a rolling upgrade.
-pub(super) fn check_available(session: &Session) -> Result<(), PgError> {
-    if session.gateway.store.cluster().is_standby() {
-        return Err(PgError::unsupported(
-            "logical decoding cannot be used while in recovery",
-            "Connect to a gateway that is not a standby.",
-        ));
-    }
-    match session.gateway.supports(published::SINCE) {
-        true => Ok(()),
-        false => Err(needs_upgrade("logical replication").into()),
-    }
-}
-
 /// Creates a slot. Returns the position from which it streams, and the snapshot of that position.
 pub(super) async fn create_slot(
     session: &mut Session,
@@ -75,7 +56,6 @@ pub(super) async fn create_slot(
     plugin: &str,
     is_temporary: bool,
 ) -> Result<(Lsn, SlotSnapshot), PgError> {
-    check_available(session)?;
     if plugin != PLUGIN {
         return Err(PgError::unsupported(
             format!("output plugin \"{plugin}\" is not supported"),
@@ -120,14 +100,13 @@ pub(super) async fn drop_slot(
     name: &str,
     waits: bool,
 ) -> Result<(), PgError> {
-    check_available(session)?;
     let own = session.replication.temporary_slots.extract_if(.., |it| it.name() == name).next();
     if let Some(slot) = own.and_then(Arc::into_inner) {
         return slot.remove().await;
     }
     let (store, process_id) = (&session.gateway.store, session.functions.process_id);
     loop {
-        match Slot::acquire(store, name, process_id, RELEASE_WAIT).await {
+        match Slot::acquire(store, name, process_id).await {
             Err(error) if waits && error.code == SqlState::OBJECT_IN_USE => {}
             slot => return slot?.remove().await,
         }

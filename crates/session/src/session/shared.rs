@@ -77,6 +77,8 @@ pub struct Gateway {
     pub(crate) snapshots: Exported,
     pub(crate) recent_states: Arc<RecentStates>,
     recovery: std::sync::Once,
+    /// Wakes the supervisor of subscriptions after a statement about one.
+    pub(crate) subscriptions_changed: Arc<tokio::sync::Notify>,
     pub(crate) listeners: Arc<Hub>,
     /// A catalog version, and the next transaction ID at the time of the first request for it.
     catalog_txn: Mutex<(u64, TxnId)>,
@@ -151,6 +153,7 @@ impl Gateway {
             snapshots: Exported::default(),
             recent_states: Arc::default(),
             recovery: std::sync::Once::new(),
+            subscriptions_changed: Arc::default(),
             catalog_txn: Mutex::default(),
             started_micros: now_micros(),
         }

@@ -4,21 +4,23 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use cortex_cluster::{
     catalog::CatalogStore,
+    changes::check_slot_name,
     subscriptions::{self, Changed, Definition, Subscription, TableState},
 };
 use cortex_errors::{PgError, SqlState};
-use cortex_pg_client::{format_lsn, parse_lsn};
+use cortex_pg_client::format_lsn;
 use cortex_session_api::statement::{Execution, Notice};
-use cortex_shard_api::Oid;
+use cortex_shard_api::{Oid, value::counter::parse_lsn};
 use cortex_sql_parser::{
-    Ast, print_ast,
+    Ast,
+    options::Options,
+    print_ast,
     subscription::{PublicationChange, SubscriptionAction as Action, SubscriptionCommand},
 };
 
 use super::{
-    options::{Options, check_slot_name, syntax_error},
+    options::{refuse, set_options},
     publisher::{Publisher, connection_info},
-    supervisor::start_workers,
     target::find_table,
 };
 use crate::session::{Session, shared::needs_upgrade};
@@ -31,6 +33,10 @@ const ATTEMPTS_MAX: usize = 200;
 
 /// Time limit for another statement about the same subscription.
 const LOCK_WAIT: Duration = Duration::from_secs(60);
+
+fn syntax_error(message: String) -> PgError {
+    PgError::new(SqlState::SYNTAX_ERROR, message)
+}
 
 fn wrong_state(message: &str) -> PgError {
     PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
@@ -125,7 +131,7 @@ pub(crate) async fn run(
         (Action::Drop { .. }, Some(definition)) => drop_subscription(session, &definition).await?,
         (_, Some(definition)) => alter(session, definition, action, options).await?,
     }
-    start_workers(&gateway).await;
+    gateway.subscriptions_changed.notify_one();
     Ok(Execution::command(tag))
 }
 
@@ -139,8 +145,8 @@ async fn create(
     mut options: Options,
 ) -> Result<(), PgError> {
     let connects = options.flag("connect")?.unwrap_or(true);
-    options.set(&mut definition, &mut session.notices)?;
-    options.refuse("two_phase")?;
+    set_options(&mut options, &mut definition, &mut session.notices)?;
+    refuse(&mut options, "two_phase")?;
     let mut flag = |name: &str, needs_slot: bool| {
         let lacks_slot = needs_slot && definition.slot.is_none();
         let exclusive = |other| format!("{other} and {name} = true are mutually exclusive options");
@@ -155,7 +161,7 @@ async fn create(
     };
     let (is_enabled, creates_slot) = (flag("enabled", true)?, flag("create_slot", true)?);
     let copies = flag("copy_data", false)?;
-    options.finish()?;
+    options.finish("subscription")?;
     connection_info(&definition.connection)?;
     definition.slot.as_deref().map(check_slot_name).transpose()?;
     let store = session.gateway.store.clone();
@@ -279,7 +285,7 @@ async fn alter(
         }
         Action::Enable(is_enabled) => definition.is_enabled = *is_enabled,
         Action::Set => {
-            options.set(&mut definition, &mut session.notices)?;
+            set_options(&mut options, &mut definition, &mut session.notices)?;
             if definition.is_enabled && definition.slot.is_none() {
                 return Err(wrong_state("cannot set slot_name = NONE for enabled subscription"));
             }
@@ -291,7 +297,7 @@ async fn alter(
             return Err(PgError::internal("the statement alters no subscription"));
         }
     }
-    options.finish()?;
+    options.finish("subscription")?;
     let mut tables = None;
     if refreshes {
         let mut publisher = Publisher::connect(&definition).await?;
@@ -325,17 +331,15 @@ async fn alter(
 }
 
 fn skipped_lsn(text: &str) -> Result<u64, PgError> {
-    match parse_lsn(text) {
-        None if text == "none" => Ok(0),
-        None => {
-            let message = format!("invalid input syntax for type pg_lsn: \"{text}\"");
-            Err(PgError::new(SqlState::INVALID_TEXT_REPRESENTATION, message))
-        }
-        Some(0) => {
+    if text == "none" {
+        return Ok(0);
+    }
+    match parse_lsn(text)? {
+        0 => {
             let message = format!("invalid WAL location (LSN): {text}");
             Err(PgError::new(SqlState::INVALID_PARAMETER_VALUE, message))
         }
-        Some(lsn) => Ok(lsn),
+        lsn => Ok(lsn),
     }
 }
 

@@ -9,13 +9,16 @@ use cortex_cluster::subscriptions::{self, Changed, Failure};
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::Oid;
 use futures::{FutureExt, future::BoxFuture};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{ledger::Ledger, worker::Worker};
 use crate::session::shared::Gateway;
 
 /// Interval between two searches for subscriptions without a worker.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The same while there is no subscription. The gateway that creates one starts its worker.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause before a restart doubles from the first value to the second, which PostgreSQL uses.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -24,19 +27,21 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Runs until the gateway is dropped.
 pub(crate) async fn supervise(gateway: Weak<Gateway>) {
     while let Some(gateway) = gateway.upgrade() {
-        start_workers(&gateway).await;
+        let is_idle = start_workers(&gateway).await == Some(0);
+        let changed = gateway.subscriptions_changed.clone();
         drop(gateway);
-        sleep(INTERVAL).await;
+        _ = timeout(if is_idle { IDLE_INTERVAL } else { INTERVAL }, changed.notified()).await;
     }
 }
 
-/// Starts the workers that no gateway runs. After an error, the next round does that.
-pub(super) async fn start_workers(gateway: &Arc<Gateway>) {
+/// Starts the workers that no gateway runs. After an error, the next round does that. Returns the
+/// number of subscriptions, if it is known.
+async fn start_workers(gateway: &Arc<Gateway>) -> Option<usize> {
     if !gateway.supports(subscriptions::SINCE) || gateway.store.cluster().is_standby() {
-        return;
+        return None;
     }
-    let all = subscriptions::definitions(&**gateway.store.meta()).await.unwrap_or_default();
-    for oid in all.into_iter().filter(|it| it.is_enabled).map(|it| it.oid) {
+    let all = subscriptions::definitions(&**gateway.store.meta()).await.ok()?;
+    for oid in all.iter().filter(|it| it.is_enabled).map(|it| it.oid) {
         let lock = [subscriptions::worker_lock(oid)];
         if let Ok(Some(held)) = gateway.advisory.hold_objects(lock, Duration::ZERO).await {
             let work = keep_running(gateway.clone(), oid);
@@ -46,6 +51,7 @@ pub(super) async fn start_workers(gateway: &Arc<Gateway>) {
             });
         }
     }
+    Some(all.len())
 }
 
 /// True if a restart may succeed without any repair.

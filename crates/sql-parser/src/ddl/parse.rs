@@ -410,7 +410,6 @@ fn instead_of(word: &str) -> &'static str {
 
         "collation" => "SELECT collname FROM pg_collation lists the available collations.",
         "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
-        "subscription" => "cortex.add_replica() gives a shard a follower.",
         "tablespace" => "Each process keeps its data in its --data-dir.",
 
         _ => "CortexDB supports tables, indexes, views, sequences, types, functions and triggers.",

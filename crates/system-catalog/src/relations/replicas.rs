@@ -11,7 +11,7 @@ use cortex_shard_api::{
     cluster::Replica,
     ids::Lsn,
     replica::{FollowerStatus, ReplicaRole},
-    value::Interval,
+    value::{Interval, counter::format_lsn},
 };
 
 use super::rows::{Rows, address, count, maybe_text, text};
@@ -22,7 +22,7 @@ use crate::{
 
 /// Formats an LSN as PostgreSQL does.
 pub fn lsn_text(lsn: Lsn) -> String {
-    format!("{:X}/{:X}", lsn.0 >> 32, lsn.0 as u32)
+    format_lsn(lsn.0)
 }
 
 fn follower<'a>(leaders: &'a Leaders, replica: &Replica) -> Option<&'a FollowerStatus> {

@@ -19,7 +19,7 @@ async fn all(source: &Source<'_>) -> Result<Vec<Subscription>, ValueError> {
     let read = async {
         let mut all = Vec::new();
         for definition in subscriptions::definitions(meta).await? {
-            all.extend(Subscription::read(meta, definition.oid).await?);
+            all.extend(Subscription::read_for_view(meta, definition.oid).await?);
         }
         Ok::<_, cortex_errors::PgError>(all)
     };

@@ -11,7 +11,11 @@ const HALF_DIGITS_MAX: usize = 8;
 
 /// Returns the pg_lsn value of a number.
 pub fn lsn(number: u64) -> Datum {
-    Datum::Text(format!("{:X}/{:X}", number >> 32, number as u32).into())
+    Datum::Text(format_lsn(number).into())
+}
+
+pub fn format_lsn(number: u64) -> String {
+    format!("{:X}/{:X}", number >> 32, number as u32)
 }
 
 /// Returns the xid8 value of a number.

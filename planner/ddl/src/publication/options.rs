@@ -3,6 +3,7 @@
 use cortex_catalog::publications::Publication;
 use cortex_query_planner::{PlanError, PlanErrorKind};
 use cortex_shard_api::published::Actions;
+use cortex_sql_parser::options::{Options, identifier_list};
 
 fn syntax(message: impl Into<String>) -> PlanError {
     PlanError::new(PlanErrorKind::Syntax, message)
@@ -12,36 +13,22 @@ pub(super) fn set_options(
     publication: &mut Publication,
     options: &[(String, String)],
 ) -> Result<(), PlanError> {
-    for (place, (name, value)) in options.iter().enumerate() {
-        if options[..place].iter().any(|(earlier, _)| earlier == name) {
-            return Err(syntax("conflicting or redundant options"));
-        }
-        match (name.as_str(), value.to_ascii_lowercase().as_str()) {
-            ("publish", _) => publication.actions = actions(value)?,
-            ("publish_via_partition_root", "true" | "on" | "1") => publication.is_via_root = true,
-            ("publish_via_partition_root", "false" | "off" | "0") => {
-                publication.is_via_root = false
-            }
-            ("publish_via_partition_root", _) => {
-                return Err(syntax(format!("{name} requires a Boolean value")));
-            }
-            _ => return Err(syntax(format!("unrecognized publication parameter: \"{name}\""))),
-        }
+    let given = options.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
+    let mut options = Options::new(&Vec::from_iter(given))?;
+    if let Some(list) = options.text("publish")? {
+        publication.actions = actions(&list)?;
     }
-    Ok(())
+    if let Some(is_via_root) = options.flag("publish_via_partition_root")? {
+        publication.is_via_root = is_via_root;
+    }
+    Ok(options.finish("publication")?)
 }
 
 /// Parses the value of `publish`, a list of identifiers that may be empty.
 fn actions(list: &str) -> Result<Actions, PlanError> {
     let mut actions = Actions::default();
-    for item in list.split(',').map(str::trim).filter(|_| !list.trim().is_empty()) {
-        let word = match item.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
-            Some(quoted) => quoted.to_owned(),
-            None if item.is_empty() || item.contains(char::is_whitespace) => {
-                return Err(syntax("invalid list syntax in parameter \"publish\""));
-            }
-            None => item.to_ascii_lowercase(),
-        };
+    let invalid = || syntax("invalid list syntax in parameter \"publish\"");
+    for word in identifier_list(list).ok_or_else(invalid)? {
         match word.as_str() {
             "insert" => actions.insert = true,
             "update" => actions.update = true,

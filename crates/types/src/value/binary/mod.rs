@@ -18,7 +18,8 @@ use crate::{
 
 /// PostgreSQL counts from 2000-01-01; we count from 1970-01-01.
 const EPOCH_2000_DAYS: i32 = 10_957;
-const EPOCH_2000_MICROS: i64 = 946_684_800_000_000;
+#[doc(hidden)]
+pub const EPOCH_2000_MICROS: i64 = 946_684_800_000_000;
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 

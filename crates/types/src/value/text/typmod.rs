@@ -3,7 +3,7 @@
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::{SqlType, TypeMod},
-    value::{ArrayValue, BitString, Datum, Interval, TimeTz, vector},
+    value::{ArrayValue, BitString, Datum, Interval, TimeTz, binary::EPOCH_2000_MICROS, vector},
 };
 
 /// Maximum precision of time types, whose values have microsecond resolution.
@@ -167,15 +167,13 @@ fn round_micros(micros: i64, precision: i32) -> i64 {
     micros.checked_add(half).map_or(micros, |micros| micros / unit * unit)
 }
 
-/// Microseconds from 1970 to 2000. PostgreSQL rounds relative to 2000.
-const EPOCH_2000: i64 = 946_684_800_000_000;
-
+/// PostgreSQL rounds relative to 2000.
 fn round_timestamp(micros: i64, precision: i32) -> i64 {
     if micros == i64::MIN || micros == i64::MAX {
         return micros;
     }
-    match micros.checked_sub(EPOCH_2000) {
-        Some(since_2000) => round_micros(since_2000, precision) + EPOCH_2000,
+    match micros.checked_sub(EPOCH_2000_MICROS) {
+        Some(since_2000) => round_micros(since_2000, precision) + EPOCH_2000_MICROS,
         None => micros,
     }
 }
