@@ -75,15 +75,23 @@ pub struct RowChange {
     pub new: Vec<Datum>,
     /// Positions of the large values that an update has kept. They are NULL in `new`.
     pub unchanged: Vec<usize>,
-    /// True for an update of a row whose old key an earlier row takes, and for the delete of that
-    /// row, which precedes the earlier row's update.
-    pub is_displaced: bool,
+    pub split: Option<Split>,
+}
+
+/// The reason why an update has more than one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Split {
+    /// An earlier row takes the old key. A delete precedes that row's update, and an update follows.
+    Displaced,
+    /// The update is a delete and an insert, which can be on different shards.
+    Moved,
 }
 
 const HAS_OLD: u8 = 1;
 const HAS_NEW: u8 = 2;
 const IS_UPDATE: u8 = 4;
 const IS_DISPLACED: u8 = 8;
+const IS_MOVED: u8 = 16;
 
 const NULL: u64 = 0;
 const UNCHANGED: u64 = 1;
@@ -94,7 +102,7 @@ const LENGTH_BIAS: u64 = 2;
 pub fn put_record(
     out: &mut Vec<u8>,
     (relation, table, key): (usize, &TableDescriptor, &[usize]),
-    (kind, is_displaced): (ChangeKind, bool),
+    (kind, split): (ChangeKind, Option<Split>),
     [old, new]: [Option<&[Datum]>; 2],
 ) {
     let put_value = |out: &mut Vec<u8>, row: &[Datum], position: usize| match row.get(position) {
@@ -105,7 +113,11 @@ pub fn put_record(
     with_length(out, 0, |out| {
         put_varint(out, relation as u64);
         let flags = old.map_or(0, |_| HAS_OLD) | new.map_or(0, |_| HAS_NEW);
-        let flags = if is_displaced { flags | IS_DISPLACED } else { flags };
+        let flags = match split {
+            None => flags,
+            Some(Split::Displaced) => flags | IS_DISPLACED,
+            Some(Split::Moved) => flags | IS_MOVED,
+        };
         out.push(if kind == ChangeKind::Update { flags | IS_UPDATE } else { flags });
         if let Some(old) = old {
             key.iter().for_each(|position| put_value(out, old, *position));
@@ -183,7 +195,11 @@ impl<'a> Record<'a> {
             old: old.transpose()?,
             new: new.transpose()?.unwrap_or_default(),
             unchanged,
-            is_displaced: flags & IS_DISPLACED != 0,
+            split: match flags & (IS_DISPLACED | IS_MOVED) {
+                0 => None,
+                IS_DISPLACED => Some(Split::Displaced),
+                _ => Some(Split::Moved),
+            },
         })
     }
 }

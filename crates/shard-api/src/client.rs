@@ -122,7 +122,7 @@ pub struct RequestContext {
     /// Set for a read that the caller combines with reads of other shards.
     #[serde(default, with = "Since::<14>")]
     pub rekey_check: Option<crate::rekeys::RekeyCheck>,
-    /// The meaning of a delete, which may be the first half of an update.
+    /// The meaning of a delete or an insert, which may be one half of an update.
     #[serde(default, with = "Since::<14>")]
     pub removal: crate::removals::RemovalKind,
     /// True if the transaction has locks on other shards. Of two such transactions in a deadlock,

@@ -5,9 +5,10 @@ use std::{collections::HashSet, sync::Arc};
 use bytes::Bytes;
 use cortex_shard_api::{
     Datum, ShardError, TableDescriptor,
-    changes::{ChangeKind, put_record},
+    changes::{ChangeKind, Split, put_record},
     client::StoredRow,
     published::{Actions, IdentityKind, Published, Refusal},
+    removals::RemovalKind,
     row::apart::{self, SkippedColumns},
 };
 
@@ -16,6 +17,18 @@ use super::{constraints::IndexEntry, statement::Statement, update::Change};
 /// Returns the table's publications if one of them has this action.
 fn publishing(table: &TableDescriptor, has: fn(&Actions) -> bool) -> Option<&Published> {
     table.published.as_deref().filter(|it| it.publications.iter().any(|it| has(&it.actions)))
+}
+
+/// Like `publishing`, for an insert or a delete that may be one half of an update.
+fn publishing_as(
+    table: &TableDescriptor,
+    removal: RemovalKind,
+    has: fn(&Actions) -> bool,
+) -> Option<(&Published, Option<Split>)> {
+    match removal {
+        RemovalKind::Deleted => Some((publishing(table, has)?, None)),
+        _ => Some((publishing(table, |it| it.update)?, Some(Split::Moved))),
+    }
 }
 
 fn check(
@@ -32,7 +45,7 @@ impl Statement<'_> {
     fn capture(
         &self,
         (table, published): (&Arc<TableDescriptor>, &Published),
-        kind: (ChangeKind, bool),
+        kind: (ChangeKind, Option<Split>),
         rows: [Option<&[Datum]>; 2],
     ) -> Result<(), ShardError> {
         self.storage(self.txn.writes.write().put_change(
@@ -48,20 +61,29 @@ impl Statement<'_> {
         table: &Arc<TableDescriptor>,
         row: &[Datum],
     ) -> Result<(), ShardError> {
-        let Some(published) = publishing(table, |it| it.insert) else { return Ok(()) };
-        self.capture((table, published), (ChangeKind::Insert, false), [None, Some(row)])
+        let Some((published, split)) = publishing_as(table, self.context.removal, |it| it.insert)
+        else {
+            return Ok(());
+        };
+        self.capture((table, published), (ChangeKind::Insert, split), [None, Some(row)])
     }
 
     /// Runs before the rows are deleted, because it may read their large values.
     pub(super) fn capture_deletes(
         &self,
         table: &Arc<TableDescriptor>,
+        removal: RemovalKind,
         rows: &[StoredRow],
     ) -> Result<(), ShardError> {
-        let Some(published) = publishing(table, |it| it.delete) else { return Ok(()) };
+        let Some((published, split)) = publishing_as(table, removal, |it| it.delete) else {
+            return Ok(());
+        };
         for stored in rows {
-            check(table, published.delete_refusal, true)?;
-            self.capture_delete((table, published), stored, false)?;
+            match split {
+                None => check(table, published.delete_refusal, true)?,
+                Some(_) => check(table, published.update_refusal, false)?,
+            }
+            self.capture_delete((table, published), stored, split)?;
         }
         Ok(())
     }
@@ -70,12 +92,12 @@ impl Statement<'_> {
         &self,
         (table, published): (&Arc<TableDescriptor>, &Published),
         stored: &StoredRow,
-        is_displaced: bool,
+        split: Option<Split>,
     ) -> Result<(), ShardError> {
         let skipped = SkippedColumns::ALL.except(published.key.iter().copied());
         let mut row = apart::decode(table, &stored.value, skipped)?;
         self.read_values((None, table, stored), &mut [&mut row], || skipped)?;
-        self.capture((table, published), (ChangeKind::Delete, is_displaced), [Some(&row), None])
+        self.capture((table, published), (ChangeKind::Delete, split), [Some(&row), None])
     }
 
     /// Runs before the rows are replaced, because it may read their large values.
@@ -87,7 +109,7 @@ impl Statement<'_> {
         let Some(published) = publishing(table, |it| it.update) else { return Ok(()) };
         let (of, displaced) = ((table, published), displaced(table, changes));
         for at in &displaced {
-            self.capture_delete(of, &changes[*at].update.old, true)?;
+            self.capture_delete(of, &changes[*at].update.old, Some(Split::Displaced))?;
         }
         for (at, Change { update, .. }) in changes.iter().enumerate() {
             check(table, published.update_refusal, false)?;
@@ -109,7 +131,7 @@ impl Statement<'_> {
                 (old, new) = (&whole.0, &whole.1);
             }
             let rows = [has_old.then_some(&old[..]), Some(new)];
-            self.capture(of, (ChangeKind::Update, is_displaced), rows)?;
+            self.capture(of, (ChangeKind::Update, is_displaced.then_some(Split::Displaced)), rows)?;
         }
         Ok(())
     }

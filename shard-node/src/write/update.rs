@@ -362,7 +362,8 @@ impl Statement<'_> {
             let Seen::Rows(stored) = self.read_seen(table, &mut unread, n_earlier)? else {
                 return Ok(WriteOutcome::Retry);
             };
-            rows.extend(self.delete_stored(table, stored, returning, effects).await?);
+            let removal = self.context.removal;
+            rows.extend(self.remove_stored((table, removal), stored, returning, effects).await?);
             if !unread.is_empty() {
                 rest(self).await?;
             }
@@ -383,8 +384,18 @@ impl Statement<'_> {
         returning: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Vec<Row>, ShardError> {
-        self.note_removed(self.context.removal, &stored);
-        self.capture_deletes(table, &stored)?;
+        self.remove_stored((table, RemovalKind::Deleted), stored, returning, effects).await
+    }
+
+    async fn remove_stored(
+        &self,
+        (table, removal): (&Arc<TableDescriptor>, RemovalKind),
+        stored: Vec<StoredRow>,
+        returning: bool,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Vec<Row>, ShardError> {
+        self.note_removed(removal, &stored);
+        self.capture_deletes(table, removal, &stored)?;
         let follows = !table.referenced_by.is_empty();
         let mut returned = Vec::new();
         if table.indexes.is_empty() && !follows && !returning {

@@ -8,7 +8,7 @@ use cortex_functions::{scalar, session::EvalContext};
 use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
-    changes::{ChangeKind, Relation, RelationColumn, RowChange},
+    changes::{ChangeKind, Relation, RelationColumn, RowChange, Split},
     encoding::Encoding,
     published::{Actions, IdentityKind, Membership},
     value::{record, row_type::type_oid},
@@ -96,12 +96,16 @@ impl TableFormat {
         change: &RowChange,
         context: &EvalContext,
     ) -> Result<Option<ChangeKind>, PgError> {
+        let is_displaced = change.split == Some(Split::Displaced);
         let (selection, row) = match (change.kind, &change.old) {
-            (ChangeKind::Update, _) if change.is_displaced && self.splits_updates => {
+            (_, old) if change.split == Some(Split::Moved) => {
+                (&self.updates, old.as_ref().unwrap_or(&change.new))
+            }
+            (ChangeKind::Update, _) if is_displaced && self.splits_updates => {
                 let is_in = self.updates.contains(&change.new, context)?;
                 return Ok(is_in.then_some(ChangeKind::Insert));
             }
-            (ChangeKind::Delete, Some(old)) if change.is_displaced => match self.splits_updates {
+            (ChangeKind::Delete, Some(old)) if is_displaced => match self.splits_updates {
                 true => (&self.updates, old),
                 false => return Ok(None),
             },

@@ -194,7 +194,11 @@ impl<'e> NetEffect<'e> {
         for LocalRow { stored, values, is_changed, is_replaced, is_new } in self.rows {
             match (stored, values) {
                 (Some(_), Some(_)) if !is_changed => {}
-                (Some((key, seen)), Some(row)) if !is_replaced => {
+                (Some(stored), Some(row)) if is_replaced => {
+                    writes.replaced.0.push(stored);
+                    writes.replaced.1.push(row);
+                }
+                (Some((key, seen)), Some(row)) => {
                     writes.updates.push(RowUpdate { key, seen, row });
                 }
                 (stored, values) => {

@@ -8,6 +8,7 @@ use cortex_shard_api::{
     LogIndex, ShardId,
     client::{Key, OnConflict, Row, RowUpdate, WriteOp, WriteOutcome},
     key,
+    removals::RemovalKind,
 };
 
 use super::{
@@ -26,6 +27,8 @@ pub(crate) struct RowWrites {
     /// The columns that any of the updates changes.
     pub assigned: Vec<usize>,
     pub inserts: Vec<Row>,
+    /// The updates that change a key, as deletes and inserts.
+    pub replaced: (Vec<(Key, LogIndex)>, Vec<Row>),
 }
 
 /// Returns false if a row has changed concurrently. The writes are then undone.
@@ -34,12 +37,20 @@ pub(crate) async fn write_rows(
     table: &Table,
     writes: RowWrites,
 ) -> Result<bool, PgError> {
-    let RowWrites { deletes, updates, assigned, inserts } = writes;
+    let RowWrites { deletes, updates, assigned, inserts, replaced } = writes;
     let start = session.ensure_transaction().next_mark();
     let run = unbound_run(session, &session.catalog(), table);
+    // A publication of this table sends both halves as an update.
+    let replacing = WriteRun {
+        removal: RemovalKind::KeyChanged,
+        ..unbound_run(session, &session.catalog(), table)
+    };
+    let delete = |rows| WriteOp::Delete { rows };
     let update = |rows| WriteOp::Update { rows, assigned: assigned.clone() };
-    let is_done = send(session, &run, deletes, |rows| WriteOp::Delete { rows }).await?
+    let is_done = send(session, &run, deletes, delete).await?
+        && send(session, &replacing, replaced.0, delete).await?
         && send(session, &run, updates, update).await?
+        && insert(session, &replacing, replaced.1).await?
         && insert(session, &run, inserts).await?;
     match is_done {
         true => session.scope().run_remote_checks().await?,
@@ -77,6 +88,9 @@ async fn send<T: Item>(
 }
 
 async fn insert(session: &mut Session, run: &WriteRun, rows: Vec<Row>) -> Result<bool, PgError> {
+    if rows.is_empty() {
+        return Ok(true);
+    }
     session.ensure_transaction().next_mark();
     let (mut sender, mut scope) = (InsertSender::new(OnConflict::Fail), session.scope());
     for row in rows {
