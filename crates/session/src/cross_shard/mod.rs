@@ -175,7 +175,10 @@ impl Scope<'_> {
         let reason = || format!("unique constraint \"{}\"", name.unwrap_or(&index.name));
         for (at, old) in freed.into_iter().filter(|_| !directory.is_unpublished) {
             let new = Place { shard: claims[at].0, tenant: claims[at].1.tenant.clone() };
-            self.ensure_transaction().commit_before(old, new, reason);
+            match table.published {
+                Some(_) => self.ensure_transaction().stream_before(old, new, reason),
+                None => self.ensure_transaction().commit_before(old, new, reason),
+            }
         }
         Ok(())
     }

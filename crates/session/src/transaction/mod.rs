@@ -60,6 +60,9 @@ use crate::{
     write::cursor_moves::CursorMoves,
 };
 
+const STREAM_HINT: &str = "Commit the changes of one shard key at a time. The subscribers of a \
+                           published table would stop with a duplicate key.";
+
 /// Maximum time that a session waits for shards to acknowledge a rollback.
 const ROLLBACK_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -125,8 +128,10 @@ pub(crate) struct Transaction {
     order: CommitOrder,
     /// Like `order`, but with the insert first even for saved rows, so that none is ever missing.
     preferred_order: CommitOrder,
-    /// The order that the moved rows alone need, unless they are saved.
+    /// The part of `order` for the moved rows that are not saved, and for `order_of_stream`.
     order_of_moves: CommitOrder,
+    /// The part of `order` for the unique keys of published tables, which subscribers check too.
+    order_of_stream: CommitOrder,
     /// The rows of `save_row`, each with its mark and with the total size up to it.
     saved_rows: Vec<(u32, usize, RekeyedRow)>,
     /// The tables in which rows have changed shards, each with the mark of the first such write.
@@ -231,6 +236,7 @@ impl Transaction {
             order: CommitOrder::default(),
             preferred_order: CommitOrder::default(),
             order_of_moves: CommitOrder::default(),
+            order_of_stream: CommitOrder::default(),
             saved_rows: Vec::new(),
             rekeyed: BTreeMap::new(),
             lent_rekey_check: None,
@@ -250,6 +256,14 @@ impl Transaction {
     pub fn commit_before(&mut self, first: Place, then: Place, reason: impl Fn() -> String) {
         self.preferred_order.add(self.mark, first.clone(), then.clone(), &reason);
         self.order.add(self.mark, first, then, reason);
+    }
+
+    /// Like `commit_before`, for an order that the session cannot waive.
+    pub fn stream_before(&mut self, first: Place, then: Place, reason: impl Fn() -> String) {
+        for order in [&mut self.order_of_moves, &mut self.order_of_stream] {
+            order.add(self.mark, first.clone(), then.clone(), &reason);
+        }
+        self.commit_before(first, then, reason);
     }
 
     /// Requires a moved row to commit in its new tenant before it is deleted from the old one. For a
@@ -282,7 +296,10 @@ impl Transaction {
                 self.saved_rows.clear();
                 hub
             }
-            (_, Err(_)) if allows_any => self.order_of_moves.hub().unwrap_or_default(),
+            (_, Err(_)) if allows_any => {
+                let hub = self.order_of_moves.hub().or_else(|_| self.order_of_stream.hub());
+                hub.map_err(|error| error.with_hint(STREAM_HINT))?
+            }
             (_, hub) => hub?,
         };
         Ok(())
@@ -300,6 +317,7 @@ impl Transaction {
         self.order.undo(mark);
         self.preferred_order.undo(mark);
         self.order_of_moves.undo(mark);
+        self.order_of_stream.undo(mark);
         self.cursor_moves.undo(mark);
         self.rekeyed.retain(|_, first| *first < mark);
         self.saved_rows.retain(|it| it.0 < mark);
