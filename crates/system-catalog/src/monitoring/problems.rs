@@ -358,6 +358,18 @@ impl Problems {
                 None,
             );
         }
+        for table in catalog.tables.values().map(|it| &it.descriptor).filter(|it| it.ttl.is_some())
+        {
+            if table.published.as_ref().is_some_and(|it| it.delete_refusal.is_some()) {
+                self.add(
+                    (Severity::Warning, "expired_rows_kept"),
+                    &format!("table {}", table.qualified_name()),
+                    "keeps its expired rows, because a publication cannot identify their deletes",
+                    "Set a replica identity that fits the publication's columns and filter.",
+                    None,
+                );
+            }
+        }
         for (table, position) in catalog.outdated_indexes() {
             let table = &table.descriptor;
             let name = format!("{}.{}", quote(&table.schema), quote(&table.indexes[position].name));

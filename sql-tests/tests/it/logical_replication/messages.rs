@@ -8,6 +8,7 @@ use cortex_sql_tests::{
 };
 
 use super::pgoutput::{Message, call, create_slot, peek_changes, read, row_changes};
+use crate::locks::{refused, value};
 
 const SCHEMA: &[&str] = &[
     "CREATE TYPE mood AS ENUM ('sad', 'ok')",
@@ -123,10 +124,11 @@ fn messages_equal_those_of_postgresql() -> Result<()> {
 }
 
 /// Returns the changes that each publication sends, without their transactions.
-fn changes(writes: &str, publications: &[&str]) -> Result<Vec<String>> {
+fn changes(options: &str, writes: &str, publications: &[&str]) -> Result<Vec<String>> {
     let server = CortexServer::start(2)?;
     let mut client = server.connect()?;
-    client.simple("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")?;
+    client.simple(&format!("CREATE TABLE t (id int PRIMARY KEY) {options}"))?;
+    client.simple("INSERT INTO t VALUES (1), (2)")?;
     for (at, actions) in publications.iter().enumerate() {
         client.simple(&format!(
             "CREATE PUBLICATION p{at} FOR TABLE t WITH (publish = '{actions}')"
@@ -142,7 +144,7 @@ fn changes(writes: &str, publications: &[&str]) -> Result<Vec<String>> {
 #[test]
 fn truncated_rows_are_sent_only_without_their_truncate() -> Result<()> {
     let writes = "INSERT INTO t VALUES (3); TRUNCATE t; INSERT INTO t VALUES (4)";
-    let sent = changes(writes, &["insert, truncate", "insert"])?;
+    let sent = changes("", writes, &["insert, truncate", "insert"])?;
     assert_eq!(sent, ["TRUNCATE t 0; INSERT t (4)", "INSERT t (3); INSERT t (4)"]);
     Ok(())
 }
@@ -150,8 +152,58 @@ fn truncated_rows_are_sent_only_without_their_truncate() -> Result<()> {
 #[test]
 fn shift_of_keys_is_sent_as_each_publication_allows() -> Result<()> {
     let publications = ["insert, update, delete", "update", "insert, delete"];
-    let sent = changes("UPDATE t SET id = id + 1", &publications)?;
+    let sent = changes("", "UPDATE t SET id = id + 1", &publications)?;
     let split = "DELETE t K(2); UPDATE t K(1) (2); INSERT t (3)";
     assert_eq!(sent, [split, "UPDATE t K(1) (2); UPDATE t K(2) (3)", ""]);
+    Ok(())
+}
+
+#[test]
+fn change_of_a_shard_key_counts_as_an_update() -> Result<()> {
+    let publications = ["insert, update, delete", "insert, update", "insert, delete"];
+    let update = "UPDATE t SET id = 9 WHERE id = 1";
+    let sent = changes("WITH (shard_by = 'hash(id)')", update, &publications)?;
+    let mut both = Vec::from_iter(sent[0].split("; "));
+    both.sort_unstable();
+    assert_eq!(both, ["DELETE t K(1)", "INSERT t (9)"]);
+    assert_eq!(sent[1..], [&sent[0], ""]);
+    Ok(())
+}
+
+#[test]
+fn unordered_commit_keeps_the_order_of_published_keys() -> Result<()> {
+    let server = CortexServer::start(3)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TABLE t (id int PRIMARY KEY, u int UNIQUE) WITH (shard_by = 'hash(id)');
+         INSERT INTO t SELECT n, n FROM generate_series(1, 12) n;
+         CREATE TABLE other (id int PRIMARY KEY, u int UNIQUE) WITH (shard_by = 'hash(id)');
+         INSERT INTO other TABLE t",
+    )?;
+    client.simple("CREATE PUBLICATION p FOR TABLE t; SET cortex.multi_shard_writes = unordered")?;
+    create_slot(&mut client, "s")?;
+    assert_eq!(refused(&mut client, "UPDATE t SET u = 13 - u")?, "0A000");
+    for id in 2..=12 {
+        client.simple(&format!(
+            "UPDATE other SET u = 13 - u; UPDATE t SET u = -id WHERE u = 1;
+             UPDATE t SET u = 1 WHERE id = {id}"
+        ))?;
+    }
+    let passed = |id| [format!("UPDATE t ({0},-{0})", id - 1), format!("UPDATE t ({id},1)")];
+    let sent = row_changes(&peek_changes(&mut client, "s", "p")?);
+    assert_eq!(sent, Vec::from_iter((2..=12).flat_map(passed)));
+    Ok(())
+}
+
+#[test]
+fn ttl_table_without_an_identity_is_a_problem() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    let listed = "SELECT count(*) FROM cortex.problems WHERE kind = 'expired_rows_kept'";
+    client.simple("CREATE TABLE t (ends timestamptz) WITH (ttl = 'ends')")?;
+    client.simple("CREATE PUBLICATION p FOR TABLE t")?;
+    assert_eq!(value(&mut client, listed)?, "1");
+    client.simple("ALTER TABLE t REPLICA IDENTITY FULL")?;
+    assert_eq!(value(&mut client, listed)?, "0");
     Ok(())
 }
