@@ -39,6 +39,12 @@ pub async fn run(origin: &Origin, options: &Options, target: &Target) -> Result<
     let copied = existing(&client, &snapshot.relations).await?;
     for it in snapshot.relations.iter().filter(|it| it.kind != Kind::Other) {
         if !copied.iter().any(|copy| copy.name == it.name) {
+            ensure!(
+                it.kind != Kind::Table || !has_rows(&snapshot, it).await?,
+                "table {} exists only in the source, and {UNCHANGED}: copy its definition and its \
+                 rows, or drop it there, and repeat the command",
+                it.name
+            );
             say!("Note: {} exists only in the source.", it.name);
         } else if it.kind == Kind::FilledView {
             say!("Note: materialized view {} has the rows of its last refresh here.", it.name);
@@ -73,6 +79,11 @@ pub async fn run(origin: &Origin, options: &Options, target: &Target) -> Result<
         since.elapsed().as_secs_f64()
     );
     Ok(())
+}
+
+async fn has_rows(snapshot: &Snapshot, table: &Relation) -> Result<bool> {
+    let sql = format!("SELECT FROM {} LIMIT 1", table.source_rows());
+    Ok(snapshot.client.query_opt(&sql, &[]).await.map_err(server)?.is_some())
 }
 
 /// Waits until the subscription has confirmed all commits so far.

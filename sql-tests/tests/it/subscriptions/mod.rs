@@ -243,6 +243,7 @@ fn statements_check_their_input_and_hide_the_password() -> Result<()> {
         ("connect = false, nothing = 1", "42601"),
         ("connect = false, connect = false", "42601"),
         ("connect = false, slot_name = 'A'", "42602"),
+        (&format!("connect = false, slot_name = '{}'", "a".repeat(64)), "42622"),
         ("connect = false, synchronous_commit = 'x'", "22023"),
         ("connect = false, two_phase", "0A000"),
         ("connect = false, binary", "0A000"),
@@ -386,6 +387,13 @@ fn import_follows_pgbench_into_hash_tables_until_the_cutover() -> Result<()> {
     )?;
     import(&["--cutover"], false, "differ, and the subscription continues")?;
     client.simple("UPDATE pgbench_accounts SET bid = 1 WHERE aid = 1; DELETE FROM pgbench_tellers WHERE tid = 0")?;
+    source.simple("CREATE TABLE late AS SELECT 1 AS n")?;
+    import(
+        &["--cutover", "--skip-checksums"],
+        false,
+        "table public.late exists only in the source",
+    )?;
+    client.simple("CREATE TABLE late AS SELECT 1 AS n")?;
     import(&["--cutover"], true, "Start the writers")?;
     let next = "SELECT nextval('pgbench_history_n_seq')";
     assert_eq!(value(&mut client, next)?, value(&mut source, next)?);
