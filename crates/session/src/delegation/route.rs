@@ -26,8 +26,10 @@ use crate::{
     write::parts::PartPlan,
 };
 
-/// A routine that computes longer before its first table stays in the gateway.
-const SEARCH_TIME_MAX: Duration = Duration::from_millis(100);
+/// A routine that computes longer before its first table stays in the gateway. A debug build is
+/// many times slower, and must decide like a release build.
+const SEARCH_TIME_MAX: Duration =
+    Duration::from_millis(if cfg!(debug_assertions) { 2_000 } else { 100 });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {

@@ -19,8 +19,8 @@ use super::kills::eventually;
 use crate::limits::http_status as status;
 
 const BANK: Bank = Bank { branches: 30 };
-/// Duration of the load between two kills.
-const RUN: Duration = Duration::from_millis(1500);
+/// Duration of the load while a process is down.
+const OUTAGE: Duration = Duration::from_millis(1500);
 /// Maximum time to the next successful write on a busy machine. On an idle one it is two seconds.
 const PROMOTION_MAX: Duration = Duration::from_secs(8);
 
@@ -36,10 +36,10 @@ fn confirmed_transfers_outlive_their_leaders() -> Result<()> {
     client.simple("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'")?;
     let ledgers = super::under_load(&mut cluster, BANK, |cluster| {
         let mut client = cluster.connect(2)?;
-        thread::sleep(RUN);
+        await_transfers(&mut client)?;
         // One switchover and two failovers.
         client.simple("SELECT cortex.promote(1)")?;
-        thread::sleep(RUN);
+        await_transfers(&mut client)?;
         for (shard, node) in [(3, Node::Shard(3)), (1, Node::Shard(2))] {
             println!("kill -9 {node}, which leads shard {shard}");
             cluster.kill(node)?;
@@ -48,9 +48,9 @@ fn confirmed_transfers_outlive_their_leaders() -> Result<()> {
             let took = since.elapsed();
             println!("promoted after {took:?}");
             ensure!(took < PROMOTION_MAX, "a promotion took {took:?}");
-            thread::sleep(RUN);
+            thread::sleep(OUTAGE);
             cluster.restart(node)?;
-            thread::sleep(RUN);
+            await_transfers(&mut client)?;
         }
         Ok(())
     })?;
@@ -510,4 +510,11 @@ fn standby_continues_on_another_follower() -> Result<()> {
     cluster.kill(Node::Replica(1))?;
     ensure!(super::recovery::value(&mut standby, "TABLE one")? == "1");
     Ok(())
+}
+
+/// Waits until the writers have committed some more transfers.
+fn await_transfers(client: &mut cortex_sql_tests::Client) -> Result<()> {
+    let before = eventually(client, "SELECT count(*) FROM transfers")?.concat().pop().flatten();
+    let before = before.context("no count")?;
+    await_value(client, &format!("SELECT count(*) > {before} + 50 FROM transfers"), "t")
 }
