@@ -1,6 +1,7 @@
 //! A connection with `replication=database`: login, simple queries, COPY TO and CopyBoth.
 
 use std::{
+    cell::Cell,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -41,9 +42,20 @@ const SETTINGS: &str = "-c datestyle=ISO -c intervalstyle=postgres -c extra_floa
     -c standard_conforming_strings=on -c statement_timeout=0 \
     -c idle_in_transaction_session_timeout=0";
 
-trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+pub trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for T {}
+
+type Connect = fn() -> Box<dyn Socket>;
+
+thread_local! {
+    static SIMULATED: Cell<Option<Connect>> = const { Cell::new(None) };
+}
+
+/// Makes this thread connect to the server of a deterministic simulation.
+pub fn simulate(connect: Connect) {
+    SIMULATED.set(Some(connect));
+}
 
 /// A message of the replication stream. Times are microseconds since 1970.
 pub enum Streamed {
@@ -64,6 +76,9 @@ async fn open_socket(
     host: &str,
     port: u16,
 ) -> Result<Box<dyn Socket>, Error> {
+    if let Some(connect) = SIMULATED.get() {
+        return Ok(connect());
+    }
     if host.starts_with('/') {
         return Ok(Box::new(UnixStream::connect(format!("{host}/.s.PGSQL.{port}")).await?));
     }

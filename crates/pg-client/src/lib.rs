@@ -9,7 +9,7 @@ mod conninfo;
 pub mod pgoutput;
 pub mod tls;
 
-pub use connection::{Connection, Streamed};
+pub use connection::{Connection, Socket, Streamed, simulate};
 pub use conninfo::ConnectionInfo;
 
 /// An error of the server, the network or the protocol.

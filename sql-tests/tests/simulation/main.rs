@@ -120,6 +120,11 @@ fn subscriber_ends_with_equal_rows_under_faults() -> Result<()> {
 }
 
 #[test]
+fn subscription_applies_each_change_once_under_faults() -> Result<()> {
+    check(workloads::subscription::run, &seeds(0..4)?)
+}
+
+#[test]
 fn read_on_frozen_follower_is_retried() -> Result<()> {
     check(frozen_followers::run, &seeds(0..1)?)
 }

@@ -18,6 +18,7 @@ mod references;
 mod row_ids;
 mod schema_changes;
 pub mod sequences;
+pub mod subscription;
 mod transactions;
 pub mod vectors;
 

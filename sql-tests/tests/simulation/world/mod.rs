@@ -9,6 +9,7 @@ pub mod disk;
 pub mod history;
 pub mod network;
 pub mod process;
+pub mod publisher;
 pub mod random;
 pub mod tasks;
 
@@ -56,6 +57,7 @@ pub fn create(layout: Layout) -> Result<&'static World> {
     history::begin()?;
     history::capture();
     cortex_shard_rpc::network::enter(Arc::new(network::Sockets));
+    cortex_pg_client::simulate(publisher::connect);
     cortex_shard_node::simulation::enter(Rc::new(disk::Disks));
     cortex_gateway::simulation::enter(Rc::new(System));
     let world = World {
