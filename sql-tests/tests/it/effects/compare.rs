@@ -63,6 +63,7 @@ impl Pair {
                 break;
             }
         }
+        self.subject.check_stream().with_context(|| run.script.join("\n"))?;
         Ok(run)
     }
 

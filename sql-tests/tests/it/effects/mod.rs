@@ -9,6 +9,7 @@ mod schema;
 mod session;
 mod shrink;
 mod statements;
+mod subscriber;
 mod template;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,10 +62,11 @@ fn check(subject: Option<&Target>, layout: Layout, stream: u64) -> Result<()> {
     let seed = number("CORTEX_TEST_SEED").unwrap_or(20_261_229);
     let n_default = if subject.is_some() { STATEMENTS } else { REFERENCE_STATEMENTS };
     let n_wanted = number("CORTEX_TEST_STATEMENTS").unwrap_or(n_default);
-    let mut pair = Pair::new(
-        Session::open(&postgres.target, Layout::Home)?,
-        Session::open(subject.unwrap_or(&postgres.target), layout)?,
-    );
+    let mut tested = Session::open(subject.unwrap_or(&postgres.target), layout)?;
+    if subject.is_some() && (seed + stream.div_ceil(2)) % 2 == 1 {
+        tested.publish()?;
+    }
+    let mut pair = Pair::new(Session::open(&postgres.target, Layout::Home)?, tested);
     let mut generator = Generator::new(seed ^ (stream << 56));
     let (mut n_cases, mut n_statements, mut n_failed, mut n_calls) = (0, 0, 0, 0);
     let mut findings = Vec::new();

@@ -10,6 +10,7 @@ use super::{
     cases::{Case, Step},
     rules::Rule,
     schema::{self, Layout, ROLE, ROWS},
+    subscriber::Subscriber,
     template::render,
 };
 
@@ -31,6 +32,7 @@ pub struct Session {
     schema: String,
     layout: Layout,
     rules: Vec<Rule>,
+    subscriber: Option<Subscriber>,
 }
 
 impl Session {
@@ -40,7 +42,8 @@ impl Session {
         let n = N_SESSIONS.fetch_add(1, Ordering::Relaxed);
         let schema = format!("effects_{}_{n}", std::process::id());
         let client = Client::connect(target)?;
-        let mut session = Session { client, schema: schema.clone(), layout, rules: Vec::new() };
+        let mut session =
+            Session { client, schema: schema.clone(), layout, rules: Vec::new(), subscriber: None };
         session.execute(&format!(
             "DO $$ BEGIN CREATE ROLE {ROLE}; \
              EXCEPTION WHEN duplicate_object OR unique_violation THEN NULL; END $$"
@@ -51,6 +54,19 @@ impl Session {
         }
         session.execute(&schema::grants(&schema))?;
         Ok(session)
+    }
+
+    pub fn publish(&mut self) -> Result<()> {
+        self.subscriber = Some(Subscriber::start(&mut self.client)?);
+        Ok(())
+    }
+
+    /// Compares published tables with their change stream, after a case.
+    pub fn check_stream(&mut self) -> Result<()> {
+        let Some(subscriber) = &mut self.subscriber else { return Ok(()) };
+        self.client.simple("ROLLBACK")?;
+        self.client.simple("RESET ROLE")?;
+        subscriber.check(&mut self.client)
     }
 
     pub fn execute(&mut self, sql: &str) -> Result<()> {
