@@ -1,11 +1,12 @@
 """Debezium copies a table, follows its changes, and resumes after a stop.
 
-The PG* variables name the server.
+The PG* variables name the server. The first run has the argument `start`, and the second `resume`.
+The working directory keeps Debezium's offsets between them.
 """
 
 import json
 import os
-import tempfile
+import sys
 import threading
 import time
 
@@ -32,16 +33,20 @@ class Handler(BasePythonChangeHandler):
                 copy[row["id"]] = (row["name"], row["mood"])
 
 
+def table(name):
+    cursor.execute(f"SELECT id, name, mood FROM {name}")
+    return {row[0]: row[1:] for row in cursor}
+
+
 def await_copy():
-    cursor.execute("SELECT id, name, mood FROM people")
-    rows = {row[0]: row[1:] for row in cursor}
+    rows = table("people")
     deadline = time.monotonic() + PATIENCE_SECONDS
     while copy != rows:
         assert time.monotonic() < deadline, f"{copy} is not {rows}"
         time.sleep(0.1)
 
 
-def capture(directory, statements):
+def capture(statements):
     """Runs Debezium until the copy equals the table, before and after each statement."""
     properties = {
         "name": "people",
@@ -53,10 +58,11 @@ def capture(directory, statements):
         "database.password": "unused",
         "database.dbname": os.environ["PGDATABASE"],
         "topic.prefix": "test",
+        "table.include.list": "public.people",
         "tombstones.on.delete": "false",
         "converter.schemas.enable": "false",
         "offset.storage": "org.apache.kafka.connect.storage.FileOffsetBackingStore",
-        "offset.storage.file.filename": f"{directory}/offsets",
+        "offset.storage.file.filename": os.path.abspath("offsets"),
         "offset.flush.interval.ms": "0",
     }
     engine = DebeziumJsonEngine(properties=properties, handler=Handler())
@@ -72,14 +78,19 @@ def capture(directory, statements):
         thread.join(PATIENCE_SECONDS)
 
 
-cursor.execute("CREATE TYPE mood AS ENUM ('sad', 'ok')")
-cursor.execute("CREATE TABLE people (id int PRIMARY KEY, name text, mood mood, seen timestamptz DEFAULT now())")
-cursor.execute("INSERT INTO people SELECT n, 'copied', 'sad' FROM generate_series(1, 20) n")
-with tempfile.TemporaryDirectory() as directory:
-    capture(directory, ["INSERT INTO people SELECT n, 'streamed', 'ok' FROM generate_series(21, 40) n"])
+if sys.argv[1] == "start":
+    cursor.execute("CREATE TYPE mood AS ENUM ('sad', 'ok')")
+    cursor.execute(
+        "CREATE TABLE people (id int PRIMARY KEY, name text, mood mood, seen timestamptz DEFAULT now())"
+        " WITH (shard_by = 'hash(id)')"
+    )
+    cursor.execute("INSERT INTO people SELECT n, 'copied', 'sad' FROM generate_series(1, 20) n")
+    capture(["INSERT INTO people SELECT n, 'streamed', 'ok' FROM generate_series(21, 40) n"])
     assert operations == {"r", "c"}, operations
-    operations.clear()
+    cursor.execute("CREATE TABLE copied AS TABLE people")
     cursor.execute("UPDATE people SET name = 'while stopped' WHERE id % 2 = 0")
     cursor.execute("ALTER TABLE people ADD COLUMN added int")
-    capture(directory, ["DELETE FROM people WHERE id % 3 = 0", "UPDATE people SET id = -id WHERE id < 5"])
+else:
+    copy.update(table("copied"))
+    capture(["DELETE FROM people WHERE id % 3 = 0", "UPDATE people SET id = -id WHERE id < 5"])
     assert operations == {"c", "u", "d"}, operations

@@ -1,6 +1,7 @@
 //! Real consumers: PostgreSQL as a subscriber, pg_recvlogical, psycopg2 and Debezium.
 
 use std::{
+    ops::Range,
     path::{Path, PathBuf},
     process::Command,
     sync::atomic::{AtomicBool, Ordering},
@@ -10,13 +11,16 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 use cortex_sql_tests::{
-    Client, CortexServer, SetAtEnd,
-    patience::await_value,
+    Client, ClusterServer, CortexServer, SetAtEnd,
+    client::Target,
+    cluster::Node,
+    patience::{await_value, insist},
     postgres::{Postgres, bin_dir},
+    raft::replicate,
     skip,
 };
 
-use super::publisher;
+use super::{pgoutput::create_slot, publisher};
 use crate::{
     clients::{client, python_with},
     kits::{Kit, script},
@@ -28,6 +32,8 @@ const CHECKSUM: &str = "SELECT md5(string_agg(r, ';' ORDER BY r COLLATE \"C\"))
 
 /// Keeps the writer from taking a whole core.
 const WRITE_PAUSE: Duration = Duration::from_millis(10);
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 fn run(command: &mut Command) -> Result<Vec<u8>> {
     let output = command.output()?;
@@ -135,29 +141,92 @@ fn pg_recvlogical_resumes_without_gap_or_repetition() -> Result<()> {
     Ok(())
 }
 
-fn run_script(python: &Path, name: &str) -> Result<()> {
+#[test]
+fn psycopg2_reads_and_confirms_changes() -> Result<()> {
+    let Some(python) = python_with(&["psycopg2"])? else { return Ok(()) };
     let server = CortexServer::start(3)?;
     let mut command = client("timeout", &server.target);
-    // Debezium writes its log into the working directory.
-    let directory = tempfile::tempdir()?;
-    command.arg("300").arg(python).arg(script(name)).current_dir(&directory);
+    command.arg("300").arg(python).arg(script("psycopg2_replication.py"));
     run(command.env("PGOPTIONS", "-c cortex.default_shard_by=primary_key"))
         .with_context(|| server.log())?;
     Ok(())
 }
 
+/// Starts a Raft cluster with two gateways.
+fn raft_cluster() -> Result<ClusterServer> {
+    let cluster = ClusterServer::start_with_lease(3, 2, Duration::from_secs(5))?;
+    replicate(&mut cluster.connect(1)?)?;
+    Ok(cluster)
+}
+
+/// Kills the first gateway and a leader, and moves some slots of a table.
+fn disturb(cluster: &mut ClusterServer, table: &str) -> Result<()> {
+    let mut client = cluster.connect(2)?;
+    let leader = "SELECT node_id FROM cortex.replicas WHERE shard_id = 1 AND role = 'leader'";
+    let leader = Node::Shard(value(&mut client, leader)?.parse()?);
+    cluster.kill(Node::Gateway(1))?;
+    cluster.kill(leader)?;
+    await_value(&mut client, &format!("SELECT count(*) >= 0 FROM {table}"), "t")?;
+    cluster.restart(leader)?;
+    await_value(&mut client, "SELECT bool_or(active) FROM pg_replication_slots", "f")?;
+    value(&mut client, &format!("SELECT cortex.move_slots('{table}', 1, 2, '0-200')")).map(drop)
+}
+
 #[test]
-fn psycopg2_reads_and_confirms_changes() -> Result<()> {
-    let Some(python) = python_with(&["psycopg2"])? else { return Ok(()) };
-    run_script(&python, "psycopg2_replication.py")
+#[ignore = "slow; the nightly step consumers runs it"]
+fn pg_recvlogical_resumes_on_another_gateway_without_a_gap() -> Result<()> {
+    let Some(bin) = bin_dir() else { return skip("no PostgreSQL is installed") };
+    let (mut cluster, directory) = (raft_cluster()?, tempfile::tempdir()?);
+    let (mut writer, file) = (cluster.connect(2)?, directory.path().join("changes"));
+    writer.simple("CREATE TABLE t (id int PRIMARY KEY, v text) WITH (shard_by = 'hash(id)')")?;
+    writer.simple("CREATE PUBLICATION p FOR TABLE t")?;
+    create_slot(&mut writer, "s")?;
+    let receive = |target: &Target| {
+        let mut command = client("timeout", target);
+        command.arg("120").arg(bin.join("pg_recvlogical")).arg("--file").arg(&file);
+        command.args(["--dbname=postgres", "--slot=s", "--no-loop", "--start", "-F1", "-s1"]);
+        command.args(["-oproto_version=1", "-opublication_names=p"]);
+        command
+    };
+    let mut insert = |ids: Range<u32>| {
+        ids.into_iter().try_for_each(|id| {
+            insist(&mut writer, &format!("INSERT INTO t VALUES ({id}, '<row {id}>')"), PATIENCE)
+        })?;
+        value(&mut writer, "SELECT pg_current_wal_lsn()")
+    };
+    let mut first = receive(&cluster.target(1)?).spawn()?;
+    let confirmed = format!("SELECT confirmed_flush_lsn >= '{}'", insert(0..100)?);
+    await_value(&mut cluster.connect(2)?, &format!("{confirmed} FROM pg_replication_slots"), "t")?;
+    insert(100..200)?;
+    disturb(&mut cluster, "t")?;
+    ensure!(!first.wait()?.success(), "pg_recvlogical has outlived its gateway");
+    run(receive(&cluster.target(2)?).args(["--endpos", &insert(200..300)?]))?;
+    let received = String::from_utf8_lossy(&std::fs::read(&file)?).into_owned();
+    for id in 0..300 {
+        // Only changes that were not confirmed before the kill may arrive again.
+        let n_max = if (100..200).contains(&id) { 2 } else { 1 };
+        let n_copies = received.matches(&format!("<row {id}>")).count();
+        ensure!((1..=n_max).contains(&n_copies), "row {id} has arrived {n_copies} times");
+    }
+    Ok(())
 }
 
 #[test]
 #[ignore = "installs Debezium, and needs Java 17"]
-fn debezium_takes_a_snapshot_and_resumes() -> Result<()> {
+fn debezium_takes_a_snapshot_and_resumes_on_another_gateway() -> Result<()> {
     if !crate::clients::is_installed("java") {
         return Ok(());
     }
     let Some(python) = Kit::Debezium.install()? else { return Ok(()) };
-    run_script(&python, "debezium/capture.py")
+    // Debezium writes its log into the working directory.
+    let (mut cluster, directory) = (raft_cluster()?, tempfile::tempdir()?);
+    for (gateway, step) in [(1, "start"), (2, "resume")] {
+        let mut command = client("timeout", &cluster.target(gateway)?);
+        command.arg("300").arg(&python).arg(script("debezium/capture.py")).arg(step);
+        run(command.current_dir(&directory)).with_context(|| cluster.logs())?;
+        if gateway == 1 {
+            disturb(&mut cluster, "people")?;
+        }
+    }
+    Ok(())
 }
