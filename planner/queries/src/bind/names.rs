@@ -55,8 +55,7 @@ impl Clause {
             Clause::OrderBy => "ORDER BY",
             Clause::DistinctOn => "DISTINCT ON",
             Clause::JoinOn => "JOIN conditions",
-            Clause::Values => "VALUES",
-            Clause::Insert => "INSERT",
+            Clause::Values | Clause::Insert => "VALUES",
             Clause::Update => "UPDATE",
             Clause::Returning => "RETURNING",
             Clause::OnConflict => "ON CONFLICT DO UPDATE",
@@ -92,7 +91,14 @@ impl Clause {
                 | Clause::OrderBy
                 | Clause::FromFunction
                 | Clause::DistinctOn
+                | Clause::Insert
         )
+    }
+
+    /// Returns the clause for the VALUES lists of an INSERT. A single list is a select list, and
+    /// may call set-returning functions.
+    pub(crate) fn of_inserted_rows(n_rows: usize) -> Clause {
+        if n_rows == 1 { Clause::Insert } else { Clause::Values }
     }
 }
 

@@ -138,7 +138,10 @@ impl Binder<'_> {
     ) -> Result<(Relational, Vec<Locking>), PlanError> {
         self.bind_with(query)?;
         let locks = !query.locks.is_empty() || inner.is_some();
-        if locks && let Some(plain) = without_parentheses(query) {
+        // Untyped literals take the types of their target columns also inside parentheses.
+        if (locks || targets.is_some())
+            && let Some(plain) = without_parentheses(query)
+        {
             return self.deeper(|it| it.bind_parts(&plain, targets, inner, query.locks.len()));
         }
         let identity = if locks { Identity::With } else { Identity::Without };

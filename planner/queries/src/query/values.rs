@@ -106,19 +106,18 @@ impl Binder<'_> {
         Ok(stage_of(Relational::new(plan, columns), Some("VALUES")))
     }
 
-    /// Binds the VALUES of an INSERT that contain subqueries. Each value is cast to its column
+    /// Binds the VALUES of an INSERT with subqueries or sets. Each value is cast to its column
     /// separately, so a date can be a string in one row and a subquery in the next.
     pub(crate) fn bind_values_into(
         &mut self,
         values: &Values,
         targets: &[Target<'_>],
     ) -> Result<BoundQuery, PlanError> {
-        let scope = Scope::empty();
+        let (scope, clause) = (Scope::empty(), Clause::of_inserted_rows(values.rows.len()));
         let mut rows = Vec::with_capacity(values.rows.len());
         for row in &values.rows {
             let row = row.content.iter().zip(targets);
-            let row = row
-                .map(|(expr, target)| self.bind_assignment(expr, &scope, Clause::Values, *target));
+            let row = row.map(|(expr, target)| self.bind_assignment(expr, &scope, clause, *target));
             rows.push(row.collect::<Result<Vec<_>, _>>()?);
         }
         let Relational { plan, columns, .. } = self.computed_rows(rows)?;
@@ -143,7 +142,9 @@ impl Binder<'_> {
             let second = self.computed_rows(second)?;
             return self.union(first, second, true);
         }
-        let stage = row_stage(rows.pop().unwrap_or_default())?;
+        let mut stage = row_stage(rows.pop().unwrap_or_default())?;
+        let mut exprs = Vec::from_iter(stage.items.iter_mut().map(|item| &mut item.expr));
+        stage.plan = self.expand_sets(stage.plan, &mut exprs)?;
         self.finish(stage, None, false)
     }
 }

@@ -211,6 +211,7 @@ impl Binder<'_> {
     ) -> Result<Option<InsertSource>, PlanError> {
         let Destination { table, targets, overriding, .. } = into;
         let width = values.rows.first().map_or(0, |row| row.len());
+        let clause = Clause::of_inserted_rows(values.rows.len());
         let mut rows = Vec::with_capacity(values.rows.len());
         if values.rows.iter().any(|row| row.len() != width) {
             return Err(PlanError::new(
@@ -226,12 +227,13 @@ impl Binder<'_> {
                     continue;
                 }
                 let is_taken = takes_value(table, *position, overriding)?;
-                let value =
-                    self.bind_value_for(table, *position, expr, &Scope::empty(), Clause::Values)?;
+                let value = self.bind_value_for(table, *position, expr, &Scope::empty(), clause)?;
                 if !is_taken {
                     continue;
                 }
-                let Some(value) = value.to_scalar() else { return Ok(None) };
+                let Some(value) = value.to_scalar().filter(|_| !value.has_set()) else {
+                    return Ok(None);
+                };
                 bound[*position] = value;
             }
             rows.push(bound);
@@ -286,8 +288,8 @@ impl Binder<'_> {
         Ok(InsertSource::Values(rows))
     }
 
-    /// Binds VALUES lists with subqueries as a query. A query cannot contain DEFAULT, so a column
-    /// that takes its default in all rows is omitted.
+    /// Binds VALUES lists with subqueries or sets as a query. A query cannot contain DEFAULT, so a
+    /// column that takes its default in all rows is omitted.
     fn bind_insert_computed(
         &mut self,
         into: Destination<'_>,
@@ -460,6 +462,7 @@ fn plain_values(query: &Query) -> Option<&Values> {
         {
             Some(values)
         }
+        SetExpr::Query(inner) if bare && query.locks.is_empty() => plain_values(inner),
         _ => None,
     }
 }
