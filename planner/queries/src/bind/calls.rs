@@ -240,6 +240,11 @@ impl Binder<'_> {
             Ok(call) => return Ok(call),
             Err(args) => args,
         };
+        if let [arg] = args.as_slice()
+            && let Some(to) = registry::cast_by_name(name, arg.ty.ty)
+        {
+            return self.cast(arg.clone(), TypeMod::plain(to));
+        }
         let types: Vec<SqlType> = args.iter().map(|arg| arg.ty.ty).collect();
         let call = match registry::resolve_function(name, &types) {
             Ok(call) => call,

@@ -74,8 +74,20 @@ pub fn can_cast(from: SqlType, to: SqlType, context: CastContext) -> bool {
     }
 }
 
-/// Types whose text or conversion depends on settings, the clock or the catalog. Between dates alone nothing does, but a
-/// wrong "volatile" costs a little speed and a wrong "immutable" a wrong answer.
+/// True if a cast needs no settings, clock or catalog.
+pub(crate) fn is_immutable_cast(from: SqlType, to: SqlType) -> bool {
+    use SqlType::{Date, Interval, Time, Timestamp, Timestamptz, Timetz};
+    match (from, to) {
+        (Date | Interval | Time | Timestamp | Timetz, Date | Interval | Time | Timestamp)
+        | (Timestamptz, Timestamptz)
+        | (Timetz, Timetz) => true,
+        // Only the text of a `regconfig` or a `regclass` needs the catalog.
+        _ if [from, to].iter().all(|it| it.is_oid_like() || it.is_integer()) => true,
+        _ => !depends_on_session(from) && !depends_on_session(to),
+    }
+}
+
+/// True if the text of a type, or one of its casts, depends on settings, the clock or the catalog.
 pub fn depends_on_session(ty: SqlType) -> bool {
     match ty {
         SqlType::Array(element) => depends_on_session(*element),

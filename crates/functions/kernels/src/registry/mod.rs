@@ -213,6 +213,15 @@ fn signature(name: &str, args: &[SqlType]) -> String {
     format!("{name}({})", arguments_text(args))
 }
 
+/// Returns the type to which a call such as `date(d)` or `text(n)` casts its argument. As in
+/// PostgreSQL, such a cast precedes the functions that would need another type of argument.
+#[doc(hidden)]
+pub fn cast_by_name(name: &str, from: SqlType) -> Option<SqlType> {
+    let cast = function_style_cast(name, &[from]).filter(|_| from != SqlType::Unknown)?;
+    let has_function = facts().named(name).any(|it| it.arg_oids == [from.oid()]);
+    (!has_function && from != SqlType::Record).then_some(cast.returns)
+}
+
 /// `date('2020-01-01')`, `text(x)`: a type's name with one argument casts to it.
 fn function_style_cast(name: &str, args: &[SqlType]) -> Option<ResolvedCall> {
     let [from] = args else { return None };

@@ -10,7 +10,11 @@ use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 use super::evaluate;
 use crate::{
     kernels::call::Implementation,
-    registry::{Volatility, bound_call, casts::depends_on_session, is_routine},
+    registry::{
+        Volatility, bound_call,
+        casts::{depends_on_session, is_immutable_cast},
+        is_routine,
+    },
     session::EvalContext,
 };
 
@@ -40,9 +44,7 @@ fn is_known(expr: &ScalarExpr) -> bool {
     match expr {
         ScalarExpr::Call { function, .. } => runs(function),
         ScalarExpr::IsDistinct { equality, .. } => runs(equality),
-        ScalarExpr::Cast { arg, to, .. } => {
-            !depends_on_session(arg.ty().ty) && !depends_on_session(to.ty)
-        }
+        ScalarExpr::Cast { arg, to, .. } => is_immutable_cast(arg.ty().ty, to.ty),
         _ => true,
     }
 }
