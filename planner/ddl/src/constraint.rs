@@ -8,7 +8,7 @@ use cortex_query_planner::{
     catalog::{Deferral, Table, deparse, naming, naming::joined_columns, require_upgrade},
 };
 use cortex_shard_api::{
-    ScalarExpr, TableDescriptor, ValueErrorKind,
+    ScalarExpr, SqlType, TableDescriptor, ValueErrorKind,
     descriptor::{CheckDescriptor, ForeignKeyDescriptor, ReferentialAction},
     vector::VectorIndexSpec,
 };
@@ -379,7 +379,10 @@ impl Ddl<'_> {
             .iter()
             .zip(&key.parent_columns)
             .map(|(column, parent_column)| {
-                format!("p.{} = {column}", in_quotes(&name(&parent, *parent_column)))
+                // `varchar = char` would ignore the trailing spaces of the referenced value.
+                let is_varchar = parent.columns[*parent_column].ty.ty == SqlType::Varchar;
+                let cast = if is_varchar { "::text" } else { "" };
+                format!("p.{} = {column}{cast}", in_quotes(&name(&parent, *parent_column)))
             })
             .collect();
         let sql = format!(

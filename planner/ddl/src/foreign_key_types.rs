@@ -47,7 +47,7 @@ pub(crate) fn check_key_types(
     child: &TableDescriptor,
     parent: &TableDescriptor,
 ) -> Result<(), PlanError> {
-    use SqlType::{Float4, Float8, Int2, Int4, Int8, Numeric, Text, Varchar};
+    use SqlType::{Bpchar, Float4, Float8, Int2, Int4, Int8, Numeric, Text, Varchar};
     for (column, parent_column) in key.columns.iter().zip(&key.parent_columns) {
         let (child, parent) = (&child.columns[*column], &parent.columns[*parent_column]);
         let (from, to) = (child.ty.ty, parent.ty.ty);
@@ -56,7 +56,8 @@ pub(crate) fn check_key_types(
             (Text | Varchar, Text | Varchar) => continue,
             (Int2 | Int4 | Int8, Int2 | Int4 | Int8 | Numeric)
             | (Float4 | Float8, Float4 | Float8)
-            | (Int2 | Int4, Float8) => {
+            | (Int2 | Int4, Float8)
+            | (Bpchar, Text | Varchar) => {
                 require_upgrade("a foreign key between different types")?;
                 continue;
             }

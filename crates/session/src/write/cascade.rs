@@ -198,7 +198,16 @@ impl KeyStatement {
         columns: &[usize],
         parameters: Vec<(SqlType, Datum)>,
     ) -> Self {
-        let condition = equations(table, columns, &|index| format!("${}", index + 1)).join(" AND ");
+        // A `char` value loses its trailing spaces when it references a string of another type.
+        let is_padded = |index: usize| {
+            table.descriptor.columns[columns[index]].ty.ty == SqlType::Bpchar
+                && parameters[index].0 != SqlType::Bpchar
+        };
+        let value = |index: usize| match index + 1 {
+            n if is_padded(index) => format!("${n}::bpchar AND ${n}::text NOT LIKE '% '"),
+            n => format!("${n}"),
+        };
+        let condition = equations(table, columns, &value).join(" AND ");
         KeyStatement { owner: table.owner, sql: format!("{head} WHERE {condition}"), parameters }
     }
 
