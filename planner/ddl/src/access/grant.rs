@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cortex_functions::registry;
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{
@@ -13,10 +14,49 @@ use cortex_shard_api::Oid;
 use cortex_sql_parser::ddl::{
     ObjectKind, QualifiedName,
     access::{GrantedObjects, ObjectClass, PrivilegeChange},
+    routine::{RoutineClass, RoutineName},
 };
 
 use super::invalid_grant;
 use crate::{Ddl, undefined_column, undefined_relation};
+
+/// Prefixes of the built-in functions that PUBLIC may not call in PostgreSQL.
+const RESTRICTED_FUNCTIONS: [&str; 21] = [
+    "lo_",
+    "pg_backup_",
+    "pg_config",
+    "pg_create_",
+    "pg_current_logfile",
+    "pg_get_backend_memory_",
+    "pg_get_shmem_",
+    "pg_log_",
+    "pg_ls_",
+    "pg_promote",
+    "pg_read_",
+    "pg_reload_",
+    "pg_replication_",
+    "pg_rotate_",
+    "pg_show_",
+    "pg_stat_file",
+    "pg_stat_have_",
+    "pg_stat_reset",
+    "pg_stat_statements_reset",
+    "pg_switch_",
+    "pg_wal_replay_",
+];
+
+/// True if a built-in function has this name and number of parameters.
+fn is_built_in(routine: &RoutineName) -> bool {
+    let RoutineName { class, name: QualifiedName { schema, name, .. }, parameters } = routine;
+    let is_in_schema = match schema.as_deref() {
+        Some("public") => registry::is_in_extension(name),
+        other => matches!(other, None | Some("pg_catalog")),
+    };
+    let fits = |n_args: usize| parameters.as_ref().is_none_or(|it| it.len() == n_args);
+    is_in_schema
+        && *class != RoutineClass::Procedure
+        && registry::functions().iter().any(|it| it.name == name && fits(it.args.len()))
+}
 
 /// A change of one access control list.
 #[derive(Clone, Copy)]
@@ -57,8 +97,9 @@ impl Ddl<'_> {
         class: ObjectClass,
         objects: &GrantedObjects,
     ) -> Result<(), PlanError> {
-        let targets = self.granted_objects(class, objects)?;
         let grantees = self.grantees(&change.grantees)?;
+        let objects = &self.without_built_ins(change, &grantees, objects)?;
+        let targets = self.granted_objects(class, objects)?;
         if change
             .granted_by
             .as_ref()
@@ -104,6 +145,51 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    /// Removes the built-in functions from a statement that would not change who can call them.
+    fn without_built_ins(
+        &mut self,
+        change: &PrivilegeChange,
+        grantees: &[Oid],
+        objects: &GrantedObjects,
+    ) -> Result<GrantedObjects, PlanError> {
+        let GrantedObjects::Routines(names) = objects else { return Ok(objects.clone()) };
+        let mut routines = Vec::new();
+        for routine in names {
+            let name = &routine.name.name;
+            // A mistyped REVOKE for a user's function of the same name must not seem to succeed.
+            let is_own = match change.is_revoke {
+                true => !self.namespace().routines(routine.name.schema.as_deref(), name).is_empty(),
+                false => !self
+                    .routine(routine)
+                    .is_err_and(|it| it.kind == PlanErrorKind::UndefinedFunction),
+            };
+            if is_own || !is_built_in(routine) {
+                routines.push(routine.clone());
+                continue;
+            }
+            let has_effect = match change.is_revoke {
+                true => grantees.contains(&EVERYBODY),
+                false => {
+                    change.has_option || RESTRICTED_FUNCTIONS.iter().any(|it| name.starts_with(it))
+                }
+            };
+            if has_effect {
+                return Err(PlanError::unsupported(
+                    format!("the privileges of built-in function {name} cannot be changed"),
+                    "Leave the statement out: built-in functions have fixed privileges.",
+                ));
+            }
+            for (privilege, _) in &change.privileges {
+                named(privilege, Privileges::EXECUTE, "function")?;
+            }
+            let verb = if change.is_revoke { "REVOKE" } else { "GRANT" };
+            let message =
+                format!("{verb} has no effect: built-in function {name} has fixed privileges");
+            self.notice("00000", message);
+        }
+        Ok(GrantedObjects::Routines(routines))
+    }
+
     fn granted_objects(
         &self,
         class: ObjectClass,
@@ -118,21 +204,7 @@ impl Ddl<'_> {
             }
             GrantedObjects::InSchemas(schemas) => schemas,
             GrantedObjects::Routines(names) => {
-                let is_built_in = |name: &str| {
-                    cortex_functions::registry::functions().iter().any(|it| it.name == name)
-                };
-                let oid = |it: &cortex_sql_parser::ddl::routine::RoutineName| match self.routine(it)
-                {
-                    Err(_) if is_built_in(&it.name.name) => Err(PlanError::unsupported(
-                        format!(
-                            "the privileges of built-in function {} cannot be changed",
-                            it.name.name
-                        ),
-                        "Leave the statement out: built-in functions have fixed privileges.",
-                    )),
-                    found => Ok(found?.oid),
-                };
-                return names.iter().map(oid).collect();
+                return names.iter().map(|it| Ok(self.routine(it)?.oid)).collect();
             }
         };
         let kind = match class {
