@@ -93,7 +93,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
         match self.peek_word() {
             Some(word) => {
                 self.skip();
-                Ok(word)
+                Ok(truncate_name(word))
             }
             None => self.name(),
         }
@@ -196,12 +196,18 @@ impl<'p, 'd> Cursor<'p, 'd> {
         }
     }
 
-    pub fn qualified_name(&mut self) -> Parsed<QualifiedName> {
-        let position = self.position();
+    /// Reads names that are joined by dots. A reserved word needs no quotes after a dot.
+    pub(super) fn dotted_name(&mut self) -> Parsed<Vec<String>> {
         let mut parts = vec![self.name()?];
         while self.eat_token(&Token::Period) {
-            parts.push(self.name()?);
+            parts.push(self.name_or_word()?);
         }
+        Ok(parts)
+    }
+
+    pub fn qualified_name(&mut self) -> Parsed<QualifiedName> {
+        let position = self.position();
+        let mut parts = self.dotted_name()?;
         self.database_names.extend(DatabaseName::new(&parts, 2));
         let name = parts.pop().unwrap_or_default();
         let schema = parts.pop();
@@ -291,10 +297,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
     pub fn options(&mut self) -> Parsed<Vec<(String, String)>> {
         self.expect_token(&Token::LParen)?;
         let options = self.list(|cursor| {
-            let mut name = cursor.name()?;
-            while cursor.eat_token(&Token::Period) {
-                name = format!("{name}.{}", cursor.name()?);
-            }
+            let name = cursor.dotted_name()?.join(".");
             let value = if cursor.eat_token(&Token::Eq) {
                 cursor.option_value()?
             } else {

@@ -53,10 +53,6 @@ impl Cursor<'_, '_> {
         if self.eat("time zone") {
             return Ok("timezone".to_owned());
         }
-        let mut name = self.name()?;
-        while self.eat_token(&Token::Period) {
-            name = format!("{name}.{}", self.name()?);
-        }
-        Ok(name)
+        Ok(self.dotted_name()?.join("."))
     }
 }

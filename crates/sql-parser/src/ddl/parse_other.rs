@@ -70,10 +70,7 @@ impl Cursor<'_, '_> {
     /// `[schema.]table.column`
     fn qualified_column(&mut self) -> Parsed<(QualifiedName, String)> {
         let position = self.position();
-        let mut parts = vec![self.name()?];
-        while self.eat_token(&Token::Period) {
-            parts.push(self.name()?);
-        }
+        let mut parts = self.dotted_name()?;
         self.database_names.extend(DatabaseName::new(&parts, 3));
         let column = parts.pop().unwrap_or_default();
         let Some(name) = parts.pop() else {

@@ -91,9 +91,9 @@ impl Cursor<'_, '_> {
         let quoted = self.peek_word().is_none();
         let mut name = self.name()?;
         if self.eat_token(&Token::Period) {
-            let mut last = self.name()?;
+            let mut last = self.name_or_word()?;
             if self.eat_token(&Token::Period) {
-                let parts = [name, last, self.name()?];
+                let parts = [name, last, self.name_or_word()?];
                 self.database_names.extend(DatabaseName::new(&parts, 2));
                 [_, name, last] = parts;
             }
