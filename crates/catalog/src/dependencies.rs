@@ -49,6 +49,9 @@ pub enum Object {
     /// A table, and its row in `pg_publication_rel`.
     #[doc(hidden)]
     Member(Oid, Oid),
+    /// A table, and one of its statistics objects.
+    #[doc(hidden)]
+    Statistics(Oid, Oid),
 }
 
 impl Object {
@@ -66,6 +69,7 @@ impl Object {
             | Object::Trigger(oid, _)
             | Object::Publication(oid)
             | Object::Member(oid, _)
+            | Object::Statistics(oid, _)
             | Object::Rule(oid) => oid,
         }
     }
@@ -269,6 +273,12 @@ impl Graph {
             let columns = listed.chain(member.filter.iter().flat_map(columns_of));
             self.add(this, Kind::Normal, columns.map(|it| Object::Column(oid, it)));
             member.filter.iter().for_each(|it| self.add_expression(this, it));
+        }
+        for statistics in &table.hints.statistics {
+            let this = Object::Statistics(oid, statistics.oid);
+            self.add_part(this, oid, statistics.used_columns());
+            self.add(this, Kind::Normal, [Object::Schema(statistics.schema)]);
+            statistics.expressions.iter().for_each(|it| self.add_expression(this, it));
         }
         for check in table.own_checks() {
             let this = Object::Constraint(oid, check.oid);

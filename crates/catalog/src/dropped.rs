@@ -196,6 +196,7 @@ impl Catalog {
             .chain(owned.map(|it| (class::RELATION, it.oid)))
             .chain(table.constraint_oids().into_iter().map(|it| (class::CONSTRAINT, it)))
             .chain(table.triggers.iter().map(|it| (class::TRIGGER, it.oid)))
+            .chain(table.hints.statistics.iter().map(|it| (class::STATISTICS, it.oid)))
             .chain(table.row_security.policies.iter().map(|it| (class::POLICY, it.oid)));
         let comments = parts.flat_map(|(class, object)| {
             let from = self.comments.iter_from(CommentKey { class, object, column: i32::MIN });

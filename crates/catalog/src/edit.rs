@@ -34,13 +34,14 @@ pub mod class {
     pub const POLICY: Oid = Oid(3256);
     pub const TRIGGER: Oid = Oid(2620);
     pub const DEFAULT_ACL: Oid = Oid(826);
+    pub const STATISTICS: Oid = Oid(3381);
     pub const PUBLICATION: Oid = Oid(6104);
     pub const PUBLICATION_TABLE: Oid = Oid(6106);
     pub const PUBLICATION_SCHEMA: Oid = Oid(6237);
 }
 
 /// Extensions, whose objects are part of every database.
-pub const EXTENSIONS: [(&str, Oid); 12] = [
+pub const EXTENSIONS: [(&str, Oid); 15] = [
     ("plpgsql", Oid(13_559)),
     ("vector", Oid(Oid::EXTENSIONS.start)),
     ("citext", Oid(9_010_000)),
@@ -50,13 +51,16 @@ pub const EXTENSIONS: [(&str, Oid); 12] = [
     ("pg_stat_statements", Oid(9_050_000)),
     ("pg_trgm", Oid(9_060_000)),
     ("unaccent", Oid(9_070_000)),
+    ("fuzzystrmatch", Oid(9_071_000)),
+    ("btree_gin", Oid(9_072_000)),
+    ("btree_gist", Oid(9_073_000)),
     ("pg_textsearch", Oid(9_080_000)),
     ("citus", Oid(9_090_000)),
     ("cortex", Oid(9_100)),
 ];
 
 /// The version and description of each extension.
-pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 12] = [
+pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 15] = [
     ("plpgsql", "1.0", "PL/pgSQL procedural language"),
     ("vector", "0.8.7", "vector data type and hnsw access method"),
     ("citext", "1.6", "data type for case-insensitive character strings"),
@@ -70,6 +74,9 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 12] = [
     ),
     ("pg_trgm", "1.6", "text similarity measurement and index searching based on trigrams"),
     ("unaccent", "1.1", "text search dictionary that removes accents"),
+    ("fuzzystrmatch", "1.1", "determine similarities and distance between strings"),
+    ("btree_gin", "1.3", "support for indexing common datatypes in GIN"),
+    ("btree_gist", "1.7", "support for indexing common datatypes in GiST"),
     ("pg_textsearch", "1.0", "BM25 ranking of text"),
     ("citus", "13.0", "functions and views of Citus for sharding tables"),
     ("cortex", "1.0", "views and functions of the cluster"),
@@ -77,7 +84,7 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 12] = [
 
 /// Extensions that the catalogs list only once they are created or used. Dump tools record every
 /// listed extension and require it on the target server.
-pub const OPTIONAL_EXTENSIONS: [&str; 9] = [
+pub const OPTIONAL_EXTENSIONS: [&str; 12] = [
     "citext",
     "pgcrypto",
     "uuid-ossp",
@@ -85,6 +92,9 @@ pub const OPTIONAL_EXTENSIONS: [&str; 9] = [
     "pg_stat_statements",
     "pg_trgm",
     "unaccent",
+    "fuzzystrmatch",
+    "btree_gin",
+    "btree_gist",
     "pg_textsearch",
     "citus",
 ];
@@ -158,6 +168,7 @@ impl Catalog {
             .map(|(relation, _)| relation)
             .chain(table.constraint_oids())
             .chain(table.triggers.iter().map(|it| it.oid))
+            .chain(table.hints.statistics.iter().map(|it| it.oid))
             .collect();
         related.into_iter().for_each(|object| self.remove_comments(object));
         if let Some(group) = table.descriptor.group()

@@ -24,6 +24,7 @@ impl Table {
         all.extend(descriptor.indexes.iter_mut().flat_map(index_expressions_mut));
         all.extend(self.written_predicates.values_mut());
         all.extend(self.written_keys.values_mut().flat_map(|it| it.values_mut()));
+        all.extend(self.hints.statistics.iter_mut().flat_map(|it| &mut it.expressions));
         all.extend(
             self.triggers.iter_mut().filter_map(|it| Some(&mut it.condition.as_mut()?.expr)),
         );

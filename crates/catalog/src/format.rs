@@ -444,6 +444,7 @@ mod tests {
             row_security: Default::default(),
             triggers: Vec::new(),
             replication: Default::default(),
+            hints: Default::default(),
         }
     }
 

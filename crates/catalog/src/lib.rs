@@ -103,6 +103,8 @@ mod user_types;
 
 pub mod format;
 
+#[doc(hidden)]
+pub mod hints;
 pub mod merge;
 #[doc(hidden)]
 pub mod publications;
@@ -285,6 +287,9 @@ pub struct Table {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "publications::Replication::is_default")]
     pub replication: publications::Replication,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "hints::Hints::is_default")]
+    pub hints: hints::Hints,
 }
 
 /// The collation of an index key, if it differs from the column's.
@@ -335,10 +340,10 @@ impl Table {
         all.iter().find(|it| it.place == place).copied()
     }
 
-    /// The name in `index_options` of an access method that a btree stands in for.
+    /// The name in `index_options` of an access method that another one stands in for.
     pub const DECLARED_METHOD: &str = "using";
 
-    /// Returns `hash` or `brin` for a btree index that was created with that access method.
+    /// Returns the access method of an index's definition, if the index is stored in another way.
     pub fn declared_method(&self, index: Oid) -> Option<&str> {
         let options = self.index_options.get(&index)?;
         options.iter().find(|it| it.0 == Table::DECLARED_METHOD).map(|it| it.1.as_str())

@@ -20,7 +20,7 @@ pub enum Link {
     Parent(Oid),
     /// The table is a reference table.
     Reference,
-    /// The table has the constraint, default, trigger, policy or publication member with this OID.
+    /// The table has the constraint, default, trigger, policy or other part with this OID.
     Part(Oid),
     /// The table has a constraint whose name has this hash. See `Link::constraint_name`.
     ConstraintName(u64),
@@ -35,11 +35,18 @@ pub enum Link {
     /// This publication names the table.
     #[doc(hidden)]
     Publication(Oid),
+    /// The table has a statistics object whose name has this hash.
+    #[doc(hidden)]
+    StatisticsName(u64),
 }
 
 impl Link {
     pub fn constraint_name(name: &str) -> Link {
         Link::ConstraintName(hash(0, name.as_bytes()))
+    }
+
+    pub(crate) fn statistics_name(name: &str) -> Link {
+        Link::StatisticsName(hash(0, name.as_bytes()))
     }
 }
 
@@ -98,7 +105,8 @@ fn links_of(table: &Table) -> impl Iterator<Item = Link> {
         .chain(descriptor.checks.iter().map(|it| &it.expr))
         .chain(descriptor.indexes.iter().flat_map(index_expressions))
         .chain(table.written_predicates.values())
-        .chain(table.written_keys.values().flat_map(|it| it.values()));
+        .chain(table.written_keys.values().flat_map(|it| it.values()))
+        .chain(table.hints.statistics.iter().flat_map(|it| &it.expressions));
     let computed = Vec::from_iter(computed);
     let defaults = table.columns.iter().filter_map(|it| Some(&it.default.as_ref()?.expr));
     let conditions = table.triggers.iter().filter_map(|it| Some(&it.condition.as_ref()?.expr));
@@ -113,12 +121,14 @@ fn links_of(table: &Table) -> impl Iterator<Item = Link> {
     let parts = (table.constraint_oids().into_iter())
         .chain(table.columns.iter().filter_map(|it| Some(it.default.as_ref()?.oid)))
         .chain(table.triggers.iter().map(|it| it.oid))
+        .chain(table.hints.statistics.iter().map(|it| it.oid))
         .chain(table.replication.members.iter().map(|it| it.oid))
         .chain(table.row_security.policies.iter().map(|it| it.oid));
     (descriptor.foreign_keys.iter().map(|key| Link::Parent(key.parent)))
         .chain(descriptor.group().map(Link::Group))
         .chain(flags.into_iter().filter_map(|(is_set, link)| is_set.then_some(link)))
         .chain(table.replication.members.iter().map(|it| Link::Publication(it.publication)))
+        .chain(table.hints.statistics.iter().map(|it| Link::statistics_name(&it.name)))
         .chain(parts.map(Link::Part))
         .chain(table.constraint_names().into_iter().map(Link::constraint_name))
 }

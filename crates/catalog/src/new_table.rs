@@ -40,6 +40,7 @@ pub fn empty_table(oid: Oid, schema: &Schema, name: &str, storage: StorageId, ow
         row_security: Default::default(),
         triggers: Vec::new(),
         replication: Default::default(),
+        hints: Default::default(),
     }
 }
 

@@ -78,7 +78,6 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
 /// Statements that PostgreSQL has and we do not, by their first word.
 fn refused(word: &str) -> Option<ParseError> {
     let hint = match word {
-        "cluster" => "Rows are always stored in primary key order.",
         "load" => "Extensions in shared libraries cannot be loaded.",
         "security" => "Use COMMENT ON to attach text to an object.",
         "import" => "Create the tables, and COPY their rows.",

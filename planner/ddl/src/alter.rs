@@ -146,12 +146,23 @@ impl Ddl<'_> {
             AlterAction::ResetOptions(names) if kind == ObjectKind::View => {
                 return self.set_view_options(oid, names.iter().map(|name| (&**name, None)));
             }
+            AlterAction::SetOptions(options) if kind == ObjectKind::Index => {
+                let options = options.iter().map(|(name, value)| (&**name, Some(&**value)));
+                return self.set_index_parameters(oid, options);
+            }
+            AlterAction::ResetOptions(names) if kind == ObjectKind::Index => {
+                return self.set_index_parameters(oid, names.iter().map(|name| (&**name, None)));
+            }
             AlterAction::SetLogged(is_logged) if kind == ObjectKind::Sequence => {
                 return self.set_logged(oid, *is_logged);
             }
             AlterAction::SetStatistics { .. }
                 if matches!(kind, ObjectKind::Index | ObjectKind::MaterializedView) => {}
-            AlterAction::ReplicaIdentity(_) if kind == ObjectKind::MaterializedView => {}
+            AlterAction::ReplicaIdentity(_)
+            | AlterAction::ClusterOn(_)
+            | AlterAction::SetStorage { .. }
+            | AlterAction::SetDistinct { .. }
+                if kind == ObjectKind::MaterializedView => {}
             AlterAction::ReplicaIdentity(_) if kind != ObjectKind::Table => {
                 let name =
                     cortex_query_planner::catalog::deparse::relation_name(&self.catalog, oid);
@@ -225,6 +236,7 @@ impl Ddl<'_> {
             }
             AlterAction::SetLogged(is_logged) => self.set_logged(oid, *is_logged),
             AlterAction::ReplicaIdentity(identity) => self.set_replica_identity(oid, identity),
+            AlterAction::ClusterOn(index) => self.cluster_on(oid, index.as_deref()),
             AlterAction::AlreadySo => Ok(()),
             AlterAction::SetRowSecurity(is_on) => {
                 self.edit_row_security(oid, |it| it.is_enabled = *is_on)
@@ -369,6 +381,7 @@ impl Ddl<'_> {
         self.drop_with_dependents(&[Object::Column(oid, position)], cascade)?;
         self.drop_uses(oid, position, cascade)?;
         let mut table = self.next_version(oid)?;
+        self.remove_statistics(&mut table, |it| it.used_columns().contains(&position));
         let descriptor = Arc::make_mut(&mut table.descriptor);
         descriptor.generated.retain(|generated| generated.column != position);
         let column = &mut descriptor.columns[position];

@@ -114,15 +114,11 @@ impl Ddl<'_> {
             return Ok(());
         }
         self.check_known(ty.ty)?;
-        for index in table.descriptor.indexes.iter().filter(|it| it.is_inverted()) {
+        for index in &table.descriptor.indexes {
             for (place, _) in
                 index.columns.iter().enumerate().filter(|it| it.1.column == Some(position))
             {
-                super::inverted_index::term_class(
-                    index.stored_method(),
-                    table.operator_class(index.oid, place),
-                    ty.ty,
-                )?;
+                self.check_new_key_type(&table, index, place, ty.ty)?;
             }
         }
         let is_indexed = (table.descriptor.ordered_indexes())
@@ -180,6 +176,7 @@ impl Ddl<'_> {
         let before = table.descriptor.checks.clone();
         self.rebind_checks(&mut table, position)?;
         self.rebind_indexes(&mut table, position)?;
+        self.rebind_statistics(&mut table, position)?;
         if let Some(at) = changes.rewrite {
             self.move_storage(&mut table)?;
             if let Work::Convert { to, columns, .. } = &mut self.work[at] {

@@ -204,6 +204,7 @@ impl Ddl<'_> {
                 return self.edit_row_security(owner, |it| it.policies.retain(|it| it.oid != oid));
             }
             Object::Member(_, oid) => table.replication.members.retain(|it| it.oid != oid),
+            Object::Statistics(_, oid) => self.remove_statistics(&mut table, |it| it.oid == oid),
             Object::Default(_, position) => table.columns[position].default = None,
             Object::Relation(oid) => {
                 if let Some((_, Some(position))) = self.catalog.index(oid) {

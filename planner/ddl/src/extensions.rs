@@ -5,12 +5,20 @@
 
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
-    catalog::edit::{EXTENSION_DESCRIPTIONS, EXTENSIONS, OPTIONAL_EXTENSIONS, extension},
+    catalog::{
+        Table,
+        edit::{EXTENSION_DESCRIPTIONS, EXTENSIONS, OPTIONAL_EXTENSIONS, extension},
+    },
 };
-use cortex_shard_api::SqlType;
+use cortex_shard_api::{SqlType, descriptor::IndexDescriptor};
 use cortex_sql_parser::ddl::Drop;
 
-use super::Ddl;
+use super::{Ddl, inverted_index::extensions_of};
+
+fn still_used(extension: &str) -> PlanError {
+    let message = format!("cannot drop extension {extension} because other objects depend on it");
+    PlanError::new(PlanErrorKind::DependentObjects, message)
+}
 
 impl Ddl<'_> {
     pub(crate) fn create_extension(
@@ -67,6 +75,7 @@ impl Ddl<'_> {
                 && let Some(oid) = created.filter(|it| self.catalog.has_extension(*it))
             {
                 self.refuse_used_type(name_of_type)?;
+                self.refuse_used_class(name_of_type)?;
                 self.catalog.remove_extension(oid);
                 continue;
             }
@@ -85,6 +94,29 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    /// Creates the extensions that the indexes of a restored table need.
+    pub(crate) fn restore_extensions(&mut self, table: &Table) -> Result<(), PlanError> {
+        for name in table.descriptor.public_indexes().flat_map(|it| extensions_of(table, it)) {
+            if !extension(name).is_some_and(|it| self.catalog.has_extension(it)) {
+                self.create_extension(name, false)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails with 2BP01 if an index has an operator class of this extension.
+    fn refuse_used_class(&self, extension: &str) -> Result<(), PlanError> {
+        let uses = |table: &Table, index: &IndexDescriptor| {
+            extensions_of(table, index).contains(&extension)
+        };
+        let mut tables = self.catalog.tables.values();
+        let used =
+            tables.find_map(|it| it.descriptor.public_indexes().find(|index| uses(it, index)));
+        let Some(index) = used else { return Ok(()) };
+        let detail = format!("index {} depends on an operator class of {extension}", index.name);
+        Err(still_used(extension).with_detail(detail).with_hint("Drop the indexes first."))
+    }
+
     /// Fails with 2BP01 if a column has the type that this extension provides.
     fn refuse_used_type(&self, extension: &str) -> Result<(), PlanError> {
         let is_of = |ty: SqlType| ty.element().unwrap_or(ty).sql_name() == extension;
@@ -94,11 +126,8 @@ impl Ddl<'_> {
             Some((column.name.clone(), table.descriptor.name.clone()))
         });
         let Some((column, table)) = used else { return Ok(()) };
-        Err(PlanError::new(
-            PlanErrorKind::DependentObjects,
-            format!("cannot drop extension {extension} because other objects depend on it"),
-        )
-        .with_detail(format!("column {column} of table {table} depends on type {extension}"))
-        .with_hint("Drop the columns first."))
+        Err(still_used(extension)
+            .with_detail(format!("column {column} of table {table} depends on type {extension}"))
+            .with_hint("Drop the columns first."))
     }
 }

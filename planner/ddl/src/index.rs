@@ -24,6 +24,7 @@ use sqlparser::ast::Expr;
 
 use super::{
     Ddl, Work,
+    inverted_index::{KeyKind, MIXED_KEYS_SINCE, has_key_classes},
     table::{check_key_length, check_ordered},
 };
 
@@ -35,7 +36,7 @@ pub(crate) fn include(table: &mut Table, index: &mut IndexDescriptor, columns: V
     if columns.is_empty() {
         return;
     }
-    if is_spoken_by_all(IndexDescriptor::KEY_ORDER_SINCE) {
+    if is_spoken_by_all(IndexDescriptor::KEY_ORDER_SINCE) && !index.is_inverted() {
         index.included.clone_from(&columns);
     }
     table.included.insert(index.oid, columns);
@@ -76,11 +77,8 @@ impl Ddl<'_> {
         definition: &OrderedIndexDefinition,
     ) -> Result<(), PlanError> {
         check_key_length(definition.columns.len() + definition.included.len())?;
-        let inverted = inverted_method(definition);
-        if let Some(method) = inverted {
-            self.require_enforcement("an inverted index")?;
-            super::inverted_index::check_clauses(method, definition)?;
-        }
+        let method = definition.instead_of.as_deref().unwrap_or("btree");
+        let (mut kinds, mut needs_gin) = (Vec::new(), false);
         let included = included_columns(&table, &definition.included, "")?;
         let predicate = definition.predicate.as_ref();
         let predicate = predicate.map(|it| self.index_predicate(&table, &it.expr)).transpose()?;
@@ -93,13 +91,17 @@ impl Ddl<'_> {
             let expr = self.index_expression(&table, &key.expr)?;
             let place = columns.len();
             collations.extend(self.index_collation(&table, place, column, &expr)?);
-            if let Some(method) = inverted {
-                let class =
-                    super::inverted_index::term_class(method, class.as_deref(), expr.ty().ty)?;
-                classes.extend(class.map(|it| (place.to_string(), it.to_owned())));
-            } else if let Some(class) = class {
-                check_pattern_class(class, expr.ty().ty)?;
-                classes.push((columns.len().to_string(), class.clone()));
+            if has_key_classes(method) {
+                let class = self.require_key_class(method, class.as_deref(), expr.ty().ty)?;
+                classes.extend(class.name.map(|it| (place.to_string(), it.to_owned())));
+                kinds.push(class.kind);
+                needs_gin |= matches!(expr.ty().ty, SqlType::Array(_) | SqlType::Jsonb);
+            } else {
+                if let Some(class) = class {
+                    check_pattern_class(class, expr.ty().ty)?;
+                    classes.push((place.to_string(), class.clone()));
+                }
+                check_ordered(expr.ty().ty)?;
             }
             // A function that returns its argument can get another body.
             let may_be_call = matches!(key.expr, Expr::Function(_))
@@ -111,7 +113,6 @@ impl Ddl<'_> {
                 _ => (None, expression_name(&key.expr)),
             };
             let name = free_name(&name, &names);
-            check_ordered(expr.ty().ty)?;
             if column.is_none() {
                 check_value(&name, expr.ty().ty)?;
                 written.push(key.expr.clone());
@@ -123,27 +124,34 @@ impl Ddl<'_> {
         }
         let joined = joined_names(names, &definition.included);
         let name = self.index_name(command, &table, &joined);
-        if let Some(method) =
-            definition.instead_of.as_ref().filter(|it| !["gin", "bm25"].contains(&it.as_str()))
-        {
-            let built = if inverted.is_some() { "GIN index" } else { "btree" };
-            self.notice(
-                "00000",
-                format!("index \"{name}\" is a {built}, which finds the same rows as {method}"),
-            );
-        }
         let mut index = self.new_index(name, command.unique, false, columns)?;
         set_null_treatment(&mut index, definition.nulls_not_distinct)?;
-        if let Some(method) = inverted {
+        let is_inverted = kinds.iter().any(|it| *it != KeyKind::Scalar);
+        if is_inverted || matches!(method, "gin" | "spgist") {
+            super::inverted_index::check_clauses(method, definition)?;
+        }
+        if is_inverted {
+            self.require_enforcement("an inverted index")?;
+            if kinds.iter().any(|it| *it != KeyKind::Terms) {
+                self.require_version(MIXED_KEYS_SINCE, "this index")?;
+            }
             index.method = super::inverted_index::method(method, &definition.options)?;
             index.omits_slot = true;
+        }
+        // The descriptor has the parameters of BM25.
+        classes.extend(definition.options.iter().filter(|_| method != "bm25").cloned());
+        if method != index.stored_method() {
+            // PostgreSQL could not restore a GiST index of these types, so the definition shows GIN.
+            if !(method == "gist" && needs_gin) {
+                classes.push((Table::DECLARED_METHOD.to_owned(), method.to_owned()));
+            }
+            self.notice("00000", stand_in_notice(&index, method, &kinds));
         }
         (index.expressions, index.predicate) = (expressions, predicate);
         self.keep_written_keys(&mut table, &mut index, &written)?;
         if let Some(predicate) = &definition.predicate {
             self.keep_written_predicate(&mut table, &index, &predicate.expr)?;
         }
-        classes.extend(declared_options(definition));
         if !classes.is_empty() {
             table.index_options.insert(index.oid, classes);
         }
@@ -282,14 +290,16 @@ impl Ddl<'_> {
         keys: &[Expr],
         written_predicate: Option<&Expr>,
     ) -> Result<(), PlanError> {
-        let (is_inverted, method) = (index.is_inverted(), index.stored_method());
-        for (expression, key) in index.expressions.iter_mut().zip(keys) {
-            let expr = self.index_expression(table, key)?;
-            check_ordered(expr.ty().ty)?;
-            if is_inverted && expr.ty().ty != expression.expr.ty().ty {
-                super::inverted_index::term_class(method, None, expr.ty().ty)?;
+        let places = (0..index.columns.len()).filter(|it| index.columns[*it].column.is_none());
+        for (at, (place, key)) in Vec::from_iter(places).into_iter().zip(keys).enumerate() {
+            let (expr, before) = (self.index_expression(table, key)?, &index.expressions[at].expr);
+            if expr.ty().ty != before.ty().ty {
+                self.check_new_key_type(table, index, place, expr.ty().ty)?;
             }
-            expression.expr = like_before(&expression.expr, expr);
+            if !index.is_inverted() {
+                check_ordered(expr.ty().ty)?;
+            }
+            index.expressions[at].expr = like_before(before, expr);
         }
         if let (Some(predicate), Some(written)) = (&mut index.predicate, written_predicate) {
             let bound = self.index_predicate(table, written)?;
@@ -310,26 +320,14 @@ impl Ddl<'_> {
     }
 }
 
-/// Returns the access method as written, if an inverted index serves it.
-fn inverted_method(definition: &OrderedIndexDefinition) -> Option<&str> {
-    let is_of_networks =
-        definition.columns.iter().all(|it| it.class.as_deref() == Some("inet_ops"));
-    let method = definition.instead_of.as_deref()?;
-    (matches!(method, "gin" | "bm25") || (method == "gist" && !is_of_networks)).then_some(method)
-}
-
-/// Returns the access method and the storage parameters that only the definition shows.
-fn declared_options(definition: &OrderedIndexDefinition) -> Vec<(String, String)> {
-    let mut options = definition.options.clone();
-    match definition.instead_of.as_deref() {
-        Some(method) if inverted_method(definition).is_none() => {
-            options.push((Table::DECLARED_METHOD.to_owned(), method.to_owned()))
-        }
-        // The descriptor has those of BM25. GiST is shown as GIN, which has other parameters.
-        Some("bm25" | "gist") => options.clear(),
-        _ => {}
+/// Describes an index that is stored in another way than its access method says.
+fn stand_in_notice(index: &IndexDescriptor, method: &str, kinds: &[KeyKind]) -> String {
+    let name = &index.name;
+    if index.is_inverted() && !kinds.contains(&KeyKind::Terms) {
+        return format!("index \"{name}\" has no effect: conditions on points scan the table");
     }
-    options
+    let built = if index.is_inverted() { "GIN index" } else { "btree" };
+    format!("index \"{name}\" is a {built}, which finds the same rows as {method}")
 }
 
 /// Applies NULLS [NOT] DISTINCT to a new index.

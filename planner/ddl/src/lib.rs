@@ -36,7 +36,6 @@ mod create_table;
 pub mod statement_binder;
 
 /// The LIKE clause of CREATE TABLE.
-mod inverted_index;
 mod like;
 
 /// PRIMARY KEY, UNIQUE, CHECK, FOREIGN KEY.
@@ -63,6 +62,9 @@ mod ttl;
 /// CREATE INDEX.
 mod index;
 
+/// The indexes that serve GIN, GiST, SP-GiST and BM25.
+mod inverted_index;
+
 /// CREATE INDEX ... USING hnsw.
 mod vector_index;
 
@@ -87,8 +89,11 @@ mod alter_column;
 /// ADD and DROP CONSTRAINT.
 mod alter_constraint;
 
-/// UNLOGGED and SET STATISTICS.
+/// UNLOGGED, CLUSTER, SET STATISTICS and the storage parameters of indexes.
 mod storage_hints;
+
+/// CREATE, ALTER and DROP STATISTICS.
+mod statistics;
 
 /// TRUNCATE.
 mod truncate;
@@ -459,6 +464,8 @@ impl<'a> Ddl<'a> {
             }
             DdlCommand::Routine(command) => self.routine_command(command),
             DdlCommand::Publication(command) => self.publication_command(command),
+            DdlCommand::Statistics(command) => self.statistics_command(command),
+            DdlCommand::Cluster { table, index } => self.cluster(table.as_ref(), index.as_deref()),
             DdlCommand::CreateDomain(domain) => self.create_domain(domain),
             DdlCommand::AlterDomain(alter) => self.alter_domain(alter),
             DdlCommand::CreateSchema(schema) => self.create_schema(schema),
@@ -494,6 +501,16 @@ impl<'a> Ddl<'a> {
 
     fn notice(&mut self, code: &'static str, message: impl Into<String>) {
         self.notices.push(DdlNotice { code, message: message.into(), detail: None, hint: None });
+    }
+
+    /// Fails with 55000 while a process of the cluster speaks an earlier protocol version.
+    fn require_version(&self, since: u32, feature: &str) -> Result<(), PlanError> {
+        if self.env.version == 0 || self.env.version >= since {
+            return Ok(());
+        }
+        let message = format!("{feature} cannot be used until the whole cluster is upgraded");
+        Err(PlanError::new(PlanErrorKind::WrongState, message)
+            .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
     }
 
     /// The edited catalog with the session's way of looking up names.

@@ -6,7 +6,9 @@ use cortex_catalog::ConstraintProperties;
 use cortex_functions::scalar::replace_columns;
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
-    catalog::{CommentKey, Relation, Table, deparse::index_columns, edit::class, naming},
+    catalog::{
+        CommentKey, Relation, Table, deparse::index_columns, edit::class, hints::Statistics, naming,
+    },
 };
 use cortex_shard_api::{
     Oid, ScalarExpr,
@@ -141,7 +143,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Copies checks, keys and indexes.
+    /// Copies checks, statistics objects, keys and indexes.
     pub(crate) fn copy_constraints(
         &mut self,
         like: &LikeClause,
@@ -166,6 +168,20 @@ impl Ddl<'_> {
                 ConstraintProperties { is_not_valid: false, ..properties },
             );
             self.copy_comment(like, key(class::CONSTRAINT, check.oid), key(class::CONSTRAINT, oid));
+        }
+        for old in from.hints.statistics.iter().filter(|_| like.statistics) {
+            let mut new = Statistics {
+                oid: self.catalog.ids.oid()?,
+                schema: table.schema,
+                columns: old.columns.iter().map(|it| source.positions[*it]).collect(),
+                expressions: old.expressions.iter().map(|it| source.moved(it)).collect(),
+                target: None,
+                ..old.clone()
+            };
+            new.name = self.statistics_name(table, &new);
+            let [old_key, new_key] = [old.oid, new.oid].map(|it| key(class::STATISTICS, it));
+            self.copy_comment(like, old_key, new_key);
+            table.hints.statistics.push(new);
         }
         if !like.indexes {
             return Ok(());

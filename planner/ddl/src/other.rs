@@ -234,6 +234,7 @@ impl Ddl<'_> {
             CommentTarget::Publication(name) => {
                 key(class::PUBLICATION, self.own_publication(name)?.oid)
             }
+            CommentTarget::Statistics(name) => key(class::STATISTICS, self.own_statistics(name)?),
             CommentTarget::Role(name) => key(class::ROLE, self.role(name)?),
             CommentTarget::Extension(name) => match extension(name) {
                 Some(oid) => key(class::EXTENSION, oid),

@@ -1,19 +1,27 @@
-//! UNLOGGED and SET STATISTICS, which tune PostgreSQL's storage and planner.
+//! UNLOGGED, CLUSTER, SET STATISTICS and the storage parameters of indexes, which tune PostgreSQL's
+//! storage and planner.
 //!
 //! They have no effect here. The catalog stores them, so that dumps and schema comparisons see the
 //! schema that the client defined.
 
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
-    catalog::{Sequence, Table, deparse::index_columns, require_upgrade},
+    catalog::{Sequence, Table, deparse::index_columns, hints, require_upgrade},
 };
 use cortex_shard_api::Oid;
-use cortex_sql_parser::ddl::ColumnReference;
+use cortex_sql_parser::ddl::{ColumnReference, QualifiedName, STORAGE_PARAMETERS};
 
 use super::{Ddl, table::column_position};
 
 /// PostgreSQL lowers a larger statistics target to this value.
 const STATISTICS_TARGET_MAX: i64 = 10_000;
+
+const CLUSTER_NOTICE: &str = "CLUSTER has no effect: rows are stored in primary key order";
+
+/// Returns the target to store, or `None` for a negative one, which restores the default.
+pub(crate) fn statistics_target(given: i64) -> Option<i32> {
+    (given >= 0).then_some(given.min(STATISTICS_TARGET_MAX) as i32)
+}
 
 /// True if no process of the cluster would drop these properties from a catalog record.
 fn can_be_stored() -> bool {
@@ -102,11 +110,83 @@ impl Ddl<'_> {
             }
         };
         table.statistics_targets.remove(&(relation, position));
-        if target >= 0 && can_be_stored() {
-            let target = target.min(STATISTICS_TARGET_MAX) as i32;
+        if let Some(target) = statistics_target(target).filter(|_| can_be_stored()) {
             table.statistics_targets.insert((relation, position), target);
         }
         self.notice("00000", "SET STATISTICS has no effect: the statistics target is 100");
+        self.catalog.put_table(table);
+        Ok(())
+    }
+
+    /// Runs CLUSTER. Without an index, the table must have been clustered before.
+    pub(crate) fn cluster(
+        &mut self,
+        table: Option<&QualifiedName>,
+        index: Option<&str>,
+    ) -> Result<(), PlanError> {
+        let table = table.map(|it| self.table(it)).transpose()?;
+        match (table, index) {
+            (Some(table), Some(_)) => return self.cluster_on(table.descriptor.oid, index),
+            (Some(table), None)
+                if table.hints.clustered_on.and_then(|it| self.catalog.index(it)).is_none() =>
+            {
+                let name = &table.descriptor.name;
+                let message =
+                    format!("there is no previously clustered index for table \"{name}\"");
+                return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
+            }
+            _ => self.notice("00000", CLUSTER_NOTICE),
+        }
+        Ok(())
+    }
+
+    /// Applies CLUSTER ON, or SET WITHOUT CLUSTER for `None`.
+    pub(crate) fn cluster_on(&mut self, oid: Oid, index: Option<&str>) -> Result<(), PlanError> {
+        let mut table = Table::clone(&*self.table_by_oid(oid)?);
+        table.hints.clustered_on = None;
+        if let Some(index) = index {
+            self.require_version(hints::SINCE, "CLUSTER")?;
+            let mut names = table.relation_names().into_iter();
+            let Some((found, _)) = names.find(|it| it.0 != oid && it.1 == index) else {
+                let name = &table.descriptor.name;
+                let message = format!("index \"{index}\" for table \"{name}\" does not exist");
+                return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
+            };
+            table.hints.clustered_on = Some(found);
+            self.notice("00000", CLUSTER_NOTICE);
+        }
+        self.catalog.put_table(table);
+        Ok(())
+    }
+
+    /// Applies SET or RESET of storage parameters to an index. RESET has no values.
+    pub(crate) fn set_index_parameters<'a>(
+        &mut self,
+        index: Oid,
+        parameters: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+    ) -> Result<(), PlanError> {
+        let owner = self.catalog.index_tables.get(&index).copied().unwrap_or(index);
+        let mut table = Table::clone(&*self.table_by_oid(owner)?);
+        let descriptor = table.descriptor.indexes.iter().find(|it| it.oid == index);
+        if descriptor.is_some_and(|it| it.vector().is_some() || it.bm25().is_some()) {
+            return Err(PlanError::unsupported(
+                "the parameters of a vector or BM25 index cannot be changed",
+                "Drop the index and create it again.",
+            ));
+        }
+        let mut properties = table.index_properties(index);
+        for (name, value) in parameters {
+            if value.is_some() && !STORAGE_PARAMETERS.contains(&name) {
+                let message = format!("unrecognized parameter \"{name}\"");
+                return Err(PlanError::new(PlanErrorKind::InvalidParameterValue, message));
+            }
+            properties.options.retain(|it| it.0 != name);
+            if let Some(value) = value {
+                properties.options.push((name.to_owned(), value.to_owned()));
+                self.notice("00000", format!("storage parameter \"{name}\" has no effect"));
+            }
+        }
+        table.set_index_properties(index, properties);
         self.catalog.put_table(table);
         Ok(())
     }

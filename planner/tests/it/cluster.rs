@@ -474,6 +474,7 @@ impl TableBuilder {
             grants: Default::default(),
             row_security: Default::default(),
             replication: Default::default(),
+            hints: Default::default(),
             triggers: Vec::new(),
         })
     }

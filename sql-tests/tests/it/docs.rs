@@ -555,6 +555,6 @@ fn statements_documented_as_refused_are_refused() -> Result<()> {
             n_refused += 1;
         }
     }
-    ensure!(n_refused > 30, "{n_refused} statements");
+    ensure!(n_refused > 20, "{n_refused} statements");
     Ok(())
 }

@@ -14,7 +14,7 @@ const COLUMNS: &str = "(tenant int, id int, body text, tags varchar(20)[], numbe
 const INDEXES: [&str; 5] = [
     "(to_tsvector('english', body))",
     "(body gin_trgm_ops)",
-    "(tags, numbers)",
+    "(tags, tenant, numbers)",
     "(facts)",
     "(pairs) WHERE id > 0",
 ];
@@ -22,7 +22,7 @@ const WORDS: [&str; 12] =
     ["cat", "cats", "catalog", "dog", "Dogma", "the", "rat", "größe", "a1", "x-ray", "mat", "sat"];
 
 /// Conditions that an index must serve. Each `W` becomes a word, and each `N` a number.
-const CONDITIONS: [&str; 22] = [
+const CONDITIONS: [&str; 23] = [
     "to_tsvector('english', body) @@ plainto_tsquery('english', 'W W')",
     "to_tsvector('english', body) @@ websearch_to_tsquery('\"dog W\" or rat -W')",
     "'ca:* & !W' @@ to_tsvector('english', body) AND tenant = N",
@@ -34,6 +34,7 @@ const CONDITIONS: [&str; 22] = [
     "tags && '{W,W}'",
     "tags @> '{W}' OR numbers @> '{N.00}'",
     "'{N}' <@ numbers AND tenant = N",
+    "tenant = N::int8 AND tags && '{W,W}'",
     "facts @> '{\"n\": N}'",
     "facts @> '{\"list\": [{\"w\": \"W\"}]}'",
     "facts @> '{\"W\": {}}'",
@@ -108,6 +109,7 @@ fn compare(client: &mut Client, random: &mut StdRng) -> Result<()> {
 fn searches_equal_full_scans_under_writes_moves_and_kills() -> Result<()> {
     let (mut server, random) = (CortexServer::start(3)?, &mut StdRng::seed_from_u64(1));
     let mut client = server.connect()?;
+    client.simple("CREATE EXTENSION btree_gin")?;
     client.simple(&format!("CREATE TABLE indexed {COLUMNS} WITH (shard_by = 'hash(tenant)'); CREATE TABLE plain {COLUMNS}"))?;
     for (number, keys) in INDEXES.iter().enumerate() {
         write(&mut client, random, 40)?;
@@ -262,7 +264,8 @@ fn indexes_and_search_values_are_dumped_in_both_directions() -> Result<()> {
     let (server, copy) = (CortexServer::start(2)?, CortexServer::start(2)?);
     let mut client = server.connect()?;
     client.simple(&format!(
-        "CREATE EXTENSION pg_trgm; CREATE EXTENSION hstore; CREATE EXTENSION unaccent; CREATE TABLE t {COLUMNS};
+        "CREATE EXTENSION pg_trgm; CREATE EXTENSION hstore; CREATE EXTENSION unaccent; CREATE EXTENSION btree_gin;
+         CREATE TABLE t {COLUMNS};
          CREATE VIEW similar_rows AS SELECT unaccent(body) FROM t WHERE body % 'a' AND body @@ 'a';
          CREATE TABLE s (v tsvector, q tsquery, p jsonpath); INSERT INTO s VALUES ('a:1B b', 'a:*A <2> !b | c', '$.a + 1')"
     ))?;

@@ -243,6 +243,8 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
         );
         locks.names([old, new].map(|it| it.map(names_of)));
         locks.shared.extend(new.into_iter().flat_map(sequences_of));
+        let statistics = new.into_iter().flat_map(|it| &it.hints.statistics);
+        locks.schemas.extend(statistics.map(|it| it.schema));
         let members = new.into_iter().flat_map(|it| &it.replication.members);
         let known = old.map_or(&[][..], |it| &it.replication.members);
         let added = members.filter(|member| known.iter().all(|it| it.oid != member.oid));
@@ -385,7 +387,9 @@ fn changed<'a, T>(
 }
 
 fn names_of(table: &Table) -> Vec<(Oid, String)> {
-    table.relation_names().into_iter().map(|(_, name)| (table.schema, name)).collect()
+    let relations = table.relation_names().into_iter().map(|(_, name)| (table.schema, name));
+    let statistics = table.hints.statistics.iter();
+    relations.chain(statistics.map(|it| (it.schema, format!("statistics {}", it.name)))).collect()
 }
 
 /// Sequences from which columns take their defaults.

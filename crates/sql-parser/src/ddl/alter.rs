@@ -131,6 +131,9 @@ pub enum AlterAction {
     ResetOptions(Vec<String>),
     #[doc(hidden)]
     ReplicaIdentity(super::publication::IdentityClause),
+    /// CLUSTER ON, or SET WITHOUT CLUSTER for `None`.
+    #[doc(hidden)]
+    ClusterOn(Option<String>),
 }
 
 /// A column of a table or an index.

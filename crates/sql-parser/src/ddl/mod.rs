@@ -41,13 +41,18 @@ mod parse_role;
 mod parse_defaults;
 mod parse_publication;
 mod parse_routine;
+mod parse_statistics;
 mod parse_trigger;
 #[doc(hidden)]
 pub mod publication;
 pub mod routine;
+#[doc(hidden)]
+pub mod statistics;
 
 pub use alter::{AlterAction, AlterTable, ColumnReference, Triggers};
 pub use parse::{is_ddl, parse_ddl, unknown_parameter};
+#[doc(hidden)]
+pub use parse_index::STORAGE_PARAMETERS;
 pub use parse_index::pattern_types;
 
 /// The schema of a session's temporary relations.
@@ -165,6 +170,14 @@ pub enum DdlCommand {
     Routine(Box<routine::RoutineCommand>),
     #[doc(hidden)]
     Publication(Box<publication::PublicationCommand>),
+    #[doc(hidden)]
+    Statistics(Box<statistics::StatisticsCommand>),
+    /// CLUSTER, which only records the index.
+    #[doc(hidden)]
+    Cluster {
+        table: Option<QualifiedName>,
+        index: Option<String>,
+    },
     CreateDomain(Box<CreateDomain>),
     AlterDomain(AlterDomain),
     CreateSchema(CreateSchema),
@@ -342,6 +355,8 @@ pub struct LikeClause {
     pub generated: bool,
     pub indexes: bool,
     pub comments: bool,
+    #[doc(hidden)]
+    pub statistics: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -722,6 +737,8 @@ pub enum CommentTarget {
     Database(String),
     Extension(String),
     Publication(String),
+    #[doc(hidden)]
+    Statistics(QualifiedName),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -756,6 +773,8 @@ impl DdlCommand {
             DdlCommand::CreateEnum { .. } | DdlCommand::CreateComposite { .. } => "CREATE TYPE",
             DdlCommand::Routine(command) => command.tag(),
             DdlCommand::Publication(command) => command.tag(),
+            DdlCommand::Statistics(command) => command.tag(),
+            DdlCommand::Cluster { .. } => "CLUSTER",
             DdlCommand::AlterType(_) => "ALTER TYPE",
             DdlCommand::CreateDomain(_) => "CREATE DOMAIN",
             DdlCommand::AlterDomain(_) => "ALTER DOMAIN",

@@ -11,8 +11,9 @@ use crate::{ParseError, ParseErrorKind, collation, ddl::TEMPORARY_SCHEMA};
 
 /// Whether a statement that begins with this word (any case) is read by `parse_ddl`.
 pub fn is_ddl(first: &str) -> bool {
-    const WORDS: [&str; 9] = [
-        "reassign", "create", "alter", "drop", "truncate", "refresh", "comment", "grant", "revoke",
+    const WORDS: [&str; 10] = [
+        "cluster", "reassign", "create", "alter", "drop", "truncate", "refresh", "comment",
+        "grant", "revoke",
     ];
     WORDS.iter().any(|word| word.eq_ignore_ascii_case(first))
 }
@@ -37,6 +38,10 @@ impl Cursor<'_, '_> {
             Ok(command.into())
         } else if let Some(command) = self.publication_command()? {
             Ok(DdlCommand::Publication(Box::new(command)))
+        } else if let Some(command) = self.statistics_command()? {
+            Ok(DdlCommand::Statistics(Box::new(command)))
+        } else if self.eat("cluster") {
+            self.cluster()
         } else if self.eat("create") {
             self.create()
         } else if self.eat("drop") {
@@ -180,7 +185,6 @@ impl Cursor<'_, '_> {
             "routine",
             "rule",
             "server",
-            "statistics",
             "subscription",
             "tablespace",
             "text",
@@ -240,6 +244,26 @@ impl Cursor<'_, '_> {
         let view =
             CreateView { check_option, options: others, name, or_replace, columns, query, sql };
         Ok(DdlCommand::CreateView(Box::new(view)))
+    }
+
+    /// `[VERBOSE | (VERBOSE [value])] [table [USING index] | index ON table]`
+    fn cluster(&mut self) -> Parsed<DdlCommand> {
+        if self.eat_token(&Token::LParen) {
+            self.expect("verbose")?;
+            self.skip_parentheses()?;
+        } else {
+            self.eat("verbose");
+        }
+        if self.at_end() {
+            return Ok(DdlCommand::Cluster { table: None, index: None });
+        }
+        let first = self.qualified_name()?;
+        if first.schema.is_none() && self.eat("on") {
+            let table = Some(self.qualified_name()?);
+            return Ok(DdlCommand::Cluster { table, index: Some(first.name) });
+        }
+        let index = if self.eat("using") { Some(self.name()?) } else { None };
+        Ok(DdlCommand::Cluster { table: Some(first), index })
     }
 
     fn refresh(&mut self) -> Parsed<DdlCommand> {
@@ -336,13 +360,12 @@ impl Cursor<'_, '_> {
 
     /// Scripts begin by dropping what an earlier run may have left.
     fn drop_absent(&mut self) -> Parsed<DdlCommand> {
-        const TAGS: [&str; 6] = [
+        const TAGS: [&str; 5] = [
             "DROP AGGREGATE",
             "DROP EVENT TRIGGER",
             "DROP FOREIGN TABLE",
             "DROP RULE",
             "DROP SERVER",
-            "DROP STATISTICS",
         ];
         let words =
             |tag: &str| format!("{} if exists", tag.trim_start_matches("DROP ").to_lowercase());

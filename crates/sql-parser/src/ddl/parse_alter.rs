@@ -177,14 +177,19 @@ impl Cursor<'_, '_> {
         if self.eat("replica identity") {
             return Ok(AlterAction::ReplicaIdentity(self.replica_identity()?));
         }
+        if self.eat("cluster on") {
+            return Ok(AlterAction::ClusterOn(Some(self.name()?)));
+        } else if self.eat("set without cluster") {
+            return Ok(AlterAction::ClusterOn(None));
+        }
         const ALREADY_SO: [&str; 3] =
-            ["set without cluster", "set without oids", "set tablespace pg_default"];
+            ["set without oids", "set tablespace pg_default", "set access method heap"];
         if ALREADY_SO.iter().any(|words| self.eat(words)) {
             return Ok(AlterAction::AlreadySo);
         }
         const KNOWN: &[&str] = &[
-            "set", "reset", "enable", "disable", "cluster", "inherit", "no", "of", "not", "force",
-            "attach", "detach",
+            "set", "reset", "enable", "disable", "inherit", "no", "of", "not", "force", "attach",
+            "detach",
         ];
         match self.peek_word() {
             Some(word) if KNOWN.contains(&word.as_str()) => Err(ParseError::unsupported(

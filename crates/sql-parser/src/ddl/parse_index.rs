@@ -14,6 +14,25 @@ use super::{
 };
 use crate::{ParseError, ParseErrorKind, collation, print_expr, quote_identifier as quote};
 
+/// The storage parameters of PostgreSQL's indexes. They tune pages, which CortexDB does not have.
+pub const STORAGE_PARAMETERS: [&str; 7] = [
+    "fillfactor",
+    "deduplicate_items",
+    "pages_per_range",
+    "autosummarize",
+    "fastupdate",
+    "gin_pending_list_limit",
+    "buffering",
+];
+
+/// The parameters of operator classes, which size GiST's signatures and BRIN's summaries.
+const CLASS_PARAMETERS: [&str; 4] =
+    ["siglen", "values_per_range", "n_distinct_per_range", "false_positive_rate"];
+
+/// The endings of the names of BRIN's operator classes.
+const BRIN_CLASSES: [&str; 4] =
+    ["_minmax_ops", "_minmax_multi_ops", "_bloom_ops", "_inclusion_ops"];
+
 impl Cursor<'_, '_> {
     pub fn create_index(&mut self) -> Parsed<DdlCommand> {
         let unique = self.eat("unique");
@@ -29,7 +48,7 @@ impl Cursor<'_, '_> {
         let method = if self.eat("using") { self.name()? } else { "btree".to_owned() };
         let vector_method = match method.as_str() {
             "btree" => None,
-            "hash" | "brin" | "gin" | "gist" | "bm25" if !unique => None,
+            "hash" | "brin" | "gin" | "gist" | "spgist" | "bm25" if !unique => None,
             "hnsw" => Some(VectorMethod::Hnsw),
             "ivfflat" => Some(VectorMethod::Ivfflat),
             _ => return Err(index_method(&method).at(position)),
@@ -51,8 +70,7 @@ impl Cursor<'_, '_> {
 
     fn ordered_index(&mut self, method: String) -> Parsed<OrderedIndexDefinition> {
         self.expect_token(&Token::LParen)?;
-        let is_inverted = matches!(method.as_str(), "gin" | "gist");
-        let columns = self.list(|it| it.index_column(is_inverted))?;
+        let columns = self.list(|it| it.index_column(&method))?;
         self.expect_token(&Token::RParen)?;
         let mut included = Vec::new();
         if self.eat("include") {
@@ -98,17 +116,19 @@ impl Cursor<'_, '_> {
         Err(ParseError::new(ParseErrorKind::InvalidObjectDefinition, message).at(position))
     }
 
-    fn index_column(&mut self, is_inverted: bool) -> Parsed<IndexColumnDefinition> {
+    fn index_column(&mut self, method: &str) -> Parsed<IndexColumnDefinition> {
         let (key, collation) = without_collation(self.index_expression()?)?;
         let collation = self.collation()?.or(collation);
         let mut pattern_class = None;
         if self.at_operator_class() {
             let class = self.qualified_name()?;
-            if is_inverted || pattern_types(&class.name).is_some() {
-                // The only parameter of these classes is the length of GiST's signatures.
-                if is_inverted
+            let is_of_method = matches!(method, "gin" | "gist" | "spgist")
+                || method == "brin" && BRIN_CLASSES.iter().any(|it| class.name.ends_with(it));
+            if is_of_method || pattern_types(&class.name).is_some() {
+                if is_of_method
                     && self.at_token(&Token::LParen)
-                    && let Some((name, _)) = self.options()?.iter().find(|it| it.0 != "siglen")
+                    && let Some((name, _)) =
+                        self.options()?.iter().find(|it| !CLASS_PARAMETERS.contains(&&*it.0))
                 {
                     return Err(unknown_parameter(name));
                 }
@@ -140,18 +160,9 @@ impl Cursor<'_, '_> {
         let mut options = Vec::new();
         let position = self.position();
         if self.eat("with") {
-            // These parameters tune page layout, and CortexDB has no such pages.
-            let known = [
-                "fillfactor",
-                "deduplicate_items",
-                "pages_per_range",
-                "autosummarize",
-                "fastupdate",
-                "gin_pending_list_limit",
-            ];
             options = self.options()?;
             if let Some((name, _)) =
-                options.iter().find(|(name, _)| !known.contains(&name.as_str()))
+                options.iter().find(|(name, _)| !STORAGE_PARAMETERS.contains(&name.as_str()))
             {
                 return Err(unknown_parameter(name));
             }
@@ -192,7 +203,7 @@ impl Cursor<'_, '_> {
     }
 
     /// A column, a call, or anything in parentheses.
-    fn index_expression(&mut self) -> Parsed<SourceExpr> {
+    pub(super) fn index_expression(&mut self) -> Parsed<SourceExpr> {
         if self.eat_token(&Token::LParen) {
             let expr = self.expr()?;
             self.expect_token(&Token::RParen)?;
@@ -290,9 +301,6 @@ fn index_method(method: &str) -> ParseError {
             format!("access method \"{method}\" does not exist"),
         );
     }
-    let message = format!("index access method \"{method}\" is not supported");
-    ParseError::unsupported(
-        message,
-        "Use btree, the default, or gin for an index that is not unique.",
-    )
+    let message = format!("access method \"{method}\" does not support unique indexes");
+    ParseError::unsupported(message, "Use btree, the default, or leave out UNIQUE.")
 }

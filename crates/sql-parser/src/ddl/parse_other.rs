@@ -107,6 +107,8 @@ impl Cursor<'_, '_> {
             CommentTarget::Routine(self.routine_name(class)?)
         } else if self.eat("publication") {
             CommentTarget::Publication(self.name()?)
+        } else if self.eat("statistics") {
+            CommentTarget::Statistics(self.qualified_name()?)
         } else if self.eat("database") {
             CommentTarget::Database(self.name()?)
         } else {

@@ -137,6 +137,7 @@ impl Cursor<'_, '_> {
             generated: false,
             indexes: false,
             comments: false,
+            statistics: false,
         };
         loop {
             let including = if self.eat("including") {
@@ -154,6 +155,7 @@ impl Cursor<'_, '_> {
                     like.generated = including;
                     like.indexes = including;
                     like.comments = including;
+                    like.statistics = including;
                 }
                 "defaults" => like.defaults = including,
                 "constraints" => like.constraints = including,
@@ -161,8 +163,9 @@ impl Cursor<'_, '_> {
                 "generated" => like.generated = including,
                 "indexes" => like.indexes = including,
                 "comments" => like.comments = including,
+                "statistics" => like.statistics = including,
                 // We have none of these, so there is nothing to copy.
-                "compression" | "statistics" | "storage" => {}
+                "compression" | "storage" => {}
                 _ => return Err(self.unexpected()),
             }
         }

@@ -12,6 +12,17 @@ use super::{
 use crate::relations::views::describing_namespace;
 
 impl Call<'_> {
+    /// Implements `pg_statistics_obj_is_visible`.
+    pub(super) fn statistics_are_visible(&self) -> Datum {
+        let (catalog, path) = (self.session.catalog(), self.session.search_path());
+        let Some((_, own)) = self.oid(0).and_then(|it| catalog.statistics(it)) else {
+            return Datum::Null;
+        };
+        let mut schemas = path.iter().filter_map(|it| catalog.schema_by_name(it));
+        let first = schemas.find_map(|it| catalog.statistics_named(it.oid, &own.name).next());
+        Datum::Bool(first.is_some_and(|it| it.oid == own.oid))
+    }
+
     pub(super) fn definition(&self, name: &str) -> Result<Datum> {
         let oid = self.oid(0).unwrap_or_default();
         let catalog = self.session.catalog();
@@ -29,6 +40,16 @@ impl Call<'_> {
                 let name_of = |oid| relation_name(self.session, &catalog, oid).unwrap_or_default();
                 deparse::with_search_path(self.session.search_path(), || {
                     deparse::constraint_definition(&catalog, oid, self.boolean(1), &name_of)
+                })
+            }
+            "pg_get_statisticsobjdef" | "pg_get_statisticsobjdef_columns" => {
+                catalog.statistics(oid).map(|(table, it)| {
+                    deparse::with_search_path(self.session.search_path(), || {
+                        match name.ends_with("columns") {
+                            true => deparse::statistics::keys(&catalog, table, it),
+                            false => deparse::statistics::definition(&catalog, table, it),
+                        }
+                    })
                 })
             }
             // The system relations already hold expressions as SQL text, for this search path.

@@ -103,6 +103,8 @@ impl Call<'_> {
             "pg_get_indexdef"
             | "pg_get_constraintdef"
             | "pg_get_expr"
+            | "pg_get_statisticsobjdef"
+            | "pg_get_statisticsobjdef_columns"
             | "pg_get_viewdef"
             | "pg_get_ruledef" => self.definition(name),
             "pg_get_function_arguments" | "pg_get_function_identity_arguments" => {
@@ -120,9 +122,8 @@ impl Call<'_> {
             | "pg_get_function_sqlbody"
             | "pg_get_function_arg_default"
             | "pg_get_partkeydef"
-            | "pg_get_partition_constraintdef"
-            | "pg_get_statisticsobjdef"
-            | "pg_get_statisticsobjdef_columns" => Ok(Datum::Null),
+            | "pg_get_partition_constraintdef" => Ok(Datum::Null),
+            "pg_statistics_obj_is_visible" => Ok(self.statistics_are_visible()),
             "pg_table_is_visible" => self.table_is_visible(),
             "pg_type_is_visible" => Ok(self.type_is_visible()),
             "pg_function_is_visible"
@@ -131,7 +132,6 @@ impl Call<'_> {
             | "pg_opfamily_is_visible"
             | "pg_collation_is_visible"
             | "pg_conversion_is_visible"
-            | "pg_statistics_obj_is_visible"
             | "pg_ts_config_is_visible"
             | "pg_ts_dict_is_visible"
             | "pg_ts_parser_is_visible"

@@ -346,6 +346,9 @@ fn user_object(catalog: &Catalog, class: Oid, oid: Oid, column: i64) -> Option<O
         class::REWRITE => catalog.views.get(&oid).map(|_| Object::Rule(oid)),
         class::PROC => catalog.routines.get(&oid).map(|_| Object::Routine(oid)),
         class::TRIGGER => catalog.trigger(oid).map(|it| Object::Trigger(it.0, oid)),
+        class::STATISTICS => {
+            catalog.statistics(oid).map(|it| Object::Statistics(it.0.descriptor.oid, oid))
+        }
         class::PUBLICATION => catalog.publications.get(&oid).map(|_| Object::Publication(oid)),
         class::PUBLICATION_TABLE => tables
             .find(|table| table.replication.members.iter().any(|it| it.oid == oid))

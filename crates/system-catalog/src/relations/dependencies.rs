@@ -53,6 +53,7 @@ fn address(catalog: &Catalog, object: Object) -> Option<(Oid, Oid, i32)> {
         Object::Policy(_, oid) => (class::POLICY, oid, 0),
         Object::Publication(oid) => (class::PUBLICATION, oid, 0),
         Object::Member(_, oid) => (class::PUBLICATION_TABLE, oid, 0),
+        Object::Statistics(_, oid) => (class::STATISTICS, oid, 0),
         Object::Type(oid) => (class::TYPE, oid, 0),
         Object::Constraint(_, oid) => (class::CONSTRAINT, oid, 0),
         Object::Default(table, position) => {
@@ -138,6 +139,7 @@ fn objects_of(catalog: &Catalog, relation: Oid) -> BTreeSet<Oid> {
             table.relation_names().into_iter().map(|it| it.0).chain(table.constraint_oids()),
         );
         objects.extend(table.row_security.policies.iter().map(|it| it.oid));
+        objects.extend(table.hints.statistics.iter().map(|it| it.oid));
     }
     objects
 }

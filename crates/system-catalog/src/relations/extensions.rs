@@ -31,7 +31,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 /// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
 /// An extension reports its second, built-in OID until an object needs it. A dump without vectors
 /// can then be restored where pgvector is not installed.
-const OPTIONAL: [(&str, Oid, &[&str]); 9] = [
+const OPTIONAL: [(&str, Oid, &[&str]); 12] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
     ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
@@ -41,6 +41,13 @@ const OPTIONAL: [(&str, Oid, &[&str]); 9] = [
     ("pg_trgm", Oid(9_093), &["similarity("]),
     ("unaccent", Oid(9_092), &["unaccent("]),
     ("citus", Oid(9_090), &[]),
+    (
+        "fuzzystrmatch",
+        Oid(9_089),
+        &["levenshtein(", "levenshtein_less_equal(", "soundex(", "metaphone(", "metaphone_alt("],
+    ),
+    ("btree_gin", Oid(9_088), &[]),
+    ("btree_gist", Oid(9_087), &[]),
 ];
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);
@@ -119,18 +126,25 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
         ty => ty.is_vector() && name == "vector",
     };
     let mentions = |sql: &str| words.iter().any(|word| sql.contains(word));
+    // The user's own function is mentioned, and would conflict with the extension in a restore.
+    if name == "fuzzystrmatch"
+        && !catalog.has_extension(known)
+        && catalog.routines.values().any(|it| mentions(&format!("{}(", it.name)))
+    {
+        return *unused;
+    }
     let needs = |table: &Table| {
         table.descriptor.live_columns().any(|(_, column)| is_of(column.ty.ty))
             || table.columns.iter().filter_map(|it| it.default.as_ref()).any(|it| mentions(&it.sql))
             || (name == "vector" && table.descriptor.indexes.iter().any(|it| it.vector().is_some()))
             || name == "pg_trgm"
-                && table.index_options.values().flatten().any(|it| it.1 == "gin_trgm_ops")
+                && table.index_options.values().flatten().any(|it| it.1.ends_with("_trgm_ops"))
             || table
                 .descriptor
                 .indexes
                 .iter()
                 .flat_map(|it| &it.expressions)
-                .any(|it| name == "unaccent" && mentions(&it.sql))
+                .any(|it| matches!(name, "unaccent" | "fuzzystrmatch") && mentions(&it.sql))
     };
     let mut domains = catalog.types.values().filter_map(|ty| ty.domain());
     let is_used = catalog.has_extension(known)
@@ -146,9 +160,9 @@ fn extension_of(object: u32) -> &'static str {
         (*first..first + 10_000).contains(&object) || [ty.oid(), ty.oid() + 1].contains(&object)
     };
     let is_of = |name: &&str| {
-        edit::extension(name).is_some_and(|first| (first.0..first.0 + 10_000).contains(&object))
+        edit::extension(name).is_some_and(|first| (first.0..first.0 + 1_000).contains(&object))
     };
-    let without_type = ["pg_trgm", "unaccent"].into_iter().find(is_of);
+    let without_type = ["pg_trgm", "unaccent", "fuzzystrmatch"].into_iter().find(is_of);
     WITH_TYPE.iter().find(has).map(|it| it.0).or(without_type).unwrap_or("vector")
 }
 
@@ -170,10 +184,11 @@ pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
         .into_iter()
         .flat_map(|(class, oids)| oids.into_iter().map(move |object| (class, Oid(object))));
     // Objects of unlisted extensions count as built in, like those of `cortex`.
-    let extensions = ["vector", "citext", "hstore", "pg_trgm", "unaccent"].map(|name| {
-        let is_installed = is_installed(catalog, name);
-        (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
-    });
+    let extensions =
+        ["vector", "citext", "hstore", "pg_trgm", "unaccent", "fuzzystrmatch"].map(|name| {
+            let is_installed = is_installed(catalog, name);
+            (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
+        });
     let optional = objects.chain(vector_objects()).map(|(class, object)| {
         let name = extension_of(object.0);
         let extension = extensions.iter().find(|(other, _)| *other == name);

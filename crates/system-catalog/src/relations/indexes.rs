@@ -377,6 +377,7 @@ impl IndexRow {
                         == cortex_planner::catalog::publications::ReplicaIdentity::Index(self.oid),
                 ),
             ),
+            ("indisclustered", Datum::Bool(table.hints.clustered_on == Some(self.oid))),
             ("indisvalid", Datum::Bool(true)),
             ("indisready", Datum::Bool(true)),
             ("indislive", Datum::Bool(true)),

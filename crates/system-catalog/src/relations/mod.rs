@@ -69,6 +69,8 @@ mod activity;
 
 mod statistics;
 
+mod extended_statistics;
+
 mod partial_commits;
 
 pub(crate) mod privileges;
@@ -139,7 +141,8 @@ enum Content {
 
 static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = LazyLock::new(|| {
     let mut contents = HashMap::new();
-    let lists: [(&str, &[(&str, Fill)]); 19] = [
+    let lists: [(&str, &[(&str, Fill)]); 20] = [
+        ("pg_catalog", extended_statistics::RELATIONS),
         ("pg_catalog", publications::RELATIONS),
         ("pg_catalog", citus::RELATIONS),
         ("pg_catalog", text_search::RELATIONS),

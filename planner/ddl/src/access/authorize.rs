@@ -73,6 +73,7 @@ impl Ddl<'_> {
             }
             DdlCommand::AlterSequence { name, .. }
             | DdlCommand::Refresh { name, .. }
+            | DdlCommand::Cluster { table: Some(name), .. }
             | DdlCommand::ConvertIndexes { name, .. } => self.own(ObjectKind::Table, name),
             DdlCommand::AlterType(alter) => {
                 self.own(ObjectKind::Type, &alter.name)?;
@@ -129,6 +130,8 @@ impl Ddl<'_> {
             | DdlCommand::Grant(_)
             | DdlCommand::Routine(_)
             | DdlCommand::Publication(_)
+            | DdlCommand::Statistics(_)
+            | DdlCommand::Cluster { table: None, .. }
             | DdlCommand::Undrop(_)
             | DdlCommand::Place(_)
             | DdlCommand::Access(_)
@@ -190,6 +193,7 @@ impl Ddl<'_> {
                 .database_by_name(name)
                 .map_or(Ok(()), |it| self.authority().require_owner(it)),
             CommentTarget::Publication(name) => self.own_publication(name).map(drop),
+            CommentTarget::Statistics(name) => self.own_statistics(name).map(drop),
             CommentTarget::Role(name) => self.require_role_change(self.role(name)?, false),
             CommentTarget::Extension(name) => {
                 Err(denied(format!("must be owner of extension {name}")))

@@ -52,12 +52,7 @@ impl Ddl<'_> {
     }
 
     pub(crate) fn require_enforcement(&self, feature: &str) -> Result<(), PlanError> {
-        if self.is_enforced() {
-            return Ok(());
-        }
-        let message = format!("{feature} cannot be used until the whole cluster is upgraded");
-        Err(PlanError::new(PlanErrorKind::WrongState, message)
-            .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
+        self.require_version(security::SINCE, feature)
     }
 
     fn roles(&self, names: &[String]) -> Result<Vec<Oid>, PlanError> {

@@ -45,12 +45,7 @@ impl Ddl<'_> {
 
     /// Fails with 55000 while a process of the cluster could not store publications.
     fn require_publications(&self, feature: &str) -> Result<(), PlanError> {
-        if self.env.version == 0 || self.env.version >= published::SINCE {
-            return Ok(());
-        }
-        let message = format!("{feature} cannot be used until the whole cluster is upgraded");
-        Err(PlanError::new(PlanErrorKind::WrongState, message)
-            .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
+        self.require_version(published::SINCE, feature)
     }
 
     /// Returns a publication that the current role owns.

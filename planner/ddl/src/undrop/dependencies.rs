@@ -172,7 +172,8 @@ impl Ddl<'_> {
             ));
             self.remove_part(part, &Default::default())?;
         }
-        Ok(())
+        self.restore_extensions(&*self.table_by_oid(oid)?)?;
+        self.rename_restored_statistics(oid)
     }
 
     /// Fails if the role can restore a needed table or sequence first. The part that needs it would

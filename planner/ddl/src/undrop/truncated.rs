@@ -33,7 +33,7 @@ impl Ddl<'_> {
         (table.check_sql, table.triggers, table.grants, table.statistics_targets) =
             Default::default();
         (table.row_security.policies, table.row_security.is_forced) = Default::default();
-        table.replication = Default::default();
+        (table.replication, table.hints) = Default::default();
         let descriptor = Arc::make_mut(&mut table.descriptor);
         (descriptor.checks, descriptor.generated) = Default::default();
         descriptor.oid = ids.oid()?;

@@ -47,6 +47,9 @@ mod query_parts;
 mod search_cycle;
 pub mod sql_body;
 
+#[doc(hidden)]
+pub mod statistics;
+
 /// Routines and triggers.
 pub mod routine;
 

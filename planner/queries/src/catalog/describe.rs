@@ -68,6 +68,10 @@ impl Describer<'_> {
                     self.describe(Object::Publication(publication.unwrap_or_default()));
                 format!("publication of {} in {publication}", self.relation(oid))
             }
+            Object::Statistics(_, statistics) => {
+                let name = catalog.statistics(statistics).map_or("", |it| &it.1.name);
+                format!("statistics object {name}")
+            }
             Object::Rule(_) => format!("rule _RETURN on {}", self.relation(oid)),
             Object::Type(_) => format!("type {}", self.visible_type_name(oid).unwrap_or_default()),
             Object::Constraint(_, constraint) => match catalog.tables.get(&oid) {

@@ -239,6 +239,7 @@ fn copy(source: &Target) -> Result<()> {
          CREATE TABLE events (id bigint PRIMARY KEY);
          CREATE INDEX by_facts ON products USING gin (facts);
          CREATE INDEX by_name ON products USING spgist (name);
+         CREATE RULE keep AS ON DELETE TO events DO INSTEAD NOTHING;
          CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1';
          CREATE FUNCTION size(int) RETURNS int LANGUAGE internal AS 'int4abs';
          INSERT INTO products (name) VALUES (''), (NULL);
@@ -249,7 +250,7 @@ fn copy(source: &Target) -> Result<()> {
     let Target { user, host, port, database, .. } = source;
     let url = format!("postgres://{user}@{host}:{port}/{database}");
     let it = Fixture::new()?;
-    let refused = ["Refused: INDEX public.by_name", "Refused: FUNCTION public.size(integer)"];
+    let refused = ["Refused: RULE public.events keep", "Refused: FUNCTION public.size(integer)"];
     it.fails(&[&url, "--check"], &refused)?;
     it.fails(&[&url], &["nothing was changed", "--skip-refused"])?;
     ensure!(it.lacks_table("products")?);

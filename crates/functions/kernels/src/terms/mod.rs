@@ -49,9 +49,19 @@ pub(crate) fn each_term(
                 found(&of_pair(&key, value.as_deref()));
             }
         }
-        _ => trigrams::of_text(text(value)?).into_iter().for_each(|it| found(&of_trigram(it))),
+        (_, SqlType::Text | SqlType::Varchar) => {
+            trigrams::of_text(text(value)?).into_iter().for_each(|it| found(&of_trigram(it)))
+        }
+        _ if is_one_term(ty) => found(&of_element(value, ty)),
+        _ => {}
     }
     Ok(())
+}
+
+/// True if the whole value is the only term of a key of this type.
+fn is_one_term(ty: SqlType) -> bool {
+    use SqlType::{Array, Hstore, Jsonb, Point, Text, Tsvector, Varchar};
+    !matches!(ty, Array(_) | Hstore | Jsonb | Point | Text | Tsvector | Varchar)
 }
 
 fn of_element(element: &Datum, ty: SqlType) -> Vec<u8> {

@@ -10,8 +10,13 @@ use cortex_shard_api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::search::{Search, is_searchable};
+use super::{
+    is_one_term,
+    search::{EQUALITY, Search, is_searchable},
+};
 use crate::{
+    kernels::call::{Comparison, Implementation},
+    registry::bound_call,
     scalar::{columns_of, evaluate, is_volatile},
     session::EvalContext,
 };
@@ -96,15 +101,27 @@ impl Builder<'_> {
 
     /// Adds a call whose argument at this position is a key.
     fn add_call(&mut self, signature: &str, args: &[ScalarExpr], at: usize) -> Option<()> {
-        let function = signature.split(['(', '@']).next().filter(|it| is_searchable(it, at))?;
         let place = self.keys.iter().position(|key| uncast(key).is_same(uncast(&args[at])))?;
+        let ty = self.keys[place].ty().ty;
+        let function = match is_one_term(ty) {
+            true => is_equality(signature, ty).then_some(EQUALITY)?,
+            false => signature.split(['(', '@']).next().filter(|it| is_searchable(it, at))?,
+        };
         let (others, first) = (args[..at].iter().chain(&args[at + 1..]), self.values.len());
         others.clone().all(|it| (self.is_value)(it) && !is_volatile(it)).then(|| {
             self.values.extend(others.cloned());
-            let (ty, values) = (self.keys[place].ty().ty, first..self.values.len());
+            let values = first..self.values.len();
             self.steps.push(Step::Call { function: function.to_owned(), place, ty, values });
         })
     }
+}
+
+/// True if the call tests two values for equality, and both have a term of this type.
+fn is_equality(signature: &str, ty: SqlType) -> bool {
+    bound_call(signature).is_some_and(|call| {
+        matches!(call.implementation, Implementation::Compare(Comparison::Eq))
+            && call.args.iter().all(|it| *it == ty || it.is_integer() && ty.is_integer())
+    })
 }
 
 impl TermPlan {
@@ -123,7 +140,11 @@ impl TermPlan {
             n_omitted: 0,
             covered: Vec::new(),
         };
-        builder.add(condition, 0).then_some((
+        builder.add(condition, 0);
+        // A search replaces the scan of a btree, which serves equalities alone better.
+        let needs_terms =
+            |it: &Step| matches!(it, Step::Call { function, .. } if function != EQUALITY);
+        builder.steps.iter().any(needs_terms).then_some((
             TermPlan { index, steps: builder.steps, covered: builder.covered },
             builder.values,
         ))

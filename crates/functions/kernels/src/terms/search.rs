@@ -11,7 +11,7 @@ use cortex_text_search::{
 };
 
 use super::{json, of_element, of_key, of_pair, of_trigram};
-use crate::kernels::values::{array, float, text};
+use crate::kernels::values::{array, float, int, make_int, text};
 
 /// Further clauses rarely exclude enough rows to pay for their seeks.
 const CLAUSES_MAX: usize = 16;
@@ -65,6 +65,9 @@ const SEARCHABLE: [(&str, usize); 26] = [
     ("strict_word_similarity_op", 1),
     ("strict_word_similarity_commutator_op", 0),
 ];
+
+/// Stands for the equality functions of the keys that are a single term.
+pub const EQUALITY: &str = "=";
 
 /// Returns true if an inverted index on the argument at this position can serve the function.
 pub fn is_searchable(function: &str, position: usize) -> bool {
@@ -171,6 +174,10 @@ impl Search {
             "ts_match_vq" | "ts_match_qv" => Query::parse(text(value)?)?
                 .0
                 .map_or_else(|| Search::at_least(1, []), |it| Search::of_query(&it)),
+            EQUALITY if ty.is_integer() => {
+                Search::all([of_element(&make_int(int(value)?, ty)?, ty)])
+            }
+            EQUALITY => Search::all([of_element(value, ty)]),
             "arraycontains" | "arraycontained" => Search::all(elements()?),
             "arrayoverlap" => Search::at_least(1, elements()?),
             "jsonb_contains" | "jsonb_contained" => {

@@ -78,6 +78,8 @@ impl Printer {
                 self.text_if(!is_on, "NO ").text("FORCE ROW LEVEL SECURITY")
             }
             AlterAction::ReplicaIdentity(identity) => self.replica_identity(identity),
+            AlterAction::ClusterOn(Some(index)) => self.text("CLUSTER ON ").label(index),
+            AlterAction::ClusterOn(None) => self.text("SET WITHOUT CLUSTER"),
             AlterAction::AlreadySo => self.text("SET WITHOUT OIDS"),
             AlterAction::DropConstraint { name, if_exists, cascade } => {
                 self.text("DROP CONSTRAINT ").if_exists(*if_exists).label(name).cascade(*cascade)

@@ -61,7 +61,7 @@ impl Printer {
         })
     }
 
-    fn index_key(&mut self, key: &SourceExpr) -> &mut Self {
+    pub(super) fn index_key(&mut self, key: &SourceExpr) -> &mut Self {
         match &key.expr {
             Expr::Identifier(Ident { quote_style: Some(_), value, .. }) => self.label(value),
             _ => self.text("(").source(key).text(")"),

@@ -14,6 +14,7 @@ mod index;
 mod publication;
 mod routine;
 mod sequence;
+mod statistics;
 
 mod table;
 
@@ -52,6 +53,11 @@ impl Printer {
             }
             DdlCommand::Routine(command) => self.routine_command(command),
             DdlCommand::Publication(command) => self.publication_command(command),
+            DdlCommand::Statistics(command) => self.statistics_command(command),
+            DdlCommand::Cluster { table, index } => {
+                self.text("CLUSTER").optional(" ", table, Self::qualified);
+                self.optional(" USING ", index, |it, index| it.label(index))
+            }
             DdlCommand::CreateDomain(domain) => self.create_domain(domain),
             DdlCommand::AlterDomain(alter) => self.alter_domain(alter),
             DdlCommand::CreateSchema(schema) => self.create_schema(schema),
@@ -154,6 +160,7 @@ impl Printer {
             CommentTarget::Type(name) => self.text("TYPE ").qualified(name),
             CommentTarget::Schema(name) => self.text("SCHEMA ").label(name),
             CommentTarget::Publication(name) => self.text("PUBLICATION ").label(name),
+            CommentTarget::Statistics(name) => self.text("STATISTICS ").qualified(name),
             CommentTarget::Role(name) => self.text("ROLE ").role(name),
             CommentTarget::Database(name) => self.text("DATABASE ").label(name),
             CommentTarget::Extension(name) => self.text("EXTENSION ").label(name),

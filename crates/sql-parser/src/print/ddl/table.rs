@@ -72,6 +72,7 @@ impl Printer {
             (like.generated, " INCLUDING GENERATED"),
             (like.indexes, " INCLUDING INDEXES"),
             (like.comments, " INCLUDING COMMENTS"),
+            (like.statistics, " INCLUDING STATISTICS"),
         ];
         self.text("LIKE ").qualified(&like.source);
         self.separated(&parts, "", |it, (is_included, words)| it.text_if(*is_included, words))

@@ -67,7 +67,8 @@ pub fn index_definition(
     }
     let class = |place: usize| {
         let class = index.and_then(|index| table.operator_class(index.oid, place));
-        let schema = if class == Some("gin_trgm_ops") { extension_prefix() } else { "" };
+        let is_of_extension = class.is_some_and(|it| it.ends_with("_trgm_ops"));
+        let schema = if is_of_extension { extension_prefix() } else { "" };
         class.map_or(String::new(), |name| format!(" {schema}{name}"))
     };
     let collation = |place: usize| {
