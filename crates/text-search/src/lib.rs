@@ -6,6 +6,8 @@
 
 pub mod bm25;
 pub mod config;
+#[doc(hidden)]
+pub mod fuzzy;
 pub mod headline;
 pub mod matcher;
 pub mod matching;

@@ -226,3 +226,45 @@ fn dump_keeps_placements_and_colocation_in_any_order_of_names() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn definitions_without_effect_are_dumped_as_by_postgres() -> Result<()> {
+    const DEFINITIONS: &str = "
+        CREATE EXTENSION btree_gist; CREATE EXTENSION fuzzystrmatch; CREATE EXTENSION pg_trgm;
+        CREATE TABLE public.user (id int PRIMARY KEY, n int, name text, spot point);
+        CREATE INDEX by_name ON public.user USING gist (n, name gist_trgm_ops);
+        CREATE INDEX by_spot ON public.user USING spgist (spot kd_point_ops);
+        CREATE INDEX by_n ON public.user USING brin (n int4_bloom_ops);
+        CREATE INDEX by_sound ON public.user (soundex(name));
+        ALTER INDEX by_sound SET (fillfactor = 60); CLUSTER public.user USING by_sound;
+        CREATE STATISTICS pairs (mcv) ON name, (n + 1) FROM public.user;
+        ALTER STATISTICS pairs SET STATISTICS 7; COMMENT ON STATISTICS pairs IS 'kept'";
+    let Some(postgres) = Postgres::find()?.filter(|_| is_installed("pg_dump")) else {
+        return Ok(());
+    };
+    let database = format!("cortex_hints_{}", std::process::id());
+    postgres.connect()?.simple(&format!("CREATE DATABASE {database}"))?;
+    let theirs = Target { database, ..postgres.target.clone() };
+    Client::connect(&theirs)?.simple(DEFINITIONS)?;
+    let (server, copy) = (CortexServer::start(2)?, CortexServer::start(2)?);
+    server.connect()?.simple(DEFINITIONS)?;
+    let statements = |target: &Target| -> Result<Vec<String>> {
+        let text = shown(&dump(target, &["--no-owner", "--no-privileges", "--schema-only"])?);
+        let is_wanted = |line: &&str| {
+            ["INDEX ", "STATISTICS ", "CLUSTER ", "EXTENSION "].iter().any(|it| line.contains(it))
+        };
+        Ok(text
+            .lines()
+            .filter(is_wanted)
+            .filter(|it| !it.starts_with("--"))
+            .map(str::to_owned)
+            .collect())
+    };
+    let expected = statements(&theirs)?;
+    assert_eq!(expected.len(), 14, "{expected:#?}");
+    assert_eq!(statements(&server.target)?, expected);
+    restore(&copy.target, &dump(&theirs, &["--no-owner"])?)?;
+    assert_eq!(statements(&copy.target)?, expected);
+    postgres.connect()?.simple(&format!("DROP DATABASE {} WITH (FORCE)", theirs.database))?;
+    Ok(())
+}

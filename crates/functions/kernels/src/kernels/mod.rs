@@ -107,6 +107,7 @@ const GENERAL: &[&[Entry]] = &[
     json::path::FUNCTIONS,
     text_search::FUNCTIONS,
     text_search::TRIGRAM_FUNCTIONS,
+    text_search::FUZZY_FUNCTIONS,
 ];
 
 const SETS: &[&[Entry]] = &[

@@ -37,6 +37,8 @@ const HSTORE_CASTS: &str = include_str!("facts/hstore_cast.tsv");
 // And `pg_trgm` and `unaccent`, whose OIDs begin at 9060001 and 9070001.
 const TRIGRAM_PROCEDURES: &str = include_str!("facts/trigram_proc.tsv");
 const TRIGRAM_OPERATORS: &str = include_str!("facts/trigram_operator.tsv");
+// And `fuzzystrmatch`, from 9071001.
+const FUZZY_PROCEDURES: &str = include_str!("facts/fuzzy_proc.tsv");
 
 fn operator_lines() -> impl Iterator<Item = &'static str> {
     let all = [OPERATORS, VECTOR_OPERATORS, CITEXT_OPERATORS, HSTORE_OPERATORS, TRIGRAM_OPERATORS];
@@ -139,6 +141,7 @@ fn load() -> Facts {
         CITEXT_PROCEDURES,
         HSTORE_PROCEDURES,
         TRIGRAM_PROCEDURES,
+        FUZZY_PROCEDURES,
     ];
     let lines = PROCEDURES.lines().chain(ours.into_iter().flat_map(str::lines));
     for line in lines {

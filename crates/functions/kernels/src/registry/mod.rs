@@ -157,6 +157,12 @@ pub fn is_in_extension(name: &str) -> bool {
     is_of_extension(name) || facts().named(name).any(|it| Oid::EXTENSIONS.contains(&it.oid))
 }
 
+/// True for the functions of `fuzzystrmatch`, whose names earlier releases left to users.
+#[doc(hidden)]
+pub fn is_of_fuzzystrmatch(name: &str) -> bool {
+    facts().named(name).any(|it| (9_071_000..9_072_000).contains(&it.oid))
+}
+
 /// True if arguments of these types select a function or an aggregate of an extension.
 pub fn selects_extension(name: &str, args: &[SqlType]) -> bool {
     resolve::function(name, &[Kind::Function, Kind::Aggregate], args)

@@ -212,8 +212,17 @@ impl Binder<'_> {
         }
         let forms: Vec<Vec<ArgType>> = candidates.iter().map(|it| it.types.clone()).collect();
         let given: Vec<SqlType> = args.iter().map(|it| it.value.ty.ty).collect();
-        let has_built_ins = schema.is_none()
-            || schema.as_deref() == Some("public") && registry::is_in_extension(&last);
+        // Until the extension is created, its functions serve only the calls that no routine accepts.
+        let is_replaced = registry::is_of_fuzzystrmatch(&last)
+            && !crate::catalog::edit::extension("fuzzystrmatch")
+                .is_some_and(|it| self.namespace.catalog.has_extension(it))
+            && matches!(
+                registry::choose_overload_in_path(&last, &forms, None, &given),
+                Ok(Some(_))
+            );
+        let has_built_ins = !is_replaced
+            && (schema.is_none()
+                || schema.as_deref() == Some("public") && registry::is_in_extension(&last));
         let position =
             name.0.first().and_then(|it| it.as_ident()).and_then(|it| self.position(it.span));
         let path = if definition.is_some() { &[][..] } else { &self.namespace.search_path[..] };

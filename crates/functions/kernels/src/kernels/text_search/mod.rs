@@ -1,6 +1,7 @@
-//! The SQL functions of full-text search, `pg_trgm` and `unaccent`.
+//! The SQL functions of full-text search, `pg_trgm`, `unaccent` and `fuzzystrmatch`.
 
 mod documents;
+mod fuzzy;
 mod inspect;
 mod similarity;
 mod vectors;
@@ -16,7 +17,10 @@ use cortex_text_search::{
     vector::Vector,
 };
 
-pub(super) use self::{inspect::SET_FUNCTIONS, similarity::FUNCTIONS as TRIGRAM_FUNCTIONS};
+pub(super) use self::{
+    fuzzy::FUNCTIONS as FUZZY_FUNCTIONS, inspect::SET_FUNCTIONS,
+    similarity::FUNCTIONS as TRIGRAM_FUNCTIONS,
+};
 use super::{
     call::{Call, Result, error, invalid_parameter},
     table::{Entry, scalar},
