@@ -1,9 +1,15 @@
 //! Caches use free memory and give it back, so statements on large tables stay within the limit.
 
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, CortexServer};
 
 use super::value;
+use crate::subscriptions::subscribe;
 
 fn megabytes(client: &mut Client, part: &str) -> Result<f64> {
     let sql = format!("SELECT value / 2 ^ 20 FROM cortex.metrics WHERE labels::text ~ '{part}'");
@@ -17,6 +23,7 @@ fn check_peak(server: &CortexServer, limit_megabytes: usize) -> Result<()> {
         Ok(line.trim().trim_end_matches(" kB").parse()?)
     };
     let peak = kilobytes("VmHWM:")? - kilobytes("RssFile:")?;
+    println!("peak: {} MB", peak >> 10);
     ensure!(peak < limit_megabytes << 10, "the peak was {peak} kB");
     Ok(())
 }
@@ -104,4 +111,32 @@ fn table_larger_than_memory_stays_within_the_limit() -> Result<()> {
         assert_eq!(value(&mut client, "SELECT sum(n) FROM t")?, n_rows.to_string());
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "nightly: writes several gigabytes"]
+fn transaction_of_a_gigabyte_replicates_within_the_limit() -> Result<()> {
+    const N_ROWS: usize = 2_000_000;
+    let start = || CortexServer::start_with(3, &["--memory", "512MB"]);
+    let (publisher, subscriber) = (start()?, start()?);
+    let (mut source, mut client) = (publisher.connect()?, subscriber.connect()?);
+    // A home table keeps the rows in one transaction of the stream.
+    source.simple("CREATE TABLE t (id int PRIMARY KEY, n int, body text)")?;
+    source.simple("CREATE PUBLICATION p FOR TABLE t")?;
+    fill(&mut client, 0, 0)?;
+    client.simple(&subscribe(&publisher.target, "WITH (copy_data = false)"))?;
+    source.simple(&format!(
+        "INSERT INTO t SELECT id, 1, repeat(md5(id::text), 16) FROM generate_series(1, {N_ROWS}) id"
+    ))?;
+    let end = value(&mut source, "SELECT pg_current_wal_lsn()")?;
+    let is_applied = format!("SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots");
+    let since = Instant::now();
+    while value(&mut source, &is_applied)? != "t" {
+        ensure!(since.elapsed() < Duration::from_secs(600), "{}", subscriber.log());
+        thread::sleep(Duration::from_millis(200));
+    }
+    let count = "SELECT count(*) FROM t WHERE body = repeat(md5(id::text), 16)";
+    assert_eq!(value(&mut client, count)?, N_ROWS.to_string());
+    check_peak(&publisher, 512).context("the publisher")?;
+    check_peak(&subscriber, 512).context("the subscriber")
 }
