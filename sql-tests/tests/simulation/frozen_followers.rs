@@ -14,6 +14,8 @@ use crate::{
 };
 
 const FREEZE: Duration = Duration::from_secs(10);
+const ROUNDS: usize = 3;
+const WAIT_MIN: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(8);
 const QUERY: &str = "SELECT n FROM probes WHERE id = 1";
 
@@ -21,12 +23,15 @@ pub async fn run() -> Result<()> {
     let [mut client, _] = clients();
     client.run("UPDATE probes SET n = 7").await?;
     client.run("SET cortex.read_from = 'replica'").await?;
-    let (leader, mut longest) = (leader_of(HOME)?, Duration::ZERO);
-    for follower in process::of_kind(Kind::Shard).into_iter().filter(|it| it.index != leader.index)
-    {
+    let mut longest = Duration::ZERO;
+    // A freeze can change the leader, and the follower that the gateway reads.
+    for follower in (0..ROUNDS).flat_map(|_| process::of_kind(Kind::Shard)) {
         for _ in 0..2 {
             sleep(Duration::from_secs(2)).await;
             client.run(QUERY).await?;
+        }
+        if longest >= WAIT_MIN || follower.index == leader_of(HOME)?.index {
+            continue;
         }
         follower.pause(FREEZE);
         let begun = clock::now();
@@ -35,6 +40,6 @@ pub async fn run() -> Result<()> {
         sleep(FREEZE).await;
     }
     // A shorter time means that no read has met a frozen follower.
-    ensure!((Duration::from_secs(1)..WAIT_MAX).contains(&longest), "a read took {longest:?}");
+    ensure!((WAIT_MIN..WAIT_MAX).contains(&longest), "a read took {longest:?}");
     Ok(())
 }
