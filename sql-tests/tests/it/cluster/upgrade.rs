@@ -26,9 +26,15 @@ use super::{
     kills::eventually,
     recovery::{PATIENCE, replicate},
 };
+use crate::{
+    locks::refused,
+    logical_replication::pgoutput::{create_slot, get_changes, row_changes},
+};
 
 const BANK: Bank = Bank { branches: 20 };
 const N_SHARDS: usize = 3;
+
+const PUBLISH: &str = "CREATE PUBLICATION p FOR TABLE t";
 
 /// The upgrade order of docs/operations.md.
 const ORDER: [Node; 8] = [
@@ -149,6 +155,7 @@ fn upgrade(before: &Path, order: &[Node], mode: &str) -> Result<ClusterServer> {
             written += replace(cluster, *node, &server::binary()?)
                 .with_context(|| format!("replacing {node}"))?;
             if n == 3 {
+                refuse_replication(&mut cluster.connect(2)?)?;
                 // Downgrade again: no data in the new format exists yet.
                 written += replace(cluster, *node, before).context("going back")?;
                 written += replace(cluster, *node, &server::binary()?)?;
@@ -172,7 +179,25 @@ fn upgrade(before: &Path, order: &[Node], mode: &str) -> Result<ClusterServer> {
         let equal = format!("SELECT count(*) FROM cortex.verify_replicas({shard}) WHERE is_equal");
         await_value(&mut client, &equal, &(followers.len() + 1).to_string())?;
     }
+    client.simple(PUBLISH)?;
+    create_slot(&mut client, "s")?;
+    client.simple("UPDATE t SET c = 2")?;
+    ensure!(row_changes(&get_changes(&mut client, "s", "p")?).len() == written);
     Ok(cluster)
+}
+
+/// Processes of the previous release would ignore publications and slots, and run no worker.
+fn refuse_replication(client: &mut Client) -> Result<()> {
+    for sql in [
+        PUBLISH,
+        "SELECT pg_create_logical_replication_slot('s', 'pgoutput')",
+        "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1' PUBLICATION p WITH (connect = false)",
+    ] {
+        // Only a gateway of the previous release gives the last two codes.
+        let code = refused(client, sql)?;
+        ensure!(["55000", "0A000", "42883"].contains(&code.as_str()), "{sql}: {code}");
+    }
+    Ok(())
 }
 
 /// Replaces one process. No statement may fail on the other gateways. Returns the number of rows
