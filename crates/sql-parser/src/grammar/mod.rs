@@ -12,6 +12,8 @@ pub(crate) mod operand;
 
 mod query;
 
+mod parentheses;
+
 mod search_cycle;
 
 mod merge;

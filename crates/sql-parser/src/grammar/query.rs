@@ -16,8 +16,8 @@ use sqlparser::{
 };
 
 use super::{
-    Parsing, Words, call, from, is_any_word, refusal, search_cycle, syntax, unexpected,
-    unsupported, write,
+    Parsing, Words, call, from, is_any_word, parentheses::merge_clauses, refusal, search_cycle,
+    syntax, unexpected, unsupported, write,
 };
 use crate::{CortexDialect, ParseErrorKind, identifiers::fold_ident, marks, stack::with_stack};
 
@@ -82,7 +82,7 @@ pub(crate) fn query(parser: &mut Parser) -> Parsing<Box<Query>> {
         if query.locks.is_empty() {
             query.locks = locks(parser)?;
         }
-        Ok(query)
+        Ok(merge_clauses(query))
     })
 }
 
