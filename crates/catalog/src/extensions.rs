@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Catalog, CommentKey,
-    edit::{EXTENSIONS, extension_comment},
+    edit::{EXTENSIONS, extension, extension_comment},
     security::DatabaseAccess,
 };
 
@@ -25,6 +25,12 @@ impl Catalog {
     /// Returns the current database's own list, or `None` if it reads the shared list.
     pub(crate) fn own_extensions(&self) -> Option<&[Extension]> {
         self.database_access.get(&self.current_database())?.extensions.as_deref()
+    }
+
+    /// Like `has_extension`, by name.
+    #[doc(hidden)]
+    pub fn has_extension_named(&self, name: &str) -> bool {
+        extension(name).is_some_and(|it| self.has_extension(it))
     }
 
     /// Returns true if the extension was created or commented on in the current database.

@@ -56,6 +56,12 @@ impl Catalog {
         Some((table, table.hints.statistics.iter().find(|it| it.oid == oid)?))
     }
 
+    /// Returns the statistics object of this name in the first of the schemas that has one.
+    pub fn statistics_in_path(&self, path: &[String], name: &str) -> Option<Oid> {
+        let mut schemas = path.iter().filter_map(|it| self.schema_by_name(it));
+        schemas.find_map(|it| Some(self.statistics_named(it.oid, name).next()?.oid))
+    }
+
     /// Returns the statistics objects of this name. There are two only while a table is restored.
     pub fn statistics_named<'a>(
         &'a self,

@@ -97,7 +97,7 @@ impl Ddl<'_> {
     /// Creates the extensions that the indexes of a restored table need.
     pub(crate) fn restore_extensions(&mut self, table: &Table) -> Result<(), PlanError> {
         for name in table.descriptor.public_indexes().flat_map(|it| extensions_of(table, it)) {
-            if !extension(name).is_some_and(|it| self.catalog.has_extension(it)) {
+            if !self.catalog.has_extension_named(name) {
                 self.create_extension(name, false)?;
             }
         }

@@ -3,10 +3,7 @@
 //! An index whose keys are all scalars is a btree. Any other one is an inverted index.
 
 use cortex_functions::terms::bm25::Config;
-use cortex_query_planner::{
-    PlanError, PlanErrorKind,
-    catalog::{Table, edit::extension},
-};
+use cortex_query_planner::{PlanError, PlanErrorKind, catalog::Table};
 use cortex_shard_api::{
     SqlType,
     bm25::Bm25Spec,
@@ -107,8 +104,7 @@ impl Ddl<'_> {
         ty: SqlType,
     ) -> Result<KeyClass, PlanError> {
         let (found, type_name) = (key_class(method, class, ty), ty.sql_name());
-        let is_created =
-            |name: &&str| extension(name).is_some_and(|it| self.catalog.has_extension(it));
+        let is_created = |name: &str| self.catalog.has_extension_named(name);
         let hint = match (found, found.and_then(|it| it.extension).filter(|it| !is_created(it))) {
             (Some(found), None) if found.kind == KeyKind::Unindexed => return Ok(found),
             (Some(found), None) => return check_ordered(ty).map(|()| found),

@@ -178,13 +178,14 @@ impl Ddl<'_> {
 
     /// Resolves the name of an object whose table the current role owns.
     pub(crate) fn own_statistics(&self, name: &QualifiedName) -> Result<Oid, PlanError> {
-        let schemas = match &name.schema {
-            Some(schema) => self.authority().require_usage(schema).map(|()| vec![schema])?,
-            None => Vec::from_iter(self.env.search_path),
+        let path = match &name.schema {
+            Some(schema) => {
+                self.authority().require_usage(schema).map(|()| vec![schema.clone()])?
+            }
+            None => self.authority().usable_schemas(self.env.search_path),
         };
-        let mut schemas = schemas.into_iter().filter_map(|it| self.catalog.schema_by_name(it));
-        let found = schemas.find_map(|it| self.catalog.statistics_named(it.oid, &name.name).next());
-        let Some((table, found)) = found.and_then(|it| self.catalog.statistics(it.oid)) else {
+        let found = self.catalog.statistics_in_path(&path, &name.name);
+        let Some((table, found)) = found.and_then(|it| self.catalog.statistics(it)) else {
             let message = format!("statistics object \"{name}\" does not exist");
             return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
         };
@@ -242,14 +243,15 @@ impl Ddl<'_> {
 
     /// Renames the objects of a restored table whose names others have taken meanwhile.
     pub(crate) fn rename_restored_statistics(&mut self, oid: Oid) -> Result<(), PlanError> {
-        let mut table = Table::clone(&*self.table_by_oid(oid)?);
-        for at in 0..table.hints.statistics.len() {
+        for at in 0..self.table_by_oid(oid)?.hints.statistics.len() {
+            let table = self.table_by_oid(oid)?;
             let old = &table.hints.statistics[at];
             if self.catalog.statistics_named(old.schema, &old.name).count() > 1 {
-                table.hints.statistics[at].name = self.statistics_name(&table, old);
+                let mut renamed = Table::clone(&table);
+                renamed.hints.statistics[at].name = self.statistics_name(&table, old);
+                self.catalog.put_table(renamed);
             }
         }
-        self.catalog.put_table(table);
         Ok(())
     }
 }

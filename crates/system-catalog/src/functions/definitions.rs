@@ -18,9 +18,7 @@ impl Call<'_> {
         let Some((_, own)) = self.oid(0).and_then(|it| catalog.statistics(it)) else {
             return Datum::Null;
         };
-        let mut schemas = path.iter().filter_map(|it| catalog.schema_by_name(it));
-        let first = schemas.find_map(|it| catalog.statistics_named(it.oid, &own.name).next());
-        Datum::Bool(first.is_some_and(|it| it.oid == own.oid))
+        Datum::Bool(catalog.statistics_in_path(&path, &own.name) == Some(own.oid))
     }
 
     pub(super) fn definition(&self, name: &str) -> Result<Datum> {

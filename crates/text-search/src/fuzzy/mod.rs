@@ -17,6 +17,9 @@ pub struct Costs {
 
 /// Returns the lowest cost of edits that turn `source` into `target`.
 pub fn levenshtein(source: &str, target: &str, costs: Costs) -> i64 {
+    if target.is_empty() {
+        return source.chars().count() as i64 * costs.deletion;
+    }
     // The cost from each prefix of the source to the part of the target that has been read.
     let mut row = Vec::from_iter((0..=source.chars().count() as i64).map(|n| n * costs.deletion));
     for wanted in target.chars() {

@@ -214,8 +214,7 @@ impl Binder<'_> {
         let given: Vec<SqlType> = args.iter().map(|it| it.value.ty.ty).collect();
         // Until the extension is created, its functions serve only the calls that no routine accepts.
         let is_replaced = registry::is_of_fuzzystrmatch(&last)
-            && !crate::catalog::edit::extension("fuzzystrmatch")
-                .is_some_and(|it| self.namespace.catalog.has_extension(it))
+            && !self.namespace.catalog.has_extension_named("fuzzystrmatch")
             && matches!(
                 registry::choose_overload_in_path(&last, &forms, None, &given),
                 Ok(Some(_))
