@@ -1,7 +1,10 @@
 //! Definitions that only affect speed in PostgreSQL. They have no effect here, and are stored with
 //! their table so that dumps and schema comparisons see them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cortex_shard_api::{Oid, ScalarExpr, expr::columns_of};
 use serde::{Deserialize, Serialize};
@@ -21,11 +24,13 @@ pub struct Hints {
     pub statistics: Vec<Statistics>,
     /// The index of CLUSTER, which may have been dropped since.
     pub clustered_on: Option<Oid>,
+    /// The `storage`, the `compression` and the options of columns, by their positions.
+    pub columns: BTreeMap<usize, BTreeMap<String, String>>,
 }
 
 impl Hints {
     pub fn is_default(&self) -> bool {
-        self.statistics.is_empty() && self.clustered_on.is_none()
+        self.statistics.is_empty() && self.clustered_on.is_none() && self.columns.is_empty()
     }
 }
 

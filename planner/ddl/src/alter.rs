@@ -162,6 +162,7 @@ impl Ddl<'_> {
             | AlterAction::ClusterOn(_)
             | AlterAction::SetStorage { .. }
             | AlterAction::SetDistinct { .. }
+            | AlterAction::SetHints { .. }
                 if kind == ObjectKind::MaterializedView => {}
             AlterAction::ReplicaIdentity(_) if kind != ObjectKind::Table => {
                 let name =
@@ -206,18 +207,9 @@ impl Ddl<'_> {
                 let collation = self.column_collation(ty.ty, domain, *collation)?;
                 self.set_type(oid, column, (ty, domain, collation), using.as_ref(), type_changes)
             }
-            AlterAction::SetDistinct { column } => {
-                super::table::column_position(&*self.table_by_oid(oid)?, column)?;
-                self.notice(
-                    "00000",
-                    format!("column \"{column}\" keeps the n_distinct that ANALYZE finds"),
-                );
-                Ok(())
-            }
-            AlterAction::SetStorage { column } => {
-                super::table::column_position(&*self.table_by_oid(oid)?, column)?;
-                self.notice("00000", format!("column \"{column}\" keeps default storage"));
-                Ok(())
+            AlterAction::SetHints { column, hints } => self.set_hints(oid, column, hints),
+            AlterAction::SetDistinct { column } | AlterAction::SetStorage { column } => {
+                self.set_hints(oid, column, &[])
             }
             AlterAction::AddIdentity { column, identity, options } => {
                 self.add_identity(oid, column, *identity, options)

@@ -140,6 +140,9 @@ impl Ddl<'_> {
         }
         table.columns[position].domain = domain;
         table.columns[position].collation = collation;
+        for name in cortex_sql_parser::ddl::STORAGE_HINTS {
+            self.set_hint(&mut table, position, name, None);
+        }
         self.refuse_under_views(
             &table,
             position,

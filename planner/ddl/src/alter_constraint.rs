@@ -186,6 +186,7 @@ impl Ddl<'_> {
             columns: plain.iter().map(name_of).collect(),
             included: table.included_in(found.oid).iter().map(name_of).collect(),
             nulls_not_distinct: found.nulls_not_distinct,
+            parameters: table.storage_parameters(found.oid),
         };
         let name = name.unwrap_or(index);
         if name != index {

@@ -45,6 +45,7 @@ impl Ddl<'_> {
         let name = self.index_constraint_name(table, name, None, "pkey")?;
         let (constraint, index) = (self.catalog.ids.oid()?, self.catalog.ids.oid()?);
         table.primary_key_oids = Some((constraint, index));
+        self.set_key_parameters(table, index, key);
         // The primary key leads to the whole row.
         table.included.extend((!included.is_empty()).then_some((index, included)));
         let descriptor = Arc::make_mut(&mut table.descriptor);
@@ -72,6 +73,7 @@ impl Ddl<'_> {
         set_null_treatment(&mut index, key.nulls_not_distinct)?;
         table.deferrable.extend(deferral.map(|deferral| (index.oid, deferral)));
         include(table, &mut index, included);
+        self.set_key_parameters(table, index.oid, key);
         let position = table.descriptor.indexes.len();
         Arc::make_mut(&mut table.descriptor).indexes.push(index);
         table.unique_constraints.push((self.catalog.ids.oid()?, name, position));

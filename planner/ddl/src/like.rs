@@ -14,7 +14,9 @@ use cortex_shard_api::{
     Oid, ScalarExpr,
     descriptor::{CheckDescriptor, GeneratedColumn, IndexDescriptor, IndexMethod},
 };
-use cortex_sql_parser::ddl::{ColumnDefinition, KeyColumns, LikeClause, SequenceOptions};
+use cortex_sql_parser::ddl::{
+    ColumnDefinition, KeyColumns, LikeClause, STORAGE_HINTS, SequenceOptions,
+};
 
 use super::{Ddl, index::joined_names, sequence::identity_sequence};
 
@@ -63,7 +65,13 @@ impl Ddl<'_> {
                 .map(|(position, column)| {
                     let extra = &source.columns[position];
                     let identity = extra.identity.filter(|_| like.identity);
+                    let names = STORAGE_HINTS.into_iter().zip(like.hints).filter(|it| it.1);
+                    let hints = names.filter_map(|(name, _)| {
+                        let value = source.hints.columns.get(&position)?.get(name)?;
+                        Some((name.to_owned(), value.clone()))
+                    });
                     ColumnDefinition {
+                        hints: hints.collect(),
                         domain: extra.domain,
                         collation: extra.collation,
                         not_null: column.not_null.then_some(true),
@@ -189,7 +197,8 @@ impl Ddl<'_> {
         if let Some((_, index)) = from.primary_key_oids {
             let columns = source.names(&from.descriptor.primary_key);
             let included = source.names(from.included_in(index));
-            let columns = KeyColumns { columns, included, nulls_not_distinct: false };
+            let parameters = from.storage_parameters(index);
+            let columns = KeyColumns { columns, included, nulls_not_distinct: false, parameters };
             self.set_primary_key(table, None, &columns)?;
             if let Some((_, copy)) = table.primary_key_oids {
                 self.copy_comment(like, key(class::RELATION, index), key(class::RELATION, copy));

@@ -1,5 +1,5 @@
-//! UNLOGGED, CLUSTER, SET STATISTICS and the storage parameters of indexes, which tune PostgreSQL's
-//! storage and planner.
+//! UNLOGGED, CLUSTER, SET STATISTICS, and the storage clauses and parameters of columns and indexes,
+//! which tune PostgreSQL's storage and planner.
 //!
 //! They have no effect here. The catalog stores them, so that dumps and schema comparisons see the
 //! schema that the client defined.
@@ -9,9 +9,9 @@ use cortex_query_planner::{
     catalog::{Sequence, Table, deparse::index_columns, hints, require_upgrade},
 };
 use cortex_shard_api::Oid;
-use cortex_sql_parser::ddl::{ColumnReference, QualifiedName, STORAGE_PARAMETERS};
+use cortex_sql_parser::ddl::{ColumnReference, KeyColumns, QualifiedName, STORAGE_PARAMETERS};
 
-use super::{Ddl, table::column_position};
+use super::{Ddl, Work, table::column_position};
 
 /// PostgreSQL lowers a larger statistics target to this value.
 const STATISTICS_TARGET_MAX: i64 = 10_000;
@@ -89,6 +89,48 @@ impl Ddl<'_> {
             .with_hint(format!("Change table \"{other}\" first.")))
     }
 
+    /// Returns a copy of a table, or of the table of an index.
+    fn table_of(&self, relation: Oid) -> Result<Table, PlanError> {
+        let owner = self.catalog.index_tables.get(&relation).copied().unwrap_or(relation);
+        self.table_by_oid(owner).map(|it| Table::clone(&it))
+    }
+
+    /// Applies SET STORAGE, SET COMPRESSION, or SET or RESET of a column's options.
+    pub(crate) fn set_hints(
+        &mut self,
+        oid: Oid,
+        column: &str,
+        hints: &[(String, Option<String>)],
+    ) -> Result<(), PlanError> {
+        let mut table = self.table_of(oid)?;
+        let position = column_position(&table, column)?;
+        for (name, value) in hints {
+            self.set_hint(&mut table, position, name, value.as_deref());
+        }
+        self.catalog.put_table(table);
+        Ok(())
+    }
+
+    /// Stores a hint of a column, or removes it for `None`.
+    pub(crate) fn set_hint(
+        &mut self,
+        table: &mut Table,
+        position: usize,
+        name: &str,
+        value: Option<&str>,
+    ) {
+        let mut own = table.hints.columns.remove(&position).unwrap_or_default();
+        own.remove(name);
+        if let Some(value) = value {
+            let column = &table.descriptor.columns[position].name;
+            self.notice("00000", format!("the {name} of column \"{column}\" has no effect"));
+            if self.env.version >= hints::SINCE {
+                own.insert(name.to_owned(), value.to_lowercase());
+            }
+        }
+        table.hints.columns.extend((!own.is_empty()).then_some((position, own)));
+    }
+
     /// Applies SET STATISTICS to a column of a table or to an expression of an index. A negative
     /// target restores the default.
     pub(crate) fn set_statistics(
@@ -97,10 +139,9 @@ impl Ddl<'_> {
         column: &ColumnReference,
         target: i64,
     ) -> Result<(), PlanError> {
-        let owner = self.catalog.index_tables.get(&relation).copied().unwrap_or(relation);
-        let mut table = Table::clone(&*self.table_by_oid(owner)?);
+        let mut table = self.table_of(relation)?;
         let position = match column {
-            _ if owner != relation => expression_position(&table, relation, column)?,
+            _ if table.descriptor.oid != relation => expression_position(&table, relation, column)?,
             ColumnReference::Name(name) => column_position(&table, name)?,
             ColumnReference::Number(_) => {
                 return Err(PlanError::unsupported(
@@ -126,7 +167,10 @@ impl Ddl<'_> {
     ) -> Result<(), PlanError> {
         let table = table.map(|it| self.table(it)).transpose()?;
         match (table, index) {
-            (Some(table), Some(_)) => return self.cluster_on(table.descriptor.oid, index),
+            (Some(table), Some(_)) => {
+                self.work.push(Work::Lock(table.descriptor.clone()));
+                return self.cluster_on(table.descriptor.oid, index);
+            }
             (Some(table), None)
                 if table.hints.clustered_on.and_then(|it| self.catalog.index(it)).is_none() =>
             {
@@ -165,8 +209,7 @@ impl Ddl<'_> {
         index: Oid,
         parameters: impl Iterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Result<(), PlanError> {
-        let owner = self.catalog.index_tables.get(&index).copied().unwrap_or(index);
-        let mut table = Table::clone(&*self.table_by_oid(owner)?);
+        let mut table = self.table_of(index)?;
         let descriptor = table.descriptor.indexes.iter().find(|it| it.oid == index);
         if descriptor.is_some_and(|it| it.vector().is_some() || it.bm25().is_some()) {
             return Err(PlanError::unsupported(
@@ -174,21 +217,42 @@ impl Ddl<'_> {
                 "Drop the index and create it again.",
             ));
         }
-        let mut properties = table.index_properties(index);
         for (name, value) in parameters {
             if value.is_some() && !STORAGE_PARAMETERS.contains(&name) {
                 let message = format!("unrecognized parameter \"{name}\"");
                 return Err(PlanError::new(PlanErrorKind::InvalidParameterValue, message));
             }
-            properties.options.retain(|it| it.0 != name);
-            if let Some(value) = value {
-                properties.options.push((name.to_owned(), value.to_owned()));
-                self.notice("00000", format!("storage parameter \"{name}\" has no effect"));
-            }
+            self.set_index_parameter(&mut table, index, name, value);
         }
-        table.set_index_properties(index, properties);
         self.catalog.put_table(table);
         Ok(())
+    }
+
+    /// Stores WITH (...) of a PRIMARY KEY or UNIQUE constraint. Earlier releases accept unknown
+    /// names, which PostgreSQL would reject in a dump.
+    pub(crate) fn set_key_parameters(&mut self, table: &mut Table, index: Oid, key: &KeyColumns) {
+        for (name, value) in &key.parameters {
+            match STORAGE_PARAMETERS.contains(&name.as_str()) {
+                true => self.set_index_parameter(table, index, name, Some(value)),
+                false => self.notice("00000", format!("parameter \"{name}\" is unknown, skipping")),
+            }
+        }
+    }
+
+    fn set_index_parameter(
+        &mut self,
+        table: &mut Table,
+        index: Oid,
+        name: &str,
+        value: Option<&str>,
+    ) {
+        let mut properties = table.index_properties(index);
+        properties.options.retain(|it| it.0 != name);
+        if let Some(value) = value {
+            properties.options.push((name.to_owned(), value.to_owned()));
+            self.notice("00000", format!("storage parameter \"{name}\" has no effect"));
+        }
+        table.set_index_properties(index, properties);
     }
 }
 

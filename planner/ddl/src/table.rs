@@ -97,6 +97,9 @@ impl Ddl<'_> {
             self.set_column_default(&mut extra, &column.name, column.ty, column.default.as_ref())?;
         }
         table.columns.push(extra);
+        for (name, value) in &column.hints {
+            self.set_hint(table, position, name, Some(value));
+        }
         Ok(position)
     }
 

@@ -52,7 +52,7 @@ pub enum AlterAction {
         collation: Option<Collation>,
         using: Option<SourceExpr>,
     },
-    /// SET STORAGE and SET COMPRESSION, which only raise a notice.
+    /// Like `SetHints` without a hint. The parser does not return it.
     SetStorage {
         column: String,
     },
@@ -60,7 +60,7 @@ pub enum AlterAction {
         column: ColumnReference,
         target: i64,
     },
-    /// SET and RESET of `n_distinct`, which only raise a notice.
+    /// Like `SetStorage`.
     SetDistinct {
         column: String,
     },
@@ -134,6 +134,12 @@ pub enum AlterAction {
     /// CLUSTER ON, or SET WITHOUT CLUSTER for `None`.
     #[doc(hidden)]
     ClusterOn(Option<String>),
+    /// SET STORAGE, SET COMPRESSION, or SET or RESET of a column's options. RESET has no values.
+    #[doc(hidden)]
+    SetHints {
+        column: String,
+        hints: Vec<(String, Option<String>)>,
+    },
 }
 
 /// A column of a table or an index.

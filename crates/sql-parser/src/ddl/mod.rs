@@ -357,7 +357,14 @@ pub struct LikeClause {
     pub comments: bool,
     #[doc(hidden)]
     pub statistics: bool,
+    /// True for each of `STORAGE_HINTS` that is included.
+    #[doc(hidden)]
+    pub hints: [bool; 2],
 }
+
+/// The clauses of a column that tune PostgreSQL's storage.
+#[doc(hidden)]
+pub const STORAGE_HINTS: [&str; 2] = ["storage", "compression"];
 
 #[derive(Clone, Debug)]
 pub struct ColumnDefinition {
@@ -378,6 +385,9 @@ pub struct ColumnDefinition {
     pub generated: Option<SourceExpr>,
     pub constraints: Vec<ConstraintDefinition>,
     pub position: Option<usize>,
+    /// Names from `STORAGE_HINTS`, with their values.
+    #[doc(hidden)]
+    pub hints: Vec<(String, String)>,
 }
 
 impl ColumnDefinition {
@@ -396,6 +406,7 @@ impl ColumnDefinition {
             generated: None,
             constraints: Vec::new(),
             position: None,
+            hints: Vec::new(),
         }
     }
 }
@@ -505,6 +516,9 @@ pub struct KeyColumns {
     /// INCLUDE columns, which are not part of the key.
     pub included: Vec<String>,
     pub nulls_not_distinct: bool,
+    /// The storage parameters of the key's index.
+    #[doc(hidden)]
+    pub parameters: Vec<(String, String)>,
 }
 
 impl KeyColumns {
@@ -514,6 +528,7 @@ impl KeyColumns {
             columns: vec![column.to_owned()],
             included: Vec::new(),
             nulls_not_distinct: false,
+            parameters: Vec::new(),
         }
     }
 }

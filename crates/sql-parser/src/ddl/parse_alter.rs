@@ -3,8 +3,8 @@
 use sqlparser::tokenizer::Token;
 
 use super::{
-    AlterAction, AlterTable, ColumnReference, DdlCommand, DefaultsOf, ObjectKind, SequenceOptions,
-    Triggers,
+    AlterAction, AlterTable, ColumnReference, DdlCommand, DefaultsOf, ObjectKind, STORAGE_HINTS,
+    SequenceOptions, Triggers,
     cursor::{Cursor, Parsed},
     routine::TriggerMode,
 };
@@ -276,16 +276,17 @@ impl Cursor<'_, '_> {
                 target,
             });
         }
-        if self.eat("set storage") || self.eat("set compression") {
-            self.option_value()?;
-            return Ok(AlterAction::SetStorage { column });
+        if let Some(name) = STORAGE_HINTS.into_iter().find(|it| self.eat(&format!("set {it}"))) {
+            let hints = vec![(name.to_owned(), Some(self.option_value()?))];
+            return Ok(AlterAction::SetHints { column, hints });
         }
+        let is_set = self.at("set");
         if matches!(self.peek_nth(1), Token::LParen) && (self.eat("set") || self.eat("reset")) {
-            let is_known = |name: &str| matches!(name, "n_distinct" | "n_distinct_inherited");
-            return match self.options()?.iter().find(|(name, _)| !is_known(name)) {
-                Some((name, _)) => Err(super::parse::unknown_parameter(name)),
-                None => Ok(AlterAction::SetDistinct { column }),
-            };
+            let hints = self.options()?.into_iter().map(|(name, value)| match name.as_str() {
+                "n_distinct" | "n_distinct_inherited" => Ok((name, is_set.then_some(value))),
+                _ => Err(super::parse::unknown_parameter(&name)),
+            });
+            return Ok(AlterAction::SetHints { column, hints: hints.collect::<Parsed<_>>()? });
         }
         if self.at("set") || self.at("reset") || self.at("drop") {
             return Err(ParseError::unsupported(

@@ -138,6 +138,7 @@ impl Cursor<'_, '_> {
             indexes: false,
             comments: false,
             statistics: false,
+            hints: [false; 2],
         };
         loop {
             let including = if self.eat("including") {
@@ -156,6 +157,7 @@ impl Cursor<'_, '_> {
                     like.indexes = including;
                     like.comments = including;
                     like.statistics = including;
+                    like.hints = [including; 2];
                 }
                 "defaults" => like.defaults = including,
                 "constraints" => like.constraints = including,
@@ -164,8 +166,8 @@ impl Cursor<'_, '_> {
                 "indexes" => like.indexes = including,
                 "comments" => like.comments = including,
                 "statistics" => like.statistics = including,
-                // We have none of these, so there is nothing to copy.
-                "compression" | "storage" => {}
+                "storage" => like.hints[0] = including,
+                "compression" => like.hints[1] = including,
                 _ => return Err(self.unexpected()),
             }
         }
@@ -311,8 +313,10 @@ impl Cursor<'_, '_> {
                 }
                 column.collation = self.collation()?;
             } else if self.eat("primary key") {
+                let kind = ConstraintKind::PrimaryKey(
+                    self.with_parameters(KeyColumns::one(&column.name))?,
+                );
                 self.primary_key_tail()?;
-                let kind = ConstraintKind::PrimaryKey(KeyColumns::one(&column.name));
                 column.constraints.push(ConstraintDefinition {
                     name: constraint_name,
                     kind,
@@ -321,6 +325,7 @@ impl Cursor<'_, '_> {
             } else if self.eat("unique") {
                 let nulls_not_distinct = self.nulls_not_distinct();
                 let key = KeyColumns { nulls_not_distinct, ..KeyColumns::one(&column.name) };
+                let key = self.with_parameters(key)?;
                 let kind = ConstraintKind::Unique { key, deferral: self.constraint_tail()? };
                 column.constraints.push(ConstraintDefinition {
                     name: constraint_name,
@@ -343,12 +348,8 @@ impl Cursor<'_, '_> {
                 });
             } else if constraint_name.is_some() {
                 return Err(self.unexpected());
-            } else if self.at("compression") || self.at("storage") {
-                return Err(ParseError::unsupported(
-                    "STORAGE and COMPRESSION of columns are not supported",
-                    "Leave them out.",
-                )
-                .at(position));
+            } else if let Some(name) = super::STORAGE_HINTS.into_iter().find(|it| self.eat(it)) {
+                column.hints.push((name.to_owned(), self.option_value()?));
             } else {
                 return Ok(column);
             }
@@ -464,7 +465,21 @@ impl Cursor<'_, '_> {
     fn key_columns(&mut self) -> Parsed<KeyColumns> {
         let columns = self.names_in_parentheses()?;
         let included = if self.eat("include") { self.names_in_parentheses()? } else { Vec::new() };
-        Ok(KeyColumns { columns, included, nulls_not_distinct: false })
+        let parameters = Vec::new();
+        self.with_parameters(KeyColumns {
+            columns,
+            included,
+            nulls_not_distinct: false,
+            parameters,
+        })
+    }
+
+    /// Reads `[WITH (...)]` after a key.
+    fn with_parameters(&mut self, mut key: KeyColumns) -> Parsed<KeyColumns> {
+        if matches!(self.peek_nth(1), Token::LParen) && self.eat("with") {
+            key.parameters = self.options()?;
+        }
+        Ok(key)
     }
 
     /// `[NULLS [NOT] DISTINCT]`
@@ -598,8 +613,7 @@ impl Cursor<'_, '_> {
                 note(&mut deferred, false, position)?;
             } else if self.at("with") && matches!(self.peek_nth(1), Token::LParen) {
                 self.skip();
-                // Storage parameters such as fillfactor tune page layout, and CortexDB has no such
-                // pages.
+                // Earlier releases accept storage parameters after any constraint.
                 self.options()?;
             } else if self.eat("using index tablespace") {
                 if self.name()? != "pg_default" {

@@ -276,6 +276,7 @@ struct Attribute<'a> {
     /// The value of the column in rows that were stored before ADD COLUMN.
     missing: Option<&'a Datum>,
     statistics_target: Option<i32>,
+    hints: Option<&'a std::collections::BTreeMap<String, String>>,
     identity: Option<Identity>,
     is_generated: bool,
     /// The column's type, if it is a domain.
@@ -296,6 +297,7 @@ impl<'a> Attribute<'a> {
             has_default: false,
             missing: None,
             statistics_target: None,
+            hints: None,
             identity: None,
             is_generated: false,
             domain: None,
@@ -324,6 +326,17 @@ impl<'a> Attribute<'a> {
         let array = matches!(self.ty.ty, SqlType::Array(_));
         let statistics_target = if self.dropped { 0 } else { self.statistics_target.unwrap_or(-1) };
         let missing = self.missing.map_or(Datum::Null, |value| as_array_text(value, self.ty.ty));
+        let hints = self.hints.filter(|_| !self.dropped);
+        // PostgreSQL accepts these clauses only for the types that it can compress.
+        let chosen = |name: &str, values: &[&str]| {
+            let value = hints?
+                .get(name)
+                .filter(|it| facts.storage != 'p' && values.contains(&it.as_str()))?;
+            if value == "extended" { Some('x') } else { value.chars().next() }
+        };
+        let storage = chosen("storage", &["plain", "main", "external", "extended"]);
+        let options = hints.into_iter().flatten().filter(|it| it.0.starts_with("n_distinct"));
+        let options = Vec::from_iter(options.map(|(name, value)| (name.clone(), value.clone())));
         rows.push([
             ("attrelid", oid(self.relation)),
             ("attname", text(self.name)),
@@ -336,7 +349,9 @@ impl<'a> Attribute<'a> {
             ("atttypmod", Datum::Int4(typmod)),
             ("attbyval", Datum::Bool(facts.by_value)),
             ("attalign", letter(facts.align)),
-            ("attstorage", letter(facts.storage)),
+            ("attstorage", letter(storage.unwrap_or(facts.storage))),
+            ("attcompression", chosen("compression", &["pglz", "lz4"]).map_or(text(""), letter)),
+            ("attoptions", options_array(Some(&options))),
             ("attnotnull", Datum::Bool(self.not_null && !self.dropped)),
             ("atthasdef", Datum::Bool(self.has_default)),
             ("atthasmissing", Datum::Bool(self.missing.is_some())),
@@ -436,6 +451,7 @@ fn table_attributes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
                 column.added_in > 1 && !column.dropped && !matches!(value, Datum::Null)
             }),
             statistics_target: table.statistics_targets.get(&(descriptor.oid, position)).copied(),
+            hints: table.hints.columns.get(&position),
             identity,
             is_generated: descriptor.generation(position).is_some(),
             domain: extra.and_then(|extra| extra.domain),

@@ -41,6 +41,19 @@ impl Printer {
             AlterAction::SetStorage { column } => {
                 self.alter_column(column).text("SET STORAGE EXTENDED")
             }
+            AlterAction::SetHints { column, hints } => match &hints[..] {
+                [(name, Some(value))] if crate::ddl::STORAGE_HINTS.contains(&name.as_str()) => {
+                    self.alter_column(column).text("SET ").text(name).text(" ").label(value)
+                }
+                [(_, None), ..] => {
+                    let names = Vec::from_iter(hints.iter().map(|it| it.0.clone()));
+                    self.alter_column(column).labels_clause("RESET ", &names)
+                }
+                _ => {
+                    let set = hints.iter().filter_map(|it| Some((it.0.clone(), it.1.clone()?)));
+                    self.alter_column(column).options("SET ", &Vec::from_iter(set))
+                }
+            },
             AlterAction::SetStatistics { column, target } => {
                 match column {
                     ColumnReference::Name(name) => self.alter_column(name),

@@ -73,6 +73,8 @@ impl Printer {
             (like.indexes, " INCLUDING INDEXES"),
             (like.comments, " INCLUDING COMMENTS"),
             (like.statistics, " INCLUDING STATISTICS"),
+            (like.hints[0], " INCLUDING STORAGE"),
+            (like.hints[1], " INCLUDING COMPRESSION"),
         ];
         self.text("LIKE ").qualified(&like.source);
         self.separated(&parts, "", |it, (is_included, words)| it.text_if(*is_included, words))
@@ -86,6 +88,9 @@ impl Printer {
             (true, _) => self.text("serial"),
             (false, _) => self.column_type(column.ty, column.named_type.as_ref()),
         };
+        self.separated(&column.hints, "", |it, (name, value)| {
+            it.text(" ").text(name).text(" ").label(value)
+        });
         // After DEFAULT, COLLATE would be part of the expression.
         self.collation(column.collation);
         self.optional(" ", &column.not_null, |it, not_null| {
@@ -145,12 +150,12 @@ impl Printer {
     }
 
     fn key(&mut self, key: &KeyColumns, is_of_column: bool) -> &mut Self {
-        let KeyColumns { columns, included, nulls_not_distinct } = key;
+        let KeyColumns { columns, included, nulls_not_distinct, parameters } = key;
         self.text_if(*nulls_not_distinct, " NULLS NOT DISTINCT");
-        match is_of_column {
-            true => self,
-            false => self.labels_clause(" ", columns).labels_clause(" INCLUDE ", included),
+        if !is_of_column {
+            self.labels_clause(" ", columns).labels_clause(" INCLUDE ", included);
         }
+        self.options(" WITH ", parameters)
     }
 
     fn action(&mut self, event: &str, action: ReferentialAction) -> &mut Self {

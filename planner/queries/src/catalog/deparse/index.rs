@@ -58,8 +58,8 @@ pub fn index_definition(
         None => descriptor.primary_key.iter().map(|column| (name(*column), "")).collect(),
     };
     let primary_key_index = table.primary_key_oids.map(|(_, index)| index);
-    let included = index.map(|index| index.oid).or(primary_key_index);
-    let included = included.map(|index| table.included_in(index)).unwrap_or_default();
+    let oid = index.map(|index| index.oid).or(primary_key_index);
+    let included = oid.map(|index| table.included_in(index)).unwrap_or_default();
     if part.column > 0 {
         let keys = keys.into_iter().map(|(text, _)| text);
         let mut all = keys.chain(included.iter().map(|column| name(*column)));
@@ -98,7 +98,7 @@ pub fn index_definition(
         let options = Vec::from_iter(options.map(|(name, value)| format!("{name}='{value}'")));
         definition += &format!(" WITH ({})", options.join(", "));
     }
-    let parameters = index.into_iter().flat_map(|it| table.storage_parameters(it.oid));
+    let parameters = oid.into_iter().flat_map(|it| table.storage_parameters(it));
     let parameters = Vec::from_iter(parameters.map(|(name, value)| match quote(&value) == value {
         true => format!("{name}={value}"),
         false => format!("{name}={}", quote_literal(&value)),
