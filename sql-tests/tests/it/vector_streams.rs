@@ -434,6 +434,8 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
     for sql in [
         format!("{search} 10"),
         format!("{search} 10 FOR SHARE"),
+        format!("{search} 2").replace("<->", "<#>"),
+        "SELECT FROM p ORDER BY 1 - (e <=> '[1,1]') DESC LIMIT 2".to_owned(),
         format!("{search} 2").replace("FROM p", "FROM (TABLE p UNION ALL TABLE p) s"),
         format!("{search} 2").replace("FROM p", "FROM (SELECT *, count(*) OVER () FROM p) s"),
         format!("{search} 2").replace("id", "count(*) OVER ()"),

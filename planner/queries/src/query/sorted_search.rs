@@ -1,6 +1,8 @@
 //! Recognizes a search that sorts its rows although their table has a vector index, for EXPLAIN and
 //! `cortex.problems`. Each relation says which of its columns come from such a table.
 
+use cortex_shard_api::expr::columns_of;
+
 use super::{
     search_below::equality,
     select::{Item, Stage, StageSort, sorted},
@@ -116,11 +118,12 @@ impl Binder<'_> {
     fn is_nearest_first(&self, items: &[Item], first: &StageSort, stage: Option<&Stage>) -> bool {
         let keys = self.sources_of_columns([sorted(items, first)].into_iter(), stage);
         keys.columns.iter().any(|(_, key)| {
-            key.any(&mut |part| {
-                let Kind::Column { column, level: 0 } = &part.kind else { return false };
-                let rows = column.table.as_ref().and_then(TableRows::of_table);
-                rows.is_some_and(|it| it.is_nearest_first(key, first.ascending))
-            })
+            is_other_distance(key, first.ascending)
+                || key.any(&mut |part| {
+                    let Kind::Column { column, level: 0 } = &part.kind else { return false };
+                    let rows = column.table.as_ref().and_then(TableRows::of_table);
+                    rows.is_some_and(|it| it.is_nearest_first(key, first.ascending))
+                })
         })
     }
 
@@ -159,6 +162,26 @@ impl Binder<'_> {
             })
         });
         traced.take(SOURCES_MAX).collect()
+    }
+}
+
+/// True if the key puts the nearest values of an indexed column first, by any distance operator.
+fn is_other_distance(key: &TypedExpr, ascending: bool) -> bool {
+    let Kind::Call { call, args } = &key.kind else { return false };
+    let is_indexed = |arg: &TypedExpr| {
+        let Kind::Column { column, level: 0 } = &uncast(arg).kind else { return false };
+        let indexes = column.table.iter().flat_map(|it| &it.descriptor.indexes);
+        let mut vectors = indexes.filter_map(|it| it.vector());
+        vectors.any(|it| columns_of(&it.vector).contains(&column.position))
+    };
+    match (call.signature.split('(').next().unwrap_or_default(), &args[..]) {
+        ("float8mi", [_, distance]) => is_other_distance(distance, !ascending),
+        (name, [left, right])
+            if name.ends_with("_distance") || name.ends_with("negative_inner_product") =>
+        {
+            ascending && is_indexed(left) != is_indexed(right)
+        }
+        _ => false,
     }
 }
 
