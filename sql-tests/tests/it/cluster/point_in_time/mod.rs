@@ -215,7 +215,9 @@ fn restores_from_faulty_s3_with_skewed_clocks_match_the_ledger() -> Result<()> {
     let (_alone, s3) = (super::alone(), s3::S3::start(&programs.join("bin/weed"))?);
     let mut cluster = skewed_cluster(&programs)?;
     let location = Path::new("s3://backups/some/prefix");
-    let variables = &[("AWS_ENDPOINT_URL", &*s3.faulty), ("AWS_SKIP_SIGNATURE", "true")];
+    // SeaweedFS sometimes keeps a connection open for minutes, and the proxy waits for its end.
+    let variables =
+        &[("AWS_ENDPOINT_URL", &*s3.faulty), ("AWS_SKIP_SIGNATURE", "true"), ("AWS_TIMEOUT", "5s")];
     let scenario = Scenario { location, variables, skew: 2_001_000, n_rounds: 6, n_restores: 20 };
     scenario.run(&mut cluster)?;
 
