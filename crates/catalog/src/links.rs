@@ -8,7 +8,7 @@ use cortex_shard_api::{
 
 use super::{
     Catalog, Schema, Sequence, Table, edit::Grouped, expressions::index_expressions,
-    shared_map::SharedMap,
+    shared_map::SharedMap, written_calls::inlined_routines,
 };
 
 /// A property by which tables are looked up.
@@ -38,6 +38,9 @@ pub enum Link {
     /// The table has a statistics object whose name has this hash.
     #[doc(hidden)]
     StatisticsName(u64),
+    /// An index of the table calls this routine.
+    #[doc(hidden)]
+    Indexed(Oid),
 }
 
 impl Link {
@@ -124,7 +127,10 @@ fn links_of(table: &Table) -> impl Iterator<Item = Link> {
         .chain(table.hints.statistics.iter().map(|it| it.oid))
         .chain(table.replication.members.iter().map(|it| it.oid))
         .chain(table.row_security.policies.iter().map(|it| it.oid));
+    let indexed = table.written_keys.values().flat_map(|it| it.values());
+    let indexed = indexed.chain(table.written_predicates.values()).flat_map(inlined_routines);
     (descriptor.foreign_keys.iter().map(|key| Link::Parent(key.parent)))
+        .chain(indexed.map(Link::Indexed))
         .chain(descriptor.group().map(Link::Group))
         .chain(flags.into_iter().filter_map(|(is_set, link)| is_set.then_some(link)))
         .chain(table.replication.members.iter().map(|it| Link::Publication(it.publication)))

@@ -5,8 +5,10 @@
 //! ends.
 
 use std::{
+    collections::BTreeSet,
     ops::{Deref, DerefMut},
     panic::Location,
+    sync::{Mutex, PoisonError},
 };
 
 use cortex_shard_api::{
@@ -455,6 +457,36 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::JsonMemberNotFound => SqlState("2203A"),
         ValueErrorKind::JsonNumberNotFound => SqlState("2203B"),
         ValueErrorKind::JsonObjectNotFound => SqlState("2203C"),
+        ValueErrorKind::Raised(_) => SqlState::RAISE_EXCEPTION,
+    }
+}
+
+impl SqlState {
+    /// Returns the SQLSTATE of a code that a routine has chosen, or 54000 after too many codes.
+    #[doc(hidden)]
+    pub fn raised(code: &str) -> SqlState {
+        /// A process keeps each code for good.
+        const CODES_MAX: usize = 100_000;
+        static CODES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+        let mut codes = CODES.lock().unwrap_or_else(PoisonError::into_inner);
+        match codes.get(code) {
+            Some(known) => SqlState(known),
+            None if codes.len() >= CODES_MAX => SqlState::PROGRAM_LIMIT_EXCEEDED,
+            None => {
+                let code = String::leak(code.to_owned());
+                codes.insert(code);
+                SqlState(code)
+            }
+        }
+    }
+
+    /// Like `value_state`, but keeps the code of `ValueErrorKind::Raised`.
+    #[doc(hidden)]
+    pub fn of_value(kind: ValueErrorKind) -> SqlState {
+        match kind {
+            ValueErrorKind::Raised(code) => SqlState::raised(&String::from_utf8_lossy(&code)),
+            kind => value_state(kind),
+        }
     }
 }
 
@@ -515,7 +547,7 @@ pub const fn plan_state(kind: PlanErrorKind) -> SqlState {
 impl From<ValueError> for PgError {
     #[track_caller]
     fn from(error: ValueError) -> PgError {
-        let mut out = PgError::new(value_state(error.kind), error.message);
+        let mut out = PgError::new(SqlState::of_value(error.kind), error.message);
         out.moves_rows = error.kind == ValueErrorKind::ShardKeyChange;
         out.detail = error.detail;
         out.hint = error.hint;
@@ -537,7 +569,11 @@ impl From<cortex_limits::Interrupt> for PgError {
 impl From<PlanError> for PgError {
     #[track_caller]
     fn from(error: PlanError) -> PgError {
-        let mut out = PgError::new(plan_state(error.kind), error.message);
+        let code = match error.kind {
+            PlanErrorKind::Value(kind) => SqlState::of_value(kind),
+            kind => plan_state(kind),
+        };
+        let mut out = PgError::new(code, error.message);
         out.position = error.position;
         out.detail = error.detail;
         out.hint = error.hint;

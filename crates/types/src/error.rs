@@ -158,6 +158,9 @@ pub enum ValueErrorKind {
     DataCorrupted,
     /// SQLSTATE 0A000: an update by key would change the shard key. Since protocol version 14.
     ShardKeyChange,
+    /// The SQLSTATE of RAISE in a function that a shard runs. Since protocol version 14.
+    #[doc(hidden)]
+    Raised([u8; 5]),
 }
 
 impl ValueErrorKind {

@@ -37,6 +37,15 @@ fn is_inlined_alike(old: &Routine, new: &Routine) -> bool {
         && old.inputs().map(|it| &it.default).eq(new.inputs().map(|it| &it.default))
 }
 
+/// True if a body may call a function of this name.
+fn calls(body: &str, name: &str) -> bool {
+    let (body, name) = (body.to_lowercase(), name.to_lowercase());
+    body.match_indices(&name).any(|(at, _)| {
+        !body[..at].ends_with(|it: char| it.is_alphanumeric() || it == '_')
+            && body[at + name.len()..].trim_start_matches('"').trim_start().starts_with('(')
+    })
+}
+
 impl Ddl<'_> {
     /// Runs a command on the routines of these names, and updates the copies of their bodies.
     pub(crate) fn change_routines(
@@ -238,14 +247,22 @@ impl Ddl<'_> {
         };
         let schemas = inlined.iter().filter_map(|it| Some(routines.get(it)?.schema));
         let Some(routine) = inlined.iter().find(|it| changed.contains(it)) else {
-            // A function that a body calls may have been dropped, and is created again now.
-            let is_dangling = inlined.iter().any(|it| !routines.contains_key(it))
+            // A new function can replace a missing one, or be a better match for a call in a body.
+            let names =
+                Vec::from_iter(changed.iter().filter_map(|it| Some(&routines.get(it)?.name)));
+            let may_call = |it: &Oid| {
+                routines.get(it).is_none_or(|it| names.iter().any(|name| calls(&it.body, name)))
+            };
+            let is_outdated = inlined.iter().any(may_call)
                 && self.authority().require_owner(object.owner()).is_ok();
-            return Ok(is_dangling.then(|| self.as_system(schemas, rebind).ok()).flatten());
+            return Ok(is_outdated.then(|| self.as_system(schemas, rebind).ok()).flatten());
         };
         self.as_system(schemas, rebind).map(Some).map_err(|cause| {
             let (routine, user) = (self.describe(Object::Routine(*routine)), self.describe(object));
-            PlanError::unsupported(format!("cannot change {routine} for {user}: {}", cause.message), "Keep the function to one expression that shards can compute, or drop the object that uses it.")
+            PlanError::unsupported(
+                format!("cannot change {routine} for {user}: {}", cause.message),
+                "Keep the function to what shards can compute, or drop the object that uses it.",
+            )
         })
     }
 

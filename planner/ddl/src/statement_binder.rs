@@ -166,10 +166,14 @@ impl PrincipalBinder<'_> {
             _ => false,
         };
         if binder.routines.has_calls || bound.any(&mut |it| is_call(it)) {
+            let message = match binder.routines.refusal {
+                Some((name, reason)) => format!("cannot use function {name} in {clause}: {reason}"),
+                None => format!("cannot use a function that shards cannot run in {clause}"),
+            };
             return Err(PlanError::unsupported(
-                format!("cannot use a function that is not inlined in {clause}"),
-                "Shards compute it. Use a function of one SQL expression, or one of PL/pgSQL that \
-                 has only IF and RETURN.",
+                message,
+                "Shards run only functions that compute a value from their arguments. Use a trigger \
+                 for others.",
             ));
         }
         // Shards evaluate the inlined functions, and check no privilege.

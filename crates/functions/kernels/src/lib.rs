@@ -18,6 +18,9 @@ pub mod document;
 
 pub mod scalar;
 
+#[doc(hidden)]
+pub mod compiled;
+
 pub mod row_checks;
 
 pub mod session;

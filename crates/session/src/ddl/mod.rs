@@ -599,6 +599,7 @@ impl Host {
         let settings = self.eval.settings.clone();
         let mut binder =
             Binder::for_principal(Principal::SERVER, &namespace, &settings, sql.into(), Vec::new());
+        binder.routines.bind_as_check();
         Ok(QueryPlan::new(binder.bind_query(&query)?))
     }
 }

@@ -1,13 +1,10 @@
 //! RAISE, GET DIAGNOSTICS and the CONTEXT of errors.
 
-use std::{collections::BTreeSet, sync::LazyLock};
-
 use cortex_errors::{PgError, SqlState};
 use cortex_planner::catalog::{Catalog, deparse::routine::identity, routines::Language};
 use cortex_session_api::statement::Notice;
 use cortex_shard_api::{Datum, Oid, SqlType, TypeMod};
 use cortex_sql_parser::plpgsql::{Diagnostic, Raise, code_of, is_sqlstate};
-use parking_lot::Mutex;
 
 use super::{
     control::Control,
@@ -16,8 +13,6 @@ use super::{
 };
 use crate::session::{Session, environment::Environment};
 
-/// A process keeps this many different SQLSTATEs that routines have raised.
-const CODES_MAX: usize = 100_000;
 /// CONTEXT ends at this length, which deep recursion reaches.
 const CONTEXT_BYTES_MAX: usize = 64 << 10;
 
@@ -52,7 +47,6 @@ impl Caller {
 
 /// Returns the SQLSTATE of a condition name or a code.
 pub(crate) fn state_of(condition: &str) -> Result<SqlState, PgError> {
-    static CODES: LazyLock<Mutex<BTreeSet<&'static str>>> = LazyLock::new(Mutex::default);
     if !is_sqlstate(condition) {
         return code_of(condition).map(SqlState).ok_or_else(|| {
             PgError::new(
@@ -61,19 +55,7 @@ pub(crate) fn state_of(condition: &str) -> Result<SqlState, PgError> {
             )
         });
     }
-    let mut codes = CODES.lock();
-    if let Some(known) = codes.get(condition) {
-        return Ok(SqlState(known));
-    }
-    if codes.len() >= CODES_MAX {
-        return Err(PgError::new(
-            SqlState::PROGRAM_LIMIT_EXCEEDED,
-            "too many different SQLSTATE codes",
-        ));
-    }
-    let code = String::leak(condition.to_owned());
-    codes.insert(code);
-    Ok(SqlState(code))
+    Ok(SqlState::raised(condition))
 }
 
 impl Frame {

@@ -227,6 +227,12 @@ impl ValueSettings {
     }
 }
 
+impl ValueSettings {
+    /// The value of `now_micros` with which `'now'` and `'today'` fail with 0A000.
+    #[doc(hidden)]
+    pub const NO_CLOCK: i64 = -1;
+}
+
 impl Default for ValueSettings {
     fn default() -> Self {
         ValueSettings {

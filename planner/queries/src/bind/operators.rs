@@ -437,6 +437,18 @@ impl Binder<'_> {
         let position = self.operator_position(left);
         let left = self.bind_expr(left, scope, clause)?;
         let array = self.bind_expr(inner, scope, clause)?;
+        self.quantified(left, &name, array, all, position)
+    }
+
+    /// Compares a value with the elements of an array, by the operator of this name.
+    pub(crate) fn quantified(
+        &mut self,
+        left: TypedExpr,
+        name: &str,
+        array: TypedExpr,
+        all: bool,
+        position: Option<usize>,
+    ) -> Result<TypedExpr, PlanError> {
         // An untyped array takes its type from the left side.
         let array = if array.ty.ty == SqlType::Unknown {
             let element = if left.ty.ty == SqlType::Unknown { SqlType::Text } else { left.ty.ty };
@@ -448,7 +460,7 @@ impl Binder<'_> {
             array
         };
         let Some(element) = array.ty.ty.element() else { return Err(not_an_array(position)) };
-        let call = registry::resolve_operator(&name, Some(left.ty.ty), element)
+        let call = registry::resolve_operator(name, Some(left.ty.ty), element)
             .map_err(|error| PlanError::from(error).at(position))?;
         if call.returns != SqlType::Bool {
             return Err(PlanError::new(
@@ -466,7 +478,7 @@ impl Binder<'_> {
             None => array,
         };
         if let Some(collation) = collation {
-            let call = registry::resolve_operator(&name, Some(SqlType::Bytea), SqlType::Bytea)?;
+            let call = registry::resolve_operator(name, Some(SqlType::Bytea), SqlType::Bytea)?;
             let (left, array) = (key(left, collation)?, key(array, collation)?);
             return Ok(expand_quantified(left, array, Arc::new(call), all));
         }

@@ -209,7 +209,10 @@ fn function(call: &ScalarFunctionExpr, precedence: u8, names: &Names) -> String 
         }
         _ => operand(arg, 0, names),
     };
-    let args: Vec<String> = call.args().iter().enumerate().map(argument).collect();
+    // The last arguments of a compiled function are its settings and its program.
+    let n_hidden = if call.fun().name() == cortex_functions::compiled::NAME { 2 } else { 0 };
+    let shown = call.args().iter().take(call.args().len().saturating_sub(n_hidden));
+    let args: Vec<String> = shown.enumerate().map(argument).collect();
     if let ([_], Some(ty)) = (args.as_slice(), call.fun().name().strip_prefix("cast_")) {
         return format!("{}::{ty}", operand(&call.args()[0], u8::MAX, names));
     }

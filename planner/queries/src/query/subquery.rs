@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use cortex_functions::compiled::Take;
 use cortex_functions::{
     effects::Calls,
     lower::{aggregate, array_of_list, balanced, literal},
@@ -110,6 +111,9 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
+        if self.is_compiling() {
+            return self.compile_value(query, Take::AtMostOne, scope);
+        }
         let nested = self.bind_nested(query, scope, clause)?;
         let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
         let Relational { plan, shape, .. } = nested.relational;
@@ -171,6 +175,9 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
+        if self.is_compiling() {
+            return self.compile_array(query, scope);
+        }
         let nested = self.bind_nested(query, scope, clause)?;
         let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
         let (plan, order_by) = ordered_rows(self, nested.relational.plan)?;
@@ -223,6 +230,9 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
+        if self.is_compiling() {
+            return self.compile_exists(query, scope);
+        }
         let nested = self.bind_nested(query, scope, clause)?;
         let mut plan = limit_series(bare_rows(nested.relational.plan)?, &lit(1_i64), None)?;
         if plan.inputs().into_iter().any(|it| super::locked::LockedSubquery::of(it).is_some()) {
@@ -252,6 +262,10 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         let position = self.operator_position(left);
         let left = self.bind_expr(left, scope, clause)?;
+        if self.is_compiling() {
+            let array = self.compile_array(query, scope)?;
+            return self.quantified(left, op, array, all, position);
+        }
         let nested = self.bind_nested(query, scope, clause)?;
         let lefts = match left.kind {
             Kind::Row(items) => items,

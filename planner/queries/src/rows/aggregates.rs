@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use cortex_functions::registry::{resolve_function, resolve_operator};
+use cortex_functions::{
+    compiled::Accumulator,
+    registry::{resolve_function, resolve_operator},
+};
 use cortex_row_executor::plan::{General, OrderedBy, Spec};
-use cortex_shard_api::{ScalarExpr, SqlType, TypeMod, version::is_spoken_by_all};
+use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, version::is_spoken_by_all};
 
 use super::{Function, is_keyed};
 use crate::bind::typed::{AggregateCall, Kind, TypedExpr};
@@ -62,6 +65,37 @@ pub(super) fn general(call: &AggregateCall) -> Option<(Spec, Vec<TypedExpr>)> {
     };
     let fits = matches!(args.len(), 1 | 2) && is_spoken_by_all(General::SINCE);
     (fits && spec.state().is_some()).then_some((spec, args))
+}
+
+/// Returns the aggregate for a compiled function, with its arguments.
+pub(crate) fn accumulator(call: &AggregateCall) -> Option<(Accumulator, Vec<TypedExpr>)> {
+    let (returns, one) = (call.call.returns, || TypedExpr::literal(Datum::Int8(1), SqlType::Int8));
+    let column = |position| ScalarExpr::Column { position, ty: returns.into() };
+    let keep_if = |operator: &str| {
+        let branches = vec![(operation(operator, returns, returns)?, column(0))];
+        Some(ScalarExpr::Case {
+            branches,
+            otherwise: Some(Box::new(column(1))),
+            ty: returns.into(),
+        })
+    };
+    let value = call.args.first().cloned().unwrap_or_else(one);
+    let (initial, step, value) = match function(call) {
+        Some(Function::Count) => {
+            let function = resolve_operator("+", Some(returns), returns).ok()?.signature;
+            let step = ScalarExpr::Call {
+                function,
+                args: vec![column(0), one().to_scalar()?],
+                ty: returns.into(),
+            };
+            (Datum::Int8(0), step, value)
+        }
+        Some(Function::Least) => (Datum::Null, keep_if("<=")?, value),
+        Some(Function::Greatest) => (Datum::Null, keep_if(">=")?, value),
+        Some(Function::Sum { add, divide: None }) => (Datum::Null, add, value.converted(returns)),
+        _ => return general(call).map(|(spec, args)| (Accumulator::State(spec), args)),
+    };
+    Some((Accumulator::Fold { initial, step, is_distinct: call.distinct }, vec![value]))
 }
 
 /// Converts the argument at a position, as `accumulate::prepare` does for DataFusion.

@@ -24,6 +24,7 @@ mod operators;
 mod resolve;
 pub(crate) mod shape;
 
+pub(crate) use aggregates::accumulator;
 pub use estimate::{Estimator, Sensitivity};
 pub use shape::Shape;
 
@@ -77,7 +78,7 @@ impl RowPlan {
 }
 
 /// True if values of this type compare as their key encodings do.
-fn is_keyed(ty: SqlType) -> bool {
+pub(crate) fn is_keyed(ty: SqlType) -> bool {
     use SqlType::{Array, Halfvec, Hstore, Json, Record, Sparsevec, Unknown, Vector, Void};
     !ty.is_text_search()
         && !matches!(

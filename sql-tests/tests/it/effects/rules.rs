@@ -46,11 +46,11 @@ impl Generator {
             });
         }
         if self.one_in(5) {
-            let create = format!("CREATE INDEX by_n ON {table} (n)");
+            let create = format!("CREATE INDEX by_n ON {table} (n, residue(m))");
             rules.push(Rule { label: "index".into(), create, drop: "DROP INDEX by_n".into() });
         }
         if self.one_in(8) {
-            rules.push(constraint("check", "solo", "CHECK (n % 11 <> 3)"));
+            rules.push(constraint("check", "solo", "CHECK (residue(n) <> 3)"));
         }
         rules
     }

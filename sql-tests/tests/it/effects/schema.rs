@@ -32,7 +32,7 @@ pub enum Layout {
 
 /// Name, parameters, volatility and body of functions that return an integer. `#` stands for a
 /// table. A body that starts with BEGIN is PL/pgSQL.
-const FUNCTIONS: [(&str, &str, &str, &str); 15] = [
+const FUNCTIONS: [(&str, &str, &str, &str); 16] = [
     ("note", "int, text, int", "", "BEGIN RAISE NOTICE '%|%(%)', $1, $2, $3; RETURN $3; END"),
     ("put", "int, int", "", "INSERT INTO log VALUES ($1, $2) RETURNING n"),
     ("logged", "int", "", "SELECT count(*)::int FROM log WHERE id = $1"),
@@ -59,6 +59,13 @@ const FUNCTIONS: [(&str, &str, &str, &str); 15] = [
     ("stable_peek_#", "int", " STABLE", "BEGIN RETURN (SELECT n FROM # WHERE id = $1); END"),
     ("total_#", "", "", "BEGIN RETURN (SELECT coalesce(sum(n), 0) FROM #); END"),
     ("stable_total_#", "", " STABLE", "SELECT coalesce(sum(n), 0)::int FROM #"),
+    // Shards run this function in checks and indexes.
+    (
+        "residue",
+        "n int",
+        " IMMUTABLE",
+        "BEGIN FOR i IN 1..2 LOOP n := n % (13 - i); END LOOP; RETURN n; END",
+    ),
 ];
 
 /// Returns the name and the CREATE statement of each object. An object uses only earlier objects.

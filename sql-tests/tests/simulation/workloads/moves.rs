@@ -58,6 +58,9 @@ impl Workload for Moves {
         &[
             "CREATE TABLE items (id int PRIMARY KEY, n int, body text)",
             "SELECT create_distributed_table('items', 'id', colocate_with => 'none')",
+            "CREATE FUNCTION number_in(body text) RETURNS int IMMUTABLE LANGUAGE plpgsql AS \
+             'BEGIN body := ltrim(body); RETURN body; END'",
+            "CREATE INDEX ON items (number_in(body))",
         ]
     }
 
@@ -94,6 +97,6 @@ impl Workload for Moves {
     async fn check(&self, client: &mut Client) -> Result<()> {
         self.items.check_table(client, "items").await?;
         finish(client).await?;
-        self.items.check_table(client, "items WHERE body::int = id").await
+        self.items.check_table(client, "items WHERE body::int = id AND number_in(body) >= 0").await
     }
 }

@@ -75,7 +75,8 @@ pub fn can_cast(from: SqlType, to: SqlType, context: CastContext) -> bool {
 }
 
 /// True if a cast needs no settings, clock or catalog.
-pub(crate) fn is_immutable_cast(from: SqlType, to: SqlType) -> bool {
+#[doc(hidden)]
+pub fn is_immutable_cast(from: SqlType, to: SqlType) -> bool {
     use SqlType::{Date, Interval, Time, Timestamp, Timestamptz, Timetz};
     match (from, to) {
         (Date | Interval | Time | Timestamp | Timetz, Date | Interval | Time | Timestamp)

@@ -45,6 +45,8 @@ pub use total::is_total;
 pub use resolve::{choose_overload_in_path, instantiate};
 
 pub use crate::deprecated::choose_overload;
+#[doc(hidden)]
+pub use routines::CompiledCall;
 pub use routines::{RoutineCall, is_routine};
 pub use types::{ArgType, category, is_preferred, type_by_name};
 
@@ -433,6 +435,14 @@ pub struct BoundCall {
     pub inner: Option<Arc<BoundCall>>,
 }
 
+impl BoundCall {
+    /// True if only a session can evaluate the call.
+    #[doc(hidden)]
+    pub fn needs_session(&self) -> bool {
+        matches!(self.implementation, Implementation::Session)
+    }
+}
+
 /// Maximum cached signatures. Variadic functions have an unlimited number of them.
 const BOUND_CALLS_MAX: usize = 10_000;
 
@@ -456,6 +466,9 @@ pub fn bound_call(signature: &str) -> Option<Arc<BoundCall>> {
 
 fn bind_signature(signature: &str) -> Option<BoundCall> {
     if let Some(call) = RoutineCall::of(signature) {
+        return Some(call.bound(signature));
+    }
+    if let Some(call) = CompiledCall::of(signature) {
         return Some(call.bound(signature));
     }
     for (prefix, all) in [(ANY_PREFIX, false), (ALL_PREFIX, true)] {

@@ -1,7 +1,8 @@
 //! Calls of user-defined routines.
 //!
 //! The registry has no catalog, so the signature carries all that an executor must know. The
-//! session runs the routine. Defaults store such signatures, so their format must not change.
+//! session runs the routine, unless it is compiled. The catalog stores such signatures, so their
+//! format must not change.
 
 use cortex_shard_api::{Oid, SqlType, TypeMod, collation::Collation};
 
@@ -9,6 +10,10 @@ use super::{BoundCall, ResolvedCall, Volatility};
 use crate::kernels::{call::Implementation, table::Totality};
 
 const PREFIX: &str = "routine:";
+const COMPILED_PREFIX: &str = "compiled:";
+
+const VOLATILITIES: [(char, Volatility); 3] =
+    [('i', Volatility::Immutable), ('s', Volatility::Stable), ('v', Volatility::Volatile)];
 
 /// A call of a user's function or procedure, with the actual types of polymorphic parameters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -84,6 +89,63 @@ impl RoutineCall {
     /// No call counts as immutable, because a cached plan would keep its result.
     fn volatility(&self) -> Volatility {
         if self.is_volatile { Volatility::Volatile } else { Volatility::Stable }
+    }
+}
+
+/// A call that has its function's program as an argument; see `crate::compiled`.
+#[derive(Clone, Debug)]
+pub struct CompiledCall {
+    /// `Oid::INVALID` for a subquery in the function.
+    pub routine: Oid,
+    pub args: Vec<TypeMod>,
+    pub returns: TypeMod,
+    pub volatility: Volatility,
+    pub is_strict: bool,
+}
+
+impl CompiledCall {
+    /// Reads a signature of the form `compiled:oid:flags:result(arguments)`.
+    pub fn of(signature: &str) -> Option<CompiledCall> {
+        let rest = signature.strip_prefix(COMPILED_PREFIX)?.strip_suffix(')')?;
+        let (head, args) = rest.split_once('(')?;
+        let mut parts = head.split(':');
+        let (routine, flags, returns) = (parts.next()?, parts.next()?, parts.next()?);
+        Some(CompiledCall {
+            routine: Oid(routine.parse().ok()?),
+            args: args.split_terminator(',').map(read_type).collect::<Option<_>>()?,
+            returns: read_type(returns)?,
+            volatility: VOLATILITIES.iter().find(|it| flags.contains(it.0))?.1,
+            is_strict: flags.contains('n'),
+        })
+    }
+
+    pub fn resolved(&self) -> ResolvedCall {
+        let flags = VOLATILITIES.iter().filter(|it| it.1 == self.volatility).map(|it| it.0);
+        let flags = String::from_iter(flags.chain(self.is_strict.then_some('n')));
+        let args = Vec::from_iter(self.args.iter().copied().map(write_type)).join(",");
+        let (routine, returns) = (self.routine, write_type(self.returns));
+        ResolvedCall {
+            signature: format!("{COMPILED_PREFIX}{routine}:{flags}:{returns}({args})"),
+            arg_types: self.args.iter().map(|it| it.ty).collect(),
+            returns: self.returns.ty,
+            volatility: self.volatility,
+            returns_set: false,
+        }
+    }
+
+    pub(super) fn bound(&self, signature: &str) -> BoundCall {
+        BoundCall {
+            signature: signature.to_owned(),
+            name: crate::compiled::NAME,
+            args: self.args.iter().map(|it| it.ty).collect(),
+            returns: self.returns.ty,
+            strict: self.is_strict,
+            volatility: self.volatility,
+            returns_set: false,
+            implementation: Implementation::Scalar(crate::compiled::call),
+            totality: Totality::MayFail,
+            inner: None,
+        }
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use cortex_functions::registry::{CastContext, Volatility};
+use cortex_functions::{
+    registry::{CastContext, Volatility},
+    scalar,
+};
 use cortex_shard_api::{
     Datum, SqlType, TypeMod,
     value::row_type::{RowTypeId, RowTypes},
@@ -11,7 +14,7 @@ use cortex_sql_parser::{
     Ast,
     plpgsql::{Conflict, Op, Program, Source, Sql},
 };
-use sqlparser::ast::{Query, SelectItem, Statement};
+use sqlparser::ast::{Expr, Query, SelectItem, Statement};
 
 use super::{Variables, call::Chosen};
 use crate::{
@@ -24,7 +27,8 @@ use crate::{
         write::is_write,
     },
     catalog::{
-        Namespace,
+        Namespace, Table,
+        links::Link,
         naming::split_qualified,
         routines::{DeclaredType, Routine, RoutineVolatility},
     },
@@ -36,7 +40,7 @@ const DEPTH_MAX: usize = 8;
 /// An argument is copied to each use, so its size is limited.
 const ARGUMENT_NODES_MAX: usize = 100;
 
-fn query_of(sql: &Sql) -> Option<&Query> {
+pub(super) fn query_of(sql: &Sql) -> Option<&Query> {
     let Ast::Sql(statement) = &**sql.ast.as_ref().ok()? else { return None };
     match &**statement {
         Statement::Query(query)
@@ -46,6 +50,23 @@ fn query_of(sql: &Sql) -> Option<&Query> {
         }
         _ => None,
     }
+}
+
+/// Returns the expression of a query that consists of nothing else.
+pub(super) fn only_expression(query: &Query) -> Option<&Expr> {
+    let select = plain_select(query).filter(|it| it.from.is_empty() && it.selection.is_none())?;
+    match &select.projection[..] {
+        _ if query.order_by.is_some() || query.limit_clause.is_some() => None,
+        [SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }] => Some(expr),
+        _ => None,
+    }
+}
+
+fn reads_other_table(arg: &TypedExpr, table: &Table) -> bool {
+    arg.any(&mut |it| {
+        let Kind::Column { column, .. } = &it.kind else { return false };
+        column.table.as_ref().is_some_and(|it| it.descriptor.oid != table.descriptor.oid)
+    })
 }
 
 fn is_copyable(arg: &TypedExpr) -> bool {
@@ -65,14 +86,15 @@ fn is_copyable(arg: &TypedExpr) -> bool {
 impl Binder<'_> {
     /// Runs `bind` with the parameters standing for the arguments. Returns `None` if the routine
     /// must be called. The call then reports any error in the body.
-    fn inside<T>(
+    pub(super) fn inside<T>(
         &mut self,
         routine: &Routine,
         args: &[TypedExpr],
         bind: impl FnOnce(&mut Self, &Arc<Program>) -> Option<T>,
     ) -> Option<T> {
         let (options, state) = (&routine.options, &self.routines);
-        let is_plain = !options.is_security_definer
+        // The role makes no difference to a body that reads neither tables nor the session.
+        let is_plain = (!options.is_security_definer || state.compiling.is_some())
             && options.settings.iter().all(|it| state.must_inline && it.0 == "search_path")
             && routine.returns.domain().is_none();
         // A cached plan would keep the time.
@@ -116,22 +138,14 @@ impl Binder<'_> {
         bound
     }
 
-    fn enter(&mut self, sql: &Sql) {
+    pub(super) fn enter(&mut self, sql: &Sql) {
         if let Some(variables) = &mut self.routines.variables {
             variables.scope = Some(sql.scope);
         }
     }
 
     fn inline_expression(&mut self, sql: &Sql, ty: TypeMod) -> Option<TypedExpr> {
-        let query =
-            query_of(sql).filter(|it| it.order_by.is_none() && it.limit_clause.is_none())?;
-        let select =
-            plain_select(query).filter(|it| it.from.is_empty() && it.selection.is_none())?;
-        let [SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }] =
-            &select.projection[..]
-        else {
-            return None;
-        };
+        let expr = only_expression(query_of(sql)?)?;
         self.enter(sql);
         let value = self
             .bind_expr(expr, &Scope::empty(), Clause::Values)
@@ -192,7 +206,8 @@ impl Binder<'_> {
         path
     }
 
-    /// Returns the body of a function that computes one value.
+    /// Returns an expression that computes the value of a function without the session: its body,
+    /// or where shards must evaluate it, a call of the compiled function.
     pub(super) fn inline_value(
         &mut self,
         routine: &Routine,
@@ -200,7 +215,15 @@ impl Binder<'_> {
         ty: TypeMod,
         clause: Clause,
     ) -> Option<TypedExpr> {
+        if routine.returns_set || matches!(ty.ty, SqlType::Record | SqlType::Void) {
+            return None;
+        }
         let is_immutable = routine.options.volatility == RoutineVolatility::Immutable;
+        // A query can use an index only if both have the same expression.
+        let is_indexed = || {
+            let mut tables = self.namespace.catalog.linked_tables(Link::Indexed(routine.oid));
+            tables.any(|table| !args.iter().any(|it| reads_other_table(it, table)))
+        };
         let in_shard = self.routines.must_inline
             || matches!(
                 clause,
@@ -208,24 +231,49 @@ impl Binder<'_> {
                     | Clause::Generated
                     | Clause::IndexExpression
                     | Clause::IndexPredicate
-            );
-        if routine.returns_set
-            || matches!(ty.ty, SqlType::Record | SqlType::Void)
-            || routine.outputs().count() > 0
-        {
-            return None;
-        }
+            )
+            || is_immutable && is_indexed();
         let path = in_shard.then(|| self.path_inside(routine));
-        let outer = (
-            std::mem::replace(&mut self.routines.must_inline, in_shard),
-            std::mem::replace(&mut self.routines.body_path, path),
-        );
+        let state = &mut self.routines;
+        let outer = (state.must_inline, state.is_in_check, state.body_path.take());
+        let calls = (state.has_calls, state.has_stable_calls);
+        (state.must_inline, state.body_path) = (in_shard, path);
+        state.is_in_check |= clause == Clause::Check;
+        let mut value = self.inline_body(routine, args, ty);
+        let needs_settings = |body: &TypedExpr| {
+            is_immutable
+                && !self.routines.is_in_check
+                && !self.is_compiling()
+                && body.to_row_scalar().is_some_and(|it| !scalar::is_immutable(&it))
+        };
+        if in_shard
+            && value.as_ref().is_none_or(needs_settings)
+            && let Some(compiled) = self.compile_call(routine, args, ty)
+        {
+            // The calls of the attempt to inline are gone.
+            (self.routines.has_calls, self.routines.has_stable_calls) = calls;
+            value = Some(compiled);
+        }
+        let state = &mut self.routines;
+        (state.must_inline, state.is_in_check, state.body_path) = outer;
+        if let (Some(compiling), Some(_)) = (&mut state.compiling, &value) {
+            compiling.routines.insert(routine.oid);
+        }
+        value
+    }
+
+    fn inline_body(
+        &mut self,
+        routine: &Routine,
+        args: &[TypedExpr],
+        ty: TypeMod,
+    ) -> Option<TypedExpr> {
+        let is_immutable = routine.options.volatility == RoutineVolatility::Immutable;
         let body = self.inside(routine, args, |binder, program| {
-            (program.is_sql || is_immutable || in_shard)
+            let is_wanted = program.is_sql || is_immutable || binder.routines.must_inline;
+            (is_wanted && routine.outputs().count() == 0)
                 .then(|| binder.inline_code(program, 0, ty, &mut 64))?
-        });
-        (self.routines.must_inline, self.routines.body_path) = outer;
-        let body = body?;
+        })?;
         let is_volatile = body.any(&mut |it| matches!(&it.kind, Kind::Call { call, .. } if call.volatility == Volatility::Volatile));
         if is_volatile && !routine.is_volatile() {
             return None;

@@ -2,6 +2,9 @@
 
 mod call;
 pub mod check;
+mod compile;
+mod compile_query;
+mod compile_steps;
 mod deferred;
 mod inline;
 pub mod signature;
@@ -51,13 +54,33 @@ pub struct RoutineState {
     pub keeps_calls: bool,
     /// True inside an expression that shards evaluate, where a call is no alternative to inlining.
     must_inline: bool,
+    /// True inside a check, whose functions need not be immutable.
+    is_in_check: bool,
+    /// Set while a body is compiled for shards.
+    compiling: Option<compile::Compiling>,
+    /// The name of the first function that shards cannot run, and the reason.
+    #[doc(hidden)]
+    pub refusal: Option<(String, String)>,
     /// The search path of the body that is being inlined, if it is not the session's.
     body_path: Option<Vec<String>>,
     /// See `Binder::definition`.
     pub(crate) definition: Option<std::sync::Arc<super::definition::Definition>>,
 }
 
+impl RoutineState {
+    /// Inlines or compiles every function, for a query that verifies the rows of a check.
+    #[doc(hidden)]
+    pub fn bind_as_check(&mut self) {
+        (self.must_inline, self.is_in_check) = (true, true);
+    }
+}
+
 impl super::Binder<'_> {
+    /// True while a body is compiled for shards. Its subqueries are then compiled too.
+    pub(crate) fn is_compiling(&self) -> bool {
+        self.routines.compiling.is_some()
+    }
+
     /// Binds a stored text, which must not see the variables of an inlined function.
     pub(crate) fn without_variables<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let state = &mut self.routines;

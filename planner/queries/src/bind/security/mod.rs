@@ -128,7 +128,7 @@ impl<'a> Binder<'a> {
         self.take_requirements().check(&self.namespace.catalog)
     }
 
-    fn acting_role(&self) -> Option<Oid> {
+    pub(super) fn acting_role(&self) -> Option<Oid> {
         self.security.principal.map(|it| self.security.acting.unwrap_or(it.role))
     }
 

@@ -3,6 +3,7 @@
 //! sqlparser accepts only columns as the target. Our parser removes other targets from the SQL
 //! string and stores them in the same place as `overriding`, where the binder reads them.
 
+use cortex_functions::compiled::without_settings;
 use cortex_shard_api::{
     ScalarExpr, ValueErrorKind,
     client::Arbiter,
@@ -134,10 +135,16 @@ fn find(
 ) -> Result<Arbiter, PlanError> {
     let indexes = &table.descriptor.indexes;
     find_among(table, indexes, keys, predicate).or_else(|_| {
-        // An index created before its functions changed is still an arbiter.
-        let indexes = Vec::from_iter(indexes.iter().map(IndexDescriptor::in_todays_meaning));
-        let keys = Vec::from_iter(keys.iter().map(ScalarExpr::in_todays_meaning));
-        find_among(table, &indexes, &keys, predicate.map(ScalarExpr::in_todays_meaning).as_ref())
+        // An index is still an arbiter if it was created before its functions changed, or with
+        // other settings.
+        let written = |expr: &ScalarExpr| without_settings(expr.in_todays_meaning());
+        let mut indexes = indexes.clone();
+        for index in &mut indexes {
+            index.expressions.iter_mut().for_each(|it| it.expr = written(&it.expr));
+            index.predicate = index.predicate.as_ref().map(written);
+        }
+        let keys = Vec::from_iter(keys.iter().map(written));
+        find_among(table, &indexes, &keys, predicate.map(written).as_ref())
     })
 }
 

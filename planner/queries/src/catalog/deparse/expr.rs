@@ -276,6 +276,9 @@ impl<'a> Deparser<'a> {
                 let name = quote(&fields.get(usize::try_from(*at).ok()?)?.name);
                 Some(Node::Field(self.node(row).into(), name))
             }
+            _ if let Some(call) = registry::CompiledCall::of(function) => {
+                self.routine_call(call.routine, args)
+            }
             _ => self.routine_call(registry::RoutineCall::of(function)?.routine, args),
         }
     }

@@ -22,8 +22,8 @@ use crate::{
 };
 
 /// A function in FROM as it is written.
-pub(super) struct TableFunction<'f> {
-    name: String,
+pub(crate) struct TableFunction<'f> {
+    pub name: String,
     call: Option<(&'f ObjectName, &'f [FunctionArg])>,
     /// The arguments of a built-in function, which takes them only by position.
     args: Result<Vec<&'f Expr>, PlanError>,
@@ -31,8 +31,8 @@ pub(super) struct TableFunction<'f> {
     rows_from: Vec<TableFunction<'f>>,
     /// A call with a syntax of its own, such as CAST or CURRENT_DATE.
     keyword_call: Option<&'f Expr>,
-    alias: Option<&'f TableAlias>,
-    ordinality: bool,
+    pub alias: Option<&'f TableAlias>,
+    pub ordinality: bool,
     position: Option<usize>,
 }
 
@@ -127,7 +127,7 @@ fn listed_function(expr: &Expr, position: Option<usize>) -> TableFunction<'_> {
 
 impl Binder<'_> {
     /// The call and alias of a function in FROM.
-    pub(super) fn table_function<'f>(
+    pub(crate) fn table_function<'f>(
         &self,
         factor: &'f TableFactor,
     ) -> Result<TableFunction<'f>, PlanError> {
@@ -200,7 +200,7 @@ impl Binder<'_> {
     }
 
     /// The function's calls: one, or one for each array of `unnest(a, b)`.
-    pub(super) fn bind_table_calls(
+    pub(crate) fn bind_table_calls(
         &mut self,
         function: &TableFunction<'_>,
         scope: &Scope,

@@ -536,6 +536,11 @@ impl Parts {
                 self.micros = 0;
                 TIME | ZONE
             }
+            Word::Now | Word::Today | Word::Tomorrow | Word::Yesterday
+                if settings.now_micros == ValueSettings::NO_CLOCK =>
+            {
+                return Err(Failure::NoClock);
+            }
             Word::Now => self.take_now(settings, time_only),
             Word::Today if !time_only => self.take_day(settings, 0),
             Word::Tomorrow if !time_only => self.take_day(settings, 1),

@@ -54,6 +54,8 @@ enum Failure {
     Displacement,
     /// SQLSTATE 22023, `invalid_parameter_value`.
     UnknownZone(String),
+    /// SQLSTATE 0A000: see `ValueSettings::NO_CLOCK`.
+    NoClock,
 }
 
 impl Failure {
@@ -65,6 +67,11 @@ impl Failure {
             )
         };
         match self {
+            Failure::NoClock => ValueError::new(
+                ValueErrorKind::Unsupported,
+                "a function of an index or a generated column cannot read the current time",
+            )
+            .with_hint("Pass a date instead of \"now\", \"today\", \"tomorrow\" or \"yesterday\"."),
             Failure::Format => ValueError::new(
                 ValueErrorKind::InvalidDatetime,
                 format!("invalid input syntax for type {type_name}: \"{text}\""),
