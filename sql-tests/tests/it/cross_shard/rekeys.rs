@@ -11,32 +11,31 @@ use cortex_sql_tests::{Client, ClusterServer, cluster::Node, patience::await_val
 use super::races::{IS_WAITING, SCHEMA, code, start};
 use crate::locks::value;
 
-/// Runs `work` on each client, while the first row of `parents` keeps changing its tenant. It
-/// cycles through the tenants below 10.
+/// Cycles the first row of `parents` through the tenants below 10.
+const MOVE: &str = "UPDATE parents SET tenant = coalesce(nullif(tenant + 1, 10), 0) WHERE id = 1";
+const MOVE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Runs `work` on each client, while the first row of `parents` keeps changing its tenant.
 fn beside_mover<const N: usize>(
     mover: &mut Client,
     clients: [&mut Client; N],
     work: impl Fn(&mut Client) -> Result<()> + Sync,
 ) -> Result<()> {
-    beside_resting_mover(mover, clients, || false, work)
+    beside_paced_mover(mover, clients, || MOVE_INTERVAL, work)
 }
 
-/// Like `beside_mover`, but the row stays in its place while `rests` returns true.
-fn beside_resting_mover<const N: usize>(
+/// Like `beside_mover`, but `interval` returns the pause after each move.
+fn beside_paced_mover<const N: usize>(
     mover: &mut Client,
     clients: [&mut Client; N],
-    rests: impl Fn() -> bool,
+    interval: impl Fn() -> Duration,
     work: impl Fn(&mut Client) -> Result<()> + Sync,
 ) -> Result<()> {
     thread::scope(|scope| {
         let workers = clients.map(|client| scope.spawn(|| work(client)));
         while !workers.iter().all(|it| it.is_finished()) {
-            if !rests() {
-                mover.simple(
-                    "UPDATE parents SET tenant = coalesce(nullif(tenant + 1, 10), 0) WHERE id = 1",
-                )?;
-            }
-            thread::sleep(Duration::from_millis(20));
+            mover.simple(MOVE)?;
+            thread::sleep(interval());
         }
         workers.into_iter().try_for_each(|it| it.join().ok().context("the thread panicked")?)
     })
@@ -113,28 +112,39 @@ fn statement_keeps_no_lock_on_a_row_that_has_left() -> Result<()> {
 
 #[test]
 fn writers_of_a_key_meet_its_row_while_it_changes_shards() -> Result<()> {
-    let (_cluster, [mut mover, mut other, _]) = start()?;
+    let (_cluster, [mut mover, mut other, mut observer]) = start()?;
     mover.simple("ALTER TABLE parents ADD code int; UPDATE parents SET code = id")?;
     mover.simple("CREATE UNIQUE INDEX ON parents (code)")?;
     let writes = [
-        ("INSERT INTO parents VALUES (1, 1, 1) ON CONFLICT (id) DO NOTHING", "", 40),
-        ("INSERT INTO parents VALUES (1, 1, 1) ON CONFLICT (id) DO UPDATE SET code = 1", "", 40),
-        ("UPDATE parents SET code = 1 FROM (VALUES (1)) s (n) WHERE id = n", "", 20),
-        ("INSERT INTO parents VALUES (1, 5)", "23505", 20),
+        ("INSERT INTO parents VALUES (1, 1, 1) ON CONFLICT (id) DO NOTHING", "0"),
+        ("INSERT INTO parents VALUES (1, 1, 1) ON CONFLICT (id) DO UPDATE SET code = 1", "1"),
+        ("UPDATE parents SET code = 1 FROM (VALUES (1)) s (n) WHERE id = n", "1"),
+        ("INSERT INTO parents VALUES (1, 5)", "23505"),
     ];
-    // On a busy machine, every attempt can lose the race. After 15 s, 40001 would be correct.
+    let outcome = |client: &mut Client| match client.answer() {
+        Ok(reply) => reply.n_rows().to_string(),
+        Err(error) => error.code().unwrap_or("lost").to_owned(),
+    };
+    // Each write is certain to meet a move here, from each tenant to the next.
+    for (sql, expected) in writes {
+        for _ in 0..10 {
+            mover.simple(&format!("BEGIN; {MOVE}"))?;
+            other.send_query(sql)?;
+            await_value(&mut observer, IS_WAITING, "t").context(sql)?;
+            mover.simple("COMMIT")?;
+            let found = outcome(&mut other);
+            ensure!(found == expected, "{sql}: {found:?}");
+        }
+    }
+    // The speed of the machine decides who wins a race. So the mover slows down until the write ends.
     let begun = parking_lot::Mutex::new(Instant::now());
-    let rests = || begun.lock().elapsed() > Duration::from_secs(5);
-    beside_resting_mover(&mut mover, [&mut other], rests, |client| {
-        for (sql, expected, n_runs) in writes {
-            let mut n_starved = 0;
-            for _ in 0..n_runs {
-                *begun.lock() = Instant::now();
-                let found = code(client, sql);
-                ensure!(found == expected, "{sql}: {found:?}");
-                n_starved += usize::from(rests());
-                ensure!(n_starved <= n_runs / 2, "{sql} succeeds only while its row rests");
-            }
+    let interval = || MOVE_INTERVAL.max(begun.lock().elapsed() / 2);
+    beside_paced_mover(&mut mover, [&mut other], interval, |client| {
+        for (sql, expected) in writes.repeat(15) {
+            *begun.lock() = Instant::now();
+            client.send_query(sql)?;
+            let found = outcome(client);
+            ensure!(found == expected, "{sql}: {found:?}");
         }
         Ok(())
     })
