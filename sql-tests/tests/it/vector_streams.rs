@@ -451,6 +451,15 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
         format!("WITH d AS (DELETE FROM p WHERE id = 9) SELECT FROM ({search} 2) s FOR UPDATE"),
         format!("{search} 2 FOR UPDATE").replace("id", "random()"),
         format!("{search} 2").replace("FROM p", "FROM (TABLE p OFFSET 0) s"),
+        format!("{search} 2").replace("FROM p", "FROM (TABLE p LIMIT 5000) s"),
+        "SELECT FROM p ORDER BY (e <-> '[0,0]')::real LIMIT 2".to_owned(),
+        "SELECT FROM p ORDER BY round(e <-> '[0,0]') LIMIT 2".to_owned(),
+        "SELECT FROM p ORDER BY coalesce(e <-> '[0,0]', 0) LIMIT 2".to_owned(),
+        "SELECT FROM p ORDER BY 1 / (1 + (e <-> '[0,0]')) DESC LIMIT 2".to_owned(),
+        "SELECT FROM p ORDER BY b + (e <-> '[0,0]') LIMIT 2".to_owned(),
+        "SELECT FROM p ORDER BY e::sparsevec <-> '{}/2' LIMIT 2".to_owned(),
+        "SELECT FROM p ORDER BY binary_quantize(e) <~> B'10' LIMIT 2".to_owned(),
+        "SELECT FROM p ORDER BY e <-> '[0,0]' DESC LIMIT 2".to_owned(),
         "SELECT b FROM p GROUP BY b ORDER BY min(e <-> '[0,0]') LIMIT 2".to_owned(),
         "SELECT FROM (SELECT min(e <-> '[0,0]') AS d FROM p GROUP BY b) s ORDER BY d LIMIT 2"
             .to_owned(),
@@ -475,6 +484,7 @@ fn search_that_sorts_is_explained_and_listed() -> Result<()> {
         format!("p WHERE id IN ({search} 5)"),
         format!("p WHERE id = ANY (ARRAY({search} 5))"),
         format!("p JOIN ({search} 5) s USING (id)"),
+        "(TABLE p LIMIT 5) s".to_owned(),
         format!("p WHERE EXISTS (SELECT FROM ({search} 5) s WHERE s.id = p.id)"),
     ] {
         let sql = format!("SELECT count(*) OVER () FROM {reranked} ORDER BY e <-> '[9,0]' LIMIT 2");

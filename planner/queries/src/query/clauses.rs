@@ -211,8 +211,8 @@ impl Binder<'_> {
             relational.shape = self.complete_shape(shape, targets, &locking);
             super::streamed_search::search_below_ranks(&mut relational)?;
         }
-        if counts.limit.is_some() {
-            relational.sources = Default::default();
+        if let Some(limit) = &counts.limit {
+            relational.sources = relational.sources.limited(limit);
         }
         if counts.limit.is_some() || counts.offset.is_some() {
             relational.plan = match counts.has_subquery() {

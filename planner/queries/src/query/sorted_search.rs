@@ -1,7 +1,7 @@
 //! Recognizes a search that sorts its rows although their table has a vector index, for EXPLAIN and
 //! `cortex.problems`. Each relation says which of its columns come from such a table.
 
-use cortex_shard_api::expr::columns_of;
+use cortex_shard_api::{Datum, SqlType, expr::columns_of};
 
 use super::{
     search_below::equality,
@@ -11,7 +11,6 @@ use crate::{
     bind::{
         Binder, Scope, TypedExpr,
         calls::uncast,
-        search::TableRows,
         typed::{ColumnRef, Kind, SubqueryKind},
     },
     rows::shape::is_shallow,
@@ -20,7 +19,10 @@ use crate::{
 /// For each column. Nested unions could otherwise multiply them.
 const SOURCES_MAX: usize = 4;
 
-/// How a relation derives from tables with a vector index. It is empty after a LIMIT.
+/// A sort of at most this many rows is too cheap for a warning.
+const FEW_ROWS: i64 = 1_000;
+
+/// How a relation derives from tables with a vector index.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sources {
     /// Positions of columns, with their values over the row of such a table.
@@ -37,6 +39,13 @@ pub(crate) struct Sources {
 impl Sources {
     pub(super) fn union(self, other: Sources) -> Sources {
         Sources { columns: [self.columns, other.columns].concat(), ..Sources::default() }
+    }
+
+    /// Returns the sources after a LIMIT. A search, or a few rows, can be sorted again without a
+    /// warning.
+    pub(super) fn limited(self, limit: &TypedExpr) -> Sources {
+        let is_few = matches!(limit.kind, Kind::Literal(Datum::Int8(n)) if n <= FEW_ROWS);
+        if is_few || self.is_by_distance { Sources::default() } else { self }
     }
 
     fn at(&self, position: usize) -> Vec<TypedExpr> {
@@ -59,7 +68,7 @@ impl Binder<'_> {
     /// Traces the items of a SELECT with groups, before their aggregates become columns.
     pub(super) fn sources_of_groups(&self, items: &[Item], first: Option<&StageSort>) -> Sources {
         Sources {
-            has_sorted_groups: first.is_some_and(|key| self.is_nearest_first(items, key, None)),
+            has_sorted_groups: first.is_some_and(|key| self.has_distance(items, key, None)),
             ..self.sources_of_columns(items.iter().map(|it| &it.expr), None)
         }
     }
@@ -112,19 +121,12 @@ impl Binder<'_> {
 
     fn is_by_distance(&self, stage: &Stage) -> bool {
         let Some(first) = stage.order_by.first() else { return stage.sources.is_by_distance };
-        stage.sources.has_sorted_groups || self.is_nearest_first(&stage.items, first, Some(stage))
+        stage.sources.has_sorted_groups || self.has_distance(&stage.items, first, Some(stage))
     }
 
-    fn is_nearest_first(&self, items: &[Item], first: &StageSort, stage: Option<&Stage>) -> bool {
+    fn has_distance(&self, items: &[Item], first: &StageSort, stage: Option<&Stage>) -> bool {
         let keys = self.sources_of_columns([sorted(items, first)].into_iter(), stage);
-        keys.columns.iter().any(|(_, key)| {
-            is_other_distance(key, first.ascending)
-                || key.any(&mut |part| {
-                    let Kind::Column { column, level: 0 } = &part.kind else { return false };
-                    let rows = column.table.as_ref().and_then(TableRows::of_table);
-                    rows.is_some_and(|it| it.is_nearest_first(key, first.ascending))
-                })
-        })
+        keys.columns.iter().any(|(_, key)| key.any(&mut is_distance))
     }
 
     /// Returns copies of an expression, each with one column traced to its table.
@@ -165,24 +167,20 @@ impl Binder<'_> {
     }
 }
 
-/// True if the key puts the nearest values of an indexed column first, by any distance operator.
-fn is_other_distance(key: &TypedExpr, ascending: bool) -> bool {
-    let Kind::Call { call, args } = &key.kind else { return false };
-    let is_indexed = |arg: &TypedExpr| {
-        let Kind::Column { column, level: 0 } = &uncast(arg).kind else { return false };
+/// True for any measure between an indexed vector and another vector.
+fn is_distance(expr: &TypedExpr) -> bool {
+    let Kind::Call { args, .. } = &expr.kind else { return false };
+    let [left, right] = &args[..] else { return false };
+    let is_vector = |it: &TypedExpr| it.ty.ty.is_vector() || it.ty.ty == SqlType::Bit;
+    let mut is_indexed = |part: &TypedExpr| {
+        let Kind::Column { column, level: 0 } = &part.kind else { return false };
         let indexes = column.table.iter().flat_map(|it| &it.descriptor.indexes);
         let mut vectors = indexes.filter_map(|it| it.vector());
         vectors.any(|it| columns_of(&it.vector).contains(&column.position))
     };
-    match (call.signature.split('(').next().unwrap_or_default(), &args[..]) {
-        ("float8mi", [_, distance]) => is_other_distance(distance, !ascending),
-        (name, [left, right])
-            if name.ends_with("_distance") || name.ends_with("negative_inner_product") =>
-        {
-            ascending && is_indexed(left) != is_indexed(right)
-        }
-        _ => false,
-    }
+    expr.ty.ty == SqlType::Float8
+        && args.iter().all(is_vector)
+        && left.any(&mut is_indexed) != right.any(&mut is_indexed)
 }
 
 /// Returns the operands that a condition looks up: both sides of `=`, or the left side of IN.

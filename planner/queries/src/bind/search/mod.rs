@@ -147,15 +147,6 @@ impl TableRows {
         Some(found.find(is_partial).unwrap_or(first))
     }
 
-    /// True if a sort key over the table's row asks for the nearest rows of a vector index, whether
-    /// or not the index can provide them.
-    pub(crate) fn is_nearest_first(&self, key: &TypedExpr, ascending: bool) -> bool {
-        let indexes = self.table.descriptor.indexes.iter().filter(|it| it.vector().is_some());
-        indexes.filter_map(|it| self.order_of(it, key)).any(|it| {
-            is_constant(it.query) && matches!(it.monotonicity, Monotonicity::Grows) == ascending
-        })
-    }
-
     /// Finds the distance of an index in a sort key.
     fn order_of<'e>(
         &self,
