@@ -75,6 +75,7 @@ pub mod streamed_search;
 
 /// Subqueries in expressions.
 mod subquery;
+mod subquery_filters;
 
 /// Scalar subqueries in a branch of CASE or COALESCE.
 mod conditional_subquery;

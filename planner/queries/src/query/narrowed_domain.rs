@@ -29,7 +29,7 @@ use super::{
     engine_error,
     expr::lower,
     shared_columns::repeated,
-    subquery::native_term,
+    subquery_filters::native_term,
     volatile::{any_node, is_volatile_plan},
 };
 use crate::{
