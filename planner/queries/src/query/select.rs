@@ -273,6 +273,7 @@ impl Binder<'_> {
             let predicate = self.bind_predicate(selection, &scope, Clause::Where)?;
             selected = conjuncts(predicate.clone());
             rows = rows.and_then(|rows| rows.filtered(&predicate));
+            plan = super::set_returning::guard_sets(plan, &selected)?;
             plan = self.filter_in_place(with_narrow_domains(plan, &selected)?, predicate)?;
         }
         let reranks = self.n_searches > n_searches && self.has_key_condition(&scope, &selected);

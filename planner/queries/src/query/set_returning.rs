@@ -240,6 +240,43 @@ pub(super) fn limit_series(
     .map_err(engine_error)
 }
 
+/// Keeps a function in FROM from running if a term of WHERE that reads no row is not true. PostgreSQL
+/// tests such terms first, so `WHERE jsonb_typeof($1) = 'object'` can protect a call on `$1`.
+pub(super) fn guard_sets(plan: LogicalPlan, terms: &[TypedExpr]) -> Result<LogicalPlan, PlanError> {
+    let reads_rows = |term: &TypedExpr| {
+        term.any(&mut |it| {
+            matches!(it.kind, Kind::Column { .. } | Kind::Plan(_) | Kind::Subquery(_))
+        })
+    };
+    let terms = Vec::from_iter(terms.iter().filter(|it| !reads_rows(it) && is_stable(it)).cloned());
+    if terms.is_empty() {
+        return Ok(plan);
+    }
+    let condition = lower(&TypedExpr::and(terms))?;
+    let guard = |expr: Expr| match expr {
+        // The bounds of a series are read by their form, and cannot fail like a call.
+        Expr::Alias(mut list)
+            if !list.name.starts_with(SERIES_COLUMN) && !list.expr.any_column_refs() =>
+        {
+            *list.expr = when(condition.clone(), std::mem::take(&mut *list.expr)).end()?;
+            Ok(Transformed::yes(Expr::Alias(list)))
+        }
+        other => Ok(Transformed::no(other)),
+    };
+    plan.transform_down(|plan| match plan {
+        LogicalPlan::Unnest(_) => plan.map_children(|lists| match lists {
+            LogicalPlan::Projection(_) => lists.rewrite_expressions(guard),
+            other => Ok(Transformed::no(other)),
+        }),
+        LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Join(_) => {
+            Ok(Transformed::no(plan))
+        }
+        plan => Ok(Transformed::new(plan, false, TreeNodeRecursion::Jump)),
+    })
+    .data()
+    .map_err(engine_error)
+}
+
 pub(super) fn plan_column(name: &str, ty: TypeMod, column: Column) -> PlanColumn {
     let collated = Collated::of_type(ty.ty);
     PlanColumn { name: name.to_owned(), ty, column, source: (0, 0), collated }
