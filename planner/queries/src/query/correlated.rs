@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use cortex_functions::{lower::balanced, walk::Walk};
+use cortex_functions::{effects::has_call, lower::balanced, registry::bound_call, walk::Walk};
 use datafusion::{
     common::{
         Column, DFSchema, JoinType, TableReference,
@@ -32,12 +32,17 @@ use crate::{PlanError, bind::Binder, operators::once::Once};
 
 /// True if DataFusion can decorrelate this subquery.
 pub(super) fn is_native(plan: &LogicalPlan) -> bool {
-    let mut below = plan;
+    let needs_session =
+        |signature: &str| bound_call(signature).is_some_and(|it| it.needs_session());
+    let (mut below, mut asks_session) = (plan, false);
     while let LogicalPlan::Projection(it) = below {
+        asks_session |= it.expr.iter().any(|it| has_call(it, &needs_session));
         below = &it.input;
     }
     // DataFusion handles empty input only for the outermost aggregation.
     let inner = match below {
+        // It computes the select list for that case while it plans, without a session.
+        LogicalPlan::Aggregate(it) if it.group_expr.is_empty() && asks_session => return false,
         LogicalPlan::Aggregate(it) if it.group_expr.is_empty() => &it.input,
         other => other,
     };
