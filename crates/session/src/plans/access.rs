@@ -24,6 +24,8 @@ pub(crate) struct Access {
     pub read: Arc<[usize]>,
     /// The collation of each result column.
     pub collations: Arc<[cortex_planner::bind::collation::Collated]>,
+    /// The encoded settings that the plan's compiled calls have.
+    pub fixed_settings: Option<Box<[u8]>>,
     /// The parameters that have a named row type.
     pub rows: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
 }

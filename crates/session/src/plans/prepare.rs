@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use cortex_errors::{PgError, SqlState};
+use cortex_functions::compiled::{FixedSettings, encode};
 use cortex_limits::guard;
 use cortex_planner::{
     PlanError, PlanErrorKind,
@@ -129,6 +130,9 @@ pub(crate) fn is_current(env: &Environment<'_>, plan: &PreparedPlan) -> bool {
         && plan.search_path == *env.settings.search_path()
         && plan.keyspace == env.settings.keyspace()
         && plan.principal == env.settings.principal()
+        && plan.access.fixed_settings.as_ref().is_none_or(|fixed| {
+            encode(&FixedSettings::of(env.settings.value_settings())).unwrap_or_default() == *fixed
+        })
 }
 
 fn bind(
@@ -273,6 +277,7 @@ pub(crate) fn bound_by(
     let mut access = Access::new(binder.take_requirements(), &binder.namespace.catalog);
     let state = &binder.routines;
     access.rows.clone_from(&state.row_parameters);
+    access.fixed_settings.clone_from(&state.fixed_settings);
     access.collations = match &plan {
         Plan::Query(query) => query.bound.collated.as_slice().into(),
         _ => state.result_collations.as_slice().into(),

@@ -55,7 +55,11 @@ pub(crate) fn state_of(condition: &str) -> Result<SqlState, PgError> {
             )
         });
     }
-    Ok(SqlState::raised(condition))
+    Some(SqlState::raised(condition)).filter(|it| it.0 == condition).ok_or_else(|| {
+        let message = "routines have raised too many different SQLSTATE codes";
+        PgError::new(SqlState::PROGRAM_LIMIT_EXCEEDED, message)
+            .with_hint("Use a fixed set of codes.")
+    })
 }
 
 impl Frame {

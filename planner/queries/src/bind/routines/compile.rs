@@ -275,6 +275,7 @@ impl Binder<'_> {
             }
             Needs::Settings if is_immutable && !self.routines.is_in_check => {
                 settings = compiled::encode(&FixedSettings::of(self.settings)).unwrap_or_default();
+                self.routines.fixed_settings = Some(settings.clone());
                 Volatility::Immutable
             }
             Needs::Nothing if !is_immutable => Volatility::Stable,

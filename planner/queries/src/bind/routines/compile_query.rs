@@ -158,12 +158,10 @@ impl Binder<'_> {
         set: &TypedExpr,
         has_ordinality: bool,
     ) -> Compiled<(Relation, Vec<ScopeColumn>)> {
-        let Kind::Call { call, args } = &set.kind else {
-            return refuse("FROM has a function that returns no set");
+        let (call, args) = match &set.kind {
+            Kind::Call { call, args } if call.returns_set => (call, args),
+            _ => return refuse("FROM has a function that returns no set"),
         };
-        if !call.returns_set {
-            return refuse("FROM has a function that returns no set");
-        }
         let args = args.iter().map(|it| self.operand(unit, it)).collect::<Compiled<_>>()?;
         let function = revision::for_cluster(&call.signature);
         // The type of a row with several columns would be refused.

@@ -267,7 +267,16 @@ impl<'b> Body<'b, '_> {
             raise.message.push(text(piece));
             raise.message.extend(source.arguments.get(at).map(|it| self.printed(it)).transpose()?);
         }
-        for (option, value) in &source.options {
+        for (at, (option, value)) in source.options.iter().enumerate() {
+            let is_repeated = source.options[..at].iter().any(|it| it.0 == *option)
+                || *option == Diagnostic::Message && source.format.is_some()
+                || *option == Diagnostic::Sqlstate && source.condition.is_some();
+            if is_repeated {
+                return Ok(Step::Raise(Box::new(error(
+                    b"42601",
+                    "RAISE option already specified",
+                ))));
+            }
             match (option, self.printed(value)?) {
                 (Diagnostic::Sqlstate, ScalarExpr::Literal { value: Datum::Text(name), .. }) => {
                     condition = Some(name.into());

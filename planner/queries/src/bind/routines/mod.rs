@@ -22,6 +22,9 @@ pub use crate::deprecated::qualified_body;
 /// What a binder knows about routines.
 #[derive(Debug, Default)]
 pub struct RoutineState {
+    /// The encoded settings that a compiled call has, if its result depends on them.
+    #[doc(hidden)]
+    pub fixed_settings: Option<Box<[u8]>>,
     /// The variables of the routine that contains the statement.
     pub variables: Option<Variables>,
     /// The variables that the statement reads. Each is a parameter, in this order.

@@ -11,13 +11,11 @@ use datafusion::{
     catalog::TableProvider, common::TableReference, datasource::provider_as_source,
     logical_expr::LogicalPlanBuilder,
 };
-use sqlparser::ast::{Query, SelectItem};
+use sqlparser::ast::Query;
 
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{
-        Binder, Clause, Scope, TypedExpr, collation::Collated, fast::plain_select, typed::Kind,
-    },
+    bind::{Binder, Clause, Scope, TypedExpr, collation::Collated, typed::Kind},
     query::{PlanColumn, Relational, engine_error},
 };
 
@@ -252,13 +250,7 @@ impl Binder<'_> {
         query: &Query,
         wanted: Option<TypeMod>,
     ) -> Option<(ScalarExpr, VariableType)> {
-        let select = plain_select(query).filter(|it| {
-            it.from.is_empty()
-                && it.selection.is_none()
-                && query.order_by.is_none()
-                && query.limit_clause.is_none()
-        })?;
-        let [SelectItem::UnnamedExpr(expr)] = &select.projection[..] else { return None };
+        let expr = super::inline::only_expression(query)?;
         let mut value = self.bind_expr(expr, &Scope::empty(), Clause::Values).ok()?;
         if let Some(wanted) = wanted.filter(|_| value.ty.ty == SqlType::Unknown) {
             value = self.coerce(value, wanted, CastContext::Assignment).ok()?;
