@@ -52,6 +52,11 @@ impl Catalog {
             next.types.remove(oid);
             next.types.extend(ty.filter(|it| is_visible(it.schema)).map(|it| (*oid, it.clone())));
         }
+        for (oid, _, object) in before.schema_objects.changes(&after.schema_objects) {
+            next.schema_objects.remove(oid);
+            let own = object.filter(|it| is_visible(it.schema));
+            next.schema_objects.extend(own.map(|it| (*oid, it.clone())));
+        }
         for (oid, _, publication) in before.publications.changes(&after.publications) {
             next.publications.remove(oid);
             let own = publication.filter(|it| self.view_of.is_none_or(|own| own == it.database));

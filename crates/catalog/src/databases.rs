@@ -132,6 +132,9 @@ impl Catalog {
                 Oid::EXTENSIONS.contains(&object.0) || self.routines.contains_key(&object)
             }
             class::PUBLICATION => self.publications.contains_key(&object),
+            class::COLLATION | class::SEARCH_CONFIGURATION | class::SEARCH_DICTIONARY => {
+                self.schema_objects.contains_key(&object)
+            }
             class::TRIGGER => self.trigger(object).is_some(),
             _ => true,
         };
@@ -157,6 +160,7 @@ impl Catalog {
         view.sequences.retain(|_, it| schemas.contains_key(&it.schema));
         view.types.retain(|_, it| schemas.contains_key(&it.schema));
         view.routines.retain(|_, it| schemas.contains_key(&it.schema));
+        view.schema_objects.retain(|_, it| schemas.contains_key(&it.schema));
         view.publications.retain(|_, it| it.database == database);
         view.drop_unused_groups();
         view.rebuild_names();
@@ -177,6 +181,7 @@ impl Catalog {
         self.tables.keys().eq(other.tables.keys())
             && self.schemas.is_same(&other.schemas)
             && self.types.is_same(&other.types)
+            && self.schema_objects.is_same(&other.schema_objects)
             && self.publications.is_same(&other.publications)
             && self.routine_names.is_same(&other.routine_names)
             && self.views.is_same(&other.views)
@@ -275,6 +280,7 @@ impl Catalog {
         self.sequences.retain(|_, it| is_left(it.schema));
         self.types.retain(|_, it| is_left(it.schema));
         self.routines.retain(|_, it| is_left(it.schema));
+        self.schema_objects.retain(|_, it| is_left(it.schema));
         self.drop_unused_groups();
         self.rebuild_names();
         self.known_objects().for_each(|kept| _ = dropped.remove(&kept));
@@ -294,6 +300,7 @@ impl Catalog {
             .chain(self.types.keys())
             .chain(self.roles.keys())
             .chain(self.publications.keys())
+            .chain(self.schema_objects.keys())
             .chain(self.routines.keys());
         let constraints = constraints.chain(self.all_triggers().map(|it| it.1.oid));
         relations.chain(constraints).chain(others.chain(self.databases.keys()).copied())

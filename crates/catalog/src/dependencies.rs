@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
+    collation::Collation,
     descriptor::ForeignKeyDescriptor,
     expr::{children, columns_of},
     value::row_type::RowTypeId,
@@ -17,7 +18,8 @@ use super::{
     Catalog, Sequence, Table, UserType, View,
     domain_casts::DomainCast,
     expressions::index_expressions,
-    written_calls::{WrittenCall, unmarked},
+    schema_objects::{self, class_named_by, collation_node},
+    written_calls::{WrittenCall, marked_collation, unmarked},
 };
 
 /// Returns the objects that a view uses. A view of an earlier release must be bound for this.
@@ -52,6 +54,9 @@ pub enum Object {
     /// A table, and one of its statistics objects.
     #[doc(hidden)]
     Statistics(Oid, Oid),
+    /// A collation or a text search object.
+    #[doc(hidden)]
+    SchemaObject(Oid),
 }
 
 impl Object {
@@ -70,6 +75,7 @@ impl Object {
             | Object::Publication(oid)
             | Object::Member(oid, _)
             | Object::Statistics(oid, _)
+            | Object::SchemaObject(oid)
             | Object::Rule(oid) => oid,
         }
     }
@@ -119,6 +125,7 @@ impl Graph {
             .chain(types.keys())
             .chain(sequences.keys())
             .chain(views.keys())
+            .chain(catalog.schema_objects.keys())
             .chain(catalog.routines.keys());
         Graph::of_records(catalog, uses, all.copied().collect())
     }
@@ -174,8 +181,13 @@ impl Graph {
                 types
                     .chain([Object::Schema(routine.schema)])
                     .chain(without_implied(routine.uses.clone()))
+                    .chain(routine.aggregate.iter().flat_map(|it| it.uses()))
                     .filter(|it| *it != Object::Routine(oid)),
             );
+        }
+        if let Some(object) = catalog.schema_objects.get(&oid) {
+            let uses = object.uses().into_iter().chain([Object::Schema(object.schema)]);
+            self.add(Object::SchemaObject(oid), Kind::Normal, uses);
         }
         for trigger in catalog.triggers_of(oid) {
             let this = Object::Trigger(oid, trigger.oid);
@@ -227,7 +239,13 @@ impl Graph {
             self.add(dependent, Kind::Normal, [Object::Type(Oid(domain.0 & !1))]);
             return self.add_expression(dependent, value);
         }
+        self.add(dependent, Kind::Normal, collation_node(named_collation(expr)));
         match expr {
+            ScalarExpr::Literal { value: Datum::Oid(oid), ty }
+                if class_named_by(ty.ty).is_some() =>
+            {
+                self.add(dependent, Kind::Normal, schema_objects::node(*oid));
+            }
             ScalarExpr::Literal { value: Datum::Oid(oid), ty }
                 if ty.ty == SqlType::Regclass && *oid >= Oid::FIRST_USER.0 =>
             {
@@ -301,7 +319,7 @@ impl Graph {
             let (this, default) = (Object::Column(oid, position), Object::Default(oid, position));
             let domain = extra.domain.and_then(|it| catalog.type_by_oid(it));
             let ty = domain.map(|it| Object::Type(it.oid)).or_else(|| user_type(column.ty));
-            self.add(this, Kind::Normal, ty);
+            self.add(this, Kind::Normal, ty.into_iter().chain(collation_node(extra.collation)));
             if let Some(expr) = table.descriptor.generation(position) {
                 self.add(default, Kind::Internal, [this]);
                 let inputs = columns_of(expr).into_iter().map(|it| Object::Column(oid, it));
@@ -338,7 +356,11 @@ impl Graph {
                 self.add_expression(this, expr);
             }
             let named = table.written_expressions(index).flat_map(named_in);
-            self.add(this, Kind::Normal, named.filter(|it| matches!(it, Object::Routine(_))));
+            let named =
+                named.filter(|it| matches!(it, Object::Routine(_) | Object::SchemaObject(_)));
+            let collations = table.index_collations.get(&index.oid).into_iter().flatten();
+            let collations = collations.filter_map(|it| collation_node(Some(it.collation)));
+            self.add(this, Kind::Normal, named.chain(collations));
             match table.unique_constraints.iter().find(|(_, _, at)| *at == position) {
                 Some((constraint, ..)) => {
                     let constraint = Object::Constraint(oid, *constraint);
@@ -363,7 +385,7 @@ impl Graph {
         let Some(domain) = ty.domain() else { return };
         let parent = domain.over.and_then(|it| catalog.type_by_oid(it));
         let base = parent.map(|it| Object::Type(it.oid)).or_else(|| user_type(domain.base));
-        self.add(this, Kind::Normal, base);
+        self.add(this, Kind::Normal, base.into_iter().chain(collation_node(domain.collation)));
         if let Some(default) = &domain.default {
             self.add_expression(this, &default.expr);
         }
@@ -444,6 +466,20 @@ pub fn named_in(expr: &ScalarExpr) -> Vec<Object> {
     let mut graph = Graph::default();
     graph.add_expression(Object::Rule(Oid::INVALID), expr);
     graph.edges.into_iter().map(|edge| edge.on).collect()
+}
+
+/// Returns the collation if the expression stands for a COLLATE clause.
+fn named_collation(expr: &ScalarExpr) -> Option<Collation> {
+    match expr {
+        ScalarExpr::Call { function, args, .. } if function.starts_with("cortex_collation_key") => {
+            let [_, ScalarExpr::Literal { value: Datum::Text(id), .. }] = &args[..] else {
+                return None;
+            };
+            // Without quotes, the collation is that of a column.
+            Collation::from_id(id).filter(|_| id.starts_with('"'))
+        }
+        _ => Collation::from_id(marked_collation(expr)?.1),
+    }
 }
 
 /// Omits the relations of which a column is used. An edge to a column implies one to its relation.

@@ -163,6 +163,7 @@ fn excerpt(catalog: &Catalog, table: &Table) -> Catalog {
         copy(&catalog.sequences, &mut part.sequences, oid);
         copy(&catalog.types, &mut part.types, oid);
         copy(&catalog.routines, &mut part.routines, oid);
+        copy(&catalog.schema_objects, &mut part.schema_objects, oid);
         copy(&catalog.groups, &mut part.groups, oid);
         let found = catalog.tables.get(&oid).map(|it| &it.descriptor);
         pending.extend(found.and_then(|it| it.group()));

@@ -35,6 +35,9 @@ pub mod class {
     pub const TRIGGER: Oid = Oid(2620);
     pub const DEFAULT_ACL: Oid = Oid(826);
     pub const STATISTICS: Oid = Oid(3381);
+    pub const COLLATION: Oid = Oid(3456);
+    pub const SEARCH_DICTIONARY: Oid = Oid(3600);
+    pub const SEARCH_CONFIGURATION: Oid = Oid(3602);
     pub const PUBLICATION: Oid = Oid(6104);
     pub const PUBLICATION_TABLE: Oid = Oid(6106);
     pub const PUBLICATION_SCHEMA: Oid = Oid(6237);

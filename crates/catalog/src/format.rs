@@ -53,11 +53,13 @@ enum Kind {
     Routine = 16,
     DroppedTable = 37,
     Publication = 38,
+    /// A collation or a text search object.
+    SchemaObject = 39,
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 19] = [
+        const KINDS: [Kind; 20] = [
             Kind::Head,
             Kind::Ids,
             Kind::Schema,
@@ -77,6 +79,7 @@ impl Kind {
             Kind::RestrictedRoles,
             Kind::Routine,
             Kind::Publication,
+            Kind::SchemaObject,
         ];
         KINDS.into_iter().find(|kind| *kind as u8 == byte)
     }
@@ -186,6 +189,13 @@ pub fn difference(old: &Catalog, new: &Catalog) -> Result<Vec<MetaWrite>, PgErro
     map_difference(&mut writes, Kind::Type, &old.types, &new.types, encode)?;
     map_difference(&mut writes, Kind::Routine, &old.routines, &new.routines, encode)?;
     map_difference(&mut writes, Kind::Publication, &old.publications, &new.publications, encode)?;
+    map_difference(
+        &mut writes,
+        Kind::SchemaObject,
+        &old.schema_objects,
+        &new.schema_objects,
+        encode,
+    )?;
     map_difference(&mut writes, Kind::Database, &old.databases, &new.databases, encode)?;
     let (before, after) = (&old.database_access, &new.database_access);
     map_difference(&mut writes, Kind::DatabaseAccess, before, after, encode)?;
@@ -307,6 +317,7 @@ fn store(catalog: &mut Catalog, key: &[u8], value: Option<&[u8]>) -> Result<(), 
         Kind::DatabaseAccess => put(&mut catalog.database_access, oid, read(value)?),
         Kind::Routine => put(&mut catalog.routines, oid, read(value)?),
         Kind::Publication => put(&mut catalog.publications, oid, read(value)?),
+        Kind::SchemaObject => put(&mut catalog.schema_objects, oid, read(value)?),
         Kind::Type => put(&mut catalog.types, oid, read(value)?),
         Kind::Defaults => put(&mut catalog.session_defaults, oid, read(value)?),
         Kind::RestrictedRoles => catalog.restricts_new_roles = value.is_some(),

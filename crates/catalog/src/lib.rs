@@ -42,6 +42,11 @@
 //! - **Publications**: the tables whose row changes shards log for subscribers (docs/adr/0055).
 //!   - `crates/catalog/src/publications.rs`
 //!   - `planner/ddl/src/publication/`
+//! - **Collations, text search objects and aggregates of users**: calls carry their definitions
+//!   (docs/adr/0058).
+//!   - `crates/catalog/src/{schema_objects,aggregates}.rs`
+//!   - `planner/ddl/src/schema_objects/`
+//!   - `planner/ddl/src/aggregate.rs`
 //! - **Definitions of earlier releases**: adapted in memory when the catalog is loaded.
 //!   - `crates/catalog/src/earlier_releases.rs`
 
@@ -64,6 +69,8 @@ mod shared_map;
 
 mod users;
 
+#[doc(hidden)]
+pub mod aggregates;
 pub mod dependencies;
 
 pub use shared_map::{Objects, Shared, SharedMap};
@@ -110,6 +117,8 @@ pub mod merge;
 pub mod publications;
 pub mod routines;
 pub mod row_types;
+#[doc(hidden)]
+pub mod schema_objects;
 pub mod triggers;
 pub mod written_calls;
 
@@ -166,6 +175,8 @@ pub struct Catalog {
     pub routine_names: SharedMap<(String, Oid), Oid>,
     #[doc(hidden)]
     pub publications: Objects<publications::Publication>,
+    #[doc(hidden)]
+    pub schema_objects: Objects<schema_objects::SchemaObject>,
     /// The labels of enum types, for parsing their values.
     pub enums: EnumTypes,
     /// Default settings of new sessions, keyed by `SessionDefaults::of`.

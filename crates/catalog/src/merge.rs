@@ -10,7 +10,7 @@ use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{Oid, descriptor::Placement};
 
 use super::format::{encode, encode_table};
-use crate::{Catalog, Objects, edit::Grouped};
+use crate::{Catalog, Objects, dependencies::Object, edit::Grouped};
 
 /// Returns `newest` with the changes from `base` to `ours`.
 pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog, PgError> {
@@ -23,6 +23,7 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
     expect_untouched(&base.types, &ours.types, &newest.types, encode)?;
     expect_untouched(&base.routines, &ours.routines, &newest.routines, encode)?;
     expect_untouched(&base.publications, &ours.publications, &newest.publications, encode)?;
+    expect_untouched(&base.schema_objects, &ours.schema_objects, &newest.schema_objects, encode)?;
     // REASSIGN OWNED changes the owners of databases.
     expect_untouched(&base.databases, &ours.databases, &newest.databases, encode)?;
     expect_untouched(
@@ -162,6 +163,13 @@ fn check(
             lacks_schema(it.schema) || lacks_function(&it.oid) || it.depends_on.iter().any(is_lost)
         }) || changed(&base.routines, &side.routines, &merged.routines)
             .any(|it| lacks_schema(it.schema))
+            || changed(&base.schema_objects, &side.schema_objects, &merged.schema_objects).any(
+                |it| {
+                    let is_dropped =
+                        |used: &Object| !merged.schema_objects.contains_key(&used.owner());
+                    lacks_schema(it.schema) || it.uses().iter().any(is_dropped)
+                },
+            )
             || changed(&base.sequences, &side.sequences, &merged.sequences)
                 .any(|it| lacks_schema(it.schema))
     });

@@ -121,6 +121,9 @@ pub struct Routine {
     /// has the routine itself, which shows that the privileges of the creator were checked.
     pub uses: Vec<Object>,
     pub grants: Grants,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub aggregate: Option<Box<crate::aggregates::Aggregate>>,
     #[serde(skip)]
     pub compiled: CompiledBody,
 }
@@ -203,6 +206,7 @@ impl Routine {
             options: RoutineOptions::default(),
             uses: Vec::new(),
             grants: Grants::default(),
+            aggregate: None,
             compiled: CompiledBody::default(),
         }
     }

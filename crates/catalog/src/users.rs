@@ -26,6 +26,7 @@ struct Index {
     sequences: Objects<Sequence>,
     views: Objects<View>,
     routines: Objects<crate::routines::Routine>,
+    schema_objects: Objects<crate::schema_objects::SchemaObject>,
     /// The owners of the objects that each record uses.
     uses: BTreeMap<Oid, BTreeSet<Oid>>,
     /// The same pairs, with the record second.
@@ -64,7 +65,8 @@ impl Index {
         changed.extend(self.sequences.changes(sequences).map(|(oid, ..)| *oid));
         changed.extend(self.views.changes(views).map(|(oid, ..)| *oid));
         changed.extend(self.routines.changes(routines).map(|(oid, ..)| *oid));
-        self.routines = routines.clone();
+        changed.extend(self.schema_objects.changes(&catalog.schema_objects).map(|it| *it.0));
+        (self.routines, self.schema_objects) = (routines.clone(), catalog.schema_objects.clone());
         changed.into_iter().for_each(|oid| self.update(catalog, oid));
         (self.tables, self.types) = (tables.clone(), types.clone());
         (self.sequences, self.views) = (sequences.clone(), views.clone());

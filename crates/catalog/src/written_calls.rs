@@ -63,3 +63,13 @@ pub fn inlined_routines(expr: &ScalarExpr) -> Vec<Oid> {
     let own = WrittenCall::of(expr).and_then(|call| call.routine);
     own.into_iter().chain(children(expr).into_iter().flat_map(inlined_routines)).collect()
 }
+
+/// Returns the value and the quoted ID of the collation if the expression marks a COLLATE clause.
+#[doc(hidden)]
+pub fn marked_collation(expr: &ScalarExpr) -> Option<(&ScalarExpr, &str)> {
+    let ScalarExpr::Case { branches, otherwise: Some(value), .. } = expr else { return None };
+    let [(ScalarExpr::And(test), _)] = &branches[..] else { return None };
+    let [ScalarExpr::IsNull(name)] = &test[..] else { return None };
+    let ScalarExpr::Literal { value: Datum::Text(name), .. } = &**name else { return None };
+    Some((&**value, &**name))
+}

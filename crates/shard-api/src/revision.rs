@@ -72,6 +72,10 @@ pub const ASCII: &str = "@C";
 /// Name suffix of the variant for ICU collations, which apply Unicode's special casing.
 pub const ICU: &str = "@icu";
 
+/// Start of the name suffix that holds users' text search definitions.
+#[doc(hidden)]
+pub const DEFINITIONS: &str = "@ts;";
+
 /// The first protocol version whose processes have the variants.
 const VARIANTS_SINCE: u32 = 14;
 
@@ -186,9 +190,12 @@ fn read(signature: String) -> String {
 
 /// Returns the signature of the function's current revision, in the default collation.
 pub fn as_written(signature: &str) -> Cow<'_, str> {
-    let plain = split(signature).and_then(|(name, rest)| {
-        Some((name, [FIRST, ASCII, ICU].into_iter().find_map(|it| rest.strip_prefix(it))?))
-    });
+    let plain = match signature.split_once(DEFINITIONS) {
+        Some((name, rest)) => rest.find('(').map(|at| (name, &rest[at..])),
+        None => split(signature).and_then(|(name, rest)| {
+            Some((name, [FIRST, ASCII, ICU].into_iter().find_map(|it| rest.strip_prefix(it))?))
+        }),
+    };
     match plain {
         Some((name, arguments)) => format!("{name}{arguments}").into(),
         None => signature.into(),

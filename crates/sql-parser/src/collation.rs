@@ -6,17 +6,27 @@ use cortex_shard_api::{
 };
 use sqlparser::ast::ObjectName;
 
-use crate::{ParseError, ParseErrorKind, identifiers::fold_ident};
+use crate::{ParseError, ParseErrorKind, ddl::QualifiedName, identifiers::fold_ident};
 
-/// Resolves the name after COLLATE.
+/// A COLLATE clause: a built-in collation, or a name that only the catalog can resolve.
+pub(crate) type Clause = (Option<Collation>, Option<QualifiedName>);
+
+pub(crate) fn clause(name: QualifiedName) -> Clause {
+    let built_in = find(name.schema.as_deref(), &name.name).ok();
+    (built_in, Some(name).filter(|_| built_in.is_none()))
+}
+
+/// Returns the name after COLLATE in an expression.
+#[doc(hidden)]
+pub fn qualified(name: &ObjectName) -> QualifiedName {
+    let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident()).map(fold_ident);
+    QualifiedName { name: parts.next().unwrap_or_default(), schema: parts.next(), position: None }
+}
+
+/// Resolves the name of a built-in collation after COLLATE.
 pub fn named(name: &ObjectName) -> Result<Collation, ParseError> {
-    let parts: Vec<String> =
-        name.0.iter().filter_map(|part| part.as_ident()).map(fold_ident).collect();
-    match parts.as_slice() {
-        [name] => find(None, name),
-        [.., schema, name] => find(Some(schema), name),
-        [] => Err(ParseError::new(ParseErrorKind::Syntax, "COLLATE requires a name")),
-    }
+    let name = qualified(name);
+    find(name.schema.as_deref(), &name.name)
 }
 
 /// Returns the collation with this name. Fails with 0A000 for a locale of an operating system, and

@@ -28,7 +28,7 @@ equal_by!(ParsedText { ast } ignoring sql);
 equal_by!(ConstraintDefinition { name, kind } ignoring position);
 equal_by!(CreateView { check_option, options, name, or_replace, columns, query } ignoring sql);
 equal_by!(ColumnDefinition {
-    name, ty, named_type, domain, collation, serial, default, not_null, identity, generated,
+    name, ty, named_type, domain, collation, named_collation, serial, default, not_null, identity, generated,
     constraints, hints
 } ignoring position);
 

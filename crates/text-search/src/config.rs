@@ -79,15 +79,21 @@ impl Config {
 
     /// Returns the lexeme that this language's dictionary gives, or `None` for a stop word.
     pub fn lexize(&self, word: &str) -> Option<String> {
-        let word = lower(word);
+        Some(lower(word)).filter(|it| !self.is_stop_word(it)).map(|it| self.stem(it))
+    }
+
+    pub(crate) fn is_stop_word(&self, word: &str) -> bool {
         let stop_words =
             self.stop_words.get_or_init(|| self.stop_list.split_whitespace().collect());
+        word.is_empty() || stop_words.contains(word)
+    }
+
+    pub(crate) fn stem(&self, word: String) -> String {
         match self.algorithm {
-            _ if word.is_empty() || stop_words.contains(word.as_str()) => None,
             Some(algorithm) if word.len() <= STEMMED_BYTES_MAX => {
-                Some(Stemmer::create(algorithm).stem(&word).into_owned())
+                Stemmer::create(algorithm).stem(&word).into_owned()
             }
-            _ => Some(word),
+            _ => word,
         }
     }
 

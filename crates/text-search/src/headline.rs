@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use crate::{
     Error, Result,
-    config::{Config, LEXEME_BYTES_MAX},
+    config::LEXEME_BYTES_MAX,
+    defined::Configuration,
     is_space,
     matching::{Occurrence, Span},
     parser::{Kind, Token, tokens},
@@ -318,7 +319,13 @@ impl Excerpt<'_> {
 }
 
 /// Returns the headline of a text.
-pub fn headline(config: &'static Config, text: &str, query: &Query, options: &Options) -> String {
+pub fn headline<'d>(
+    config: impl Into<Configuration<'d>>,
+    text: &str,
+    query: &Query,
+    options: &Options,
+) -> String {
+    let config = config.into();
     let (terms, mut words, mut position) =
         (query.0.as_ref().map(|it| it.terms()).unwrap_or_default(), Vec::new(), 0);
     for token in tokens(text).filter(|it| it.text.len() <= LEXEME_BYTES_MAX) {

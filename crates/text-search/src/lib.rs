@@ -7,6 +7,8 @@
 pub mod bm25;
 pub mod config;
 #[doc(hidden)]
+pub mod defined;
+#[doc(hidden)]
 pub mod fuzzy;
 pub mod headline;
 pub mod matcher;

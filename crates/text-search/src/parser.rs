@@ -65,6 +65,33 @@ pub const KINDS: [(&str, &str); 23] = [
 ];
 
 impl Kind {
+    /// In the order of the IDs.
+    pub(crate) const ALL: [Kind; KINDS.len()] = [
+        Kind::AsciiWord,
+        Kind::Word,
+        Kind::NumWord,
+        Kind::Email,
+        Kind::Url,
+        Kind::Host,
+        Kind::Scientific,
+        Kind::Version,
+        Kind::NumPart,
+        Kind::Part,
+        Kind::AsciiPart,
+        Kind::Blank,
+        Kind::Tag,
+        Kind::Protocol,
+        Kind::NumCompound,
+        Kind::AsciiCompound,
+        Kind::Compound,
+        Kind::UrlPath,
+        Kind::File,
+        Kind::Decimal,
+        Kind::Signed,
+        Kind::Unsigned,
+        Kind::Entity,
+    ];
+
     /// Returns true if the parts of such a token follow it as tokens of their own.
     pub fn has_parts(self) -> bool {
         matches!(self, Kind::Url | Kind::NumCompound | Kind::AsciiCompound | Kind::Compound)

@@ -2,7 +2,7 @@
 
 use crate::{
     Error, Result,
-    config::Config,
+    defined::Configuration,
     is_letter, is_space,
     query::{DEPTH_MAX, Node, Operator, Query, Term, too_deep},
     vector::weight_of,
@@ -73,7 +73,7 @@ impl Part {
 }
 
 /// Returns the lexemes of a text, joined by an operator. They get the weights of `like`.
-fn words(config: &'static Config, operator: Operator, like: &Term) -> Result<Part> {
+fn words(config: Configuration<'_>, operator: Operator, like: &Term) -> Result<Part> {
     let (mut part, mut n_stop_words) = (Part::default(), 0);
     for word in config.words(&like.text) {
         let Some(text) = word else {
@@ -105,7 +105,7 @@ struct Reader<'a> {
     text: &'a str,
     rest: &'a str,
     /// Normalizes the operands, unless the text is that of a `tsquery` value.
-    config: Option<&'static Config>,
+    config: Option<Configuration<'a>>,
 }
 
 impl Reader<'_> {
@@ -184,7 +184,7 @@ impl Reader<'_> {
     }
 }
 
-fn with_operators(text: &str, config: Option<&'static Config>) -> Result<Part> {
+fn with_operators(text: &str, config: Option<Configuration<'_>>) -> Result<Part> {
     let mut reader = Reader { text, rest: text.trim_start_matches(is_space), config };
     if reader.rest.is_empty() {
         return Ok(Part::default());
@@ -203,7 +203,7 @@ fn after_or(text: &str) -> Option<&str> {
 }
 
 /// Reads the syntax of web search, in which every text is valid.
-fn web(text: &str, config: &'static Config) -> Result<Part> {
+fn web(text: &str, config: Configuration<'_>) -> Result<Part> {
     let is_skipped = |c| is_space(c) || is_operator(c);
     let (mut rest, mut any, mut all) = (text, Part::default(), None::<Part>);
     while !rest.is_empty() {
@@ -242,7 +242,12 @@ impl Query {
     }
 
     /// Returns the query for a search, with the lexemes that a configuration gives its words.
-    pub fn of_search(config: &'static Config, syntax: Syntax, text: &str) -> Result<Query> {
+    pub fn of_search<'d>(
+        config: impl Into<Configuration<'d>>,
+        syntax: Syntax,
+        text: &str,
+    ) -> Result<Query> {
+        let config = config.into();
         let part = match syntax {
             Syntax::Operators => with_operators(text, Some(config)),
             Syntax::Plain => words(config, Operator::And, &plain(text)),

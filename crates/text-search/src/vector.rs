@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, fmt};
 
-use crate::{Error, Result, config::Config, is_space, word_input};
+use crate::{Error, Result, defined::Configuration, is_space, word_input};
 
 /// The greatest position. Later words get this position too.
 pub const POSITION_MAX: u16 = 16_383;
@@ -129,10 +129,11 @@ impl<'a> Vector<'a> {
     }
 
     /// Returns the lexemes of texts. One position stays free between two texts.
-    pub fn of_texts<'t>(
-        config: &'static Config,
+    pub fn of_texts<'t, 'd>(
+        config: impl Into<Configuration<'d>>,
         texts: impl IntoIterator<Item = &'t str>,
     ) -> Result<Vector<'a>> {
+        let config = config.into();
         let (mut found, mut at) = (Vec::new(), 0);
         for text in texts {
             let n_before = found.len();

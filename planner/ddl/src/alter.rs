@@ -199,12 +199,13 @@ impl Ddl<'_> {
             AlterAction::SetNotNull { column, not_null } => {
                 self.set_not_null(oid, column, *not_null)
             }
-            AlterAction::SetType { column, ty, named_type, collation, using } => {
+            AlterAction::SetType { column, ty, named_type, collation, named_collation, using } => {
                 let (ty, domain) = match named_type {
                     Some(named) => self.named_type(named)?,
                     None => (*ty, None),
                 };
-                let collation = self.column_collation(ty.ty, domain, *collation)?;
+                let collation = self.written_collation(*collation, named_collation.as_ref())?;
+                let collation = self.column_collation(ty.ty, domain, collation)?;
                 self.set_type(oid, column, (ty, domain, collation), using.as_ref(), type_changes)
             }
             AlterAction::SetHints { column, hints } => self.set_hints(oid, column, hints),

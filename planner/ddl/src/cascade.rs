@@ -130,9 +130,11 @@ impl Ddl<'_> {
     /// True for an object with a catalog record of its own.
     pub(crate) fn is_standalone(&self, object: Object) -> bool {
         match object {
-            Object::Schema(_) | Object::Type(_) | Object::Routine(_) | Object::Publication(_) => {
-                true
-            }
+            Object::Schema(_)
+            | Object::Type(_)
+            | Object::Routine(_)
+            | Object::Publication(_)
+            | Object::SchemaObject(_) => true,
             Object::Relation(oid) => self.catalog.relation_by_oid(oid).is_some(),
             _ => false,
         }
@@ -151,6 +153,10 @@ impl Ddl<'_> {
             Object::Type(_) => self.catalog.remove_type(oid),
             Object::Routine(_) => self.catalog.remove_routine(oid),
             Object::Publication(_) => self.remove_publication(oid),
+            Object::SchemaObject(_) => {
+                self.catalog.schema_objects.remove(&oid);
+                self.catalog.remove_comments(oid);
+            }
             _ => {
                 if let Some(table) = self.catalog.tables.get(&oid) {
                     self.work.push(Work::Lock(table.descriptor.clone()));
@@ -216,6 +222,7 @@ impl Ddl<'_> {
             | Object::Rule(_)
             | Object::Routine(_)
             | Object::Publication(_)
+            | Object::SchemaObject(_)
             | Object::Trigger(..) => {}
         }
         self.catalog.put_table(table);

@@ -62,7 +62,9 @@ impl Ddl<'_> {
             Some(default) => self.bind_default(&command.name.name, base, default)?,
             None => self.domain_default(over)?,
         };
-        let collation = self.column_collation(base.ty, over, command.collation)?;
+        let collation =
+            self.written_collation(command.collation, command.named_collation.as_ref())?;
+        let collation = self.column_collation(base.ty, over, collation)?;
         let (not_null, checks) = (command.not_null, Vec::new());
         let mut domain = Domain { base, not_null, default, checks, collation, over };
         for check in &command.checks {

@@ -237,6 +237,14 @@ pub(crate) fn changed_objects(before: &Catalog, after: &Catalog) -> BTreeSet<Oid
             changed.insert(*oid);
         }
     }
+    for (oid, old) in &before.schema_objects {
+        if after.schema_objects.get(oid).is_some_and(|new| {
+            (old.schema, &old.name) != (new.schema, &new.name)
+                || renamed_schemas.contains(&old.schema)
+        }) {
+            changed.insert(*oid);
+        }
+    }
     let mut renamed: Vec<Oid> =
         before.names.changes(&after.names).filter_map(|(_, old, _)| old.copied()).collect();
     if !renamed_schemas.is_empty() {

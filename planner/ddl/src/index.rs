@@ -183,11 +183,12 @@ impl Ddl<'_> {
     ) -> Result<Option<IndexCollation>, PlanError> {
         let ty = expr.ty().ty;
         let is_column = matches!(expr, ScalarExpr::Column { .. });
-        if column.collation.is_none() && (is_column || Collated::of_type(ty) == Collated::Not) {
+        let written = self.written_collation(column.collation, column.named_collation.as_ref())?;
+        if written.is_none() && (is_column || Collated::of_type(ty) == Collated::Not) {
             return Ok(None);
         }
         let own = self.env.binder.collation(&self.namespace(), table, &column.key.expr)?;
-        Ok(match column.collation {
+        Ok(match written {
             Some(_) if Collated::of_type(ty) == Collated::Not => return Err(not_collatable(ty)),
             Some(collation) if own.known() != Some(collation) => {
                 Some(IndexCollation { place, collation, is_written: true })

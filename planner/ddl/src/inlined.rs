@@ -1,11 +1,12 @@
-//! Keeps the function bodies inside checks, indexes and generated columns up to date.
+//! Keeps the function bodies and text search definitions inside checks, indexes and generated columns
+//! up to date.
 //!
 //! As in PostgreSQL, stored rows are neither checked nor computed again. An index is rebuilt,
 //! because a shard finds the old entry of a row by computing its key.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use cortex_functions::scalar::is_immutable;
+use cortex_functions::{registry::CompiledCall, scalar::is_immutable};
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
     bind::security::Principal,
@@ -27,6 +28,14 @@ enum Refresh<'a> {
     Unmarked(&'a [&'a str]),
     /// Expressions with the body of one of these routines.
     Bodies(&'a BTreeSet<Oid>),
+    /// Expressions whose text search definitions have changed.
+    Search,
+}
+
+/// True if the expression may carry text search definitions, now or once it is bound again.
+fn may_search(expr: &ScalarExpr) -> bool {
+    let is_search = |it: &str| it.contains("(regconfig,") || it.contains("(regdictionary,");
+    cortex_functions::scalar::calls(expr, &|it| is_search(it) || CompiledCall::of(it).is_some())
 }
 
 /// True if a call of either version is inlined to the same expression.
@@ -77,7 +86,26 @@ impl Ddl<'_> {
         before: &Objects<Routine>,
     ) -> Result<(), PlanError> {
         let (changed, table) = (self.changed_bodies(before), self.table_by_oid(oid)?);
-        self.refresh_table(&Refresh::Bodies(&changed), &table)
+        self.refresh_table(&Refresh::Bodies(&changed), &table)?;
+        if self.catalog.schema_objects.is_empty() {
+            return Ok(());
+        }
+        self.refresh_table(&Refresh::Search, &self.table_by_oid(oid)?)
+    }
+
+    pub(crate) fn follow_search_definitions(&mut self) -> Result<(), PlanError> {
+        self.refresh_all(&Refresh::Search)
+    }
+
+    /// Binds an expression again. It keeps its definitions if a function's body names a dropped
+    /// object, because no dependency prevents that.
+    fn with_new_search<T>(
+        &self,
+        inlined: &[Oid],
+        rebind: impl FnOnce(&Ddl<'_>) -> Result<T, PlanError>,
+    ) -> Option<T> {
+        let schemas = inlined.iter().filter_map(|it| Some(self.catalog.routines.get(it)?.schema));
+        self.as_system(schemas, rebind).ok()
     }
 
     fn refresh_all(&mut self, refresh: &Refresh<'_>) -> Result<(), PlanError> {
@@ -139,10 +167,16 @@ impl Ddl<'_> {
                 }
             }
             let inlined = Vec::from_iter(old.written_expressions(index).flat_map(inlined_routines));
-            let rebound =
-                self.with_new_bodies(refresh, Object::Relation(index.oid), &inlined, |ddl| {
-                    ddl.with_rebound_index(&table, at, index)
-                })?;
+            let rebind = |ddl: &Ddl<'_>| ddl.with_rebound_index(&table, at, index);
+            let rebound = match refresh {
+                Refresh::Search if index_expressions(index).any(may_search) => {
+                    let rebound = self.with_new_search(&inlined, rebind);
+                    rebound.filter(|it| it.descriptor.indexes[at].storage != index.storage)
+                }
+                _ => {
+                    self.with_new_bodies(refresh, Object::Relation(index.oid), &inlined, rebind)?
+                }
+            };
             let Some(changed) = rebound else { continue };
             changed
                 .written_expressions(&changed.descriptor.indexes[at])
@@ -196,9 +230,13 @@ impl Ddl<'_> {
     ) -> Result<Option<ScalarExpr>, PlanError> {
         let inlined = inlined_routines(stored);
         let Refresh::Unmarked(names) = refresh else {
-            let new = self.with_new_bodies(refresh, object, &inlined, |ddl| {
-                ddl.bind_as(object, table, &ddl.reread(table, stored)?)
-            })?;
+            let rebind = |ddl: &Ddl<'_>| ddl.bind_as(object, table, &ddl.reread(table, stored)?);
+            let new = match refresh {
+                Refresh::Search if may_search(stored) => {
+                    self.with_new_search(&inlined, rebind).filter(|it| !it.is_same(stored))
+                }
+                _ => self.with_new_bodies(refresh, object, &inlined, rebind)?,
+            };
             new.iter().try_for_each(|it| self.authorize_calls(it, &inlined))?;
             return Ok(new);
         };

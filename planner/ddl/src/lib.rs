@@ -154,6 +154,11 @@ mod trigger;
 /// Publications and replica identities.
 mod publication;
 
+/// Collations and text search objects.
+mod schema_objects;
+
+mod aggregate;
+
 /// Composite types.
 mod composite;
 
@@ -464,6 +469,7 @@ impl<'a> Ddl<'a> {
             }
             DdlCommand::Routine(command) => self.routine_command(command),
             DdlCommand::Publication(command) => self.publication_command(command),
+            DdlCommand::SchemaObject(command) => self.object_command(command),
             DdlCommand::Statistics(command) => self.statistics_command(command),
             DdlCommand::Cluster { table, index } => self.cluster(table.as_ref(), index.as_deref()),
             DdlCommand::CreateDomain(domain) => self.create_domain(domain),

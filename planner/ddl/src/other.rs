@@ -234,6 +234,10 @@ impl Ddl<'_> {
             CommentTarget::Publication(name) => {
                 key(class::PUBLICATION, self.own_publication(name)?.oid)
             }
+            CommentTarget::SchemaObject(class, name) => {
+                let object = self.own_schema_object(*class, name)?;
+                key(object.class_oid(), object.oid)
+            }
             CommentTarget::Statistics(name) => key(class::STATISTICS, self.own_statistics(name)?),
             CommentTarget::Role(name) => key(class::ROLE, self.role(name)?),
             CommentTarget::Extension(name) => match extension(name) {

@@ -36,6 +36,11 @@ pub(crate) fn invalid(message: impl Into<String>) -> PlanError {
     PlanError::new(PlanErrorKind::State("42P13"), message)
 }
 
+fn is_aggregate(routine: &Routine) -> PlanError {
+    let message = format!("\"{}\" is an aggregate function", routine.name);
+    PlanError::new(PlanErrorKind::WrongObjectType, message)
+}
+
 fn is_array(ty: DeclaredType) -> bool {
     match arg_type(ty) {
         ArgType::Type(ty) => ty.element().is_some(),
@@ -85,7 +90,7 @@ fn check_parameter(
 }
 
 /// Checks the combination of the parameters, the result and the language.
-fn check_signature(routine: &Routine) -> Result<(), PlanError> {
+pub(crate) fn check_signature(routine: &Routine) -> Result<(), PlanError> {
     // The `anycompatible` types are a family of their own.
     let family = |ty: DeclaredType| ty.is_polymorphic().then(|| ty.oid() >= 5077);
     let mut results = routine.outputs().map(|it| it.ty).chain([routine.returns]).filter_map(family);
@@ -119,7 +124,7 @@ fn check_signature(routine: &Routine) -> Result<(), PlanError> {
 }
 
 fn check_replacement(old: &Routine, new: &Routine) -> Result<(), PlanError> {
-    if old.is_procedure != new.is_procedure {
+    if (old.is_procedure, old.aggregate.is_some()) != (new.is_procedure, new.aggregate.is_some()) {
         return Err(PlanError::new(PlanErrorKind::WrongObjectType, "cannot change routine kind")
             .with_detail(format!("\"{}\" is a {}.", old.name, old.word())));
     }
@@ -156,6 +161,7 @@ impl Ddl<'_> {
             RoutineCommand::Create(routine) => {
                 self.change_routines(&[&routine.name.name], |it| it.create_routine(routine))
             }
+            RoutineCommand::CreateAggregate(aggregate) => self.create_aggregate(aggregate),
             RoutineCommand::Alter { target, change } => {
                 self.change_routines(&[&target.name.name], |it| it.alter_routine(target, change))
             }
@@ -173,7 +179,7 @@ impl Ddl<'_> {
         }
     }
 
-    fn declared_type(
+    pub(crate) fn declared_type(
         &self,
         name: &cortex_sql_parser::ddl::routine::TypeName,
     ) -> Result<DeclaredType, PlanError> {
@@ -243,38 +249,11 @@ impl Ddl<'_> {
             form,
             ..Routine::anonymous(&body)
         };
-        if command.parameters.len() > PARAMETERS_MAX {
-            return Err(PlanError::new(
-                PlanErrorKind::State("54023"),
-                format!("functions cannot have more than {PARAMETERS_MAX} arguments"),
-            ));
-        }
-        for written in &command.parameters {
-            let parameter = self.parameter(written)?;
-            check_parameter(&parameter, &routine.parameters, routine.is_procedure)?;
-            routine.parameters.push(parameter);
-        }
+        self.add_parameters(&mut routine, &command.parameters)?;
         routine.returns = self.result_type(command, &routine)?;
         self.set_routine_options(&mut routine, &command.options)?;
         check_signature(&routine)?;
-        match self.same_routine(&routine) {
-            Some(old) if command.or_replace => {
-                self.authority().require_owner(old.oid)?;
-                check_replacement(&old, &routine)?;
-                (routine.oid, routine.owner, routine.grants) =
-                    (old.oid, old.owner, old.grants.clone());
-            }
-            Some(_) => {
-                return Err(PlanError::new(
-                    PlanErrorKind::State("42723"),
-                    format!(
-                        "function \"{}\" already exists with same argument types",
-                        routine.name
-                    ),
-                ));
-            }
-            None => routine.oid = self.catalog.ids.oid()?,
-        }
+        self.assign_routine_oid(&mut routine, command.or_replace)?;
         let routine = self.with_resolved_names(routine)?;
         // The body may call the routine itself.
         self.catalog.put_routine(routine.clone());
@@ -294,6 +273,52 @@ impl Ddl<'_> {
                 &self.env.eval.settings,
                 &routine,
             )?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add_parameters(
+        &self,
+        routine: &mut Routine,
+        parameters: &[ParameterDefinition],
+    ) -> Result<(), PlanError> {
+        if parameters.len() > PARAMETERS_MAX {
+            return Err(PlanError::new(
+                PlanErrorKind::State("54023"),
+                format!("functions cannot have more than {PARAMETERS_MAX} arguments"),
+            ));
+        }
+        for written in parameters {
+            let parameter = self.parameter(written)?;
+            check_parameter(&parameter, &routine.parameters, routine.is_procedure)?;
+            routine.parameters.push(parameter);
+        }
+        Ok(())
+    }
+
+    /// Gives a routine a new OID, or the identity of the routine that it replaces.
+    pub(crate) fn assign_routine_oid(
+        &self,
+        routine: &mut Routine,
+        or_replace: bool,
+    ) -> Result<(), PlanError> {
+        match self.same_routine(routine) {
+            Some(old) if or_replace => {
+                self.authority().require_owner(old.oid)?;
+                check_replacement(&old, routine)?;
+                (routine.oid, routine.owner, routine.grants) =
+                    (old.oid, old.owner, old.grants.clone());
+            }
+            Some(_) => {
+                return Err(PlanError::new(
+                    PlanErrorKind::State("42723"),
+                    format!(
+                        "function \"{}\" already exists with same argument types",
+                        routine.name
+                    ),
+                ));
+            }
+            None => routine.oid = self.catalog.ids.oid()?,
         }
         Ok(())
     }
@@ -326,7 +351,7 @@ impl Ddl<'_> {
             .cloned()
     }
 
-    fn set_routine_options(
+    pub(crate) fn set_routine_options(
         &self,
         routine: &mut Routine,
         changes: &[RoutineOption],
@@ -392,9 +417,11 @@ impl Ddl<'_> {
         let RoutineName { class, name, parameters } = target;
         name.schema.iter().try_for_each(|schema| self.authority().require_usage(schema))?;
         let mut found = self.namespace().routines(name.schema.as_deref(), &name.name);
-        let fits = |it: &Routine| {
-            *class == RoutineClass::Routine
-                || it.is_procedure == (*class == RoutineClass::Procedure)
+        let fits = |it: &Routine| match class {
+            RoutineClass::Routine => true,
+            RoutineClass::Function => !it.is_procedure,
+            RoutineClass::Procedure => it.is_procedure,
+            RoutineClass::Aggregate => it.aggregate.is_some(),
         };
         let mut shown = format!("\"{name}\"");
         match parameters {
@@ -413,12 +440,13 @@ impl Ddl<'_> {
                 shown = signature(&self.catalog, &name.to_string(), types.into_iter());
             }
         }
-        let word = if *class == RoutineClass::Procedure { "procedure" } else { "function" };
+        let word = if *class == RoutineClass::Routine { "function" } else { class.word() };
+        let article = if *class == RoutineClass::Aggregate { "an" } else { "a" };
         match &found[..] {
             [only] if fits(only) => Ok(only.clone()),
             [_] => Err(PlanError::new(
                 PlanErrorKind::WrongObjectType,
-                format!("{shown} is not a {word}"),
+                format!("{shown} is not {article} {word}"),
             )),
             [] => Err(PlanError::new(
                 PlanErrorKind::UndefinedFunction,
@@ -440,6 +468,9 @@ impl Ddl<'_> {
         let mut routine = Routine::clone(&*self.routine(target)?);
         self.authority().require_owner(routine.oid)?;
         match change {
+            RoutineChange::Options(_) if routine.aggregate.is_some() => {
+                return Err(is_aggregate(&routine));
+            }
             RoutineChange::Options(options) => self.set_routine_options(&mut routine, options)?,
             RoutineChange::RenameTo(name) => {
                 self.require_creation_beside(Some(routine.oid))?;
@@ -483,6 +514,12 @@ impl Ddl<'_> {
         let mut objects = Vec::new();
         for target in targets {
             match self.routine(target) {
+                Ok(routine)
+                    if routine.aggregate.is_some() && target.class == RoutineClass::Function =>
+                {
+                    return Err(is_aggregate(&routine)
+                        .with_hint("Use DROP AGGREGATE to drop aggregate functions."));
+                }
                 Ok(routine) => {
                     let owns_schema = self
                         .catalog

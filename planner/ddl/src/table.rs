@@ -91,7 +91,9 @@ impl Ddl<'_> {
             extra = self.identity_extra(table, position, *identity, options)?;
         }
         extra.domain = column.domain;
-        let collation = self.column_collation(column.ty.ty, column.domain, column.collation);
+        let collation =
+            self.written_collation(column.collation, column.named_collation.as_ref())?;
+        let collation = self.column_collation(column.ty.ty, column.domain, collation);
         extra.collation = collation.map_err(|error| error.at(column.position))?;
         if extra.identity.is_none() && !column.serial && column.generated.is_none() {
             self.set_column_default(&mut extra, &column.name, column.ty, column.default.as_ref())?;

@@ -350,7 +350,7 @@ fn errors_have_positions_and_names() {
     assert_eq!(error.message, "syntax error at or near \")\"");
     let error = f.error("CREATE TABLE t");
     assert_eq!(error.message, "syntax error at end of input");
-    let error = f.error("CREATE AGGREGATE f(int) (sfunc = g, stype = int)");
+    let error = f.error("CREATE CAST (int AS text) WITH INOUT");
     assert_eq!(error.kind, PlanErrorKind::Unsupported);
     let error = f.error("CREATE TABLE t (a int, a int)");
     assert_eq!(error.kind, PlanErrorKind::DuplicateColumn);

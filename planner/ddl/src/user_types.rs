@@ -206,7 +206,7 @@ impl Ddl<'_> {
         self.replace_value(&RenamedValue { ty: sql_type.ty, old: &old, new: &new })
     }
 
-    fn schema_by_oid(&self, oid: Oid) -> Result<Arc<Schema>, PlanError> {
+    pub(crate) fn schema_by_oid(&self, oid: Oid) -> Result<Arc<Schema>, PlanError> {
         self.catalog.schemas.get(&oid).cloned().ok_or_else(|| {
             PlanError::new(PlanErrorKind::Internal, format!("no schema with OID {oid}"))
         })

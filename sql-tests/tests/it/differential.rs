@@ -11,7 +11,7 @@ use cortex_sql_tests::{
 
 use crate::{
     embedded::Database,
-    generator::{COLUMNS, Generator, SEQUENCE, Statement, TABLES, VIEWS, literals},
+    generator::{AGGREGATE, COLUMNS, Generator, SEQUENCE, Statement, TABLES, VIEWS, literals},
 };
 
 const STATEMENTS: usize = 1_000;
@@ -162,6 +162,7 @@ impl Pair {
             self.both(&format!("CREATE VIEW {view} AS {query}"))?;
         }
         self.both(&format!("CREATE SEQUENCE {SEQUENCE}"))?;
+        self.both(AGGREGATE)?;
         self.both("CREATE INDEX t0_a ON t0 (a)")?;
         self.both("CREATE INDEX t1_c ON t1 (c, d)")
     }

@@ -13,7 +13,7 @@ use cortex_sql_tests::{Client, ClientError, CortexServer};
 
 use crate::{
     differential::number,
-    generator::{COLUMNS, Divided, Generator, SEQUENCE, TABLES, VIEWS},
+    generator::{AGGREGATE, COLUMNS, Divided, Generator, SEQUENCE, TABLES, VIEWS},
 };
 
 const CONDITIONS: usize = 75;
@@ -72,6 +72,7 @@ fn prepare(client: &mut Client, generator: &mut Generator) -> Result<()> {
         client.simple(&format!("CREATE VIEW {view} AS {query}"))?;
     }
     client.simple(&format!("CREATE SEQUENCE {SEQUENCE}"))?;
+    client.simple(AGGREGATE)?;
     client.simple("CREATE INDEX t0_a ON t0 (a)")?;
     client.simple("CREATE INDEX t1_c ON t1 (c, d)")?;
     Ok(())

@@ -133,6 +133,7 @@ impl Authority<'_> {
                     SecurableKind::Type
                     | SecurableKind::Database
                     | SecurableKind::Function
+                    | SecurableKind::SchemaObject
                     | SecurableKind::Publication => Privileges::NONE,
                 };
         }

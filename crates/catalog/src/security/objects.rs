@@ -116,6 +116,9 @@ pub enum SecurableKind {
     /// It has an owner, but no privileges.
     #[doc(hidden)]
     Publication,
+    /// A collation or a text search object, which also has no privileges.
+    #[doc(hidden)]
+    SchemaObject,
 }
 
 impl SecurableKind {
@@ -130,7 +133,7 @@ impl SecurableKind {
                 Privileges::CREATE | Privileges::TEMPORARY | Privileges::CONNECT
             }
             SecurableKind::Function => Privileges::EXECUTE,
-            SecurableKind::Publication => Privileges::NONE,
+            SecurableKind::Publication | SecurableKind::SchemaObject => Privileges::NONE,
         }
     }
 
@@ -144,6 +147,7 @@ impl SecurableKind {
             SecurableKind::Database => "database",
             SecurableKind::Function => "function",
             SecurableKind::Publication => "publication",
+            SecurableKind::SchemaObject => "object",
         }
     }
 
@@ -153,6 +157,7 @@ impl SecurableKind {
             SecurableKind::Table
             | SecurableKind::Sequence
             | SecurableKind::Schema
+            | SecurableKind::SchemaObject
             | SecurableKind::Publication => Privileges::NONE,
             SecurableKind::Type | SecurableKind::Function => self.privileges(),
             SecurableKind::Database => Privileges::TEMPORARY | Privileges::CONNECT,
@@ -204,7 +209,7 @@ impl<'a> Securable<'a> {
 }
 
 impl Catalog {
-    /// Returns a user relation other than an index, a schema, type, routine, publication or database.
+    /// Returns any object with an owner. An index has none of its own.
     pub fn securable(&self, oid: Oid) -> Option<Securable<'_>> {
         use SecurableKind::{Database, Function, Publication, Schema, Sequence, Table, Type};
         let (kind, word, name, schema, owner, grants) = if let Some(it) = self.tables.get(&oid) {
@@ -220,6 +225,9 @@ impl Catalog {
             (Type, "type", &*it.name, Some(it.schema), it.owner, &it.grants)
         } else if let Some(it) = self.routines.get(&oid) {
             (Function, it.word(), &*it.name, Some(it.schema), it.owner, &it.grants)
+        } else if let Some(it) = self.schema_objects.get(&oid) {
+            let (kind, word) = (SecurableKind::SchemaObject, it.class().words());
+            (kind, word, &*it.name, Some(it.schema), it.owner, &NO_GRANTS)
         } else if let Some(it) = self.publications.get(&oid) {
             (Publication, "publication", &*it.name, None, it.owner, &NO_GRANTS)
         } else {
@@ -235,6 +243,7 @@ impl Catalog {
             .chain(self.types.keys())
             .chain(self.routines.keys())
             .chain(self.publications.keys())
+            .chain(self.schema_objects.keys())
             .copied()
             .chain(self.plain_views().map(|it| it.oid));
         oids.chain(self.all_databases().map(|it| it.0)).filter_map(|oid| self.securable(oid))
@@ -314,6 +323,8 @@ impl Catalog {
         } else if let Some(it) = self.types.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;
         } else if let Some(it) = self.routines.get_mut(&oid) {
+            Arc::make_mut(it).owner = owner;
+        } else if let Some(it) = self.schema_objects.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;
         } else if let Some(it) = self.publications.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;

@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 
 use cortex_catalog::{
     Catalog, Objects, Table,
-    dependencies::{Dependency, Object},
+    dependencies::{Dependency, Graph, Object},
     edit::{Grouped, SUPERUSER, class},
     expressions::nextval_sequence,
     publications::Publication,
+    schema_objects::SchemaObject,
     security::DatabaseAccess,
 };
 use cortex_shard_api::{
@@ -218,9 +219,24 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     for (old, new) in changed(&before.routines, &after.routines) {
         locks.own.extend(old.map(|it| object(class::PROC, it.oid, false)));
         locks.schemas.extend([old, new].into_iter().flatten().map(|it| it.schema));
+        let called = new.into_iter().flat_map(|it| &it.aggregate).flat_map(|it| it.uses());
+        let called = called.filter(|it| matches!(it, Object::Routine(_)));
+        locks.routines.extend(called.map(Object::owner));
         locks.names(
             [old, new].map(|it| it.map(|it| vec![(it.schema, format!("routine {}", it.name))])),
         );
+    }
+    for (old, new) in changed(&before.schema_objects, &after.schema_objects) {
+        locks.own.extend(old.map(|it| object(it.class_oid(), it.oid, false)));
+        locks.schemas.extend([old, new].into_iter().flatten().map(|it| it.schema));
+        locks.owners.extend(new.map(|it| it.owner));
+        locks.schema_objects.extend(new.into_iter().flat_map(|it| it.uses()).map(Object::owner));
+        let name =
+            |it: &SchemaObject| vec![(it.schema, format!("{} {}", it.class().words(), it.name))];
+        locks.names([old, new].map(|it| it.map(name)));
+    }
+    if !after.schema_objects.is_empty() {
+        locks.schema_objects.extend(used_schema_objects(before, after));
     }
     for (old, new) in changed(&before.publications, &after.publications) {
         locks.own.extend(old.map(|it| object(class::PUBLICATION, it.oid, false)));
@@ -277,6 +293,7 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
                 Object::Type(ty) => _ = locks.types.insert(*ty),
                 Object::Schema(schema) => _ = locks.schemas.insert(*schema),
                 Object::Routine(oid) => _ = locks.routines.insert(*oid),
+                Object::SchemaObject(oid) => _ = locks.schema_objects.insert(*oid),
                 part => _ = locks.shared.insert(part.owner()),
             }
         }
@@ -312,6 +329,15 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     locks.all(after)
 }
 
+/// Returns the collations and text search objects that changed tables and domains use.
+fn used_schema_objects(before: &Catalog, after: &Catalog) -> Vec<Oid> {
+    let tables = before.tables.changes(&after.tables).map(|it| *it.0);
+    let records = tables.chain(before.types.changes(&after.types).map(|it| *it.0));
+    let graph = Graph::of_records(after, &|_| Vec::new(), records.collect());
+    let used = graph.edges().iter().filter(|it| matches!(it.on, Object::SchemaObject(_)));
+    used.map(|it| it.on.owner()).collect()
+}
+
 #[derive(Default)]
 struct Locks {
     /// Locks on changed objects and on names.
@@ -321,6 +347,7 @@ struct Locks {
     types: BTreeSet<Oid>,
     routines: BTreeSet<Oid>,
     publications: BTreeSet<Oid>,
+    schema_objects: BTreeSet<Oid>,
     schemas: BTreeSet<Oid>,
     owners: BTreeSet<Oid>,
 }
@@ -367,6 +394,8 @@ impl Locks {
         let types = types.chain(self.routines.iter().map(|it| object(class::PROC, *it, true)));
         let types =
             types.chain(self.publications.iter().map(|it| object(class::PUBLICATION, *it, true)));
+        let used = self.schema_objects.iter().filter_map(|it| after.schema_objects.get(it));
+        let types = types.chain(used.map(|it| object(it.class_oid(), it.oid, true)));
         let shared: Vec<AdvisoryLock> =
             schemas.chain(owners).chain(relations).chain(types).collect();
         for lock in shared {

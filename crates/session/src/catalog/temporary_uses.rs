@@ -38,6 +38,7 @@ pub(super) fn used_object(catalog: &Catalog, used: TemporaryUse) -> Option<Objec
         ),
         (catalog.types.contains_key(&oid), Object::Type(oid)),
         (catalog.routines.contains_key(&oid), Object::Routine(oid)),
+        (catalog.schema_objects.contains_key(&oid), Object::SchemaObject(oid)),
         (catalog.schemas.contains_key(&oid), Object::Schema(oid)),
     ]
     .into_iter()

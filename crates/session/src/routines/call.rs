@@ -130,7 +130,7 @@ pub(super) fn routine_of(catalog: &Catalog, oid: Oid) -> Result<Arc<Routine>, Pg
 async fn call(
     session: &mut Session,
     call: &RoutineCall,
-    mut args: Vec<Datum>,
+    args: Vec<Datum>,
     may_commit: bool,
 ) -> Result<Datum, PgError> {
     let routine = routine_of(&session.catalog(), call.routine)?;
@@ -139,6 +139,20 @@ async fn call(
         .catalog()
         .authority(session.settings.principal().role)
         .require(routine.oid, cortex_planner::catalog::security::Privileges::EXECUTE)?;
+    match routine.aggregate {
+        Some(_) => Box::pin(super::aggregate::fold(session, &routine, args)).await,
+        None => call_unchecked(session, routine, call, args, may_commit).await,
+    }
+}
+
+/// Calls a function or a procedure whose privilege the caller has checked.
+pub(super) async fn call_unchecked(
+    session: &mut Session,
+    routine: Arc<Routine>,
+    call: &RoutineCall,
+    mut args: Vec<Datum>,
+    may_commit: bool,
+) -> Result<Datum, PgError> {
     let expected = args.split_off(routine.passed().count().min(args.len())).pop();
     if routine.options.is_strict && args.iter().any(Datum::is_null) {
         return Ok(if routine.returns_set {

@@ -3,6 +3,7 @@
 //! A routine's statements are nested statements of the session's transaction. That session may be
 //! a delegate in a shard's process.
 
+mod aggregate;
 mod call;
 mod control;
 mod domains;

@@ -47,12 +47,15 @@ use cortex_cluster::{
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::session::EvalContext;
-use cortex_planner::catalog::{Catalog, Namespace};
+use cortex_planner::catalog::{
+    Catalog, Namespace,
+    deparse::{schema_object_name, with_schemas},
+};
 use cortex_session_api::{
     names::Names,
     statement::{CommitShield, Notice},
 };
-use cortex_shard_api::{Oid, client::RequestContext, value::enumerated::EnumTypes};
+use cortex_shard_api::{Oid, SqlType, client::RequestContext, value::enumerated::EnumTypes};
 use cortex_system_catalog::monitoring::activity::{Activity, ActivityHandle};
 
 use self::{
@@ -313,6 +316,17 @@ impl Session {
         self.activity.update(change);
     }
 
+    /// Returns the name of a text search configuration that every search path finds.
+    fn search_configuration(&self, name: &str) -> Result<String, PgError> {
+        let oid = self.functions.object_oid(SqlType::Regconfig, name).map_err(|_| {
+            let message =
+                format!("invalid value for parameter \"default_text_search_config\": \"{name}\"");
+            PgError::new(SqlState("22023"), message).with_hint("Choose one from pg_ts_config.")
+        })?;
+        let own = with_schemas(true, || schema_object_name(&self.catalog(), Oid(oid)));
+        Ok(own.unwrap_or_else(|| name.to_owned()))
+    }
+
     /// Changes a setting, and sends a notice if the setting has no effect.
     pub fn set(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<(), PgError> {
         if let Some(Definition { kind: Kind::Mode(_), .. }) = Settings::definition(name) {
@@ -320,7 +334,18 @@ impl Session {
             changed.set(name, value, local)?;
             self.check_modes(changed.chosen_modes())?;
         }
-        self.settings.set_in(&self.shared_catalog(), name, value, local)?;
+        let qualified = match (Settings::definition(name), value) {
+            (Some(Definition { kind: Kind::TextSearchConfig, .. }), Some(value)) => {
+                Some(self.search_configuration(value)?)
+            }
+            _ => None,
+        };
+        self.settings.set_in(
+            &self.shared_catalog(),
+            name,
+            qualified.as_deref().or(value),
+            local,
+        )?;
         if let (Some(_), Some(why)) = (value, without_effect(name)) {
             self.notices.notice(format!("parameter \"{name}\" has no effect"), why, None);
         }

@@ -84,6 +84,10 @@ pub(super) fn accept(
         Kind::TimeZone => time_zone(value).ok_or_else(invalid),
         Kind::TextSearchConfig => cortex_shard_api::value::text_search::config_named(value)
             .map(|it| format!("pg_catalog.{}", it.name))
+            // SET looks up a user's configuration. A default can name one of another database.
+            .or_else(|| {
+                cortex_planner::catalog::naming::split_qualified(value).map(|_| value.to_owned())
+            })
             .ok_or_else(invalid),
         Kind::Encoding => match Encoding::by_name(value) {
             Some(encoding) if encoding.is_supported() => Ok(encoding.name().to_owned()),

@@ -50,6 +50,8 @@ pub enum AlterAction {
         /// As in `ColumnDefinition`.
         named_type: Option<NamedType>,
         collation: Option<Collation>,
+        #[doc(hidden)]
+        named_collation: Option<super::QualifiedName>,
         using: Option<SourceExpr>,
     },
     /// Like `SetHints` without a hint. The parser does not return it.

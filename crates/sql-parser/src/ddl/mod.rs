@@ -41,11 +41,14 @@ mod parse_role;
 mod parse_defaults;
 mod parse_publication;
 mod parse_routine;
+mod parse_schema_object;
 mod parse_statistics;
 mod parse_trigger;
 #[doc(hidden)]
 pub mod publication;
 pub mod routine;
+#[doc(hidden)]
+pub mod schema_object;
 #[doc(hidden)]
 pub mod statistics;
 
@@ -170,6 +173,8 @@ pub enum DdlCommand {
     Routine(Box<routine::RoutineCommand>),
     #[doc(hidden)]
     Publication(Box<publication::PublicationCommand>),
+    #[doc(hidden)]
+    SchemaObject(Box<schema_object::ObjectCommand>),
     #[doc(hidden)]
     Statistics(Box<statistics::StatisticsCommand>),
     /// CLUSTER, which only records the index.
@@ -375,6 +380,9 @@ pub struct ColumnDefinition {
     /// The domain that `named_type` resolved to, if any.
     pub domain: Option<Oid>,
     pub collation: Option<Collation>,
+    /// The name after COLLATE, if it is not that of a built-in collation.
+    #[doc(hidden)]
+    pub named_collation: Option<QualifiedName>,
     /// True for the serial types, which imply a sequence, a default and NOT NULL.
     pub serial: bool,
     pub default: Option<SourceExpr>,
@@ -399,6 +407,7 @@ impl ColumnDefinition {
             named_type: None,
             domain: None,
             collation: None,
+            named_collation: None,
             serial: false,
             default: None,
             not_null: None,
@@ -473,6 +482,9 @@ pub struct CreateDomain {
     /// As in `ColumnDefinition`.
     pub named_type: Option<NamedType>,
     pub collation: Option<Collation>,
+    /// The name after COLLATE, if it is not that of a built-in collation.
+    #[doc(hidden)]
+    pub named_collation: Option<QualifiedName>,
     pub not_null: bool,
     pub default: Option<SourceExpr>,
     pub checks: Vec<DomainConstraint>,
@@ -617,6 +629,9 @@ pub struct IndexColumnDefinition {
     /// A column or an expression.
     pub key: SourceExpr,
     pub collation: Option<Collation>,
+    /// The name after COLLATE, if it is not that of a built-in collation.
+    #[doc(hidden)]
+    pub named_collation: Option<QualifiedName>,
     /// The operator class, unless it is the type's default.
     pub class: Option<String>,
     pub descending: bool,
@@ -753,6 +768,8 @@ pub enum CommentTarget {
     Extension(String),
     Publication(String),
     #[doc(hidden)]
+    SchemaObject(schema_object::ObjectClass, QualifiedName),
+    #[doc(hidden)]
     Statistics(QualifiedName),
 }
 
@@ -788,6 +805,7 @@ impl DdlCommand {
             DdlCommand::CreateEnum { .. } | DdlCommand::CreateComposite { .. } => "CREATE TYPE",
             DdlCommand::Routine(command) => command.tag(),
             DdlCommand::Publication(command) => command.tag(),
+            DdlCommand::SchemaObject(command) => command.tag(),
             DdlCommand::Statistics(command) => command.tag(),
             DdlCommand::Cluster { .. } => "CLUSTER",
             DdlCommand::AlterType(_) => "ALTER TYPE",

@@ -38,6 +38,8 @@ impl Cursor<'_, '_> {
             Ok(command.into())
         } else if let Some(command) = self.publication_command()? {
             Ok(DdlCommand::Publication(Box::new(command)))
+        } else if let Some(command) = self.object_command()? {
+            Ok(DdlCommand::SchemaObject(Box::new(command)))
         } else if let Some(command) = self.statistics_command()? {
             Ok(DdlCommand::Statistics(Box::new(command)))
         } else if self.eat("cluster") {
@@ -164,9 +166,7 @@ impl Cursor<'_, '_> {
     pub fn no_such_command(&self, verb: &str) -> ParseError {
         const KNOWN: &[&str] = &[
             "access",
-            "aggregate",
             "cast",
-            "collation",
             "constraint",
             "conversion",
             "database",
@@ -273,15 +273,25 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::Refresh { name, with_data, concurrently })
     }
 
-    /// `[COLLATE name]`
+    /// `[COLLATE name]` in a place that takes only built-in collations.
     pub fn collation(&mut self) -> Parsed<Option<Collation>> {
+        match self.collation_clause()? {
+            (built_in, None) => Ok(built_in),
+            (_, Some(name)) => Err(ParseError::unsupported(
+                format!("collation \"{name}\" cannot be used here"),
+                "Create a domain with the collation, and use it as the type.",
+            )
+            .at(name.position)),
+        }
+    }
+
+    /// `[COLLATE name]`
+    pub(crate) fn collation_clause(&mut self) -> Parsed<collation::Clause> {
         let position = self.position();
         if !self.eat("collate") {
-            return Ok(None);
+            return Ok((None, None));
         }
-        let name = self.qualified_name()?;
-        let found = collation::find(name.schema.as_deref(), &name.name);
-        found.map(Some).map_err(|error| error.at(position))
+        Ok(collation::clause(QualifiedName { position, ..self.qualified_name()? }))
     }
 
     fn create_schema(&mut self) -> Parsed<DdlCommand> {
@@ -360,13 +370,8 @@ impl Cursor<'_, '_> {
 
     /// Scripts begin by dropping what an earlier run may have left.
     fn drop_absent(&mut self) -> Parsed<DdlCommand> {
-        const TAGS: [&str; 5] = [
-            "DROP AGGREGATE",
-            "DROP EVENT TRIGGER",
-            "DROP FOREIGN TABLE",
-            "DROP RULE",
-            "DROP SERVER",
-        ];
+        const TAGS: [&str; 4] =
+            ["DROP EVENT TRIGGER", "DROP FOREIGN TABLE", "DROP RULE", "DROP SERVER"];
         let words =
             |tag: &str| format!("{} if exists", tag.trim_start_matches("DROP ").to_lowercase());
         let Some(tag) = TAGS.into_iter().find(|tag| self.eat(&words(tag))) else {
@@ -374,9 +379,7 @@ impl Cursor<'_, '_> {
         };
         let names = self.list(|cursor| {
             let name = cursor.qualified_name()?;
-            if cursor.eat_token(&Token::LParen) {
-                cursor.skip_parentheses()?;
-            } else if cursor.eat("on") {
+            if cursor.eat("on") {
                 cursor.qualified_name()?;
             }
             Ok(name)
@@ -426,12 +429,14 @@ impl Cursor<'_, '_> {
 /// Returns the hint for an unsupported kind of object, by its first word.
 fn instead_of(word: &str) -> &'static str {
     match word {
-        "aggregate" | "operator" | "cast" => "Write the expression inline, or create a function.",
+        "operator" | "cast" => "Write the expression inline, or create a function.",
         "rule" | "event" => {
             "Use a trigger on a table or view, or send the statements from the application."
         }
 
-        "collation" => "SELECT collname FROM pg_collation lists the available collations.",
+        "text" => {
+            "Create a text search configuration or dictionary. Parsers and templates are fixed."
+        }
         "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
         "tablespace" => "Each process keeps its data in its --data-dir.",
 

@@ -239,7 +239,7 @@ impl Cursor<'_, '_> {
         }
         if self.eat("set data type") || self.eat("type") {
             let ty = self.type_name()?;
-            let collation = self.collation()?;
+            let (collation, named_collation) = self.collation_clause()?;
             let using = if self.eat("using") { Some(self.expr()?) } else { None };
             if ty.serial {
                 return Err(ParseError::new(
@@ -249,7 +249,14 @@ impl Cursor<'_, '_> {
                 .at(position));
             }
             let (ty, named_type) = (ty.ty, ty.named);
-            return Ok(AlterAction::SetType { column, ty, named_type, collation, using });
+            return Ok(AlterAction::SetType {
+                column,
+                ty,
+                named_type,
+                collation,
+                named_collation,
+                using,
+            });
         }
         if self.eat("add generated") {
             let (identity, options) = self.identity()?;

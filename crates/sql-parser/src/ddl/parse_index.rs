@@ -1,6 +1,6 @@
 //! Parses CREATE INDEX for each access method, and rejects unsupported clauses by name.
 
-use cortex_shard_api::{SqlType, collation::Collation, vector_classes::VectorMethod};
+use cortex_shard_api::{SqlType, vector_classes::VectorMethod};
 use sqlparser::{
     ast::{Expr, Ident},
     tokenizer::Token,
@@ -117,8 +117,9 @@ impl Cursor<'_, '_> {
     }
 
     fn index_column(&mut self, method: &str) -> Parsed<IndexColumnDefinition> {
-        let (key, collation) = without_collation(self.index_expression()?)?;
-        let collation = self.collation()?.or(collation);
+        let (key, inner) = without_collation(self.index_expression()?);
+        let (collation, named_collation) =
+            if self.at("collate") { self.collation_clause()? } else { inner };
         let mut pattern_class = None;
         if self.at_operator_class() {
             let class = self.qualified_name()?;
@@ -147,7 +148,14 @@ impl Cursor<'_, '_> {
         };
         let nulls_first =
             if self.eat("nulls first") { true } else { !self.eat("nulls last") && descending };
-        Ok(IndexColumnDefinition { key, collation, class: pattern_class, descending, nulls_first })
+        Ok(IndexColumnDefinition {
+            key,
+            collation,
+            named_collation,
+            class: pattern_class,
+            descending,
+            nulls_first,
+        })
     }
 
     fn at_operator_class(&self) -> bool {
@@ -219,13 +227,13 @@ impl Cursor<'_, '_> {
 }
 
 /// An indexed expression apart from the COLLATE around it, which the parser takes for a part of it.
-fn without_collation(key: SourceExpr) -> Parsed<(SourceExpr, Option<Collation>)> {
+fn without_collation(key: SourceExpr) -> (SourceExpr, collation::Clause) {
     match key.expr {
         Expr::Collate { expr, collation } => {
-            let collation = collation::named(&collation)?;
-            Ok((SourceExpr { sql: print_expr(&expr), expr: *expr }, Some(collation)))
+            let clause = collation::clause(collation::qualified(&collation));
+            (SourceExpr { sql: print_expr(&expr), expr: *expr }, clause)
         }
-        expr => Ok((SourceExpr { expr, ..key }, None)),
+        expr => (SourceExpr { expr, ..key }, (None, None)),
     }
 }
 

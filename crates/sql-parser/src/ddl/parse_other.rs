@@ -105,6 +105,10 @@ impl Cursor<'_, '_> {
             CommentTarget::Trigger(name, table)
         } else if let Some(class) = self.routine_class() {
             CommentTarget::Routine(self.routine_name(class)?)
+        } else if let Some(class) = self.object_class() {
+            CommentTarget::SchemaObject(class, self.qualified_name()?)
+        } else if self.eat("aggregate") {
+            CommentTarget::Routine(self.routine_name(super::routine::RoutineClass::Aggregate)?)
         } else if self.eat("publication") {
             CommentTarget::Publication(self.name()?)
         } else if self.eat("statistics") {

@@ -1,4 +1,4 @@
-//! Parses CREATE, ALTER and DROP of functions and procedures.
+//! Parses CREATE, ALTER and DROP of functions, procedures and aggregates.
 
 use std::mem::discriminant;
 
@@ -8,9 +8,11 @@ use super::{
     DefaultsChange, QualifiedName,
     cursor::{Cursor, Parsed},
     routine::{
-        BodyForm, CreateRoutine, ParameterDefinition, ParameterMode, RoutineChange, RoutineClass,
-        RoutineCommand, RoutineName, RoutineOption, RoutineVolatility, TypeName,
+        BodyForm, CreateAggregate, CreateRoutine, ParameterDefinition, ParameterMode,
+        RoutineChange, RoutineClass, RoutineCommand, RoutineName, RoutineOption, RoutineVolatility,
+        TypeName,
     },
+    schema_object::OptionValue,
 };
 use crate::{ParseError, ParseErrorKind};
 
@@ -24,11 +26,14 @@ impl Cursor<'_, '_> {
         if let Some(command) = self.trigger_command()? {
             return Ok(Some(command));
         }
-        for class in RoutineClass::ALL {
+        for class in RoutineClass::ALL.into_iter().chain([RoutineClass::Aggregate]) {
             let word = class.word();
             for (verb, or_replace) in [("create", false), ("create or replace", true)] {
                 if class != RoutineClass::Routine && self.eat(&format!("{verb} {word}")) {
-                    return self.create_routine(class, or_replace).map(Some);
+                    return Ok(Some(match class {
+                        RoutineClass::Aggregate => self.create_aggregate(or_replace)?,
+                        _ => self.create_routine(class, or_replace)?,
+                    }));
                 }
             }
             if self.eat(&format!("alter {word}")) {
@@ -54,7 +59,10 @@ impl Cursor<'_, '_> {
 
     pub(super) fn routine_name(&mut self, class: RoutineClass) -> Parsed<RoutineName> {
         let name = self.function_name()?;
-        let parameters = self.at_token(&Token::LParen).then(|| self.parameters()).transpose()?;
+        let parameters = match class {
+            RoutineClass::Aggregate => Some(self.aggregate_parameters()?),
+            _ => self.at_token(&Token::LParen).then(|| self.parameters()).transpose()?,
+        };
         Ok(RoutineName { class, name, parameters })
     }
 
@@ -74,6 +82,50 @@ impl Cursor<'_, '_> {
         Ok(parameters)
     }
 
+    /// `(*)` means no parameters.
+    fn aggregate_parameters(&mut self) -> Parsed<Vec<ParameterDefinition>> {
+        self.expect_token(&Token::LParen)?;
+        let is_empty =
+            self.eat_token(&Token::Mul) || self.at_token(&Token::RParen) || self.at("order");
+        let parameters = if is_empty { Vec::new() } else { self.list(Self::parameter)? };
+        if self.at("order") {
+            return Err(ParseError::unsupported(
+                "user-defined ordered-set aggregates are not supported",
+                "Define a plain aggregate, and call it with ORDER BY after its arguments.",
+            )
+            .at(self.position()));
+        }
+        self.expect_token(&Token::RParen)?;
+        Ok(parameters)
+    }
+
+    fn create_aggregate(&mut self, or_replace: bool) -> Parsed<RoutineCommand> {
+        let name = self.function_name()?;
+        // The oldest syntax has one list, in which BASETYPE is the parameter.
+        let has_one_list = self.peek_nth(2) == &Token::Eq;
+        let mut parameters = if has_one_list { Vec::new() } else { self.aggregate_parameters()? };
+        let mut options = self.definition_options()?;
+        if has_one_list {
+            let at = options.iter().position(|it| it.name == "basetype");
+            let is_any = |name: &str| name.eq_ignore_ascii_case("any");
+            match at.and_then(|at| options.remove(at).value) {
+                Some(OptionValue::Type(ty)) => {
+                    parameters.push(ParameterDefinition {
+                        name: None,
+                        mode: None,
+                        ty,
+                        default: None,
+                    });
+                }
+                Some(OptionValue::Text(name) | OptionValue::Name(QualifiedName { name, .. }))
+                    if is_any(&name) => {}
+                _ => return Err(invalid_definition("aggregate input type must be specified")),
+            }
+        }
+        let aggregate = CreateAggregate { name, or_replace, parameters, options };
+        Ok(RoutineCommand::CreateAggregate(Box::new(aggregate)))
+    }
+
     fn parameter_mode(&mut self) -> Option<ParameterMode> {
         use ParameterMode::{In, InOut, Out, Variadic};
         let modes =
@@ -87,7 +139,7 @@ impl Cursor<'_, '_> {
         let unnamed = self.attempt(|cursor| {
             let ty = cursor.declared_type().ok()?;
             let is_last = matches!(cursor.peek_nth(0), Token::Comma | Token::RParen | Token::Eq);
-            (is_last || cursor.at("default")).then_some(ty)
+            (is_last || cursor.at("default") || cursor.at("order")).then_some(ty)
         });
         let (name, ty) = match unnamed {
             Some(ty) => (None, ty),

@@ -307,11 +307,11 @@ impl Cursor<'_, '_> {
                     return Err(ParseError::new(ParseErrorKind::Syntax, message).at(position));
                 }
             } else if self.at("collate") {
-                if column.collation.is_some() {
+                if column.collation.is_some() || column.named_collation.is_some() {
                     let message = "multiple COLLATE clauses not allowed";
                     return Err(ParseError::new(ParseErrorKind::Syntax, message).at(position));
                 }
-                column.collation = self.collation()?;
+                (column.collation, column.named_collation) = self.collation_clause()?;
             } else if self.eat("primary key") {
                 let kind = ConstraintKind::PrimaryKey(
                     self.with_parameters(KeyColumns::one(&column.name))?,

@@ -120,6 +120,7 @@ impl Cursor<'_, '_> {
             ty: ty.ty,
             named_type: ty.named,
             collation: None,
+            named_collation: None,
             not_null: false,
             default: None,
             checks: Vec::new(),
@@ -139,7 +140,7 @@ impl Cursor<'_, '_> {
             } else if self.eat("null") {
                 allows_null = true;
             } else if self.at("collate") {
-                domain.collation = self.collation()?;
+                (domain.collation, domain.named_collation) = self.collation_clause()?;
             } else {
                 let check = self.domain_check()?;
                 domain.checks.push(check);

@@ -17,12 +17,14 @@ pub enum TypeName {
     OfRow(QualifiedName),
 }
 
-/// How a command names routines. ROUTINE means both kinds.
+/// How a command names routines. ROUTINE means all kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoutineClass {
     Function,
     Procedure,
     Routine,
+    #[doc(hidden)]
+    Aggregate,
 }
 
 impl RoutineClass {
@@ -34,6 +36,7 @@ impl RoutineClass {
             RoutineClass::Function => "function",
             RoutineClass::Procedure => "procedure",
             RoutineClass::Routine => "routine",
+            RoutineClass::Aggregate => "aggregate",
         }
     }
 }
@@ -140,6 +143,15 @@ pub struct CreateRoutine {
     pub body: Option<(BodyForm, String)>,
 }
 
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq)]
+pub struct CreateAggregate {
+    pub name: QualifiedName,
+    pub or_replace: bool,
+    pub parameters: Vec<ParameterDefinition>,
+    pub options: Vec<super::schema_object::DefinitionOption>,
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum RoutineChange {
     Options(Vec<RoutineOption>),
@@ -219,27 +231,47 @@ pub struct CreateTrigger {
 #[derive(Clone, Debug, PartialEq)]
 pub enum RoutineCommand {
     Create(Box<CreateRoutine>),
-    Alter { target: RoutineName, change: RoutineChange },
-    Drop { targets: Vec<RoutineName>, if_exists: bool, cascade: bool },
+    #[doc(hidden)]
+    CreateAggregate(Box<CreateAggregate>),
+    Alter {
+        target: RoutineName,
+        change: RoutineChange,
+    },
+    Drop {
+        targets: Vec<RoutineName>,
+        if_exists: bool,
+        cascade: bool,
+    },
     CreateTrigger(Box<CreateTrigger>),
-    RenameTrigger { name: String, table: QualifiedName, to: String },
-    DropTrigger { name: String, table: QualifiedName, if_exists: bool },
+    RenameTrigger {
+        name: String,
+        table: QualifiedName,
+        to: String,
+    },
+    DropTrigger {
+        name: String,
+        table: QualifiedName,
+        if_exists: bool,
+    },
 }
 
 impl RoutineCommand {
     pub(super) fn tag(&self) -> &'static str {
-        use RoutineClass::{Function, Procedure, Routine};
+        use RoutineClass::{Aggregate, Function, Procedure, Routine};
         match self {
             RoutineCommand::Create(routine) if routine.is_procedure => "CREATE PROCEDURE",
             RoutineCommand::Create(_) => "CREATE FUNCTION",
+            RoutineCommand::CreateAggregate(_) => "CREATE AGGREGATE",
             RoutineCommand::Alter { target, .. } => match target.class {
                 Function => "ALTER FUNCTION",
                 Procedure => "ALTER PROCEDURE",
                 Routine => "ALTER ROUTINE",
+                Aggregate => "ALTER AGGREGATE",
             },
             RoutineCommand::Drop { targets, .. } => match targets.first().map(|it| it.class) {
                 Some(Function) => "DROP FUNCTION",
                 Some(Procedure) => "DROP PROCEDURE",
+                Some(Aggregate) => "DROP AGGREGATE",
                 Some(Routine) | None => "DROP ROUTINE",
             },
             RoutineCommand::CreateTrigger(_) => "CREATE TRIGGER",

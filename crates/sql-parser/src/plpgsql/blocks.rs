@@ -195,7 +195,7 @@ impl Parser<'_> {
         let is_constant = self.eat("constant");
         let ty = self.data_type(&[";", ":=", "=", "default", "not", "collate"])?;
         let collation = self.until(&[";", ":=", "=", "default", "not"])?;
-        let collation = parse_fragment(collation, |cursor| cursor.collation())?;
+        let collation = parse_fragment(collation, |cursor| cursor.collation_clause())?;
         let is_not_null = self.eat("not null");
         let has_default = self.eat(":=") || self.eat("=") || self.eat("default");
         let default = has_default.then(|| self.expression(&[";"])).transpose()?;
@@ -208,7 +208,7 @@ impl Parser<'_> {
         let slot = self.declare(name, ty);
         let variable = &mut self.program.variables[slot];
         (variable.is_constant, variable.is_not_null) = (is_constant, is_not_null);
-        variable.collation = collation;
+        (variable.collation, variable.named_collation) = collation;
         self.emit(Op::Declare { variable: slot, default });
         Ok(())
     }

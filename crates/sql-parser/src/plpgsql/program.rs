@@ -94,6 +94,9 @@ pub struct Variable {
     pub is_constant: bool,
     pub is_not_null: bool,
     pub collation: Option<cortex_shard_api::collation::Collation>,
+    /// The name after COLLATE, if it is not that of a built-in collation.
+    #[doc(hidden)]
+    pub named_collation: Option<crate::ddl::QualifiedName>,
     pub(super) may_be_row: bool,
     /// The query of a bound cursor.
     pub(super) cursor: Option<Arc<CursorQuery>>,
@@ -352,6 +355,7 @@ impl Program {
             is_constant,
             is_not_null,
             collation,
+            named_collation: None,
             may_be_row,
             cursor,
         });

@@ -29,6 +29,7 @@ mod definitions;
 mod privileges;
 
 mod publications;
+mod schema_objects;
 
 mod sequences;
 
@@ -130,12 +131,12 @@ impl Call<'_> {
             | "pg_operator_is_visible"
             | "pg_opclass_is_visible"
             | "pg_opfamily_is_visible"
-            | "pg_collation_is_visible"
             | "pg_conversion_is_visible"
-            | "pg_ts_config_is_visible"
-            | "pg_ts_dict_is_visible"
             | "pg_ts_parser_is_visible"
             | "pg_ts_template_is_visible" => Ok(Datum::Bool(self.is_in_sight())),
+            "pg_collation_is_visible" | "pg_ts_config_is_visible" | "pg_ts_dict_is_visible" => {
+                Ok(Datum::Bool(self.schema_object_is_visible()))
+            }
             "obj_description" => self.description(0),
             "shobj_description" => self.description(0),
             "col_description" => self.column_description(),
@@ -170,11 +171,7 @@ impl Call<'_> {
             "pg_index_column_has_property" => {
                 Ok(self.index_column_has_property().map_or(Datum::Null, Datum::Bool))
             }
-            "get_current_ts_config" => {
-                let name = self.session.setting("default_text_search_config").unwrap_or_default();
-                Ok(cortex_shard_api::value::text_search::config_named(&name)
-                    .map_or(Datum::Null, |it| Datum::Oid(it.oid)))
-            }
+            "get_current_ts_config" => self.current_search_configuration(),
             "pg_relation_is_updatable" => Ok(self.relation_is_updatable()),
             "pg_column_is_updatable" => Ok(self.column_is_updatable()),
             "pg_is_other_temp_schema" => Ok(Datum::Bool(false)),

@@ -5,9 +5,9 @@ use cortex_planner::catalog::{
     Catalog, deparse, dependencies::Object, describe::Describer, edit::class,
     naming::split_qualified,
 };
-use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind, value::text_search};
+use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind};
 
-use super::{Call, Result, maybe_text, procedures, text};
+use super::{Call, Result, maybe_text, procedures, schema_objects::naming_type, text};
 use crate::{administration, relations, row_types, session_info::SessionInfo};
 
 /// Splits `"a".b` into case-folded parts. Fails with 42602 for an invalid name.
@@ -168,11 +168,7 @@ impl Call<'_> {
             "regclass" => relation_name(self.session, &catalog, oid),
             "regnamespace" => catalog.schemas.get(&oid).map(|schema| deparse::quote(&schema.name)),
             "regrole" => catalog.role(oid).map(|role| deparse::quote(&role.name)),
-            "regcollation" => procedures::collation_name(oid),
-            "regconfig" => text_search::object_name(SqlType::Regconfig, oid.0).map(str::to_owned),
-            "regdictionary" => {
-                text_search::object_name(SqlType::Regdictionary, oid.0).map(str::to_owned)
-            }
+            _ if let Some(ty) = naming_type(ty) => self.schema_object_name(ty, oid),
             _ => match SqlType::from_oid(oid.0) {
                 Some(ty) if self.is_in_sight() => Some(ty.sql_name().to_owned()),
                 Some(ty) => Some(format!("public.{}", ty.sql_name())),
@@ -230,8 +226,8 @@ impl Call<'_> {
                 )
             });
         }
-        if ty == "regcollation" {
-            return procedures::collation_by_name(name);
+        if let Some(ty) = naming_type(ty) {
+            return self.schema_object_of_name(ty, name);
         }
         let parts = split_name(name)?;
         let last = parts.last().cloned().unwrap_or_default();
@@ -247,22 +243,10 @@ impl Call<'_> {
                 ValueErrorKind::UndefinedSchema,
                 format!("schema \"{last}\""),
             ),
-            "regrole" => (
+            _ => (
                 catalog.role_by_name(&last).map(|role| role.oid),
                 ValueErrorKind::UndefinedObject,
                 format!("role \"{last}\""),
-            ),
-            "regconfig" => (
-                text_search::config_named(&last).map(|it| Oid(it.oid)),
-                ValueErrorKind::UndefinedObject,
-                format!("text search configuration \"{last}\""),
-            ),
-            _ => (
-                text_search::object_oid(SqlType::Regdictionary, &last)
-                    .and_then(|it| it.ok())
-                    .map(Oid),
-                ValueErrorKind::UndefinedObject,
-                format!("text search dictionary \"{last}\""),
             ),
         };
         found.ok_or_else(|| ValueError::new(error, format!("{what} does not exist")))
@@ -350,6 +334,9 @@ fn user_object(catalog: &Catalog, class: Oid, oid: Oid, column: i64) -> Option<O
             catalog.statistics(oid).map(|it| Object::Statistics(it.0.descriptor.oid, oid))
         }
         class::PUBLICATION => catalog.publications.get(&oid).map(|_| Object::Publication(oid)),
+        _ if catalog.schema_objects.get(&oid).is_some_and(|it| it.class_oid() == class) => {
+            Some(Object::SchemaObject(oid))
+        }
         class::PUBLICATION_TABLE => tables
             .find(|table| table.replication.members.iter().any(|it| it.oid == oid))
             .map(|table| Object::Member(table.descriptor.oid, oid)),

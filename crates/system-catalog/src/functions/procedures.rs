@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use cortex_functions::{collation::Collation, registry};
+use cortex_functions::registry;
 use cortex_planner::catalog::deparse::quote;
 use cortex_shard_api::{Oid, ValueError, ValueErrorKind};
 
@@ -246,23 +246,6 @@ pub(super) fn definition(oid: Oid) -> Result<Option<String>> {
         quote(function.name),
         function.source
     )))
-}
-
-/// Collations by OID, for `regcollation`.
-pub(super) fn collation_name(oid: Oid) -> Option<String> {
-    let found = Collation::all().find(|it| it.oid() == oid.0)?;
-    Some(quote(found.name()))
-}
-
-/// The collation that a text names.
-pub(super) fn collation_by_name(text: &str) -> Result<Oid> {
-    let name = split_name(text)?.pop().unwrap_or_default();
-    Collation::by_name(&name).map(|it| Oid(it.oid())).ok_or_else(|| {
-        ValueError::new(
-            ValueErrorKind::UndefinedObject,
-            format!("collation \"{name}\" for encoding \"UTF8\" does not exist"),
-        )
-    })
 }
 
 #[cfg(test)]

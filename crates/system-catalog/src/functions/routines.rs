@@ -60,6 +60,7 @@ impl Call<'_> {
                         .default
                         .as_ref(),
                 ),
+                "pg_get_functiondef" if routine.aggregate.is_some() => Datum::Null,
                 "pg_get_functiondef" => text(text_of::definition(catalog, &printed())),
                 "pg_function_is_visible" => Datum::Bool(is_visible()),
                 _ if self.signature == "text(regproc)" => text(shown()),

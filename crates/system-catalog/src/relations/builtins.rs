@@ -19,7 +19,11 @@ use crate::administration::FUNCTIONS;
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_language", |_, rows| rows.push_text(include_str!("facts/pg_language.tsv"), |_| true)),
     ("pg_conversion", |_, rows| rows.push_text(include_str!("facts/pg_conversion.tsv"), |_| true)),
-    ("pg_collation", |_, rows| rows.push_text(PG_COLLATION, |_| true)),
+    ("pg_collation", |source, rows| {
+        rows.push_text(PG_COLLATION, |_| true)?;
+        super::definitions::push_collations(source.catalog, rows);
+        Ok(())
+    }),
     ("pg_amop", |_, rows| rows.push_text(include_str!("facts/pg_amop.tsv"), |_| true)),
     ("pg_amproc", |_, rows| rows.push_text(include_str!("facts/pg_amproc.tsv"), |_| true)),
     ("pg_aggregate", pg_aggregate),
@@ -28,14 +32,15 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_cast", pg_cast),
 ];
 
-const INTERNAL_LANGUAGE: Oid = Oid(12);
+pub(super) const INTERNAL_LANGUAGE: Oid = Oid(12);
 
 /// Returns the schema of a built-in function or operator. Extensions use public, as in PostgreSQL.
 fn schema_of(object: u32) -> Oid {
     if Oid::EXTENSIONS.contains(&object) { PUBLIC } else { PG_CATALOG }
 }
 
-fn pg_aggregate(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+fn pg_aggregate(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    super::definitions::push_aggregates(source.catalog, rows);
     let ours: HashSet<String> = registry::functions()
         .into_iter()
         .filter(|function| function.kind == 'a')

@@ -52,6 +52,7 @@ fn address(catalog: &Catalog, object: Object) -> Option<(Oid, Oid, i32)> {
         Object::Trigger(_, oid) => (class::TRIGGER, oid, 0),
         Object::Policy(_, oid) => (class::POLICY, oid, 0),
         Object::Publication(oid) => (class::PUBLICATION, oid, 0),
+        Object::SchemaObject(oid) => (catalog.schema_objects.get(&oid)?.class_oid(), oid, 0),
         Object::Member(_, oid) => (class::PUBLICATION_TABLE, oid, 0),
         Object::Statistics(_, oid) => (class::STATISTICS, oid, 0),
         Object::Type(oid) => (class::TYPE, oid, 0),

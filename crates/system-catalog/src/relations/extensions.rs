@@ -8,7 +8,9 @@ use cortex_planner::catalog::{
     Catalog, Table,
     edit::{self, CORTEX, EXTENSION_DESCRIPTIONS, OPTIONAL_EXTENSIONS, SUPERUSER, class},
 };
-use cortex_shard_api::{Datum, Oid, SqlType, ValueError, types::SCALARS};
+use cortex_shard_api::{
+    Datum, Oid, SqlType, ValueError, types::SCALARS, value::text_search::UNACCENT,
+};
 
 use super::{
     Source,
@@ -57,6 +59,7 @@ const WITH_TYPE: [(&str, SqlType, u32); 2] =
     [("citext", SqlType::Citext, 9_010_000), ("hstore", SqlType::Hstore, 9_040_000)];
 
 // Catalogs that extensions have objects in.
+const SEARCH_TEMPLATE: Oid = Oid(3764);
 const CAST: Oid = Oid(2605);
 const OPERATOR: Oid = Oid(2617);
 
@@ -178,6 +181,8 @@ pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
         (class::PROC, functions.filter(of_extensions).collect::<Vec<u32>>()),
         (class::TYPE, types.collect()),
         (OPERATOR, operators.filter(of_extensions).collect()),
+        (class::SEARCH_DICTIONARY, vec![UNACCENT]),
+        (SEARCH_TEMPLATE, vec![super::text_search::UNACCENT_TEMPLATE]),
         (CAST, casts.filter(of_extensions).collect()),
     ];
     let objects = objects

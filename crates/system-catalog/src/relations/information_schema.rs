@@ -133,12 +133,22 @@ fn shown_collation(ty: TypeMod, declared: Option<Collation>) -> Option<Collation
 }
 
 /// Returns the catalog, schema and name of a collation, or NULLs if there is none.
-fn collation_columns(rows: &Rows, collation: Option<Collation>) -> [(&'static str, Datum); 3] {
+fn collation_columns(
+    catalog: &Catalog,
+    rows: &Rows,
+    collation: Option<Collation>,
+) -> [(&'static str, Datum); 3] {
+    let own = collation.and_then(|it| catalog.schema_objects.get(&cortex_shard_api::Oid(it.oid())));
+    let schema =
+        own.and_then(|it| catalog.schemas.get(&it.schema)).map_or("pg_catalog", |it| &it.name);
     let when_there = |value: Datum| if collation.is_some() { value } else { Datum::Null };
     [
         ("collation_catalog", when_there(rows.database())),
-        ("collation_schema", when_there(text("pg_catalog"))),
-        ("collation_name", maybe_text(collation.map(Collation::name))),
+        ("collation_schema", when_there(text(schema))),
+        (
+            "collation_name",
+            maybe_text(own.map(|it| it.name.as_str()).or(collation.map(Collation::name))),
+        ),
     ]
 }
 
@@ -152,7 +162,7 @@ fn plain_column(
     let ShownColumn { position, name, ty, not_null, collation, is_updatable } = column;
     let types = described(catalog, rows, ty);
     let [collation_catalog, collation_schema, collation] =
-        collation_columns(rows, shown_collation(ty, collation));
+        collation_columns(catalog, rows, shown_collation(ty, collation));
     rows.push(types.into_iter().chain([
         ("table_catalog", rows.database()),
         ("table_schema", schema),
@@ -195,7 +205,7 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
     );
     let declared = table.columns.get(position).and_then(|extra| extra.collation);
     let [collation_catalog, collation_schema, collation] =
-        collation_columns(rows, shown_collation(column.ty, declared));
+        collation_columns(catalog, rows, shown_collation(column.ty, declared));
     rows.push(types.into_iter().chain([
         ("table_catalog", rows.database()),
         ("table_schema", schema_name(catalog, table.schema)),
@@ -474,17 +484,21 @@ fn character_sets(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-fn collations(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for collation in Collation::all() {
-        let [catalog, schema, name] = collation_columns(rows, Some(collation));
+fn all_collations(catalog: &Catalog) -> impl Iterator<Item = Collation> {
+    Collation::all().chain(catalog.schema_objects.values().filter_map(|it| it.collation()))
+}
+
+fn collations(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    for collation in all_collations(source.catalog) {
+        let [catalog, schema, name] = collation_columns(source.catalog, rows, Some(collation));
         rows.push([catalog, schema, name, ("pad_attribute", text("NO PAD"))]);
     }
     Ok(())
 }
 
-fn collation_character_sets(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for collation in Collation::all() {
-        let [catalog, schema, name] = collation_columns(rows, Some(collation));
+fn collation_character_sets(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    for collation in all_collations(source.catalog) {
+        let [catalog, schema, name] = collation_columns(source.catalog, rows, Some(collation));
         rows.push([catalog, schema, name, ("character_set_name", text("UTF8"))]);
     }
     Ok(())

@@ -53,6 +53,7 @@ mod routines;
 
 mod constraints;
 
+mod definitions;
 mod dependencies;
 
 mod builtins;

@@ -133,6 +133,11 @@ fn pg_shdepend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             SecurableKind::Type => class::TYPE,
             SecurableKind::Database => class::DATABASE,
             SecurableKind::Publication => class::PUBLICATION,
+            SecurableKind::SchemaObject => source
+                .catalog
+                .schema_objects
+                .get(&object.oid)
+                .map_or(Oid::INVALID, |it| it.class_oid()),
             SecurableKind::Function => class::PROC,
         };
         push(class, object.oid, 0, [object.owner].into(), 'o');
@@ -158,7 +163,10 @@ fn pg_default_acl(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError
             SecurableKind::Sequence => 'S',
             SecurableKind::Schema => 'n',
             SecurableKind::Type => 'T',
-            SecurableKind::Function | SecurableKind::Database | SecurableKind::Publication => 'f',
+            SecurableKind::Function
+            | SecurableKind::Database
+            | SecurableKind::Publication
+            | SecurableKind::SchemaObject => 'f',
         };
         rows.push([
             ("oid", oid(it.oid)),

@@ -47,16 +47,26 @@ pub(super) fn push_routine(catalog: &Catalog, routine: &Routine, rows: &mut Rows
         DeclaredType::Value(ty, _) => ty.ty.element().map_or(0, SqlType::oid),
         DeclaredType::Pseudo(_) => 2283,
     });
+    let (kind, language, source) = match routine.form {
+        _ if routine.aggregate.is_some() => {
+            ('a', super::builtins::INTERNAL_LANGUAGE, "aggregate_dummy")
+        }
+        form => (
+            if routine.is_procedure { 'p' } else { 'f' },
+            routine.language.oid(),
+            if form == BodyForm::Quoted { routine.body.as_str() } else { "" },
+        ),
+    };
     rows.push([
         ("oid", oid(routine.oid)),
         ("proname", text(&routine.name)),
         ("pronamespace", oid(routine.schema)),
         ("proowner", oid(routine.owner)),
-        ("prolang", oid(routine.language.oid())),
+        ("prolang", oid(language)),
         ("procost", Datum::Float4(options.cost)),
         ("prorows", Datum::Float4(if routine.returns_set { options.rows } else { 0.0 })),
         ("provariadic", Datum::Oid(variadic.unwrap_or(0))),
-        ("prokind", letter(if routine.is_procedure { 'p' } else { 'f' })),
+        ("prokind", letter(kind)),
         ("prosecdef", Datum::Bool(options.is_security_definer)),
         ("proleakproof", Datum::Bool(options.is_leakproof)),
         ("proisstrict", Datum::Bool(options.is_strict)),
@@ -83,7 +93,7 @@ pub(super) fn push_routine(catalog: &Catalog, routine: &Routine, rows: &mut Rows
             ),
         ),
         ("proargdefaults", only_if(!defaults.is_empty(), text(defaults.join(", ")))),
-        ("prosrc", text(if routine.form == BodyForm::Quoted { &routine.body } else { "" })),
+        ("prosrc", text(source)),
         ("prosqlbody", maybe_text(text_of::sql_body(routine))),
         (
             "proconfig",

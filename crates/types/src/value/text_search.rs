@@ -1,11 +1,14 @@
 //! `tsvector` and `tsquery` as SQL values, and the names of text search configurations.
 
+pub use cortex_text_search::defined::UNACCENT;
 use cortex_text_search::{
     Error,
     config::{CONFIGS, Config},
     query::{DEPTH_MAX, Node, Operator, Query, Term},
     vector::{Lexeme, POSITION_MAX, Position, Vector},
 };
+#[doc(hidden)]
+pub use cortex_text_search::{defined, parser::KINDS as TOKEN_TYPES};
 
 use super::{
     Datum,
@@ -20,9 +23,6 @@ use crate::{
     },
     types::SqlType,
 };
-
-/// The OID of the dictionary `unaccent`.
-pub const UNACCENT: u32 = 9_070_100;
 
 impl From<Error> for ValueError {
     fn from(error: Error) -> ValueError {

@@ -130,6 +130,7 @@ impl Ddl<'_> {
             | DdlCommand::Grant(_)
             | DdlCommand::Routine(_)
             | DdlCommand::Publication(_)
+            | DdlCommand::SchemaObject(_)
             | DdlCommand::Statistics(_)
             | DdlCommand::Cluster { table: None, .. }
             | DdlCommand::Undrop(_)
@@ -193,6 +194,9 @@ impl Ddl<'_> {
                 .database_by_name(name)
                 .map_or(Ok(()), |it| self.authority().require_owner(it)),
             CommentTarget::Publication(name) => self.own_publication(name).map(drop),
+            CommentTarget::SchemaObject(class, name) => {
+                self.own_schema_object(*class, name).map(drop)
+            }
             CommentTarget::Statistics(name) => self.own_statistics(name).map(drop),
             CommentTarget::Role(name) => self.require_role_change(self.role(name)?, false),
             CommentTarget::Extension(name) => {

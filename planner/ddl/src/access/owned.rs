@@ -25,6 +25,7 @@ fn node(object: &Securable<'_>) -> Option<Object> {
         SecurableKind::Type => Some(Object::Type(object.oid)),
         SecurableKind::Function => Some(Object::Routine(object.oid)),
         SecurableKind::Publication => Some(Object::Publication(object.oid)),
+        SecurableKind::SchemaObject => Some(Object::SchemaObject(object.oid)),
         SecurableKind::Database => None,
     }
 }

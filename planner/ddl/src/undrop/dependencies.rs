@@ -7,10 +7,13 @@ use cortex_catalog::{
     dependencies::{Graph, Object, named_in, type_object},
     edit::EVERYBODY,
     naming,
+    schema_objects::SchemaObject,
     security::{PolicyCondition, Privileges},
 };
 use cortex_query_planner::{PlanError, PlanErrorKind, catalog::stored_views::spelled_out};
-use cortex_shard_api::{Oid, ScalarExpr, TableDescriptor, value::ValueSettings};
+use cortex_shard_api::{
+    Oid, ScalarExpr, TableDescriptor, collation::Collation, value::ValueSettings,
+};
 
 use super::{cannot_restore, definitions};
 use crate::{Ddl, domain::is_of_domain, follow::changed_objects, is_system_schema};
@@ -64,9 +67,39 @@ impl Ddl<'_> {
         table: &Table,
         then: &Catalog,
     ) -> Result<(), PlanError> {
+        for (at, _) in table.descriptor.live_columns() {
+            self.restore_collation(table.columns[at].collation, then)?;
+        }
         let columns = table.descriptor.live_columns();
         let mut types = columns.filter_map(|(at, it)| type_object(it.ty, table.columns[at].domain));
         types.try_for_each(|it| self.restore_type(it, &table.descriptor.name, then))
+    }
+
+    /// Creates the dropped collation of a column or a domain again. Its checks have that order.
+    fn restore_collation(
+        &mut self,
+        collation: Option<Collation>,
+        then: &Catalog,
+    ) -> Result<(), PlanError> {
+        let old = collation.and_then(|it| then.schema_objects.get(&Oid(it.oid())));
+        let Some(old) = old.filter(|it| !self.catalog.schema_objects.contains_key(&it.oid)) else {
+            return Ok(());
+        };
+        let owner = self.restored_owner(old.owner, "collation", &old.name)?;
+        let (schema, mut name) = (self.restore_schema(old.schema, then)?.oid, old.name.clone());
+        let is_taken =
+            |name: &str| self.catalog.schema_object_by_name(old.class(), schema, name).is_some();
+        if is_taken(&name) {
+            name = naming::choose(&name, None, "restored", is_taken);
+        }
+        self.notice("00000", format!("collation \"{name}\" is restored, without comment"));
+        self.catalog.put_schema_object(SchemaObject {
+            schema,
+            owner,
+            name,
+            ..SchemaObject::clone(old)
+        });
+        Ok(())
     }
 
     /// Creates a dropped type again, without the checks and the default that need dropped objects.
@@ -91,6 +124,7 @@ impl Ddl<'_> {
         };
         let mut ty = UserType::clone(&newest.types[&oid]);
         let owner = self.restored_owner(ty.owner, "type", &ty.name)?;
+        self.restore_collation(ty.domain().and_then(|it| it.collation), &newest)?;
         let fields =
             ty.composite().into_iter().flat_map(|it| it.live()).map(|(_, it)| (it.ty, it.domain));
         for (member, domain) in fields.chain(ty.domain().map(|it| (it.base, it.over))) {

@@ -46,6 +46,9 @@ impl Binder<'_> {
             if let Some(assigned) = self.bind_assigned_part(function, scope, clause)? {
                 return Ok(assigned);
             }
+            if let Some(value) = self.bind_user_aggregate(function, scope, clause)? {
+                return Ok(value);
+            }
             if function.over.is_none()
                 && function.filter.is_none()
                 && list.clauses.is_empty()
@@ -276,8 +279,12 @@ impl Binder<'_> {
         if let Some(call) = self.with_search_setting(&call, &args)? {
             return Ok(call.at(position));
         }
+        if let Some(value) = self.extreme_in_order(&call, &args)? {
+            return Ok(value.at(position));
+        }
         let ordered = self.compare_in_order(call, args, clause == Clause::Default);
         let (call, args) = ordered.map_err(|error| error.at(position))?;
+        let call = self.with_search_definitions(call, &args);
         Ok(self.finish_call(call, args).at(position))
     }
 
@@ -331,12 +338,12 @@ impl Binder<'_> {
             ("least", 1..) => self.extreme(args, "LEAST", "<=", position)?,
             ("pg_collation_for", 1) if args[0].has_aggregate() || args[0].has_set() => {
                 // The argument stays in the expression: it decides how many rows the query has.
-                let name = collation_for(&args[0])?;
+                let name = collation_for(self.namespace, &args[0])?;
                 let is_null = TypedExpr::boolean(Kind::IsNull(Box::new(args.remove(0))));
                 let (ty, branches) = (name.ty, vec![(is_null, name.clone())]);
                 TypedExpr::new(Kind::Case { branches, otherwise: Some(Box::new(name)) }, ty)
             }
-            ("pg_collation_for", 1) => collation_for(&args[0])?,
+            ("pg_collation_for", 1) => collation_for(self.namespace, &args[0])?,
             ("row_to_json", 1) if Constructor::of(&args[0]).is_some() => {
                 self.json_argument("to_json", args.remove(0))?
             }
@@ -498,7 +505,9 @@ impl Binder<'_> {
         let inner = if windowed { Clause::Window } else { Clause::Filter };
         let mut args = Vec::new();
         for arg in &arguments.args {
-            let bound = self.aggregate_arg(arg, windowed, scope, clause, position)?;
+            let bound =
+                self.bind_expr(arg, scope, if windowed { Clause::Window } else { clause })?;
+            check_aggregate_argument(&bound, windowed, position)?;
             if args.is_empty() && name.ends_with("object_agg") && !self.is_in_view() {
                 check_json_key(&bound)?;
             }
@@ -520,7 +529,7 @@ impl Binder<'_> {
     }
 
     /// Returns the expression of an aggregate, which is a window function if it has OVER.
-    fn finish_aggregate(
+    pub(super) fn finish_aggregate(
         &mut self,
         aggregate: AggregateCall,
         function: &Function,
@@ -542,44 +551,6 @@ impl Binder<'_> {
             }
         };
         Ok(TypedExpr::new(kind, TypeMod { ty, typmod }).at(position))
-    }
-
-    fn aggregate_arg(
-        &mut self,
-        arg: &Expr,
-        windowed: bool,
-        scope: &Scope,
-        clause: Clause,
-        position: Option<usize>,
-    ) -> Result<TypedExpr, PlanError> {
-        // Window arguments may hold aggregates; no argument may hold a window function.
-        let inner = if windowed { Clause::Window } else { clause };
-        let bound = self.bind_expr(arg, scope, inner)?;
-        let at = bound.position.or(position);
-        if bound.has_window() {
-            let message = if windowed {
-                "window function calls cannot be nested"
-            } else {
-                "aggregate function calls cannot contain window function calls"
-            };
-            let kind = if windowed { PlanErrorKind::Windowing } else { PlanErrorKind::Grouping };
-            return Err(PlanError::new(kind, message).at(at));
-        }
-        if !windowed && bound.has_aggregate() {
-            return Err(PlanError::new(
-                PlanErrorKind::Grouping,
-                "aggregate function calls cannot be nested",
-            )
-            .at(at));
-        }
-        if bound.has_set() {
-            return Err(PlanError::new(
-                PlanErrorKind::Unsupported,
-                "aggregate function calls cannot contain set-returning function calls",
-            )
-            .at(at));
-        }
-        Ok(bound)
     }
 
     fn bind_over(
@@ -621,6 +592,39 @@ impl Binder<'_> {
         check_orderable(&expr)?;
         Ok(SortKey { expr, ascending, nulls_first })
     }
+}
+
+/// Window arguments may hold aggregates; no argument may hold a window function.
+pub(super) fn check_aggregate_argument(
+    bound: &TypedExpr,
+    windowed: bool,
+    position: Option<usize>,
+) -> Result<(), PlanError> {
+    let at = bound.position.or(position);
+    if bound.has_window() {
+        let message = if windowed {
+            "window function calls cannot be nested"
+        } else {
+            "aggregate function calls cannot contain window function calls"
+        };
+        let kind = if windowed { PlanErrorKind::Windowing } else { PlanErrorKind::Grouping };
+        return Err(PlanError::new(kind, message).at(at));
+    }
+    if !windowed && bound.has_aggregate() {
+        return Err(PlanError::new(
+            PlanErrorKind::Grouping,
+            "aggregate function calls cannot be nested",
+        )
+        .at(at));
+    }
+    if bound.has_set() {
+        return Err(PlanError::new(
+            PlanErrorKind::Unsupported,
+            "aggregate function calls cannot contain set-returning function calls",
+        )
+        .at(at));
+    }
+    Ok(())
 }
 
 /// Rejects an object key that is not a JSON scalar.
@@ -668,7 +672,7 @@ pub(crate) fn check_orderable(expr: &TypedExpr) -> Result<(), PlanError> {
 
 /// With DISTINCT, the sort keys are the argument values as the aggregate receives them, regardless
 /// of their written type.
-fn take_distinct_order(
+pub(super) fn take_distinct_order(
     args: &[TypedExpr],
     order_by: &mut [SortKey],
     position: Option<usize>,
@@ -736,7 +740,7 @@ fn check_plain_call(
 }
 
 /// Rejects an aggregate or window function in the wrong clause, or without its required syntax.
-fn check_aggregate_call(
+pub(super) fn check_aggregate_call(
     name: &str,
     function: &Function,
     position: Option<usize>,
@@ -792,7 +796,7 @@ fn check_star(
 }
 
 /// DISTINCT strings are aggregated in sorted order, even without ORDER BY.
-fn sort_distinct(
+pub(super) fn sort_distinct(
     name: &str,
     args: &[TypedExpr],
     order_by: &mut Vec<SortKey>,

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use cortex_functions::{
     collation::{Collation, KNOWN_SINCE},
     lower::comparison_operator,
-    quoting::{in_quotes, quote_identifier},
+    quoting::in_quotes,
     registry::{self, ResolvedAggregate, ResolvedCall},
 };
 use cortex_shard_api::{Datum, SqlType, TypeMod, revision, version::is_spoken_by_all};
-use cortex_sql_parser::collation::{named, unknown_to_some};
+use cortex_sql_parser::collation::{qualified, unknown_to_some};
 use datafusion::logical_expr::Operator;
 use sqlparser::ast::ObjectName;
 
@@ -24,7 +24,10 @@ use super::{
     syntax_marks::mark_collation,
     typed::{Kind, SortKey, SubqueryKind, TypedExpr},
 };
-use crate::{PlanError, PlanErrorKind};
+use crate::{
+    PlanError, PlanErrorKind,
+    catalog::{Namespace, deparse, schema_objects::ObjectClass},
+};
 
 /// The collation of an expression and its derivation. A stronger derivation overrides a weaker one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -142,7 +145,9 @@ pub(crate) fn unclear(left: Collation, right: Collation) -> PlanError {
 }
 
 fn mismatch(kind: &str, left: Collation, right: Collation) -> PlanError {
-    let (left, right) = (left.name(), right.name());
+    // Only the catalog has the names of users' collations.
+    let [left, right] = [left, right]
+        .map(|it| it.user_oid().map_or_else(|| it.name().to_owned(), |oid| format!("OID {oid}")));
     PlanError::new(
         PlanErrorKind::CollationMismatch,
         format!("collation mismatch between {kind} collations \"{left}\" and \"{right}\""),
@@ -286,8 +291,8 @@ pub(crate) fn key(value: TypedExpr, collation: Collation) -> Result<TypedExpr, P
         SqlType::Text | SqlType::Varchar | SqlType::Array(SqlType::Text) => value,
         _ => TypedExpr::new(Kind::Cast { arg: Box::new(value), explicit: false }, text),
     };
-    let name = collation.name();
-    let name = if is_explicit { in_quotes(name) } else { name.to_owned() };
+    let name = collation.id();
+    let name = if is_explicit { in_quotes(&name) } else { name.into_owned() };
     let name = TypedExpr::literal(Datum::Text(name.into()), SqlType::Text);
     let function = if is_array { "cortex_collation_keys" } else { "cortex_collation_key" };
     Ok(call(function, vec![value, name])?.at(position))
@@ -350,13 +355,18 @@ pub(super) fn of_key(value: TypedExpr, ty: SqlType) -> Result<TypedExpr, PlanErr
 }
 
 /// `COLLATION FOR (x)`: its name as SQL text, or NULL where there is none.
-pub(super) fn collation_for(arg: &TypedExpr) -> Result<TypedExpr, PlanError> {
+pub(super) fn collation_for(
+    namespace: &Namespace,
+    arg: &TypedExpr,
+) -> Result<TypedExpr, PlanError> {
     let known = match of(arg) {
         Collated::Not => return Err(not_collatable(arg.ty.ty).at(arg.position)),
         _ if arg.ty.ty == SqlType::Unknown => None,
         other => other.known(),
     };
-    let name = known.map(|collation| Datum::Text(quote_identifier(collation.name()).into()));
+    let name = deparse::with_search_path(namespace.search_path.clone(), || {
+        known.map(|it| Datum::Text(deparse::collation_name(&namespace.catalog, it).into()))
+    });
     Ok(TypedExpr::literal(name.unwrap_or(Datum::Null), SqlType::Text))
 }
 
@@ -374,7 +384,13 @@ impl Binder<'_> {
         position: Option<usize>,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
-        let collation = named(collation).map_err(|error| error.at(position))?;
+        let name = qualified(collation);
+        self.check_schema(name.schema.as_deref())?;
+        let collation = self.body_namespace().collation(name.schema.as_deref(), &name.name);
+        let collation = collation.map_err(|error| error.at(position))?;
+        if name.schema.is_none() && collation.user_oid().is_none() && self.definition().is_none() {
+            self.namespace.refuse_hidden_built_in(ObjectClass::Collation, &name.name)?;
+        }
         if Collated::of_type(arg.ty.ty) == Collated::Not {
             return Err(not_collatable(arg.ty.ty).at(position));
         }
@@ -384,6 +400,28 @@ impl Binder<'_> {
             arg = mark_collation(arg, collation);
         }
         Ok(arg.with_collation(Collated::Explicit(collation)))
+    }
+
+    /// Binds `text_larger` and its relatives for a collation that needs keys. Returns `None` for any
+    /// other call.
+    pub(super) fn extreme_in_order(
+        &mut self,
+        call: &ResolvedCall,
+        args: &[TypedExpr],
+    ) -> Result<Option<TypedExpr>, PlanError> {
+        let ([first, second], Some(ops)) = (args, extreme_operators(call, args)?) else {
+            return Ok(None);
+        };
+        let mut repeated = super::repeated::Repeated::default();
+        let pair = [first, second].map(|it| repeated.argument(it.clone()));
+        let mut branches = Vec::new();
+        for (op, value) in ops.into_iter().zip(&pair) {
+            branches
+                .push((self.compare(op, pair[0].clone(), pair[1].clone(), None)?, value.clone()));
+        }
+        Ok(Some(
+            repeated.around(TypedExpr::new(Kind::Case { branches, otherwise: None }, call.returns)),
+        ))
     }
 
     /// Builds a call that compares its arguments. Strings with a collation other than code point
@@ -445,8 +483,21 @@ impl Binder<'_> {
     }
 }
 
+/// Returns the comparisons for which such a call returns its first and its second argument.
+pub(crate) fn extreme_operators(
+    call: &ResolvedCall,
+    args: &[TypedExpr],
+) -> Result<Option<[&'static str; 2]>, PlanError> {
+    let ops = match call.signature.split('(').next() {
+        Some("text_larger" | "bpchar_larger") => [">", "<="],
+        Some("text_smaller" | "bpchar_smaller") => ["<", ">="],
+        _ => return Ok(None),
+    };
+    Ok(args.iter().fold(Collated::Not, |all, arg| all.and(of(arg))).order()?.map(|_| ops))
+}
+
 /// Selects the variant of a function that classifies letters as the collation does.
-pub(super) fn in_collation(call: ResolvedCall, collated: Collated) -> ResolvedCall {
+pub(crate) fn in_collation(call: ResolvedCall, collated: Collated) -> ResolvedCall {
     match collated.known().and_then(|it| revision::in_collation(&call.signature, it)) {
         Some(signature) => ResolvedCall { signature, ..call },
         None => call,

@@ -681,6 +681,7 @@ impl VisitorMut for Speller<'_> {
                 }
             }
             Expr::QualifiedWildcard(name, _) => self.rename_relation(name),
+            Expr::Collate { collation, .. } => self.constants.collation(collation),
             Expr::Tuple(items) => self.expand_items(items),
             Expr::Function(function) => {
                 if let FunctionArguments::List(list) = &mut function.args {

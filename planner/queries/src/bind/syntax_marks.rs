@@ -3,7 +3,7 @@
 //! A mark never changes a value, and it consists of nodes that every release can evaluate.
 
 use cortex_functions::{collation::Collation, quoting::quote_identifier};
-use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType};
+use cortex_shard_api::{Datum, Oid, SqlType};
 use sqlparser::ast::Expr;
 
 use super::{TypedExpr, typed::Kind};
@@ -37,21 +37,12 @@ pub(super) fn mark_syntax(expr: &mut TypedExpr) {
 ///
 /// The mark is `CASE WHEN name IS NULL THEN NULL ELSE value END`, with a single-term AND as its test.
 pub(super) fn mark_collation(value: TypedExpr, collation: Collation) -> TypedExpr {
-    let name = Datum::Text(quote_identifier(collation.name()).into());
+    let name = Datum::Text(quote_identifier(&collation.id()).into());
     let never = TypedExpr::boolean(Kind::IsNull(Box::new(TypedExpr::literal(name, SqlType::Text))));
     let (ty, position) = (value.ty, value.position);
     let null = TypedExpr::new(Kind::Literal(Datum::Null), ty);
     let branches = vec![(TypedExpr::boolean(Kind::And(vec![never])), null)];
     TypedExpr::new(Kind::Case { branches, otherwise: Some(Box::new(value)) }, ty).at(position)
-}
-
-/// Returns the value and the quoted collation name if the expression is that mark.
-pub(crate) fn marked_collation(expr: &ScalarExpr) -> Option<(&ScalarExpr, &str)> {
-    let ScalarExpr::Case { branches, otherwise: Some(value), .. } = expr else { return None };
-    let [(ScalarExpr::And(test), _)] = &branches[..] else { return None };
-    let [ScalarExpr::IsNull(name)] = &test[..] else { return None };
-    let ScalarExpr::Literal { value: Datum::Text(name), .. } = &**name else { return None };
-    Some((&**value, &**name))
 }
 
 /// Returns the explicit cast of a number or a boolean that the binder has folded into `folded`.

@@ -469,8 +469,8 @@ impl Binder<'_> {
         self.note_constant(position, &literal, to);
         let ty = to.ty.element().unwrap_or(to.ty);
         // Shards and indexes need a text search configuration as a constant.
-        if let Some(oid) = cortex_shard_api::value::text_search::object_oid(to.ty, &literal) {
-            let oid = oid.map_err(|error| PlanError::from(error).at(position))?;
+        if let Some(oid) = self.search_object(to.ty, &literal) {
+            let oid = oid.map_err(|error| error.at(position))?;
             return Ok(TypedExpr::new(Kind::Literal(Datum::Oid(oid)), to).at(position));
         }
         if ty.names_object() || ty == SqlType::Void {

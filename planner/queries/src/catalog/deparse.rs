@@ -16,6 +16,8 @@ pub use self::index::{
     IndexPart, include_clause, index_column_name, index_columns, index_definition, index_key,
     index_key_list,
 };
+#[doc(hidden)]
+pub use self::names::{collation_name, schema_object_name};
 pub use self::names::{with_schemas, with_search_path};
 pub use self::view::{
     ViewFormat, identifier, parse_view, print_scalar_condition, print_view, view_definition,

@@ -72,6 +72,13 @@ impl Describer<'_> {
                 let name = catalog.statistics(statistics).map_or("", |it| &it.1.name);
                 format!("statistics object {name}")
             }
+            Object::SchemaObject(_) => {
+                let name = || super::deparse::schema_object_name(catalog, oid).unwrap_or_default();
+                let name = super::deparse::with_search_path(self.search_path.to_vec(), name);
+                let words =
+                    catalog.schema_objects.get(&oid).map_or("object", |it| it.class().words());
+                format!("{words} {name}")
+            }
             Object::Rule(_) => format!("rule _RETURN on {}", self.relation(oid)),
             Object::Type(_) => format!("type {}", self.visible_type_name(oid).unwrap_or_default()),
             Object::Constraint(_, constraint) => match catalog.tables.get(&oid) {

@@ -197,7 +197,7 @@ fn function(call: &ScalarFunctionExpr, precedence: u8, names: &Names) -> String 
     }
     if let Some((value, collation)) = collated(call) {
         let value = operand(value, u8::MAX, names);
-        return format!("{value} COLLATE {}", quote_identifier(collation.name()));
+        return format!("{value} COLLATE {}", quote_identifier(&collation.id()));
     }
     let types = argument_types(call.fun());
     let argument = |(n, arg): (usize, &Arc<dyn PhysicalExpr>)| match (
@@ -226,7 +226,7 @@ fn collated(call: &ScalarFunctionExpr) -> Option<(&Arc<dyn PhysicalExpr>, Collat
         return None;
     };
     let is_key = call.fun().name() == "cortex_collation_key";
-    Collation::by_name(name.trim_matches('"')).filter(|_| is_key).map(|it| (value, it))
+    Collation::from_id(name).filter(|_| is_key).map(|it| (value, it))
 }
 
 pub(super) fn comparison_key_type(function: &ScalarUDF) -> Option<SqlType> {

@@ -40,6 +40,8 @@ pub const VIEWS: [(&str, &str); 4] = [
 ];
 /// A sequence for functions that must be called as often as PostgreSQL calls them.
 pub const SEQUENCE: &str = "numbers";
+/// An aggregate that the session folds, beside those that the executors compute.
+pub const AGGREGATE: &str = "CREATE AGGREGATE total(int8) (sfunc = int8pl, stype = int8)";
 /// Keys are drawn from here, so that INSERTs collide and joins meet.
 const KEYS: i32 = 60;
 
@@ -303,7 +305,10 @@ impl Generator {
                 let ty = TYPES[self.below(TYPES.len())];
                 format!("count({}{})", self.pick(&["", "DISTINCT "]), self.expr(q, ty, 1))
             }
-            2 => format!("sum({})", self.expr(q, Type::Int, 1)),
+            2 => {
+                let name = self.pick(&["sum", "sum", "total"]);
+                format!("{name}({})", self.expr(q, Type::Int, 1))
+            }
             3 => format!("sum({})", self.expr(q, Type::Numeric, 1)),
             4 => format!("avg({})", self.expr(q, Type::Int, 1)),
             5 => format!("string_agg({q}c, ',' ORDER BY {q}id, {q}c)"),

@@ -61,6 +61,8 @@ impl Workload for Moves {
             "CREATE FUNCTION number_in(body text) RETURNS int IMMUTABLE LANGUAGE plpgsql AS \
              'BEGIN body := ltrim(body); RETURN body; END'",
             "CREATE INDEX ON items (number_in(body))",
+            "CREATE TEXT SEARCH CONFIGURATION numbers (COPY = simple)",
+            "CREATE INDEX ON items (length(to_tsvector('numbers', body)))",
         ]
     }
 
@@ -97,6 +99,9 @@ impl Workload for Moves {
     async fn check(&self, client: &mut Client) -> Result<()> {
         self.items.check_table(client, "items").await?;
         finish(client).await?;
-        self.items.check_table(client, "items WHERE body::int = id AND number_in(body) >= 0").await
+        self.items
+            .check_table(client, "items WHERE body::int = id AND number_in(body) >= 0")
+            .await?;
+        self.items.check_table(client, "items WHERE length(to_tsvector('numbers', body)) = 1").await
     }
 }

@@ -150,7 +150,10 @@ impl Set {
                 let list = list.start as usize..list.end as usize;
                 let (args, rows_max) = arguments(self.lists.values(), list, *ty)?;
                 self.n_wanted = rows_max;
-                *rest = Some(Series::new(&Call { context, args: &[*ty], returns: *ty }, &args)?);
+                *rest = Some(Series::new(
+                    &Call { context, args: &[*ty], returns: *ty, signature: "" },
+                    &args,
+                )?);
             }
             Kind::List { rest, .. } => *rest = list.start as u32..list.end as u32,
             Kind::Ordinality(_) => {}
@@ -176,7 +179,7 @@ impl Set {
                 integers.append_slice(&rest.take(n_rows));
             }
             Kind::Series { ty, rest: Some(rest), others, .. } => {
-                let call = Call { context, args: &[*ty], returns: *ty };
+                let call = Call { context, args: &[*ty], returns: *ty, signature: "" };
                 for value in (0..n_rows).map_while(|_| rest.next(&call).transpose()) {
                     others.push(value?);
                 }

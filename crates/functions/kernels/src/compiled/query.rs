@@ -120,7 +120,12 @@ impl<'p> Machine<'p> {
             return scalar::set_rows(&call, args, self.context);
         }
         // Unlike other sets, a series can be much larger than its arguments.
-        let call = Call { context: self.context, args: &call.args, returns: call.returns };
+        let call = Call {
+            context: self.context,
+            args: &call.args,
+            returns: call.returns,
+            signature: &call.signature,
+        };
         let (mut series, mut rows) = (Series::new(&call, args)?, Vec::new());
         while let Some(value) = series.next(&call)? {
             charge()?;

@@ -10,6 +10,8 @@ pub struct Call<'a> {
     pub context: &'a EvalContext,
     pub args: &'a [SqlType],
     pub returns: SqlType,
+    /// The stored signature. It may be empty if one kernel calls another.
+    pub signature: &'a str,
 }
 
 pub(crate) type Result<T, E = ValueError> = std::result::Result<T, E>;

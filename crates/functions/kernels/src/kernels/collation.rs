@@ -25,8 +25,8 @@ pub(super) const FUNCTIONS: &[Entry] = &[
 /// (string, collation) → key. The collation name is quoted if the statement names it here, as after
 /// COLLATE, so that the expression can be printed again.
 fn collation_key(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
-    let (value, name) = (text(&args[0])?, text(&args[1])?.trim_matches('"'));
-    let collation = Collation::by_name(name).ok_or_else(|| {
+    let (value, name) = (text(&args[0])?, text(&args[1])?);
+    let collation = Collation::from_id(name).ok_or_else(|| {
         let message = format!("collation \"{name}\" for encoding \"UTF8\" does not exist");
         ValueError::new(ValueErrorKind::Internal, message)
     })?;
@@ -55,6 +55,10 @@ fn collated_text(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 /// The actual version of a collation always equals its recorded version.
 fn actual_version(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let oid = int(&args[0])?;
+    // A user's collation records no version, because no stored key depends on its rules.
+    if oid >= i64::from(cortex_shard_api::Oid::FIRST_USER.0) {
+        return Ok(Datum::Null);
+    }
     let collation = Collation::all().find(|it| i64::from(it.oid()) == oid).ok_or_else(|| {
         let message = format!("collation with OID {oid} does not exist");
         ValueError::new(ValueErrorKind::UndefinedObject, message)

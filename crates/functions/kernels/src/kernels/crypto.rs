@@ -192,7 +192,7 @@ mod tests {
     fn call(kernel: Kernel, args: &[&str]) -> String {
         let args: Vec<Datum> = args.iter().map(|arg| Datum::Text((*arg).into())).collect();
         let context = EvalContext::default();
-        let call = Call { context: &context, args: &[], returns: SqlType::Text };
+        let call = Call { context: &context, args: &[], returns: SqlType::Text, signature: "" };
         match kernel(&call, &args).expect("a value") {
             Datum::Bytea(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
             other => text(&other).expect("text").to_owned(),

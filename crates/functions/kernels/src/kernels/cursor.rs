@@ -84,7 +84,7 @@ mod tests {
     fn call(kernel: Kernel, args: [&str; 2]) -> Result<String> {
         let context = EvalContext::default();
         let types = [SqlType::Text, SqlType::Text];
-        let call = Call { context: &context, args: &types, returns: SqlType::Text };
+        let call = Call { context: &context, args: &types, returns: SqlType::Text, signature: "" };
         Ok(text(&kernel(&call, &args.map(make_text))?)?.to_owned())
     }
 

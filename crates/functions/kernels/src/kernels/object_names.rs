@@ -19,7 +19,10 @@ pub(crate) fn object_name(value: &Datum, ty: SqlType, context: &EvalContext) -> 
     if *oid == 0 {
         return Ok(ty.no_object().to_owned());
     }
-    if let Some(name) = text_search::object_name(ty, *oid) {
+    // The dictionary of an extension may need the name of its schema.
+    if let Some(name) = text_search::object_name(ty, *oid)
+        && (*oid != text_search::UNACCENT || context.session.is_none())
+    {
         return Ok(name.to_owned());
     }
     // Types of an extension may need the name of their schema.
@@ -48,7 +51,9 @@ pub(crate) fn object_by_name(name: &str, ty: SqlType, context: &EvalContext) -> 
     if let Ok(oid) = trimmed.parse::<u32>() {
         return Ok(Datum::Oid(oid));
     }
-    if let Some(oid) = text_search::object_oid(ty, trimmed) {
+    if let Some(oid) = text_search::object_oid(ty, trimmed)
+        && (oid.is_ok() || context.session.is_none())
+    {
         return oid.map(Datum::Oid);
     }
     if ty == SqlType::Regtype

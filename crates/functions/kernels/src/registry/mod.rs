@@ -517,8 +517,9 @@ fn bind_signature(signature: &str) -> Option<BoundCall> {
     let (name, suffix) = name.split_at(name.find('@').unwrap_or(name.len()));
     let choice = resolve::function(name, &[Kind::Function], &args).ok()?;
     let procedure = choice.item;
+    let is_plain = suffix.is_empty() || suffix.starts_with(cortex_shard_api::revision::DEFINITIONS);
     let implementation =
-        if suffix.is_empty() { procedure.entry.implementation } else { variant(name, suffix)? };
+        if is_plain { procedure.entry.implementation } else { variant(name, suffix)? };
     Some(BoundCall {
         signature: signature.to_owned(),
         name: procedure.name,

@@ -38,7 +38,7 @@ pub fn record_constructor<'a>(
 
 /// The procedure of a call that returns records with named fields.
 pub(super) fn record_function(call: &ResolvedCall) -> Option<&'static Procedure> {
-    let name = call.signature.split('(').next().unwrap_or_default();
+    let name = call.signature.split(['(', '@']).next().unwrap_or_default();
     let is_called = |procedure: &&Procedure| {
         let declared = procedure.args.iter().zip(&call.arg_types);
         !procedure.out.is_empty()

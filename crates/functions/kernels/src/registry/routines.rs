@@ -49,7 +49,7 @@ impl RoutineCall {
             returns: read_type(returns)?,
             returns_set: flags.contains('s'),
             is_volatile: flags.contains('v'),
-            collation: parts.next().and_then(Collation::by_name),
+            collation: parts.next().and_then(Collation::from_id),
         })
     }
 
@@ -58,7 +58,7 @@ impl RoutineCall {
         let flags: String = flags.into_iter().filter(|it| it.0).map(|it| it.1).collect();
         let args: Vec<String> = self.args.iter().copied().map(write_type).collect();
         let (routine, returns) = (self.routine, write_type(self.returns));
-        let collation = self.collation.map(|it| format!(":{}", it.name())).unwrap_or_default();
+        let collation = self.collation.map(|it| format!(":{}", it.id())).unwrap_or_default();
         ResolvedCall {
             signature: format!(
                 "{PREFIX}{routine}:{flags}:{returns}{collation}({})",

@@ -200,7 +200,8 @@ fn call_kernel(
     args: &[Datum],
     context: &EvalContext,
 ) -> Result<Datum, ValueError> {
-    let kernel_call = Call { context, args: &call.args, returns: call.returns };
+    let kernel_call =
+        Call { context, args: &call.args, returns: call.returns, signature: &call.signature };
     match call.implementation {
         Implementation::Scalar(kernel) => kernel(&kernel_call, args),
         Implementation::Compare(comparison) => {
@@ -343,7 +344,10 @@ pub fn set_rows(
         return Ok(Vec::new());
     }
     cortex_limits::guard(|| {
-        kernel(&Call { context, args: &call.args, returns: call.returns }, args)
+        kernel(
+            &Call { context, args: &call.args, returns: call.returns, signature: &call.signature },
+            args,
+        )
     })?
 }
 

@@ -31,9 +31,9 @@ impl Printer {
             AlterAction::SetNotNull { column, not_null } => {
                 self.alter_column(column).set_not_null(*not_null)
             }
-            AlterAction::SetType { column, ty, named_type, collation, using } => {
+            AlterAction::SetType { column, ty, named_type, collation, named_collation, using } => {
                 self.alter_column(column).text("TYPE ").column_type(*ty, named_type.as_ref());
-                self.collation(*collation).optional(" USING ", using, Self::source)
+                self.collation(*collation, named_collation).optional(" USING ", using, Self::source)
             }
             AlterAction::SetDistinct { column } => {
                 self.alter_column(column).text("RESET (n_distinct)")

@@ -46,11 +46,20 @@ impl Printer {
     }
 
     fn index_column(&mut self, column: &IndexColumnDefinition) -> &mut Self {
-        let IndexColumnDefinition { key, collation, class, descending, nulls_first } = column;
+        let IndexColumnDefinition {
+            key,
+            collation,
+            named_collation,
+            class,
+            descending,
+            nulls_first,
+        } = column;
         match &key.expr {
             // The parser takes the outermost COLLATE in the parentheses for that of the index.
-            Expr::Collate { .. } => self.text("(").source(key).collation(*collation).text(")"),
-            _ => self.index_key(key).collation(*collation),
+            Expr::Collate { .. } => {
+                self.text("(").source(key).collation(*collation, named_collation).text(")")
+            }
+            _ => self.index_key(key).collation(*collation, named_collation),
         };
         self.optional(" ", class, |it, class| it.label(class));
         self.text(match (descending, nulls_first) {

@@ -13,6 +13,7 @@ mod index;
 
 mod publication;
 mod routine;
+mod schema_object;
 mod sequence;
 mod statistics;
 
@@ -53,6 +54,7 @@ impl Printer {
             }
             DdlCommand::Routine(command) => self.routine_command(command),
             DdlCommand::Publication(command) => self.publication_command(command),
+            DdlCommand::SchemaObject(command) => self.object_command(command),
             DdlCommand::Statistics(command) => self.statistics_command(command),
             DdlCommand::Cluster { table, index } => {
                 self.text("CLUSTER").optional(" ", table, Self::qualified);
@@ -160,6 +162,9 @@ impl Printer {
             CommentTarget::Type(name) => self.text("TYPE ").qualified(name),
             CommentTarget::Schema(name) => self.text("SCHEMA ").label(name),
             CommentTarget::Publication(name) => self.text("PUBLICATION ").label(name),
+            CommentTarget::SchemaObject(class, name) => {
+                self.text(&class.words().to_uppercase()).text(" ").qualified(name)
+            }
             CommentTarget::Statistics(name) => self.text("STATISTICS ").qualified(name),
             CommentTarget::Role(name) => self.text("ROLE ").role(name),
             CommentTarget::Database(name) => self.text("DATABASE ").label(name),

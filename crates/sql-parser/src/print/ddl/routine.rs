@@ -4,8 +4,9 @@ use super::Printer;
 use crate::ddl::{
     AttributeChange, AttributeDefinition, DefaultsChange,
     routine::{
-        BodyForm, CreateRoutine, CreateTrigger, ParameterDefinition, ParameterMode, RoutineChange,
-        RoutineCommand, RoutineName, RoutineOption, TriggerEvent, TypeName,
+        BodyForm, CreateAggregate, CreateRoutine, CreateTrigger, ParameterDefinition,
+        ParameterMode, RoutineChange, RoutineCommand, RoutineName, RoutineOption, TriggerEvent,
+        TypeName,
     },
 };
 
@@ -13,6 +14,12 @@ impl Printer {
     pub(super) fn routine_command(&mut self, command: &RoutineCommand) -> &mut Self {
         match command {
             RoutineCommand::Create(routine) => self.create_routine(routine),
+            RoutineCommand::CreateAggregate(aggregate) => {
+                let CreateAggregate { name, or_replace, parameters, options } = &**aggregate;
+                self.text("CREATE ").text_if(*or_replace, "OR REPLACE ").text("AGGREGATE ");
+                self.qualified(name).text("(").text_if(parameters.is_empty(), "*");
+                self.list(parameters, Self::parameter).text(")").definition_options(options)
+            }
             RoutineCommand::Alter { target, change } => {
                 self.text("ALTER ").routine_class(target).routine_name(target);
                 match change {
@@ -56,7 +63,7 @@ impl Printer {
         self.optional(" DEFAULT ", default, Self::source)
     }
 
-    fn declared_type(&mut self, ty: &TypeName) -> &mut Self {
+    pub(super) fn declared_type(&mut self, ty: &TypeName) -> &mut Self {
         match ty {
             TypeName::BuiltIn(ty) => self.column_type(*ty, None),
             TypeName::Named(named) => self.qualified(&named.name).text_if(named.is_array, "[]"),
@@ -134,7 +141,7 @@ impl Printer {
 
     pub(super) fn attribute(&mut self, attribute: &AttributeDefinition) -> &mut Self {
         self.label(&attribute.name).text(" ");
-        self.declared_type(&attribute.ty).collation(attribute.collation)
+        self.declared_type(&attribute.ty).collation(attribute.collation, &None)
     }
 
     pub(super) fn attribute_change(&mut self, change: &AttributeChange) -> &mut Self {
@@ -148,7 +155,7 @@ impl Printer {
             }
             AttributeChange::SetType(AttributeDefinition { name, ty, collation }) => {
                 self.text("ALTER ATTRIBUTE ").label(name).text(" TYPE ");
-                self.declared_type(ty).collation(*collation)
+                self.declared_type(ty).collation(*collation, &None)
             }
         }
     }

@@ -92,7 +92,7 @@ impl Printer {
             it.text(" ").text(name).text(" ").label(value)
         });
         // After DEFAULT, COLLATE would be part of the expression.
-        self.collation(column.collation);
+        self.collation(column.collation, &column.named_collation);
         self.optional(" ", &column.not_null, |it, not_null| {
             it.text_if(*not_null, "NOT ").text("NULL")
         });

@@ -17,8 +17,13 @@ impl Printer {
         }
     }
 
-    pub(super) fn collation(&mut self, collation: Option<Collation>) -> &mut Self {
-        self.optional(" COLLATE ", &collation, |it, collation| it.label(collation.name()))
+    pub(super) fn collation(
+        &mut self,
+        built_in: Option<Collation>,
+        named: &Option<crate::ddl::QualifiedName>,
+    ) -> &mut Self {
+        self.optional(" COLLATE ", &built_in, |it, collation| it.label(collation.name()));
+        self.optional(" COLLATE ", named, Self::qualified)
     }
 
     pub(super) fn alter_type(&mut self, alter: &AlterType) -> &mut Self {
@@ -42,9 +47,18 @@ impl Printer {
     }
 
     pub(super) fn create_domain(&mut self, domain: &CreateDomain) -> &mut Self {
-        let CreateDomain { name, ty, named_type, collation, not_null, default, checks } = domain;
+        let CreateDomain {
+            name,
+            ty,
+            named_type,
+            collation,
+            named_collation,
+            not_null,
+            default,
+            checks,
+        } = domain;
         self.text("CREATE DOMAIN ").qualified(name).text(" AS ");
-        self.column_type(*ty, named_type.as_ref()).collation(*collation);
+        self.column_type(*ty, named_type.as_ref()).collation(*collation, named_collation);
         self.text_if(*not_null, " NOT NULL").optional(" DEFAULT ", default, Self::source);
         self.separated(checks, "", |it, check| it.text(" ").domain_check(check))
     }

@@ -213,8 +213,13 @@ impl Binder<'_> {
         let forms: Vec<Vec<ArgType>> = candidates.iter().map(|it| it.types.clone()).collect();
         let given: Vec<SqlType> = args.iter().map(|it| it.value.ty.ty).collect();
         // Until the extension is created, its functions serve only the calls that no routine accepts.
-        let is_replaced = registry::is_of_fuzzystrmatch(&last)
-            && !self.namespace.catalog.has_extension_named("fuzzystrmatch")
+        let awaits_extension = registry::is_of_fuzzystrmatch(&last)
+            && !self.namespace.catalog.has_extension_named("fuzzystrmatch");
+        // Of the built-in functions `max`, only those for the types of extensions are in `public`.
+        let is_of_core = schema.is_some()
+            && !registry::is_of_extension(&last)
+            && given.iter().all(|it| !it.element().unwrap_or(*it).is_of_extension());
+        let is_replaced = (awaits_extension || is_of_core)
             && matches!(
                 registry::choose_overload_in_path(&last, &forms, None, &given),
                 Ok(Some(_))
@@ -329,6 +334,9 @@ impl Binder<'_> {
                 format!("{} is a procedure", routine.name),
             )
             .with_hint("To call a procedure, use CALL."));
+        } else if routine.aggregate.is_some() {
+            let message = format!("aggregate functions are not allowed in {}", clause.name());
+            return Err(PlanError::new(PlanErrorKind::Grouping, message));
         } else if routine.returns == TRIGGER {
             return Err(PlanError::unsupported(
                 "trigger functions can only be called as triggers",

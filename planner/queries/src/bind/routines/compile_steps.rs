@@ -107,7 +107,10 @@ impl<'b> Body<'b, '_> {
                     Some(ty).filter(|it| *it != SqlType::Record.into())
                 }
             };
-            if variable.is_not_null || variable.collation.is_some() {
+            if variable.is_not_null
+                || variable.collation.is_some()
+                || variable.named_collation.is_some()
+            {
                 return self.refuse_variable(slot);
             }
             self.define(slot, ty.map(|ty| stand_in(slot, ty)));

@@ -1,5 +1,6 @@
 //! Binds the calls of user-defined routines and the statements inside them.
 
+mod aggregate;
 mod call;
 pub mod check;
 mod compile;

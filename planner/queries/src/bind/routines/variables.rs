@@ -77,11 +77,17 @@ impl Binder<'_> {
             });
         }
         let variables = self.variables().ok_or_else(unavailable)?;
+        let named = variables
+            .scope
+            .and_then(|_| variables.program.variables[slot].named_collation.as_ref());
+        let named =
+            named.map(|it| self.namespace.collation(it.schema.as_deref(), &it.name)).transpose()?;
         let (known, collation) = (
             variables.types[slot].clone(),
             variables.scope.and_then(|_| {
                 variables.program.variables[slot]
                     .collation
+                    .or(named)
                     .or(variables.collation)
                     .or(variables.types[slot].collations.first().copied().flatten())
                     .or_else(|| {

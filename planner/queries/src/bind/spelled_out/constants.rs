@@ -127,12 +127,35 @@ impl Constants<'_> {
                 self.uses.insert(Object::Type(ty.oid));
                 Some(qualified(after, ty.schema, &ty.name)? + element.map_or("", |_| "[]"))
             }
+            SqlType::Regconfig | SqlType::Regdictionary | SqlType::Regcollation => {
+                let is_built_in = match cortex_shard_api::value::text_search::object_oid(ty, text) {
+                    Some(oid) => oid.is_ok(),
+                    None => before.collation(schema.as_deref(), &name).ok()?.user_oid().is_none(),
+                };
+                let found = before.catalog.schema_object_of_text(ty, &before.search_path, text);
+                let object = after.schema_objects.get(&found.filter(|_| !is_built_in)?.oid)?;
+                self.uses.insert(Object::SchemaObject(object.oid));
+                qualified(after, object.schema, &object.name)
+            }
             SqlType::Regnamespace => {
                 let schema = after.schemas.get(&before.catalog.schema_by_name(&name)?.oid)?;
                 self.uses.insert(Object::Schema(schema.oid));
                 Some(quote(&schema.name))
             }
             _ => None,
+        }
+    }
+
+    /// Replaces the name of a user's collation by its current, qualified name.
+    pub fn collation(&mut self, name: &mut sqlparser::ast::ObjectName) {
+        let (written, after) = (cortex_sql_parser::collation::qualified(name), self.change.after);
+        if let Ok(collation) =
+            self.change.before.collation(written.schema.as_deref(), &written.name)
+            && let Some(object) = after.schema_objects.get(&Oid(collation.oid()))
+            && let Some(schema) = after.schemas.get(&object.schema)
+        {
+            self.uses.insert(Object::SchemaObject(object.oid));
+            *name = vec![in_front(&schema.name), identifier(&object.name)].into();
         }
     }
 

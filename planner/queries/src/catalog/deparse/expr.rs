@@ -23,9 +23,11 @@ use super::{
     printer::Printer,
     quote, relation_name, with_schemas,
 };
-use crate::{
-    bind::syntax_marks::marked_collation,
-    catalog::{domain_casts::DomainCast, routines::ParameterMode, written_calls::WrittenCall},
+use crate::catalog::{
+    domain_casts::DomainCast,
+    routines::ParameterMode,
+    schema_objects::class_named_by,
+    written_calls::{WrittenCall, marked_collation},
 };
 
 impl<'a> Deparser<'a> {
@@ -85,9 +87,7 @@ impl<'a> Deparser<'a> {
             }
             ScalarExpr::Call { function, args, ty } => match key_of_string(function, args) {
                 Some((value, None)) => self.node(value),
-                Some((value, Some(name))) => {
-                    Node::Collate(self.node(value).into(), name.to_owned())
-                }
+                Some((value, Some(id))) => self.collate(value, id),
                 None => self.call(&as_written(function), args, *ty),
             },
             ScalarExpr::Cast { arg, to, explicit: true }
@@ -120,7 +120,7 @@ impl<'a> Deparser<'a> {
                 call.unwrap_or_else(|| self.node(body))
             }
             ScalarExpr::Case { .. } if let Some((value, collation)) = marked_collation(expr) => {
-                Node::Collate(self.node(value).into(), collation.to_owned())
+                self.collate(value, collation)
             }
             ScalarExpr::Case { branches, otherwise, ty } => self
                 .domain_cast(expr)
@@ -257,6 +257,13 @@ impl<'a> Deparser<'a> {
         Some(Node::Call(Callee::Syntax(syntax), self.all(args.iter().map(uncast))))
     }
 
+    fn collate(&self, value: &ScalarExpr, id: &str) -> Node<'a> {
+        let collation = cortex_shard_api::collation::Collation::from_id(id);
+        let name =
+            collation.map_or_else(|| id.to_owned(), |it| super::collation_name(self.catalog, it));
+        Node::Collate(self.node(value).into(), name)
+    }
+
     fn routine_call(&self, routine: Oid, args: &[ScalarExpr]) -> Option<Node<'a>> {
         let routine = self.catalog.routines.get(&routine)?;
         let nodes = routine.inputs().zip(args).map(|(parameter, arg)| match parameter.mode {
@@ -324,6 +331,12 @@ impl<'a> Deparser<'a> {
         match value {
             Datum::Null => return Node::Constant(None, ty),
             Datum::Oid(oid) if let Some(name) = object_name(ty.ty, *oid) => output += name,
+            Datum::Oid(oid)
+                if class_named_by(ty.ty).is_some()
+                    && let Some(name) = super::schema_object_name(self.catalog, Oid(*oid)) =>
+            {
+                output = name
+            }
             Datum::Oid(oid) if ty.ty == SqlType::Regclass => {
                 output = relation_name(self.catalog, Oid(*oid))
             }

@@ -74,7 +74,9 @@ pub fn index_definition(
     let collation = |place: usize| {
         let own = index.and_then(|index| table.index_collation(index.oid, place));
         let written = own.filter(|own| own.is_written);
-        written.map_or(String::new(), |it| format!(" COLLATE {}", quote(it.collation.name())))
+        written.map_or(String::new(), |it| {
+            format!(" COLLATE {}", super::collation_name(catalog, it.collation))
+        })
     };
     let keys = keys.iter().enumerate();
     let keys = keys

@@ -4,7 +4,11 @@
 use std::cell::RefCell;
 
 use cortex_functions::registry::{self, ArgType};
-use cortex_shard_api::{Oid, SqlType, TypeMod, value::text};
+use cortex_shard_api::{
+    Oid, SqlType, TypeMod,
+    collation::Collation,
+    value::{text, text_search::object_oid},
+};
 
 use super::quote;
 use crate::{
@@ -13,6 +17,7 @@ use crate::{
         Catalog,
         edit::TEMPORARY_SCHEMA,
         routines::{ParameterMode, Routine},
+        schema_objects::ObjectClass,
     },
 };
 
@@ -67,6 +72,27 @@ fn shortest(catalog: &Catalog, schema: Oid, name: &str, has_name: impl Fn(Oid) -
 
 pub(super) fn relation(catalog: &Catalog, schema: Oid, name: &str) -> String {
     shortest(catalog, schema, name, |it| catalog.names.contains_key(&(it, name.to_owned())))
+}
+
+/// Returns the name of a user's collation or text search object.
+pub fn schema_object_name(catalog: &Catalog, oid: Oid) -> Option<String> {
+    let object = catalog.schema_objects.get(&oid)?;
+    let (class, name) = (object.class(), object.name.as_str());
+    let is_built_in = |ty| matches!(object_oid(ty, name), Some(Ok(_)));
+    let is_hidden = match class {
+        ObjectClass::Collation => Collation::by_name(name).is_some(),
+        ObjectClass::SearchConfiguration => is_built_in(SqlType::Regconfig),
+        ObjectClass::SearchDictionary => is_built_in(SqlType::Regdictionary),
+    };
+    let has_name = |schema| catalog.schema_object_by_name(class, schema, name).is_some();
+    Some(match is_hidden {
+        true => qualified(catalog, object.schema, name),
+        false => shortest(catalog, object.schema, name, has_name),
+    })
+}
+
+pub fn collation_name(catalog: &Catalog, collation: Collation) -> String {
+    schema_object_name(catalog, Oid(collation.oid())).unwrap_or_else(|| quote(collation.name()))
 }
 
 /// Returns the name of a user's type or of a relation's row type.

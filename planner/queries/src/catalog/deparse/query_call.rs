@@ -165,7 +165,15 @@ impl<'a> QueryPrinter<'a> {
     fn function(&self, function: &Function, whole: &Expr) -> Option<Node<'a>> {
         if self.resolution.routines.contains_key(&function.name.span()) {
             let FunctionArguments::List(list) = &function.args else { return None };
-            return self.routine_call(&function.name, &list.args);
+            return match self.routine_call(&function.name, &list.args)? {
+                Node::Call(callee @ Callee::Routine(routine, _), args)
+                    if routine.aggregate.is_some() =>
+                {
+                    let args = if args.is_empty() { vec![Node::atom("*")] } else { args };
+                    self.aggregate(function, list, callee, args)
+                }
+                call => Some(call),
+            };
         }
         let name = name_parts(&function.name).pop()?;
         let list = match &function.args {
@@ -210,6 +218,17 @@ impl<'a> QueryPrinter<'a> {
                 self.arguments(&args, &self.parameter_types(&name, &inputs))?
             }
         };
+        self.aggregate(function, list, self.built_in(&name, &inputs)?, args)
+    }
+
+    /// Adds the clauses that only an aggregate or a window function can have.
+    fn aggregate(
+        &self,
+        function: &Function,
+        list: &sqlparser::ast::FunctionArgumentList,
+        callee: Callee<'a>,
+        args: Vec<Node<'a>>,
+    ) -> Option<Node<'a>> {
         let is_distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
         let mut inside = Text::default();
         for clause in &list.clauses {
@@ -217,7 +236,7 @@ impl<'a> QueryPrinter<'a> {
             inside =
                 inside.then(" ORDER BY ").then(self.sort_keys(keys, &|it| self.sort_expr(it))?);
         }
-        let (callee, after) = (self.built_in(&name, &inputs)?, self.aggregate_clauses(function)?);
+        let after = self.aggregate_clauses(function)?;
         Some(Node::Aggregate { callee, is_distinct, args, inside, after })
     }
 }

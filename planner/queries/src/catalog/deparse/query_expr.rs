@@ -19,7 +19,7 @@ use super::{
     names,
     node::{Node, Operator},
     operator_of,
-    query::{QueryPrinter, name_of, quoted, without_parentheses},
+    query::{QueryPrinter, name_of, without_parentheses},
 };
 use crate::{
     bind::{
@@ -175,7 +175,11 @@ impl<'a> QueryPrinter<'a> {
             }
             Expr::Tuple(items) => Some(Node::Row(self.row_fields(items)?, None)),
             Expr::Collate { expr: arg, collation } => {
-                Some(Node::Collate(self.node(arg)?.into(), quoted(&name_parts(collation).pop()?)))
+                let name = cortex_sql_parser::collation::qualified(collation);
+                let collation =
+                    self.namespace.collation(name.schema.as_deref(), &name.name).ok()?;
+                let name = super::collation_name(&self.namespace.catalog, collation);
+                Some(Node::Collate(self.node(arg)?.into(), name))
             }
             Expr::CompoundFieldAccess { root, access_chain } => self.access(root, access_chain),
             other => self.call(other).or_else(|| Some(self.as_written(other))),

@@ -72,7 +72,8 @@ fn indexed_kinds(filter: &Datum) -> Result<Vec<&'static str>> {
 }
 
 pub(super) fn to_vector(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
-    let (config, args) = configured(call, args)?;
+    let (configured, args) = configured(call, args)?;
+    let config = configured.get()?;
     if let Datum::Text(document) = &args[0] {
         return Ok(shown(Vector::of_texts(config, [&**document])?));
     }
@@ -85,7 +86,8 @@ pub(super) fn to_vector(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 pub(super) fn headline(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
-    let (config, args) = configured(call, args)?;
+    let (configured, args) = configured(call, args)?;
+    let config = configured.get()?;
     let (query, options) = (query(&args[1])?, Options::parse(args.get(2).map_or(Ok(""), text)?)?);
     let marked = |text: &str| headline::headline(config, text, &query, &options);
     if let Datum::Text(document) = &args[0] {

@@ -1,14 +1,12 @@
 //! Functions that show the tokens of a text and the content of a `tsvector`.
 
-use cortex_shard_api::{Datum, SqlType, ValueErrorKind, client::Row, value::text_search::UNACCENT};
+use cortex_shard_api::{Datum, SqlType, ValueErrorKind, client::Row};
 use cortex_text_search::{
-    config::CONFIGS,
     parser::{KINDS, tokens},
-    unaccent::unaccent,
     vector::letter_of,
 };
 
-use super::{configured, is_of_vector, vector};
+use super::{configuration::dictionary, configured, is_of_vector, vector};
 use crate::kernels::{
     call::{Call, Result, error},
     table::{Entry, set},
@@ -55,15 +53,8 @@ fn list(lexeme: Option<String>) -> Datum {
     make_array(SqlType::Text, lexeme.into_iter().map(make_text).collect())
 }
 
-pub(super) fn lexize(_: &Call<'_>, args: &[Datum]) -> Result<Datum> {
-    let word = text(&args[1])?;
-    match CONFIGS.iter().find(|it| matches!(args[0], Datum::Oid(oid) if oid == it.dictionary_oid)) {
-        Some(config) => Ok(list(config.lexize(word))),
-        None if matches!(args[0], Datum::Oid(UNACCENT)) => Ok(Some(unaccent(word))
-            .filter(|it| it != word)
-            .map_or(Datum::Null, |it| list(Some(it)))),
-        None => error(ValueErrorKind::UndefinedObject, "text search dictionary does not exist"),
-    }
+pub(super) fn lexize(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(dictionary(call, &args[0])?.lexize(text(&args[1])?).map_or(Datum::Null, list))
 }
 
 fn lexemes(_: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
@@ -88,18 +79,23 @@ fn lexemes(_: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
 }
 
 fn debug(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
-    let (config, args) = configured(call, args)?;
+    let (configured, args) = configured(call, args)?;
+    let config = configured.get()?;
     let rows = tokens(text(&args[0])?).map(|token| {
-        let ((alias, description), dictionary) =
-            (KINDS[token.kind as usize - 1], config.dictionary_for(token.kind));
-        let oid = dictionary.map(|it| Datum::Oid(it.dictionary_oid));
+        let ((alias, description), oids) =
+            (KINDS[token.kind as usize - 1], config.dictionaries(token.kind));
+        // As in PostgreSQL, a dictionary that only filters the word counts as its result.
+        let lexize = |oid: &u32| configured.definitions.dictionary(*oid)?.lexize(token.text);
+        let found = oids.iter().find_map(|oid| Some((Datum::Oid(*oid), list(lexize(oid)?))));
+        let first = || (oids.first().map_or(Datum::Null, |it| Datum::Oid(*it)), Datum::Null);
+        let (oid, lexemes) = found.unwrap_or_else(first);
         vec![
             make_text(alias),
             make_text(description),
             make_text(token.text),
-            make_array(SqlType::Regdictionary, oid.iter().cloned().collect()),
-            oid.unwrap_or_default(),
-            dictionary.map_or(Datum::Null, |it| list(it.lexize(token.text))),
+            make_array(SqlType::Regdictionary, oids.into_iter().map(Datum::Oid).collect()),
+            oid,
+            lexemes,
         ]
     });
     Ok(rows.collect())

@@ -1,5 +1,6 @@
 //! The SQL functions of full-text search, `pg_trgm`, `unaccent` and `fuzzystrmatch`.
 
+mod configuration;
 mod documents;
 mod fuzzy;
 mod inspect;
@@ -10,13 +11,13 @@ use std::cell::Cell;
 
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
 use cortex_text_search::{
-    config::Config,
     matcher::Matcher,
     query::{Node, Operator, Query, Syntax},
     rank::{DEFAULT_WEIGHTS, Weights, rank, rank_by_covers},
     vector::Vector,
 };
 
+use self::configuration::configured;
 pub(super) use self::{
     fuzzy::FUNCTIONS as FUZZY_FUNCTIONS, inspect::SET_FUNCTIONS,
     similarity::FUNCTIONS as TRIGRAM_FUNCTIONS,
@@ -112,27 +113,15 @@ fn shown(value: impl ToString) -> Datum {
     make_text(value.to_string())
 }
 
-/// Returns the configuration, which is an optional first argument, and the other arguments.
-fn configured<'a>(call: &Call<'_>, args: &'a [Datum]) -> Result<(&'static Config, &'a [Datum])> {
-    let (oid, rest) = match (args, &call.context.session) {
-        ([oid @ Datum::Oid(_), rest @ ..], _) => (oid.clone(), rest),
-        (_, Some(session)) => (session.call("get_current_ts_config()", &[])?, args),
-        (_, None) => (Datum::Null, args),
-    };
-    let config = if let Datum::Oid(oid) = oid { Config::with_oid(oid) } else { None };
-    let missing = || {
-        ValueError::new(ValueErrorKind::UndefinedObject, "text search configuration does not exist")
-    };
-    Ok((config.ok_or_else(missing)?, rest))
-}
-
 fn search(call: &Call<'_>, args: &[Datum], syntax: Syntax) -> Result<Datum> {
-    let (config, args) = configured(call, args)?;
+    let (configured, args) = configured(call, args)?;
+    let config = configured.get()?;
     Ok(shown(Query::of_search(config, syntax, text(&args[0])?)?))
 }
 
 fn matches_text(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
-    let (config, _) = configured(call, args)?;
+    let (configured, _) = configured(call, args)?;
+    let config = configured.get()?;
     let query = match call.args[1] {
         SqlType::Tsquery => query(&args[1])?,
         _ => Query::of_search(config, Syntax::Plain, text(&args[1])?)?,

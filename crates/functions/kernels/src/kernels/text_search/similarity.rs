@@ -3,7 +3,7 @@
 //! The operators that compare with a threshold receive it as a third argument, which the planner
 //! reads from the session.
 
-use cortex_shard_api::{Datum, SqlType, ValueErrorKind, value::text_search::UNACCENT};
+use cortex_shard_api::{Datum, SqlType, ValueErrorKind, value::text_search::defined::Dictionary};
 use cortex_text_search::{trigrams, unaccent::unaccent};
 
 use crate::kernels::{
@@ -49,8 +49,13 @@ pub(in crate::kernels) const FUNCTIONS: &[Entry] = &[
         ))
     })
     .since(13),
-    scalar(&["unaccent"], |_, args| match args {
-        [value] | [Datum::Oid(UNACCENT), value] => Ok(make_text(unaccent(text(value)?))),
+    scalar(&["unaccent"], |call, args| match args {
+        [value] => Ok(make_text(unaccent(text(value)?))),
+        [oid, value]
+            if matches!(super::configuration::dictionary(call, oid)?, Dictionary::Unaccent) =>
+        {
+            Ok(make_text(unaccent(text(value)?)))
+        }
         _ => error(ValueErrorKind::InvalidParameter, "unaccent needs the dictionary \"unaccent\""),
     })
     .since(13),
