@@ -43,6 +43,10 @@ pub mod class {
     pub const PUBLICATION_SCHEMA: Oid = Oid(6237);
 }
 
+/// The schema with the tables of large objects. Tools skip it by its name (docs/adr/0059).
+#[doc(hidden)]
+pub const LARGE_OBJECT_SCHEMA: &str = "pg_toast";
+
 /// Extensions, whose objects are part of every database.
 pub const EXTENSIONS: [(&str, Oid); 15] = [
     ("plpgsql", Oid(13_559)),

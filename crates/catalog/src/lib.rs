@@ -585,6 +585,14 @@ pub struct Namespace {
     pub system: Arc<dyn SystemRelations>,
 }
 
+impl Catalog {
+    /// True for the schema whose relations stand for the system catalogs of large objects.
+    #[doc(hidden)]
+    pub fn is_of_large_objects(&self, schema: Oid) -> bool {
+        self.schemas.get(&schema).is_some_and(|it| it.name == edit::LARGE_OBJECT_SCHEMA)
+    }
+}
+
 impl Namespace {
     /// A relation by name, through the search path unless a schema is given.
     pub fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
@@ -592,9 +600,9 @@ impl Namespace {
             return self.relation_in(schema, name);
         }
         if !self.search_path.iter().any(|schema| schema == "pg_catalog")
-            && let Some(relation) = self.system.relation("pg_catalog", name)
+            && let Some(relation) = self.system_relation("pg_catalog", name)
         {
-            return Some(Relation::System(relation));
+            return Some(relation);
         }
         self.search_path.iter().find_map(|schema| self.relation_in(schema, name))
     }
@@ -622,9 +630,18 @@ impl Namespace {
     }
 
     fn relation_in(&self, schema: &str, name: &str) -> Option<Relation> {
-        if let Some(relation) = self.system.relation(schema, name) {
-            return Some(Relation::System(relation));
-        }
+        self.system_relation(schema, name).or_else(|| self.stored_relation(schema, name))
+    }
+
+    fn system_relation(&self, schema: &str, name: &str) -> Option<Relation> {
+        let relation = Relation::System(self.system.relation(schema, name)?);
+        // The catalogs of large objects are empty until views over their tables exist.
+        let is_stored = name.starts_with("pg_largeobject");
+        let stored = is_stored.then(|| self.stored_relation(edit::LARGE_OBJECT_SCHEMA, name));
+        Some(stored.flatten().unwrap_or(relation))
+    }
+
+    fn stored_relation(&self, schema: &str, name: &str) -> Option<Relation> {
         let schema = self.catalog.schema_by_name(schema)?;
         let oid = self.catalog.names.get(&(schema.oid, name.to_owned()))?;
         self.catalog.relation_by_oid(*oid)

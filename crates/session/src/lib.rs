@@ -82,6 +82,9 @@
 //!   - `crates/session/src/subscriptions/`
 //!   - `crates/cluster/src/subscriptions.rs`
 //!   - `crates/pg-client/src/`
+//! - **Large objects**: rows of two tables, which their functions read and write (docs/adr/0059).
+//!   - `crates/session/src/large_objects/`
+//!   - `gateway/wire/src/connection/function_call.rs`
 //! - **Administration**: functions that change the cluster, each called as its own statement.
 //!   - `crates/session/src/administration/`
 //!   - `crates/system-catalog/src/administration/`
@@ -111,6 +114,8 @@ mod administration;
 mod subscriptions;
 
 mod utility;
+
+mod large_objects;
 
 pub mod catalog;
 

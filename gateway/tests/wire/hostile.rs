@@ -277,10 +277,10 @@ fn portals_and_statements_are_bounded() {
 }
 
 #[test]
-fn a_function_call_is_refused() {
+fn call_of_an_unknown_function_is_refused() {
     let server = TestServer::start();
     let mut client = server.session();
-    client.send(&message(b'F', &[0; 12]));
+    client.send(&message(b'F', &[0; 10]));
     client.expect_error("0A000");
     goes_on(&mut client);
 }

@@ -469,6 +469,10 @@ impl<'a> Ddl<'a> {
             }
             DdlCommand::Routine(command) => self.routine_command(command),
             DdlCommand::Publication(command) => self.publication_command(command),
+            DdlCommand::LargeObject(_) => Err(PlanError::new(
+                PlanErrorKind::Internal,
+                "large objects are rows, and only a session can change them",
+            )),
             DdlCommand::SchemaObject(command) => self.object_command(command),
             DdlCommand::Statistics(command) => self.statistics_command(command),
             DdlCommand::Cluster { table, index } => self.cluster(table.as_ref(), index.as_deref()),

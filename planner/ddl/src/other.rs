@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
+    catalog::edit::LARGE_OBJECT_SCHEMA,
     catalog::{
         CommentKey, Schema,
         edit::{DATABASE, PUBLIC, class, extension},
@@ -37,7 +38,12 @@ impl Ddl<'_> {
             }
             return Err(PlanError::new(PlanErrorKind::DuplicateSchema, message));
         }
-        check_schema_name(name)?;
+        // A session creates this schema as the first role, for its first large object.
+        if (name.as_str(), self.env.current_role)
+            != (LARGE_OBJECT_SCHEMA, cortex_query_planner::catalog::edit::SUPERUSER)
+        {
+            check_schema_name(name)?;
+        }
         let home = match command.home {
             Some(home) => {
                 let home = ShardId(home);

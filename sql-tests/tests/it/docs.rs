@@ -262,6 +262,12 @@ fn logical_replication_examples_match_their_output() -> Result<()> {
 }
 
 #[test]
+fn examples_of_collations_and_large_objects_run() -> Result<()> {
+    examples_run("docs/collations.md")?;
+    examples_run("docs/large-objects.md")
+}
+
+#[test]
 fn examples_of_migrating_run() -> Result<()> {
     examples_run("docs/migrating.md")
 }

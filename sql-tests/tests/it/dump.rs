@@ -268,3 +268,56 @@ fn definitions_without_effect_are_dumped_as_by_postgres() -> Result<()> {
     postgres.connect()?.simple(&format!("DROP DATABASE {} WITH (FORCE)", theirs.database))?;
     Ok(())
 }
+
+#[test]
+fn definitions_of_users_and_large_objects_restore_in_both_directions() -> Result<()> {
+    const DEFINITIONS: &str = r#"
+        CREATE EXTENSION unaccent; CREATE SCHEMA "Lib";
+        CREATE COLLATION "Lib".numbers (provider = icu, locale = '@colNumeric=yes');
+        CREATE COLLATION plain FROM "C"; COMMENT ON COLLATION plain IS 'kept';
+        CREATE TEXT SEARCH DICTIONARY "Lib".stems (TEMPLATE = snowball, LANGUAGE = english);
+        CREATE TEXT SEARCH DICTIONARY bare (TEMPLATE = unaccent, RULES = 'unaccent');
+        CREATE TEXT SEARCH CONFIGURATION "Lib".words (COPY = english);
+        ALTER TEXT SEARCH CONFIGURATION "Lib".words
+            ALTER MAPPING FOR word, asciiword WITH unaccent, bare, "Lib".stems;
+        CREATE FUNCTION half(int[]) RETURNS int LANGUAGE sql AS 'SELECT cardinality($1) / 2';
+        CREATE AGGREGATE "Lib".half_count(int)
+            (sfunc = array_append, stype = int[], finalfunc = half, initcond = '{}');
+        CREATE AGGREGATE top(n int) (sfunc = int4larger, stype = int, combinefunc = int4larger,
+            sortop = >, msfunc = int4pl, minvfunc = int4mi, mstype = int, parallel = safe);
+        CREATE FUNCTION next(int) RETURNS int LANGUAGE sql AS 'SELECT $1 + 1';
+        CREATE AGGREGATE n_rows(*) (sfunc = next, stype = int, initcond = 0);
+        CREATE TABLE t (id int PRIMARY KEY, name text COLLATE "Lib".numbers, file oid,
+            words tsvector GENERATED ALWAYS AS (to_tsvector('"Lib".words', name)) STORED,
+            CHECK (name COLLATE plain > ''));
+        CREATE INDEX ON t (name COLLATE plain);
+        CREATE INDEX ON t USING gin (to_tsvector('"Lib".words', name));
+        CREATE VIEW v AS SELECT "Lib".half_count(id), top(DISTINCT id), n_rows(*) FILTER (WHERE id > 1),
+            min(name::varchar COLLATE "Lib".numbers), to_tsquery('"Lib".words', 'Cafés') FROM t;
+        INSERT INTO t VALUES (1, '10 Cafés', lo_from_bytea(70, convert_to(repeat('é', 30000), 'UTF8'))),
+            (2, '9 the', lo_create(71));
+        SELECT lo_put(71, 300000, lo_get(70)), lo_put(70, 9, lo_get(71));
+        GRANT SELECT ON LARGE OBJECT 71 TO PUBLIC"#;
+    const QUESTIONS: [&str; 2] =
+        ["TABLE v", "SELECT id, words, md5(lo_get(file)) FROM t ORDER BY name"];
+    let Some(postgres) = Postgres::find()?.filter(|_| is_installed("pg_dump")) else {
+        return Ok(());
+    };
+    let names = ["first", "second"].map(|it| format!("cortex_own_{it}_{}", std::process::id()));
+    for name in &names {
+        postgres.connect()?.simple(&format!("CREATE DATABASE {name}"))?;
+    }
+    let [first, second] =
+        names.clone().map(|database| Target { database, ..postgres.target.clone() });
+    Client::connect(&first)?.simple(DEFINITIONS)?;
+    let server = CortexServer::start(2)?;
+    restore(&server.target, &dump(&first, &[])?)?;
+    restore(&second, &dump(&server.target, &[])?)?;
+    let expected = answers(&mut Client::connect(&first)?, &QUESTIONS)?;
+    assert_eq!(answers(&mut server.connect()?, &QUESTIONS)?, expected);
+    assert_eq!(shown(&dump(&second, &[])?), shown(&dump(&first, &[])?));
+    for name in &names {
+        postgres.connect()?.simple(&format!("DROP DATABASE {name} WITH (FORCE)"))?;
+    }
+    Ok(())
+}

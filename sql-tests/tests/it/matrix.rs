@@ -289,7 +289,7 @@ pub(crate) fn is_plan(error: &str) -> bool {
     error.strip_prefix(PLAN_MISMATCH).is_some_and(|rest| !rest.starts_with(" (ANALYZE"))
 }
 
-fn postgres_case(target: &Target) -> Case {
+pub(crate) fn postgres_case(target: &Target) -> Case {
     Case {
         target: target.clone(),
         protocol: Protocol::Simple,

@@ -121,7 +121,11 @@ impl Authority<'_> {
         if let Some(acl) = column.and_then(|it| object.grants.columns.get(&it)) {
             held = held | acl.held(|role| self.acts_as(role)).0;
         }
-        let writing = Privileges::INSERT | Privileges::UPDATE | Privileges::DELETE;
+        // As in PostgreSQL, `pg_write_all_data` does not cover system catalogs.
+        let writing = match object.schema.is_some_and(|it| self.catalog.is_of_large_objects(it)) {
+            true => Privileges::NONE,
+            false => Privileges::INSERT | Privileges::UPDATE | Privileges::DELETE,
+        };
         for (role, on_relations) in
             [(predefined::READ_ALL_DATA, Privileges::SELECT), (predefined::WRITE_ALL_DATA, writing)]
         {

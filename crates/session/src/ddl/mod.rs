@@ -87,6 +87,7 @@ use super::{
 };
 use crate::{
     catalog::{CatalogTransaction, DdlContext, DdlHost, DdlOutcome},
+    large_objects::commands as large_objects,
     session::environment::Environment,
 };
 
@@ -147,6 +148,10 @@ async fn run_ddl(
         databases::report_options(&mut session.notices, change)?;
         return Ok(Execution::command(command.tag()));
     }
+    if let DdlCommand::LargeObject(change) = command {
+        Box::pin(large_objects::run_command(session, change)).await?;
+        return Ok(Execution::command(command.tag()));
+    }
     if let DdlCommand::CreateIndex(index) = command
         && online_index::is_online(session, index)
         && let Some(done) = Box::pin(online_index::create_online(session, index)).await?
@@ -178,6 +183,7 @@ async fn run_ddl(
         session.notices.extend(outcome.notices);
         return Ok(Execution::command(command.tag()));
     }
+    let roles = large_objects::concerned_roles(session, command);
     let outcome = match truncate_events(&session.environment(), command) {
         events if events.is_empty() => change_schema(session, changing).await?,
         events => {
@@ -186,6 +192,7 @@ async fn run_ddl(
         }
     };
     session.notices.extend(outcome.notices);
+    Box::pin(large_objects::follow_roles(session, command, roles)).await?;
     if let (DdlCommand::CreateTable(table), Some(created)) = (command, outcome.created)
         && let Some(query) = &table.as_query
         && query.with_data

@@ -198,6 +198,9 @@ pub(super) async fn call_function(
 ) -> Result<Datum, PgError> {
     match function.routine {
         RoutineCall::SUBPLAN => run_subplan(session, function, args).await,
+        _ if let Some(name) = function.large_object_function() => {
+            Box::pin(crate::large_objects::call(session, name, args)).await
+        }
         _ => call(session, function, args, false).await,
     }
 }

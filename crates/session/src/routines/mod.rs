@@ -59,6 +59,7 @@ impl UserCode {
 /// The state of a session's routines.
 #[derive(Debug, Default)]
 pub(crate) struct Routines {
+    pub large_objects: crate::large_objects::LargeObjects,
     /// What the innermost running statement contains.
     pub code: UserCode,
     /// The variables of the statement that is being bound.
@@ -126,8 +127,9 @@ impl Routines {
 
 /// Forgets the routines that an error or a cancellation has interrupted.
 pub(crate) fn abandon(session: &mut Session) {
-    let Routines { instances, n_portals, .. } = std::mem::take(&mut session.routines);
-    session.routines = Routines { instances, n_portals, ..Routines::default() };
+    let Routines { instances, n_portals, large_objects, .. } =
+        std::mem::take(&mut session.routines);
+    session.routines = Routines { instances, n_portals, large_objects, ..Routines::default() };
     session.command = Default::default();
     session.functions.trigger_depth.store(0, std::sync::atomic::Ordering::Relaxed);
     while session.transaction.as_mut().is_some_and(|it| it.release(BLOCK_SAVEPOINT).is_ok()) {}

@@ -34,6 +34,8 @@ mod parse_alter;
 
 mod parse_other;
 
+#[doc(hidden)]
+pub mod large_object;
 mod parse_access;
 
 mod parse_role;
@@ -173,6 +175,8 @@ pub enum DdlCommand {
     Routine(Box<routine::RoutineCommand>),
     #[doc(hidden)]
     Publication(Box<publication::PublicationCommand>),
+    #[doc(hidden)]
+    LargeObject(Box<large_object::LargeObjectCommand>),
     #[doc(hidden)]
     SchemaObject(Box<schema_object::ObjectCommand>),
     #[doc(hidden)]
@@ -805,6 +809,7 @@ impl DdlCommand {
             DdlCommand::CreateEnum { .. } | DdlCommand::CreateComposite { .. } => "CREATE TYPE",
             DdlCommand::Routine(command) => command.tag(),
             DdlCommand::Publication(command) => command.tag(),
+            DdlCommand::LargeObject(command) => command.tag(),
             DdlCommand::SchemaObject(command) => command.tag(),
             DdlCommand::Statistics(command) => command.tag(),
             DdlCommand::Cluster { .. } => "CLUSTER",

@@ -42,6 +42,8 @@ impl Cursor<'_, '_> {
             Ok(DdlCommand::SchemaObject(Box::new(command)))
         } else if let Some(command) = self.statistics_command()? {
             Ok(DdlCommand::Statistics(Box::new(command)))
+        } else if self.eat("alter large object") {
+            self.alter_large_object()
         } else if self.eat("cluster") {
             self.cluster()
         } else if self.eat("create") {
@@ -437,6 +439,7 @@ fn instead_of(word: &str) -> &'static str {
         "text" => {
             "Create a text search configuration or dictionary. Parsers and templates are fixed."
         }
+        "large" => "Describe the large object in the table that refers to it.",
         "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
         "tablespace" => "Each process keeps its data in its --data-dir.",
 

@@ -58,6 +58,12 @@ impl Cursor<'_, '_> {
     pub fn grant(&mut self, revoke: bool) -> Parsed<DdlCommand> {
         let takes_admin = revoke && self.eat("admin option for");
         let mut change = self.privilege_list(revoke)?;
+        if !takes_admin && self.eat("on large object") {
+            let objects = self.list(Self::large_object)?;
+            self.grantees(&mut change, "with grant option")?;
+            let command = super::large_object::LargeObjectCommand::Privileges { objects, change };
+            return Ok(DdlCommand::LargeObject(Box::new(command)));
+        }
         if !takes_admin && self.eat("on") {
             let (class, objects) = self.granted_objects()?;
             self.grantees(&mut change, "with grant option")?;
@@ -135,7 +141,7 @@ impl Cursor<'_, '_> {
         let has_class = matches!(self.peek_nth(1), Token::Word(_))
             && !self.at_nth(1, "to")
             && !self.at_nth(1, "from");
-        if has_class && ["foreign", "large", "parameter"].iter().any(|it| self.at(it)) {
+        if has_class && ["foreign", "parameter"].iter().any(|it| self.at(it)) {
             let message = format!(
                 "GRANT ON {} is not supported",
                 self.peek_word().unwrap_or_default().to_uppercase()

@@ -31,6 +31,8 @@ mod encoding;
 
 mod extended;
 
+mod function_call;
+
 pub mod framing;
 
 mod log;
@@ -382,7 +384,7 @@ impl Connection {
             b'H' => self.guard.flush_end(&mut self.wire).await?,
             // Leftover messages of a failed COPY.
             b'd' | b'c' | b'f' => {}
-            b'F' => self.function_call().await?,
+            b'F' => Box::pin(self.function_call(frame.body)).await?,
             kind => {
                 return Err(PgError::protocol(format!("invalid frontend message type {kind}")));
             }
@@ -393,16 +395,6 @@ impl Connection {
     /// Returns the current time if statement durations are logged.
     fn begun(&self) -> Option<Instant> {
         self.sql.log_settings().slower_than.map(|_| Instant::now())
-    }
-
-    /// Rejects the obsolete function call protocol. The session continues.
-    async fn function_call(&mut self) -> Result<(), PgError> {
-        let error = PgError::unsupported(
-            "the function call protocol is not supported",
-            "Call the function in a SELECT.",
-        );
-        self.report(&error).await;
-        self.ready().await
     }
 
     /// Sends an error and tells the SQL side that its transaction has failed.

@@ -61,7 +61,13 @@ impl Completion {
 impl Connection {
     /// Handles a Query message. Returns an error only if the connection must close.
     pub(super) async fn query(&mut self, body: Bytes) -> Result<(), PgError> {
-        match self.run_query(body).await {
+        let outcome = self.run_query(body).await;
+        self.end_query(outcome).await
+    }
+
+    /// Reports the error of a query, if any, and that the server is ready for the next one.
+    pub(super) async fn end_query(&mut self, outcome: Result<(), PgError>) -> Result<(), PgError> {
+        match outcome {
             Ok(()) => {}
             Err(error) if error.is_fatal() => return Err(error),
             Err(error) => {

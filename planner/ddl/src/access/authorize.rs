@@ -130,6 +130,7 @@ impl Ddl<'_> {
             | DdlCommand::Grant(_)
             | DdlCommand::Routine(_)
             | DdlCommand::Publication(_)
+            | DdlCommand::LargeObject(_)
             | DdlCommand::SchemaObject(_)
             | DdlCommand::Statistics(_)
             | DdlCommand::Cluster { table: None, .. }

@@ -285,6 +285,7 @@ impl Binder<'_> {
         let ordered = self.compare_in_order(call, args, clause == Clause::Default);
         let (call, args) = ordered.map_err(|error| error.at(position))?;
         let call = self.with_search_definitions(call, &args);
+        self.routines.has_calls |= registry::is_routine(&call.signature);
         Ok(self.finish_call(call, args).at(position))
     }
 

@@ -152,7 +152,9 @@ pub(crate) fn find(signature: &Signature<'_>) -> Option<Entry> {
     {
         return Some(Entry::of(Implementation::Compare(comparison)));
     }
-    if SESSION_FUNCTIONS.contains(&signature.name) {
+    if SESSION_FUNCTIONS.contains(&signature.name)
+        || crate::registry::large_objects::is_large_object_function(signature.name)
+    {
         return Some(Entry::of(Implementation::Session));
     }
     let has = |is_type: IsType| signature.args.iter().flatten().any(|ty| is_type(*ty));

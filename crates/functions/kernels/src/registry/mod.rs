@@ -27,6 +27,7 @@ pub mod casts;
 mod catalog;
 mod catalog_types;
 pub(crate) mod facts;
+pub(crate) mod large_objects;
 mod records;
 pub mod releases;
 mod resolve;

@@ -29,9 +29,9 @@ pub struct RoutineCall {
     pub collation: Option<Collation>,
 }
 
-/// True for the signature of a call of a user's routine.
+/// True for the signature of a call of a user's routine, or of another function that runs statements.
 pub fn is_routine(signature: &str) -> bool {
-    signature.starts_with(PREFIX)
+    signature.starts_with(PREFIX) || super::large_objects::call_of(signature).is_some()
 }
 
 impl RoutineCall {
@@ -40,17 +40,26 @@ impl RoutineCall {
 
     /// Reads a signature of the form `routine:oid:flags:result[:collation](arguments)`.
     pub fn of(signature: &str) -> Option<RoutineCall> {
-        let (head, args) = signature.strip_prefix(PREFIX)?.strip_suffix(')')?.split_once('(')?;
+        let Some(rest) = signature.strip_prefix(PREFIX) else {
+            return super::large_objects::call_of(signature);
+        };
+        RoutineCall::read(rest).map(|it| it.0)
+    }
+
+    /// Reads a signature after its prefix. Also returns its flags.
+    fn read(rest: &str) -> Option<(RoutineCall, &str)> {
+        let (head, args) = rest.strip_suffix(')')?.split_once('(')?;
         let mut parts = head.split(':');
         let (routine, flags, returns) = (parts.next()?, parts.next()?, parts.next()?);
-        Some(RoutineCall {
+        let call = RoutineCall {
             routine: Oid(routine.parse().ok()?),
             args: args.split_terminator(',').map(read_type).collect::<Option<_>>()?,
             returns: read_type(returns)?,
             returns_set: flags.contains('s'),
             is_volatile: flags.contains('v'),
             collation: parts.next().and_then(Collation::from_id),
-        })
+        };
+        Some((call, flags))
     }
 
     pub fn resolved(&self) -> ResolvedCall {
@@ -74,7 +83,10 @@ impl RoutineCall {
     pub(super) fn bound(&self, signature: &str) -> BoundCall {
         BoundCall {
             signature: signature.to_owned(),
-            name: if self.routine == RoutineCall::SUBPLAN { "subplan" } else { "user_function" },
+            name: match self.routine {
+                RoutineCall::SUBPLAN => "subplan",
+                _ => self.large_object_function().unwrap_or("user_function"),
+            },
             args: self.args.iter().map(|it| it.ty).collect(),
             returns: self.returns.ty,
             strict: false,
@@ -106,14 +118,12 @@ pub struct CompiledCall {
 impl CompiledCall {
     /// Reads a signature of the form `compiled:oid:flags:result(arguments)`.
     pub fn of(signature: &str) -> Option<CompiledCall> {
-        let rest = signature.strip_prefix(COMPILED_PREFIX)?.strip_suffix(')')?;
-        let (head, args) = rest.split_once('(')?;
-        let mut parts = head.split(':');
-        let (routine, flags, returns) = (parts.next()?, parts.next()?, parts.next()?);
+        let (RoutineCall { routine, args, returns, .. }, flags) =
+            RoutineCall::read(signature.strip_prefix(COMPILED_PREFIX)?)?;
         Some(CompiledCall {
-            routine: Oid(routine.parse().ok()?),
-            args: args.split_terminator(',').map(read_type).collect::<Option<_>>()?,
-            returns: read_type(returns)?,
+            routine,
+            args,
+            returns,
             volatility: VOLATILITIES.iter().find(|it| flags.contains(it.0))?.1,
             is_strict: flags.contains('n'),
         })

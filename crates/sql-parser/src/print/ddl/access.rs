@@ -2,6 +2,7 @@
 
 use crate::{
     ddl::access::{AccessCommand, GrantedObjects, PolicyDefinition, PrivilegeChange},
+    ddl::large_object::LargeObjectCommand,
     print::Printer,
 };
 
@@ -80,6 +81,18 @@ impl Printer {
     /// Appends the keywords and the roles, unless there are no roles.
     pub(super) fn roles(&mut self, keywords: &str, roles: &[String]) -> &mut Self {
         self.list_clause(keywords, roles, |it, name| it.role(name))
+    }
+
+    pub(super) fn large_object_command(&mut self, command: &LargeObjectCommand) -> &mut Self {
+        match command {
+            LargeObjectCommand::OwnerTo { object, role } => {
+                self.text("ALTER LARGE OBJECT ").display(object).text(" OWNER TO ").role(role)
+            }
+            LargeObjectCommand::Privileges { objects, change } => {
+                self.privileges(change).text("LARGE OBJECT ");
+                self.list(objects, |it, object| it.display(object)).grantees(change)
+            }
+        }
     }
 
     fn privileges(&mut self, change: &PrivilegeChange) -> &mut Self {

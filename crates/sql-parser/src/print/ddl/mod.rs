@@ -54,6 +54,7 @@ impl Printer {
             }
             DdlCommand::Routine(command) => self.routine_command(command),
             DdlCommand::Publication(command) => self.publication_command(command),
+            DdlCommand::LargeObject(command) => self.large_object_command(command),
             DdlCommand::SchemaObject(command) => self.object_command(command),
             DdlCommand::Statistics(command) => self.statistics_command(command),
             DdlCommand::Cluster { table, index } => {

@@ -510,7 +510,7 @@ impl Binder<'_> {
 
     /// Fails if the session may not use views, or if views nest too deeply.
     pub(crate) fn check_view_access(&self, view: &View) -> Result<(), PlanError> {
-        if !self.allows_views {
+        if !self.allows_views && !self.namespace.catalog.is_of_large_objects(view.schema) {
             return Err(PlanError::new(
                 PlanErrorKind::WrongState,
                 format!("access to non-system view \"{}\" is restricted", view.name),
