@@ -7,6 +7,7 @@ use cortex_functions::registry;
 use cortex_planner::catalog::{
     Catalog, Table,
     edit::{self, CORTEX, EXTENSION_DESCRIPTIONS, OPTIONAL_EXTENSIONS, SUPERUSER, class},
+    schema_objects::{ObjectDefinition, Template},
 };
 use cortex_shard_api::{
     Datum, Oid, SqlType, ValueError, types::SCALARS, value::text_search::UNACCENT,
@@ -128,7 +129,9 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
         SqlType::Hstore => name == "hstore",
         ty => ty.is_vector() && name == "vector",
     };
-    let mentions = |sql: &str| words.iter().any(|word| sql.contains(word));
+    // The type `tsvector` and its functions are built in.
+    let mentions =
+        |sql: &str| words.iter().any(|word| sql.split("tsvector").any(|it| it.contains(word)));
     // The user's own function is mentioned, and would conflict with the extension in a restore.
     if name == "fuzzystrmatch"
         && !catalog.has_extension(known)
@@ -152,9 +155,21 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
     let mut domains = catalog.types.values().filter_map(|ty| ty.domain());
     let is_used = catalog.has_extension(known)
         || catalog.tables.values().any(|table| needs(table))
+        || name == "unaccent"
+            && catalog.schema_objects.values().any(|it| removes_accents(&it.definition))
         || domains.any(|domain| is_of(domain.base.ty))
         || catalog.views.values().any(|view| mentions(&view.sql));
     if is_used { known } else { *unused }
+}
+
+fn removes_accents(definition: &ObjectDefinition) -> bool {
+    match definition {
+        ObjectDefinition::SearchConfiguration(mapping) => {
+            mapping.iter().any(|it| it.contains(&UNACCENT))
+        }
+        ObjectDefinition::SearchDictionary(it) => it.template == Template::Unaccent,
+        ObjectDefinition::Collation { .. } => false,
+    }
 }
 
 /// Returns the name of the extension that owns an OID.
