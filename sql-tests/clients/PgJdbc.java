@@ -73,6 +73,7 @@ public class PgJdbc {
             transactions(connection);
             results(connection);
             copy(connection);
+            largeObjects(connection);
             try (Statement statement = connection.createStatement()) {
                 statement.execute("DROP SCHEMA jdbc CASCADE");
             }
@@ -290,6 +291,31 @@ public class PgJdbc {
         StringWriter written = new StringWriter();
         copies.copyOut("COPY (SELECT name FROM owner WHERE id > 3 ORDER BY id) TO STDOUT", written);
         expect("Dan\nE,va\n", written.toString());
+    }
+
+    /** The driver stores a Blob or a Clob as a large object, by the function call protocol. */
+    private static void largeObjects(Connection connection) throws SQLException {
+        String text = "\u00e9".repeat(100_000);
+        connection.setAutoCommit(false);
+        connection.createStatement().execute("CREATE TABLE lob (binary_data oid, text_data oid)");
+        try (var insert = connection.prepareStatement("INSERT INTO lob VALUES (?, ?)")) {
+            insert.setBlob(1, new java.io.ByteArrayInputStream(new byte[] {1, 2, 3, 4}));
+            insert.setClob(2, new javax.sql.rowset.serial.SerialClob(text.toCharArray()));
+            insert.executeUpdate();
+        }
+        connection.commit();
+        try (ResultSet row = connection.createStatement().executeQuery("TABLE lob")) {
+            expect(true, row.next());
+            var blob = row.getBlob(1);
+            blob.setBytes(2, new byte[] {9});
+            blob.truncate(3);
+            expect("[1, 9, 3]", java.util.Arrays.toString(blob.getBytes(1, 8)));
+            var clob = row.getClob(2);
+            expect(text, clob.getSubString(1, (int) clob.length()));
+        }
+        connection.createStatement().execute(
+            "SELECT lo_unlink(binary_data), lo_unlink(text_data) FROM lob");
+        connection.setAutoCommit(true);
     }
 
     /** The named columns of all rows, one text for each row. */
