@@ -178,9 +178,30 @@ impl Settings {
             self.set_roles(catalog, session, role, local);
         } else {
             self.check_privilege(catalog, name)?;
+            self.check_search_configuration(catalog, name, value)?;
             self.set(name, value, local)?;
         }
         Ok(())
+    }
+
+    /// The SET clause of a routine can name a configuration that does not exist at the call.
+    fn check_search_configuration(
+        &self,
+        catalog: &Catalog,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), PgError> {
+        use cortex_shard_api::{SqlType::Regconfig, value::text_search::config_named};
+        let is_missing = |value: &&str| {
+            name.eq_ignore_ascii_case("default_text_search_config")
+                && config_named(value).is_none()
+                && catalog.schema_object_of_text(Regconfig, self.search_path(), value).is_none()
+        };
+        value.filter(is_missing).map_or(Ok(()), |value| {
+            let message = format!("invalid value for parameter \"{name}\": \"{value}\"");
+            Err(PgError::new(cortex_errors::SqlState("22023"), message)
+                .with_hint("Choose one from pg_ts_config."))
+        })
     }
 
     /// Acts as a role until the transaction ends, with no way back to the role that logged in.

@@ -126,20 +126,28 @@ fn pg_ts_parser(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         ("oid", DEFAULT_PARSER),
         ("prsname", text("default")),
         ("prsnamespace", oid(PG_CATALOG)),
+        ("prsstart", Datum::Oid(3717)),
+        ("prstoken", Datum::Oid(3718)),
+        ("prsend", Datum::Oid(3719)),
+        ("prsheadline", Datum::Oid(3720)),
+        ("prslextype", Datum::Oid(3721)),
     ]);
     Ok(())
 }
 
 fn pg_ts_template(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for (template, name, schema) in [
-        (Template::Simple, "simple", PG_CATALOG),
-        (Template::Snowball, "snowball", PG_CATALOG),
-        (Template::Unaccent, "unaccent", PUBLIC),
+    // The functions have the OIDs of PostgreSQL, but SQL cannot call them.
+    for (template, name, schema, init) in [
+        (Template::Simple, "simple", PG_CATALOG, 3725),
+        (Template::Snowball, "snowball", PG_CATALOG, 13_148),
+        (Template::Unaccent, "unaccent", PUBLIC, UNACCENT_TEMPLATE + 1),
     ] {
         rows.push([
             ("oid", template_oid(template)),
             ("tmplname", text(name)),
             ("tmplnamespace", oid(schema)),
+            ("tmplinit", Datum::Oid(init)),
+            ("tmpllexize", Datum::Oid(init + 1)),
         ]);
     }
     Ok(())
