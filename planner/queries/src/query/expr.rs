@@ -249,7 +249,8 @@ pub(crate) fn lower_native_subquery(term: &TypedExpr) -> Result<Option<Expr>, Pl
             else {
                 return Ok(None);
             };
-            let plan = project(subquery.plan.as_ref().clone(), vec![right.alias("in_key")])?;
+            let key = right.alias(super::not_in::key_name(&left, negated));
+            let plan = project(subquery.plan.as_ref().clone(), vec![key])?;
             Ok(Some(Expr::InSubquery(InSubquery {
                 expr: left,
                 subquery: subquery_node(Arc::new(plan)),

@@ -169,6 +169,7 @@ mod ties;
 
 /// Aggregates and window functions that are the same are computed once.
 mod constant_keys;
+mod not_in;
 
 mod equal_calls;
 

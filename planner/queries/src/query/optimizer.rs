@@ -23,6 +23,7 @@ use super::{
     late_projections::LateProjections,
     list_merging::GuardLists,
     long_conjunctions::{Rebalanced, stack_needed},
+    not_in::NotIn,
     shared_columns::SharedColumns,
     volatile::OnlyReader,
 };
@@ -53,6 +54,8 @@ pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     rules.insert(common.unwrap_or(rules.len()), Arc::new(EqualCalls));
     let filters = rules.iter().position(|rule| rule.name() == "push_down_filter");
     rules.insert(filters.unwrap_or(0), Arc::new(LateProjections));
+    let joins = rules.iter().position(|rule| rule.name() == "decorrelate_predicate_subquery");
+    rules.insert(joins.map_or(0, |at| at + 1), Arc::new(NotIn));
     rules.push(Arc::new(ConstantKeys));
     rules.push(Arc::new(SharedColumns));
     rules.into_iter().map(|rule| Arc::new(Interruptible(rule)) as _).collect()
@@ -91,12 +94,13 @@ fn apply_rules(
 }
 
 /// See `optimize`.
-const FOR_CATALOGS: [&str; 16] = [
+const FOR_CATALOGS: [&str; 17] = [
     "only_reader",
     "rewrite_set_comparison",
     "simplify_expressions",
     "replace_distinct_aggregate",
     "decorrelate_predicate_subquery",
+    "not_in",
     "scalar_subquery_to_join",
     "decorrelate_lateral_join",
     "extract_equijoin_predicate",
@@ -160,6 +164,7 @@ impl Parts {
             || match rule {
                 "rewrite_set_comparison"
                 | "decorrelate_predicate_subquery"
+                | "not_in"
                 | "scalar_subquery_to_join"
                 | "decorrelate_lateral_join" => false,
                 "eliminate_join"
