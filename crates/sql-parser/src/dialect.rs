@@ -252,6 +252,7 @@ impl Dialect for CortexDialect {
                 return Some(operand.map(|expr| call(function, [expr])));
             }
             Token::LParen => return Some(operand::parenthesis(parser)),
+            Token::Placeholder(_) => return operand::parameter_fields(parser).map(Ok),
             _ => return None,
         };
         parser.advance_token();

@@ -7,12 +7,12 @@ use cortex_shard_api::quoting::is_reserved;
 use sqlparser::{
     ast::{
         AccessExpr, BinaryOperator, CastKind, DataType, Expr, FunctionArguments, Ident, ObjectName,
-        TypedString, helpers::attached_token::AttachedToken,
+        TypedString, Value, helpers::attached_token::AttachedToken,
     },
     dialect::Dialect,
     keywords::Keyword,
     parser::Parser,
-    tokenizer::Token,
+    tokenizer::{Token, TokenWithSpan},
 };
 
 use super::{
@@ -212,6 +212,21 @@ pub(crate) fn parenthesis(parser: &mut Parser) -> Parsing<Expr> {
     }
     let all = AccessExpr::Dot(Expr::Wildcard(AttachedToken(parser.next_token())));
     Ok(Expr::CompoundFieldAccess { root: Box::new(expr), access_chain: vec![all] })
+}
+
+/// Reads `$1.*` as `($1).*`.
+pub(crate) fn parameter_fields(parser: &mut Parser) -> Option<Expr> {
+    let TokenWithSpan { token: Token::Placeholder(name), span } = parser.ahead(0) else {
+        return None;
+    };
+    if !(parser.is(1, &Token::Period) && parser.is(2, &Token::Mul)) {
+        return None;
+    }
+    let parameter = Expr::Value(Value::Placeholder(name.clone()).with_span(*span));
+    parser.skip(2);
+    let all = AccessExpr::Dot(Expr::Wildcard(AttachedToken(parser.next_token())));
+    let root = Box::new(Expr::Nested(Box::new(parameter)));
+    Some(Expr::CompoundFieldAccess { root, access_chain: vec![all] })
 }
 
 /// Reads the rest of `left [NOT] IN (...)`.
