@@ -276,6 +276,7 @@ impl Graph {
         self.add(Object::Relation(oid), Kind::Normal, [Object::Schema(table.schema)]);
         self.add_columns(catalog, table);
         self.add_indexes(table);
+        self.add_lineage(catalog, table);
         for policy in &table.row_security.policies {
             let this = Object::Policy(oid, policy.oid);
             self.add(this, Kind::Automatic, [Object::Relation(oid)]);
@@ -304,11 +305,32 @@ impl Graph {
             self.add_expression(this, &check.expr);
         }
         for key in &descriptor.foreign_keys {
+            if let Some(whole) = key.part_of {
+                let leaf = Object::Relation(key.parent);
+                self.add(Object::Constraint(oid, whole), Kind::Normal, [leaf]);
+                continue;
+            }
             let this = Object::Constraint(oid, key.oid);
             self.add_part(this, oid, key.columns.iter().copied());
             let columns = key.parent_columns.iter().map(|it| Object::Column(key.parent, *it));
             self.add(this, Kind::Normal, columns);
             self.add(this, Kind::Normal, required_index(catalog, key).map(Object::Relation));
+        }
+    }
+
+    fn add_lineage(&mut self, catalog: &Catalog, table: &Table) {
+        let (this, lineage) = (Object::Relation(table.descriptor.oid), &table.lineage);
+        let kind = if table.is_partition() { Kind::Automatic } else { Kind::Normal };
+        self.add(this, kind, lineage.parents.iter().copied().map(Object::Relation));
+        lineage.key_exprs().for_each(|it| self.add_expression(this, it));
+        // The table cannot lose a column of its partition key, so it is dropped with the type.
+        for position in lineage.key_inputs() {
+            let (ty, extra) = (table.descriptor.columns[position].ty, &table.columns[position]);
+            self.add(this, Kind::Normal, type_object(ty, extra.domain));
+        }
+        let indexes = lineage.origins.iter().filter(|it| catalog.index_tables.contains_key(it.1));
+        for (index, origin) in indexes {
+            self.add(Object::Relation(*index), Kind::Automatic, [Object::Relation(*origin)]);
         }
     }
 

@@ -134,9 +134,7 @@ fn foreign_keys(catalog: &Catalog, table: &Table) -> Vec<DroppedKey> {
     let (oid, mut found) = (table.descriptor.oid, Vec::new());
     for child in BTreeSet::from_iter(table.descriptor.referenced_by.iter().copied().chain([oid])) {
         let Some(table) = catalog.tables.get(&child) else { continue };
-        for key in
-            table.descriptor.foreign_keys.iter().filter(|it| child == oid || it.parent == oid)
-        {
+        for key in table.own_foreign_keys().filter(|it| child == oid || it.parent == oid) {
             let crate::ConstraintProperties { deferral, is_not_valid, .. } =
                 table.constraint_properties(key.oid);
             let comment = CommentKey { class: class::CONSTRAINT, object: key.oid, column: 0 };
@@ -168,11 +166,15 @@ fn excerpt(catalog: &Catalog, table: &Table) -> Catalog {
         let found = catalog.tables.get(&oid).map(|it| &it.descriptor);
         pending.extend(found.and_then(|it| it.group()));
         let keys = found.map_or(&[][..], |it| &it.foreign_keys);
+        let lineage = catalog.tables.get(&oid).map(|it| &it.lineage);
+        let is_parent = |on: Object| lineage.is_some_and(|it| it.parents.contains(&on.owner()));
         let graph =
             Graph::of_records(catalog, &|it| it.uses.clone().unwrap_or_default(), [oid].into());
         // Foreign keys and trigger functions are only looked up by OID, and can lead far.
         let needed = graph.edges().iter().filter(|edge| match edge.dependent {
             Object::Constraint(_, key) => keys.iter().all(|it| it.oid != key),
+            // A restored table has no parents.
+            Object::Relation(_) if is_parent(edge.on) => false,
             _ => catalog.triggers_of(oid).iter().all(|it| edge.on != Object::Routine(it.function)),
         });
         pending.extend(needed.map(|it| it.on.owner()));

@@ -8,7 +8,7 @@ use std::{cmp::Ordering, collections::BTreeSet, sync::Arc};
 use cortex_errors::PlanError;
 use cortex_shard_api::{
     Oid, ScalarExpr, StorageId,
-    descriptor::{CheckDescriptor, Placement, TableDescriptor},
+    descriptor::{CheckDescriptor, ForeignKeyDescriptor, Placement, TableDescriptor},
 };
 
 use super::{
@@ -415,12 +415,18 @@ impl Table {
         self.descriptor.checks.iter().filter(|check| check.oid != Oid::INVALID)
     }
 
+    /// Returns the foreign keys without their hidden copies for the leaves of partitioned tables.
+    #[doc(hidden)]
+    pub fn own_foreign_keys(&self) -> impl Iterator<Item = &ForeignKeyDescriptor> {
+        self.descriptor.foreign_keys.iter().filter(|key| key.part_of.is_none())
+    }
+
     /// OIDs of all constraints.
     pub fn constraint_oids(&self) -> Vec<Oid> {
         let mut oids: Vec<Oid> = self.primary_key_oids.iter().map(|(oid, _)| *oid).collect();
         oids.extend(self.unique_constraints.iter().map(|(oid, _, _)| *oid));
         oids.extend(self.own_checks().map(|check| check.oid));
-        oids.extend(self.descriptor.foreign_keys.iter().map(|key| key.oid));
+        oids.extend(self.own_foreign_keys().map(|key| key.oid));
         oids
     }
 
@@ -436,7 +442,7 @@ impl Table {
             self.descriptor.primary_key_name.as_deref().into_iter().collect();
         names.extend(self.unique_constraints.iter().map(|(_, name, _)| name.as_str()));
         names.extend(self.own_checks().map(|check| check.name.as_str()));
-        names.extend(self.descriptor.foreign_keys.iter().map(|key| key.name.as_str()));
+        names.extend(self.own_foreign_keys().map(|key| key.name.as_str()));
         names
     }
 

@@ -23,6 +23,8 @@ impl Table {
         all.extend(descriptor.checks.iter_mut().map(|check| &mut check.expr));
         all.extend(descriptor.indexes.iter_mut().flat_map(index_expressions_mut));
         all.extend(self.written_predicates.values_mut());
+        all.extend(self.lineage.key.iter_mut().flat_map(|it| &mut it.parts).map(|it| &mut it.expr));
+        all.extend(self.lineage.bound.iter_mut().flat_map(|it| it.values_mut()));
         all.extend(self.written_keys.values_mut().flat_map(|it| it.values_mut()));
         all.extend(self.hints.statistics.iter_mut().flat_map(|it| &mut it.expressions));
         all.extend(

@@ -432,6 +432,8 @@ mod tests {
             )
         };
         Table {
+            lineage: Default::default(),
+            family: None,
             schema: Oid(2200),
             owner: Oid(10),
             descriptor: Arc::new(descriptor),

@@ -47,6 +47,12 @@
 //!   - `crates/catalog/src/{schema_objects,aggregates}.rs`
 //!   - `planner/ddl/src/schema_objects/`
 //!   - `planner/ddl/src/aggregate.rs`
+//! - **Partitions and inheritance**: children are ordinary tables that name their parents
+//!   (docs/adr/0060).
+//!   - `crates/catalog/src/{lineage,family}.rs`
+//!   - `planner/ddl/src/lineage/`
+//!   - `planner/queries/src/route/partitions.rs`
+//!   - `crates/session/src/write/members/`
 //! - **Definitions of earlier releases**: adapted in memory when the catalog is loaded.
 //!   - `crates/catalog/src/earlier_releases.rs`
 
@@ -91,6 +97,12 @@ pub mod extensions;
 pub mod ids;
 
 pub mod links;
+
+#[doc(hidden)]
+pub mod lineage;
+
+#[doc(hidden)]
+pub mod family;
 
 pub mod naming;
 
@@ -274,7 +286,7 @@ pub struct Table {
     /// Checks and foreign keys that were added NOT VALID. Older rows may violate them.
     #[serde(default)]
     pub not_valid: BTreeSet<Oid>,
-    /// Checks that are NO INHERIT. They hold like any other, because no table has children.
+    /// Checks that are NO INHERIT.
     #[serde(default)]
     pub no_inherit: BTreeSet<Oid>,
     /// Collations of the keys of each ordered index, by key position. The entries are always
@@ -301,6 +313,13 @@ pub struct Table {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "hints::Hints::is_default")]
     pub hints: hints::Hints,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "lineage::Lineage::is_default")]
+    pub lineage: lineage::Lineage,
+    /// Set only in the result of `Catalog::with_family`, never in a catalog.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub family: Option<Arc<family::Family>>,
 }
 
 /// The collation of an index key, if it differs from the column's.

@@ -8,7 +8,7 @@ use cortex_shard_api::{
 
 use super::{
     Catalog, Schema, Sequence, Table, edit::Grouped, expressions::index_expressions,
-    shared_map::SharedMap, written_calls::inlined_routines,
+    family::FamilyCache, shared_map::SharedMap, written_calls::inlined_routines,
 };
 
 /// A property by which tables are looked up.
@@ -41,6 +41,12 @@ pub enum Link {
     /// An index of the table calls this routine.
     #[doc(hidden)]
     Indexed(Oid),
+    /// The table is a child or a partition of this table.
+    #[doc(hidden)]
+    Inherits(Oid),
+    /// The table is the default partition of this table.
+    #[doc(hidden)]
+    DefaultPartition(Oid),
 }
 
 impl Link {
@@ -61,10 +67,13 @@ pub struct Links {
     sequences: SharedMap<(Oid, Oid), Oid>,
     /// Schemas by the hash of their name.
     schemas: SharedMap<(u64, Oid), Oid>,
+    /// Shared by the clones of a catalog until their tables differ.
+    pub(crate) families: Arc<FamilyCache>,
 }
 
 impl Links {
     pub fn add(&mut self, table: &Table) {
+        self.families = Arc::default();
         let oid = table.descriptor.oid;
         for link in links_of(table) {
             self.tables.insert((link, oid), oid);
@@ -72,6 +81,7 @@ impl Links {
     }
 
     pub fn remove(&mut self, table: &Table) {
+        self.families = Arc::default();
         for link in links_of(table) {
             self.tables.remove(&(link, table.descriptor.oid));
         }
@@ -108,6 +118,7 @@ fn links_of(table: &Table) -> impl Iterator<Item = Link> {
         .chain(descriptor.checks.iter().map(|it| &it.expr))
         .chain(descriptor.indexes.iter().flat_map(index_expressions))
         .chain(table.written_predicates.values())
+        .chain(table.lineage.key_exprs())
         .chain(table.written_keys.values().flat_map(|it| it.values()))
         .chain(table.hints.statistics.iter().flat_map(|it| &it.expressions));
     let computed = Vec::from_iter(computed);
@@ -129,7 +140,11 @@ fn links_of(table: &Table) -> impl Iterator<Item = Link> {
         .chain(table.row_security.policies.iter().map(|it| it.oid));
     let indexed = table.written_keys.values().flat_map(|it| it.values());
     let indexed = indexed.chain(table.written_predicates.values()).flat_map(inlined_routines);
+    let parents = table.lineage.parents.iter().copied();
+    let is_default = table.lineage.bound.as_ref().is_some_and(|it| it.is_default());
     (descriptor.foreign_keys.iter().map(|key| Link::Parent(key.parent)))
+        .chain(parents.clone().map(Link::Inherits))
+        .chain(parents.filter(move |_| is_default).map(Link::DefaultPartition))
         .chain(indexed.map(Link::Indexed))
         .chain(descriptor.group().map(Link::Group))
         .chain(flags.into_iter().filter_map(|(is_set, link)| is_set.then_some(link)))

@@ -41,6 +41,8 @@ pub fn empty_table(oid: Oid, schema: &Schema, name: &str, storage: StorageId, ow
         triggers: Vec::new(),
         replication: Default::default(),
         hints: Default::default(),
+        lineage: Default::default(),
+        family: None,
     }
 }
 

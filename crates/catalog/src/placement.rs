@@ -294,7 +294,9 @@ pub fn schemas_tied_to(catalog: &Catalog, schema: Oid) -> Vec<Oid> {
         for table in home_tables(catalog, &[next]) {
             let descriptor = &table.descriptor;
             let parents = descriptor.foreign_keys.iter().map(|key| key.parent);
-            for other in parents.chain(descriptor.referenced_by.iter().copied()) {
+            let children = catalog.children(descriptor.oid).map(|it| it.descriptor.oid);
+            let relatives = children.chain(table.lineage.parents.iter().copied());
+            for other in parents.chain(descriptor.referenced_by.iter().copied()).chain(relatives) {
                 let Some(other) = catalog.tables.get(&other) else { continue };
                 let is_beside = matches!(
                     (&descriptor.placement, &other.descriptor.placement),

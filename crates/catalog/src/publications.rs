@@ -28,7 +28,7 @@ pub struct Publication {
     pub owner: Oid,
     pub has_all_tables: bool,
     pub actions: Actions,
-    /// `publish_via_partition_root`. It has no effect, because no table has partitions.
+    /// `publish_via_partition_root`. Such a publication cannot have a partitioned table.
     pub is_via_root: bool,
     /// The schemas of TABLES IN SCHEMA, each with the OID of its row in `pg_publication_namespace`.
     pub schemas: BTreeMap<Oid, Oid>,
@@ -167,7 +167,7 @@ impl Catalog {
     /// Returns the tables whose changes a publication sends, in OID order.
     pub fn published_tables(&self, publication: &Publication) -> Vec<&Arc<Table>> {
         let tables = self.tables_of(publication).into_iter().filter_map(|it| self.tables.get(&it));
-        tables.filter(|it| self.is_publishable(it)).collect()
+        tables.filter(|it| self.is_publishable(it) && !it.is_partitioned()).collect()
     }
 
     /// Returns the tables that a publication names or covers, including unpublishable ones.
@@ -181,7 +181,22 @@ impl Catalog {
         };
         let named = self.linked_tables(Link::Publication(publication.oid));
         let covered = schemas.into_iter().flat_map(|it| self.tables_in(it));
-        named.map(|it| it.descriptor.oid).chain(covered).collect()
+        self.and_partitions(named.map(|it| it.descriptor.oid).chain(covered).collect())
+    }
+
+    fn and_partitions(&self, mut tables: BTreeSet<Oid>) -> BTreeSet<Oid> {
+        let is_partitioned = |it: &&Oid| self.tables.get(it).is_some_and(|it| it.is_partitioned());
+        let below = tables.iter().filter(is_partitioned).flat_map(|it| self.descendants(*it));
+        let below = Vec::from_iter(below.map(|it| it.descriptor.oid));
+        tables.extend(below);
+        tables
+    }
+
+    /// True if the publication has the table, or a table of which it is a partition.
+    pub fn publishes(&self, publication: &Publication, table: &Table) -> bool {
+        publication.covers(table.schema)
+            || table.replication.member_of(publication.oid).is_some()
+            || table.is_partition() && self.parents(table).any(|it| self.publishes(publication, it))
     }
 
     fn tables_in(&self, schema: Oid) -> impl Iterator<Item = Oid> {
@@ -215,7 +230,7 @@ impl Catalog {
                 _ => tables.extend(old.into_iter().chain(new).flat_map(|it| self.tables_of(it))),
             }
         }
-        tables.into_iter().filter(|it| self.derive_published(*it)).collect()
+        self.and_partitions(tables).into_iter().filter(|it| self.derive_published(*it)).collect()
     }
 
     fn forget_dropped_schemas(&mut self, before: &Catalog) {
@@ -256,12 +271,13 @@ impl Catalog {
     fn published(&self, table: &Table) -> Option<Published> {
         let database = self.schemas.get(&table.schema)?.database;
         let replication = &table.replication;
-        let publications =
-            Vec::from_iter(self.publications.values().map(|it| &**it).filter(|it| {
-                it.database == database
-                    && (it.covers(table.schema) || replication.member_of(it.oid).is_some())
-            }));
-        if publications.is_empty() || !self.is_publishable(table) {
+        let publications = Vec::from_iter(
+            self.publications
+                .values()
+                .map(|it| &**it)
+                .filter(|it| it.database == database && self.publishes(it, table)),
+        );
+        if publications.is_empty() || !self.is_publishable(table) || table.is_partitioned() {
             return None;
         }
         let membership = |publication: &&Publication| {

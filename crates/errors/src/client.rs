@@ -634,6 +634,15 @@ impl From<ShardError> for PgError {
                 out.column = Some(column);
                 out
             }
+            ShardError::CheckViolation { schema, table, constraint, detail }
+                if constraint.is_empty() =>
+            {
+                let message =
+                    format!("new row for relation \"{table}\" violates partition constraint");
+                PgError::new(SqlState::CHECK_VIOLATION, message)
+                    .with_detail(detail)
+                    .about(schema, table)
+            }
             ShardError::CheckViolation { schema, table, constraint, detail } => {
                 with(SqlState::CHECK_VIOLATION)
                     .with_detail(detail)

@@ -4,6 +4,6 @@
 
 pub use cortex_exec::*;
 #[doc(hidden)]
-pub use cortex_kernels::compiled;
+pub use cortex_kernels::{compiled, partitions};
 pub use cortex_kernels::{distance, document, registry, row_checks, scalar, terms, version};
 pub use cortex_shard_api::{collation, encoding, quoting};

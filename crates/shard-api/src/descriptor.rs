@@ -67,6 +67,11 @@ pub struct TableDescriptor {
     #[doc(hidden)]
     #[serde(default, with = "Since::<14>")]
     pub published: Option<Arc<Published>>,
+    /// The conditions of a partition, from the top of its tree. A partitioned table ends with one
+    /// that accepts nothing, because its own storage must stay empty (docs/adr/0060).
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<14>")]
+    pub bounds: Vec<crate::partition::Bound>,
 }
 
 /// `GENERATED ALWAYS AS (expr) STORED`
@@ -272,6 +277,11 @@ pub struct ForeignKeyDescriptor {
     /// Positions of the columns that ON DELETE SET NULL or SET DEFAULT sets. Empty: all `columns`.
     #[serde(default, with = "Since::<11>")]
     pub delete_sets: Vec<usize>,
+    /// Set in the copies of a key to a partitioned table. Each copy references one leaf, and applies
+    /// to the values within its bounds. The key itself applies to all other values.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<14>")]
+    pub part_of: Option<Oid>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -450,6 +460,7 @@ impl TableDescriptor {
             generated: Vec::new(),
             omits_slot: false,
             published: None,
+            bounds: Vec::new(),
         }
     }
 

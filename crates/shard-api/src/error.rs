@@ -18,7 +18,7 @@ pub enum ShardError {
     )]
     NotNullViolation { schema: String, table: String, column: String, detail: String },
 
-    /// SQLSTATE 23514, `check_violation`.
+    /// SQLSTATE 23514, `check_violation`. An empty `constraint` is the bound of a partition.
     #[error("new row for relation \"{table}\" violates check constraint \"{constraint}\"")]
     CheckViolation { schema: String, table: String, constraint: String, detail: String },
 

@@ -77,6 +77,9 @@ pub mod log_holds;
 pub mod published;
 
 #[doc(hidden)]
+pub mod partition;
+
+#[doc(hidden)]
 pub mod changes;
 
 #[doc(hidden)]

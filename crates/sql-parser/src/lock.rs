@@ -8,10 +8,11 @@ use crate::{error::ParseError, utility_ast::LockTable};
 
 pub(super) fn parse(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.take_word("table");
-    let mut tables = Vec::new();
+    let (mut tables, mut only) = (Vec::new(), Vec::new());
     loop {
-        // ONLY has no effect, because tables have no children.
-        let in_parentheses = cursor.take_word("only") && cursor.take(&Token::LParen);
+        let is_only = cursor.take_word("only");
+        let in_parentheses = is_only && cursor.take(&Token::LParen);
+        only.extend(is_only.then_some(tables.len()));
         tables.push(cursor.qualified_name()?);
         if in_parentheses {
             cursor.expect(&Token::RParen)?;
@@ -25,7 +26,7 @@ pub(super) fn parse(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let mode = if cursor.take_word("in") { mode(cursor)? } else { TableMode::AccessExclusive };
     let nowait = cursor.take_word("nowait");
     cursor.expect_end()?;
-    Ok(Ast::LockTable(LockTable { tables, mode, nowait }))
+    Ok(Ast::LockTable(LockTable { tables, only, mode, nowait }))
 }
 
 pub(crate) fn mode(cursor: &mut Cursor<'_>) -> Result<TableMode, ParseError> {

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use sqlparser::ast::{
     AccessExpr, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
     GroupByWithModifier, Ident, Insert, LockClause, LockType, ObjectName, ObjectNamePart, Query,
-    SetExpr, Setting, TableSample, Value, WindowSpec,
+    SetExpr, Setting, TableFactor, TableSample, Value, WindowSpec,
 };
 
 /// Name of the call that stands for `SET a[2] = 5`. No SQL string produces this name.
@@ -269,4 +269,19 @@ pub fn current_of(condition: &Expr) -> Option<&Ident> {
     let Expr::CompoundIdentifier(parts) = condition else { return None };
     let [mark, cursor] = &parts[..] else { return None };
     (mark.quote_style.is_none() && mark.value == CURRENT_OF).then_some(cursor)
+}
+
+/// The entry of `TableFactor::Table::partitions` that stands for ONLY.
+const ONLY: &str = "$ only";
+
+pub(crate) fn with_only(mut factor: TableFactor, is_only: bool) -> TableFactor {
+    if let (TableFactor::Table { partitions, .. }, true) = (&mut factor, is_only) {
+        partitions.push(Ident::new(ONLY));
+    }
+    factor
+}
+
+/// True for `ONLY t`, which excludes the children and partitions of the table.
+pub fn is_only(factor: &TableFactor) -> bool {
+    matches!(factor, TableFactor::Table { partitions, .. } if partitions.iter().any(|it| it.value == ONLY))
 }

@@ -122,6 +122,9 @@ pub struct AnalyzedTable {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockTable {
     pub tables: Vec<Vec<String>>,
+    /// The positions in `tables` that have ONLY.
+    #[doc(hidden)]
+    pub only: Vec<usize>,
     pub mode: TableMode,
     pub nowait: bool,
 }

@@ -1,6 +1,6 @@
 //! Plans ALTER TABLE and ALTER of other relations: resolves the object, then applies each action.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_functions::scalar;
 use cortex_query_planner::{
@@ -14,6 +14,7 @@ use cortex_shard_api::{
 };
 use cortex_sql_parser::ddl::{
     AlterAction, AlterTable, ColumnDefinition, ConstraintKind, ObjectKind, QualifiedName,
+    lineage::LineageChange,
 };
 
 use super::{
@@ -21,7 +22,7 @@ use super::{
     alter_column::TypeChanges,
     constraint::columns_of,
     cross_shard::{check_keys, check_local_keys},
-    placement::{check_options, is_same_kind, same_columns},
+    placement::{check_options, is_of_placement, is_same_kind, same_columns},
     table::column_position,
     vector_index::{check_metric, names_column},
 };
@@ -56,29 +57,38 @@ impl Ddl<'_> {
         }
         if matches!(kind, ObjectKind::Table | ObjectKind::MaterializedView) {
             let table = self.table_by_oid(oid)?;
-            if !self.only_validates(&table, &command.actions) {
+            self.only = command.is_only.then_some(oid);
+            // ATTACH locks the parent only after it has scanned the new partition.
+            let attaches =
+                matches!(command.actions[..], [AlterAction::Lineage(LineageChange::Attach(..))]);
+            if !attaches && !self.only_validates(&table, &command.actions) {
                 self.work.push(Work::Lock(table.descriptor.clone()));
             }
         }
         // Both ends of a foreign key may change in one statement, so it is checked at the end.
-        let (mut converted, mut type_changes) = (Vec::new(), None);
+        let (mut converted, mut type_changes) =
+            (BTreeMap::<Oid, Vec<usize>>::new(), BTreeMap::new());
         for action in in_passes(&command.actions) {
-            let before = self.catalog.tables.get(&oid).cloned();
             if !matches!(action, AlterAction::SetType { .. }) {
-                type_changes = None;
+                type_changes.clear();
             }
-            self.alter_action(oid, kind, action, &mut type_changes)?;
-            if let (AlterAction::SetType { column, .. }, Some(before)) = (action, before)
-                && self.table_by_oid(oid)?.descriptor.storage != before.descriptor.storage
-            {
-                converted.extend(before.descriptor.column(column));
+            for oid in self.altered_members(oid, action)? {
+                let before = self.catalog.tables.get(&oid).cloned();
+                self.alter_action(oid, kind, action, type_changes.entry(oid).or_default())?;
+                let Some(before) = before else { continue };
+                self.pass_to_children(&before, action)?;
+                if let AlterAction::SetType { column, .. } = action
+                    && self.table_by_oid(oid)?.descriptor.storage != before.descriptor.storage
+                {
+                    converted.entry(oid).or_default().extend(before.descriptor.column(column));
+                }
             }
         }
         if converted.is_empty() {
             return Ok(());
         }
         self.catalog.drop_unused_groups();
-        self.revalidate_foreign_keys(oid, &converted)
+        converted.iter().try_for_each(|(oid, columns)| self.revalidate_foreign_keys(*oid, columns))
     }
 
     /// True if the actions can run beside writers. Those already enforce a NOT VALID constraint, so
@@ -108,6 +118,7 @@ impl Ddl<'_> {
         match action {
             AlterAction::RenameTo(to) => return self.rename(oid, to),
             AlterAction::OwnerTo(role) => return self.set_owner(oid, role),
+            AlterAction::Lineage(change) => return self.change_lineage(oid, kind, change),
             AlterAction::SetSchema(schema) => {
                 let from =
                     cortex_query_planner::catalog::deparse::relation_parts(&self.catalog, oid);
@@ -255,9 +266,10 @@ impl Ddl<'_> {
             AlterAction::SetOptions(options) => self.set_options(oid, options),
             AlterAction::BringFamilyHome => self.undistribute_family(oid),
             AlterAction::ResetOptions(names) => self.reset_options(oid, names),
-            AlterAction::RenameTo(_) | AlterAction::OwnerTo(_) | AlterAction::SetSchema(_) => {
-                Ok(())
-            }
+            AlterAction::RenameTo(_)
+            | AlterAction::OwnerTo(_)
+            | AlterAction::SetSchema(_)
+            | AlterAction::Lineage(_) => Ok(()),
         }
     }
 
@@ -290,7 +302,19 @@ impl Ddl<'_> {
         let column = &settled[0];
         let position = self.append_column(&mut table, column)?;
         self.add_generated(&mut table, &settled)?;
+        self.fill_new_column(from, table, position)?;
+        column.constraints.iter().try_for_each(|it| self.add_constraint(oid, it))
+    }
+
+    /// Stores a table with a new last column, and gives the existing rows their values.
+    pub(crate) fn fill_new_column(
+        &mut self,
+        from: Arc<TableDescriptor>,
+        mut table: Table,
+        position: usize,
+    ) -> Result<(), PlanError> {
         self.add_domain_checks(&mut table);
+        let (ty, domain) = (table.descriptor.columns[position].ty, table.columns[position].domain);
         let not_null = table.descriptor.columns[position].not_null;
         let default = table.columns[position].default.as_ref().map(|default| default.expr.clone());
         let default = table.descriptor.generation(position).cloned().or(default);
@@ -299,8 +323,7 @@ impl Ddl<'_> {
             Some(expr) => scalar::fold(expr, self.env.eval).transpose()?,
         };
         // A value outside of the domain is an error only if there are rows, so they are rewritten.
-        let missing =
-            missing.filter(|value| self.satisfies_domain(column.domain, value, column.ty));
+        let missing = missing.filter(|value| self.satisfies_domain(domain, value, ty));
         match (missing, default) {
             (Some(missing), _) => {
                 let is_null = matches!(missing, Datum::Null);
@@ -321,7 +344,7 @@ impl Ddl<'_> {
             (None, default) => {
                 self.move_storage(&mut table)?;
                 let mut columns = same_columns(&from).to_vec();
-                let null = ScalarExpr::Literal { value: Datum::Null, ty: column.ty };
+                let null = ScalarExpr::Literal { value: Datum::Null, ty };
                 columns.push(default.unwrap_or(null));
                 self.work.push(Work::Convert {
                     from,
@@ -330,9 +353,6 @@ impl Ddl<'_> {
                 });
                 self.catalog.put_table(table);
             }
-        }
-        for constraint in &column.constraints {
-            self.add_constraint(oid, constraint)?;
         }
         Ok(())
     }
@@ -649,13 +669,17 @@ impl Ddl<'_> {
     }
 
     /// Applies SET (...). PostgreSQL's parameters are only stored; `shard_by` moves the rows.
-    fn set_options(&mut self, oid: Oid, options: &[(String, String)]) -> Result<(), PlanError> {
+    pub(crate) fn set_options(
+        &mut self,
+        oid: Oid,
+        options: &[(String, String)],
+    ) -> Result<(), PlanError> {
         check_options(options)?;
         let mut table = self.next_version(oid)?;
         let from = table.descriptor.clone();
         let mut moves = false;
         for (name, value) in options {
-            moves |= matches!(name.as_str(), "shard_by" | "colocate_with" | "split_at");
+            moves |= is_of_placement(name);
             table.options.retain(|(other, _)| other != name);
             if name == "shard_by" {
                 // Drop the options of the old placement, unless they are specified again.
@@ -711,11 +735,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    fn reset_options(&mut self, oid: Oid, names: &[String]) -> Result<(), PlanError> {
-        if names
-            .iter()
-            .any(|name| matches!(name.as_str(), "shard_by" | "colocate_with" | "split_at"))
-        {
+    pub(crate) fn reset_options(&mut self, oid: Oid, names: &[String]) -> Result<(), PlanError> {
+        if names.iter().any(|name| is_of_placement(name)) {
             return Err(PlanError::unsupported(
                 "the placement of a table cannot be reset",
                 "SET (shard_by = 'none') moves the table to its home shard.",

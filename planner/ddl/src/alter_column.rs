@@ -18,7 +18,7 @@ use super::{
     generated::generated_from,
     placement::same_columns,
     sequence::{identity_sequence, nextval, nextval_sequence},
-    table::{check_identity_type, check_ordered, column_position, qualified},
+    table::{check_identity_type, check_ordered, column_position, only},
     ttl::check_type,
 };
 
@@ -338,7 +338,7 @@ impl Ddl<'_> {
         }
         let sql = format!(
             "SELECT 1 FROM {} WHERE char_length({}) > {limit} LIMIT 1",
-            qualified(&table.descriptor),
+            only(&table.descriptor),
             in_quotes(&table.descriptor.columns[position].name)
         );
         let ty = cortex_shard_api::value::text::type_name(new);

@@ -20,7 +20,7 @@ use super::{
     Ddl, Violation, Work,
     foreign_key_types::check_key_types,
     index::{include, included_columns, joined_names, set_null_treatment},
-    table::{SYSTEM_COLUMNS, ascending, check_key_length, qualified},
+    table::{SYSTEM_COLUMNS, ascending, check_key_length, only, qualified},
     ttl::refers_to_expiring,
 };
 
@@ -263,6 +263,7 @@ impl Ddl<'_> {
             set_default: Vec::new(),
             match_full: *match_full,
             delete_sets: set_positions,
+            part_of: None,
         };
         check_actions(&table.descriptor, &key)?;
         check_key_types(&key, &table.descriptor, &parent_descriptor)?;
@@ -299,7 +300,7 @@ impl Ddl<'_> {
         }
         let sql = format!(
             "SELECT 1 FROM {} WHERE NOT ({}) LIMIT 1",
-            qualified(&table.descriptor),
+            only(&table.descriptor),
             deparse::Deparser {
                 catalog: &self.catalog,
                 columns: &deparse::column_names(table),
@@ -335,7 +336,7 @@ impl Ddl<'_> {
         // The query finds no row, but can fail.
         let sql = format!(
             "SELECT 1 FROM {} WHERE {} HAVING count({}) < 0",
-            qualified(&table.descriptor),
+            only(&table.descriptor),
             spec.predicate.as_ref().map_or_else(|| "true".to_owned(), text),
             if is_column { "*".to_owned() } else { text(&spec.vector) },
         );
@@ -347,7 +348,7 @@ impl Ddl<'_> {
         let column = &table.descriptor.columns[position].name;
         let sql = format!(
             "SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1",
-            qualified(&table.descriptor),
+            only(&table.descriptor),
             in_quotes(column)
         );
         let violation =
@@ -361,9 +362,11 @@ impl Ddl<'_> {
         position: usize,
     ) -> Result<(), PlanError> {
         let key = table.descriptor.foreign_keys[position].clone();
-        if table.not_valid.contains(&key.oid) {
+        if table.not_valid.contains(&key.oid) || key.part_of.is_some() {
             return Ok(());
         }
+        let is_partitioned =
+            self.catalog.tables.get(&key.parent).is_some_and(|it| it.is_partitioned());
         let parent = if key.parent == table.descriptor.oid {
             table.descriptor.clone()
         } else {
@@ -390,10 +393,10 @@ impl Ddl<'_> {
         let sql = format!(
             "SELECT {} FROM {} c WHERE ({}) AND NOT EXISTS (SELECT 1 FROM {} p WHERE {}) LIMIT 1",
             selected.join(", "),
-            qualified(&table.descriptor),
+            only(&table.descriptor),
             // With MATCH FULL a key that is partly NULL needs a referenced row, and equals none.
             present.join(if key.match_full { " OR " } else { " AND " }),
-            qualified(&parent),
+            if is_partitioned { qualified(&parent) } else { only(&parent) },
             equal.join(" AND "),
         );
         let violation = Violation::ForeignKey {

@@ -26,7 +26,9 @@ impl Ddl<'_> {
         let mut table = empty_table(oid, &schema, name, ids.storage()?, self.env.current_role);
         table.options = command.options.clone();
         table.unlogged = command.unlogged && self.declare_unlogged(schema.oid, name)?;
-        let columns = self.create_columns(command)?;
+        let parents = self.new_parents(command, schema.oid)?;
+        let (own, is_partition) = (self.create_columns(command)?, command.lineage.bound.is_some());
+        let columns = self.merged_columns(&mut table, (&parents, is_partition), own)?;
         for (position, column) in columns.iter().enumerate() {
             if columns[..position].iter().any(|other| other.name == column.name) {
                 return Err(PlanError::new(
@@ -37,21 +39,24 @@ impl Ddl<'_> {
             }
             self.append_column(&mut table, column)?;
         }
+        self.inherit_values(&mut table, &parents, &columns)?;
         for like in &command.likes {
             self.copy_column_properties(like, &mut table)?;
         }
         self.add_generated(&mut table, &columns)?;
         self.add_domain_checks(&mut table);
         check_metric(&table)?;
+        self.partition_new(&mut table, command, &parents)?;
         let of_columns = columns.iter().flat_map(|column| &column.constraints);
         let constraints = without_duplicate_keys(of_columns.chain(&command.constraints));
         self.create_constraints(&mut table, &constraints, &command.likes)?;
         self.settle_ttl(&mut table)?;
-        self.place(&mut table)?;
+        self.place_below(&mut table, &parents)?;
         self.choose_row_keys(&mut table)?;
-        let parents: Vec<_> = table.descriptor.foreign_keys.iter().map(|key| key.parent).collect();
+        let referenced: Vec<_> =
+            table.descriptor.foreign_keys.iter().map(|key| key.parent).collect();
         self.catalog.put_table(table);
-        for parent in parents {
+        for parent in referenced {
             self.catalog.refresh_referenced_by(parent);
         }
         if let (true, Some(definition)) = (command.materialized, &command.as_query) {

@@ -26,7 +26,7 @@ use cortex_shard_api::{
 };
 use cortex_sql_parser::ddl::{AlterDomain, CreateDomain, DomainChange, DomainConstraint};
 
-use super::{Ddl, Violation, Work, table::qualified};
+use super::{Ddl, Violation, Work, table::only};
 
 /// Maximum nesting of domains. Each level adds checks to every column of the domain.
 const LEVELS_MAX: usize = 100;
@@ -299,7 +299,7 @@ impl Ddl<'_> {
                     (format!("NOT ({holds})"), Violation::Domain { table, column })
                 }
             };
-            let sql = format!("SELECT 1 FROM {} WHERE {condition} LIMIT 1", qualified(descriptor));
+            let sql = format!("SELECT 1 FROM {} WHERE {condition} LIMIT 1", only(descriptor));
             self.verify(sql, violation);
         }
         Ok(())

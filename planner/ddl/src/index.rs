@@ -46,6 +46,16 @@ impl Ddl<'_> {
     pub(crate) fn create_index(&mut self, command: &CreateIndex) -> Result<(), PlanError> {
         let table = Table::clone(&*self.table(&command.table)?);
         let schema = self.schema(&table.descriptor.schema)?;
+        self.only = command.is_only.then_some(table.descriptor.oid);
+        if command.concurrently && table.is_partitioned() {
+            return Err(PlanError::unsupported(
+                format!(
+                    "cannot create index on partitioned table \"{}\" concurrently",
+                    table.descriptor.name
+                ),
+                "Create it ON ONLY the table and concurrently on each partition, and then use ALTER INDEX ... ATTACH PARTITION.",
+            ));
+        }
         if let Some(name) = &command.name {
             if let Some(given) = &name.schema
                 && *given != schema.name

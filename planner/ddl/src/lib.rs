@@ -10,7 +10,7 @@
 //!   switches.
 //!   - `planner/ddl/src/materialized.rs`
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_functions::session::EvalContext;
 use cortex_query_planner::{
@@ -37,6 +37,9 @@ pub mod statement_binder;
 
 /// The LIKE clause of CREATE TABLE.
 mod like;
+
+/// Partitioning and inheritance.
+mod lineage;
 
 /// PRIMARY KEY, UNIQUE, CHECK, FOREIGN KEY.
 mod constraint;
@@ -340,6 +343,9 @@ pub enum Violation {
     TooLong { ty: String },
     /// SQLSTATE 23514, `check_violation`, for a new constraint of a domain.
     Domain { table: String, column: String },
+    /// SQLSTATE 23514, `check_violation`, for the bound of a new partition or of the default one.
+    #[doc(hidden)]
+    Bound { table: String, is_default: bool },
 }
 
 /// A NOTICE of a command.
@@ -374,6 +380,10 @@ pub(crate) struct Ddl<'a> {
     restricted: Vec<Object>,
     /// True if the permanent definitions have already followed the changes.
     follows_only_temporary: bool,
+    /// The table that the command names with ONLY.
+    only: Option<Oid>,
+    /// Relatives of the named table that are locked before any other work.
+    early_locks: BTreeSet<Oid>,
 }
 
 /// Plans a command over a version of the catalog.
@@ -387,6 +397,8 @@ pub fn plan(
     ddl.drop_obsolete_indexes(catalog);
     // A restored table has followed all changes, and keeps its own privileges.
     if matches!(command, DdlCommand::Undrop(_)) {
+        ddl.follow_lineage(catalog)?;
+        ddl.fence_families(catalog)?;
         ddl.follow_publications(catalog);
         ddl.lock_across_shards(catalog);
         ddl.authorize_result(command, catalog)?;
@@ -396,12 +408,14 @@ pub fn plan(
     ddl.follow_field_numbers(catalog)?;
     ddl.follow_changes(catalog)?;
     ddl.follow_domains(catalog)?;
+    ddl.follow_lineage(catalog)?;
     // These steps can rewrite tables, which then need no index in key order.
     ddl.drop_obsolete_indexes(catalog);
     if let DdlCommand::Place(Place { filled: Some(filled), .. }) = command {
         ddl.adopt_storages(catalog, filled);
     }
     ddl.follow_privileges(catalog);
+    ddl.fence_families(catalog)?;
     ddl.follow_publications(catalog);
     ddl.lock_across_shards(catalog);
     ddl.authorize_result(command, catalog)?;
@@ -418,6 +432,8 @@ impl<'a> Ddl<'a> {
             created: None,
             restricted: Vec::new(),
             follows_only_temporary: false,
+            only: None,
+            early_locks: BTreeSet::new(),
         }
     }
 
@@ -496,8 +512,8 @@ impl<'a> Ddl<'a> {
             DdlCommand::AlterTable(alter) => self.alter(alter),
             DdlCommand::RenameSchema { name, to } => self.rename_schema(name, to),
             DdlCommand::RenameRole { name, to } => self.rename_role(name, to),
-            DdlCommand::Truncate { tables, restart_identity, cascade } => {
-                self.truncate(tables, *restart_identity, *cascade)
+            DdlCommand::Truncate { tables, only, restart_identity, cascade } => {
+                self.truncate((tables, only), *restart_identity, *cascade)
             }
             DdlCommand::Comment { target, text } => self.comment(target, text.as_deref()),
             DdlCommand::Grant(grant) => self.change_access(&grant.clone().into()),

@@ -20,14 +20,20 @@ use cortex_sql_parser::ddl::{
 
 use super::{Ddl, index::joined_names, sequence::identity_sequence};
 
-/// The source table of LIKE, with the positions of its columns in the new table.
-struct Source {
+/// The source table of LIKE or the parent of a partition, with the positions of its columns in the new table.
+pub(crate) struct Source {
     table: Arc<Table>,
     /// By position in the source. The entries of dropped columns are never read.
     positions: Vec<usize>,
 }
 
 impl Source {
+    pub(crate) fn new(table: Arc<Table>, new: &Table) -> Source {
+        let columns = table.descriptor.columns.iter();
+        let positions = columns.map(|it| new.descriptor.column(&it.name).unwrap_or(0)).collect();
+        Source { table, positions }
+    }
+
     /// Returns an expression over the source as an expression over the new table.
     fn moved(&self, expr: &ScalarExpr) -> ScalarExpr {
         replace_columns(expr, &|position| ScalarExpr::Column {
@@ -113,9 +119,7 @@ impl Ddl<'_> {
     /// Returns `None` for a view, which has nothing to include.
     fn liked_table(&self, like: &LikeClause, new: &Table) -> Result<Option<Source>, PlanError> {
         let Relation::Table(table) = self.liked_relation(like)? else { return Ok(None) };
-        let columns = table.descriptor.columns.iter();
-        let positions = columns.map(|it| new.descriptor.column(&it.name).unwrap_or(0)).collect();
-        Ok(Some(Source { table, positions }))
+        Ok(Some(Source::new(table, new)))
     }
 
     /// Copies the defaults, generation expressions and comments of columns.
@@ -194,15 +198,10 @@ impl Ddl<'_> {
         if !like.indexes {
             return Ok(());
         }
-        if let Some((_, index)) = from.primary_key_oids {
-            let columns = source.names(&from.descriptor.primary_key);
-            let included = source.names(from.included_in(index));
-            let parameters = from.storage_parameters(index);
-            let columns = KeyColumns { columns, included, nulls_not_distinct: false, parameters };
-            self.set_primary_key(table, None, &columns)?;
-            if let Some((_, copy)) = table.primary_key_oids {
-                self.copy_comment(like, key(class::RELATION, index), key(class::RELATION, copy));
-            }
+        if let Some(((_, index), copy)) =
+            from.primary_key_oids.zip(self.copy_primary_key(&source, table)?)
+        {
+            self.copy_comment(like, key(class::RELATION, index), key(class::RELATION, copy));
         }
         for index in from.descriptor.public_indexes() {
             let copy = self.copy_index(&source, index, table)?;
@@ -211,8 +210,24 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    /// Adds the primary key of the source, if it has one. Returns the OID of the new index.
+    pub(crate) fn copy_primary_key(
+        &mut self,
+        source: &Source,
+        table: &mut Table,
+    ) -> Result<Option<Oid>, PlanError> {
+        let from = &source.table;
+        let Some((_, index)) = from.primary_key_oids else { return Ok(None) };
+        let columns = source.names(&from.descriptor.primary_key);
+        let included = source.names(from.included_in(index));
+        let parameters = from.storage_parameters(index);
+        let columns = KeyColumns { columns, included, nulls_not_distinct: false, parameters };
+        self.set_primary_key(table, None, &columns)?;
+        Ok(table.primary_key_oids.map(|it| it.1))
+    }
+
     /// Adds a copy of an index, with its UNIQUE constraint if it has one. Returns its OID.
-    fn copy_index(
+    pub(crate) fn copy_index(
         &mut self,
         source: &Source,
         index: &IndexDescriptor,

@@ -44,6 +44,7 @@ impl Ddl<'_> {
             self.command(&DdlCommand::AlterTable(AlterTable {
                 kind: ObjectKind::Table,
                 name: QualifiedName { schema, name, position: None },
+                is_only: false,
                 if_exists: false,
                 actions: vec![action],
             }))?;

@@ -41,6 +41,13 @@ const POSTGRES_PARAMETERS: &[&str] = &[
     "oids",
 ];
 
+pub(crate) const OWN_PARAMETERS: [&str; 5] =
+    ["shard_by", "colocate_with", "split_at", "ttl", "metric"];
+
+pub(crate) fn is_of_placement(parameter: &str) -> bool {
+    matches!(parameter, "shard_by" | "colocate_with" | "split_at")
+}
+
 /// A parsed value of `shard_by`.
 enum ShardBy {
     Home,
@@ -58,8 +65,7 @@ pub(crate) fn check_options(options: &[(String, String)]) -> Result<(), PlanErro
                 format!("parameter \"{name}\" specified more than once"),
             ));
         }
-        let ours = ["shard_by", "colocate_with", "split_at", "ttl", "metric"];
-        let known = ours.contains(&name.as_str())
+        let known = OWN_PARAMETERS.contains(&name.as_str())
             || POSTGRES_PARAMETERS.contains(&name.as_str())
             || name.starts_with("autovacuum_")
             || name.starts_with("toast.autovacuum_");
@@ -157,12 +163,7 @@ impl Ddl<'_> {
     fn place_explicitly(&mut self, table: &mut Table, text: &str) -> Result<(), PlanError> {
         let placement = match parse_shard_by(text)? {
             ShardBy::Home => return self.place_home(table),
-            ShardBy::Reference => {
-                let home = self.home_of(table)?;
-                let mut shards = vec![home];
-                shards.extend(self.env.shards.iter().filter(|shard| **shard != home));
-                Placement::Reference(shards)
-            }
+            ShardBy::Reference => self.reference_placement(table)?,
             ShardBy::Hash(columns) => {
                 let key = self.shard_key_columns(table, &columns)?;
                 let map = self.slot_map(table, &key)?;
@@ -198,6 +199,12 @@ impl Ddl<'_> {
             self.settle_foreign_key(table, position)?;
         }
         Ok(())
+    }
+
+    pub(crate) fn reference_placement(&self, table: &Table) -> Result<Placement, PlanError> {
+        let home = self.home_of(table)?;
+        let others = self.env.shards.iter().copied().filter(|shard| *shard != home);
+        Ok(Placement::Reference([home].into_iter().chain(others).collect()))
     }
 
     fn place_home(&mut self, table: &mut Table) -> Result<(), PlanError> {
@@ -452,9 +459,7 @@ impl Ddl<'_> {
         }
         for oid in &family {
             let mut table = Table::clone(&*self.table_by_oid(*oid)?);
-            let of_placement =
-                |name: &str| matches!(name, "shard_by" | "colocate_with" | "split_at");
-            table.options.retain(|(name, _)| !of_placement(name));
+            table.options.retain(|(name, _)| !is_of_placement(name));
             table.options.push(("shard_by".to_owned(), "none".to_owned()));
             self.catalog.put_table(table);
             self.bring_home(*oid, "as foreign keys connect it with the others")?;

@@ -433,6 +433,11 @@ fn multiple_defaults(column: &ColumnDefinition, table: &str) -> PlanError {
     .at(column.position)
 }
 
+/// Returns the FROM item that reads a table without its partitions and children.
+pub(crate) fn only(descriptor: &TableDescriptor) -> String {
+    format!("ONLY {}", qualified(descriptor))
+}
+
 /// The table's name as SQL text.
 pub(crate) fn qualified(descriptor: &TableDescriptor) -> String {
     format!("{}.{}", in_quotes(&descriptor.schema), in_quotes(&descriptor.name))

@@ -14,18 +14,25 @@ use super::{Ddl, Work};
 impl Ddl<'_> {
     pub(crate) fn truncate(
         &mut self,
-        names: &[QualifiedName],
+        (names, only): (&[QualifiedName], &[usize]),
         restart_identity: bool,
         cascade: bool,
     ) -> Result<(), PlanError> {
         let mut tables = Vec::new();
-        for name in names {
+        for (at, name) in names.iter().enumerate() {
             let oid = self.table(name)?.descriptor.oid;
             if self.catalog.materialized(oid).is_some() {
                 let message = format!("\"{}\" is not a table", name.name);
                 return Err(PlanError::new(PlanErrorKind::WrongObjectType, message));
             }
             tables.push(oid);
+            if !only.contains(&at) {
+                tables.extend(self.catalog.descendants(oid).iter().map(|it| it.descriptor.oid));
+            } else if self.table_by_oid(oid)?.is_partitioned() {
+                let message = "cannot truncate only a partitioned table";
+                return Err(PlanError::new(PlanErrorKind::WrongObjectType, message)
+                    .with_hint("Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly."));
+            }
         }
         let mut going: BTreeSet<Oid> = tables.iter().copied().collect();
         while let Some(oid) = tables.pop() {
@@ -54,6 +61,11 @@ impl Ddl<'_> {
                 tables.push(*child);
             }
         }
+        // Statements lock a parent before its children.
+        let mut going = Vec::from_iter(going);
+        going.sort_by_cached_key(|it| {
+            self.catalog.tables.get(it).map(|it| self.catalog.ancestors(it).len())
+        });
         for oid in going {
             let mut table = Table::clone(&*self.table_by_oid(oid)?);
             self.work.push(Work::Lock(table.descriptor.clone()));

@@ -324,6 +324,7 @@ impl TableBuilder {
                 placement: Placement::Home(ShardId(1)),
                 placement_epoch: 0,
                 published: None,
+                bounds: Vec::new(),
                 omits_slot: false,
                 indexes: vec![],
                 checks: vec![],
@@ -348,6 +349,7 @@ impl TableBuilder {
             set_default: vec![],
             match_full: false,
             delete_sets: Vec::new(),
+            part_of: None,
         });
         self
     }
@@ -452,6 +454,8 @@ impl TableBuilder {
     pub fn build(self) -> Arc<catalog::Table> {
         let columns = self.descriptor.columns.iter().map(|_| catalog::ColumnExtra::default());
         Arc::new(catalog::Table {
+            lineage: Default::default(),
+            family: None,
             schema: Oid(2200),
             owner: Oid(10),
             columns: columns.collect(),

@@ -136,7 +136,8 @@ struct InShard<'a>(&'a dyn ScanSource);
 
 impl Site for InShard<'_> {
     fn table_rows(&self, scan: &TableScanExec) -> Option<usize> {
-        usize::try_from(self.0.count_rows(&scan.partitions().first()?.spec.table)?).ok()
+        let counts = scan.specs().map(|spec| self.0.count_rows(&spec.table));
+        usize::try_from(counts.sum::<Option<u64>>()?).ok()
     }
 
     /// A nested loop join starts again when it runs out of memory.
@@ -165,7 +166,7 @@ pub fn each_scan(
     found: &mut impl FnMut(&ScanSpec) -> Result<(), ShardError>,
 ) -> Result<(), ShardError> {
     if let Some(scan) = plan.downcast_ref::<TableScanExec>() {
-        scan.partitions().iter().try_for_each(|partition| found(&partition.spec))?;
+        scan.specs().try_for_each(&mut *found)?;
     }
     plan.children().into_iter().try_for_each(|child| each_scan(child, found))
 }

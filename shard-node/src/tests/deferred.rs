@@ -62,6 +62,7 @@ impl Family {
             set_default: Vec::new(),
             match_full: false,
             delete_sets: Vec::new(),
+            part_of: None,
         }];
         Family {
             shard: Shard::open(config).expect("the shard opens").0,

@@ -42,6 +42,7 @@ async fn family(action: ReferentialAction, indexed: bool) -> Family {
         }],
         match_full: false,
         delete_sets: Vec::new(),
+        part_of: None,
     }];
     let (parent, child) = (Arc::new(parent), Arc::new(child));
     let family = Family { shard, parent, child, _directory: directory };
@@ -225,6 +226,7 @@ fn tree() -> (Arc<Shard>, Arc<TableDescriptor>, tempfile::TempDir) {
         set_default: Vec::new(),
         match_full: false,
         delete_sets: Vec::new(),
+        part_of: None,
     }];
     (shard, Arc::new(tree), directory)
 }

@@ -100,6 +100,7 @@ pub(crate) fn table(oid: u32) -> TableDescriptor {
         placement_epoch: 0,
         omits_slot: false,
         published: None,
+        bounds: Vec::new(),
         indexes: Vec::new(),
         checks: Vec::new(),
         foreign_keys: Vec::new(),

@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use cortex_functions::{
+    partitions,
     row_checks::{self, convert_key, invalid_reference, missing_parent},
     scalar,
 };
@@ -409,6 +410,22 @@ impl Statement<'_> {
         Ok(row.transpose()?)
     }
 
+    /// True unless another copy of a key to a partitioned table checks this row.
+    fn applies_to(&self, child: &TableDescriptor, key: &ForeignKeyDescriptor, row: &Row) -> bool {
+        let is_in_leaf = |part: &ForeignKeyDescriptor| {
+            let leaf = self.table_by_oid(part.parent)?;
+            let (from, to) = ((child, &part.columns[..]), (&**leaf, &part.parent_columns[..]));
+            let values = convert_key(&values_of(row, &part.columns), from, to, &self.eval)?;
+            let wanted = cross_shard::partial_row(leaf, &part.parent_columns, &values);
+            partitions::is_within(&leaf.bounds, &wanted, &self.eval).ok()
+        };
+        let mut parts = child.foreign_keys.iter().filter(|it| it.part_of == Some(key.oid));
+        match key.part_of {
+            Some(_) => is_in_leaf(key) == Some(true),
+            None => !parts.any(|it| is_in_leaf(it) == Some(true)),
+        }
+    }
+
     pub(super) fn add_orphan(
         &self,
         orphans: &mut Orphans,
@@ -417,6 +434,9 @@ impl Statement<'_> {
         row: &Row,
     ) {
         let key = &child.foreign_keys[foreign_key];
+        if !self.applies_to(child, key, row) {
+            return;
+        }
         let encoded = encode(child, &key.columns, &values_of(row, &key.columns));
         let of_key = orphans.0.entry((child.oid, foreign_key)).or_default();
         let orphan = of_key.entry(encoded).or_insert_with(|| NeedsParent {

@@ -12,7 +12,7 @@ use cortex_functions::{
     session::EvalContext,
 };
 use cortex_shard_api::{
-    Datum, ShardError, TableDescriptor,
+    Datum, ShardError, TableDescriptor, ValueError, ValueErrorKind,
     client::{Arbiter, OnConflict, Row, StoredRow, WriteOutcome},
     descriptor::IndexDescriptor,
     key,
@@ -348,8 +348,20 @@ impl Statement<'_> {
         let planned =
             self.planned(table, existing, old_row.clone(), new_row, 0..table.columns.len())?;
         let (new_row, is_unchecked) = (planned.new_row.clone(), planned.is_unchecked);
-        self.update_planned(table, vec![planned]).await?;
+        self.update_planned(table, vec![planned]).await.map_err(refuse_new_partition)?;
         Ok(Placed::Updated { old: old_row, new: new_row, is_unchecked })
+    }
+}
+
+/// Replaces the violation of a partition's bounds, which has no constraint name.
+fn refuse_new_partition(error: ShardError) -> ShardError {
+    match error {
+        ShardError::CheckViolation { constraint, .. } if constraint.is_empty() => {
+            let message = "ON CONFLICT DO UPDATE cannot move a row to another partition";
+            let refused = ValueError::new(ValueErrorKind::Unsupported, message);
+            refused.with_hint("Change the partition key with UPDATE or MERGE.").into()
+        }
+        other => other,
     }
 }
 

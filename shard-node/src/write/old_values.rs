@@ -87,7 +87,8 @@ impl Statement<'_> {
                 .unreturned
                 .except(key_columns(table))
                 .except(affected.flat_map(IndexDescriptor::input_columns))
-                .except_inputs(table.checks.iter().map(|it| &it.expr)),
+                .except_inputs(table.checks.iter().map(|it| &it.expr))
+                .except_inputs(table.bound_exprs()),
         };
         let PlannedUpdate { old, old_row, new_row, .. } = update;
         self.read_values((None, table, old), &mut [old_row, new_row], || skipped)

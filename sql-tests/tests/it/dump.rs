@@ -49,6 +49,16 @@ const SCHEMA: &str = "
         FROM mails m WHERE EXISTS (SELECT m);
     CREATE VIEW paired AS SELECT * FROM days FULL JOIN (SELECT 'ok'::mood AS mood) m USING (mood);
     ALTER TABLE days RENAME mood TO feeling;
+    CREATE TABLE visits (at date, parent int REFERENCES parents, page text, PRIMARY KEY (at, page))
+        PARTITION BY RANGE (at);
+    CREATE TABLE other.old_visits PARTITION OF visits FOR VALUES FROM (MINVALUE) TO ('2020-01-01');
+    CREATE TABLE new_visits PARTITION OF visits DEFAULT PARTITION BY HASH (page);
+    CREATE TABLE even_visits PARTITION OF new_visits FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+    CREATE TABLE odd_visits PARTITION OF new_visits FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+    CREATE INDEX ON visits (lower(page));
+    INSERT INTO visits SELECT '2019-12-29'::date + n, NULL, n::text FROM generate_series(1, 9) n;
+    CREATE TABLE signed (signer text CHECK (signer <> '')) INHERITS (other.notes);
+    INSERT INTO signed VALUES (0, 'first', 'me');
     COMMENT ON TABLE parents IS 'who has kids';
     COMMENT ON COLUMN parents.name IS 'as called';
     COMMENT ON VIEW dear IS 'not cheap';
@@ -59,7 +69,8 @@ const SCHEMA: &str = "
     REFRESH MATERIALIZED VIEW name_count;";
 
 /// Queries that compare the original and the restored database.
-const QUESTIONS: [&str; 14] = [
+const QUESTIONS: [&str; 15] = [
+    "SELECT tableoid::regclass, * FROM visits ORDER BY at",
     "SELECT * FROM by_key ORDER BY id",
     "SELECT * FROM counted",
     "SELECT * FROM found",

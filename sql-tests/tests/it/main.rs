@@ -48,6 +48,7 @@ mod names;
 mod oracles;
 mod orphans;
 mod packages;
+mod partitions;
 mod passwords;
 mod portals;
 mod precedence;

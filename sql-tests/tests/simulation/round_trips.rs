@@ -24,7 +24,7 @@ use crate::{
 /// Much longer than the steps of the simulation, and much shorter than a leader's lease.
 const LATENCY: Duration = millis(100);
 
-const SCHEMA: [&str; 16] = [
+const SCHEMA: [&str; 20] = [
     "CREATE TABLE goods (id int PRIMARY KEY, price int) WITH (shard_by = 'reference')",
     "CREATE TABLE shops (shop int PRIMARY KEY, sold int) WITH (shard_by = 'hash(shop)')",
     "CREATE TABLE sales (shop int REFERENCES shops, id int, good int REFERENCES goods, n int,
@@ -46,6 +46,11 @@ const SCHEMA: [&str; 16] = [
     "CREATE TABLE visits (shop int, id int GENERATED ALWAYS AS IDENTITY (CACHE 100))
         WITH (shard_by = 'hash(shop)')",
     "CREATE TABLE cards (id serial PRIMARY KEY, shop int) WITH (shard_by = 'hash(shop)')",
+    "CREATE TABLE days (shop int, day int, PRIMARY KEY (shop, day)) PARTITION BY RANGE (day)
+        WITH (shard_by = 'hash(shop)')",
+    "CREATE TABLE past_days PARTITION OF days FOR VALUES FROM (MINVALUE) TO (0)",
+    "CREATE TABLE other_days PARTITION OF days DEFAULT",
+    "INSERT INTO days SELECT n % 8 + 1, -n FROM generate_series(0, 20) AS n",
     "INSERT INTO goods VALUES (1, 10), (2, 20)",
     "INSERT INTO shops SELECT shop, 0 FROM generate_series(1, 8) AS shop",
     "INSERT INTO tills SELECT shop, 0 FROM shops",
@@ -59,6 +64,9 @@ type Operation = (u32, bool, &'static [&'static str]);
 const OF_ONE_TENANT: &[Operation] = &[
     (1, true, &["INSERT INTO sales VALUES ($shop, $n, 1, 1)"]),
     (1, true, &["INSERT INTO visits VALUES ($shop)"]),
+    (1, true, &["INSERT INTO days VALUES ($shop, $n)"]),
+    (1, false, &["SELECT * FROM days WHERE shop = $shop AND day = -1"]),
+    (1, false, &["SELECT count(*) FROM days WHERE shop = $shop"]),
     (1, false, &["SELECT sold FROM shops WHERE shop = $shop"]),
     (1, false, &["SELECT price FROM sales s JOIN goods g ON g.id = good WHERE shop = $shop"]),
     (
@@ -157,7 +165,8 @@ const OF_ONE_TENANT: &[Operation] = &[
     ),
 ];
 
-const OF_ALL_SHARDS: [&str; 4] = [
+const OF_ALL_SHARDS: [&str; 5] = [
+    "SELECT shop, max(day) FROM days GROUP BY shop",
     "SELECT array_agg(cash ORDER BY s.shop) FROM sales s JOIN tills t ON t.shop = s.shop WHERE n = 1",
     "SELECT s.id, t.cash FROM sales s JOIN tills t ON t.shop = s.shop WHERE s.n > 0 ORDER BY s.n DESC LIMIT 20",
     "SELECT count(*) FROM sales WHERE n > 0",

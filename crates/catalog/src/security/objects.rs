@@ -267,7 +267,9 @@ impl Catalog {
     pub fn changes_only_grants(&self, before: &Catalog, oid: Oid) -> bool {
         let Some((old, new)) = before.securable(oid).zip(self.securable(oid)) else { return false };
         let none = Grants::default;
-        old.grants != new.grants
+        // A partition gets a new version with its ancestors.
+        let mut parents = self.tables.get(&oid).into_iter().flat_map(|it| &it.lineage.parents);
+        (old.grants != new.grants || parents.any(|it| self.changes_only_grants(before, *it)))
             && old.kind != SecurableKind::Database
             && is_equal([&before.tables, &self.tables], oid, |it| {
                 it.grants = none();

@@ -53,7 +53,7 @@ impl FragmentPlan for PlanFragment {
         let (mut tables, mut left) = (Vec::new(), vec![&self.plan]);
         while let Some(operator) = left.pop() {
             if let Some(scan) = operator.downcast_ref::<TableScanExec>() {
-                tables.extend(scan.partitions().iter().map(|it| it.spec.table.clone()));
+                tables.extend(scan.specs().map(|it| it.table.clone()));
             }
             left.extend(operator.children());
         }

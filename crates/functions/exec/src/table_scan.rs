@@ -16,9 +16,13 @@ use std::{
     task::{Poll, ready},
 };
 
-use arrow::datatypes::SchemaRef;
+use arrow::{
+    array::{ArrayRef, UInt32Array},
+    datatypes::SchemaRef,
+    record_batch::RecordBatch,
+};
 use cortex_shard_api::{
-    ShardId,
+    Oid, ShardError, ShardId,
     client::{Access, BatchStream, ScanSource, ScanSpec},
 };
 use datafusion::{
@@ -61,6 +65,10 @@ pub struct ScanPartition {
 pub struct TableScanExec {
     schema: SchemaRef,
     partitions: Vec<ScanPartition>,
+    /// For each partition, the child tables that it reads after its own. Empty for a plain table.
+    members: Vec<Arc<[ScanSpec]>>,
+    /// True if the last column is the OID of the table that stores the row.
+    has_table_oid: bool,
     replicas: Arc<[ShardId]>,
     ordering: Option<LexOrdering>,
     /// Estimated total rows of all partitions.
@@ -89,6 +97,8 @@ impl TableScanExec {
         TableScanExec {
             schema,
             partitions,
+            members: Vec::new(),
+            has_table_oid: false,
             replicas: Arc::from([]),
             ordering,
             rows: None,
@@ -105,6 +115,34 @@ impl TableScanExec {
     pub fn with_replicas(mut self, replicas: Vec<ShardId>) -> TableScanExec {
         self.replicas = replicas.into();
         self
+    }
+
+    /// Sets the scans of child tables, for each partition. Their columns must have the same types.
+    #[doc(hidden)]
+    pub fn with_members(self, members: Vec<Arc<[ScanSpec]>>, has_table_oid: bool) -> TableScanExec {
+        TableScanExec { members, has_table_oid, ..self }
+    }
+
+    /// Returns the scans of child tables on all shards, or `None` for a plain table.
+    #[doc(hidden)]
+    pub fn members(&self) -> Option<impl Iterator<Item = &ScanSpec>> {
+        (!self.members.is_empty()).then(|| self.members.iter().flat_map(|it| it.iter()))
+    }
+
+    /// Returns the scans of all tables on all shards.
+    #[doc(hidden)]
+    pub fn specs(&self) -> impl Iterator<Item = &ScanSpec> {
+        self.partitions.iter().map(|it| &it.spec).chain(self.members().into_iter().flatten())
+    }
+
+    /// Returns the scans of child tables on one shard.
+    #[doc(hidden)]
+    pub fn members_on(&self, shard: ShardId) -> Option<&Arc<[ScanSpec]>> {
+        self.members.get(self.partitions.iter().position(|it| it.shard == shard)?)
+    }
+
+    pub(crate) fn has_table_oid(&self) -> bool {
+        self.has_table_oid
     }
 
     /// Sets the estimated row count, which determines the join order.
@@ -203,6 +241,8 @@ impl TableScanExec {
         let (partition, ordering) = (narrowed(partition, &self.lookups), self.ordering.clone());
         let scan =
             TableScanExec::new(self.schema.clone(), vec![partition], ordering, self.note.clone());
+        let scan =
+            scan.with_members(Vec::from_iter(self.members_on(shard).cloned()), self.has_table_oid);
         Some(TableScanExec { replicas: self.replicas.clone(), ..scan })
     }
 
@@ -210,9 +250,9 @@ impl TableScanExec {
     pub fn with_limit(&self, limit: usize) -> TableScanExec {
         let mut scan = self.clone();
         scan.metrics = ExecutionPlanMetricsSet::new();
-        for partition in &mut scan.partitions {
-            let known = partition.spec.limit.unwrap_or(usize::MAX);
-            partition.spec.limit = Some(known.min(limit));
+        let members = scan.members.iter_mut().flat_map(Arc::make_mut);
+        for spec in scan.partitions.iter_mut().map(|it| &mut it.spec).chain(members) {
+            spec.limit = Some(spec.limit.unwrap_or(usize::MAX).min(limit));
         }
         scan
     }
@@ -245,7 +285,10 @@ impl ExecutionPlan for TableScanExec {
             .get_extension::<FragmentSource>()
             .ok_or_else(|| internal_datafusion_err!("a table scan was run outside of a shard"))?;
         let copied = Arc::<AtomicU64>::default();
-        let mut batches: BatchStream = if self.lookups.is_empty() {
+        let mut batches: BatchStream = if let Some(members) = self.members.get(partition) {
+            let specs = Vec::from_iter([&scan.spec].into_iter().chain(&members[..]).cloned());
+            in_turn(source.0.clone(), specs, self.has_table_oid, copied.clone())
+        } else if self.lookups.is_empty() {
             source.0.scan_counted(&scan.spec, &copied).map_err(external)?
         } else {
             let (scan, lookups, copied) = (scan.clone(), self.lookups.clone(), copied.clone());
@@ -299,6 +342,28 @@ impl ExecutionPlan for TableScanExec {
     }
 }
 
+/// Reads several tables one after another. A table is opened only when its rows are needed.
+fn in_turn(
+    source: Arc<dyn ScanSource>,
+    specs: Vec<ScanSpec>,
+    has_table_oid: bool,
+    copied: Arc<AtomicU64>,
+) -> BatchStream {
+    let open = move |spec: ScanSpec| {
+        let (oid, batches) = (spec.table.oid, source.scan_counted(&spec, &copied)?);
+        let complete = move |batch| if has_table_oid { with_oid(batch, oid) } else { Ok(batch) };
+        Ok::<_, ShardError>(batches.map(move |batch| batch.and_then(complete)))
+    };
+    Box::pin(stream::iter(specs).map(open).try_flatten())
+}
+
+fn with_oid(batch: RecordBatch, oid: Oid) -> Result<RecordBatch, ShardError> {
+    let oids: ArrayRef = Arc::new(UInt32Array::from_value(oid.0, batch.num_rows()));
+    let columns = batch.columns().iter().cloned().chain([oids]);
+    RecordBatch::try_from_iter(columns.map(|column| ("", column)))
+        .map_err(|error| ShardError::Execution(error.to_string()))
+}
+
 /// Applies the first lookup whose keys are complete and few.
 fn narrowed(mut partition: ScanPartition, lookups: &[Arc<Lookup>]) -> ScanPartition {
     if let Some(access) = lookups.iter().find_map(|lookup| lookup.access(&partition)) {
@@ -307,6 +372,6 @@ fn narrowed(mut partition: ScanPartition, lookups: &[Arc<Lookup>]) -> ScanPartit
     partition
 }
 
-fn external(error: cortex_shard_api::ShardError) -> DataFusionError {
+fn external(error: ShardError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }

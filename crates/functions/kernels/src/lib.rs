@@ -23,6 +23,9 @@ pub mod compiled;
 
 pub mod row_checks;
 
+#[doc(hidden)]
+pub mod partitions;
+
 pub mod session;
 
 pub mod terms;

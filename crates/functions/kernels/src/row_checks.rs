@@ -9,7 +9,7 @@ use cortex_shard_api::{
     value::{ValueSettings, text},
 };
 
-use crate::{scalar, session::EvalContext};
+use crate::{partitions, scalar, session::EvalContext};
 
 /// Longer values are cut in "Failing row contains", as PostgreSQL does.
 const FAILING_VALUE_BYTES_MAX: usize = 64;
@@ -29,7 +29,7 @@ pub fn generate(
     Ok(())
 }
 
-/// Checks NOT NULL, CHECK and the expressions of vector indexes.
+/// Checks NOT NULL, CHECK, the bounds of a partition and the expressions of vector indexes.
 pub fn check_row(
     table: &TableDescriptor,
     row: &[Datum],
@@ -82,7 +82,25 @@ pub fn check_changed_row(
             });
         }
     }
+    check_bounds(table, row, eval)?;
     check_indexed_vectors(table, old, row, eval)
+}
+
+fn check_bounds(
+    table: &TableDescriptor,
+    row: &[Datum],
+    eval: &EvalContext,
+) -> Result<(), ShardError> {
+    if partitions::is_within(&table.bounds, row, eval)? {
+        return Ok(());
+    }
+    // A constraint without a name stands for the bound.
+    Err(ShardError::CheckViolation {
+        schema: table.schema.clone(),
+        table: table.name.clone(),
+        constraint: String::new(),
+        detail: failing_row(table, row),
+    })
 }
 
 /// Evaluates the expressions of vector indexes, which read the row only after its commit. Earlier

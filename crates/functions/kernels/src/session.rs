@@ -138,6 +138,7 @@ pub const SESSION_FUNCTIONS: &[&str] = &[
     "pg_get_serial_sequence",
     "pg_get_statisticsobjdef",
     "pg_get_statisticsobjdef_columns",
+    "pg_partition_root",
     "pg_get_triggerdef",
     "pg_get_userbyid",
     "pg_get_viewdef",

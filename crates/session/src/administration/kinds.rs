@@ -116,6 +116,7 @@ async fn change_kind(
     }
     let schema = catalog.schemas.get(&schema).map(|schema| schema.name.clone());
     let alter = AlterTable {
+        is_only: false,
         kind: ObjectKind::Table,
         name: QualifiedName { schema, name, position: None },
         if_exists: false,

@@ -52,6 +52,11 @@ pub fn refuse_in_use(
             of_parent.any(|key| !after.iter().any(|other| other.oid == key.oid))
         })
     };
+    // A running statement cannot route rows to a partition that it does not know.
+    let has_other_partitions = |table: Oid| {
+        let [old, new] = [before, &plan.catalog].map(|it| it.descendants(table).len());
+        old != new
+    };
     let what = match command {
         DdlCommand::Truncate { .. } => "TRUNCATE",
         other => other.tag(),
@@ -62,6 +67,7 @@ pub fn refuse_in_use(
         if named == Some(*oid)
             || storage != Some(table.descriptor.storage)
             || is_named && loses_key(*oid)
+            || active.contains(oid) && table.is_partitioned() && has_other_partitions(*oid)
         {
             let (cause, hint) = match active.contains(oid) {
                 true => (

@@ -557,6 +557,12 @@ impl Objects {
                 None => _ = next.tables.remove(oid),
             }
         }
+        let is_orphan = |tables: &BTreeMap<Oid, Arc<Table>>, it: &Table| {
+            it.lineage.parents.iter().any(|parent| !tables.contains_key(parent))
+        };
+        while let Some((&oid, _)) = next.tables.iter().find(|it| is_orphan(&next.tables, it.1)) {
+            next.tables.remove(&oid);
+        }
         let tables = &next.tables;
         next.on_commit.retain(|oid, _| tables.contains_key(oid));
         next.outdated.retain(|oid, _| tables.contains_key(oid));

@@ -278,10 +278,12 @@ impl CatalogTransaction {
         }
     }
 
-    /// Records a write to a table, and to the tables that its referential actions can reach.
+    /// Records a write to a table with its descendants, and to the tables that its referential actions can reach.
     pub(crate) fn note_write(&mut self, table: Oid, change: RowChange) {
         use ReferentialAction::{NoAction, Restrict};
-        let (mut reached, mut unvisited) = (BTreeSet::from([table]), vec![table]);
+        let below = self.current.descendants(table).into_iter().map(|it| it.descriptor.oid);
+        let mut unvisited = Vec::from_iter(below.chain([table]));
+        let mut reached = BTreeSet::from_iter(unvisited.iter().copied());
         let current = |oid: &Oid| self.current.tables.get(oid).map(|it| &it.descriptor);
         while let Some(oid) = unvisited.pop() {
             let Some(used) = current(&oid) else { continue };
@@ -312,7 +314,7 @@ impl CatalogTransaction {
                 self.written_with.insert(oid, (written, self.current.clone()));
             }
             if change == RowChange::Insert {
-                return;
+                continue;
             }
             let acts = |key: &ForeignKeyDescriptor| {
                 let actions = [key.on_delete, key.on_update];

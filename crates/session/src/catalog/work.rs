@@ -482,6 +482,19 @@ fn violation_error(violation: &Violation, row: &[Option<String>]) -> PgError {
             error.column = Some(column.clone());
             error
         }
+        Violation::Bound { table, is_default } => {
+            let message = match is_default {
+                true => format!(
+                    "updated partition constraint for default partition \"{table}\" would be violated by some row"
+                ),
+                false => {
+                    format!("partition constraint of relation \"{table}\" is violated by some row")
+                }
+            };
+            let mut error = PgError::new(SqlState::CHECK_VIOLATION, message);
+            error.table = Some(table.clone());
+            error
+        }
         Violation::TooLong { ty } => PgError::new(
             SqlState::STRING_DATA_RIGHT_TRUNCATION,
             format!("value too long for type {ty}"),

@@ -79,13 +79,14 @@ pub(super) async fn copy_from(
     session.functions.begin_write(table.descriptor.oid);
     let new_run = |session: &Session| unbound_run(session, &catalog, table);
     let (run, width) = (new_run(session), table.descriptor.columns.len());
-    let fires = table.triggers.iter().any(|it| {
+    let fires = table.members().flat_map(|it| &it.triggers).any(|it| {
         it.events.contains(&TriggerEvent::Insert)
             && it.is_enabled(session.settings.is_replica_role())
     });
     let exprs = super::pending::column_values(&session.environment(), table, &positions)?;
     let is_checked = |it: &usize| !matches!(exprs[*it], ScalarExpr::Column { .. });
     let is_pending = fires
+        || table.family.as_ref().is_some_and(|it| it.refers_to_itself)
         || exprs.iter().chain(&filter).any(scalar::calls_routine)
         || positions.iter().any(is_checked);
     let (pending, kept) = is_pending

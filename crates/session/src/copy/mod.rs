@@ -139,7 +139,7 @@ fn copy_table(env: &Environment<'_>, name: &[String]) -> Result<Arc<Table>, PgEr
                 format!("cannot copy to materialized view \"{relation}\""),
             ))
         }
-        Some(Relation::Table(table)) => Ok(table),
+        Some(Relation::Table(table)) => Ok(env.catalog().with_partitions(table)?),
         Some(Relation::View(view))
             if view.triggers.iter().any(|it| {
                 it.is_for_each_row

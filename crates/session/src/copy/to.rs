@@ -62,6 +62,11 @@ pub(super) async fn copy_table_to(
         None => in_quotes(relation),
     };
     let list = match (columns, session.namespace().relation(schema, relation)) {
+        (_, Some(Relation::Table(table))) if table.is_partitioned() => {
+            let message = format!("cannot copy from partitioned table \"{relation}\"");
+            return Err(PgError::new(SqlState::WRONG_OBJECT_TYPE, message)
+                .with_hint("Try the COPY (SELECT ...) TO variant."));
+        }
         // The same columns as COPY FROM reads: generated ones are left out.
         ([], Some(Relation::Table(table))) => {
             let name = |position: usize| in_quotes(&table.descriptor.columns[position].name);
@@ -71,7 +76,7 @@ pub(super) async fn copy_table_to(
         (columns, _) => columns.iter().map(|column| in_quotes(column)).collect(),
     };
     let list = list.join(", ");
-    let sql: Arc<str> = format!("SELECT {list} FROM {from}").into();
+    let sql: Arc<str> = format!("SELECT {list} FROM ONLY {from}").into();
     let parsed = parse::parse_sql_text(&sql)?;
     match parsed.first().map(|parsed| &*parsed.ast) {
         Some(query) => {

@@ -29,6 +29,13 @@ pub(crate) async fn run_analyze(
     tables.retain(|table| {
         may_maintain(session, table.oid, if statement.is_vacuum { "vacuum" } else { "analyze" })
     });
+    if !statement.tables.is_empty() {
+        let partitioned = tables.iter().filter_map(|it| namespace.catalog.tables.get(&it.oid));
+        let partitioned = partitioned.filter(|it| it.is_partitioned());
+        let leaves = partitioned.flat_map(|it| namespace.catalog.leaves(it.descriptor.oid));
+        let leaves = Vec::from_iter(leaves.map(|it| it.descriptor.clone()));
+        tables.extend(leaves);
+    }
     if statement.is_vacuum {
         super::vacuum::vacuum(session, &tables).await;
     }

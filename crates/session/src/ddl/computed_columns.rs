@@ -30,8 +30,29 @@ fn calls_routine(namespace: &Namespace, value: &SourceExpr) -> bool {
     .is_break()
 }
 
-/// Assigns a value to a column of every row. No trigger fires and no policy applies.
+/// Fills a new column of a table, and of the descendants that have inherited it.
 async fn fill(
+    session: &mut Session,
+    table: &Table,
+    column: &str,
+    value: &SourceExpr,
+) -> Result<(), PgError> {
+    fill_one(session, table, column, value).await?;
+    let catalog = session.catalog();
+    for below in catalog.descendants(table.descriptor.oid) {
+        if below
+            .descriptor
+            .column(column)
+            .is_some_and(|it| below.lineage.inherited_columns.contains(&it))
+        {
+            fill_one(session, below, column, value).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Assigns a value to a column of every row. No trigger fires and no policy applies.
+async fn fill_one(
     session: &mut Session,
     table: &Table,
     column: &str,
@@ -40,7 +61,7 @@ async fn fill(
     let name =
         format!("{}.{}", in_quotes(&table.descriptor.schema), in_quotes(&table.descriptor.name));
     let statements = parse::parse_sql_text(&format!(
-        "UPDATE {name} SET {} = {}",
+        "UPDATE ONLY {name} SET {} = {}",
         in_quotes(column),
         print_expr(&value.expr)
     ))?;

@@ -625,12 +625,19 @@ pub(crate) fn parsed_query(sql: &str) -> Result<Query, PgError> {
 /// Returns the events of the tables that a TRUNCATE empties and that have triggers.
 fn truncate_events(env: &Environment<'_>, command: &DdlCommand) -> Vec<Event> {
     use cortex_planner::catalog::triggers::TriggerEvent;
-    let DdlCommand::Truncate { tables, cascade, .. } = command else { return Vec::new() };
+    let DdlCommand::Truncate { tables, only, cascade, .. } = command else { return Vec::new() };
     let namespace = env.namespace();
-    let mut oids: Vec<Oid> = tables
-        .iter()
-        .filter_map(|it| namespace.relation_oid(it.schema.as_deref(), &it.name))
-        .collect();
+    let mut oids = Vec::new();
+    for (at, name) in tables.iter().enumerate() {
+        let Some(oid) = namespace.relation_oid(name.schema.as_deref(), &name.name) else {
+            continue;
+        };
+        let below =
+            if only.contains(&at) { Vec::new() } else { namespace.catalog.descendants(oid) };
+        for oid in [oid].into_iter().chain(below.iter().map(|it| it.descriptor.oid)) {
+            oids.extend((!oids.contains(&oid)).then_some(oid));
+        }
+    }
     let mut events = Vec::new();
     for place in 0.. {
         let Some(table) = oids.get(place).and_then(|it| namespace.catalog.tables.get(it)) else {

@@ -39,7 +39,9 @@ pub(super) fn is_online(session: &Session, command: &CreateIndex) -> bool {
     let table = table.and_then(|oid| catalog.tables.get(&oid));
     command.concurrently
         && session.is_alone_in_transaction()
-        && table.is_some_and(|table| table.descriptor.shards() != [ShardId::TEMPORARY])
+        && table.is_some_and(|it| {
+            !it.is_partitioned() && it.descriptor.shards() != [ShardId::TEMPORARY]
+        })
         && session.gateway.supports(isolation::SINCE)
 }
 

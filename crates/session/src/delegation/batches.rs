@@ -127,6 +127,7 @@ fn is_key_read(plan: &PreparedPlan) -> bool {
     let Plan::FastSelect(fast) = &*plan.plan else { return false };
     let mut exprs = fast.key.iter().chain(&fast.projection).chain(&fast.predicate);
     fast.table.descriptor.primary_copy().is_none()
+        && fast.table.family.is_none()
         && !plan.access.code.is_any()
         && plan.access.command.is_none()
         && !exprs.any(scalar::is_volatile)

@@ -39,6 +39,7 @@ pub(super) fn can_run_in_parts(session: &Session, plan: &PreparedPlan) -> bool {
         bound => matches!(bound, BoundWrite::Delete(_)),
     };
     stays
+        && write.bound.table().family.is_none()
         && table.group().is_some()
         && write.bound.returning().is_none()
         && !plan.access.code.is_any()

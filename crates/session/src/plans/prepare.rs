@@ -291,7 +291,8 @@ pub(crate) fn bound_by(
             calls: state.has_calls,
             fires: state.fires_triggers,
             is_row_wise: state.is_row_wise
-                || plan.query().is_some_and(|it| it.locks_rows() && it.has_effects()),
+                || plan.query().is_some_and(|it| it.locks_rows() && it.has_effects())
+                || matches!(&plan, Plan::Parts(it) if it.writes().any(|it| it.bound.table().family.is_some())),
             moves_rows: false,
             ranks_text: binder.ranks_text,
         },

@@ -12,7 +12,7 @@ use std::{
 use arrow::record_batch::RecordBatch;
 use cortex_errors::PgError;
 use cortex_functions::failure::query_error;
-use cortex_planner::query::{LockStrength, LockWait, locked::with_locked_key};
+use cortex_planner::query::{LockStrength, LockWait, Locking, locked::with_locked_key};
 use cortex_session_api::statement::Prepared;
 use cortex_shard_api::{Datum, Oid, client::Key};
 use datafusion::logical_expr::LogicalPlan;
@@ -126,7 +126,7 @@ impl CursorLocks {
         for (locking, key) in plans_of(&self.prepared)?.1.bound.locking.iter().zip(keys) {
             if let Some(key) = key.clone().filter(|_| locking.wait != LockWait::SkipLocked) {
                 let row = UnlockedRow { key, begun: self.begun, follows_moves: false };
-                row.check(&session.gateway, &locking.table.descriptor, is_found).await?;
+                row.check(&session.gateway, locking.table.storing(&row.key), is_found).await?;
             }
         }
         Ok(())
@@ -206,9 +206,9 @@ impl CursorLocks {
         let (fresh_plan, fresh_query) = plans_of(&fresh)?;
         fresh_plan.access.check(&session.environment())?;
         let layout = |query: &QueryPlan| {
-            Vec::from_iter(
-                query.bound.locking.iter().map(|it| (it.table.descriptor.storage, it.key_column)),
-            )
+            let storages =
+                |it: &Locking| Vec::from_iter(it.table.members().map(|it| it.descriptor.storage));
+            Vec::from_iter(query.bound.locking.iter().map(|it| (storages(it), it.key_column)))
         };
         // The rows beyond a LIMIT have a plan without it, which binding does not return.
         let has_limit = matches!(fresh_query.bound.plan, LogicalPlan::Limit(_));

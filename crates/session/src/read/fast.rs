@@ -5,11 +5,16 @@ use std::sync::Arc;
 
 use cortex_errors::PgError;
 use cortex_functions::{scalar, session::EvalContext};
-use cortex_planner::bind::fast::{FastRow, FastSelect};
+use cortex_planner::{
+    bind::fast::{FastRow, FastSelect},
+    catalog::{Table, family::Member},
+    route::partitions::member_of_row,
+};
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId,
     client::{GetRequest, Key, Row, StoredRow},
+    cross_shard::partial_row,
     descriptor::TableDescriptor,
     key,
     row::{
@@ -44,9 +49,9 @@ pub(crate) async fn run_fast_select(
 ) -> Result<Execution, PgError> {
     session.gateway.counters.count_fast_statement();
     let eval = session.eval_context();
-    let table = &fast.table.descriptor;
-    let found = match primary_key(&fast.key, parameters, &eval, table)? {
-        Some(key) => {
+    let found = match locate(&fast.key, parameters, &eval, &fast.table)? {
+        Some((_, key)) => {
+            let table = fast.table.storing(&key);
             let shard = key::shard_of_key(table, &key);
             let request = get_request(&session.reads(), fast, key);
             if table.primary_copy().is_some() {
@@ -70,10 +75,18 @@ fn unread_columns(fast: &FastSelect) -> SkippedColumns {
     SkippedColumns::ALL.except_inputs(fast.projection.iter().chain(&fast.predicate))
 }
 
+/// Returns the partition with this key, if its columns have other positions than those of the root.
+fn reordered_member<'f>(fast: &'f FastSelect, key: &[u8]) -> Option<&'f Member> {
+    let family = fast.table.family.as_ref()?;
+    Some(&family.members[family.member_of_key(key)]).filter(|it| !it.is_aligned())
+}
+
 pub(super) fn get_request(reads: &Reads<'_>, fast: &FastSelect, key: Key) -> GetRequest {
     let mut context = reads.unchecked_read_base();
-    context.skipped_columns = unread_columns(fast);
-    GetRequest { context, table: fast.table.descriptor.clone(), keys: vec![key] }
+    if reordered_member(fast, &key).is_none() {
+        context.skipped_columns = unread_columns(fast);
+    }
+    GetRequest { context, table: fast.table.storing(&key).clone(), keys: vec![key] }
 }
 
 /// Reads a reference table on the nearest shard that answers.
@@ -116,11 +129,14 @@ fn selected(
     parameters: &[Datum],
     eval: &EvalContext,
 ) -> Result<Vec<Row>, PgError> {
-    let table = &fast.table.descriptor;
-    if let (Some(columns), None) = (&fast.plain_columns, &fast.predicate) {
+    let (table, member) = (fast.table.storing(&stored.key), reordered_member(fast, &stored.key));
+    if let (Some(columns), None, None) = (&fast.plain_columns, &fast.predicate, member) {
         return Ok(vec![row::decode_columns(table, &stored.value, columns)?]);
     }
-    let full = apart::decode(table, &stored.value, unread_columns(fast))?;
+    let full = match member {
+        Some(member) => member.root_row(&row::decode(table, &stored.value)?),
+        None => apart::decode(table, &stored.value, unread_columns(fast))?,
+    };
     if let Some(predicate) = &fast.predicate
         && !scalar::holds(predicate, &full, parameters, eval)?
     {
@@ -138,6 +154,32 @@ pub(crate) fn primary_key(
     eval: &EvalContext,
     table: &Arc<TableDescriptor>,
 ) -> Result<Option<Key>, PgError> {
+    Ok(key_values(exprs, parameters, eval)?.map(|it| key::row_key_from_primary_key(table, &it)))
+}
+
+/// Like `primary_key`, for a table that may be partitioned. Also returns the position of the member.
+/// A key without a partition leads to an empty table, whose shard rejects outdated partitions.
+pub(crate) fn locate(
+    exprs: &[ScalarExpr],
+    parameters: &[Datum],
+    eval: &EvalContext,
+    table: &Table,
+) -> Result<Option<(usize, Key)>, PgError> {
+    let Some(values) = key_values(exprs, parameters, eval)? else { return Ok(None) };
+    let (mut member, mut own) = (0, &table.descriptor);
+    if let Some(family) = &table.family {
+        let row = partial_row(own, &Vec::from_iter(own.locating_columns()), &values);
+        member = member_of_row(family, &row, eval)?;
+        own = &family.members[member].table.descriptor;
+    }
+    Ok(Some((member, key::row_key_from_primary_key(own, &values))))
+}
+
+fn key_values(
+    exprs: &[ScalarExpr],
+    parameters: &[Datum],
+    eval: &EvalContext,
+) -> Result<Option<Row>, PgError> {
     let mut values = Vec::with_capacity(exprs.len());
     for expr in exprs {
         let value = match expr {
@@ -152,7 +194,7 @@ pub(crate) fn primary_key(
         }
         values.push(value);
     }
-    Ok(Some(key::row_key_from_primary_key(table, &values)))
+    Ok(Some(values))
 }
 
 /// Runs a SELECT without FROM that calls the user's functions, or `nextval`.

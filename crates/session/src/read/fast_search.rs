@@ -26,7 +26,10 @@ use cortex_shard_api::{
     vector::{NearestRequest, NearestSearch, Neighbor, SearchEffort, VectorEngine},
 };
 
-use super::query::{cut_short, run_query};
+use super::{
+    partition_search::find_in_partitions,
+    query::{cut_short, run_query},
+};
 use crate::{
     plans::{plan::SearchPlan, prepare::spare_query},
     session::{Session, reads::Reads},
@@ -74,7 +77,20 @@ pub(crate) async fn search_rows(
 ) -> Result<Option<Vec<Row>>, PgError> {
     let eval = session.eval_context();
     let Some(search) = prepare(fast, parameters, &eval)? else { return Ok(None) };
-    let mut found = match find(&session.reads(), fast, &search.wanted, asked).await {
+    let found = match &fast.table.family {
+        Some(family) => {
+            Box::pin(find_in_partitions(
+                &session.reads(),
+                (fast, family),
+                &search.wanted,
+                &eval,
+                asked,
+            ))
+            .await
+        }
+        None => find(&session.reads(), fast, &search.wanted, asked).await,
+    };
+    let mut found = match found {
         Ok(found) => found,
         // The fallback query skips the shards that are down and sends a notice.
         Err(error) if error.down.is_some() && session.settings.allows_partial_reads() => {
@@ -94,7 +110,7 @@ pub(crate) async fn search_rows(
     Ok(Some(output(fast, rows, (*offset, wanted.rows), &wanted.parameters, parameters, &eval)?))
 }
 
-async fn find(
+pub(super) async fn find(
     reads: &Reads<'_>,
     fast: &FastSearch,
     wanted: &Wanted,

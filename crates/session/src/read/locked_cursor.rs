@@ -13,13 +13,16 @@ use cortex_session_api::{
     cursor::{Cursor, Suspended, batch_of},
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
+use cortex_shard_api::TableDescriptor;
 use cortex_shard_api::{Datum, client::RequestContext};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use futures::{TryStreamExt, future::BoxFuture, stream};
 
 use super::{
     cursor::keep_locked_keys,
-    locking::{count_in, count_query, counted, row_keys, unwritten_since},
+    locking::{
+        Target, by_table, count_in, count_query, counted, row_keys, targets, unwritten_since,
+    },
     subquery_cursors::open_over_cursors,
     suspended::{SuspendedQuery, plans_of},
 };
@@ -282,23 +285,33 @@ impl LockedCursor {
         locking: &Locking,
         rows: RecordBatch,
     ) -> Result<RecordBatch, PgError> {
-        let read = &locking.table.descriptor;
+        let mut mask = vec![true; rows.num_rows()];
+        for stored in by_table(&locking.table, targets(locking, &rows)?) {
+            self.mask_written(session, stored, &mut mask).await?;
+        }
+        filter_record_batch(&rows, &BooleanArray::from(mask))
+            .map_err(|error| query_error(error.into()))
+    }
+
+    async fn mask_written(
+        &mut self,
+        session: &mut Session,
+        (read, rows): (&Arc<TableDescriptor>, Vec<Target>),
+        mask: &mut [bool],
+    ) -> Result<(), PgError> {
         let mut attempts = Attempts::new(session.catalog().version, [read.oid].into());
         for _ in 0..RETRIES_MAX {
             let table = session.catalog().tables.get(&read.oid).map(|it| it.descriptor.clone());
             // A cursor keeps the rows of a dropped or rewritten table.
             let Some(table) = table.filter(|it| it.storage == read.storage) else {
-                return Ok(rows);
+                return Ok(());
             };
-            match unwritten_since(session, (&table, locking), &rows, self.mark).await {
+            match unwritten_since(session, (&table, rows.clone()), self.mark, mask).await {
                 Err(error) if error.is_stale => {
                     next_attempt(session, &mut attempts).await?;
                     session.look_at_catalog();
                 }
-                mask => {
-                    return filter_record_batch(&rows, &BooleanArray::from(mask?))
-                        .map_err(|error| query_error(error.into()));
-                }
+                done => return done,
             }
         }
         Err(schema_changed())

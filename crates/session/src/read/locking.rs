@@ -13,6 +13,7 @@ use arrow::{
 };
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::failure::query_error;
+use cortex_planner::catalog::Table;
 use cortex_planner::{
     bind::{OutputColumn, parameters::param_values},
     query::{
@@ -85,7 +86,7 @@ pub(super) struct LimitAndOffset {
 }
 
 /// A row's position in the result, its key and its version.
-type Target = (usize, Key, LogIndex);
+pub(super) type Target = (usize, Key, LogIndex);
 
 pub(crate) async fn run_locking_query(
     session: &mut Session,
@@ -385,31 +386,48 @@ pub(super) async fn lock_targets(
     n_rows: usize,
     rechecks: bool,
 ) -> Result<Option<Vec<bool>>, PgError> {
-    let table = &locking.table.descriptor;
-    let (by_shard, positions) = rows_to_lock(table, targets);
     let mut mask = vec![true; n_rows];
-    let locked = lock_rows(session, table, by_shard, (locking.strength, locking.wait)).await?;
-    for (position, outcome) in positions.into_iter().zip(locked) {
-        match outcome {
-            LockedRow::Same(_) => {}
-            LockedRow::Skipped | LockedRow::Written(_) => mask[position] = false,
-            LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
-                mask[position] = false;
+    for (table, targets) in by_table(&locking.table, targets) {
+        let (by_shard, positions) = rows_to_lock(table, targets);
+        let locked = lock_rows(session, table, by_shard, (locking.strength, locking.wait)).await?;
+        for (position, outcome) in positions.into_iter().zip(locked) {
+            match outcome {
+                LockedRow::Same(_) => {}
+                LockedRow::Skipped | LockedRow::Written(_) => mask[position] = false,
+                LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
+                    mask[position] = false;
+                }
+                LockedRow::Changed => return Ok(None),
             }
-            LockedRow::Changed => return Ok(None),
         }
     }
     Ok(Some(mask))
 }
 
+/// Groups rows by the member of a family that stores them.
+pub(super) fn by_table(
+    table: &Table,
+    targets: Vec<Target>,
+) -> Vec<(&Arc<TableDescriptor>, Vec<Target>)> {
+    if table.family.is_none() {
+        return vec![(&table.descriptor, targets)];
+    }
+    let mut groups = std::collections::BTreeMap::new();
+    for target in targets {
+        let own = table.storing(&target.1);
+        groups.entry(own.oid).or_insert_with(|| (own, Vec::new())).1.push(target);
+    }
+    groups.into_values().collect()
+}
+
 /// Returns which of the locked rows no statement has written that began at `mark` or later.
 pub(super) async fn unwritten_since(
     session: &mut Session,
-    (table, locking): (&Arc<TableDescriptor>, &Locking),
-    rows: &RecordBatch,
+    (table, targets): (&Arc<TableDescriptor>, Vec<Target>),
     mark: u32,
-) -> Result<Vec<bool>, PgError> {
-    let (by_shard, positions) = rows_to_lock(table, targets(locking, rows)?);
+    mask: &mut [bool],
+) -> Result<(), PgError> {
+    let (by_shard, positions) = rows_to_lock(table, targets);
     let mut outcomes = Vec::new();
     for (shard, rows) in by_shard {
         let (txn, skipped_columns) = (Some(session.ensure_transaction().id), SkippedColumns::ALL);
@@ -424,11 +442,10 @@ pub(super) async fn unwritten_since(
     }
     let commands = &session.ensure_transaction().commands_of_marks;
     let is_later = |written| commands.get(&written).is_none_or(|it| *it >= mark);
-    let mut mask = vec![true; rows.num_rows()];
     for (position, outcome) in positions.into_iter().zip(outcomes) {
         mask[position] = !matches!(outcome, LockedRow::Written(it) if is_later(it));
     }
-    Ok(mask)
+    Ok(())
 }
 
 /// Implements `Host::lock_all`.

@@ -12,6 +12,8 @@ mod one_shard;
 
 pub(crate) mod partial;
 
+mod partition_search;
+
 pub(crate) mod key_batch;
 
 pub(crate) mod locking;

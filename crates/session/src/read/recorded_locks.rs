@@ -12,7 +12,7 @@ use cortex_shard_api::{
     row::apart::SkippedColumns,
 };
 
-use super::locking::{lock_targets, request_locks, targets};
+use super::locking::{by_table, lock_targets, request_locks, targets};
 use crate::session::Session;
 
 /// After so many skipped rows, testing all candidates is cheaper than a run for each further one.
@@ -66,9 +66,13 @@ async fn held(
     if locking.wait != LockWait::SkipLocked || !session.gateway.supports(cross_shard::SINCE) {
         return Ok(held);
     }
-    let (table, mode) = (&locking.table.descriptor, (locking.strength, locking.wait));
+    let mode = (locking.strength, locking.wait);
     let probes = keys.into_iter().map(|key| (0, key, LockRowsRequest::UNSEEN)).collect();
-    for (shard, rows) in rows_to_lock(table, probes).0 {
+    let tables = by_table(&locking.table, probes).into_iter();
+    let requests = tables.flat_map(|(table, probes)| {
+        rows_to_lock(table, probes).0.into_iter().map(move |it| (table, it))
+    });
+    for (table, (shard, rows)) in Vec::from_iter(requests) {
         for rows in rows.chunks(PROBES_MAX) {
             let asked =
                 request_locks(session, shard, (table, SkippedColumns::ALL), rows.into(), mode);

@@ -295,6 +295,16 @@ impl Event {
         Ok(true)
     }
 
+    /// Keeps a changed row for the transition tables of its table's triggers.
+    pub fn add_transition(self: &Arc<Self>, session: &mut Session) -> Result<(), PgError> {
+        let has_table = |it: &Trigger| it.old_table.is_some() || it.new_table.is_some();
+        if self.table.triggers.iter().any(|it| it.events.contains(&self.kind) && has_table(it)) {
+            let level = session.routines.level()?;
+            level.transitions.push((level.subject(self), self.clone()));
+        }
+        Ok(())
+    }
+
     /// Queues the AFTER triggers of a changed row.
     pub async fn queue(self, session: &mut Session) -> Result<(), PgError> {
         let event = Arc::new(self);
@@ -305,11 +315,7 @@ impl Event {
         if !level.unchecked.is_empty() && level.orders_checks {
             level.queue.push_back(Queued::Keys(event.clone()));
         }
-        if event.table.triggers.iter().any(|it| {
-            it.events.contains(&event.kind) && (it.old_table.is_some() || it.new_table.is_some())
-        }) {
-            session.routines.level()?.transitions.push((subject, event.clone()));
-        }
+        event.add_transition(session)?;
         for trigger in event.triggers(
             &event.table,
             &session.settings,

@@ -12,6 +12,7 @@ use cortex_planner::{catalog::Catalog, route};
 use cortex_shard_api::{
     Datum, Oid, ValueError, ValueErrorKind,
     bm25::CorpusCounts,
+    client::Arbiter,
     client::RequestContext,
     vector::{NearestQuery, NearestRequest, NearestSearch, SearchEffort},
 };
@@ -67,8 +68,18 @@ impl Corpus {
         }];
         let search =
             NearestSearch { index, filter: None, queries, effort: SearchEffort::default() };
-        let request = NearestRequest { context: self.context.clone(), table, search };
-        let counts = wait_for(count(self.shards.clone(), request), None, stop)
+        let mut requests = Vec::new();
+        // The documents of all partitions form one corpus.
+        let whole = self.catalog.with_partitions(self.catalog.tables[&table.oid].clone())?;
+        for member in whole.family.iter().flat_map(|it| it.leaves()) {
+            if let Some(Arbiter::Index(index)) = member.own_index(&whole, Arbiter::Index(index)) {
+                let (table, search) =
+                    (member.table.descriptor.clone(), NearestSearch { index, ..search.clone() });
+                requests.push(NearestRequest { context: self.context.clone(), table, search });
+            }
+        }
+        requests.push(NearestRequest { context: self.context.clone(), table, search });
+        let counts = wait_for(count(self.shards.clone(), requests), None, stop)
             .ok_or_else(|| {
                 ValueError::new(ValueErrorKind::QueryCanceled, "the statement has ended")
             })?
@@ -88,13 +99,16 @@ impl Corpus {
 }
 
 /// Sums the statistics of all shards of the table, even if the statement reads only one.
-async fn count(shards: Shards, request: NearestRequest) -> Result<CorpusCounts, PgError> {
-    let owners = route::shards_for_scalar(&request.table, None, &[], &EvalContext::default());
-    let (shards, request) = (&shards, &request);
-    let ask =
-        |shard| async move { Ok::<_, PgError>(shards.get(shard)?.nearest(request.clone()).await?) };
-    let (answers, mut sum) =
-        (try_join_all(owners.into_iter().map(ask)).await?, CorpusCounts::default());
+async fn count(shards: Shards, requests: Vec<NearestRequest>) -> Result<CorpusCounts, PgError> {
+    let (shards, mut asked) = (&shards, Vec::new());
+    for request in &requests {
+        for shard in route::shards_for_scalar(&request.table, None, &[], &EvalContext::default()) {
+            asked.push(async move {
+                Ok::<_, PgError>(shards.get(shard)?.nearest(request.clone()).await?)
+            });
+        }
+    }
+    let (answers, mut sum) = (try_join_all(asked).await?, CorpusCounts::default());
     answers.iter().flatten().flat_map(|it| &it.statistics.corpus).for_each(|it| sum.add(it));
     Ok(sum)
 }

@@ -75,8 +75,9 @@ pub(crate) fn require_copy(
 /// Removes the values from the DETAIL of a constraint violation, unless the role may read all rows
 /// that they can come from.
 pub(crate) fn hide_values(mut error: PgError, catalog: &Catalog, role: Oid) -> PgError {
-    let has_values =
-        |detail: &str| detail.starts_with("Key (") || detail.starts_with("Failing row");
+    let has_values = |detail: &str| {
+        ["Key (", "Failing row", "Partition key"].iter().any(|it| detail.starts_with(it))
+    };
     if !error.detail.as_deref().is_some_and(has_values) {
         return error;
     }

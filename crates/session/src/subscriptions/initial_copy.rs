@@ -51,7 +51,8 @@ impl Worker<'_> {
     async fn delete_partial_copy(&mut self, table: &Table, n_rows: u64) -> Result<(), PgError> {
         self.session.begin(Block::Explicit);
         let outer = self.session.act_as_owner(table.owner);
-        let deleted = execute(self.session, &format!("DELETE FROM {}", quoted_name(table))).await?;
+        let deleted =
+            execute(self.session, &format!("DELETE FROM ONLY {}", quoted_name(table))).await?;
         self.session.stop_acting(outer);
         let expected = [0, n_rows].map(|count| format!("DELETE {count}"));
         if !matches!(deleted, Execution::Command(tag) if expected.contains(&tag)) {

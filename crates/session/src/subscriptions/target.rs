@@ -30,6 +30,10 @@ pub(super) fn find_table(
             format!("logical replication target relation \"{schema}.{name}\" has a TTL"),
             "Use ALTER TABLE ... RESET (ttl), and let the publisher delete the rows.",
         )),
+        Some(table) if table.is_partitioned() => Err(PgError::unsupported(
+            format!("logical replication target relation \"{schema}.{name}\" is partitioned"),
+            "Publish the partitions under their own names, without publish_via_partition_root.",
+        )),
         Some(table) => Ok(Some(table.clone())),
         None => {
             let message =

@@ -367,7 +367,10 @@ impl Worker<'_> {
         }
         if !targets.is_empty() {
             let names = Vec::from_iter(targets.iter().map(|it| it.0.as_str())).join(", ");
-            self.place.table = Some(names.clone());
+            self.place.table = Some(names);
+            // The publisher names each child that it emptied.
+            let names =
+                Vec::from_iter(targets.iter().map(|it| format!("ONLY {}", it.0))).join(", ");
             let option = if restarts { " RESTART IDENTITY" } else { "" };
             self.session.begin(Block::Explicit);
             // A trigger would run as the superuser. The lock keeps an owner from enabling one.

@@ -123,7 +123,7 @@ fn deferrable_constraints(
                 let indexes = table.descriptor.indexes.iter().map(|it| (it.oid, &it.name));
                 let mut named = keys.chain(indexes).filter(|(_, other)| *other == name);
                 match named.find(|(oid, _)| table.deferrable.contains_key(oid)) {
-                    Some((oid, _)) => found.push(oid),
+                    Some((oid, _)) => add_with_copies(catalog, table, oid, &mut found),
                     None if deferred => {
                         return Err(PgError::new(
                             SqlState::WRONG_OBJECT_TYPE,
@@ -145,6 +145,17 @@ fn deferrable_constraints(
         }
     }
     Ok(found)
+}
+
+/// Adds a constraint, its parts for referenced partitions, and its copies in the table's partitions.
+fn add_with_copies(catalog: &Catalog, table: &Table, constraint: Oid, found: &mut Vec<Oid>) {
+    let parts = table.descriptor.foreign_keys.iter().filter(|it| it.part_of == Some(constraint));
+    found.extend(parts.map(|it| it.oid).chain([constraint]));
+    for child in catalog.children(table.descriptor.oid) {
+        if let Some(copy) = child.lineage.copy_of(constraint) {
+            add_with_copies(catalog, child, copy, found);
+        }
+    }
 }
 
 /// Returns the schemas to search for a constraint, and its name.

@@ -32,12 +32,13 @@ pub(crate) async fn run_lock_table(
             format!("LOCK TABLE takes at most {TABLES_MAX} tables at a time"),
         ));
     }
-    for name in &lock.tables {
+    for (at, name) in lock.tables.iter().enumerate() {
         session.shared_catalog().check_database_of(name)?;
         require_lock(&session.environment(), name, lock.mode)?;
         match view_named(&session.namespace(), name) {
             Some(view) => lock_view(session, view, lock).await?,
-            None => lock_table(session, name, lock).await?,
+            None if lock.only.contains(&at) => lock_table(session, name, lock).await?,
+            None => lock_family(session, name, lock).await?,
         }
     }
     Ok(Execution::Command("LOCK TABLE".to_owned()))
@@ -66,7 +67,7 @@ async fn lock_view(session: &mut Session, view: Oid, lock: &LockTable) -> Result
             }
             (None, Some(table)) => {
                 let name = [table.descriptor.schema.clone(), table.descriptor.name.clone()];
-                lock_table(session, &name, lock).await?;
+                lock_family(session, &name, lock).await?;
             }
             // PostgreSQL does not lock materialized views and sequences either.
             _ => {}
@@ -90,6 +91,23 @@ async fn lock_in_gateway(
         return Err(not_at_once(name));
     }
     scope.gateway.deadlocks.lock_table(txn, oid, wanted, scope.settings.lock_timeout()).await
+}
+
+/// Locks a table and then its descendants, which cannot change meanwhile.
+async fn lock_family(
+    session: &mut Session,
+    name: &[String],
+    lock: &LockTable,
+) -> Result<(), PgError> {
+    lock_table(session, name, lock).await?;
+    let (namespace, catalog) = (session.namespace(), session.catalog());
+    if let Some(Relation::Table(table)) = relation_named(&namespace, name) {
+        for below in catalog.descendants(table.descriptor.oid) {
+            let name = [below.descriptor.schema.clone(), below.descriptor.name.clone()];
+            lock_table(session, &name, lock).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn lock_table(

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use cortex_errors::PgError;
 use cortex_functions::row_checks::still_referenced;
-use cortex_planner::catalog::{Catalog, Table};
+use cortex_planner::{
+    bind::write::updates_parent,
+    catalog::{Catalog, Table},
+};
 use cortex_session_api::parse;
 use cortex_shard_api::{
     Datum, Oid, ShardError, SqlType, TableDescriptor,
@@ -61,10 +64,46 @@ impl Cascade {
     /// Returns the actions that a changed or deleted row causes.
     pub(super) fn all_of(catalog: &Catalog, event: &Event) -> Vec<Cascade> {
         let keys = keys_to(catalog, &event.table);
-        keys.into_iter().filter_map(|(child, key)| Cascade::of(child, key, event)).collect()
+        keys.into_iter()
+            .filter_map(|(child, key)| Cascade::of(catalog, child, key, event))
+            .collect()
     }
 
-    fn of(child: &Table, key: &ForeignKeyDescriptor, event: &Event) -> Option<Cascade> {
+    /// Like `all_of`, for a row that has moved to another partition. For a key that references only
+    /// the old partition, the row was deleted.
+    pub(super) fn of_move(
+        catalog: &Catalog,
+        update: &Event,
+        target: &Table,
+    ) -> Result<Vec<Cascade>, PgError> {
+        let (old, assigned) = (update.old.clone(), update.assigned.clone());
+        let delete = Event { table: update.table.clone(), old, new: None, assigned, ..*update };
+        let (above, mut actions) = (catalog.ancestors(target), Vec::new());
+        for (child, key) in keys_to(catalog, &update.table) {
+            let whole = child.own_foreign_keys().find(|it| Some(it.oid) == key.part_of);
+            let event = match whole {
+                None => &delete,
+                Some(whole) if above.iter().any(|it| it.descriptor.oid == whole.parent) => update,
+                Some(whole) => {
+                    let message = format!(
+                        "cannot move a row out of the partitioned table that foreign key \"{}\" references",
+                        whole.name
+                    );
+                    let hint = "Define the foreign key on the root of the partitioned table.";
+                    return Err(PgError::unsupported(message, hint));
+                }
+            };
+            actions.extend(Cascade::of(catalog, child, key, event));
+        }
+        Ok(actions)
+    }
+
+    fn of(
+        catalog: &Catalog,
+        child: &Table,
+        key: &ForeignKeyDescriptor,
+        event: &Event,
+    ) -> Option<Cascade> {
         let (old, parent) = (event.old.as_ref()?, &event.table);
         let mut parameters = changed_key(parent, &key.parent_columns, &event.old, &event.new)?;
         let position = child.descriptor.foreign_keys.iter().position(|it| it.oid == key.oid)?;
@@ -77,9 +116,10 @@ impl Cascade {
         let action = |statement, violation| {
             Some(Cascade { statement, violation, unprobed, has_no_children: false })
         };
+        let updated = updated_table(catalog, child, key);
         let update = |value: &dyn Fn(usize) -> String| {
             let assignments = equations(child, key.set_columns(event.new.is_none()), value);
-            format!("UPDATE {} SET {}", name_of(child), assignments.join(", "))
+            format!("UPDATE {} SET {}", name_of(updated), assignments.join(", "))
         };
         let head =
             match (&event.new, if event.new.is_some() { key.on_update } else { key.on_delete }) {
@@ -99,8 +139,9 @@ impl Cascade {
                 (_, ReferentialAction::SetNull) => update(&|_| "NULL".to_owned()),
                 (_, ReferentialAction::SetDefault) => update(&|_| "DEFAULT".to_owned()),
             };
+        let owner = if head.starts_with("UPDATE") { updated.owner } else { child.owner };
         let statement = KeyStatement::new(&head, child, &key.columns, parameters);
-        action(statement, None)
+        action(KeyStatement { owner, ..statement }, None)
     }
 
     /// Waits for the transactions that are adding children on other shards, and finds the keys
@@ -150,7 +191,7 @@ pub(crate) async fn lacks_parent(
     event: &Event,
     checked: &[Oid],
 ) -> Result<bool, PgError> {
-    for key in &event.table.descriptor.foreign_keys {
+    for key in event.table.own_foreign_keys() {
         if checked.contains(&key.oid)
             && let Some(values) = changed_key(&event.table, &key.columns, &event.new, &event.old)
             && has_orphans(session, &event.table, key, values).await?
@@ -244,6 +285,7 @@ impl KeyStatement {
 fn keys_to<'c>(catalog: &'c Catalog, parent: &Table) -> Vec<(&'c Table, &'c ForeignKeyDescriptor)> {
     let children = parent.descriptor.referenced_by.iter().filter_map(|it| catalog.tables.get(it));
     let keys = children
+        .filter(|it| !it.is_partitioned())
         .flat_map(|child| child.descriptor.foreign_keys.iter().map(move |key| (&**child, key)));
     keys.filter(|(_, key)| key.parent == parent.descriptor.oid).collect()
 }
@@ -264,8 +306,25 @@ fn typed_values(table: &Table, columns: &[usize], row: &Row) -> Vec<(SqlType, Da
     columns.iter().map(|it| (table.descriptor.columns[*it].ty.ty, row[*it].clone())).collect()
 }
 
+/// Returns the table whose UPDATE runs an action.
+fn updated_table<'c>(
+    catalog: &'c Catalog,
+    mut table: &'c Table,
+    key: &ForeignKeyDescriptor,
+) -> &'c Table {
+    let (ascends, mut key) = (updates_parent(catalog, table, key), key.part_of.unwrap_or(key.oid));
+    while let (true, Some(origin), Some(parent)) =
+        (ascends, table.lineage.origins.get(&key), catalog.parents(table).next())
+    {
+        (table, key) = (parent, *origin);
+    }
+    table
+}
+
+/// A foreign key covers the partitions of a table, but not its children.
 fn name_of(table: &Table) -> String {
-    format!("{}.{}", in_quotes(&table.descriptor.schema), in_quotes(&table.descriptor.name))
+    let only = if table.is_partitioned() { "" } else { "ONLY " };
+    format!("{only}{}.{}", in_quotes(&table.descriptor.schema), in_quotes(&table.descriptor.name))
 }
 
 /// Returns `column = value` for each of the columns.

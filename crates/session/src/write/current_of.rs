@@ -3,17 +3,18 @@
 //! A cursor with FOR UPDATE or FOR SHARE keeps the keys of its rows. Any other cursor identifies a
 //! row by its primary key, which must be in the select list.
 
-use std::sync::Arc;
-
 use cortex_errors::{PgError, SqlState};
-use cortex_planner::bind::write::current_of::{CursorName, ROW_KEY};
+use cortex_planner::{
+    bind::write::current_of::{CursorName, ROW_KEY},
+    catalog::Table,
+};
 use cortex_session_api::{
     cursor::Cursor,
     names::{Lifetime, Portal, PortalState},
     parse::Ast,
 };
 use cortex_shard_api::{
-    Datum, ShardId, TableDescriptor, ValueError,
+    Datum, Oid, ShardId, TableDescriptor, ValueError,
     client::{Arbiter, GetRequest, Key, Row},
     cross_shard::partial_row,
     key, row,
@@ -55,10 +56,15 @@ impl SessionHandle {
 pub(super) async fn find_current_row(
     env: &Environment<'_>,
     name: &str,
-    table: &Arc<TableDescriptor>,
+    whole: &Table,
 ) -> Result<Option<UnlockedRow>, PgError> {
+    let table = &whole.descriptor;
+    // A cursor on an ancestor also reads this table.
+    let catalog = env.catalog();
+    let relatives = catalog.ancestors(whole).into_iter().map(|it| it.descriptor.oid);
+    let relatives = Vec::from_iter(relatives.chain([table.oid]));
     let mut portal = env.functions.names.portal_to_run(name).ok_or_else(|| missing(name))?;
-    let (key, number) = (current_key(&mut portal, name, table), portal.number());
+    let (key, number) = (current_key(&mut portal, name, whole, &relatives), portal.number());
     let plan = portal.prepared.as_ref().and_then(|it| PreparedPlan::of(it).ok());
     // A transaction's snapshot makes the write itself fail.
     let is_protected = plan.and_then(|it| it.plan.query()).is_some_and(|it| it.locks_rows())
@@ -75,13 +81,22 @@ pub(super) async fn find_current_row(
     };
     if let Fate::Unknown = fate {
         return Err(PgError::unsupported(
-            format!("cannot use cursor \"{name}\": its row has changed its shard key"),
-            "Give the table a primary key, or change the shard key last.",
+            format!(
+                "cannot use cursor \"{name}\": its row has changed its shard key or its partition"
+            ),
+            "Give the table a primary key, or change the shard key and the partition key last.",
         ));
     }
     if let Fate::At(now) = fate {
         let (shown, key) = (shown.filter(|_| key.as_ref() == Some(&now)), now);
+        let table = whole.storing(&key);
         if !key.starts_with(&key::storage_prefix(table.storage)) {
+            // The cursor may be on a row of a related table that the statement does not write.
+            let mut family = relatives.iter().flat_map(|it| catalog.leaves(*it));
+            if family.any(|it| key.starts_with(&key::storage_prefix(it.descriptor.storage))) {
+                *env.functions.current_row.lock() = None;
+                return Ok(None);
+            }
             let message = format!(
                 "cannot use cursor \"{name}\": table \"{}\" was truncated or rewritten",
                 table.name
@@ -103,6 +118,9 @@ pub(super) async fn find_current_row(
             let others =
                 values.iter_mut().enumerate().filter(|it| !table.primary_key.contains(&it.0));
             others.for_each(|(_, value)| *value = Datum::Null);
+            if let Some(family) = &whole.family {
+                values = family.members[family.member_of_key(&key)].root_row(&values);
+            }
             current = Some(CurrentRow { key, values });
         }
     }
@@ -132,20 +150,26 @@ fn invalid(name: &str, problem: &str) -> PgError {
 fn current_key(
     portal: &mut Portal,
     name: &str,
-    table: &TableDescriptor,
+    whole: &Table,
+    relatives: &[Oid],
 ) -> Result<(Option<Key>, Option<Row>), PgError> {
+    let table = &whole.descriptor;
     if portal.lifetime == Lifetime::Session {
         return Err(invalid(name, "is held from a previous transaction"));
     }
     let (Some(prepared), PortalState::Open(cursor)) = (&portal.prepared, &mut portal.state) else {
         return Err(invalid(name, "is not positioned on a row"));
     };
-    if cursor.locked_keys.is_empty() {
+    if cursor.locked_keys.is_empty() && whole.family.is_some() {
+        let message =
+            format!("cursor \"{name}\" does not identify the rows of table \"{}\"", table.name);
+        return Err(PgError::unsupported(message, "Declare the cursor with FOR UPDATE."));
+    } else if cursor.locked_keys.is_empty() {
         let values = key_in_select_list(cursor, PreparedPlan::of(prepared)?, name, table)?;
         let row = partial_row(table, &Vec::from_iter(table.locating_columns()), &values);
         return Ok((Some(key::row_key_from_primary_key(table, &values)), Some(row)));
     }
-    let mut of_table = cursor.locked_keys.iter().filter(|(oid, _)| *oid == table.oid);
+    let mut of_table = cursor.locked_keys.iter().filter(|(oid, _)| relatives.contains(oid));
     let table = &table.name;
     let keys = match (of_table.next(), of_table.next()) {
         (Some((_, keys)), None) => keys,

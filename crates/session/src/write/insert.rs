@@ -115,7 +115,11 @@ pub(crate) struct InsertSender {
     for_each_row: Option<BoundConflict>,
     /// An entry remains after its rows are sent, because a shard with several requests needs a
     /// final one.
-    pending: BTreeMap<ShardId, Outgoing<Row>>,
+    pending: BTreeMap<Destination, Outgoing<Row>>,
+    /// The partitions that have received rows.
+    runs: BTreeMap<usize, Arc<WriteRun>>,
+    /// The size of the rows in `pending`.
+    n_bytes: usize,
     windows: BTreeMap<ShardId, Window>,
     /// Dropping a future cancels its request. Until then, the shard starts no other request of the
     /// transaction.
@@ -128,9 +132,15 @@ pub(crate) struct InsertSender {
     retry: bool,
 }
 
+/// A shard, and a position in `Family::members`. That of a plain table is 0.
+type Destination = (ShardId, usize);
+
+/// Limit on the rows that wait for many partitions.
+const PENDING_BYTES_MAX: usize = 64 << 20;
+
 /// A shard's response, with the request's context and the positions of its rows.
 struct Answer {
-    shard: ShardId,
+    to: Destination,
     context: RequestContext,
     places: Vec<usize>,
     outcome: Result<WriteOutcome, ShardError>,
@@ -142,6 +152,8 @@ impl InsertSender {
             on_conflict,
             for_each_row: None,
             pending: BTreeMap::new(),
+            runs: BTreeMap::new(),
+            n_bytes: 0,
             windows: BTreeMap::new(),
             answers: FuturesOrdered::new(),
             affected: 0,
@@ -155,11 +167,24 @@ impl InsertSender {
         &mut self,
         scope: &mut Scope<'_>,
         run: &WriteRun,
-        row: Row,
+        mut row: Row,
     ) -> Result<(), PgError> {
-        let shard = key::shard_of_row(&run.table, &row);
-        let rows = self.pending.entry(shard).or_default();
+        let to = match &run.members {
+            None => (key::shard_of_row(&run.table, &row), 0),
+            Some(members) => {
+                let Some(at) = members.route(run, &row)? else {
+                    self.await_answers(scope, run).await?;
+                    return Err(Box::pin(members.refuse(scope, run, &row)).await);
+                };
+                let new_run = || Arc::new(members.run(run, at, scope.transaction.as_ref()));
+                row = members.get(at).own_row(row, None);
+                (key::shard_of_row(&self.runs.entry(at).or_insert_with(new_run).table, &row), at)
+            }
+        };
+        let rows = self.pending.entry(to).or_default();
+        self.n_bytes -= rows.bytes;
         rows.push(row, run.returning);
+        self.n_bytes += rows.bytes;
         if run.returning {
             rows.places.push(self.pushed);
         }
@@ -169,9 +194,17 @@ impl InsertSender {
             self.on_conflict = conflict(bound, run);
         }
         self.pushed += 1;
-        if rows.is_full() || self.for_each_row.is_some() {
-            let rows = std::mem::take(rows);
-            self.send_rows(scope, run, shard, rows, Part::More).await?;
+        let due = match rows.is_full() || self.for_each_row.is_some() {
+            true => Some(to),
+            false if run.members.is_some() && self.n_bytes > PENDING_BYTES_MAX => {
+                self.pending.iter().max_by_key(|it| it.1.bytes).map(|it| *it.0)
+            }
+            false => None,
+        };
+        if let Some(to) = due {
+            let rows = std::mem::take(self.pending.entry(to).or_default());
+            self.n_bytes -= rows.bytes;
+            self.send_rows(scope, run, to, rows, Part::More).await?;
             if scope.has_many_checks(run) {
                 self.await_answers(scope, run).await?;
                 scope.run_remote_checks().await?;
@@ -185,25 +218,31 @@ impl InsertSender {
         &mut self,
         scope: &mut Scope<'_>,
         run: &WriteRun,
-        shard: ShardId,
+        to @ (shard, member): Destination,
         rows: Outgoing<Row>,
         part: Part,
     ) -> Result<(), PgError> {
+        let own = self.runs.get(&member).cloned();
+        let own = own.as_deref().unwrap_or(run);
         while self.windows.get(&shard).is_some_and(|it| !it.admits(rows.bytes)) {
             self.next_answer(scope, run).await?;
         }
         let Outgoing { items: rows, places, bytes, .. } = rows;
-        let op = WriteOp::Insert { rows, on_conflict: self.on_conflict.clone() };
+        let on_conflict = match &run.members {
+            Some(members) => members.conflict(member, &self.on_conflict)?,
+            None => self.on_conflict.clone(),
+        };
+        let op = WriteOp::Insert { rows, on_conflict };
         if part == Part::Only {
-            let outcome = scope.send_request(run, shard, op, part).await?;
-            self.add(outcome, places);
+            let outcome = scope.send_request(own, shard, op, part).await?;
+            self.add(run.outcome_of(member, outcome), places);
             return Ok(());
         }
-        let mut request = scope.write_request(run, shard, op, part).await?;
+        let mut request = scope.write_request(own, shard, op, part).await?;
         let client = scope.gateway.shards.get(shard)?;
         // The checks for global keys need each answer before more of them accumulate.
         request.context.is_queued =
-            (part == Part::More && !run.has_global_index()).then(Arc::default);
+            (part == Part::More && !own.has_global_index()).then(Arc::default);
         self.windows
             .entry(shard)
             .or_default()
@@ -212,7 +251,7 @@ impl InsertSender {
         self.answers.push_back(Box::pin(async move {
             let context = request.context.clone();
             let outcome = deadlocks.watch(&context, client.write(request)).await;
-            Answer { shard, context, places, outcome }
+            Answer { to, context, places, outcome }
         }));
         // On a transaction's first shard, a lock wait has no time limit. Lock nothing else
         // meanwhile, or two transactions could deadlock undetected.
@@ -264,13 +303,14 @@ impl InsertSender {
         run: &WriteRun,
         answer: Answer,
     ) -> Result<(), PgError> {
-        let Answer { shard, context, places, outcome } = answer;
+        let Answer { to: (shard, member), context, places, outcome } = answer;
         self.windows.entry(shard).or_default().note_answer();
         if outcome.is_err() {
             self.answers.clear();
         }
         let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
-        self.add(scope.note_outcome(run, shard, outcome), places);
+        let own = self.runs.get(&member).map_or(run, |it| it);
+        self.add(run.outcome_of(member, scope.note_outcome(own, shard, outcome)), places);
         Ok(())
     }
 
@@ -292,12 +332,15 @@ impl InsertSender {
         run: &WriteRun,
     ) -> Result<Attempt, PgError> {
         let mut pending = std::mem::take(&mut self.pending);
-        pending.retain(|_, rows| !rows.items.is_empty() || run.needs_last_request());
-        scope.refuse_several(pending.keys().copied())?;
+        pending.retain(|(_, member), rows| {
+            !rows.items.is_empty()
+                || self.runs.get(member).map_or(run, |it| it).needs_last_request()
+        });
+        scope.refuse_several(pending.keys().map(|it| it.0))?;
         let only = pending.len() == 1 && scope.transaction.is_none();
         let part = if only { Part::Only } else { Part::Last };
-        for (shard, rows) in pending {
-            self.send_rows(scope, run, shard, rows, part).await?;
+        for (to, rows) in pending {
+            self.send_rows(scope, run, to, rows, part).await?;
         }
         self.await_answers(scope, run).await?;
         if self.retry {

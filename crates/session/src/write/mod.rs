@@ -25,6 +25,8 @@ mod insert;
 
 mod key_set;
 
+mod members;
+
 mod merge;
 
 pub(crate) mod parts;
@@ -66,6 +68,7 @@ use crate::session::environment::Environment;
 use std::sync::Arc;
 
 use cortex_errors::{PgError, SqlState};
+use cortex_functions::session::EvalContext;
 use cortex_planner::{
     bind::write::{BoundWrite, InsertSource},
     catalog::{Catalog, Table},
@@ -80,6 +83,7 @@ pub(crate) use self::{
 };
 use self::{
     insert::attempt_insert,
+    members::Members,
     request::Written,
     returning::{answer, open_returning},
     source::source,
@@ -127,7 +131,7 @@ pub(crate) async fn run_write(
         unlocked = Box::pin(current_of::find_current_row(
             &session.environment(),
             current_of::name_of(cursor, &parameters)?,
-            &table.descriptor,
+            table,
         ))
         .await?;
     }
@@ -145,7 +149,8 @@ pub(crate) async fn run_write(
     let start = session.transaction.as_ref().map_or(0, |it| it.mark + 1);
     let written = attempts(session, plan, &run).await?;
     if let Some(row) = unlocked {
-        Box::pin(row.check(&session.gateway, &table.descriptor, written.affected > 0)).await?;
+        Box::pin(row.check(&session.gateway, table.storing(&row.key), written.affected > 0))
+            .await?;
     }
     drop(guard);
     match answer(session, plan.verb, write.returning(), &run, written, subqueries).await {
@@ -192,6 +197,7 @@ fn new_run(
         command: None,
         removal: Default::default(),
         reads: env.reads.command.pinned().map(|it| it.reads(&env.reads).clone()),
+        members: Members::of(env, table),
     })
 }
 
@@ -214,6 +220,7 @@ pub(crate) fn unbound_run(session: &Session, catalog: &Catalog, table: &Table) -
         command: None,
         removal: Default::default(),
         reads: None,
+        members: Members::of(&session.environment(), table),
     }
 }
 
@@ -235,12 +242,16 @@ pub(crate) async fn write_unbound(
 /// under `session_replication_role = replica`, which clients set to load or empty tables in any
 /// order.
 pub(crate) fn written_as(env: &Environment<'_>, table: &Table) -> Arc<TableDescriptor> {
-    let table = if env.settings.is_replica_role() {
-        table.without_foreign_keys()
-    } else {
-        table.written_as()
-    };
-    session_checks::with_session_values(table, || env.eval_context())
+    descriptor_for(table, env.settings.is_replica_role(), || env.eval_context())
+}
+
+fn descriptor_for(
+    table: &Table,
+    is_replica_role: bool,
+    eval: impl Fn() -> EvalContext,
+) -> Arc<TableDescriptor> {
+    let table = if is_replica_role { table.without_foreign_keys() } else { table.written_as() };
+    session_checks::with_session_values(table, eval)
 }
 
 /// Retries the statement until no row changes concurrently.

@@ -7,13 +7,7 @@ use cortex_shard_api::{ShardError, TableDescriptor};
 /// As in PostgreSQL, the statement fails even if it finds no row. Shards check the rows of
 /// referential actions.
 pub(super) fn require_identity(write: &BoundWrite, table: &TableDescriptor) -> Result<(), PgError> {
-    let Some(published) = &table.published else { return Ok(()) };
-    let check = |is_delete: bool| {
-        let refusal = if is_delete { published.delete_refusal } else { published.update_refusal };
-        refusal.map_or(Ok(()), |refusal| {
-            Err(ShardError::Unidentified { table: table.name.clone(), is_delete, refusal }.into())
-        })
-    };
+    let check = |is_delete: bool| require_change(table, is_delete);
     match write {
         BoundWrite::Insert(insert) => match insert.on_conflict {
             BoundConflict::DoUpdate { .. } => check(false),
@@ -27,4 +21,13 @@ pub(super) fn require_identity(write: &BoundWrite, table: &TableDescriptor) -> R
             MergeChange::Delete => check(true),
         }),
     }
+}
+
+/// Fails if the table is published, and its deletes or updates cannot be sent.
+pub(super) fn require_change(table: &TableDescriptor, is_delete: bool) -> Result<(), PgError> {
+    let Some(published) = &table.published else { return Ok(()) };
+    let refusal = if is_delete { published.delete_refusal } else { published.update_refusal };
+    refusal.map_or(Ok(()), |refusal| {
+        Err(ShardError::Unidentified { table: table.name.clone(), is_delete, refusal }.into())
+    })
 }

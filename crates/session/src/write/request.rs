@@ -25,6 +25,7 @@ use crate::{
 };
 
 /// The state that all requests of one write statement share.
+#[derive(Clone)]
 pub(crate) struct WriteRun {
     pub table: Arc<TableDescriptor>,
     pub related: Arc<[Arc<TableDescriptor>]>,
@@ -49,6 +50,8 @@ pub(crate) struct WriteRun {
     pub removal: RemovalKind,
     /// The snapshots that the statement's queries share.
     pub reads: Option<Arc<StatementReads>>,
+    /// Set if `table` stands for its partitions or children. No request may then use this run.
+    pub members: Option<super::members::Members>,
 }
 
 impl WriteRun {

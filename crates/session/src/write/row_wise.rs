@@ -19,7 +19,7 @@ use cortex_planner::{
 };
 use cortex_row_executor::identity;
 use cortex_shard_api::{
-    Datum, LogIndex, ScalarExpr, ShardId,
+    Datum, LogIndex, Oid, ScalarExpr, ShardId,
     client::{Key, LockedRow, OnConflict, Row, StoredRow},
     key,
     row::{
@@ -169,7 +169,9 @@ pub(super) async fn attempt_row_wise(
                 }
                 return Ok(Attempt::Retry);
             }
-            if changes.iter().any(|it| it.unread_bytes(SkippedColumns::NONE) > 0) {
+            if run.members.is_none()
+                && changes.iter().any(|it| it.unread_bytes(SkippedColumns::NONE) > 0)
+            {
                 writer.run.unreturned = unused_columns(&session.catalog(), &plan.bound, run);
             }
             if !apply_round(session, &mut writer, &plan.bound, changes).await? {
@@ -177,7 +179,7 @@ pub(super) async fn attempt_row_wise(
             }
         }
     }
-    writer.flush(session).await?;
+    writer.finish(session).await?;
     Ok(Attempt::Done(writer.written))
 }
 
@@ -221,7 +223,7 @@ async fn apply(
     // Another part of the statement, or a nested one, has written the row.
     let is_taken = stored.is_none() && target.is_some() && !writer.is_view;
     event.old = match (&stored, target) {
-        (Some(stored), _) => Some(apart::decode(table, &stored.value, SkippedColumns::NONE)?),
+        (Some(stored), _) => Some(writer.decode(stored)?),
         (None, Some((key, _))) if writer.is_view => {
             Some(table_row(&writer.table, &Datum::Text(String::from_utf8_lossy(&key).into())))
         }
@@ -239,7 +241,7 @@ async fn apply(
         }
     }
     if !is_taken {
-        return writer.write(session, event, stored, joined, policy_check).await;
+        return writer.write_to_member(session, (event, stored, joined), policy_check).await;
     }
     // PostgreSQL notices that when it locks the row: for a BEFORE trigger, or else after the checks.
     if !event.has_before_row_trigger() {
@@ -352,18 +354,20 @@ async fn lock_targets(
     changes: &mut [Change<'_>],
     skipped: SkippedColumns,
 ) -> Result<bool, PgError> {
-    let (table, mut is_current) = (writer.run.table.clone(), true);
-    let mut by_shard: BTreeMap<(ShardId, TriggerEvent), Vec<_>> = BTreeMap::new();
+    let mut is_current = true;
+    let mut by_shard: BTreeMap<(ShardId, Oid, TriggerEvent), Vec<_>> = BTreeMap::new();
     for (place, change) in changes.iter().enumerate().filter(|_| !writer.is_view) {
         let Some(target) = change.target.clone() else { continue };
         let claims = writer.claims.as_ref().filter(|_| change.stored.is_none());
         if claims.map_or(Ok(true), |parts| parts.claim(&target.0))? {
-            let group = (key::shard_of_key(&table, &target.0), change.event.kind);
+            let table = writer.storing(&target.0);
+            let group = (key::shard_of_key(table, &target.0), table.oid, change.event.kind);
             by_shard.entry(group).or_default().push((target, place));
         }
     }
-    for ((shard, kind), mut targets) in by_shard {
+    for ((shard, _, kind), mut targets) in by_shard {
         targets.sort();
+        let table = writer.storing(&targets[0].0.0).clone();
         let strength = match kind {
             TriggerEvent::Delete => LockStrength::Update,
             _ => LockStrength::NoKeyUpdate,
@@ -465,10 +469,20 @@ impl Inserter<'_> {
                 ..Event::of_statement(&writer.table, TriggerEvent::Insert, &[])
             };
             let Some(upsert) = &mut self.upsert else {
-                writer.write(session, event, None, Vec::new(), self.policy_check).await?;
+                writer
+                    .write_to_member(session, (event, None, Vec::new()), self.policy_check)
+                    .await?;
                 continue;
             };
-            if writer.admit(session, &mut event, self.policy_check).await? {
+            if let Some(members) = writer.run.members.clone() {
+                Box::pin(writer.upsert_in_member(
+                    session,
+                    &members,
+                    (upsert, event),
+                    self.policy_check,
+                ))
+                .await?;
+            } else if writer.admit(session, &mut event, self.policy_check).await? {
                 Box::pin(upsert.write(session, writer, event)).await?;
             }
         }
@@ -512,7 +526,7 @@ pub(crate) async fn insert_copied(
             }
         }
         if batch.is_empty() {
-            writer.flush(session).await?;
+            writer.finish(session).await?;
             // As in PostgreSQL, COPY ignores the result of an INSTEAD OF trigger.
             let is_view = session.catalog().views.contains_key(&table.descriptor.oid);
             return Ok(if is_view { n_rows } else { writer.written.affected });

@@ -83,6 +83,11 @@ pub(super) struct RowWriter {
     n_bytes: usize,
     /// The number of nested writes when the rows were locked.
     pub n_writes: u64,
+    /// The writers of a family's members, and the member that may have unsent rows.
+    pub members: BTreeMap<usize, RowWriter>,
+    pub current: usize,
+    /// Set in the writer of a member: the written rows that the root has not counted yet.
+    pub finished: Option<Vec<(Event, Row)>>,
 }
 
 /// True if a trigger certainly reads and writes no table.
@@ -125,11 +130,30 @@ impl RowWriter {
         outer: &WriteRun,
         returning: Option<&Returning>,
     ) -> Result<RowWriter, PgError> {
+        RowWriter::with_role(session, table, outer, returning, false)
+    }
+
+    /// Returns the writer of a table that the statement reaches through its parent.
+    pub fn of_member(
+        session: &mut Session,
+        table: &Arc<Table>,
+        outer: &WriteRun,
+    ) -> Result<RowWriter, PgError> {
+        RowWriter::with_role(session, table, outer, None, true)
+    }
+
+    fn with_role(
+        session: &mut Session,
+        table: &Arc<Table>,
+        outer: &WriteRun,
+        returning: Option<&Returning>,
+        is_member: bool,
+    ) -> Result<RowWriter, PgError> {
         let (catalog, oid) = (session.catalog(), table.descriptor.oid);
-        let before = table
-            .triggers
-            .iter()
-            .filter(|it| it.is_for_each_row && it.timing != TriggerTiming::After);
+        let mut functions = BTreeSet::new();
+        let before = (table.members().flat_map(|it| &it.triggers))
+            .filter(|it| it.is_for_each_row && it.timing != TriggerTiming::After)
+            .filter(|it| functions.insert(it.function) || it.condition.is_some());
         let is_observed = session.routines.code.calls
             || !before.into_iter().all(|it| is_self_contained(&catalog, it));
         let list = returning
@@ -141,7 +165,7 @@ impl RowWriter {
         // A shard would run the actions after each request, where later rows could see them.
         let is_early = is_observed || table.descriptor.refers_to_itself() || outer.parts.is_some();
         // A shard would take a moved row for a deleted one.
-        let moves_rows = session.routines.code.moves_rows;
+        let moves_rows = session.routines.code.moves_rows || is_member;
         let cascades = has_keys
             && (is_early
                 || moves_rows
@@ -181,6 +205,7 @@ impl RowWriter {
                 .then_some(command.number),
             removal: RemovalKind::Deleted,
             reads: outer.reads.clone(),
+            members: outer.members.clone(),
         };
         Ok(RowWriter {
             table: table.clone(),
@@ -199,6 +224,9 @@ impl RowWriter {
             pending: Vec::new(),
             n_bytes: 0,
             n_writes: session.routines.n_writes,
+            members: BTreeMap::new(),
+            current: 0,
+            finished: is_member.then(Vec::new),
         })
     }
 
@@ -244,19 +272,42 @@ impl RowWriter {
         joined: Row,
         policy_check: Option<&Returning>,
     ) -> Result<(), PgError> {
+        match self.admit_locked(session, &mut event, stored.as_ref(), policy_check).await? {
+            true if self.is_view => self.done(session, event, joined).await,
+            true => self.push(session, event, stored, joined).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Like `admit`, but fails if the triggers have changed the locked row.
+    pub async fn admit_locked(
+        &mut self,
+        session: &mut Session,
+        event: &mut Event,
+        stored: Option<&StoredRow>,
+        policy_check: Option<&Returning>,
+    ) -> Result<bool, PgError> {
         cortex_limits::check()?;
-        if event.has_before_row_trigger() && self.is_modified(session, stored.as_ref()).await? {
+        if event.has_before_row_trigger() && self.is_modified(session, stored).await? {
             return Err(already_modified(event.kind));
         }
-        if !self.admit(session, &mut event, policy_check).await? {
-            return Ok(());
+        if !self.admit(session, event, policy_check).await? {
+            return Ok(false);
         }
-        if self.is_view {
-            return self.done(session, event, joined).await;
+        if self.is_modified(session, stored).await? {
+            return self.check_unwritten(event).and(Err(already_modified(event.kind)));
         }
-        if self.is_modified(session, stored.as_ref()).await? {
-            return self.check_unwritten(&event).and(Err(already_modified(event.kind)));
-        }
+        Ok(true)
+    }
+
+    /// Adds an admitted change to the batch, and sends the batch if it is due.
+    pub async fn push(
+        &mut self,
+        session: &mut Session,
+        event: Event,
+        stored: Option<StoredRow>,
+        joined: Row,
+    ) -> Result<(), PgError> {
         if self.pending.last().is_some_and(|it| it.event.kind != event.kind) {
             self.flush(session).await?;
         }
@@ -298,7 +349,7 @@ impl RowWriter {
     /// Checks the constraints of a new row that is not written, because the statement has already
     /// changed the old one. PostgreSQL notices that change only afterwards.
     pub fn check_unwritten(&self, event: &Event) -> Result<(), PgError> {
-        if let Some(mut new) = event.new.clone() {
+        if let Some(mut new) = event.new.clone().filter(|_| self.table.family.is_none()) {
             for generated in &self.run.table.generated {
                 if !columns_of(&generated.expr)
                     .into_iter()
@@ -312,7 +363,10 @@ impl RowWriter {
                     )?;
                 }
             }
-            check_changed_row(&self.run.table, event.old.as_deref(), &new, &self.run.eval)?;
+            // The row may have been on its way to another partition.
+            let table =
+                TableDescriptor { bounds: Vec::new(), ..TableDescriptor::clone(&self.run.table) };
+            check_changed_row(&table, event.old.as_deref(), &new, &self.run.eval)?;
         }
         Ok(())
     }
@@ -449,9 +503,6 @@ impl RowWriter {
         for (shard, (places, rows)) in sources {
             self.send_into(session, (shard, WriteOp::Delete { rows }), &places, results).await?;
         }
-        // Only this transaction sees storage that is not published.
-        let published = session.gateway.catalog();
-        let published = published.tables.get(&table.oid).map(|it| it.descriptor.storage);
         let mut targets: BTreeMap<ShardId, (Vec<usize>, Vec<Row>)> = BTreeMap::new();
         let mut restorable = Vec::new();
         for place in moved {
@@ -462,31 +513,11 @@ impl RowWriter {
                     new[at] = old[at].clone();
                 }
             }
-            let [old_place, new_place] = [old, &new].map(|row| Place {
-                shard: key::shard_of_row(table, row),
-                tenant: Tenant::of(table, row),
-            });
+            let new_place = place_of(table, &new);
             let (places, rows) = targets.entry(new_place.shard).or_default();
             places.push(*place);
             rows.push(new);
-            if published != Some(table.storage) {
-                continue;
-            }
-            let (transaction, from, to) =
-                (session.ensure_transaction(), old_place.shard, new_place.shard);
-            // The primary key prevents a second restore.
-            let is_saved = !table.primary_key.is_empty() && {
-                let row = RekeyedRow {
-                    table: table.oid,
-                    storage: table.storage,
-                    from,
-                    to,
-                    values: old.clone(),
-                };
-                transaction.save_row(row, cortex_shard_api::row::encode(table, old).len())
-            };
-            transaction.note_move([old_place, new_place], table, is_saved);
-            let reserves = is_saved && from != to && table.global_indexes().next().is_some();
+            let reserves = self.note_move(session, old, new_place);
             restorable.extend(reserves.then(|| (old.clone(), *place)));
         }
         for (shard, (places, rows)) in targets {
@@ -495,6 +526,32 @@ impl RowWriter {
         }
         let moved = Vec::from_iter(restorable.iter().map(|(old, place)| [old, &results[*place]]));
         session.scope().reserve_old_keys(table, &moved).await
+    }
+
+    /// Records that a row changes its tenant. Returns true if its global keys must stay reserved.
+    pub fn note_move(&self, session: &mut Session, old: &Row, new_place: Place) -> bool {
+        let (table, published) = (&self.run.table, session.gateway.catalog());
+        // Only this transaction sees storage that is not published.
+        if published.tables.get(&table.oid).is_none_or(|it| it.descriptor.storage != table.storage)
+        {
+            return false;
+        }
+        let old_place = place_of(table, old);
+        let (transaction, from, to) =
+            (session.ensure_transaction(), old_place.shard, new_place.shard);
+        // The primary key prevents a second restore.
+        let is_saved = !table.primary_key.is_empty() && {
+            let row = RekeyedRow {
+                table: table.oid,
+                storage: table.storage,
+                from,
+                to,
+                values: old.clone(),
+            };
+            transaction.save_row(row, cortex_shard_api::row::encode(table, old).len())
+        };
+        transaction.note_move([old_place, new_place], table, is_saved);
+        is_saved && from != to && table.global_indexes().next().is_some()
     }
 
     fn operation(&self, changes: Vec<&Pending>) -> WriteOp {
@@ -534,6 +591,16 @@ impl RowWriter {
         event: Event,
         joined: Row,
     ) -> Result<(), PgError> {
+        match &mut self.finished {
+            Some(finished) => finished.push((event.clone(), joined)),
+            None => self.count(&event, joined),
+        }
+        self.queue_actions(session, &event)?;
+        event.queue(session).await?;
+        self.compute_list(session).await
+    }
+
+    pub fn count(&mut self, event: &Event, joined: Row) {
         self.written.affected += 1;
         if self.returns_rows {
             self.written.rows.push(
@@ -548,11 +615,33 @@ impl RowWriter {
                     .collect(),
             );
         }
+    }
+
+    /// Queues the referential actions of a change.
+    pub fn queue_actions(&self, session: &mut Session, event: &Event) -> Result<(), PgError> {
         if self.cascades {
-            let actions = Cascade::all_of(&session.catalog(), &event);
+            let actions = Cascade::all_of(&session.catalog(), event);
             session.routines.level()?.queue.extend(actions.into_iter().map(Queued::Cascade));
         }
-        event.queue(session).await?;
+        Ok(())
+    }
+
+    /// Like `queue_actions`, for an update that has moved its row to another partition.
+    pub fn queue_actions_of_move(
+        &self,
+        session: &mut Session,
+        update: &Event,
+        target: &Table,
+    ) -> Result<(), PgError> {
+        if self.cascades {
+            let actions = Cascade::of_move(&session.catalog(), update, target)?;
+            session.routines.level()?.queue.extend(actions.into_iter().map(Queued::Cascade));
+        }
+        Ok(())
+    }
+
+    /// Computes RETURNING for the last counted row, if that must precede the next write.
+    pub async fn compute_list(&mut self, session: &mut Session) -> Result<(), PgError> {
         if let (Some(list), Some(row)) = (&self.list, self.written.rows.last()) {
             let list =
                 evaluate_all(session, list, row, &self.run.parameters, &self.run.eval).await?;
@@ -560,6 +649,10 @@ impl RowWriter {
         }
         Ok(())
     }
+}
+
+pub(super) fn place_of(table: &TableDescriptor, row: &Row) -> Place {
+    Place { shard: key::shard_of_row(table, row), tenant: Tenant::of(table, row) }
 }
 
 /// Returns the columns that an UPDATE names or its triggers change, other than generated ones.

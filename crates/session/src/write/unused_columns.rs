@@ -43,4 +43,5 @@ pub(super) fn unused_columns(
         .except(stored.generated.iter().map(|it| it.column))
         .except_inputs(stored.generated.iter().map(|it| &it.expr))
         .except_inputs(stored.checks.iter().map(|it| &it.expr))
+        .except_inputs(stored.bound_exprs())
 }

@@ -25,7 +25,7 @@ use super::{
     source::Source,
 };
 use crate::{
-    read::{fast::primary_key, locking::request_locks},
+    read::{fast::locate, locking::request_locks},
     session::{Session, scope::Scope},
 };
 
@@ -34,17 +34,18 @@ pub(super) async fn attempt_update_by_key(
     update: &BoundUpdateByKey,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
-    let Some(key) = primary_key(&update.key, &run.parameters, &run.eval, &run.table)? else {
+    let Some((member, key)) = locate(&update.key, &run.parameters, &run.eval, &update.table)?
+    else {
         return Ok(Attempt::Done(Written::default()));
     };
-    let shard = key::shard_of_key(&run.table, &key);
+    let shard = key::shard_of_key(update.table.storing(&key), &key);
     let op = WriteOp::UpdateByKey {
         key,
         predicate: update.predicate.as_ref().map(|it| run.settle(it)),
         assignments: update.assignments.iter().map(|(at, it)| (*at, run.settle(it))).collect(),
         parameters: run.parameters.clone(),
     };
-    one_request(scope, run, shard, op).await
+    one_request(scope, run, (shard, member), op).await
 }
 
 pub(super) async fn attempt_delete_by_key(
@@ -52,18 +53,19 @@ pub(super) async fn attempt_delete_by_key(
     delete: &BoundDeleteByKey,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
-    let Some(key) = primary_key(&delete.key, &run.parameters, &run.eval, &run.table)? else {
+    let Some((member, key)) = locate(&delete.key, &run.parameters, &run.eval, &delete.table)?
+    else {
         return Ok(Attempt::Done(Written::default()));
     };
-    let shard = key::shard_of_key(&run.table, &key);
+    let table = delete.table.storing(&key);
+    let shard = key::shard_of_key(table, &key);
     let op = WriteOp::DeleteByKey {
         key: key.clone(),
         predicate: delete.predicate.as_ref().map(|it| run.settle(it)),
         parameters: run.parameters.clone(),
     };
-    let attempt = one_request(&mut session.scope(), run, shard, op).await?;
-    if matches!(&attempt, Attempt::Done(it) if it.affected > 0)
-        && has_cursor_on(session, run.table.oid)
+    let attempt = one_request(&mut session.scope(), run, (shard, member), op).await?;
+    if matches!(&attempt, Attempt::Done(it) if it.affected > 0) && has_cursor_on(session, table.oid)
     {
         note_fate(session, key, Fate::Deleted);
     }
@@ -73,10 +75,17 @@ pub(super) async fn attempt_delete_by_key(
 async fn one_request(
     scope: &mut Scope<'_>,
     run: &WriteRun,
-    shard: ShardId,
-    op: WriteOp,
+    (shard, member): (ShardId, usize),
+    mut op: WriteOp,
 ) -> Result<Attempt, PgError> {
-    let outcome = scope.send_request(run, shard, op, Part::Only).await?;
+    let own = run.members.as_ref().map(|members| {
+        members
+            .convert_by_key(member, &mut op)
+            .map(|()| Box::new(members.run(run, member, scope.transaction.as_ref())))
+    });
+    let own = own.transpose()?;
+    let outcome = scope.send_request(own.as_deref().unwrap_or(run), shard, op, Part::Only).await?;
+    let outcome = run.outcome_of(member, outcome);
     let mut written = Written::default();
     Ok(if written.add(outcome) { Attempt::Done(written) } else { Attempt::Retry })
 }

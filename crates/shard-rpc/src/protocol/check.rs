@@ -33,6 +33,10 @@ pub(crate) fn table(table: &TableDescriptor) -> Result<(), Defect> {
         }
     }
     all_below(table.ttl.as_slice(), n, "a TTL column that the table does not have")?;
+    for expr in table.bound_exprs() {
+        let inputs = Vec::from_iter(cortex_shard_api::expr::columns_of(expr));
+        all_below(&inputs, n, "a partition key column that the table does not have")?;
+    }
     for key in &table.foreign_keys {
         all_below(&key.columns, n, "a foreign key column that the table does not have")?;
         if key.columns.len() != key.parent_columns.len() {

@@ -169,6 +169,7 @@ pub fn table(oid: u32, version: u32) -> Arc<TableDescriptor> {
         placement_epoch: 0,
         omits_slot: false,
         published: None,
+        bounds: Vec::new(),
         indexes: vec![],
         checks: vec![],
         foreign_keys: vec![],

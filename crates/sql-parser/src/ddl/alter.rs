@@ -12,6 +12,8 @@ pub struct AlterTable {
     /// The word after ALTER. Each kind has its own errors.
     pub kind: ObjectKind,
     pub name: QualifiedName,
+    #[doc(hidden)]
+    pub is_only: bool,
     pub if_exists: bool,
     pub actions: Vec<AlterAction>,
 }
@@ -136,6 +138,8 @@ pub enum AlterAction {
     /// CLUSTER ON, or SET WITHOUT CLUSTER for `None`.
     #[doc(hidden)]
     ClusterOn(Option<String>),
+    #[doc(hidden)]
+    Lineage(super::lineage::LineageChange),
     /// SET STORAGE, SET COMPRESSION, or SET or RESET of a column's options. RESET has no values.
     #[doc(hidden)]
     SetHints {

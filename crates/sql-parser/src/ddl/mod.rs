@@ -28,7 +28,10 @@ mod parse_table;
 
 pub mod split_points;
 
+#[doc(hidden)]
+pub mod lineage;
 mod parse_index;
+mod parse_lineage;
 
 mod parse_alter;
 
@@ -238,6 +241,9 @@ pub enum DdlCommand {
     },
     Truncate {
         tables: Vec<QualifiedName>,
+        /// The positions in `tables` that have ONLY.
+        #[doc(hidden)]
+        only: Vec<usize>,
         restart_identity: bool,
         cascade: bool,
     },
@@ -334,6 +340,8 @@ pub struct CreateTable {
     /// `WITH (...)`; SHARD BY is in it as `shard_by`.
     pub options: Vec<(String, String)>,
     pub as_query: Option<AsQuery>,
+    #[doc(hidden)]
+    pub lineage: lineage::LineageClauses,
 }
 
 /// The action on a temporary table at commit.
@@ -591,6 +599,8 @@ pub struct CreateIndex {
     pub unique: bool,
     pub concurrently: bool,
     pub table: QualifiedName,
+    #[doc(hidden)]
+    pub is_only: bool,
     pub definition: IndexDefinition,
 }
 

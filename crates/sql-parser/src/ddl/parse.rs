@@ -413,18 +413,15 @@ impl Cursor<'_, '_> {
 
     fn truncate(&mut self) -> Parsed<DdlCommand> {
         self.eat("table");
-        let tables = self.list(|cursor| {
-            cursor.eat("only");
-            let name = cursor.qualified_name()?;
-            cursor.eat_token(&Token::Mul);
-            Ok(name)
-        })?;
+        let listed = self.list(Self::relation_or_only)?;
+        let only = (0..listed.len()).filter(|at| listed[*at].1).collect();
+        let tables = listed.into_iter().map(|it| it.0).collect();
         let restart_identity = self.eat("restart identity") || {
             self.eat("continue identity");
             false
         };
         let cascade = self.cascade();
-        Ok(DdlCommand::Truncate { tables, restart_identity, cascade })
+        Ok(DdlCommand::Truncate { tables, only, restart_identity, cascade })
     }
 }
 

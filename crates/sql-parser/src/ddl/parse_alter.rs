@@ -31,10 +31,10 @@ impl Cursor<'_, '_> {
             _ => {}
         }
         let if_exists = self.if_exists();
-        if kind == ObjectKind::Table {
-            self.eat("only");
-        }
-        let name = self.qualified_name()?;
+        let (name, is_only) = match kind {
+            ObjectKind::Table => self.relation_or_only()?,
+            _ => (self.qualified_name()?, false),
+        };
         self.eat_token(&Token::Mul);
         if kind == ObjectKind::Sequence
             && !self.at("rename")
@@ -45,7 +45,7 @@ impl Cursor<'_, '_> {
             return Ok(DdlCommand::AlterSequence { name, if_exists, options });
         }
         let actions = self.list(Self::alter_action)?;
-        Ok(DdlCommand::AlterTable(AlterTable { kind, name, if_exists, actions }))
+        Ok(DdlCommand::AlterTable(AlterTable { kind, name, is_only, if_exists, actions }))
     }
 
     fn alter_extension(&mut self) -> Parsed<DdlCommand> {
@@ -73,6 +73,7 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::AlterTable(AlterTable {
             kind: ObjectKind::Schema,
             name,
+            is_only: false,
             if_exists: false,
             actions: vec![AlterAction::OwnerTo(owner)],
         }))
@@ -82,6 +83,9 @@ impl Cursor<'_, '_> {
         let position = self.position();
         if self.eat("add") {
             return self.alter_add();
+        }
+        if let Some(change) = self.lineage_change()? {
+            return Ok(AlterAction::Lineage(change));
         }
         if self.eat("drop constraint") {
             let if_exists = self.if_exists();
@@ -187,10 +191,7 @@ impl Cursor<'_, '_> {
         if ALREADY_SO.iter().any(|words| self.eat(words)) {
             return Ok(AlterAction::AlreadySo);
         }
-        const KNOWN: &[&str] = &[
-            "set", "reset", "enable", "disable", "inherit", "no", "of", "not", "force", "attach",
-            "detach",
-        ];
+        const KNOWN: &[&str] = &["set", "reset", "enable", "disable", "no", "of", "not", "force"];
         match self.peek_word() {
             Some(word) if KNOWN.contains(&word.as_str()) => Err(ParseError::unsupported(
                 format!("ALTER ... {} is not supported", word.to_uppercase()),

@@ -42,8 +42,7 @@ impl Cursor<'_, '_> {
         let name =
             if self.at("on") && !if_not_exists { None } else { Some(self.qualified_name()?) };
         self.expect("on")?;
-        self.eat("only");
-        let table = self.qualified_name()?;
+        let (table, is_only) = self.relation_or_only()?;
         let position = self.position();
         let method = if self.eat("using") { self.name()? } else { "btree".to_owned() };
         let vector_method = match method.as_str() {
@@ -64,6 +63,7 @@ impl Cursor<'_, '_> {
             unique,
             concurrently,
             table,
+            is_only,
             definition,
         }))
     }
@@ -116,7 +116,7 @@ impl Cursor<'_, '_> {
         Err(ParseError::new(ParseErrorKind::InvalidObjectDefinition, message).at(position))
     }
 
-    fn index_column(&mut self, method: &str) -> Parsed<IndexColumnDefinition> {
+    pub(super) fn index_column(&mut self, method: &str) -> Parsed<IndexColumnDefinition> {
         let (key, inner) = without_collation(self.index_expression()?);
         let (collation, named_collation) =
             if self.at("collate") { self.collation_clause()? } else { inner };

@@ -90,15 +90,7 @@ impl Cursor<'_, '_> {
     }
 
     fn publication_table(&mut self) -> Parsed<PublicationTable> {
-        // No table has children, so ONLY and * select the same table.
-        let is_only = self.eat("only");
-        let is_enclosed = is_only && self.eat_token(&Token::LParen);
-        let name = self.qualified_name()?;
-        if is_enclosed {
-            self.expect_token(&Token::RParen)?;
-        } else if !is_only {
-            self.eat_token(&Token::Mul);
-        }
+        let (name, is_only) = self.relation_or_only()?;
         let columns =
             if self.at_token(&Token::LParen) { self.names_in_parentheses()? } else { Vec::new() };
         let mut filter = None;
@@ -107,7 +99,7 @@ impl Cursor<'_, '_> {
             filter = Some(self.expr()?);
             self.expect_token(&Token::RParen)?;
         }
-        Ok(PublicationTable { name, columns, filter })
+        Ok(PublicationTable { name, is_only, columns, filter })
     }
 
     /// Parses the rest of REPLICA IDENTITY.

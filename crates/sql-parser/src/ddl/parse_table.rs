@@ -1,6 +1,6 @@
 //! CREATE TABLE: columns, constraints, LIKE, storage parameters, SHARD BY.
 
-use cortex_shard_api::descriptor::ReferentialAction;
+use cortex_shard_api::{SqlType, TypeMod, descriptor::ReferentialAction};
 use sqlparser::tokenizer::Token;
 
 use super::{
@@ -32,6 +32,7 @@ impl Cursor<'_, '_> {
             likes: Vec::new(),
             options: Vec::new(),
             as_query: None,
+            lineage: Default::default(),
         })
     }
 
@@ -69,10 +70,12 @@ impl Cursor<'_, '_> {
     }
 
     fn rest_of_table(&mut self, mut table: CreateTable) -> Parsed<DdlCommand> {
-        if self.at("partition") || self.at("of") {
+        if self.eat("partition of") {
+            return self.rest_of_partition(table);
+        } else if self.at("of") {
             return Err(ParseError::unsupported(
-                "partitions and typed tables are not supported",
-                "Shard the table: WITH (shard_by = 'range(column)').",
+                "typed tables are not supported",
+                "LIKE copies the columns of another table.",
             )
             .at(self.position()));
         }
@@ -85,13 +88,39 @@ impl Cursor<'_, '_> {
                 self.table_elements(&mut table)?;
             }
         }
+        if self.eat("inherits") {
+            table.lineage.parents = self.enclosed(|it| it.list(Self::qualified_name))?;
+        }
         self.table_tail(&mut table)?;
-        if self.eat("as") {
+        if table.lineage == Default::default() && self.eat("as") {
             let query = self.query_or_execute()?;
             table.as_query = Some(AsQuery { query, names, with_data: self.with_data() });
         } else if !names.is_empty() || !has_elements {
             return Err(self.unexpected());
         }
+        Ok(DdlCommand::CreateTable(Box::new(table)))
+    }
+
+    fn rest_of_partition(&mut self, mut table: CreateTable) -> Parsed<DdlCommand> {
+        table.lineage.parents.push(self.qualified_name()?);
+        let element = |cursor: &mut Self| {
+            if cursor.at_table_constraint() {
+                let constraint = cursor.table_constraint()?;
+                cursor.not_valid(&constraint)?;
+                table.constraints.push(constraint);
+                return Ok(());
+            }
+            let (position, name) = (cursor.position(), cursor.name()?);
+            cursor.eat("with options");
+            let untyped = ColumnDefinition::plain(name, TypeMod::plain(SqlType::Unknown));
+            table.columns.push(cursor.column_options(ColumnDefinition { position, ..untyped })?);
+            Ok(())
+        };
+        if self.at_token(&Token::LParen) {
+            self.enclosed(|it| it.list(element))?;
+        }
+        table.lineage.bound = Some(self.bound_clause()?);
+        self.table_tail(&mut table)?;
         Ok(DdlCommand::CreateTable(Box::new(table)))
     }
 
@@ -195,18 +224,9 @@ impl Cursor<'_, '_> {
                     )
                     .at(position));
                 }
-            } else if self.at("partition") {
-                return Err(ParseError::unsupported(
-                    "PARTITION BY is not supported",
-                    "Shard the table: WITH (shard_by = 'range(column)') or 'hash(column)'.",
-                )
-                .at(position));
-            } else if self.at("inherits") {
-                return Err(ParseError::unsupported(
-                    "table inheritance is not supported",
-                    "LIKE copies the columns of another table.",
-                )
-                .at(position));
+            } else if !table.materialized && table.lineage.key.is_none() && self.eat("partition by")
+            {
+                table.lineage.key = Some(self.partition_key()?);
             } else if self.eat("on commit") {
                 if table.name.schema.as_deref() != Some(TEMPORARY_SCHEMA) {
                     return Err(ParseError::new(
@@ -265,12 +285,15 @@ impl Cursor<'_, '_> {
         let position = self.position();
         let name = self.name()?;
         let ty = self.type_name()?;
-        let mut column = ColumnDefinition {
+        self.column_options(ColumnDefinition {
             serial: ty.serial,
             named_type: ty.named,
             position,
             ..ColumnDefinition::plain(name, ty.ty)
-        };
+        })
+    }
+
+    fn column_options(&mut self, mut column: ColumnDefinition) -> Parsed<ColumnDefinition> {
         loop {
             let position = self.position();
             let constraint_name = if self.eat("constraint") { Some(self.name()?) } else { None };

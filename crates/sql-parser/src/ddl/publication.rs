@@ -42,6 +42,7 @@ pub struct PublicationObjects {
 #[derive(Clone, Debug, PartialEq)]
 pub struct PublicationTable {
     pub name: QualifiedName,
+    pub is_only: bool,
     /// Empty without a column list.
     pub columns: Vec<String>,
     pub filter: Option<SourceExpr>,

@@ -145,7 +145,7 @@ fn factor(parser: &mut Parser) -> Parsing<TableFactor> {
         let with_ordinality = parser.eat("with ordinality");
         return Ok(listed(lateral, start, vec![call], with_ordinality, alias(parser)?));
     }
-    let name = relation_name(parser)?;
+    let (name, is_only) = relation_name(parser)?;
     if lateral || parser.is(0, &Token::LParen) {
         let args = parser.parenthesized(call::arguments)?;
         let with_ordinality = parser.eat("with ordinality");
@@ -155,7 +155,7 @@ fn factor(parser: &mut Parser) -> Parsing<TableFactor> {
         };
         return Ok(function(lateral, name, args, with_ordinality, alias));
     }
-    let mut table = table(name, alias(parser)?);
+    let mut table = marks::with_only(table(name, alias(parser)?), is_only);
     if let TableFactor::Table { sample: clause, .. } = &mut table {
         *clause = parser.after("tablesample", sample)?;
     }
@@ -198,18 +198,19 @@ fn listed(
     TableFactor::Function { lateral, name, args, with_ordinality, alias }
 }
 
-/// Reads `t`, `t *`, `ONLY t` or `ONLY (t)`, which are equal because tables have no children.
-pub(super) fn relation_name(parser: &mut Parser) -> Parsing<ObjectName> {
+/// Reads `t`, `t *`, `ONLY t` or `ONLY (t)`. Returns true for ONLY.
+pub(super) fn relation_name(parser: &mut Parser) -> Parsing<(ObjectName, bool)> {
     if matches!(parser.ahead(1).token, Token::Word(_) | Token::LParen) && parser.eat("only") {
         let is_enclosed = parser.is(0, &Token::LParen);
-        return if is_enclosed { parser.parenthesized(Words::name) } else { parser.name() };
+        let name = if is_enclosed { parser.parenthesized(Words::name) } else { parser.name() };
+        return Ok((name?, true));
     }
     if parser.at_any(&["select", "from", "where"]) {
         return parser.fail();
     }
     let name = parser.name()?;
     let _ = parser.consume_token(&Token::Mul);
-    Ok(name)
+    Ok((name, false))
 }
 
 pub(super) fn table(name: ObjectName, alias: Option<TableAlias>) -> TableFactor {

@@ -19,8 +19,8 @@ use crate::overriding::Overriding;
 pub(super) fn merge(parser: &mut Parser) -> Parsing<Statement> {
     let merge_token = AttachedToken(parser.next_token());
     parser.require("into")?;
-    let name = from::relation_name(parser)?;
-    let table = from::table(name, from::alias(parser)?);
+    let (name, is_only) = from::relation_name(parser)?;
+    let table = crate::marks::with_only(from::table(name, from::alias(parser)?), is_only);
     parser.require("using")?;
     let source = from::joined_table(parser)?;
     let source = match source.joins.is_empty() {

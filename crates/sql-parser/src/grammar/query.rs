@@ -174,7 +174,8 @@ fn operand(parser: &mut Parser) -> Parsing<SetExpr> {
     } else if parser.at("table") {
         let mut select = empty_select(parser.next_token());
         select.projection.push(SelectItem::Wildcard(WildcardAdditionalOptions::default()));
-        let relation = from::table(from::relation_name(parser)?, None);
+        let (name, is_only) = from::relation_name(parser)?;
+        let relation = marks::with_only(from::table(name, None), is_only);
         select.from.push(TableWithJoins { relation, joins: Vec::new() });
         Ok(SetExpr::Select(select))
     } else {

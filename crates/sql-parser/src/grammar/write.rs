@@ -202,9 +202,10 @@ pub(super) fn assignment(parser: &mut Parser) -> Parsing<Assignment> {
 
 /// Reads the table of UPDATE or DELETE.
 fn target(parser: &mut Parser) -> Parsing<TableWithJoins> {
-    let name = from::relation_name(parser)?;
+    let (name, is_only) = from::relation_name(parser)?;
     let alias = if parser.at("set") { None } else { from::alias(parser)? };
-    Ok(TableWithJoins { relation: from::table(name, alias), joins: Vec::new() })
+    let relation = marks::with_only(from::table(name, alias), is_only);
+    Ok(TableWithJoins { relation, joins: Vec::new() })
 }
 
 fn condition(parser: &mut Parser) -> Parsing<Option<Expr>> {

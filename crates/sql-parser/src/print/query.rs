@@ -169,7 +169,7 @@ impl Printer {
         const ORDINALITY: &str = " WITH ORDINALITY";
         match factor {
             TableFactor::Table { name, alias, args, with_ordinality, sample, .. } => {
-                self.name(name);
+                self.text_if(marks::is_only(factor), "ONLY ").name(name);
                 if let Some(args) = args {
                     self.text("(").list(&args.args, Self::argument).text(")");
                 }

@@ -59,8 +59,11 @@ impl Printer {
             Ast::Call(call) => self.text("CALL ").expr(call),
             Ast::Subscription(command) => self.subscription(command),
             Ast::Checkpoint => self.text("CHECKPOINT"),
-            Ast::LockTable(LockTable { tables, mode, nowait }) => {
-                self.text("LOCK TABLE ").list(tables, |it, name| it.dotted(name));
+            Ast::LockTable(LockTable { tables, only, mode, nowait }) => {
+                let tables = Vec::from_iter(tables.iter().enumerate());
+                self.text("LOCK TABLE ").list(&tables, |it, (at, name)| {
+                    it.text_if(only.contains(at), "ONLY ").dotted(name)
+                });
                 self.text(" IN ").text(mode.words()).text(" MODE").text_if(*nowait, " NOWAIT")
             }
             Ast::Prepare { name, types, statement } => {

@@ -28,6 +28,7 @@ mod definitions;
 
 mod privileges;
 
+mod partitions;
 mod publications;
 mod schema_objects;
 
@@ -119,11 +120,14 @@ impl Call<'_> {
                 procedures::definition(self.oid(0).unwrap_or_default()).map(maybe_text)
             }
             // Objects of these kinds do not exist, so there is nothing to print.
-            "pg_get_triggerdef"
-            | "pg_get_function_sqlbody"
-            | "pg_get_function_arg_default"
-            | "pg_get_partkeydef"
-            | "pg_get_partition_constraintdef" => Ok(Datum::Null),
+            "pg_get_triggerdef" | "pg_get_function_sqlbody" | "pg_get_function_arg_default" => {
+                Ok(Datum::Null)
+            }
+            "pg_get_partkeydef"
+            | "pg_get_partition_constraintdef"
+            | "pg_partition_ancestors"
+            | "pg_partition_root"
+            | "pg_partition_tree" => Ok(self.about_partitions(name)),
             "pg_statistics_obj_is_visible" => Ok(self.statistics_are_visible()),
             "pg_table_is_visible" => self.table_is_visible(),
             "pg_type_is_visible" => Ok(self.type_is_visible()),

@@ -10,7 +10,7 @@ use cortex_planner::catalog::{
     vector_classes::VectorMethod,
 };
 use cortex_shard_api::{
-    Datum, Oid, SqlType, TypeMod, ValueError,
+    Datum, Oid, SqlType, StorageId, TypeMod, ValueError,
     value::{ValueSettings, text::format},
 };
 
@@ -18,7 +18,7 @@ use super::{
     Source,
     indexes::{BTREE, key_collations, method_oid},
     privileges::{acl_items, acl_of},
-    rows::{Rows, letter, oid, text, text_array},
+    rows::{Rows, letter, maybe_text, oid, text, text_array},
     source::Fill,
 };
 use crate::row_types;
@@ -194,6 +194,16 @@ fn table_classes(catalog: &Catalog, table: &Table, is_dump: bool, rows: &mut Row
     let persistence = persistence(catalog, table.schema, table.unlogged);
     let names = table.relation_names();
     let dumped = is_dump.then(|| dumped_options(catalog, table));
+    let (is_partitioned, bound) = (table.is_partitioned(), table.lineage.bound.as_ref());
+    let has_children = Datum::Bool(catalog.has_children(descriptor.oid));
+    let file = |storage: StorageId| Datum::Oid(if is_partitioned { 0 } else { storage.0 });
+    let kind = if definition.is_some() {
+        'm'
+    } else if is_partitioned {
+        'p'
+    } else {
+        'r'
+    };
     let refers = !descriptor.foreign_keys.is_empty() || !descriptor.referenced_by.is_empty();
     rows.push([
         ("oid", oid(descriptor.oid)),
@@ -201,15 +211,18 @@ fn table_classes(catalog: &Catalog, table: &Table, is_dump: bool, rows: &mut Row
         ("relnamespace", oid(table.schema)),
         ("reltype", oid(row_types::of(descriptor.oid))),
         ("relowner", oid(table.owner)),
-        ("relam", oid(HEAP)),
+        ("relam", oid(if is_partitioned { Oid::INVALID } else { HEAP })),
+        ("relhassubclass", has_children.clone()),
+        ("relispartition", Datum::Bool(bound.is_some())),
+        ("relpartbound", maybe_text(bound.map(deparse::partition::bound_definition))),
         ("relacl", acl_of(catalog, descriptor.oid)),
         ("relrowsecurity", Datum::Bool(table.row_security.is_enabled)),
         ("relforcerowsecurity", Datum::Bool(table.row_security.is_forced)),
-        ("relfilenode", Datum::Oid(descriptor.storage.0)),
+        ("relfilenode", file(descriptor.storage)),
         ("reltuples", Datum::Float4(-1.0)),
         ("relhasindex", Datum::Bool(names.len() > 1)),
         ("relpersistence", persistence.clone()),
-        ("relkind", letter(if definition.is_some() { 'm' } else { 'r' })),
+        ("relkind", letter(kind)),
         ("relnatts", Datum::Int2(descriptor.columns.len() as i16)),
         ("relchecks", Datum::Int2(table.own_checks().count() as i16)),
         ("relhastriggers", Datum::Bool(refers || !table.triggers.is_empty())),
@@ -236,9 +249,14 @@ fn table_classes(catalog: &Catalog, table: &Table, is_dump: bool, rows: &mut Row
                 oid(method
                     .map_or(index.map_or(BTREE, super::indexes::stored_method_oid), method_oid)),
             ),
-            ("relfilenode", Datum::Oid(storage.0)),
+            ("relfilenode", file(storage)),
             ("relpersistence", persistence.clone()),
-            ("relkind", letter('i')),
+            ("relkind", letter(if is_partitioned { 'I' } else { 'i' })),
+            (
+                "relhassubclass",
+                if is_partitioned { has_children.clone() } else { Datum::Bool(false) },
+            ),
+            ("relispartition", Datum::Bool(table.lineage.origins.contains_key(&oid_of_index))),
             ("relnatts", Datum::Int2(columns as i16)),
             ("relispopulated", Datum::Bool(true)),
             ("relreplident", letter('n')),
@@ -283,6 +301,8 @@ struct Attribute<'a> {
     domain: Option<Oid>,
     collation: u32,
     dropped: bool,
+    is_local: bool,
+    n_parents: usize,
     acl: Datum,
 }
 
@@ -303,6 +323,8 @@ impl<'a> Attribute<'a> {
             domain: None,
             collation: collation_of(ty.ty, None),
             dropped: false,
+            is_local: true,
+            n_parents: 0,
             acl: Datum::Null,
         }
     }
@@ -367,7 +389,8 @@ impl<'a> Attribute<'a> {
             ("attgenerated", text(if self.is_generated { "s" } else { "" })),
             ("attacl", self.acl.clone()),
             ("attisdropped", Datum::Bool(self.dropped)),
-            ("attislocal", Datum::Bool(true)),
+            ("attislocal", Datum::Bool(self.is_local)),
+            ("attinhcount", Datum::Int4(self.n_parents as i32)),
             ("attcollation", Datum::Oid(self.collation)),
         ]);
     }
@@ -457,6 +480,8 @@ fn table_attributes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
             domain: extra.and_then(|extra| extra.domain),
             collation: collation_of(column.ty.ty, extra.and_then(|extra| extra.collation)),
             dropped: column.dropped,
+            is_local: !table.lineage.inherited_columns.contains(&position),
+            n_parents: catalog.n_column_parents(table, &column.name),
             acl: table
                 .grants
                 .columns

@@ -77,7 +77,7 @@ pub fn constraints<'a>(catalog: &Catalog, table: &'a Table) -> Vec<Constraint<'a
             deferral: None,
         });
     }
-    for key in &descriptor.foreign_keys {
+    for key in table.own_foreign_keys() {
         constraints.push(Constraint {
             oid: key.oid,
             name: &key.name,
@@ -146,6 +146,16 @@ fn pg_constraint(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError>
     Ok(())
 }
 
+/// Returns the constraint of a partition's parent that this one implements.
+fn origin(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>) -> Option<Oid> {
+    if constraint.foreign_key.is_some() {
+        return table.lineage.origins.get(&constraint.oid).copied();
+    }
+    let index = *table.lineage.origins.get(&constraint.index)?;
+    let mut of_parent = constraints(catalog, catalog.index(index)?.0).into_iter();
+    of_parent.find(|it| it.index == index && it.foreign_key.is_none()).map(|it| it.oid)
+}
+
 fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mut Rows) {
     let numbers = |columns: &[usize]| int2_array(columns.iter().map(|column| *column as i16 + 1));
     let key = constraint.foreign_key;
@@ -153,6 +163,16 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
     let letter_of = |action: Option<ReferentialAction>| letter(action.map_or(' ', action_letter));
     let names = deparse::column_names(table);
     let check = constraint.check.and_then(|position| table.descriptor.checks.get(position));
+    let origin = origin(catalog, table, constraint);
+    let is_local = origin.is_none() && !table.lineage.inherited_checks.contains(&constraint.oid);
+    let n_parents = match check {
+        Some(check) => catalog.n_check_parents(table, &check.name),
+        None => usize::from(origin.is_some()),
+    };
+    let is_inherited = match constraint.kind {
+        'c' => !table.no_inherit.contains(&constraint.oid),
+        _ => origin.is_some() || key.is_some() && table.is_partitioned(),
+    };
     let equality = |columns: &[usize]| {
         oid_array(columns.iter().map(|column| equality_of(table.descriptor.columns[*column].ty.ty)))
     };
@@ -171,11 +191,10 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
         ("confdeltype", letter_of(key.map(|key| key.on_delete))),
         ("confmatchtype", letter(key.map_or(' ', |key| if key.match_full { 'f' } else { 's' }))),
         ("confdelsetcols", delete_sets.map_or(Datum::Null, |columns| numbers(columns))),
-        ("conislocal", Datum::Bool(true)),
-        (
-            "connoinherit",
-            Datum::Bool(constraint.kind != 'c' || table.no_inherit.contains(&constraint.oid)),
-        ),
+        ("conparentid", oid(origin.unwrap_or(Oid::INVALID))),
+        ("conislocal", Datum::Bool(is_local)),
+        ("coninhcount", Datum::Int4(n_parents as i32)),
+        ("connoinherit", Datum::Bool(!is_inherited)),
         ("conkey", numbers(&constraint.columns)),
         ("confkey", key.map_or(Datum::Null, |key| numbers(&key.parent_columns))),
         ("conpfeqop", key.map_or(Datum::Null, |key| equality(&key.columns))),

@@ -123,7 +123,7 @@ fn describe_table(catalog: &Catalog, table: &Table, lines: &mut Lines<'_>) {
     let schema = document_schema(descriptor).map(|(check, _)| check);
     let checks = descriptor.checks.iter().filter(|check| schema != Some(check.oid));
     let checks = checks.map(|check| ("check", &check.name, check.oid));
-    let keys = descriptor.foreign_keys.iter().map(|key| ("foreign key", &key.name, key.oid));
+    let keys = table.own_foreign_keys().map(|key| ("foreign key", &key.name, key.oid));
     for (kind, name, constraint) in checks.chain(keys) {
         let name_of = |oid| deparse::relation_name(catalog, oid);
         let definition = deparse::constraint_definition(catalog, constraint, true, &name_of);

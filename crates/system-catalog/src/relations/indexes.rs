@@ -97,7 +97,7 @@ static OPERATOR_CLASSES: LazyLock<HashMap<u32, u32>> = LazyLock::new(|| {
     classes
 });
 
-fn operator_class(ty: SqlType) -> u32 {
+pub(super) fn operator_class(ty: SqlType) -> u32 {
     const ANY_ARRAY: u32 = 2277;
     let input = match ty {
         SqlType::Varchar => SqlType::Text.oid(),
@@ -378,7 +378,7 @@ impl IndexRow {
                 ),
             ),
             ("indisclustered", Datum::Bool(table.hints.clustered_on == Some(self.oid))),
-            ("indisvalid", Datum::Bool(true)),
+            ("indisvalid", Datum::Bool(!table.lineage.incomplete.contains(&self.oid))),
             ("indisready", Datum::Bool(true)),
             ("indislive", Datum::Bool(true)),
             ("indkey", int2_array(keys.columns)),

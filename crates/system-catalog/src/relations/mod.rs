@@ -115,6 +115,7 @@ mod columns;
 mod text_search;
 mod ttl;
 
+mod lineage;
 mod live;
 
 mod narrowing;
@@ -142,7 +143,7 @@ enum Content {
 
 static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = LazyLock::new(|| {
     let mut contents = HashMap::new();
-    let lists: [(&str, &[(&str, Fill)]); 20] = [
+    let lists: [(&str, &[(&str, Fill)]); 21] = [
         ("pg_catalog", extended_statistics::RELATIONS),
         ("pg_catalog", publications::RELATIONS),
         ("pg_catalog", citus::RELATIONS),
@@ -152,6 +153,7 @@ static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = Lazy
         ("information_schema", privileges::STANDARD_RELATIONS),
         ("pg_catalog", classes::RELATIONS),
         ("pg_catalog", indexes::RELATIONS),
+        ("pg_catalog", lineage::RELATIONS),
         ("pg_catalog", user_types::RELATIONS),
         ("pg_catalog", constraints::RELATIONS),
         ("pg_catalog", dependencies::RELATIONS),

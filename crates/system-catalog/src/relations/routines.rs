@@ -129,6 +129,12 @@ fn pg_trigger(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         rows.push([
             ("oid", oid(trigger.oid)),
             ("tgrelid", oid(relation)),
+            ("tgparentid", {
+                let table = source.catalog.tables.get(&relation);
+                oid(table
+                    .and_then(|it| it.lineage.origins.get(&trigger.oid).copied())
+                    .unwrap_or_default())
+            }),
             ("tgname", text(&trigger.name)),
             ("tgfoid", oid(trigger.function)),
             ("tgtype", Datum::Int2(trigger_type(trigger))),

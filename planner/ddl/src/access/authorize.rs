@@ -277,7 +277,16 @@ impl Ddl<'_> {
         }
         for (oid, old, new) in before.tables.changes(&self.catalog.tables) {
             if let DdlCommand::Truncate { restart_identity, .. } = command {
-                authority.require(*oid, Privileges::TRUNCATE)?;
+                // The privilege on a table covers its descendants.
+                let is_emptied =
+                    |it: &Oid| {
+                        before.tables.get(it).zip(self.catalog.tables.get(it)).is_some_and(
+                            |(old, new)| old.descriptor.storage != new.descriptor.storage,
+                        )
+                    };
+                if !new.is_some_and(|it| it.lineage.parents.iter().any(is_emptied)) {
+                    authority.require(*oid, Privileges::TRUNCATE)?;
+                }
                 let sequences =
                     self.owned_sequences(*oid).into_iter().filter(|_| *restart_identity);
                 sequences.into_iter().try_for_each(|it| authority.require_owner(it))?;
@@ -325,9 +334,8 @@ impl Ddl<'_> {
             .try_for_each(|(_, ty)| self.require_type(*ty))?;
         let known_keys = old.map_or(&[][..], |it| &it.descriptor.foreign_keys);
         let mut added = new
-            .descriptor
-            .foreign_keys
-            .iter()
+            .own_foreign_keys()
+            .filter(|key| !new.lineage.origins.contains_key(&key.oid))
             .filter(|key| known_keys.iter().all(|it| it.oid != key.oid));
         added.try_for_each(|key| self.authorize_reference(key))
     }

@@ -210,6 +210,12 @@ impl Ddl<'_> {
             let message = format!("conflicting or redundant {clauses} for table \"{name}\"");
             return Err(PlanError::new(PlanErrorKind::DuplicateObject, message));
         }
+        // Partitions are published through their parent, also those that are added later.
+        for (oid, listed) in tables.clone().into_iter().filter(|it| !it.1.is_only) {
+            for child in self.catalog.descendants(oid).into_iter().filter(|it| !it.is_partition()) {
+                tables.entry(child.descriptor.oid).or_insert(listed);
+            }
+        }
         Ok(tables)
     }
 

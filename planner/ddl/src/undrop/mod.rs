@@ -46,6 +46,7 @@ impl Ddl<'_> {
             table.set_constraint_properties(key.oid, ConstraintProperties::default());
         }
         table.descriptor = table.without_foreign_keys();
+        table.leave_parents();
         // The drop has raised the fence by one.
         Arc::make_mut(&mut table.descriptor).version += 2;
         // Copies of its rows are no changes, and its publications may have changed since.

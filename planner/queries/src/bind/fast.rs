@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cortex_functions::{
     registry::{Volatility, is_routine},
-    scalar::always_fails,
+    scalar::{always_fails, columns_of},
 };
 use cortex_shard_api::{ScalarExpr, SqlType, TypeMod};
 use sqlparser::ast::{
@@ -119,6 +119,8 @@ impl Binder<'_> {
         if !self.admit_whole_table(&table, schema.as_deref()) {
             return None;
         }
+        let is_only = cortex_sql_parser::marks::is_only(&from.relation);
+        let table = if is_only { table } else { self.namespace.catalog.with_family(table).ok()? };
         let alias = alias.as_ref().map(|alias| fold_ident(&alias.name));
         let scope = Scope::of_table(&table, alias.as_deref());
         Some((table, scope))
@@ -163,6 +165,11 @@ impl Binder<'_> {
         }
         // The analytic path reports the error, whether or not a row matches.
         if predicate.iter().chain(&projection).any(always_fails) {
+            return None;
+        }
+        if let Some(hidden) = table.table_oid_position()
+            && predicate.iter().chain(&projection).any(|it| columns_of(it).contains(&hidden))
+        {
             return None;
         }
         let plain_columns = projection

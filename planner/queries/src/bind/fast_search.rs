@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cortex_shard_api::{ScalarExpr, SqlType};
+use cortex_shard_api::{ScalarExpr, SqlType, client::Arbiter};
 use sqlparser::ast::Query;
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     search::{FirstKey, Search, TableRows, needs_ties, over_found},
 };
 use crate::{
-    catalog::Table,
+    catalog::{Table, family::Member},
     query::select::{SortTarget, StageSort},
 };
 
@@ -50,6 +50,23 @@ pub struct FastSearch {
 }
 
 impl FastSearch {
+    /// Returns the search in one member of the table's family. It finds only rows with a vector.
+    #[doc(hidden)]
+    pub fn in_member(&self, member: &Member) -> Option<FastSearch> {
+        let Arbiter::Index(index) = member.own_index(&self.table, Arbiter::Index(self.index))?
+        else {
+            return None;
+        };
+        Some(FastSearch {
+            table: member.table.clone(),
+            index,
+            filter: self.filter.as_ref().map(|it| member.own_expr(it)),
+            read: member.positions(&self.read),
+            may_lack_vector: false,
+            ..self.clone()
+        })
+    }
+
     /// True if the search must return all rows that tie with the last one.
     pub fn needs_ties(&self) -> bool {
         let columns = self.further_keys.iter().map(|key| match key.expr {
@@ -122,6 +139,12 @@ impl Binder<'_> {
         let projection = exprs.iter().map(|expr| over_row(expr)).collect::<Option<Vec<_>>>()?;
         let columns = items.iter().map(|item| output(&item.expr, item.name.clone())).collect();
         let Search { index, vector, filter, parameters, distance_max, radius, .. } = search;
+        if let Some(family) = &table.family {
+            let is_indexed = |it: &Member| it.own_index(&table, Arbiter::Index(index)).is_some();
+            let reads_oid = table.table_oid_position().is_some_and(|it| read.contains(&it));
+            (table.is_partitioned() && !reads_oid && family.leaves().all(is_indexed))
+                .then_some(())?;
+        }
         self.routines.result_collations = items.iter().map(|it| it.expr.collation()).collect();
         Some(FastSearch {
             table,

@@ -3,6 +3,7 @@
 //! A scope holds the relations of a FROM clause and their visible columns. Lookup continues through
 //! the enclosing queries. `query::from` builds the scopes.
 
+use cortex_catalog::family::TABLE_OID;
 use std::sync::Arc;
 
 use cortex_functions::registry;
@@ -251,7 +252,7 @@ pub fn table_relation(
         table: Some(table.clone()),
         blocked: false,
         scalar: false,
-        rows: TableRows::of_table(table).map(Arc::new),
+        rows: TableRows::of_table(table).filter(|_| table.family.is_none()).map(Arc::new),
         constants: None,
     }
 }
@@ -466,6 +467,33 @@ fn visible(scope: &Scope, name: &str) -> Result<Option<TypedExpr>, PlanError> {
     system_column(&scope.relations, name)?.map_or_else(|| scope.whole_row(name), |it| Ok(Some(it)))
 }
 
+/// Returns the hidden column of a family, which follows the other columns of the relation.
+fn member_oid(relation: &ScopeRelation) -> Result<TypedExpr, PlanError> {
+    let hidden = || {
+        let table = relation.table.as_ref()?;
+        let Kind::Column { column: first, .. } = &relation.columns.first()?.expr.kind else {
+            return None;
+        };
+        let offset = first.position - table.descriptor.live_columns().next()?.0;
+        Some(ColumnRef {
+            position: offset + table.table_oid_position()?,
+            name: TABLE_OID.to_owned(),
+            column: Column::new(first.column.relation.clone(), TABLE_OID),
+            table: None,
+            ..ColumnRef::clone(first)
+        })
+    };
+    let column = Arc::new(hidden().ok_or_else(|| {
+        let message = "tableoid is not supported for a parent table without columns";
+        PlanError::unsupported(message, "Add a column to the table.")
+    })?);
+    // It reveals the partition key, and no privilege on a column covers its position.
+    let mut origin = relation.columns.first().and_then(|it| it.expr.origin);
+    let position = relation.table.as_ref().and_then(|it| it.table_oid_position());
+    origin.iter_mut().zip(position).for_each(|(it, position)| it.column = position as u32);
+    Ok(TypedExpr { origin, ..TypedExpr::new(Kind::Column { column, level: 0 }, SqlType::Oid) })
+}
+
 /// `tableoid`, for a single table, and `xmin` of system relations, by which tools see that the
 /// catalog has changed; the others do not exist here.
 fn system_column(relations: &[ScopeRelation], name: &str) -> Result<Option<TypedExpr>, PlanError> {
@@ -476,7 +504,11 @@ fn system_column(relations: &[ScopeRelation], name: &str) -> Result<Option<Typed
         if tables.next().is_some() {
             return Err(ambiguous(name));
         }
-        return Ok(Some(TypedExpr::literal(Datum::Oid(oid.0), SqlType::Oid)));
+        let family = relations.iter().find(|it| it.table.iter().any(|it| it.family.is_some()));
+        return match family {
+            Some(relation) => member_oid(relation).map(Some),
+            None => Ok(Some(TypedExpr::literal(Datum::Oid(oid.0), SqlType::Oid))),
+        };
     }
     if name == "xmin"
         && let [relation] = relations

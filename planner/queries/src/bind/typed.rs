@@ -34,7 +34,7 @@ pub struct TypedExpr {
 }
 
 /// A column of one relation of one FROM clause.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ColumnRef {
     /// Identifies the relation within the statement, even if a table appears twice.
     pub instance: usize,

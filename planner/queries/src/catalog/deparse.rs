@@ -26,6 +26,8 @@ use super::{Catalog, ColumnDefault, Deferral, Table, UserType};
 
 /// Bound expressions.
 mod expr;
+#[doc(hidden)]
+pub mod partition;
 
 /// Line breaks and indentation.
 mod layout;

@@ -78,7 +78,14 @@ pub(super) fn keyspace<'a>(
         None => (context.keyspace, None),
     };
     let error = match context.namespace.relation(None, word) {
-        Some(Relation::Table(table)) if is_keyspace(&table.descriptor) => return Ok(word),
+        Some(Relation::Table(table)) if is_keyspace(&table.descriptor) => {
+            if table.is_partitioned() || !context.namespace.catalog.has_children(table.descriptor.oid) {
+                return Ok(word);
+            }
+            // Its keys are not unique among the rows of its children.
+            PlanError::new(PlanErrorKind::WrongObjectType, format!("keyspace \"{word}\" has child tables"))
+                .with_hint("Remove them with ALTER TABLE ... NO INHERIT, or use SQL.")
+        }
         Some(_) => PlanError::new(
             PlanErrorKind::WrongObjectType,
             format!("\"{word}\" is not a keyspace"),

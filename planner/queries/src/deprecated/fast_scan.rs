@@ -52,7 +52,7 @@ impl Binder<'_> {
 
     fn fast_scan(&mut self, query: &Query) -> Option<FastScan> {
         let select = plain_select(query)?;
-        let (table, scope) = self.only_table(select)?;
+        let (table, scope) = self.only_table(select).filter(|it| it.0.family.is_none())?;
         let predicate = match &select.selection {
             Some(selection) => {
                 let bound = self.bind_predicate(selection, &scope, Clause::Where).ok()?;

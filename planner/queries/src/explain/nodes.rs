@@ -339,6 +339,14 @@ fn scan(plan: &dyn ExecutionPlan) -> Option<Description> {
             node_type = "Index Scan";
         }
     }
+    if let Some(members) = scan.members() {
+        const SHOWN_MAX: usize = 8;
+        let mut seen = std::collections::BTreeSet::new();
+        let tables = Vec::from_iter(members.map(|it| &it.table).filter(|it| seen.insert(it.oid)));
+        let names = tables.iter().take(SHOWN_MAX).map(|it| it.name.clone());
+        let more = (tables.len() > SHOWN_MAX).then(|| format!("{} more", tables.len() - SHOWN_MAX));
+        details.push(("partitions", listed(names.chain(more))));
+    }
     let columns = spec.columns.iter().filter_map(|position| spec.table.columns.get(*position));
     details.push(("columns", listed(columns.map(|column| column.name.clone()))));
     details.extend(spec.limit.map(|limit| ("limit", limit.to_string())));

@@ -7,6 +7,8 @@
 /// Tables as DataFusion sees them.
 pub mod table;
 
+mod family_scan;
+
 /// Per-statement state on shards.
 pub mod statement;
 
@@ -78,7 +80,7 @@ pub use session::{
 pub use shard_local::independent_shards;
 pub use statement::{Copies, CopyUse, StatementContext};
 pub use table::{IDENTITY_KEY, IDENTITY_VERSION, has_joins, provider, tables_read};
-pub(crate) use table::{estimated_size, scanned_table};
+pub(crate) use table::{estimated_size, stored_tables};
 
 /// Splits a batch into a stream of batches with at most `n_rows_max` rows.
 fn slices(

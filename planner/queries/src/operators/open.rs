@@ -99,7 +99,7 @@ impl<'a> Read<'a> {
         self.fragments.push(fragment);
         for shard in fragment.shards() {
             let tables = self.tables.entry(*shard).or_default();
-            scanned(fragment.fragment(), tables);
+            scanned(fragment.fragment(), *shard, tables);
         }
         shuffles_of(fragment.fragment()).into_iter().for_each(|it| self.add(&it.producer));
     }
@@ -134,14 +134,19 @@ pub(super) fn runs_inputs_once(plan: &dyn ExecutionPlan) -> bool {
         || plan.is::<InOrderExec>()
 }
 
-fn scanned(plan: &Arc<dyn ExecutionPlan>, tables: &mut BTreeMap<Oid, Arc<TableDescriptor>>) {
+fn scanned(
+    plan: &Arc<dyn ExecutionPlan>,
+    shard: ShardId,
+    tables: &mut BTreeMap<Oid, Arc<TableDescriptor>>,
+) {
     if let Some(scan) = plan.downcast_ref::<TableScanExec>() {
-        for partition in scan.partitions() {
-            let table = &partition.spec.table;
+        let members = scan.members_on(shard).into_iter().flat_map(|it| it.iter());
+        for spec in scan.partitions().iter().map(|it| &it.spec).chain(members) {
+            let table = &spec.table;
             tables.entry(table.oid).or_insert_with(|| table.clone());
         }
     }
     for child in plan.children() {
-        scanned(child, tables);
+        scanned(child, shard, tables);
     }
 }

@@ -12,7 +12,7 @@ use cortex_functions::{
     walk::WalkPlan,
 };
 use cortex_shard_api::{
-    Oid, SqlType, TableDescriptor,
+    Oid, SqlType, TableDescriptor, TypeMod,
     client::{Access, ScanSpec},
     descriptor::Placement,
     key::row_key_columns,
@@ -36,11 +36,14 @@ use datafusion::{
     },
     physical_plan::{ExecutionPlan, empty::EmptyExec, projection::ProjectionExec},
 };
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 
-use super::{ShardFragmentExec, StatementContext};
+use super::{
+    ShardFragmentExec, StatementContext,
+    family_scan::{self, FamilyScan},
+};
 use crate::{
-    catalog,
+    catalog::{self, family::TABLE_OID},
     query::locked::LockedSubquery,
     route::{self, Path, Route},
     statistics::LARGE_TABLE_ROWS,
@@ -60,23 +63,26 @@ pub fn provider(table: &Arc<catalog::Table>, identity: bool) -> Arc<dyn TablePro
 
 /// Returns the table of a node that scans one.
 pub(crate) fn scanned_table(node: &LogicalPlan) -> Option<Arc<TableDescriptor>> {
+    table_of(node).map(|it| it.descriptor.clone())
+}
+
+/// Returns the table of a node that scans one, with its partitions and children.
+pub(crate) fn stored_tables(node: &LogicalPlan) -> Vec<Arc<TableDescriptor>> {
+    let table = table_of(node);
+    table.iter().flat_map(|it| it.members()).map(|it| it.descriptor.clone()).collect()
+}
+
+fn table_of(node: &LogicalPlan) -> Option<Arc<catalog::Table>> {
     let LogicalPlan::TableScan(scan) = node else { return None };
-    Some(
-        source_as_provider(&scan.source)
-            .ok()?
-            .downcast_ref::<ShardedTable>()?
-            .table
-            .descriptor
-            .clone(),
-    )
+    Some(source_as_provider(&scan.source).ok()?.downcast_ref::<ShardedTable>()?.table.clone())
 }
 
 /// Tables that a query reads, in its subqueries, too.
 pub fn tables_read(plan: &LogicalPlan) -> BTreeSet<Oid> {
     let mut tables = BTreeSet::new();
     let walked = plan.walk_with_subqueries(|node| {
-        if let Some(table) = scanned_table(node) {
-            tables.insert(table.oid);
+        if let Some(table) = table_of(node) {
+            tables.extend(table.members().map(|it| it.descriptor.oid));
         } else if let Some(locked) = LockedSubquery::of(node) {
             tables.extend(tables_read(&locked.query.plan));
         }
@@ -101,12 +107,16 @@ pub(crate) fn estimated_size(
             let Some(table) = provider.downcast_ref::<ShardedTable>() else {
                 return Some((0.0, 0.0));
             };
-            let statistics = statement.statistics(&table.table.descriptor)?;
             let all: Vec<usize> = (0..table.positions.len()).collect();
-            let read = scan.projection.as_ref().unwrap_or(&all).iter();
-            let columns = read.filter_map(|at| statistics.columns.get(*table.positions.get(*at)?));
-            let width: f64 = columns.flatten().map(|column| column.width).sum();
-            return Some((statistics.n_rows, statistics.n_rows * width));
+            let read = scan.projection.as_ref().unwrap_or(&all);
+            let mut stored = table.table.members().filter(|it| !it.is_partitioned());
+            return stored.try_fold((0.0, 0.0), |sum, member| {
+                let statistics = statement.statistics(&member.descriptor)?;
+                let own = |at: &usize| table.table.position_in(member, *table.positions.get(*at)?);
+                let columns = read.iter().filter_map(|at| statistics.columns.get(own(at)?));
+                let width: f64 = columns.flatten().map(|column| column.width).sum();
+                Some((sum.0 + statistics.n_rows, sum.1 + statistics.n_rows * width))
+            });
         }
         LogicalPlan::Join(_) => JOIN_FACTOR,
         _ => 1.0,
@@ -137,6 +147,9 @@ impl ShardedTable {
             fields.push(Field::new(IDENTITY_KEY, DataType::Binary, false));
             fields.push(Field::new(IDENTITY_VERSION, DataType::UInt64, false));
         }
+        if table.family.is_some() {
+            fields.push(plan_field(TABLE_OID, TypeMod::plain(SqlType::Oid), false));
+        }
         let schema = Arc::new(Schema::new(fields));
         ShardedTable { table: table.clone(), positions, schema }
     }
@@ -163,7 +176,12 @@ impl TableProvider for ShardedTable {
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
         let support = |filter: &&Expr| {
-            if route::understands(&self.table.descriptor, filter) {
+            let members = self.table.members().skip(1).map(|it| &it.descriptor);
+            if [&self.table.descriptor]
+                .into_iter()
+                .chain(members)
+                .any(|it| route::understands(it, filter))
+            {
                 TableProviderFilterPushDown::Inexact
             } else {
                 TableProviderFilterPushDown::Unsupported
@@ -184,6 +202,8 @@ impl TableProvider for ShardedTable {
         let projection = projection.unwrap_or(&all);
         let shape = self.shape(projection)?;
         let (mut route, searched) = route::with_searched(&self.table.descriptor, filters);
+        // The members of a family are read from their primary copies, which can differ.
+        route.replicas.retain(|_| self.table.family.is_none());
         self.choose_copies(state, &shape, &mut route);
         if route.scans.is_empty() {
             return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(projection)?))));
@@ -196,6 +216,16 @@ impl TableProvider for ShardedTable {
             limit,
             batch_rows: state.config().batch_size(),
         };
+        if let Some(family) = &self.table.family {
+            let spec = ScanSpec { table: family.root().descriptor.clone(), ..spec(&Access::Empty) };
+            let FamilyScan { partitions, members, routes } =
+                family_scan::plan((&self.table, family), filters, &route, &spec);
+            let note = Arc::new(ScanNote { route, filters: filters.len() });
+            let scan = TableScanExec::new(shape.schema.clone(), partitions, None, note)
+                .with_members(members, shape.has_table_oid)
+                .with_rows(expected_rows_of_all(state, &routes).await);
+            return shape.fragment(scan);
+        }
         let partitions = route
             .scans
             .iter()
@@ -210,9 +240,7 @@ impl TableProvider for ShardedTable {
             .with_rows(rows)
             .with_searched(physical_terms(&searched, &shape, state))
             .with_distinct_counts(self.distinct_counts(state, &shape, rows).unwrap_or_default());
-        let shards = scan.partitions().iter().map(|partition| partition.shard).collect();
-        let fragment = reordered(Arc::new(scan), &shape.reorder)?;
-        Ok(Arc::new(ShardFragmentExec::try_new(fragment, shards)?))
+        shape.fragment(scan)
     }
 }
 
@@ -301,6 +329,19 @@ async fn expected_rows(
     }
 }
 
+/// Like `expected_rows`, for the members of a family. It extrapolates from a few of them.
+async fn expected_rows_of_all(
+    state: &dyn Session,
+    routes: &[(Arc<TableDescriptor>, Route)],
+) -> Option<usize> {
+    const SAMPLES_MAX: usize = 8;
+    let sampled = routes.iter().step_by(routes.len().div_ceil(SAMPLES_MAX).max(1));
+    let counts = Vec::from_iter(sampled.map(|(table, route)| expected_rows(state, table, route)));
+    let counts = join_all(counts).await;
+    let n_rows = counts.iter().copied().sum::<Option<usize>>()?;
+    Some(n_rows.saturating_mul(routes.len()) / counts.len().max(1))
+}
+
 /// Whether a plan joins anything, in a subquery too.
 pub fn has_joins(plan: &LogicalPlan) -> Result<bool> {
     let mut found = false;
@@ -324,7 +365,8 @@ struct ScanShape {
     /// Positions in the descriptor.
     columns: Vec<usize>,
     with_identity: bool,
-    /// The schema of the columns, followed by the identity columns.
+    has_table_oid: bool,
+    /// The schema of the columns, followed by the identity columns and `tableoid`.
     schema: SchemaRef,
     /// Where each output column stands in `schema`, if not in that order.
     reorder: Option<Vec<usize>>,
@@ -336,9 +378,11 @@ impl ShardedTable {
     fn shape(&self, projection: &[usize]) -> Result<ScanShape> {
         let n_own = self.positions.len();
         let own: Vec<usize> = projection.iter().copied().filter(|field| *field < n_own).collect();
-        let with_identity = own.len() < projection.len();
+        let table_oid = self.table.family.as_ref().map(|_| self.schema.fields().len() - 1);
+        let table_oid = table_oid.filter(|it| projection.contains(it));
+        let with_identity = projection.iter().any(|it| *it >= n_own && Some(*it) != table_oid);
         let identity = if with_identity { vec![n_own, n_own + 1] } else { vec![] };
-        let given: Vec<usize> = own.iter().copied().chain(identity).collect();
+        let given: Vec<usize> = own.iter().copied().chain(identity).chain(table_oid).collect();
         let reorder = (given != projection).then(|| {
             let place = |field: &usize| given.iter().position(|given| given == field);
             projection.iter().filter_map(place).collect()
@@ -346,9 +390,18 @@ impl ShardedTable {
         Ok(ScanShape {
             columns: own.iter().filter_map(|field| self.positions.get(*field)).copied().collect(),
             with_identity,
+            has_table_oid: table_oid.is_some(),
             schema: Arc::new(self.schema.project(&given)?),
             reorder,
         })
+    }
+}
+
+impl ScanShape {
+    fn fragment(&self, scan: TableScanExec) -> Result<Arc<dyn ExecutionPlan>> {
+        let shards = scan.partitions().iter().map(|partition| partition.shard).collect();
+        let fragment = reordered(Arc::new(scan), &self.reorder)?;
+        Ok(Arc::new(ShardFragmentExec::try_new(fragment, shards)?))
     }
 }
 

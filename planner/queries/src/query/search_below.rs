@@ -192,6 +192,8 @@ fn has_parent(child: &ScopeRelation, parent: &ScopeRelation, joined: &Joined) ->
     child_table.descriptor.foreign_keys.iter().any(|key| {
         let own = key.columns.iter().copied();
         key.parent == parent_table.descriptor.oid
+            && key.part_of.is_none()
+            && (parent_table.family.is_some() || !parent_table.is_partitioned())
             // A deferrable key need not hold inside a transaction.
             && !child_table.deferrable.contains_key(&key.oid)
             && !child_table.not_valid.contains(&key.oid)

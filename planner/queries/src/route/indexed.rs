@@ -11,10 +11,11 @@ use cortex_shard_api::{
 
 use super::{domain::Constraint, scalar};
 
-/// Returns the indexed expressions of a table with their virtual positions.
+/// Returns the expressions of indexes and partition keys with their virtual positions.
 pub fn expressions(table: &TableDescriptor) -> impl Iterator<Item = (usize, &ScalarExpr)> {
     let all = table.ordered_indexes().flat_map(|(_, index)| &index.expressions);
-    (table.columns.len()..).zip(all.map(|expression| &expression.expr))
+    let bounded = table.bound_exprs().filter(|it| !matches!(it, ScalarExpr::Column { .. }));
+    (table.columns.len()..).zip(all.map(|expression| &expression.expr).chain(bounded))
 }
 
 /// Returns the virtual position of an expression over the row, if it is an index key.

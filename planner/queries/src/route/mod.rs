@@ -36,6 +36,9 @@ mod indexed;
 /// The usable keys of a table, and their ranking.
 pub(crate) mod keys;
 
+/// The partitions of a table.
+#[doc(hidden)]
+pub mod partitions;
 /// DataFusion's expressions as conditions.
 pub(crate) mod predicate;
 

@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use cortex_functions::{lower::comparison_key_argument, table_scan::TableScanExec};
 use cortex_shard_api::{
     ShardId,
+    client::ScanSpec,
     descriptor::{Placement, TableDescriptor},
 };
 use datafusion::{
@@ -22,7 +23,7 @@ use datafusion::{
 };
 
 /// The shard map that spreads a fragment's rows, and where its shard key is in the output.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Spread {
     /// Same group and epoch: same map.
     group: (u32, u64),
@@ -51,7 +52,9 @@ pub fn replicas(fragment: &Arc<dyn ExecutionPlan>) -> Option<BTreeSet<ShardId>> 
 pub fn spread(fragment: &Arc<dyn ExecutionPlan>) -> Option<Spread> {
     if let Some(scan) = fragment.downcast_ref::<TableScanExec>() {
         let spec = &scan.partitions().first()?.spec;
-        return of_table(&spec.table, &spec.columns);
+        let own = of_table(&spec.table, &spec.columns)?;
+        let is_alike = |it: &ScanSpec| of_table(&it.table, &it.columns).is_some_and(|it| it == own);
+        return scan.members().into_iter().flatten().all(is_alike).then_some(own);
     }
     if let Some(filter) = fragment.downcast_ref::<FilterExec>() {
         let spread = spread(filter.input())?;

@@ -15,22 +15,31 @@ const STEPS: usize = 120;
 #[test]
 fn random_schemas_answer_as_postgresql_does() -> Result<()> {
     let server = CortexServer::start(4)?;
-    compare_schemas(server.connect()?, 0, 12)
+    compare_schemas(server.connect()?, Generator::schema, 0, 12)
+}
+
+#[test]
+fn random_partitioned_schemas_answer_as_postgresql_does() -> Result<()> {
+    let server = CortexServer::start(4)?;
+    compare_schemas(server.connect()?, Generator::partitioned_schema, 0, 4)
 }
 
 #[test]
 fn random_schemas_answer_alike_on_shard_processes() -> Result<()> {
     let cluster = ClusterServer::start(3, 1)?;
-    compare_schemas(cluster.connect(1)?, 1 << 32, 4)
+    compare_schemas(cluster.connect(1)?, Generator::schema, 1 << 32, 4)?;
+    compare_schemas(cluster.connect(1)?, Generator::partitioned_schema, 1 << 32, 1)
 }
 
-fn compare_schemas(cortex: Client, offset: u64, n_schemas: u64) -> Result<()> {
+type Schema = fn(&mut Generator) -> Vec<String>;
+
+fn compare_schemas(cortex: Client, schema: Schema, offset: u64, n_schemas: u64) -> Result<()> {
     let Some(postgres) = Postgres::find()? else { return Ok(()) };
     let first = number("CORTEX_TEST_SEED").unwrap_or(20_261_231) ^ offset;
     let mut pair = Pair { cortex, postgres: postgres.connect()?, history: Vec::new() };
     let mut failures = Vec::new();
     for seed in first..first + number("CORTEX_TEST_SCHEMAS").unwrap_or(n_schemas) {
-        if let Err(error) = pair.run_schema(Generator::new(seed)) {
+        if let Err(error) = pair.run_schema(schema, Generator::new(seed)) {
             failures.push(format!(
                 "{};\nseed {}: {error:#}",
                 pair.history.join(";\n"),
@@ -59,12 +68,12 @@ struct Pair {
 }
 
 impl Pair {
-    fn run_schema(&mut self, mut generator: Generator) -> Result<()> {
+    fn run_schema(&mut self, schema: Schema, mut generator: Generator) -> Result<()> {
         self.history.clear();
         self.both("ROLLBACK")?;
         self.both("DROP SCHEMA IF EXISTS generated CASCADE")?;
         self.both("CREATE SCHEMA generated; SET search_path = generated")?;
-        for sql in generator.schema() {
+        for sql in schema(&mut generator) {
             ensure!(self.both(&sql)?, "{sql} failed");
         }
         for table in TABLES {

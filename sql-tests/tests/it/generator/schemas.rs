@@ -20,6 +20,27 @@ const PLACEMENTS: &[&str] = &[
 const ACTIONS: &[&str] =
     &["NO ACTION", "RESTRICT", "CASCADE", "CASCADE", "SET NULL", "SET DEFAULT"];
 
+const PARTITIONINGS: &[(&str, [&str; 3])] = &[
+    (
+        "RANGE",
+        [
+            "FOR VALUES FROM (MINVALUE) TO (3)",
+            "FOR VALUES FROM (3) TO (6)",
+            "FOR VALUES FROM (7) TO (MAXVALUE)",
+        ],
+    ),
+    ("RANGE", ["FOR VALUES FROM (1) TO (4)", "DEFAULT", "FOR VALUES FROM (6) TO (9)"]),
+    ("LIST", ["DEFAULT", "FOR VALUES IN (1, 4, 8)", "FOR VALUES IN (0, 2, NULL)"]),
+    (
+        "HASH",
+        [
+            "FOR VALUES WITH (MODULUS 2, REMAINDER 1)",
+            "FOR VALUES WITH (MODULUS 4, REMAINDER 0)",
+            "FOR VALUES WITH (MODULUS 4, REMAINDER 2)",
+        ],
+    ),
+];
+
 impl Generator {
     /// Returns the statements that create `TABLES`. Each has the unique key `id` or `(t, id)`.
     pub fn schema(&mut self) -> Vec<String> {
@@ -48,6 +69,44 @@ impl Generator {
             let deferral = self.pick(&["", "", "DEFERRABLE INITIALLY DEFERRED"]);
             statements.push(format!(
                 "ALTER TABLE {table} ADD FOREIGN KEY ({columns}) REFERENCES {parent} ({key}) \
+                 ON DELETE {on_delete} ON UPDATE {on_update} {deferral}"
+            ));
+        }
+        statements
+    }
+
+    /// Like `schema`, with tables that are partitioned by `id`. Some values have no partition.
+    pub fn partitioned_schema(&mut self) -> Vec<String> {
+        let mut statements = Vec::new();
+        for table in TABLES {
+            let (strategy, bounds) = PARTITIONINGS[self.below(PARTITIONINGS.len())];
+            let kind = self.pick(&["PRIMARY KEY", "PRIMARY KEY", "UNIQUE"]);
+            statements.push(format!(
+                "CREATE TABLE {table} (id int NOT NULL, t int, u int, c text, p int DEFAULT 1, v int, {kind} (id)) \
+                 PARTITION BY {strategy} (id)"
+            ));
+            for (n, bound) in bounds.into_iter().enumerate() {
+                let part = format!("{table}_{n}");
+                statements.push(match self.below(4) {
+                    0 => format!(
+                        "CREATE TABLE {part} (v int, x int, p int, c text, u int, t int, id int NOT NULL); \
+                         ALTER TABLE {part} DROP x; ALTER TABLE {table} ATTACH PARTITION {part} {bound}"
+                    ),
+                    1 => format!(
+                        "CREATE TABLE {part} PARTITION OF {table} {bound} PARTITION BY LIST (id); \
+                         CREATE TABLE {part}_odd PARTITION OF {part} FOR VALUES IN (1, 3, 5, 7, 9); \
+                         CREATE TABLE {part}_even PARTITION OF {part} DEFAULT"
+                    ),
+                    _ => format!("CREATE TABLE {part} PARTITION OF {table} {bound}"),
+                });
+            }
+            statements.push(format!("CREATE INDEX ON {table} ({})", self.pick(&["u", "t, p"])));
+        }
+        for [parent, table] in TABLES.array_windows() {
+            let (on_delete, on_update) = (self.pick(ACTIONS), self.pick(ACTIONS));
+            let deferral = self.pick(&["", "", "DEFERRABLE INITIALLY DEFERRED"]);
+            statements.push(format!(
+                "ALTER TABLE {table} ADD FOREIGN KEY (p) REFERENCES {parent} (id) \
                  ON DELETE {on_delete} ON UPDATE {on_update} {deferral}"
             ));
         }

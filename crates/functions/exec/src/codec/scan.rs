@@ -58,6 +58,52 @@ struct Table {
     omits_slot: bool,
 }
 
+/// The child tables of a scan.
+#[derive(Debug, Serialize, Deserialize)]
+struct Family {
+    has_table_oid: bool,
+    members: Vec<Member>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Member {
+    table: Table,
+    /// The shard key, if the table has the slot map of the scan's own table. That map is sent once.
+    colocated_by: Option<Vec<usize>>,
+    omits_slot: bool,
+    /// `omits_slot` and `included` of each index.
+    indexes: Vec<(bool, Vec<usize>)>,
+    columns: Vec<usize>,
+    access: Access,
+}
+
+impl Member {
+    fn of(spec: &ScanSpec, root: &TableDescriptor) -> Member {
+        let (mut table, mut colocated_by) = (Table::of(&spec.table), None);
+        if let (Placement::Hash { key, map }, Placement::Hash { map: shared, .. }) =
+            (&spec.table.placement, &root.placement)
+            && (map.group, map.epoch) == (shared.group, shared.epoch)
+        {
+            (table.placement, colocated_by) = (Placement::Reference(Vec::new()), Some(key.clone()));
+        }
+        let indexes = table.indexes.iter().map(|it| (it.omits_slot, it.included.clone())).collect();
+        let (columns, access) = (spec.columns.clone(), spec.access.clone());
+        Member { omits_slot: table.omits_slot, table, colocated_by, indexes, columns, access }
+    }
+
+    fn scan(self, root: &Scan) -> Scan {
+        let Member { mut table, colocated_by, omits_slot, indexes, columns, access } = self;
+        if let (Some(key), Placement::Hash { map, .. }) = (colocated_by, &root.table.placement) {
+            table.placement = Placement::Hash { key, map: map.clone() };
+        }
+        table.omits_slot = omits_slot;
+        for (index, later) in table.indexes.iter_mut().zip(indexes) {
+            (index.omits_slot, index.included) = later;
+        }
+        Scan { schema: Vec::new(), table, columns, access, ordering: Vec::new(), ..*root }
+    }
+}
+
 pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let [partition] = scan.partitions() else {
         return Err(malformed("scan is not restricted to one shard"));
@@ -76,6 +122,11 @@ pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), Code
     });
     let ordering = ordering.into_iter().flatten().collect::<Result<Vec<_>, CodecError>>()?;
     let ScanSpec { table, columns, with_identity, access, limit, batch_rows } = &partition.spec;
+    let family = scan.members().map(|members| Family {
+        has_table_oid: scan.has_table_oid(),
+        members: members.map(|it| Member::of(it, table)).collect(),
+    });
+    let has_all_parts = table.omits_slot || family.is_some();
     let scan = Scan {
         schema: schema.encode_to_vec(),
         shard: partition.shard,
@@ -91,14 +142,17 @@ pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), Code
     out.extend_from_slice(&bytes);
     // The descriptors of this format lack these fields. Only a cluster that knows them has such
     // indexes. An index with included columns also has `omits_slot`.
-    if table.omits_slot || table.indexes.iter().any(|index| index.omits_slot) {
+    if has_all_parts || table.indexes.iter().any(|index| index.omits_slot) {
         out.extend(table.indexes.iter().map(|index| u8::from(index.omits_slot)));
     }
-    if table.omits_slot || table.indexes.iter().any(|index| !index.included.is_empty()) {
+    if has_all_parts || table.indexes.iter().any(|index| !index.included.is_empty()) {
         let included: Vec<_> = table.indexes.iter().map(|index| &index.included).collect();
         out.extend(postcard::to_stdvec(&included).map_err(|error| malformed(error.to_string()))?);
     }
-    out.extend(table.omits_slot.then_some(1));
+    out.extend(has_all_parts.then_some(u8::from(table.omits_slot)));
+    if let Some(family) = family {
+        out.extend(postcard::to_stdvec(&family).map_err(|error| malformed(error.to_string()))?);
+    }
     Ok(())
 }
 
@@ -109,38 +163,51 @@ pub(super) fn decode(bytes: &[u8]) -> Result<TableScanExec, CodecError> {
     for (index, omits_slot) in scan.table.indexes.iter_mut().zip(omit_slot) {
         index.omits_slot = *omits_slot != 0;
     }
+    let mut family: Option<Family> = None;
     if !rest.is_empty() {
         let (included, rest): (Vec<Vec<usize>>, _) =
             postcard::take_from_bytes(rest).map_err(unreadable)?;
-        scan.table.omits_slot = rest == [1];
+        scan.table.omits_slot = rest.first() == Some(&1);
+        if let [_, members @ ..] = rest
+            && !members.is_empty()
+        {
+            family = Some(postcard::from_bytes(members).map_err(unreadable)?);
+        }
         scan.table.indexes.iter_mut().zip(included).for_each(|(index, it)| index.included = it);
     }
     let schema = protobuf::Schema::decode(&scan.schema[..])
         .map_err(|error| malformed(format!("a schema: {error}")))?;
     let schema =
         Schema::try_from(&schema).map_err(|error| malformed(format!("a schema: {error}")))?;
-    scan.check(&schema)?;
+    let has_table_oid = family.as_ref().is_some_and(|it| it.has_table_oid);
+    scan.check(&schema, has_table_oid)?;
+    let checked = |member: Member| {
+        let member = member.scan(&scan);
+        member.check(&schema, has_table_oid).map(|()| member.spec())
+    };
+    let members =
+        family.map(|it| it.members.into_iter().map(checked).collect::<Result<Arc<[_]>, _>>());
+    let members = Vec::from_iter(members.transpose()?);
     let terms = scan.ordering.iter().map(|(column, descending, nulls_first)| {
         let name = schema.field(*column).name();
         let options = SortOptions { descending: *descending, nulls_first: *nulls_first };
         PhysicalSortExpr::new(Arc::new(Column::new(name, *column)), options)
     });
     let ordering = LexOrdering::new(terms.collect::<Vec<_>>());
-    let spec = ScanSpec {
-        table: Arc::new(scan.table.descriptor()),
-        columns: scan.columns,
-        with_identity: scan.with_identity,
-        access: scan.access,
-        limit: scan.limit,
-        batch_rows: scan.batch_rows,
-    };
-    let partition = ScanPartition { shard: scan.shard, spec };
-    Ok(TableScanExec::new(Arc::new(schema), vec![partition], ordering, Arc::new(())))
+    let partition = ScanPartition { shard: scan.shard, spec: scan.spec() };
+    let scan = TableScanExec::new(Arc::new(schema), vec![partition], ordering, Arc::new(()));
+    Ok(scan.with_members(members, has_table_oid))
 }
 
 impl Scan {
+    fn spec(self) -> ScanSpec {
+        let Scan { table, columns, with_identity, access, limit, batch_rows, .. } = self;
+        let table = Arc::new(table.descriptor());
+        ScanSpec { table, columns, with_identity, access, limit, batch_rows }
+    }
+
     /// Whether the parts fit together: positions name columns, and the schema is that of the columns.
-    fn check(&self, schema: &Schema) -> Result<(), CodecError> {
+    fn check(&self, schema: &Schema, has_table_oid: bool) -> Result<(), CodecError> {
         let table = &self.table;
         let n_columns = table.columns.len();
         let indexed = table.indexes.iter().flat_map(|index| &index.columns);
@@ -169,6 +236,7 @@ impl Scan {
         let own = self.columns.iter().map(|position| arrow_type(table.columns[*position].ty.ty));
         let identity = [DataType::Binary, DataType::UInt64];
         let types = own.chain(identity.into_iter().filter(|_| self.with_identity));
+        let types = types.chain(has_table_oid.then_some(DataType::UInt32));
         if !types.eq(schema.fields().iter().map(|field| field.data_type().clone())) {
             return Err(malformed("scan schema does not match its columns"));
         }
@@ -217,6 +285,7 @@ impl Table {
             ttl: self.ttl,
             omits_slot: self.omits_slot,
             published: None,
+            bounds: Vec::new(),
             generated: Vec::new(),
         }
     }

@@ -129,6 +129,7 @@ fn table() -> TableDescriptor {
         placement: Placement::Home(ShardId(3)),
         placement_epoch: 5,
         published: None,
+        bounds: Vec::new(),
         omits_slot: false,
         indexes: vec![],
         checks: vec![CheckDescriptor { oid: Oid(1), name: "c".to_owned(), expr: check }],

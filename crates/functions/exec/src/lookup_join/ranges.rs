@@ -55,7 +55,7 @@ impl Lookup {
         keys: &Arc<JoinKeys>,
         site: &dyn Site,
     ) -> Option<Lookup> {
-        let spec = &scan.partitions().first()?.spec;
+        let spec = &scan.partitions().first().filter(|_| scan.members().is_none())?.spec;
         (matches!(spec.access, Access::Full) && spec.limit.is_none()).then_some(())?;
         let n_keys_max = Some(site.table_rows(scan)? / ROWS_PER_LOOKUP).filter(|n| *n > 0)?;
         let part = |position: usize| {

@@ -88,6 +88,14 @@ pub(super) const SET_FUNCTIONS: &[Entry] = &[
         let values = ask(call, "pg_get_publication_tables(text)", args[0].clone())?;
         Ok(array(&values)?.elements.chunks(3).map(<[Datum]>::to_vec).collect())
     }),
+    set(&["pg_partition_ancestors"], |call, args| {
+        let values = ask(call, "pg_partition_ancestors(regclass)", args[0].clone())?;
+        Ok(array(&values)?.elements.chunks(1).map(<[Datum]>::to_vec).collect())
+    }),
+    set(&["pg_partition_tree"], |call, args| {
+        let values = ask(call, "pg_partition_tree(regclass)", args[0].clone())?;
+        Ok(array(&values)?.elements.chunks(4).map(<[Datum]>::to_vec).collect())
+    }),
     set(&["pg_listening_channels"], |call, _| {
         let channels = ask(call, "pg_listening_channels()", Datum::Null)?;
         Ok(text(&channels)?.split_terminator('\0').map(|it| vec![make_text(it)]).collect())

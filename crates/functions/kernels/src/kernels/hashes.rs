@@ -32,7 +32,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     .since(11),
 ];
 
-fn hash(bytes: &[u8], seed: u64) -> u64 {
+pub(super) fn hash(bytes: &[u8], seed: u64) -> u64 {
     let mut state: State = [Wrapping(START.wrapping_add(bytes.len() as u32)); 3];
     if seed != 0 {
         state[0] += (seed >> 32) as u32;

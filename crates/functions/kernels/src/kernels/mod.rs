@@ -42,6 +42,7 @@ pub(crate) mod math;
 pub mod money;
 pub(crate) mod object_names;
 pub mod output;
+pub(crate) mod partition_hash;
 mod point;
 mod records;
 pub(crate) mod regex;
@@ -92,6 +93,7 @@ const GENERAL: &[&[Entry]] = &[
     array::FUNCTIONS,
     assign::FUNCTIONS,
     hashes::FUNCTIONS,
+    partition_hash::FUNCTIONS,
     compare::FUNCTIONS,
     cortexql::FUNCTIONS,
     cursor::FUNCTIONS,

@@ -14,8 +14,6 @@ use super::{
 pub(super) const SET_FUNCTIONS: &[Entry] = &[
     set(&["generate_series"], series::collect),
     set(&["generate_subscripts"], generate_subscripts),
-    // No table is a partition: psql asks this of every table it describes.
-    set(&["pg_partition_ancestors", "pg_partition_tree"], |_, _| Ok(Vec::new())),
     set(&["unnest"], |_, args| Ok(column(array(&args[0])?.elements.clone()))),
     set(&["regexp_split_to_table"], |call, args| Ok(column(regex::split_to_rows(call, args)?))),
     set(&["regexp_matches"], |call, args| Ok(column(regex::all_matches(call, args)?))),

@@ -5,8 +5,8 @@ use crate::ddl::{AlterAction, AlterTable, ColumnReference, SourceExpr, Triggers}
 
 impl Printer {
     pub(super) fn alter_table(&mut self, alter: &AlterTable) -> &mut Self {
-        let AlterTable { kind, name, if_exists, actions } = alter;
-        self.text("ALTER ").kind(*kind).if_exists(*if_exists).qualified(name);
+        let AlterTable { kind, name, is_only, if_exists, actions } = alter;
+        self.text("ALTER ").kind(*kind).if_exists(*if_exists).relation_or_only(name, *is_only);
         self.list_clause(" ", actions, Self::alter_action)
     }
 
@@ -93,6 +93,7 @@ impl Printer {
             AlterAction::ReplicaIdentity(identity) => self.replica_identity(identity),
             AlterAction::ClusterOn(Some(index)) => self.text("CLUSTER ON ").label(index),
             AlterAction::ClusterOn(None) => self.text("SET WITHOUT CLUSTER"),
+            AlterAction::Lineage(change) => self.lineage_change(change),
             AlterAction::AlreadySo => self.text("SET WITHOUT OIDS"),
             AlterAction::DropConstraint { name, if_exists, cascade } => {
                 self.text("DROP CONSTRAINT ").if_exists(*if_exists).label(name).cascade(*cascade)

@@ -10,11 +10,12 @@ use crate::ddl::{
 
 impl Printer {
     pub(super) fn create_index(&mut self, index: &CreateIndex) -> &mut Self {
-        let CreateIndex { name, if_not_exists, unique, concurrently, table, definition } = index;
+        let CreateIndex { name, if_not_exists, unique, concurrently, table, is_only, definition } =
+            index;
         self.text("CREATE ").text_if(*unique, "UNIQUE ").text("INDEX ");
         self.text_if(*concurrently, "CONCURRENTLY ").if_not_exists(*if_not_exists);
         self.optional("", name, |it, name| it.qualified(name).text(" "));
-        self.text("ON ").qualified(table);
+        self.text("ON ").relation_or_only(table, *is_only);
         match definition {
             IndexDefinition::Ordered(ordered) => self.ordered_index(ordered),
             IndexDefinition::Vector(vector) => self.vector_index(vector),
@@ -45,7 +46,7 @@ impl Printer {
         self.optional(" WHERE ", predicate, Self::source)
     }
 
-    fn index_column(&mut self, column: &IndexColumnDefinition) -> &mut Self {
+    pub(super) fn index_column(&mut self, column: &IndexColumnDefinition) -> &mut Self {
         let IndexColumnDefinition {
             key,
             collation,

@@ -10,6 +10,7 @@ mod alter;
 mod cluster;
 
 mod index;
+mod lineage;
 
 mod publication;
 mod routine;
@@ -96,8 +97,10 @@ impl Printer {
             DdlCommand::RenameRole { name, to } => {
                 self.text("ALTER ROLE ").role(name).text(" RENAME TO ").label(to)
             }
-            DdlCommand::Truncate { tables, restart_identity, cascade } => {
-                self.text("TRUNCATE ").list(tables, Self::qualified);
+            DdlCommand::Truncate { tables, only, restart_identity, cascade } => {
+                let tables = Vec::from_iter(tables.iter().enumerate());
+                self.text("TRUNCATE ");
+                self.list(&tables, |it, (at, name)| it.relation_or_only(name, only.contains(at)));
                 self.text_if(*restart_identity, " RESTART IDENTITY").cascade(*cascade)
             }
             DdlCommand::Comment { target, text } => {

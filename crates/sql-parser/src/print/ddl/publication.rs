@@ -35,7 +35,8 @@ impl Printer {
 
     fn publication_objects(&mut self, keyword: &str, objects: &PublicationObjects) -> &mut Self {
         self.list_clause(keyword, &objects.tables, |it, table| {
-            it.text("TABLE ").qualified(&table.name).labels_clause(" ", &table.columns);
+            it.text("TABLE ").relation_or_only(&table.name, table.is_only);
+            it.labels_clause(" ", &table.columns);
             it.optional(" WHERE (", &table.filter, |it, filter| it.source(filter).text(")"))
         });
         let keyword = if objects.tables.is_empty() { keyword } else { ", " };

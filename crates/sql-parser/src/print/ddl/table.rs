@@ -38,8 +38,17 @@ impl Printer {
         let elements = elements(table);
         match &table.as_query {
             Some(as_query) if elements.is_empty() => self.labels_clause(" ", &as_query.names),
+            _ if table.lineage.bound.is_some() => {
+                self.text(" PARTITION OF ").list(&table.lineage.parents, Self::qualified);
+                self.list_clause(" (", &elements, |it, element| match element {
+                    Element::Column(column) => it.label(&column.name).column_options(column),
+                    _ => it.element(element),
+                });
+                self.text_if(!elements.is_empty(), ")")
+            }
             _ => self.text(" (").list(&elements, Self::element).text(")"),
         };
+        self.lineage_clauses(&table.lineage);
         self.options(" WITH ", &table.options).text(match table.on_commit {
             None => "",
             Some(OnCommit::DeleteRows) => " ON COMMIT DELETE ROWS",
@@ -88,6 +97,10 @@ impl Printer {
             (true, _) => self.text("serial"),
             (false, _) => self.column_type(column.ty, column.named_type.as_ref()),
         };
+        self.column_options(column)
+    }
+
+    fn column_options(&mut self, column: &ColumnDefinition) -> &mut Self {
         self.separated(&column.hints, "", |it, (name, value)| {
             it.text(" ").text(name).text(" ").label(value)
         });

@@ -69,6 +69,8 @@ const RELATIONS: &[Keyed] = &[
     catalog("pg_class", &[("oid", Own), ("relnamespace", Schema), ("relname", Name)]),
     catalog("pg_attribute", &[("attrelid", Own)]),
     catalog("pg_attrdef", &[("oid", Own), ("adrelid", Own)]),
+    catalog("pg_inherits", &[("inhrelid", Own)]),
+    catalog("pg_partitioned_table", &[("partrelid", Own)]),
     catalog("pg_sequence", &[("seqrelid", Own)]),
     catalog("pg_index", &[("indexrelid", Own), ("indrelid", Own)]),
     catalog(

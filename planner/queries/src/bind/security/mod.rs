@@ -55,7 +55,7 @@ impl Principal {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     relation: u32,
-    column: u32,
+    pub column: u32,
 }
 
 /// The part of a binder's state that concerns privileges.

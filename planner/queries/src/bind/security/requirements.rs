@@ -158,6 +158,10 @@ impl Requirements {
             };
             it.selected
                 .iter()
+                .filter(|at| {
+                    // `tableoid` follows the stored columns.
+                    catalog.tables.get(&it.relation).is_none_or(|it| **at < it.columns.len())
+                })
                 .map(|column| Object::Column(it.relation, *column))
                 .chain([whole(it.relation)])
         })

@@ -38,8 +38,8 @@ impl Binder<'_> {
         table: &Table,
         condition: Option<&ast::Expr>,
     ) -> bool {
-        let reads_key = table.descriptor.primary_key.is_empty()
-            && condition.and_then(marks::current_of).is_some();
+        let reads_key =
+            table.unique_key().is_empty() && condition.and_then(marks::current_of).is_some();
         self.records_shapes &= !reads_key;
         !reads_key
     }
@@ -62,7 +62,7 @@ impl Binder<'_> {
         });
         let (descriptor, mut terms) = (&table.descriptor, Vec::new());
         for ((position, _), column) in descriptor.live_columns().zip(&target.columns) {
-            if descriptor.primary_key.contains(&position) {
+            if table.unique_key().contains(&position) {
                 terms.push(self.is_current(column.expr.clone(), position as i32)?);
             }
         }

@@ -64,7 +64,7 @@ impl Binder<'_> {
             return Err(PlanError::new(PlanErrorKind::Syntax, "INSERT INTO requires a table name"));
         };
         let alias = insert.table_alias.as_ref().map(|it| fold_ident(&it.alias));
-        let target = self.write_target(name, alias, Verb::Insert)?;
+        let target = self.write_target((name, false), alias, Verb::Insert)?;
         let table = target.table.clone();
         self.note_insert(&table);
         let (targets, excess) = match insert.columns.is_empty() {
@@ -110,7 +110,7 @@ impl Binder<'_> {
         self.routines.is_row_wise |= match &on_conflict {
             BoundConflict::Fail => false,
             BoundConflict::DoNothing { arbiter: None } => {
-                table.descriptor.global_indexes().next().is_some()
+                table.members().any(|it| it.descriptor.global_indexes().next().is_some())
             }
             BoundConflict::DoNothing { arbiter: Some(arbiter) }
             | BoundConflict::DoUpdate { arbiter, .. } => {

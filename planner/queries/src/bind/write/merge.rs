@@ -164,7 +164,8 @@ impl Binder<'_> {
             return Err(PlanError::unsupported(message, "Name a table as the target.")
                 .with_detail(format!("This operation is not supported for {kind}.")));
         }
-        self.write_target(name, alias.as_ref().map(|it| fold_ident(&it.name)), Verb::Update)
+        let named = (name, cortex_sql_parser::marks::is_only(table));
+        self.write_target(named, alias.as_ref().map(|it| fold_ident(&it.name)), Verb::Update)
     }
 
     /// Returns `None` for DO NOTHING. `takes` holds for the rows of this action.

@@ -30,7 +30,7 @@ use sqlparser::ast::{Query, SetExpr, Statement};
 pub use self::{
     insert::column_default,
     target::key_of,
-    triggers::{cascades_across_shards, cascades_to, cascades_to_triggers},
+    triggers::{cascades_across_shards, cascades_to, cascades_to_triggers, updates_parent},
     updatable::updatable_columns,
 };
 pub(crate) use self::{target::WriteTarget, through_view::TargetRow};
@@ -65,7 +65,7 @@ impl Binder<'_> {
             Statement::Merge(merge) => Ok(BoundWrite::Merge(binder.bind_merge(merge)?)),
             _ => Err(PlanError::new(PlanErrorKind::Internal, "not a write statement")),
         })?;
-        self.routines.is_row_wise |= write.has_ordered_effects();
+        self.routines.is_row_wise |= write.has_ordered_effects() || write.routes_each_row();
         Ok(write)
     }
 
@@ -119,6 +119,16 @@ impl BoundWrite {
             BoundWrite::DeleteByKey(it) => &it.table,
             BoundWrite::Merge(it) => &it.table,
         }
+    }
+
+    /// True for a write to a family that only the gateway's row-wise path can run.
+    fn routes_each_row(&self) -> bool {
+        self.table().family.as_ref().is_some_and(|family| match self {
+            // The foreign keys of several partitions are checked together.
+            BoundWrite::Insert(_) => family.refers_to_itself,
+            BoundWrite::UpdateByKey(_) | BoundWrite::DeleteByKey(_) => false,
+            BoundWrite::Update(_) | BoundWrite::Delete(_) | BoundWrite::Merge(_) => true,
+        })
     }
 
     pub fn returning(&self) -> Option<&Returning> {

@@ -87,7 +87,7 @@ impl Binder<'_> {
     /// automatically updatable, 42809 for other relations.
     pub(crate) fn write_target(
         &mut self,
-        name: &ObjectName,
+        (name, is_only): (&ObjectName, bool),
         alias: Option<String>,
         verb: Verb,
     ) -> Result<WriteTarget, PlanError> {
@@ -129,6 +129,12 @@ impl Binder<'_> {
                 .at(position))
             }
             Relation::Table(table) => {
+                let catalog = &self.namespace.catalog;
+                let table = match verb {
+                    Verb::Insert => catalog.with_partitions(table)?,
+                    _ if views.last().map_or(is_only, SimpleView::has_only) => table,
+                    Verb::Update | Verb::Delete => catalog.with_family(table)?,
+                };
                 let target = WriteTarget { table, alias, views, verb };
                 self.note_target(&target);
                 Ok(target)
@@ -194,7 +200,7 @@ pub fn key_of(
     predicate: &TypedExpr,
 ) -> Option<(Vec<ScalarExpr>, Option<ScalarExpr>)> {
     let descriptor = &table.descriptor;
-    if descriptor.primary_key.is_empty() {
+    if table.unique_key().is_empty() {
         return None;
     }
     let terms: Vec<&TypedExpr> = match &predicate.kind {

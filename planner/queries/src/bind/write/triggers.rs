@@ -4,6 +4,7 @@ use cortex_shard_api::{
     Oid,
     cross_shard::crosses_shards,
     descriptor::{ForeignKeyDescriptor, ReferentialAction},
+    expr::columns_of,
 };
 
 use super::WriteTarget;
@@ -20,11 +21,33 @@ pub fn cascades_to_triggers(catalog: &Catalog, table: &Table) -> bool {
     any_action(catalog, table, |child, _, _| !child.triggers.is_empty())
 }
 
-/// True if a change of the table's rows can cascade to another tenant.
+/// True if a change of the table's rows can cascade to another tenant, or move a row to another
+/// partition.
 pub fn cascades_across_shards(catalog: &Catalog, table: &Table) -> bool {
     any_action(catalog, table, |child, key, parent| {
         crosses_shards(&child.descriptor, key, &parent.descriptor)
+            || updates_parent(catalog, child, key)
     })
+}
+
+/// True if the action of a partition's key must update the partitioned table: it can move the row, or
+/// the partition has another default.
+#[doc(hidden)]
+pub fn updates_parent(catalog: &Catalog, child: &Table, key: &ForeignKeyDescriptor) -> bool {
+    use ReferentialAction::{Cascade, SetDefault, SetNull};
+    let assigns = matches!(key.on_update, Cascade | SetDefault | SetNull)
+        || matches!(key.on_delete, SetDefault | SetNull);
+    let mut inputs = child.descriptor.bound_exprs().flat_map(columns_of);
+    let has_other_default = |parent: &Table, at: usize| {
+        let theirs =
+            child.position_in(parent, at).and_then(|it| parent.columns[it].default.as_ref());
+        theirs.map(|it| &it.sql) != child.columns[at].default.as_ref().map(|it| &it.sql)
+    };
+    assigns && inputs.any(|it| key.columns.contains(&it))
+        || child.is_partition()
+            && [key.on_update, key.on_delete].contains(&SetDefault)
+            && (catalog.ancestors(child).iter())
+                .any(|parent| key.columns.iter().any(|at| has_other_default(parent, *at)))
 }
 
 /// True if a change of the table's rows can cascade to a table that passes the test.
@@ -105,6 +128,19 @@ impl Binder<'_> {
         event: TriggerEvent,
         assigned: &[usize],
     ) -> bool {
+        if let Some(family) = &table.family {
+            // A row that changes its partition is deleted and inserted.
+            let moves = assigned.iter().any(|it| family.key_inputs.contains(it));
+            let others = [TriggerEvent::Delete, TriggerEvent::Insert].into_iter().filter(|_| moves);
+            let mut is_noted = false;
+            for member in &family.members {
+                for event in others.clone().chain([event]) {
+                    is_noted |=
+                        self.note_triggers(&member.table, event, &member.positions(assigned));
+                }
+            }
+            return is_noted;
+        }
         let catalog = &self.namespace.catalog;
         let fires = !catalog.routines.is_empty()
             && (self.enabled(table, event).next().is_some()

@@ -40,6 +40,11 @@ pub(crate) struct SimpleView {
 }
 
 impl SimpleView {
+    /// True if the view reads its base relation with ONLY.
+    pub fn has_only(&self) -> bool {
+        self.select.from.iter().any(|it| cortex_sql_parser::marks::is_only(&it.relation))
+    }
+
     pub fn is_all_computed(&self) -> bool {
         self.sources.iter().all(Option::is_none)
     }

@@ -9,6 +9,7 @@ use cortex_shard_api::{
     },
     version::is_spoken_by_all,
 };
+use cortex_sql_parser::marks;
 use sqlparser::ast::{
     Assignment, AssignmentTarget, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr,
     FunctionArguments, ObjectName, SelectItem, TableFactor, TableWithJoins, Update,
@@ -145,8 +146,9 @@ impl Binder<'_> {
         table: &Table,
         policy_checks: impl IntoIterator<Item = &'c Returning>,
     ) -> SkippedColumns {
-        let table = &table.descriptor;
-        if !is_spoken_by_all(apart::SINCE)
+        let (is_family, table) = (table.family.is_some(), &table.descriptor);
+        if is_family
+            || !is_spoken_by_all(apart::SINCE)
             || !self.namespace.catalog.tables.contains_key(&table.oid)
         {
             return SkippedColumns::NONE;
@@ -155,6 +157,7 @@ impl Binder<'_> {
         // The gateway checks a row that another part of the statement has changed.
         let skipped = SkippedColumns::ALL
             .except_inputs(table.checks.iter().map(|it| &it.expr))
+            .except_inputs(table.bound_exprs())
             .except(small.map(|it| it.0).chain(table.shard_key().iter().copied()));
         policy_checks.into_iter().fold(skipped, |skipped, check| {
             skipped
@@ -172,6 +175,13 @@ impl Binder<'_> {
         fires: bool,
     ) -> Result<Option<BoundWrite>, PlanError> {
         let (table, scope) = (&target.table, &row.scope);
+        if let Some(family) = &table.family {
+            let assigned = self.assigned_positions(target, &update.assignments)?;
+            // The row may move to another partition.
+            if fires || assigned.iter().any(|it| family.key_inputs.contains(it)) {
+                return Ok(None);
+            }
+        }
         let predicate = self.target_predicate(update.selection.as_ref(), scope, &row.conditions)?;
         let Some(predicate) = predicate else { return Ok(None) };
         let Some((key, predicate)) = key_of(table, &predicate) else { return Ok(None) };
@@ -279,7 +289,7 @@ impl Binder<'_> {
         match &target.relation {
             TableFactor::Table { name, alias, .. } if target.joins.is_empty() => {
                 let alias = alias.as_ref().map(|alias| fold_ident(&alias.name));
-                self.write_target(name, alias, verb)
+                self.write_target((name, marks::is_only(&target.relation)), alias, verb)
             }
             _ => Err(PlanError::new(PlanErrorKind::Syntax, "a table name is expected here")
                 .with_hint("Join other tables with UPDATE ... FROM or DELETE ... USING.")),

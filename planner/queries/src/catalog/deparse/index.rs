@@ -133,7 +133,8 @@ pub fn index_key(catalog: &Catalog, table: &Table, key: &ScalarExpr, part: Index
 
 fn on_table(catalog: &Catalog, table: &Table) -> String {
     let schema = catalog.schemas.get(&table.schema).map_or("", |schema| schema.name.as_str());
-    format!("{}.{}", quote(schema), quote(&table.descriptor.name))
+    let only = if table.is_partitioned() { "ONLY " } else { "" };
+    format!("{only}{}.{}", quote(schema), quote(&table.descriptor.name))
 }
 
 fn vector_index(

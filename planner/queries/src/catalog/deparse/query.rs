@@ -387,7 +387,10 @@ impl QueryPrinter<'_> {
         let text = match factor {
             TableFactor::Table { sample: Some(_), .. } => return None,
             TableFactor::Table { with_hints, .. } if !with_hints.is_empty() => return None,
-            TableFactor::Table { name, args: None, .. } => self.relation_name(name)?.into(),
+            TableFactor::Table { name, args: None, .. } => {
+                let only = if cortex_sql_parser::marks::is_only(factor) { "ONLY " } else { "" };
+                format!("{only}{}", self.relation_name(name)?).into()
+            }
             TableFactor::Table { name, args: Some(args), with_ordinality, .. } => {
                 let calls = vec![(name_parts(name).pop()?, positional(&args.args)?)];
                 return self.function_item(factor, calls, false, *with_ordinality);

@@ -569,7 +569,7 @@ fn common_columns(left: &Scope, right: &Scope) -> Vec<String> {
 /// Returns the primary key if it is one column, and its table is the scope's only relation.
 fn only_key(scope: &Scope) -> Option<Column> {
     let [relation] = &scope.relations[..] else { return None };
-    let [key] = relation.table.as_ref()?.descriptor.primary_key[..] else { return None };
+    let [key] = relation.table.as_ref()?.unique_key()[..] else { return None };
     relation.columns.iter().find_map(|it| match &it.expr.kind {
         Kind::Column { column, level: 0 } if column.position == key => Some(column.column.clone()),
         _ => None,

@@ -19,6 +19,7 @@ mod written_view;
 use std::sync::Arc;
 
 use cortex_shard_api::Oid;
+use cortex_sql_parser::marks;
 use datafusion::{
     arrow::datatypes::Schema,
     common::{Column, DFSchema, JoinType, TableReference},
@@ -175,18 +176,19 @@ impl Binder<'_> {
             return self.bind_cortexql(&call, identity);
         }
         if let Some((view, alias)) = view_of_call(factor) {
-            return self.bind_relation(&view, Some(&alias), identity);
+            return self.bind_relation((&view, false), Some(&alias), identity);
         }
         match factor {
             TableFactor::Table {
                 name, alias, args: None, sample, with_ordinality: false, ..
             } => {
+                let named = (name, marks::is_only(factor));
                 if let Some(sample) = sample {
-                    let table = self.bind_relation(name, alias.as_ref(), Identity::With)?;
+                    let table = self.bind_relation(named, alias.as_ref(), Identity::With)?;
                     let position = self.position(name.span());
                     return self.sampled(table, sample, identity).map_err(|it| it.at(position));
                 }
-                self.bind_relation(name, alias.as_ref(), identity)
+                self.bind_relation(named, alias.as_ref(), identity)
             }
             TableFactor::Derived { subquery, alias, sample: None, .. } => {
                 let lock = alias
@@ -315,7 +317,7 @@ impl Binder<'_> {
     /// A table, view, system relation or WITH query by name.
     fn bind_relation(
         &mut self,
-        name: &ObjectName,
+        (name, is_only): (&ObjectName, bool),
         alias: Option<&TableAlias>,
         identity: Identity,
     ) -> Result<FromItem, PlanError> {
@@ -356,6 +358,8 @@ impl Binder<'_> {
                     )
                     .with_hint("Use the REFRESH MATERIALIZED VIEW command."));
                 }
+                let table =
+                    if is_only { table } else { self.namespace.catalog.with_family(table)? };
                 let item = self.scan_table(&table, alias_name.as_deref(), alias, identity)?;
                 self.secure_scan(item, &table)
             }
@@ -479,7 +483,7 @@ impl Binder<'_> {
         identity: Identity,
     ) -> Result<FromItem, PlanError> {
         let qualifier = self.qualifier(alias_name.unwrap_or(&table.descriptor.name));
-        let key = table.descriptor.primary_key.iter();
+        let key = table.unique_key().iter();
         let key: Vec<String> = key
             .filter_map(|position| table.descriptor.columns.get(*position))
             .map(|column| column.name.clone())

@@ -35,7 +35,7 @@ use datafusion::{
 use self::cost::ROWS_MIN;
 use crate::{
     operators::{
-        StatementContext, for_each_row::ForEachRowExec, scanned_table, vector_top_k::VectorTopKExec,
+        StatementContext, for_each_row::ForEachRowExec, stored_tables, vector_top_k::VectorTopKExec,
     },
     query::distinct_groups::distinct_arguments,
     statistics::Statistics,
@@ -74,7 +74,7 @@ impl Shuffles {
         }
         let (mut tables, mut has_keys) = (Vec::new(), false);
         plan.walk_with_subqueries(|node| {
-            tables.extend(scanned_table(node));
+            tables.extend(stored_tables(node));
             has_keys |= match node {
                 LogicalPlan::Aggregate(it) => {
                     !it.group_expr.is_empty() || distinct_arguments(it).next().is_some()

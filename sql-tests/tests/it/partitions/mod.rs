@@ -1,0 +1,37 @@
+//! Tests partitioned tables together with the features that PostgreSQL does not have.
+
+use anyhow::Result;
+use cortex_sql_tests::ClusterServer;
+
+use crate::undrop::run;
+
+#[test]
+fn partitions_work_with_shards_indexes_and_policies() -> Result<()> {
+    let cluster = ClusterServer::start(3, 1)?;
+    run(&mut cluster.connect(1)?, include_str!("features.txt"))
+}
+
+#[test]
+fn other_gateway_follows_each_change_of_the_partitions() -> Result<()> {
+    let cluster = ClusterServer::start(2, 2)?;
+    let (mut owner, mut writer) = (cluster.connect(1)?, cluster.connect(2)?);
+    run(
+        &mut owner,
+        "CREATE TABLE t (k int PRIMARY KEY) PARTITION BY LIST (k) WITH (shard_by = 'hash(k)')
+        CREATE TABLE rest PARTITION OF t DEFAULT",
+    )?;
+    run(
+        &mut writer,
+        "PREPARE add (int) AS INSERT INTO t VALUES ($1) RETURNING tableoid::regclass",
+    )?;
+    for k in 1..=4 {
+        run(&mut owner, &format!("CREATE TABLE t{k} PARTITION OF t FOR VALUES IN ({k})"))?;
+        run(&mut writer, &format!("EXECUTE add ({k}) -> t{k}\nSELECT sum(k) FROM t -> {k}"))?;
+        run(&mut owner, &format!("ALTER TABLE t DETACH PARTITION t{k}"))?;
+        run(
+            &mut writer,
+            &format!("SELECT k FROM t WHERE k = {k} -> \nSELECT count(*) FROM t -> 0"),
+        )?;
+    }
+    Ok(())
+}
