@@ -182,6 +182,11 @@ impl Family {
     }
 
     /// Returns the member that stores a row. The key of any other table gives the root.
+    pub fn storing(&self, key: &[u8]) -> &Member {
+        &self.members[self.member_of_key(key)]
+    }
+
+    /// Like `storing`, but returns the position in `members`.
     pub fn member_of_key(&self, key: &[u8]) -> usize {
         let n_bytes = storage_prefix(self.root().descriptor.storage).len();
         key.get(..n_bytes).and_then(|it| self.by_prefix.get(it)).copied().unwrap_or(0)
@@ -340,7 +345,7 @@ impl Table {
     /// Returns the table that stores the row with this key.
     pub fn storing(&self, key: &[u8]) -> &Arc<TableDescriptor> {
         match &self.family {
-            Some(family) => &family.members[family.member_of_key(key)].table.descriptor,
+            Some(family) => &family.storing(key).table.descriptor,
             None => &self.descriptor,
         }
     }

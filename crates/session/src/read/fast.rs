@@ -77,8 +77,7 @@ fn unread_columns(fast: &FastSelect) -> SkippedColumns {
 
 /// Returns the partition with this key, if its columns have other positions than those of the root.
 fn reordered_member<'f>(fast: &'f FastSelect, key: &[u8]) -> Option<&'f Member> {
-    let family = fast.table.family.as_ref()?;
-    Some(&family.members[family.member_of_key(key)]).filter(|it| !it.is_aligned())
+    Some(fast.table.family.as_ref()?.storing(key)).filter(|it| !it.is_aligned())
 }
 
 pub(super) fn get_request(reads: &Reads<'_>, fast: &FastSelect, key: Key) -> GetRequest {

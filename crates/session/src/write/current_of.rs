@@ -119,7 +119,7 @@ pub(super) async fn find_current_row(
                 values.iter_mut().enumerate().filter(|it| !table.primary_key.contains(&it.0));
             others.for_each(|(_, value)| *value = Datum::Null);
             if let Some(family) = &whole.family {
-                values = family.members[family.member_of_key(&key)].root_row(&values);
+                values = family.storing(&key).root_row(&values);
             }
             current = Some(CurrentRow { key, values });
         }

@@ -58,7 +58,7 @@ impl RowWriter {
     pub fn decode(&self, stored: &StoredRow) -> Result<Row, PgError> {
         let row = apart::decode(self.storing(&stored.key), &stored.value, SkippedColumns::NONE)?;
         Ok(match &self.table.family {
-            Some(family) => family.members[family.member_of_key(&stored.key)].root_row(&row),
+            Some(family) => family.storing(&stored.key).root_row(&row),
             None => row,
         })
     }
