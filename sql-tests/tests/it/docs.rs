@@ -252,6 +252,11 @@ fn shuffle_examples_match_their_output() -> Result<()> {
 }
 
 #[test]
+fn partition_examples_match_their_output() -> Result<()> {
+    examples_run("docs/partitions.md")
+}
+
+#[test]
 fn ttl_examples_match_their_output() -> Result<()> {
     examples_run("docs/ttl.md")
 }
