@@ -132,9 +132,10 @@ impl Catalog {
                 Oid::EXTENSIONS.contains(&object.0) || self.routines.contains_key(&object)
             }
             class::PUBLICATION => self.publications.contains_key(&object),
-            class::COLLATION | class::SEARCH_CONFIGURATION | class::SEARCH_DICTIONARY => {
-                self.schema_objects.contains_key(&object)
-            }
+            class::COLLATION
+            | class::OPERATOR
+            | class::SEARCH_CONFIGURATION
+            | class::SEARCH_DICTIONARY => self.schema_objects.contains_key(&object),
             class::TRIGGER => self.trigger(object).is_some(),
             _ => true,
         };

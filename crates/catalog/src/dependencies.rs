@@ -173,6 +173,13 @@ impl Graph {
             self.add_view(view, uses(view));
         }
         if let Some(routine) = catalog.routines.get(&oid) {
+            let result = catalog.types.get(&Oid(routine.returns.oid()));
+            let constructed = result.filter(|it| it.constructors().contains(&oid));
+            self.add(
+                Object::Routine(oid),
+                Kind::Internal,
+                constructed.map(|it| Object::Type(it.oid)),
+            );
             let types =
                 routine.signature_types().filter_map(|(ty, domain)| type_object(ty, domain));
             self.add(
@@ -404,6 +411,12 @@ impl Graph {
                 type_object(attribute.ty, attribute.domain),
             );
         }
+        if let SqlType::Range(own) = ty.sql_type().ty
+            && own.is_multirange()
+            && ty.domain().is_none()
+        {
+            self.add(this, Kind::Internal, user_type(SqlType::Range(own.range()).into()));
+        }
         let Some(domain) = ty.domain() else { return };
         let parent = domain.over.and_then(|it| catalog.type_by_oid(it));
         let base = parent.map(|it| Object::Type(it.oid)).or_else(|| user_type(domain.base));
@@ -513,11 +526,11 @@ fn without_implied(uses: Vec<Object>) -> impl Iterator<Item = Object> {
     uses.into_iter().filter(move |it| !by_column.contains(it))
 }
 
-/// Returns the enum type of a value or of the elements of an array.
+/// Returns the user's type of a value or of the elements of an array.
 fn user_type(ty: TypeMod) -> Option<Object> {
-    match ty.ty.element().unwrap_or(ty.ty) {
-        SqlType::Enum(known) => Some(Object::Type(Oid(known.oid))),
-        _ => RowTypeId::of(ty).map(|id| match id {
+    match ty.ty.element().unwrap_or(ty.ty).user_oid() {
+        Some(oid) => Some(Object::Type(oid)),
+        None => RowTypeId::of(ty).map(|id| match id {
             RowTypeId::Composite(oid) => Object::Type(oid),
             RowTypeId::Relation(oid) => Object::Relation(oid),
         }),

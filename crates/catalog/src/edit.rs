@@ -36,6 +36,8 @@ pub mod class {
     pub const DEFAULT_ACL: Oid = Oid(826);
     pub const STATISTICS: Oid = Oid(3381);
     pub const COLLATION: Oid = Oid(3456);
+    #[doc(hidden)]
+    pub const OPERATOR: Oid = Oid(2617);
     pub const SEARCH_DICTIONARY: Oid = Oid(3600);
     pub const SEARCH_CONFIGURATION: Oid = Oid(3602);
     pub const PUBLICATION: Oid = Oid(6104);
@@ -48,7 +50,7 @@ pub mod class {
 pub const LARGE_OBJECT_SCHEMA: &str = "pg_toast";
 
 /// Extensions, whose objects are part of every database.
-pub const EXTENSIONS: [(&str, Oid); 15] = [
+pub const EXTENSIONS: [(&str, Oid); 16] = [
     ("plpgsql", Oid(13_559)),
     ("vector", Oid(Oid::EXTENSIONS.start)),
     ("citext", Oid(9_010_000)),
@@ -61,13 +63,14 @@ pub const EXTENSIONS: [(&str, Oid); 15] = [
     ("fuzzystrmatch", Oid(9_071_000)),
     ("btree_gin", Oid(9_072_000)),
     ("btree_gist", Oid(9_073_000)),
+    ("ltree", Oid(9_074_000)),
     ("pg_textsearch", Oid(9_080_000)),
     ("citus", Oid(9_090_000)),
     ("cortex", Oid(9_100)),
 ];
 
 /// The version and description of each extension.
-pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 15] = [
+pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 16] = [
     ("plpgsql", "1.0", "PL/pgSQL procedural language"),
     ("vector", "0.8.7", "vector data type and hnsw access method"),
     ("citext", "1.6", "data type for case-insensitive character strings"),
@@ -84,6 +87,7 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 15] = [
     ("fuzzystrmatch", "1.1", "determine similarities and distance between strings"),
     ("btree_gin", "1.3", "support for indexing common datatypes in GIN"),
     ("btree_gist", "1.7", "support for indexing common datatypes in GiST"),
+    ("ltree", "1.2", "data type for hierarchical tree-like structures"),
     ("pg_textsearch", "1.0", "BM25 ranking of text"),
     ("citus", "13.0", "functions and views of Citus for sharding tables"),
     ("cortex", "1.0", "views and functions of the cluster"),
@@ -91,7 +95,7 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 15] = [
 
 /// Extensions that the catalogs list only once they are created or used. Dump tools record every
 /// listed extension and require it on the target server.
-pub const OPTIONAL_EXTENSIONS: [&str; 12] = [
+pub const OPTIONAL_EXTENSIONS: [&str; 13] = [
     "citext",
     "pgcrypto",
     "uuid-ossp",
@@ -102,6 +106,7 @@ pub const OPTIONAL_EXTENSIONS: [&str; 12] = [
     "fuzzystrmatch",
     "btree_gin",
     "btree_gist",
+    "ltree",
     "pg_textsearch",
     "citus",
 ];

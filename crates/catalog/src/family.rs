@@ -101,7 +101,10 @@ impl Member {
     }
 
     pub fn positions(&self, in_root: &[usize]) -> Vec<usize> {
-        in_root.iter().filter_map(|it| self.position(*it)).collect()
+        let own = |it: &usize| {
+            self.position(*it).or((*it == cortex_shard_api::row::writer::POSITION).then_some(*it))
+        };
+        in_root.iter().filter_map(own).collect()
     }
 
     /// True if each column of the root has the same position in the member.

@@ -421,6 +421,7 @@ mod tests {
             nulls_not_distinct: false,
             omits_slot: false,
             included: Vec::new(),
+            excludes: Vec::new(),
         };
         let descriptor = TableDescriptor {
             indexes: vec![index],

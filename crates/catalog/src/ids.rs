@@ -71,7 +71,7 @@ impl IdSource {
 
     fn take(&self) -> Result<u32, PlanError> {
         let mut range = self.range();
-        if range.next >= range.limit {
+        if range.next >= range.limit.min(Oid::RANGE_TYPES.start) {
             let error = PlanError::new(PlanErrorKind::Internal, "object identifiers are exhausted");
             return Err(error.with_hint("Split the statement: it creates too many objects."));
         }

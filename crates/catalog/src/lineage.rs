@@ -153,6 +153,7 @@ impl Table {
             Some(position) => ScalarExpr::Column { position, ty: column.ty() },
             None => ScalarExpr::Literal { value: Datum::Null, ty: column.ty() },
         });
+        move_table_oid(&mut moved, self.descriptor.oid, other.descriptor.oid);
         moved
     }
 
@@ -268,4 +269,16 @@ fn closure<'c, I: Iterator<Item = &'c Arc<Table>>>(
         n_visited += 1;
     }
     found
+}
+
+/// Gives `tableoid`, which is bound as a constant, the OID of another table.
+pub fn move_table_oid(expr: &mut ScalarExpr, from: Oid, to: Oid) {
+    match expr {
+        ScalarExpr::Literal { value: Datum::Oid(oid), ty }
+            if *oid == from.0 && ty.ty == cortex_shard_api::SqlType::Oid =>
+        {
+            *oid = to.0
+        }
+        _ => children_mut(expr).into_iter().for_each(|child| move_table_oid(child, from, to)),
+    }
 }

@@ -165,8 +165,14 @@ fn check(
             .any(|it| lacks_schema(it.schema))
             || changed(&base.schema_objects, &side.schema_objects, &merged.schema_objects).any(
                 |it| {
-                    let is_dropped =
-                        |used: &Object| !merged.schema_objects.contains_key(&used.owner());
+                    let is_dropped = |used: &Object| match used {
+                        Object::Routine(oid) => !merged.routines.contains_key(oid),
+                        Object::SchemaObject(oid) => !merged.schema_objects.contains_key(oid),
+                        other => {
+                            let oid = &other.owner();
+                            base.types.contains_key(oid) && !merged.types.contains_key(oid)
+                        }
+                    };
                     lacks_schema(it.schema) || it.uses().iter().any(is_dropped)
                 },
             )

@@ -14,7 +14,7 @@ use crate::{Catalog, Namespace, dependencies::Object, edit::TEMPORARY_SCHEMA, se
 pub const TRIGGER: DeclaredType = DeclaredType::Pseudo(2279);
 
 /// The pseudo-types that a routine can declare, other than `record` and `void`.
-pub const PSEUDO_TYPES: [(&str, u32); 8] = [
+pub const PSEUDO_TYPES: [(&str, u32); 12] = [
     ("trigger", 2279),
     ("anyelement", 2283),
     ("anyarray", 2277),
@@ -23,6 +23,10 @@ pub const PSEUDO_TYPES: [(&str, u32); 8] = [
     ("anycompatible", 5077),
     ("anycompatiblearray", 5078),
     ("anycompatiblenonarray", 5079),
+    ("anyrange", 3831),
+    ("anymultirange", 4537),
+    ("anycompatiblerange", 5080),
+    ("anycompatiblemultirange", 4538),
 ];
 
 /// The type of a parameter, a result or a variable.

@@ -1,4 +1,4 @@
-//! Collations and text search objects that users define. They have a schema and an owner, but no
+//! Collations, operators and text search objects that users define. They have a schema and an owner, but no
 //! privileges.
 
 use std::sync::Arc;
@@ -16,7 +16,14 @@ use cortex_shard_api::{
 pub use cortex_sql_parser::ddl::schema_object::ObjectClass;
 use serde::{Deserialize, Serialize};
 
-use crate::{Catalog, Namespace, dependencies::Object, edit::class, naming::split_qualified};
+use crate::{
+    Catalog, Namespace,
+    aggregates::Support,
+    dependencies::{Object, type_object},
+    edit::class,
+    naming::split_qualified,
+    routines::DeclaredType,
+};
 
 /// The first protocol version with these objects and with aggregates.
 pub const SINCE: u32 = 14;
@@ -39,6 +46,23 @@ pub enum ObjectDefinition {
     },
     SearchConfiguration(Mapping),
     SearchDictionary(SearchDictionary),
+    Operator(Operator),
+}
+
+/// A binary operator. Stored expressions and views call its function instead.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Operator {
+    pub symbol: String,
+    pub operands: [DeclaredType; 2],
+    pub returns: DeclaredType,
+    pub function: Support,
+}
+
+impl Operator {
+    /// Returns `SchemaObject::name`, which is unique in a schema.
+    pub fn name(symbol: &str, [left, right]: [DeclaredType; 2]) -> String {
+        format!("{symbol}({},{})", left.oid(), right.oid())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,6 +167,7 @@ impl SchemaObject {
             ObjectDefinition::Collation { .. } => ObjectClass::Collation,
             ObjectDefinition::SearchConfiguration(_) => ObjectClass::SearchConfiguration,
             ObjectDefinition::SearchDictionary(_) => ObjectClass::SearchDictionary,
+            ObjectDefinition::Operator(_) => ObjectClass::Operator,
         }
     }
 
@@ -150,6 +175,7 @@ impl SchemaObject {
     pub fn class_oid(&self) -> Oid {
         match self.class() {
             ObjectClass::Collation => class::COLLATION,
+            ObjectClass::Operator => class::OPERATOR,
             ObjectClass::SearchConfiguration => class::SEARCH_CONFIGURATION,
             ObjectClass::SearchDictionary => class::SEARCH_DICTIONARY,
         }
@@ -162,8 +188,21 @@ impl SchemaObject {
         }
     }
 
+    pub fn operator(&self) -> Option<&Operator> {
+        if let ObjectDefinition::Operator(it) = &self.definition { Some(it) } else { None }
+    }
+
     /// Returns the objects that this one needs, other than its schema.
     pub fn uses(&self) -> Vec<Object> {
+        if let Some(Operator { operands, function, .. }) = self.operator() {
+            let types = operands.iter().filter_map(|it| match *it {
+                DeclaredType::Value(ty, domain) => type_object(ty, domain),
+                DeclaredType::Pseudo(_) => None,
+            });
+            return types
+                .chain(function.built_in.is_none().then_some(Object::Routine(function.oid)))
+                .collect();
+        }
         let ObjectDefinition::SearchConfiguration(mapping) = &self.definition else {
             return Vec::new();
         };
@@ -240,7 +279,7 @@ impl Catalog {
                 ObjectDefinition::SearchDictionary(dictionary) => {
                     definitions.dictionaries.extend(dictionary.build().ok().map(|it| (oid.0, it)));
                 }
-                ObjectDefinition::Collation { .. } => {}
+                ObjectDefinition::Collation { .. } | ObjectDefinition::Operator(_) => {}
             }
         }
         let text = Some(definitions.to_string()).filter(|it| !it.is_empty())?;

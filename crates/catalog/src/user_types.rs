@@ -1,4 +1,4 @@
-//! User-defined types: enum types and domains.
+//! User-defined types: enum types, range types and domains.
 
 use std::sync::Arc;
 
@@ -37,6 +37,11 @@ pub enum TypeDefinition {
     Enum(Vec<String>),
     Domain(Domain),
     Composite(crate::row_types::Composite),
+    /// A range type or its multirange type. The OID tells which, and contains the subtype.
+    #[doc(hidden)]
+    Range {
+        constructors: Vec<Oid>,
+    },
 }
 
 /// A base type with constraints. Its values are values of the base type.
@@ -90,6 +95,9 @@ impl UserType {
             TypeDefinition::Enum(_) => {
                 TypeMod::plain(SqlType::Enum(EnumType::named(self.oid.0, &self.name)))
             }
+            TypeDefinition::Range { .. } => {
+                TypeMod::plain(*EnumType::named(self.oid.0, &self.name).sql_type())
+            }
             TypeDefinition::Domain(domain) => domain.base,
             TypeDefinition::Composite(_) => {
                 cortex_shard_api::value::row_type::RowTypeId::Composite(self.oid).value_type()
@@ -119,7 +127,18 @@ impl UserType {
     pub fn domain(&self) -> Option<&Domain> {
         match &self.definition {
             TypeDefinition::Domain(domain) => Some(domain),
-            TypeDefinition::Enum(_) | TypeDefinition::Composite(_) => None,
+            TypeDefinition::Enum(_)
+            | TypeDefinition::Composite(_)
+            | TypeDefinition::Range { .. } => None,
+        }
+    }
+
+    /// Returns the functions that were created with a range type.
+    #[doc(hidden)]
+    pub fn constructors(&self) -> &[Oid] {
+        match &self.definition {
+            TypeDefinition::Range { constructors } => constructors,
+            _ => &[],
         }
     }
 }
@@ -187,7 +206,9 @@ impl Catalog {
                 };
                 Some((ty.oid.0, values))
             }
-            TypeDefinition::Domain(_) | TypeDefinition::Composite(_) => None,
+            TypeDefinition::Domain(_)
+            | TypeDefinition::Composite(_)
+            | TypeDefinition::Range { .. } => None,
         });
         self.enums = EnumTypes::new(enums.collect());
     }
@@ -197,8 +218,9 @@ impl Catalog {
         self.know_enums();
         let types = &self.types;
         let named = |ty: SqlType| {
-            let SqlType::Enum(known) = ty.element().unwrap_or(ty) else { return None };
-            let current = types.get(&Oid(known.oid)).filter(|ty| ty.name != known.name)?;
+            let known = ty.element().unwrap_or(ty);
+            let current =
+                types.get(&known.user_oid()?).filter(|ty| ty.name != known.catalog_name())?;
             let current = current.sql_type().ty;
             if ty.element().is_some() { current.array() } else { Some(current) }
         };

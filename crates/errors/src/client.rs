@@ -41,6 +41,7 @@ states! {
     INVALID_ROW_COUNT_IN_LIMIT = "2201W";
     INVALID_ROW_COUNT_IN_OFFSET = "2201X";
     DATA_EXCEPTION = "22000";
+    EXCLUSION_VIOLATION = "23P01";
     STRING_DATA_RIGHT_TRUNCATION = "22001";
     NUMERIC_VALUE_OUT_OF_RANGE = "22003";
     NULL_VALUE_NOT_ALLOWED = "22004";
@@ -622,6 +623,12 @@ impl From<ShardError> for PgError {
         let message = error.to_string();
         let with = |code| PgError::new(code, message.clone());
         match error {
+            ShardError::ExclusionViolation { schema, table, constraint, detail } => {
+                with(SqlState::EXCLUSION_VIOLATION)
+                    .with_detail(detail)
+                    .about(schema, table)
+                    .constraint(constraint)
+            }
             ShardError::UniqueViolation { schema, table, constraint, detail } => {
                 with(SqlState::UNIQUE_VIOLATION)
                     .with_detail(detail)

@@ -189,6 +189,10 @@ pub struct IndexDescriptor {
     /// Positions of the INCLUDE columns, if the entries store them (docs/format/keys.md).
     #[serde(default, with = "Since::<12>")]
     pub included: Vec<usize>,
+    /// For the inverted index of an EXCLUDE constraint, the operator of each key.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<14>")]
+    pub excludes: Vec<String>,
 }
 
 /// Access method of an index.
@@ -347,6 +351,12 @@ impl IndexDescriptor {
     /// Whether no two rows may have the same key once constraints are checked.
     pub fn is_distinct(&self) -> bool {
         self.unique || self.constraint
+    }
+
+    /// Whether it backs an EXCLUDE constraint.
+    #[doc(hidden)]
+    pub fn is_exclusion(&self) -> bool {
+        !self.excludes.is_empty()
     }
 
     /// Whether it backs a UNIQUE constraint that is DEFERRABLE.

@@ -142,6 +142,9 @@ pub enum ShardError {
     /// SQLSTATE 55000 or 42P10: a subscriber could not apply the change of a published table.
     #[error("cannot {} table \"{table}\"", if *is_delete { "delete from" } else { "update" })]
     Unidentified { table: String, is_delete: bool, refusal: crate::published::Refusal },
+    /// SQLSTATE 23P01, `exclusion_violation`.
+    #[error("conflicting key value violates exclusion constraint \"{constraint}\"")]
+    ExclusionViolation { schema: String, table: String, constraint: String, detail: String },
 }
 
 impl ShardError {

@@ -6,6 +6,8 @@
 //! `value::arrow`.
 
 pub mod apart;
+#[doc(hidden)]
+pub mod writer;
 
 use cortex_types::row::malformed;
 pub use cortex_types::row::{fixed_width, read_value, write_value};
@@ -98,10 +100,23 @@ impl RowLayout {
         };
         let row = StoredColumns { bytes, wide };
         let start = self.variable_start(wide);
-        if bytes.len() < start || self.end_of_variable(&row, self.n_variable) != bytes.len() {
+        if bytes.len() < start || !matches!(self.tail(&row).map(<[u8]>::len), Some(0 | writer::LEN))
+        {
             return Err(malformed());
         }
         Ok(row)
+    }
+
+    /// Returns the bytes after the variable part.
+    #[inline]
+    fn tail<'a>(&self, row: &StoredColumns<'a>) -> Option<&'a [u8]> {
+        row.bytes.get(self.end_of_variable(row, self.n_variable)..)
+    }
+
+    /// Returns the token of the transaction that wrote the row.
+    pub(crate) fn writer(&self, row: &StoredColumns<'_>) -> u32 {
+        let token = self.tail(row).and_then(|it| it.try_into().ok());
+        token.map_or(writer::FROZEN, u32::from_le_bytes)
     }
 
     fn variable_start(&self, wide: bool) -> usize {
@@ -196,7 +211,7 @@ pub fn encode_into(out: &mut Vec<u8>, table: &TableDescriptor, row: &[Datum]) {
     let offsets_at = fixed_start + fixed_len;
     let variable_at = offsets_at + n_variable * NARROW;
     out.clear();
-    out.reserve_exact(variable_at + variable_len);
+    out.reserve_exact(variable_at + variable_len + writer::LEN);
     out.push(FORMAT_NARROW);
     out.extend_from_slice(&table.version.to_le_bytes());
     out.resize(fixed_start, 0);
@@ -268,6 +283,7 @@ fn estimated_len(value: &Datum) -> usize {
         Datum::Halfvec(values) => values.len() * 2,
         Datum::Sparsevec(vector) => 4 + vector.values().len() * 8,
         Datum::Bit(bits) => 1 + bits.bytes().len(),
+        Datum::Range(range) => range.bounds().map(|it| 5 + estimated_len(&it.value)).sum(),
         Datum::Array(array) => {
             let elements = &array.elements;
             16 + match fixed_width(array.element) {
@@ -330,7 +346,11 @@ fn column(
     row: &StoredColumns<'_>,
     position: usize,
 ) -> Result<Datum, ValueError> {
-    let column = table.columns.get(position).ok_or_else(malformed)?;
+    let Some(column) = table.columns.get(position) else {
+        return (position == writer::POSITION)
+            .then(|| Datum::Oid(layout.writer(row)))
+            .ok_or_else(malformed);
+    };
     if column.dropped {
         return Ok(Datum::Null);
     }

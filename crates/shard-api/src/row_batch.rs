@@ -14,7 +14,7 @@ use cortex_types::value::arrow::{
 
 use crate::{
     Datum, LogIndex, SqlType, TableDescriptor, ValueError,
-    row::{self, RowLayout},
+    row::{self, RowLayout, writer},
 };
 
 /// Bytes of variable-width columns at which a batch should be finished. Offsets have 32 bits, and
@@ -63,6 +63,17 @@ impl RowBatchBuilder {
         let mut fields = Vec::with_capacity(columns.len() + 2);
         let mut projected = Vec::with_capacity(columns.len());
         for position in columns {
+            if *position == writer::POSITION {
+                fields.push(field("xmin", SqlType::Xid.into(), false));
+                let builder = ColumnBuilder::new(SqlType::Xid, capacity);
+                projected.push(Projected {
+                    position: *position,
+                    dropped: false,
+                    missing: None,
+                    builder,
+                });
+                continue;
+            }
             let Some(column) = table.columns.get(*position) else {
                 debug_assert!(false, "column {position} does not exist");
                 continue;
@@ -115,6 +126,9 @@ impl RowBatchBuilder {
                 None
             } else if column.position < self.layout.n_columns() {
                 self.layout.column(&row, column.position)?
+            } else if column.position == writer::POSITION {
+                column.builder.push(&self.layout.writer(&row).to_le_bytes())?;
+                continue;
             } else {
                 column.missing.as_deref()
             };

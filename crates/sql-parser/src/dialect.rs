@@ -211,6 +211,8 @@ impl Dialect for CortexDialect {
             Token::Lt if is_taxicab(parser) => OPERATOR,
             // `name := value` and the factorial that PostgreSQL 14 dropped.
             Token::Assignment | Token::ExclamationMark => NONE,
+            // It ends the key in JSON_OBJECT, or a bound of a slice.
+            Token::Colon => NONE,
             _ => return BASE.get_next_precedence(parser),
         };
         Some(Ok(precedence))
@@ -285,7 +287,8 @@ impl Dialect for CortexDialect {
                 Keyword::AND => operand::long_chain(parser, left, &BinaryOperator::And, precedence),
                 Keyword::OR => operand::long_chain(parser, left, &BinaryOperator::Or, precedence),
                 Keyword::OVERLAPS => Some(operand::overlaps(parser, left)),
-                Keyword::IS => parse_is_distinct(parser, left),
+                Keyword::IS => parse_is_distinct(parser, left)
+                    .or_else(|| crate::grammar::sql_json::is_json(parser, left)),
                 Keyword::COLLATE => Some(parse_collate(parser, left)),
                 Keyword::OPERATOR => parse_quantified_operator(parser, left),
                 Keyword::NOT

@@ -29,7 +29,7 @@ equal_by!(ConstraintDefinition { name, kind } ignoring position);
 equal_by!(CreateView { check_option, options, name, or_replace, columns, query } ignoring sql);
 equal_by!(ColumnDefinition {
     name, ty, named_type, domain, collation, named_collation, serial, default, not_null, identity, generated,
-    constraints, hints
+    constraints, hints, is_virtual
 } ignoring position);
 
 impl Eq for QualifiedName {}

@@ -125,7 +125,7 @@ fn continued(tokens: &[TokenWithSpan]) -> Option<usize> {
 /// Returns the first token that PostgreSQL's lexer rejects and sqlparser's accepts, with the
 /// message.
 ///
-/// Without this check, `123abc` would be 123 with an alias, and `0x10` a bit string.
+/// Without this check, `123abc` would be 123 with an alias, and `0x` a bit string.
 pub(super) fn first_invalid(tokens: &[TokenWithSpan]) -> Option<(Span, &'static str)> {
     const NUMBER: &str = "trailing junk after numeric literal";
     tokens.iter().enumerate().find_map(|(at, TokenWithSpan { token, span })| match token {
@@ -135,13 +135,7 @@ pub(super) fn first_invalid(tokens: &[TokenWithSpan]) -> Option<(Span, &'static 
             }
             _ => (*has_suffix || digits.contains('_')).then_some((*span, NUMBER)),
         },
-        // `X'10'` has three characters besides its digits, `0x10` has two.
-        Token::HexStringLiteral(digits)
-            if span.start.line == span.end.line
-                && span.end.column == span.start.column + digits.chars().count() as u64 + 2 =>
-        {
-            Some((*span, NUMBER))
-        }
+        Token::HexStringLiteral(digits) if is_hex_number(digits, *span) => Some((*span, NUMBER)),
         Token::Placeholder(name) => {
             let number = name.strip_prefix('$')?;
             let is_junk = number.starts_with(|c: char| c.is_ascii_digit())
@@ -180,4 +174,105 @@ pub(super) fn type_national_strings(tokens: Vec<TokenWithSpan>) -> Vec<TokenWith
         typed.push(TokenWithSpan::new(token, span));
     }
     typed
+}
+
+/// Rewrites `1_000`, `0xFF`, `0o17` and `0b101` in decimal digits. Malformed ones stay as they are.
+pub(super) fn plain_numbers(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let written = |token: &TokenWithSpan| match &token.token {
+        Token::HexStringLiteral(digits) if is_hex_number(digits, token.span) => {
+            Some(format!("0x{digits}"))
+        }
+        Token::Number(digits, false) if digits == "0" => Some(digits.clone()),
+        _ => None,
+    };
+    tokens.dedup_by(|next, first| {
+        let Token::Word(rest) = &next.token else { return false };
+        let is_joined = rest.quote_style.is_none() && next.span.start == first.span.end;
+        let joined = is_joined.then(|| written(first)).flatten();
+        let Some(number) = joined.and_then(|it| with_radix(&(it + &rest.value))) else {
+            return false;
+        };
+        *first = TokenWithSpan::new(number, first.span.union(&next.span));
+        true
+    });
+    for token in &mut tokens {
+        if let Token::Number(digits, false) = &mut token.token {
+            if separates_digits(digits, 10) {
+                digits.retain(|it| it != '_');
+            }
+        } else if let Some(number) = written(token).and_then(|it| with_radix(&it)) {
+            token.token = number;
+        }
+    }
+    tokens
+}
+
+/// `X'10'` has three characters besides its digits, `0x10` has two.
+fn is_hex_number(digits: &str, span: Span) -> bool {
+    span.start.line == span.end.line
+        && span.end.column == span.start.column + digits.chars().count() as u64 + 2
+}
+
+/// True if each underscore stands between two digits.
+fn separates_digits(text: &str, radix: u32) -> bool {
+    let is_digit = |it: char| it.is_digit(radix);
+    text.match_indices('_')
+        .all(|(at, _)| text[..at].ends_with(is_digit) && text[at + 1..].starts_with(is_digit))
+}
+
+fn with_radix(text: &str) -> Option<Token> {
+    let radix = match text.get(..2)? {
+        "0x" | "0X" => 16,
+        "0o" | "0O" => 8,
+        "0b" | "0B" => 2,
+        _ => return None,
+    };
+    let digits = Some(text[2..].strip_prefix('_').unwrap_or(&text[2..]))
+        .filter(|it| separates_digits(it, radix))?;
+    let value = u128::from_str_radix(&digits.replace('_', ""), radix).ok()?;
+    Some(Token::Number(value.to_string(), false))
+}
+
+/// Joins the parts of an operator that sqlparser does not know, such as `===`. A part that can begin
+/// an operand stays apart, as in earlier releases.
+pub(super) fn join_operators(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let symbol = |token: &Token| match token {
+        Token::Whitespace(_)
+        | Token::Word(_)
+        | Token::Number(..)
+        | Token::SingleQuotedString(_)
+        | Token::Comma
+        | Token::LParen
+        | Token::RParen
+        | Token::Plus
+        | Token::Mul => None,
+        other => {
+            Some(other.to_string()).filter(|it| !it.is_empty() && it.chars().all(is_of_operator))
+        }
+    };
+    tokens.dedup_by(|next, first| {
+        let Some((start, rest)) =
+            symbol(&first.token).and_then(|it| Some((it, symbol(&next.token)?)))
+        else {
+            return false;
+        };
+        let begins_operand =
+            ["-", "~", "@", "|/", "||/", "!!", "%%", "%#"].contains(&rest.as_str());
+        // The cost of joining grows with the name.
+        let joins = !begins_operand && start.len() + rest.len() <= OPERATOR_BYTES_MAX;
+        if joins {
+            *first = TokenWithSpan::new(
+                Token::CustomBinaryOperator(start + &rest),
+                first.span.union(&next.span),
+            );
+        }
+        joins
+    });
+    tokens
+}
+
+const OPERATOR_BYTES_MAX: usize = 63;
+
+pub(crate) fn is_of_operator(character: char) -> bool {
+    "+-*/<>=".contains(character) || NOT_OF_SQL.contains(character)
 }

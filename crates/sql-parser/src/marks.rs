@@ -285,3 +285,13 @@ pub(crate) fn with_only(mut factor: TableFactor, is_only: bool) -> TableFactor {
 pub fn is_only(factor: &TableFactor) -> bool {
     matches!(factor, TableFactor::Table { partitions, .. } if partitions.iter().any(|it| it.value == ONLY))
 }
+
+/// Returns the RETURNING list of MERGE.
+#[doc(hidden)]
+pub fn merge_returning(merge: &sqlparser::ast::Merge) -> Option<&[sqlparser::ast::SelectItem]> {
+    let sqlparser::ast::OutputClause::Returning { select_items, .. } = merge.output.as_ref()?
+    else {
+        return None;
+    };
+    Some(select_items)
+}

@@ -18,7 +18,7 @@ pub(crate) fn is_significant(token: &Token) -> bool {
 
 /// Splits an SQL string into tokens, whitespace included.
 pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
-    lenient_tokens(sql).map(lexing::type_national_strings)
+    lenient_tokens(sql).map(lexing::type_national_strings).map(lexing::plain_numbers)
 }
 
 /// Returns the tokens as earlier releases read them: `N'text'` has no type.
@@ -31,6 +31,7 @@ pub(crate) fn lenient_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError
             token
         })
         .map(|()| lexing::join_strings(lexing::join_stars(lexing::split_signs(tokens))))
+        .map(lexing::join_operators)
         .map_err(|error| {
             ParseError::new(ParseErrorKind::Syntax, lexer_message(&error.message))
                 .at(char_position(sql, error.location))

@@ -94,6 +94,8 @@ impl Oid {
     /// OIDs of the types, functions and operators of extensions that are built in: the same in every database, and never a
     /// user's.
     pub const EXTENSIONS: Range<u32> = 9_000_000..9_100_000;
+    /// OIDs of the range types of users. They contain the subtype, and are not allocated in order.
+    pub const RANGE_TYPES: Range<u32> = 0x3000_0000..0x4000_0000;
     /// "No object".
     pub const INVALID: Oid = Oid(0);
 }

@@ -15,6 +15,7 @@ pub mod error;
 pub mod ids;
 pub mod key;
 pub mod quoting;
+mod range_type;
 pub mod row;
 pub mod types;
 pub mod value;

@@ -8,6 +8,7 @@ use crate::{
     value::{
         ArrayValue, BitString, Datum, Dimension, Interval, Numeric, SparseVector, TimeTz,
         array::{DIMENSIONS_MAX, n_elements},
+        range,
     },
 };
 
@@ -33,7 +34,8 @@ pub const fn fixed_width(ty: SqlType) -> Option<usize> {
         | SqlType::Regcollation
         | SqlType::Regconfig
         | SqlType::Regdictionary
-        | SqlType::Xid => 4,
+        | SqlType::Xid
+        | SqlType::Cid => 4,
         SqlType::Int8
         | SqlType::Float8
         | SqlType::Money
@@ -87,6 +89,7 @@ pub fn write_value(out: &mut Vec<u8>, value: &Datum) {
         }
         Datum::Sparsevec(vector) => vector.write_stored(out),
         Datum::Bit(bits) => bits.write_stored(out),
+        Datum::Range(value) => range::bytes::write_stored(value, out),
     }
 }
 
@@ -134,7 +137,8 @@ pub fn read_value(bytes: &[u8], ty: SqlType) -> Result<Datum, ValueError> {
         SqlType::Float4 => Datum::Float4(f32::from_le_bytes(fixed(bytes)?)),
         SqlType::Float8 => Datum::Float8(f64::from_le_bytes(fixed(bytes)?)),
         SqlType::Numeric => Datum::Numeric(Numeric::from_sortable(bytes)?),
-        SqlType::Bytea => Datum::Bytea(bytes.into()),
+        SqlType::Bytea | SqlType::Tid => Datum::Bytea(bytes.into()),
+        SqlType::Range(ty) => range::bytes::read_stored(bytes, ty)?,
         SqlType::Date => Datum::Date(i32::from_le_bytes(fixed(bytes)?)),
         SqlType::Money => Datum::Money(i64::from_le_bytes(fixed(bytes)?)),
         SqlType::Timetz => Datum::Timetz(TimeTz::from_bits(i64::from_le_bytes(fixed(bytes)?))),

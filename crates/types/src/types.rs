@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use crate::range_type::RangeType;
 use crate::{ids::Oid, value::EnumType, version::VERSION_UNSAID};
 
 /// The pseudo-type that stands for all enum types.
@@ -101,19 +102,31 @@ pub enum SqlType {
     Enum(&'static EnumType),
     /// An array of a scalar type, of any number of dimensions.
     Array(&'static SqlType),
+    /// A range or a multirange.
+    Range(RangeType),
+    /// The identity of a row, as in `ctid`.
+    Tid,
+    /// A command ID, as in `cmin`.
+    Cid,
+    /// A path of labels in a tree.
+    Ltree,
+    /// A pattern for an `ltree`.
+    Lquery,
+    /// A condition on the labels of an `ltree`.
+    Ltxtquery,
 }
 
 macro_rules! types {
-    ($($variant:ident, $oid:literal, $array_oid:literal, $name:literal, $sql:literal, $since:expr;)*) => {
+    ($($variant:ident $(($inner:path))?, $oid:literal, $array_oid:literal, $name:literal, $sql:literal, $since:expr;)*) => {
         /// Every scalar type.
-        pub const SCALARS: &[SqlType] = &[$(SqlType::$variant),*];
+        pub const SCALARS: &[SqlType] = &[$(SqlType::$variant $(($inner))?),*];
 
         impl SqlType {
             /// The OID in `pg_type`.
             pub const fn oid(self) -> u32 {
                 match self {
-                    $(SqlType::$variant => $oid,)*
-                    SqlType::Enum(ty) => ty.oid,
+                    $(SqlType::$variant $(($inner))? => $oid,)*
+                    SqlType::Enum(ty) | SqlType::Range(RangeType::User(ty)) => ty.oid,
                     SqlType::Array(element) => element.array_oid(),
                 }
             }
@@ -121,17 +134,18 @@ macro_rules! types {
             /// Returns the first shard protocol version that supports the type.
             pub const fn since(self) -> u32 {
                 match self {
-                    $(SqlType::$variant => $since,)*
+                    $(SqlType::$variant $(($inner))? => $since,)*
                     SqlType::Enum(_) => 10,
+                    SqlType::Range(RangeType::User(_)) => 14,
                     SqlType::Array(element) => element.since(),
                 }
             }
 
             const fn array_oid(self) -> u32 {
                 match self {
-                    $(SqlType::$variant => $array_oid,)*
+                    $(SqlType::$variant $(($inner))? => $array_oid,)*
                     // CREATE TYPE allocates two consecutive OIDs.
-                    SqlType::Enum(ty) => ty.oid + 1,
+                    SqlType::Enum(ty) | SqlType::Range(RangeType::User(ty)) => ty.oid + 1,
                     SqlType::Array(_) => 0,
                 }
             }
@@ -140,8 +154,8 @@ macro_rules! types {
             pub const fn from_oid(oid: u32) -> Option<SqlType> {
                 match oid {
                     0 => None,
-                    $($oid => Some(SqlType::$variant),)*
-                    $($array_oid => Some(SqlType::Array(&SqlType::$variant)),)*
+                    $($oid => Some(SqlType::$variant $(($inner))?),)*
+                    $($array_oid => Some(SqlType::Array(&SqlType::$variant $(($inner))?)),)*
                     _ => None,
                 }
             }
@@ -149,11 +163,11 @@ macro_rules! types {
             /// `pg_type.typname`: `int4`, `_int4`.
             pub const fn catalog_name(self) -> &'static str {
                 match self {
-                    $(SqlType::$variant => $name,)*
-                    SqlType::Enum(ty) => ty.name,
+                    $(SqlType::$variant $(($inner))? => $name,)*
+                    SqlType::Enum(ty) | SqlType::Range(RangeType::User(ty)) => ty.name,
                     SqlType::Array(element) => match *element {
-                        $(SqlType::$variant => concat!("_", $name),)*
-                        SqlType::Enum(ty) => ty.array_name,
+                        $(SqlType::$variant $(($inner))? => concat!("_", $name),)*
+                        SqlType::Enum(ty) | SqlType::Range(RangeType::User(ty)) => ty.array_name,
                         SqlType::Array(_) => "_any",
                     },
                 }
@@ -162,11 +176,11 @@ macro_rules! types {
             /// The name `format_type` prints without a modifier: `integer`, `integer[]`.
             pub const fn sql_name(self) -> &'static str {
                 match self {
-                    $(SqlType::$variant => $sql,)*
-                    SqlType::Enum(ty) => ty.name,
+                    $(SqlType::$variant $(($inner))? => $sql,)*
+                    SqlType::Enum(ty) | SqlType::Range(RangeType::User(ty)) => ty.name,
                     SqlType::Array(element) => match *element {
-                        $(SqlType::$variant => concat!($sql, "[]"),)*
-                        SqlType::Enum(ty) => ty.array_sql_name,
+                        $(SqlType::$variant $(($inner))? => concat!($sql, "[]"),)*
+                        SqlType::Enum(ty) | SqlType::Range(RangeType::User(ty)) => ty.array_sql_name,
                         SqlType::Array(_) => "anyarray",
                     },
                 }
@@ -176,8 +190,8 @@ macro_rules! types {
             /// arrays, because multidimensional arrays have no separate type.
             pub fn array(self) -> Option<SqlType> {
                 match self {
-                    SqlType::Enum(ty) => Some(SqlType::Array(ty.sql_type())),
-                    $(SqlType::$variant => if $array_oid < 10_000_000 { Some(SqlType::Array(&SqlType::$variant)) } else { None },)*
+                    SqlType::Enum(ty) | SqlType::Range(RangeType::User(ty)) => Some(SqlType::Array(ty.sql_type())),
+                    $(SqlType::$variant $(($inner))? => if $array_oid < 10_000_000 { Some(SqlType::Array(&SqlType::$variant $(($inner))?)) } else { None },)*
                     SqlType::Array(_) => None,
                 }
             }
@@ -244,11 +258,28 @@ types! {
     Regrole, 4096, 4097, "regrole", "regrole", VERSION_UNSAID;
     Regcollation, 4191, 4192, "regcollation", "regcollation", 10;
     Xid8, 5069, 271, "xid8", "xid8", 14;
+    Tid, 27, 1010, "tid", "tid", 14;
+    Cid, 29, 1012, "cid", "cid", 14;
+    Range(RangeType::Int4), 3904, 3905, "int4range", "int4range", 14;
+    Range(RangeType::Num), 3906, 3907, "numrange", "numrange", 14;
+    Range(RangeType::Ts), 3908, 3909, "tsrange", "tsrange", 14;
+    Range(RangeType::Tstz), 3910, 3911, "tstzrange", "tstzrange", 14;
+    Range(RangeType::Date), 3912, 3913, "daterange", "daterange", 14;
+    Range(RangeType::Int8), 3926, 3927, "int8range", "int8range", 14;
+    Range(RangeType::Int4Multi), 4451, 6150, "int4multirange", "int4multirange", 14;
+    Range(RangeType::NumMulti), 4532, 6151, "nummultirange", "nummultirange", 14;
+    Range(RangeType::TsMulti), 4533, 6152, "tsmultirange", "tsmultirange", 14;
+    Range(RangeType::TstzMulti), 4534, 6153, "tstzmultirange", "tstzmultirange", 14;
+    Range(RangeType::DateMulti), 4535, 6155, "datemultirange", "datemultirange", 14;
+    Range(RangeType::Int8Multi), 4536, 6157, "int8multirange", "int8multirange", 14;
     Vector, 9_000_001, 9_000_002, "vector", "vector", VERSION_UNSAID;
     Halfvec, 9_000_003, 9_000_004, "halfvec", "halfvec", VERSION_UNSAID;
     Sparsevec, 9_000_005, 9_000_006, "sparsevec", "sparsevec", VERSION_UNSAID;
     Citext, 9_000_007, 9_000_008, "citext", "citext", 10;
     Hstore, 9_000_009, 9_000_010, "hstore", "hstore", 10;
+    Ltree, 9_000_011, 9_000_012, "ltree", "ltree", 14;
+    Lquery, 9_000_013, 9_000_014, "lquery", "lquery", 14;
+    Ltxtquery, 9_000_015, 9_000_016, "ltxtquery", "ltxtquery", 14;
 }
 
 impl SqlType {
@@ -262,7 +293,10 @@ impl SqlType {
         if !is_users && oid != ANY_ENUM {
             return None;
         }
-        let scalar = SqlType::Enum(EnumType::unnamed(oid & !1));
+        let scalar = match Oid::RANGE_TYPES.contains(&oid) {
+            true => SqlType::Range(RangeType::unnamed(oid & !1)),
+            false => SqlType::Enum(EnumType::unnamed(oid & !1)),
+        };
         if oid.is_multiple_of(2) { Some(scalar) } else { scalar.array() }
     }
 
@@ -301,7 +335,10 @@ impl SqlType {
     pub const fn is_comparable(self) -> bool {
         match self {
             SqlType::Array(element) => element.is_comparable(),
-            _ => !matches!(self, SqlType::Json | SqlType::Point),
+            _ => !matches!(
+                self,
+                SqlType::Json | SqlType::Point | SqlType::Lquery | SqlType::Ltxtquery
+            ),
         }
     }
 
@@ -312,7 +349,33 @@ impl SqlType {
 
     /// True for types of extensions, which are in the schema `public`.
     pub const fn is_of_extension(self) -> bool {
-        self.is_vector() || matches!(self, SqlType::Citext | SqlType::Hstore)
+        self.is_vector() || self.is_of_ltree() || matches!(self, SqlType::Citext | SqlType::Hstore)
+    }
+
+    /// True for the types of the extension `ltree`.
+    pub const fn is_of_ltree(self) -> bool {
+        matches!(self, SqlType::Ltree | SqlType::Lquery | SqlType::Ltxtquery)
+    }
+
+    /// True for ranges and multiranges.
+    pub const fn is_range(self) -> bool {
+        matches!(self, SqlType::Range(_))
+    }
+
+    /// Returns the OID of an enum or range type that a user has created.
+    pub const fn user_oid(self) -> Option<Oid> {
+        match self {
+            SqlType::Enum(ty) | SqlType::Range(RangeType::User(ty)) => Some(Oid(ty.oid)),
+            _ => None,
+        }
+    }
+
+    /// True if only a session can convert the values, or their elements, to and from text.
+    pub const fn is_named_by_session(self) -> bool {
+        match self {
+            SqlType::Array(element) => element.is_named_by_session(),
+            _ => self.names_object() || matches!(self, SqlType::Tid),
+        }
     }
 
     /// True for network address types, whose values are comparable with each other.
@@ -340,7 +403,7 @@ impl SqlType {
         matches!(self, SqlType::Bit | SqlType::Varbit)
     }
 
-    /// `oid`, its `reg*` aliases and `xid`: an unsigned 32-bit number.
+    /// `oid`, its `reg*` aliases, `xid` and `cid`: an unsigned 32-bit number.
     pub const fn is_oid_like(self) -> bool {
         matches!(
             self,
@@ -357,12 +420,13 @@ impl SqlType {
                 | SqlType::Regconfig
                 | SqlType::Regdictionary
                 | SqlType::Xid
+                | SqlType::Cid
         )
     }
 
     /// True for the `reg*` aliases, whose value is an object's OID and whose text is its name.
     pub const fn names_object(self) -> bool {
-        self.is_oid_like() && !matches!(self, SqlType::Oid | SqlType::Xid)
+        self.is_oid_like() && !matches!(self, SqlType::Oid | SqlType::Xid | SqlType::Cid)
     }
 
     /// Returns the text of a `reg*` value that refers to no object.
@@ -393,8 +457,9 @@ impl SqlType {
             | SqlType::Regconfig
             | SqlType::Regdictionary
             | SqlType::Xid
+            | SqlType::Cid
             | SqlType::Void => 4,
-            SqlType::Macaddr => 6,
+            SqlType::Macaddr | SqlType::Tid => 6,
             SqlType::Int8
             | SqlType::Float8
             | SqlType::Money
@@ -430,6 +495,10 @@ impl SqlType {
             | SqlType::Record
             | SqlType::PgNodeTree
             | SqlType::Refcursor
+            | SqlType::Range(_)
+            | SqlType::Ltree
+            | SqlType::Lquery
+            | SqlType::Ltxtquery
             | SqlType::Array(_) => -1,
         }
     }

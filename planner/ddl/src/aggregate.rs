@@ -26,11 +26,11 @@ use crate::{
     schema_objects::options::{Options, syntax},
 };
 
-/// A function that an aggregate can call.
-struct Candidate {
-    function: Support,
+/// A function that an aggregate or an operator can call.
+pub(crate) struct Candidate {
+    pub function: Support,
     parameters: Vec<DeclaredType>,
-    returns: DeclaredType,
+    pub returns: DeclaredType,
     is_strict: bool,
 }
 
@@ -232,7 +232,7 @@ impl Ddl<'_> {
         Err(PlanError::new(PlanErrorKind::DatatypeMismatch, message))
     }
 
-    fn support(
+    pub(crate) fn support(
         &self,
         name: &QualifiedName,
         given: &[DeclaredType],

@@ -33,6 +33,13 @@ impl Ddl<'_> {
             ConstraintKind::Check { expr, no_inherit } => {
                 self.add_check_to(oid, name, expr, *no_inherit)
             }
+            ConstraintKind::Exclude { index, operators, deferral } => self
+                .add_with_index(oid, |ddl, table| {
+                    ddl.add_exclusion(table, name, (index, operators), *deferral)
+                }),
+            ConstraintKind::NotEnforced(kind) => {
+                self.skip_foreign_key(&*self.table_by_oid(oid)?, definition, kind)
+            }
             ConstraintKind::ForeignKey { .. } => self.add_foreign_key_to(oid, definition, true),
             ConstraintKind::UsingIndex { index, primary, deferral } => {
                 self.add_using_index(oid, name, index, *primary, *deferral)
@@ -63,8 +70,17 @@ impl Ddl<'_> {
         key: &KeyColumns,
         deferral: Option<Deferral>,
     ) -> Result<(), PlanError> {
+        self.add_with_index(oid, |ddl, table| ddl.add_unique(table, name, key, deferral))
+    }
+
+    /// Adds a constraint, and builds the index whose position `add` returns.
+    fn add_with_index(
+        &mut self,
+        oid: Oid,
+        add: impl FnOnce(&mut Self, &mut Table) -> Result<usize, PlanError>,
+    ) -> Result<(), PlanError> {
         let mut table = self.next_version(oid)?;
-        let index = self.add_unique(&mut table, name, key, deferral)?;
+        let index = add(self, &mut table)?;
         self.settle_keys(&mut table)?;
         self.work.push(Work::BuildIndex { table: table.descriptor.clone(), index });
         self.catalog.put_table(table);

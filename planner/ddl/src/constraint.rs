@@ -93,7 +93,7 @@ impl Ddl<'_> {
     }
 
     /// The given name, or a chosen one; 42P07 if a relation has it, 42710 if a constraint of the table has it.
-    fn index_constraint_name(
+    pub(crate) fn index_constraint_name(
         &self,
         table: &Table,
         name: Option<&str>,
@@ -271,6 +271,24 @@ impl Ddl<'_> {
         Arc::make_mut(&mut table.descriptor).foreign_keys.push(key);
         check_key_defaults(table)?;
         Ok(table.descriptor.foreign_keys.len() - 1)
+    }
+
+    /// Checks the definition of a foreign key that is NOT ENFORCED, and reports that it is omitted.
+    pub(crate) fn skip_foreign_key(
+        &mut self,
+        table: &Table,
+        definition: &ConstraintDefinition,
+        kind: &ConstraintKind,
+    ) -> Result<(), PlanError> {
+        let (mut copy, kind) = (table.clone(), kind.clone());
+        let position =
+            self.add_foreign_key(&mut copy, &ConstraintDefinition { kind, ..definition.clone() })?;
+        let name = &copy.descriptor.foreign_keys[position].name;
+        self.notice(
+            "00000",
+            format!("foreign key \"{name}\" is not enforced, so it is not stored"),
+        );
+        Ok(())
     }
 
     /// The parent; `None` is the table itself, which may not be in the catalog yet.

@@ -87,6 +87,14 @@ impl Ddl<'_> {
                     self.add_unique(table, constraint.name.as_deref(), key, *deferral)
                         .map_err(|error| error.at(constraint.position))?;
                 }
+                ConstraintKind::Exclude { index, operators, deferral } => {
+                    self.add_exclusion(
+                        table,
+                        constraint.name.as_deref(),
+                        (index, operators),
+                        *deferral,
+                    )?;
+                }
                 ConstraintKind::UsingIndex { .. } => {
                     return Err(PlanError::unsupported(
                         "USING INDEX is not possible in CREATE TABLE",
@@ -107,6 +115,8 @@ impl Ddl<'_> {
         for constraint in constraints {
             if matches!(constraint.kind, ConstraintKind::ForeignKey { .. }) {
                 self.add_foreign_key(table, constraint)?;
+            } else if let ConstraintKind::NotEnforced(kind) = &constraint.kind {
+                self.skip_foreign_key(table, constraint, kind)?;
             }
         }
         Ok(())

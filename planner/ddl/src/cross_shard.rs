@@ -28,6 +28,7 @@ pub(crate) fn check_keys(table: &TableDescriptor) -> Result<(), PlanError> {
 }
 
 fn check_shard_key(table: &TableDescriptor) -> Result<(), PlanError> {
+    crate::exclusion::check_shard_key(table)?;
     match table.shard_key().iter().find(|column| table.generation(**column).is_some()) {
         None => Ok(()),
         Some(column) => Err(PlanError::unsupported(

@@ -86,21 +86,47 @@ impl Ddl<'_> {
         mut table: Table,
         definition: &OrderedIndexDefinition,
     ) -> Result<(), PlanError> {
+        let name =
+            |ddl: &Self, table: &Table, joined: &str| Ok(ddl.index_name(command, table, joined));
+        let index = self.ordered_index(&mut table, definition, (command.unique, &[]), name)?;
+        let before = table.descriptor.clone();
+        let descriptor = Arc::make_mut(&mut table.descriptor);
+        descriptor.indexes.push(index);
+        descriptor.version += 1;
+        self.work.push(Work::Lock(before));
+        self.settle_keys(&mut table)?;
+        self.work.push(Work::BuildIndex {
+            table: table.descriptor.clone(),
+            index: table.descriptor.indexes.len() - 1,
+        });
+        self.catalog.put_table(table);
+        Ok(())
+    }
+
+    /// Returns a new index, and stores its properties in the table. `excludes` has the operators of an
+    /// EXCLUDE constraint. `name` receives the joined names of the keys.
+    pub(crate) fn ordered_index(
+        &mut self,
+        table: &mut Table,
+        definition: &OrderedIndexDefinition,
+        (is_unique, excludes): (bool, &[String]),
+        name: impl FnOnce(&Self, &Table, &str) -> Result<String, PlanError>,
+    ) -> Result<IndexDescriptor, PlanError> {
         check_key_length(definition.columns.len() + definition.included.len())?;
         let method = definition.instead_of.as_deref().unwrap_or("btree");
         let (mut kinds, mut needs_gin) = (Vec::new(), false);
-        let included = included_columns(&table, &definition.included, "")?;
+        let included = included_columns(table, &definition.included, "")?;
         let predicate = definition.predicate.as_ref();
-        let predicate = predicate.map(|it| self.index_predicate(&table, &it.expr)).transpose()?;
+        let predicate = predicate.map(|it| self.index_predicate(table, &it.expr)).transpose()?;
         let (mut columns, mut expressions) = (Vec::new(), Vec::new());
         let mut names: Vec<String> = Vec::new();
         let (mut classes, mut written) = (Vec::new(), Vec::new());
         let mut collations = Vec::new();
         for column in &definition.columns {
             let IndexColumnDefinition { key, class, descending, nulls_first, .. } = column;
-            let expr = self.index_expression(&table, &key.expr)?;
+            let expr = self.index_expression(table, &key.expr)?;
             let place = columns.len();
-            collations.extend(self.index_collation(&table, place, column, &expr)?);
+            collations.extend(self.index_collation(table, place, column, &expr)?);
             if has_key_classes(method) {
                 let class = self.require_key_class(method, class.as_deref(), expr.ty().ty)?;
                 classes.extend(class.name.map(|it| (place.to_string(), it.to_owned())));
@@ -133,11 +159,12 @@ impl Ddl<'_> {
             columns.push(IndexColumn { column, descending, nulls_first });
         }
         let joined = joined_names(names, &definition.included);
-        let name = self.index_name(command, &table, &joined);
-        let mut index = self.new_index(name, command.unique, false, columns)?;
+        let name = name(self, table, &joined)?;
+        let mut index = self.new_index(name, is_unique, false, columns)?;
         set_null_treatment(&mut index, definition.nulls_not_distinct)?;
-        let is_inverted = kinds.iter().any(|it| *it != KeyKind::Scalar);
-        if is_inverted || matches!(method, "gin" | "spgist") {
+        index.excludes = excludes.to_vec();
+        let is_inverted = index.is_exclusion() || kinds.iter().any(|it| *it != KeyKind::Scalar);
+        if is_inverted && has_key_classes(method) || matches!(method, "gin" | "spgist") {
             super::inverted_index::check_clauses(method, definition)?;
         }
         if is_inverted {
@@ -152,15 +179,17 @@ impl Ddl<'_> {
         classes.extend(definition.options.iter().filter(|_| method != "bm25").cloned());
         if method != index.stored_method() {
             // PostgreSQL could not restore a GiST index of these types, so the definition shows GIN.
-            if !(method == "gist" && needs_gin) {
+            if index.is_exclusion() || !(method == "gist" && needs_gin) {
                 classes.push((Table::DECLARED_METHOD.to_owned(), method.to_owned()));
             }
-            self.notice("00000", stand_in_notice(&index, method, &kinds));
+            if !index.is_exclusion() {
+                self.notice("00000", stand_in_notice(&index, method, &kinds));
+            }
         }
         (index.expressions, index.predicate) = (expressions, predicate);
-        self.keep_written_keys(&mut table, &mut index, &written)?;
+        self.keep_written_keys(table, &mut index, &written)?;
         if let Some(predicate) = &definition.predicate {
-            self.keep_written_predicate(&mut table, &index, &predicate.expr)?;
+            self.keep_written_predicate(table, &index, &predicate.expr)?;
         }
         if !classes.is_empty() {
             table.index_options.insert(index.oid, classes);
@@ -168,19 +197,8 @@ impl Ddl<'_> {
         if !collations.is_empty() && self.keeps_collations() {
             table.index_collations.insert(index.oid, collations);
         }
-        include(&mut table, &mut index, included);
-        let before = table.descriptor.clone();
-        let descriptor = Arc::make_mut(&mut table.descriptor);
-        descriptor.indexes.push(index);
-        descriptor.version += 1;
-        self.work.push(Work::Lock(before));
-        self.settle_keys(&mut table)?;
-        self.work.push(Work::BuildIndex {
-            table: table.descriptor.clone(),
-            index: table.descriptor.indexes.len() - 1,
-        });
-        self.catalog.put_table(table);
-        Ok(())
+        include(table, &mut index, included);
+        Ok(index)
     }
 
     /// Returns the collation to store for an index key. Fails with 42804 for a non-collatable type.

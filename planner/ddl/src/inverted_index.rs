@@ -59,9 +59,9 @@ fn is_scalar_class(class: &str, ty: SqlType) -> bool {
 /// Returns the class that a key of this type has in PostgreSQL, if there is one.
 fn key_class(method: &str, class: Option<&str>, ty: SqlType) -> Option<KeyClass> {
     use KeyKind::{Scalar, Terms, Unindexed};
-    use SqlType::{Array, Hstore, Jsonb, Point, Text, Tsvector, Varchar};
+    use SqlType::{Array, Hstore, Jsonb, Ltree, Point, Range, Text, Tsvector, Varchar};
     let is_scalar = class.is_none_or(|it| is_scalar_class(it, ty))
-        && !matches!(ty, Array(_) | Hstore | Jsonb | Tsvector)
+        && !matches!(ty, Array(_) | Hstore | Jsonb | Ltree | Range(_) | Tsvector)
         && !ty.is_vector()
         && check_ordered(ty).is_ok();
     let (kind, name, extension) = match (method, class, ty) {
@@ -69,6 +69,9 @@ fn key_class(method: &str, class: Option<&str>, ty: SqlType) -> Option<KeyClass>
         ("bm25", ..) => return None,
         ("gist", None | Some("point_ops"), Point)
         | ("spgist", None | Some("quad_point_ops"), Point) => (Unindexed, None, None),
+        ("gist" | "spgist", None | Some("range_ops" | "multirange_ops"), Range(_))
+        | ("gist", None | Some("gist_ltree_ops"), Ltree)
+        | ("gist", Some("gist__ltree_ops"), Array(Ltree)) => (Terms, None, None),
         ("spgist", Some("kd_point_ops"), Point) => (Unindexed, Some("kd_point_ops"), None),
         ("spgist", ..) if is_scalar && (ty.is_network() || matches!(ty, Text | Varchar)) => {
             (Scalar, None, None)
@@ -146,6 +149,10 @@ impl Ddl<'_> {
         ty: SqlType,
     ) -> Result<(), PlanError> {
         let method = written_method(table, index);
+        index
+            .excludes
+            .get(place)
+            .map_or(Ok(()), |it| crate::exclusion::check_operator(method, it, ty))?;
         if !has_key_classes(method) {
             return Ok(());
         }

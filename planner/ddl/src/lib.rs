@@ -93,6 +93,8 @@ mod alter_column;
 mod alter_constraint;
 
 /// UNLOGGED, CLUSTER, SET STATISTICS and the storage parameters of indexes.
+mod exclusion;
+mod range_type;
 mod storage_hints;
 
 /// CREATE, ALTER and DROP STATISTICS.
@@ -479,6 +481,7 @@ impl<'a> Ddl<'a> {
                 "cannot change a database inside a transaction",
             )),
             DdlCommand::CreateEnum { name, labels } => self.create_enum(name, labels),
+            DdlCommand::CreateRange(range) => self.create_range(range),
             DdlCommand::AlterType(alter) => self.alter_type(alter),
             DdlCommand::CreateComposite { name, attributes } => {
                 self.create_composite(name, attributes)

@@ -25,21 +25,24 @@ pub(crate) struct Source {
     table: Arc<Table>,
     /// By position in the source. The entries of dropped columns are never read.
     positions: Vec<usize>,
+    new: Oid,
 }
 
 impl Source {
     pub(crate) fn new(table: Arc<Table>, new: &Table) -> Source {
         let columns = table.descriptor.columns.iter();
         let positions = columns.map(|it| new.descriptor.column(&it.name).unwrap_or(0)).collect();
-        Source { table, positions }
+        Source { table, positions, new: new.descriptor.oid }
     }
 
     /// Returns an expression over the source as an expression over the new table.
     fn moved(&self, expr: &ScalarExpr) -> ScalarExpr {
-        replace_columns(expr, &|position| ScalarExpr::Column {
+        let mut moved = replace_columns(expr, &|position| ScalarExpr::Column {
             position: self.positions[position],
             ty: self.table.descriptor.columns[position].ty,
-        })
+        });
+        cortex_catalog::lineage::move_table_oid(&mut moved, self.table.descriptor.oid, self.new);
+        moved
     }
 
     fn names(&self, positions: &[usize]) -> Vec<String> {
@@ -236,7 +239,11 @@ impl Ddl<'_> {
         let from = &source.table;
         let names: Vec<_> = index_columns(from, index.oid).into_iter().map(|it| it.0).collect();
         let joined = joined_names(Vec::new(), &names);
-        let label = if index.constraint { "key" } else { "idx" };
+        let label = match (index.is_exclusion(), index.constraint) {
+            (true, _) => "excl",
+            (_, true) => "key",
+            _ => "idx",
+        };
         let name = naming::choose(&table.descriptor.name, Some(&joined), label, |name| {
             self.catalog.names.contains_key(&(table.schema, name.to_owned()))
                 || table.relation_names().iter().any(|(_, other)| other == name)
@@ -261,7 +268,7 @@ impl Ddl<'_> {
         properties.written_keys.values_mut().for_each(|it| *it = source.moved(it));
         properties.statistics_targets.clear();
         table.set_index_properties(oid, properties);
-        if index.constraint {
+        if index.constraint || index.is_exclusion() {
             let position = table.descriptor.indexes.len();
             table.unique_constraints.push((self.catalog.ids.oid()?, name, position));
         }

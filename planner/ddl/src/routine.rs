@@ -92,9 +92,15 @@ fn check_parameter(
 /// Checks the combination of the parameters, the result and the language.
 pub(crate) fn check_signature(routine: &Routine) -> Result<(), PlanError> {
     // The `anycompatible` types are a family of their own.
-    let family = |ty: DeclaredType| ty.is_polymorphic().then(|| ty.oid() >= 5077);
-    let mut results = routine.outputs().map(|it| it.ty).chain([routine.returns]).filter_map(family);
-    if results.any(|wanted| !routine.inputs().any(|it| family(it.ty) == Some(wanted))) {
+    let family = |ty: DeclaredType| ty.is_polymorphic().then(|| ty.oid() >= 4538);
+    // Several range types can have one subtype.
+    let is_range = |ty: DeclaredType| matches!(ty.oid(), 3831 | 4537 | 4538 | 5080);
+    let determines = |input: DeclaredType, result| {
+        family(input) == family(result) && (is_range(input) || !is_range(result))
+    };
+    let mut results =
+        routine.outputs().map(|it| it.ty).chain([routine.returns]).filter(|it| it.is_polymorphic());
+    if results.any(|result| !routine.inputs().any(|it| determines(it.ty, result))) {
         return Err(invalid("cannot determine result data type").with_detail(
             "A polymorphic result requires at least one polymorphic input of its family.",
         ));

@@ -99,6 +99,9 @@ impl Ddl<'_> {
             self.set_column_default(&mut extra, &column.name, column.ty, column.default.as_ref())?;
         }
         table.columns.push(extra);
+        if column.is_virtual {
+            self.notice("00000", format!("virtual column \"{}\" is stored", column.name));
+        }
         for (name, value) in &column.hints {
             self.set_hint(table, position, name, Some(value));
         }
@@ -338,6 +341,7 @@ impl Ddl<'_> {
             nulls_not_distinct: false,
             omits_slot: is_spoken_by_all(IndexDescriptor::OMITS_SLOT_SINCE),
             included: Vec::new(),
+            excludes: Vec::new(),
         })
     }
 

@@ -48,10 +48,18 @@ impl Ddl<'_> {
         name: &QualifiedName,
         definition: TypeDefinition,
     ) -> Result<(), PlanError> {
+        self.put_type_with_oid(self.catalog.ids.type_oid()?, name, definition)
+    }
+
+    pub(crate) fn put_type_with_oid(
+        &mut self,
+        oid: Oid,
+        name: &QualifiedName,
+        definition: TypeDefinition,
+    ) -> Result<(), PlanError> {
         let schema = self.creation_schema(name)?;
         self.check_type_name(&schema, &name.name)?;
         let owner = self.env.current_role;
-        let oid = self.catalog.ids.type_oid()?;
         let (schema, name) = (schema.oid, name.name.clone());
         let sort_orders = Vec::new();
         self.catalog.put_type(UserType {
@@ -135,7 +143,9 @@ impl Ddl<'_> {
                 ty.schema = schema.oid;
             }
             TypeChange::OwnerTo(role) => {
-                self.catalog.set_owner(ty.oid, self.role(role)?);
+                for oid in self.with_range_parts(&ty) {
+                    self.catalog.set_owner(oid, self.role(role)?);
+                }
                 return Ok(());
             }
             TypeChange::AddValue { label, if_not_exists, neighbour } => {
@@ -216,10 +226,12 @@ impl Ddl<'_> {
 fn enum_values(ty: &mut UserType) -> Result<&mut Vec<String>, PlanError> {
     match &mut ty.definition {
         TypeDefinition::Enum(values) => Ok(values),
-        TypeDefinition::Domain(_) | TypeDefinition::Composite(_) => Err(PlanError::new(
-            PlanErrorKind::WrongObjectType,
-            format!("\"{}\" is not an enum", ty.name),
-        )),
+        TypeDefinition::Domain(_) | TypeDefinition::Composite(_) | TypeDefinition::Range { .. } => {
+            Err(PlanError::new(
+                PlanErrorKind::WrongObjectType,
+                format!("\"{}\" is not an enum", ty.name),
+            ))
+        }
     }
 }
 

@@ -405,6 +405,7 @@ impl TableBuilder {
             nulls_not_distinct: false,
             omits_slot: false,
             included: Vec::new(),
+            excludes: Vec::new(),
         });
         self
     }

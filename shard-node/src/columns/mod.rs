@@ -177,7 +177,13 @@ impl ColumnCopies {
         let memory_bytes = memory_bytes.unwrap_or(copies.config.memory_bytes);
         let is_long =
             matches!(spec.access, Access::Full | Access::KeyRanges(_)) && spec.limit.is_none();
-        if !is_long || memory_bytes == 0 || spec.columns.iter().any(|at| may_fail(spec, *at)) {
+        // The cache does not keep `xmin`.
+        let has_writer = spec.columns.contains(&cortex_shard_api::row::writer::POSITION);
+        if !is_long
+            || has_writer
+            || memory_bytes == 0
+            || spec.columns.iter().any(|at| may_fail(spec, *at))
+        {
             return None;
         }
         let storage = spec.table.storage;

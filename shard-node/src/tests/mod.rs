@@ -136,6 +136,7 @@ pub(crate) fn index(storage: u32, column: usize, unique: bool) -> IndexDescripto
         nulls_not_distinct: false,
         omits_slot: false,
         included: Vec::new(),
+        excludes: Vec::new(),
     }
 }
 

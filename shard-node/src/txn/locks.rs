@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::bulk_locks::BulkLocks;
+use super::{bulk_locks::BulkLocks, pending_keys::PendingKeys};
 use crate::{moves::Ranges, stats::storage_of, storage::storage_error};
 
 /// After so many locks, the row locks of a transaction go to its `BulkLocks`.
@@ -270,6 +270,7 @@ pub(crate) struct LockManager {
     inner: Mutex<Inner>,
     /// True if any transaction is doomed. Otherwise the check skips the lock.
     has_doomed: AtomicBool,
+    pub pending: PendingKeys,
 }
 
 enum Attempt {
@@ -284,7 +285,13 @@ enum Attempt {
 
 impl LockManager {
     pub(crate) fn new(shard: ShardId, spill_directory: PathBuf) -> LockManager {
-        LockManager { shard, spill_directory, inner: Mutex::default(), has_doomed: false.into() }
+        LockManager {
+            shard,
+            spill_directory,
+            inner: Mutex::default(),
+            has_doomed: false.into(),
+            pending: PendingKeys::default(),
+        }
     }
 
     /// Takes a lock. `None`: left out under `SkipLocked`.
@@ -539,6 +546,7 @@ impl LockManager {
     /// Releases all locks. With `committed`, transactions waiting for a table learn that its schema
     /// may have changed.
     pub(crate) fn release_all(&self, txn: TxnId, committed: bool) {
+        self.pending.release(txn, None);
         let mut inner = self.inner.lock();
         let Some(grants) = inner.held.remove(&txn) else { return };
         if inner.doomed.remove(&txn) && inner.doomed.is_empty() {
@@ -569,6 +577,9 @@ impl LockManager {
         mark: u32,
         mut weakened: impl FnMut(Oid, Option<LockMode>),
     ) {
+        if mark < PASSING_MARK - 1 {
+            self.pending.release(txn, Some(mark));
+        }
         let mut inner = self.inner.lock();
         let Some(grants) = inner.held.get_mut(&txn) else { return };
         let first = grants.iter().rposition(|grant| grant.mark <= mark).map_or(0, |last| last + 1);

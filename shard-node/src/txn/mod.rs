@@ -20,6 +20,8 @@ pub(crate) mod locks;
 
 pub(crate) mod marker;
 
+pub(crate) mod pending_keys;
+
 pub(crate) mod read_set;
 
 pub(crate) mod receipts;

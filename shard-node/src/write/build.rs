@@ -101,7 +101,9 @@ pub(crate) async fn build_index(
             statement.put(Keyspace::Index, &key, Some(&value), None)?;
         }
     }
-    if index.is_deferrable() || table.is_global(index) {
+    if index.is_exclusion() {
+        statement.refuse_all_conflicts((table, index), true).await?;
+    } else if index.is_deferrable() || table.is_global(index) {
         statement.refuse_all_alike(table, position).await?;
     }
     undo.is_armed = false;
@@ -177,7 +179,8 @@ pub(crate) async fn rewrite_table(
         statement.put_row(to, &key, &row, None)?;
         n_rows += 1;
     }
-    let is_unchecked = |it: &IndexDescriptor| it.is_deferrable() || to.is_global(it);
+    let is_unchecked =
+        |it: &IndexDescriptor| it.is_deferrable() || it.is_exclusion() || to.is_global(it);
     for (position, _) in to.indexes.iter().enumerate().filter(|(_, it)| is_unchecked(it)) {
         statement.refuse_all_alike(to, position).await?;
     }

@@ -47,7 +47,7 @@ impl Statement<'_> {
         // Earlier requests of the statement left it to the last one.
         for table in [self.table].into_iter().chain(self.related) {
             for (position, index) in table.indexes.iter().enumerate() {
-                let waits = index.is_deferrable()
+                let waits = (index.is_deferrable() || index.is_exclusion())
                     && !self.is_deferred(index.oid)
                     && self.txn.state.lock().put_off.is_waiting(index.oid, Side::Alike);
                 if waits {
@@ -66,6 +66,9 @@ impl Statement<'_> {
         position: usize,
     ) -> Result<(), ShardError> {
         let Some(index) = table.indexes.get(position) else { return Ok(()) };
+        if index.is_exclusion() {
+            return Box::pin(self.refuse_all_conflicts((table, index), false)).await;
+        }
         let written =
             self.view().own_entries(KeyRange::prefix(&key::storage_prefix(index.storage)));
         let mut last = None;

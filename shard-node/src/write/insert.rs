@@ -14,7 +14,6 @@ use cortex_functions::{
 use cortex_shard_api::{
     Datum, ShardError, TableDescriptor, ValueError, ValueErrorKind,
     client::{Arbiter, OnConflict, Row, StoredRow, WriteOutcome},
-    descriptor::IndexDescriptor,
     key,
     row::apart::SkippedColumns,
 };
@@ -110,7 +109,7 @@ impl Statement<'_> {
         };
         let has_free_keys = free.of_committed && free.of_own;
         let cannot_conflict =
-            has_free_keys && !table.indexes.iter().any(IndexDescriptor::is_distinct);
+            has_free_keys && !table.indexes.iter().any(|it| it.is_distinct() || it.is_exclusion());
         let follows = !table.foreign_keys.is_empty();
         let (mut affected, mut n_updated) = (0, 0);
         let mut returned = Vec::new();
@@ -195,6 +194,17 @@ impl Statement<'_> {
         on_conflict: &OnConflict,
     ) -> Result<Placed, ShardError> {
         let mut view = view.clone();
+        if let OnConflict::DoNothing { arbiter } = on_conflict {
+            for (at, index) in table.indexes.iter().enumerate().filter(|it| it.1.is_exclusion()) {
+                if arbiter.is_none_or(|it| it == Arbiter::Index(at))
+                    && let Some(row) =
+                        Box::pin(self.excluding_row((table, index), &new.row)).await?
+                {
+                    self.require_key_seen(&self.view_of_rows(), table, &row)?;
+                    return Ok(Placed::Skipped);
+                }
+            }
+        }
         for _ in 0..CONFLICT_ROUNDS_MAX {
             let wanted = match on_conflict {
                 OnConflict::Fail | OnConflict::DoNothing { arbiter: None } => None,
@@ -312,6 +322,7 @@ impl Statement<'_> {
         let key = (!table.primary_key.is_empty()).then_some(&new.key);
         self.require_free_in_snapshot(key, &new.entries)?;
         self.put_row(table, &new.key, &new.row, None)?;
+        self.note_exclusive(table, &new.key, |_| true);
         self.capture_insert(table, &new.row)?;
         self.shard.core.usage.tenants.count(table, Use::Write, &new.row);
         new.entries.iter().try_for_each(|entry| self.put_entry(table, entry))

@@ -111,7 +111,9 @@ pub(super) fn explain_violation(
 ) -> ShardError {
     let is_violation = matches!(
         error,
-        ShardError::UniqueViolation { .. } | ShardError::ForeignKeyViolation { .. }
+        ShardError::UniqueViolation { .. }
+            | ShardError::ExclusionViolation { .. }
+            | ShardError::ForeignKeyViolation { .. }
     );
     let id = context.txn.filter(|_| is_violation && context.base.is_some_and(|it| it.validates));
     let txn = id.and_then(|id| shard.transaction(id).ok());

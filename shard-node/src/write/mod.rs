@@ -24,6 +24,7 @@ mod delete_ranges;
 
 mod distinct;
 
+mod exclusion;
 mod expired;
 
 mod fill;
@@ -213,6 +214,7 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     if let Some(effects) = statement.effects_to_follow(effects, more) {
         statement.follow_foreign_keys(effects).await?;
     }
+    statement.check_exclusive().await?;
     statement.check_distinct().await?;
     let checks = std::mem::take(&mut *statement.checks.lock());
     let is_complete = checks.is_empty()

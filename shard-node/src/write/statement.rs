@@ -142,6 +142,7 @@ pub(super) struct Statement<'a> {
     pub eval: EvalContext,
     /// New keys of deferrable UNIQUE constraints and of global indexes.
     pub claims: Mutex<Vec<Claim>>,
+    pub unchecked: Mutex<Vec<super::exclusion::Unchecked>>,
     pub checks: Mutex<RemoteChecks>,
     /// The columns that the answer does not need.
     pub unreturned: SkippedColumns,
@@ -193,6 +194,7 @@ impl<'a> Statement<'a> {
             deferred,
             eval,
             claims,
+            unchecked: Mutex::default(),
             checks: Mutex::default(),
             encoded: Mutex::default(),
             unreturned: SkippedColumns::ALL,
@@ -350,6 +352,9 @@ impl<'a> Statement<'a> {
         check_key(key)?;
         let row = &mut *self.encoded.lock();
         row::encode_into(row, table, new);
+        if self.shard.core.is_upgraded() {
+            row::writer::append(row, self.txn.id);
+        }
         if row.len() < VALUE_BYTES_MIN && replaced.is_none_or(is_small) {
             self.txn.writes.write().put_row(key, row, self.context.mark, replaced.map(row_size));
             return Ok(());

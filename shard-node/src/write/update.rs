@@ -342,6 +342,7 @@ impl Statement<'_> {
             }
             self.require_free_in_snapshot(is_moved.then_some(&change.new_key), &change.added)?;
             self.put_row(table, &change.new_key, new_row, (!is_moved).then_some(old))?;
+            self.note_exclusive(table, &change.new_key, |it| is_moved || change.update.affects(it));
             self.shard.core.usage.tenants.count(table, Use::Write, new_row);
             change.added.iter().try_for_each(|entry| self.put_entry(table, entry))?;
         }

@@ -257,6 +257,21 @@ fn partition_examples_match_their_output() -> Result<()> {
 }
 
 #[test]
+fn range_examples_match_their_output() -> Result<()> {
+    examples_run("docs/ranges.md")
+}
+
+#[test]
+fn system_column_examples_match_their_output() -> Result<()> {
+    examples_run("docs/system-columns.md")
+}
+
+#[test]
+fn newer_syntax_examples_match_their_output() -> Result<()> {
+    examples_run("docs/newer-syntax.md")
+}
+
+#[test]
 fn ttl_examples_match_their_output() -> Result<()> {
     examples_run("docs/ttl.md")
 }

@@ -59,6 +59,16 @@ const SCHEMA: &str = "
     INSERT INTO visits SELECT '2019-12-29'::date + n, NULL, n::text FROM generate_series(1, 9) n;
     CREATE TABLE signed (signer text CHECK (signer <> '')) INHERITS (other.notes);
     INSERT INTO signed VALUES (0, 'first', 'me');
+    CREATE EXTENSION btree_gist;
+    CREATE EXTENSION ltree;
+    CREATE TYPE other.span AS RANGE (subtype = float8);
+    CREATE TABLE stays (room int, during daterange, load other.span, free int4multirange, place ltree,
+        CONSTRAINT apart EXCLUDE USING gist (room WITH =, during WITH &&) WHERE (room > 0) DEFERRABLE);
+    CREATE INDEX ON stays USING gist (place);
+    INSERT INTO stays VALUES (1, '[2020-01-01,2020-01-05]', other.span(0.5, 2), '{[1,3),[7,9)}', 'a.b');
+    CREATE FUNCTION is_near(int, int) RETURNS bool IMMUTABLE LANGUAGE sql RETURN abs($1 - $2) < 2;
+    CREATE OPERATOR === (LEFTARG = int, RIGHTARG = int, FUNCTION = is_near);
+    CREATE VIEW inside AS SELECT * FROM stays WHERE place <@ 'a' AND load @> 1::float8 AND xmin <> '0';
     COMMENT ON TABLE parents IS 'who has kids';
     COMMENT ON COLUMN parents.name IS 'as called';
     COMMENT ON VIEW dear IS 'not cheap';
@@ -69,7 +79,9 @@ const SCHEMA: &str = "
     REFRESH MATERIALIZED VIEW name_count;";
 
 /// Queries that compare the original and the restored database.
-const QUESTIONS: [&str; 15] = [
+const QUESTIONS: [&str; 17] = [
+    "SELECT *, room === 2 FROM inside",
+    "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname = 'apart'",
     "SELECT tableoid::regclass, * FROM visits ORDER BY at",
     "SELECT * FROM by_key ORDER BY id",
     "SELECT * FROM counted",

@@ -1,7 +1,13 @@
 //! Searches in GIN indexes must find the rows that a full scan finds.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
-use cortex_sql_tests::{Client, CortexServer, patience::await_value, postgres::Postgres};
+use cortex_sql_tests::{
+    Client, CortexServer,
+    patience::{await_value, insist},
+    postgres::Postgres,
+};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -10,19 +16,30 @@ use crate::{
 };
 
 const COLUMNS: &str = "(tenant int, id int, body text, tags varchar(20)[], numbers numeric[], facts jsonb, pairs hstore,
-    PRIMARY KEY (tenant, id))";
-const INDEXES: [&str; 5] = [
-    "(to_tsvector('english', body))",
-    "(body gin_trgm_ops)",
-    "(tags, tenant, numbers)",
-    "(facts)",
-    "(pairs) WHERE id > 0",
+    span numrange, days datemultirange, path ltree, PRIMARY KEY (tenant, id))";
+const INDEXES: [&str; 8] = [
+    "gin (to_tsvector('english', body))",
+    "gin (body gin_trgm_ops)",
+    "gist (span)",
+    "gin (tags, tenant, numbers)",
+    "gist (days)",
+    "gin (facts)",
+    "gist (path)",
+    "gin (pairs) WHERE id > 0",
 ];
 const WORDS: [&str; 12] =
     ["cat", "cats", "catalog", "dog", "Dogma", "the", "rat", "größe", "a1", "x-ray", "mat", "sat"];
 
 /// Conditions that an index must serve. Each `W` becomes a word, and each `N` a number.
-const CONDITIONS: [&str; 23] = [
+const CONDITIONS: [&str; 31] = [
+    "span && numrange(N.N, 6)",
+    "span @> -N.N",
+    "span <@ '[-N.9,N.9]'",
+    "span -|- numrange(N.N, NULL, '()')",
+    "days @> '202N-03-01'::date",
+    "path <@ 'a.N'",
+    "path @> 'a.N.N.x'",
+    "path ~ 'a.N.*{1}'",
     "to_tsvector('english', body) @@ plainto_tsquery('english', 'W W')",
     "to_tsvector('english', body) @@ websearch_to_tsquery('\"dog W\" or rat -W')",
     "'ca:* & !W' @@ to_tsvector('english', body) AND tenant = N",
@@ -76,13 +93,16 @@ fn write(client: &mut Client, random: &mut StdRng, n_statements: usize) -> Resul
                 ),
                 _ => format!(
                     r#"INSERT INTO @t VALUES (N, {id}, 'W W W', '{{W,W,NULL}}', '{{N.0,N}}',
-                   '{{"n": N.0, "W": {{}}, "list": [{{"w": "W"}}, {{"w": "W"}}]}}', 'W=>N')
-                   ON CONFLICT (tenant, id) DO UPDATE SET body = excluded.body, pairs = excluded.pairs"#
+                   '{{"n": N.0, "W": {{}}, "list": [{{"w": "W"}}, {{"w": "W"}}]}}', 'W=>N',
+                   numrange(-N.N, N.N, '[]'), '{{(,2020-01-1N), [202N-02-01,2026-01-1N)}}', 'a.N.N')
+                   ON CONFLICT (tenant, id) DO UPDATE SET body = excluded.body, pairs = excluded.pairs, span = excluded.span"#
                 ),
             },
             random,
         );
-        client.simple(&["indexed", "plain"].map(|table| sql.replace("@t", table)).join("; "))?;
+        let both = ["indexed", "plain"].map(|table| sql.replace("@t", table)).join("; ");
+        // The end of a move fails the transactions that have written the table.
+        insist(client, &both, Duration::from_secs(30))?;
     }
     Ok(())
 }
@@ -109,12 +129,12 @@ fn compare(client: &mut Client, random: &mut StdRng) -> Result<()> {
 fn searches_equal_full_scans_under_writes_moves_and_kills() -> Result<()> {
     let (mut server, random) = (CortexServer::start(3)?, &mut StdRng::seed_from_u64(1));
     let mut client = server.connect()?;
-    client.simple("CREATE EXTENSION btree_gin")?;
+    client.simple("CREATE EXTENSION btree_gin; CREATE EXTENSION ltree")?;
     client.simple(&format!("CREATE TABLE indexed {COLUMNS} WITH (shard_by = 'hash(tenant)'); CREATE TABLE plain {COLUMNS}"))?;
     for (number, keys) in INDEXES.iter().enumerate() {
         write(&mut client, random, 40)?;
         let how = if number % 2 == 0 { "CONCURRENTLY" } else { "" };
-        client.simple(&format!("CREATE INDEX {how} gin_{number} ON indexed USING gin {keys}"))?;
+        client.simple(&format!("CREATE INDEX {how} gin_{number} ON indexed USING {keys}"))?;
     }
     for end in ["ROLLBACK", "COMMIT"] {
         client.simple("BEGIN")?;
@@ -264,13 +284,13 @@ fn indexes_and_search_values_are_dumped_in_both_directions() -> Result<()> {
     let (server, copy) = (CortexServer::start(2)?, CortexServer::start(2)?);
     let mut client = server.connect()?;
     client.simple(&format!(
-        "CREATE EXTENSION pg_trgm; CREATE EXTENSION hstore; CREATE EXTENSION unaccent; CREATE EXTENSION btree_gin;
+        "CREATE EXTENSION pg_trgm; CREATE EXTENSION hstore; CREATE EXTENSION unaccent; CREATE EXTENSION btree_gin; CREATE EXTENSION ltree;
          CREATE TABLE t {COLUMNS};
          CREATE VIEW similar_rows AS SELECT unaccent(body) FROM t WHERE body % 'a' AND body @@ 'a';
          CREATE TABLE s (v tsvector, q tsquery, p jsonpath); INSERT INTO s VALUES ('a:1B b', 'a:*A <2> !b | c', '$.a + 1')"
     ))?;
     for keys in INDEXES {
-        client.simple(&format!("CREATE INDEX ON t USING gin {keys}"))?;
+        client.simple(&format!("CREATE INDEX ON t USING {keys}"))?;
     }
     let database = format!("cortex_gin_{}", std::process::id());
     postgres.connect()?.simple(&format!("CREATE DATABASE {database}"))?;

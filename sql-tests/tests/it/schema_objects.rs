@@ -16,6 +16,8 @@ fn name_with_its_schema_means_the_users_object() -> Result<()> {
            CREATE TEXT SEARCH CONFIGURATION english (COPY = simple);
            CREATE COLLATION "sv-x-icu" FROM "C""#,
     )?;
+    let long = format!("CREATE COLLATION c (provider = icu, locale = 'de{}')", "-x".repeat(200));
+    ensure!(client.simple(&long).is_err_and(|it| it.to_string().contains("at most 256 bytes")));
     ensure!(value(&mut client, "SELECT own || ' ' || max FROM v")? == "6 3");
     ensure!(value(&mut client, "SELECT public.strpos('a', 'a')")? == "7");
     ensure!(value(&mut client, "SELECT public.strpos('A'::citext, 'a'::citext)")? == "1");
@@ -55,6 +57,18 @@ fn only_the_owner_changes_an_object() -> Result<()> {
     ensure!(code(&mut client, "DROP ROLE ann") == "2BP01");
     client.simple("DROP OWNED BY ann; DROP ROLE ann")?;
     ensure!(code(&mut client, "SELECT 'a' COLLATE c") == "42704");
+    Ok(())
+}
+
+#[test]
+fn operator_does_not_conflict_with_other_schema_changes() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let (mut client, mut other) = (server.connect()?, server.connect()?);
+    client.simple("CREATE FUNCTION f(int, int) RETURNS int LANGUAGE sql RETURN $1 + $2")?;
+    other.simple("BEGIN; CREATE TABLE t (a int)")?;
+    client.simple("CREATE OPERATOR === (LEFTARG = int, RIGHTARG = int, FUNCTION = f)")?;
+    other.simple("COMMIT")?;
+    ensure!(value(&mut other, "SELECT 1 === 2")? == "3");
     Ok(())
 }
 

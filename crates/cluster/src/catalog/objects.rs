@@ -230,7 +230,13 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
         locks.own.extend(old.map(|it| object(it.class_oid(), it.oid, false)));
         locks.schemas.extend([old, new].into_iter().flatten().map(|it| it.schema));
         locks.owners.extend(new.map(|it| it.owner));
-        locks.schema_objects.extend(new.into_iter().flat_map(|it| it.uses()).map(Object::owner));
+        for used in new.into_iter().flat_map(|it| it.uses()) {
+            match used {
+                Object::Routine(oid) => locks.routines.insert(oid),
+                Object::Type(oid) => locks.types.insert(oid),
+                other => locks.schema_objects.insert(other.owner()),
+            };
+        }
         let name =
             |it: &SchemaObject| vec![(it.schema, format!("{} {}", it.class().words(), it.name))];
         locks.names([old, new].map(|it| it.map(name)));

@@ -8,7 +8,7 @@ use cortex_catalog::{
     row_types::{Attribute, Composite},
 };
 use cortex_shard_api::{
-    Oid, SqlType, TableDescriptor, TypeMod,
+    Oid, TableDescriptor, TypeMod,
     value::row_type::{RowTypeId, RowTypes},
 };
 
@@ -29,10 +29,7 @@ pub(super) fn of_table(catalog: &Catalog, table: &TableDescriptor) -> ValueTypes
 
 /// Returns the object that defines a type or its elements.
 pub(super) fn object_of(ty: TypeMod) -> Option<Oid> {
-    match ty.ty.element().unwrap_or(ty.ty) {
-        SqlType::Enum(it) => Some(Oid(it.oid)),
-        _ => RowTypeId::of(ty).map(RowTypeId::owner),
-    }
+    ty.ty.element().unwrap_or(ty.ty).user_oid().or_else(|| RowTypeId::of(ty).map(RowTypeId::owner))
 }
 
 /// Returns an enum type, or any named row type as a composite type.
@@ -67,6 +64,7 @@ pub(super) fn fits(written: &UserType, other: &UserType) -> bool {
         (TypeDefinition::Composite(written), TypeDefinition::Composite(other)) => {
             written.attributes == other.attributes
         }
+        (TypeDefinition::Range { .. }, TypeDefinition::Range { .. }) => true,
         _ => false,
     }
 }

@@ -11,6 +11,20 @@ pub const SERVER_VERSION: &str = concat!("15.18 (CortexDB ", env!("CARGO_PKG_VER
 /// The PostgreSQL version as a number.
 pub const SERVER_VERSION_NUM: &str = "150018";
 
+/// The setting that selects the reported version.
+#[doc(hidden)]
+pub const VERSION_SETTING: &str = "cortex.postgres_version";
+
+/// Returns the value of `server_version` or `server_version_num` if the setting is 18.
+#[doc(hidden)]
+pub fn of_version_18(setting: &str) -> Option<&'static str> {
+    match setting {
+        "server_version" => Some(concat!("18.0 (CortexDB ", env!("CARGO_PKG_VERSION"), ")")),
+        "server_version_num" => Some("180000"),
+        _ => None,
+    }
+}
+
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
 /// Records the commit that the program was built from, or an empty string if unknown. Only the
@@ -30,10 +44,10 @@ pub fn program() -> String {
 }
 
 /// Returns the result of `version()`.
-pub(crate) fn full() -> String {
+pub(crate) fn full(server_version: &str) -> String {
     let platform = format!("{}-pc-linux-gnu, compiled by rustc, 64-bit", std::env::consts::ARCH);
     let commit = commit().map_or(String::new(), |commit| format!(", commit {commit}"));
-    format!("PostgreSQL {SERVER_VERSION} on {platform}{commit}")
+    format!("PostgreSQL {server_version} on {platform}{commit}")
 }
 
 #[cfg(test)]

@@ -21,7 +21,12 @@ pub(crate) fn jsonb(out: &mut Vec<u8>, text: &str) {
 /// Writes one value in the binary format of the column's type. A value of another type goes through
 /// `value::binary`, which uses the width of the column's type.
 #[inline]
-pub(crate) fn datum(out: &mut Vec<u8>, ty: SqlType, datum: &Datum) {
+pub(crate) fn datum(
+    out: &mut Vec<u8>,
+    ty: SqlType,
+    datum: &Datum,
+    settings: &value::ValueSettings,
+) {
     match (ty, datum) {
         (_, Datum::Null) => null(out),
         (SqlType::Int4, Datum::Int4(value)) => fixed(out, value.to_be_bytes()),
@@ -32,7 +37,7 @@ pub(crate) fn datum(out: &mut Vec<u8>, ty: SqlType, datum: &Datum) {
         (_, _) => {
             let start = out.len();
             out.extend_from_slice(&[0; 4]);
-            value::binary::encode(datum, ty, out);
+            value::binary::encode(&value::tid::with_handles(datum, ty, settings), ty, out);
             let length = (out.len() - start - 4) as u32;
             out[start..start + 4].copy_from_slice(&length.to_be_bytes());
         }

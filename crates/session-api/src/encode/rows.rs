@@ -49,7 +49,7 @@ pub fn encode_row(
         let shifted = column.ty.counts_from_zero().then(|| from_zero(datum.clone()));
         let datum = shifted.as_ref().unwrap_or(datum);
         if formats.is_binary(index) {
-            binary::datum(message.out, column.ty.ty, datum);
+            binary::datum(message.out, column.ty.ty, datum, context.settings);
         } else if column.ty.vector_oid().is_some() {
             text::vector(message.out, column.ty.ty, datum, context);
         } else {
@@ -296,7 +296,7 @@ impl<'a> Writer<'a> {
 
     fn put(&self, out: &mut Vec<u8>, datum: Datum, context: &mut TextContext<'_>) {
         if self.binary {
-            binary::datum(out, self.ty, &datum);
+            binary::datum(out, self.ty, &datum, context.settings);
         } else if self.is_vector {
             text::vector(out, self.ty, &datum, context);
         } else {
@@ -338,6 +338,9 @@ impl<'a> Values<'a> {
                 | SqlType::Macaddr8
                 | SqlType::PgLsn
                 | SqlType::Xid8
+                | SqlType::Ltree
+                | SqlType::Lquery
+                | SqlType::Ltxtquery
                 | SqlType::Record
                 | SqlType::Enum(_),
                 _,
@@ -466,13 +469,23 @@ mod tests {
             | SqlType::Regcollation
             | SqlType::Regconfig
             | SqlType::Regdictionary
+            | SqlType::Cid
             | SqlType::Xid => vec![Datum::Oid(1259), Datum::Oid(0), Datum::Oid(u32::MAX)],
             SqlType::Bit
             | SqlType::Varbit
             | SqlType::Vector
             | SqlType::Halfvec
+            | SqlType::Range(_)
+            | SqlType::Tid
+            | SqlType::Ltree
+            | SqlType::Lquery
+            | SqlType::Ltxtquery
             | SqlType::Sparsevec => {
                 let text = match ty {
+                    SqlType::Range(ty) if ty.is_multirange() => "{(,)}",
+                    SqlType::Range(_) => "(,)",
+                    SqlType::Tid => "(1,2)",
+                    _ if ty.is_of_ltree() => "a",
                     SqlType::Bit | SqlType::Varbit => "101",
                     SqlType::Sparsevec => "{2:-0.5}/3",
                     _ => "[1,-0.5]",

@@ -135,6 +135,7 @@ pub fn datum(out: &mut Vec<u8>, ty: SqlType, datum: &Datum, context: &mut TextCo
             raw(out, context.scratch.as_bytes());
         }
         Datum::Text(text) | Datum::Json(text) | Datum::Jsonb(text) => raw(out, text.as_bytes()),
+        Datum::Bytea(_) if ty == SqlType::Tid => formatted(out, ty, datum, context),
         Datum::Bytea(bytes) => bytea(out, bytes, context),
         Datum::Oid(value) => oid(out, ty, *value, context),
         Datum::Array(array)
@@ -159,6 +160,7 @@ pub fn datum(out: &mut Vec<u8>, ty: SqlType, datum: &Datum, context: &mut TextCo
         | Datum::Halfvec(_)
         | Datum::Sparsevec(_)
         | Datum::Bit(_)
+        | Datum::Range(_)
         | Datum::Enum(_) => formatted(out, ty, datum, context),
     }
 }

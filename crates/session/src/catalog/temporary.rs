@@ -571,7 +571,22 @@ impl Objects {
         };
         next.sequences.retain(|_, sequence| !is_gone(sequence.owned_by));
         next.drop_dependents(self);
+        next.derive_bounds();
         next
+    }
+
+    /// Gives default partitions the values of their dropped siblings.
+    fn derive_bounds(&mut self) {
+        if !self.tables.values().any(|it| it.is_partition()) {
+            return;
+        }
+        let mut catalog = Catalog::default();
+        self.tables.values().for_each(|it| catalog.put_table(Table::clone(it)));
+        for table in self.tables.values_mut().filter(|it| it.is_partition()) {
+            if let Ok(bounds) = catalog.bounds_of(table) {
+                Arc::make_mut(&mut Arc::make_mut(table).descriptor).bounds = bounds;
+            }
+        }
     }
 
     /// Drops the views and foreign keys that need a relation of `before` that was dropped.

@@ -396,6 +396,11 @@ fn write_error(error: ShardError) -> PgError {
             format!("could not create unique index \"{constraint}\""),
         )
         .with_detail(detail.replace("already exists", "is duplicated")),
+        ShardError::ExclusionViolation { constraint, detail, .. } => PgError::new(
+            SqlState::EXCLUSION_VIOLATION,
+            format!("could not create exclusion constraint \"{constraint}\""),
+        )
+        .with_detail(detail.replace("with existing key", "with key")),
         other => other.into(),
     }
 }

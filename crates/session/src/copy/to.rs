@@ -325,7 +325,11 @@ impl RowWriter {
                 let converted = self.converted(value, *ty)?;
                 let write = |out: &mut Vec<u8>| match &converted {
                     Some(bytes) => out.extend_from_slice(bytes),
-                    None => binary::encode(value, *ty, out),
+                    None => binary::encode(
+                        &cortex_shard_api::value::tid::with_handles(value, *ty, &self.settings),
+                        *ty,
+                        out,
+                    ),
                 };
                 writer.field((!is_null).then_some(write), &mut out);
                 continue;

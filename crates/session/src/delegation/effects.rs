@@ -12,7 +12,7 @@ use std::{
 };
 
 use cortex_planner::catalog::{SystemRelation, SystemRelations};
-use cortex_shard_api::{Oid, ValueError, ValueErrorKind};
+use cortex_shard_api::{Oid, ValueError, ValueErrorKind, value::tid::RowHandles};
 use parking_lot::Mutex;
 
 use crate::session::functions::SessionHandle;
@@ -56,6 +56,8 @@ pub(crate) type SequenceValues = Vec<(Oid, i64)>;
 pub(crate) struct Effects {
     needs_gateway: AtomicBool,
     values: Mutex<Values>,
+    /// The handles of a delegate would mean nothing to the gateway.
+    pub row_handles: Arc<RowHandles>,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +72,7 @@ impl Effects {
     /// Begins an attempt that may be undone.
     pub fn begin(&self, spare: SequenceValues) {
         self.needs_gateway.store(false, Ordering::Relaxed);
+        self.row_handles.reset_use();
         *self.values.lock() = Values { taken: Some(Vec::new()), spare: spare.into() };
     }
 
@@ -112,7 +115,7 @@ impl Effects {
     }
 
     pub fn needs_gateway(&self) -> bool {
-        self.needs_gateway.load(Ordering::Relaxed)
+        self.needs_gateway.load(Ordering::Relaxed) || self.row_handles.is_used()
     }
 
     /// Records that the statement must run in the gateway. Fails in a delegate.

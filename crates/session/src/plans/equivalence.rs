@@ -63,7 +63,7 @@ impl Input {
     fn read(self, written: String, eval: &EvalContext) -> Option<Datum> {
         let value = match self.ty.ty {
             SqlType::Text | SqlType::Varchar | SqlType::Unknown => Datum::Text(written.into()),
-            ty if ty.names_object() => return None,
+            ty if ty.is_named_by_session() => return None,
             _ => text::parse_for(self.ty, &written, &eval.settings).ok()?,
         };
         match self.ty.typmod {

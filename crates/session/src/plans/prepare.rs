@@ -3,6 +3,7 @@
 //! `cortex_planner` resolves the names and types.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::compiled::{FixedSettings, encode};
@@ -235,8 +236,10 @@ fn bind_sql(
     };
     let bound = bind(env.settings.fast_path() && !env.routines.moves_rows)?;
     // The fast paths cannot stop for a call, except to compute a single row.
-    if bound.2.code.calls && !matches!(bound.0, Plan::FastRow(_) | Plan::Query(_) | Plan::Parts(_))
-    {
+    // A cursor computes even that only when it is fetched.
+    let is_one_row =
+        matches!(bound.0, Plan::FastRow(_)) && !env.routines.binds_cursor.load(Ordering::Relaxed);
+    if bound.2.code.calls && !is_one_row && !matches!(bound.0, Plan::Query(_) | Plan::Parts(_)) {
         bind(false)
     } else {
         Ok(bound)
@@ -477,7 +480,10 @@ fn bind_declared(
         return Err(PgError::internal("DECLARE of another statement"));
     };
     let parsed = Parsed { sql: query.sql.clone(), offset: 0, ast: Arc::new(query.ast.clone()) };
-    let prepared = bind(env, &parsed, parameters)?;
+    env.routines.binds_cursor.store(true, Ordering::Relaxed);
+    let prepared = bind(env, &parsed, parameters);
+    env.routines.binds_cursor.store(false, Ordering::Relaxed);
+    let prepared = prepared?;
     check_declared(*options, PreparedPlan::of(&prepared)?)?;
     Ok(Arc::new(prepared))
 }

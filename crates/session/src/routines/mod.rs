@@ -64,6 +64,8 @@ pub(crate) struct Routines {
     pub code: UserCode,
     /// The variables of the statement that is being bound.
     pub binding: Mutex<Option<Arc<Variables>>>,
+    /// True while the query of a cursor is being bound.
+    pub binds_cursor: std::sync::atomic::AtomicBool,
     /// The variables and their values for the schema change that a routine is starting.
     pub lent: Option<Lent>,
     /// The table whose rows ALTER TABLE is updating, and the depth of that statement. Triggers and

@@ -92,6 +92,7 @@ impl Environment<'_> {
                 now_micros: now,
                 enums: self.enum_types(),
                 row_types: Some(self.catalog()),
+                row_handles: Some(self.functions.effects.row_handles.clone()),
                 ..self.settings.value_settings().clone()
             },
             transaction_micros: now,

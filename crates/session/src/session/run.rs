@@ -111,8 +111,7 @@ impl SqlSession for Session {
         let Some(parsed) = statement.ast.downcast_ref::<Parsed>() else {
             return Err(PgError::internal("unexpected type of parse result"));
         };
-        self.check_not_failed(&parsed.ast)?;
-        self.see_published()?;
+        self.admit(&parsed.ast)?;
         if let Some(prepared) = self.recent.bound(statement, parameter_oids)
             && is_current(&self.environment(), PreparedPlan::of(prepared)?)
         {
@@ -348,6 +347,7 @@ impl SqlSession for Session {
             now_micros: now,
             enums,
             row_types: Some(self.catalog()),
+            row_handles: Some(self.functions.effects.row_handles.clone()),
             ..self.settings.value_settings().clone()
         }
     }
@@ -497,8 +497,7 @@ impl Session {
         self.take_setting_changes()?;
         self.see_promotion();
         let unrefreshed = PreparedPlan::of(prepared)?;
-        self.check_not_failed(&unrefreshed.parsed.ast)?;
-        self.see_published()?;
+        self.admit(&unrefreshed.parsed.ast)?;
         self.enter_implicit_transaction(unrefreshed, autocommit).await?;
         take_snapshots(self, Some(unrefreshed)).await?;
         self.look_at_catalog();
@@ -589,6 +588,15 @@ impl Session {
     /// Merges published schema changes into the transaction's own catalog, if it has one.
     pub(crate) fn see_published(&mut self) -> Result<(), PgError> {
         self.ddl.as_mut().map_or(Ok(()), CatalogTransaction::see_published)
+    }
+
+    /// Prepares the transaction for a statement. A conflict with another session's schema change
+    /// must not keep the client from ending the transaction.
+    fn admit(&mut self, ast: &Ast) -> Result<(), PgError> {
+        self.check_not_failed(ast)?;
+        let only_undoes = matches!(ast, Ast::Transaction(TransactionStatement::Rollback { .. }))
+            || self.transaction.as_ref().is_some_and(|it| it.failed);
+        if only_undoes { Ok(()) } else { self.see_published() }
     }
 
     /// Fails with 25P02 in a failed transaction, unless the statement ends it.

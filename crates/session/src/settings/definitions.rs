@@ -125,6 +125,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("cortex.delegation", "on", Kind::Bool, "Sets whether a statement on one shard may run in the process of that shard."),
     setting("cortex.multi_shard_writes", "best_effort", Kind::Enum(&["best_effort", "strict", "unordered"]), "Sets whether a transaction may write on several shards."),
     setting("cortex.partial_reads", "refuse", Kind::Enum(&["refuse", "allow"]), "Sets whether a multi-shard SELECT may skip unreachable shards."),
+    setting("cortex.postgres_version", "15", Kind::Enum(&["15", "18"]), "Sets the version of PostgreSQL that the server reports and whose catalog columns it shows."),
     setting("cortex.row_executor", "auto", Kind::Enum(&["auto", "always", "off"]), "Sets which statements run on the row executor instead of DataFusion."),
     setting("cortex.shuffle", "auto", Kind::Enum(&["auto", "always", "off"]), "Sets whether shards exchange rows for large joins, groups and windows."),
     setting("cortex.plan_cache", "auto", Kind::Enum(&["auto", "always", "off"]), "Sets whether simple queries that differ only in their literals share a plan."),

@@ -24,8 +24,11 @@ use std::{
 
 use cortex_cluster::standby_names::Standbys;
 use cortex_errors::{PgError, SqlState};
-use cortex_functions::encoding::Encoding;
 pub use cortex_functions::version::SERVER_VERSION;
+use cortex_functions::{
+    encoding::Encoding,
+    version::{VERSION_SETTING, of_version_18},
+};
 use cortex_limits::Monitor;
 use cortex_planner::{
     catalog::{
@@ -256,6 +259,11 @@ impl Settings {
     /// The value of a setting, or `None` if there is no such setting.
     pub fn get(&self, name: &str) -> Option<String> {
         let lower = name.to_ascii_lowercase();
+        if let Some(version) = of_version_18(&lower)
+            && self.values.get(VERSION_SETTING).is_some_and(|it| it == "18")
+        {
+            return Some(version.to_owned());
+        }
         match self.values.get(&lower) {
             Some(value) => Some(value.clone()),
             None if self.custom.contains(&lower) => Some(String::new()),
@@ -367,6 +375,9 @@ impl Settings {
         {
             self.changed.push(definition);
         }
+        self.changed.extend(
+            (lower == VERSION_SETTING).then(|| Settings::definition("server_version")).flatten(),
+        );
         self.version += 1;
         self.refresh();
     }
@@ -673,6 +684,7 @@ impl Settings {
                 // Both are set for each statement.
                 enums: Default::default(),
                 row_types: None,
+                row_handles: None,
                 now_micros: 0,
             },
             statement_timeout: timeout(self.milliseconds("statement_timeout")),

@@ -101,6 +101,14 @@ use super::{
 /// Each retry waits for a lock holder to finish, so only a pathological schedule reaches the limit.
 pub(crate) const RETRIES_MAX: usize = 200;
 
+/// Makes `txid_current` return the transaction that the statement has begun. RETURNING computes
+/// `xmin` from it.
+fn publish_transaction(session: &Session) {
+    if let Some(transaction) = &session.transaction {
+        session.functions.running().adopt(transaction.id);
+    }
+}
+
 pub(crate) async fn run_write(
     session: &mut Session,
     plan: &WritePlan,
@@ -122,6 +130,9 @@ pub(crate) async fn run_write(
         || session.temporary.ends_on_commit(write.table().descriptor.oid)
     {
         session.ensure_transaction();
+    }
+    if write.returning().is_some() {
+        publish_transaction(session);
     }
     let table = write.table();
     let autocommit = autocommit && session.transaction.is_none();

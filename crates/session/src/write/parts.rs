@@ -171,6 +171,8 @@ async fn run_attempt(
     parameters: Arc<[Datum]>,
 ) -> Result<Execution, PgError> {
     let (related, command) = (lock_tables(session, plan).await?, running(&session.command)?);
+    session.ensure_transaction();
+    super::publish_transaction(session);
     let parts = Arc::new(Parts {
         changed: (plan.parts.len() > 1).then(Mutex::default),
         held: (!related.is_empty()).then(Mutex::default),

@@ -278,7 +278,9 @@ impl<'p> Changes<'p> {
             for row in rows {
                 n_bytes += row::estimated_size(&row);
                 changes.extend(match &self.plan.bound {
-                    BoundWrite::Merge(merge) => Some(merge_change(merge, row, &mut self.seen)?),
+                    BoundWrite::Merge(merge) => {
+                        Some(merge_change(merge, row, self.run.joined, &mut self.seen)?)
+                    }
                     _ => self.change(row, &events[0])?,
                 });
             }
@@ -316,10 +318,12 @@ impl<'p> Changes<'p> {
 
 fn merge_change<'p>(
     merge: &'p BoundMerge,
-    row: Row,
+    mut row: Row,
+    n_joined: usize,
     seen: &mut KeySet,
 ) -> Result<Change<'p>, PgError> {
     let action = &merge.actions[checked_action(merge, &row, seen)?];
+    let joined = row.split_off(row.len() - n_joined);
     let event = |kind, assigned: &[usize]| Event::of_statement(&merge.table, kind, assigned);
     let (event, target, inserted) = match &action.change {
         MergeChange::Insert(exprs) => {
@@ -336,15 +340,7 @@ fn merge_change<'p>(
         MergeChange::Delete => (event(TriggerEvent::Delete, &[]), Some(identity(&row)?), None),
     };
     let policy_check = action.policy_check.as_deref();
-    Ok(Change {
-        event,
-        target,
-        stored: None,
-        is_modified: false,
-        inserted,
-        joined: Vec::new(),
-        policy_check,
-    })
+    Ok(Change { event, target, stored: None, is_modified: false, inserted, joined, policy_check })
 }
 
 /// Locks the rows and sets `Change::stored`. Returns false if a row has changed concurrently.

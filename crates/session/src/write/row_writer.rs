@@ -70,6 +70,8 @@ pub(super) struct RowWriter {
     /// True for a view, whose INSTEAD OF triggers do the writing.
     pub is_view: bool,
     returns_rows: bool,
+    /// See `Returning::reads_change`.
+    returns_change: bool,
     /// The RETURNING list, if it must be computed before the next row is written.
     list: Option<Vec<ScalarExpr>>,
     pub command: Arc<Command>,
@@ -215,6 +217,7 @@ impl RowWriter {
             written: Written::default(),
             is_view: !catalog.tables.contains_key(&oid),
             returns_rows: outer.returning,
+            returns_change: returning.is_some_and(|it| it.reads_change),
             list,
             command,
             is_batched,
@@ -600,8 +603,13 @@ impl RowWriter {
         self.compute_list(session).await
     }
 
-    pub fn count(&mut self, event: &Event, joined: Row) {
+    pub fn count(&mut self, event: &Event, mut joined: Row) {
         self.written.affected += 1;
+        if self.returns_change {
+            joined.push(Datum::Text(event.kind.keyword().into()));
+            let missing = || vec![Datum::Null; self.table.descriptor.columns.len()];
+            joined.extend(event.old.clone().unwrap_or_else(missing));
+        }
         if self.returns_rows {
             self.written.rows.push(
                 event

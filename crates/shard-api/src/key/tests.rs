@@ -122,6 +122,7 @@ fn index_entries_lead_back_to_the_row() {
                 nulls_not_distinct: false,
                 omits_slot: false,
                 included: Vec::new(),
+                excludes: Vec::new(),
             });
             for name in [Datum::Text("abc".into()), Datum::Null] {
                 let mut row = row(5, "", 1);

@@ -128,7 +128,15 @@ fn split(row: &[u8]) -> Option<(&[u8], impl Iterator<Item = Option<Field<'_>>>)>
     Some((&row[..offsets_at], fields))
 }
 
-fn join(fixed: &[u8], fields: &[Field<'_>]) -> Bytes {
+/// Returns the writer's token of a row with references, which lies between its fields and its trailer.
+fn tail(row: &[u8]) -> Option<&[u8]> {
+    let (row, trailer) = row.split_last_chunk::<TRAILER_LEN>()?;
+    let variable_at = (&trailer[WIDE..]).get_u32_le() as usize;
+    let end = u32::from_le_bytes(*row.get(..variable_at)?.last_chunk()?) & !IS_REFERENCE;
+    row.get(variable_at + end as usize..)
+}
+
+fn join(fixed: &[u8], fields: &[Field<'_>], tail: &[u8]) -> Bytes {
     let n_bytes: usize = fields.iter().map(Field::len).sum();
     let format = match fields.iter().any(|it| matches!(it, Field::Apart(_))) {
         true => FORMAT_APART,
@@ -136,7 +144,8 @@ fn join(fixed: &[u8], fields: &[Field<'_>]) -> Bytes {
         false => FORMAT_NARROW,
     };
     let variable_at = fixed.len() + fields.len() * WIDE;
-    let (mut row, mut end) = (Vec::with_capacity(variable_at + n_bytes + TRAILER_LEN), 0);
+    let (mut row, mut end) =
+        (Vec::with_capacity(variable_at + n_bytes + tail.len() + TRAILER_LEN), 0);
     row.push(format);
     row.extend_from_slice(&fixed[1..]);
     for field in fields {
@@ -158,6 +167,7 @@ fn join(fixed: &[u8], fields: &[Field<'_>]) -> Bytes {
             }
         }
     }
+    row.extend_from_slice(tail);
     if format == FORMAT_APART {
         row.extend([fixed.len(), variable_at].into_iter().flat_map(|it| (it as u32).to_le_bytes()));
     }
@@ -191,7 +201,7 @@ pub fn attach<E: From<ValueError>>(
         Field::Apart(it) => Ok(read(it)?.map_or(Field::Apart(it), Field::Attached)),
         field => Ok(field),
     });
-    Ok(join(fixed, &fields.collect::<Result<Vec<_>, E>>()?))
+    Ok(join(fixed, &fields.collect::<Result<Vec<_>, E>>()?, tail(row).ok_or_else(malformed)?))
 }
 
 /// Returns a whole row with the references that `store` returns for its values of variable width.
@@ -208,7 +218,7 @@ pub fn detach(
         let bytes = layout.column(&stored, position)?.unwrap_or_default();
         fields.push(store(position, bytes)?.map_or(Field::Inline(bytes), Field::Apart));
     }
-    Ok(join(&row[..layout.offsets_at], &fields))
+    Ok(join(&row[..layout.offsets_at], &fields, layout.tail(&stored).unwrap_or_default()))
 }
 
 /// Like `row::decode`, but a skipped column is NULL, and any other reference is `UNREAD`.

@@ -98,6 +98,7 @@ fn table_with_vectors() -> Arc<TableDescriptor> {
         nulls_not_distinct: false,
         omits_slot: false,
         included: Vec::new(),
+        excludes: Vec::new(),
     });
     Arc::new(table)
 }

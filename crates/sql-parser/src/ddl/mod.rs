@@ -175,6 +175,8 @@ pub enum DdlCommand {
         name: QualifiedName,
         attributes: Vec<AttributeDefinition>,
     },
+    #[doc(hidden)]
+    CreateRange(Box<CreateRange>),
     Routine(Box<routine::RoutineCommand>),
     #[doc(hidden)]
     Publication(Box<publication::PublicationCommand>),
@@ -403,6 +405,9 @@ pub struct ColumnDefinition {
     pub identity: Option<(Identity, SequenceOptions)>,
     /// `GENERATED ALWAYS AS (expr) STORED`
     pub generated: Option<SourceExpr>,
+    /// True for VIRTUAL in place of STORED.
+    #[doc(hidden)]
+    pub is_virtual: bool,
     pub constraints: Vec<ConstraintDefinition>,
     pub position: Option<usize>,
     /// Names from `STORAGE_HINTS`, with their values.
@@ -425,6 +430,7 @@ impl ColumnDefinition {
             not_null: None,
             identity: None,
             generated: None,
+            is_virtual: false,
             constraints: Vec::new(),
             position: None,
             hints: Vec::new(),
@@ -444,6 +450,17 @@ pub struct NamedType {
 pub struct AlterType {
     pub name: QualifiedName,
     pub change: TypeChange,
+}
+
+/// CREATE TYPE ... AS RANGE.
+#[derive(Clone, Debug, PartialEq)]
+#[doc(hidden)]
+pub struct CreateRange {
+    pub name: QualifiedName,
+    pub subtype: routine::TypeName,
+    pub multirange: Option<QualifiedName>,
+    /// The function of `subtype_diff`, which only tunes GiST.
+    pub difference: Option<QualifiedName>,
 }
 
 /// An attribute of a composite type.
@@ -558,7 +575,6 @@ impl KeyColumns {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a statement has a handful of them")]
 pub enum ConstraintKind {
     PrimaryKey(KeyColumns),
     Unique {
@@ -577,6 +593,16 @@ pub enum ConstraintKind {
         expr: SourceExpr,
         no_inherit: bool,
     },
+    #[doc(hidden)]
+    Exclude {
+        index: OrderedIndexDefinition,
+        /// The operator of each key.
+        operators: Vec<String>,
+        deferral: Option<Deferral>,
+    },
+    /// A foreign key that is NOT ENFORCED.
+    #[doc(hidden)]
+    NotEnforced(Box<ConstraintKind>),
     ForeignKey {
         columns: Vec<String>,
         parent: QualifiedName,
@@ -816,7 +842,9 @@ impl DdlCommand {
             DdlCommand::Database(DatabaseCommand::Create { .. }) => "CREATE DATABASE",
             DdlCommand::Database(DatabaseCommand::Drop { .. }) => "DROP DATABASE",
             DdlCommand::Database(_) => "ALTER DATABASE",
-            DdlCommand::CreateEnum { .. } | DdlCommand::CreateComposite { .. } => "CREATE TYPE",
+            DdlCommand::CreateRange(_)
+            | DdlCommand::CreateEnum { .. }
+            | DdlCommand::CreateComposite { .. } => "CREATE TYPE",
             DdlCommand::Routine(command) => command.tag(),
             DdlCommand::Publication(command) => command.tag(),
             DdlCommand::LargeObject(command) => command.tag(),

@@ -428,7 +428,8 @@ impl Cursor<'_, '_> {
 /// Returns the hint for an unsupported kind of object, by its first word.
 fn instead_of(word: &str) -> &'static str {
     match word {
-        "operator" | "cast" => "Write the expression inline, or create a function.",
+        "operator" => "Index an expression of a built-in type in place of an operator class.",
+        "cast" => "Write the expression inline, or create a function.",
         "rule" | "event" => {
             "Use a trigger on a table or view, or send the statements from the application."
         }

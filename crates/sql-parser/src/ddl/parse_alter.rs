@@ -203,9 +203,10 @@ impl Cursor<'_, '_> {
     }
 
     fn alter_add(&mut self) -> Parsed<AlterAction> {
-        let column = self.eat("column");
+        let (not_null, column) = (self.not_null_column(), self.eat("column"));
         if !column
-            && (self.at("constraint")
+            && (not_null.is_some()
+                || self.at("constraint")
                 || self.at("check")
                 || self.at("unique")
                 || self.at("exclude")
@@ -215,6 +216,9 @@ impl Cursor<'_, '_> {
             let constraint = self.table_constraint()?;
             return Ok(match self.not_valid(&constraint)? {
                 true => AlterAction::AddNotValid { constraint },
+                false if let Some(column) = not_null => {
+                    AlterAction::SetNotNull { column, not_null: true }
+                }
                 false => AlterAction::AddConstraint { constraint },
             });
         }

@@ -7,8 +7,8 @@ use sqlparser::{
 };
 
 use super::{
-    CreateIndex, DdlCommand, IndexColumnDefinition, IndexDefinition, OrderedIndexDefinition,
-    SourceExpr, VectorIndexDefinition,
+    ConstraintKind, CreateIndex, DdlCommand, IndexColumnDefinition, IndexDefinition,
+    OrderedIndexDefinition, QualifiedName, SourceExpr, VectorIndexDefinition,
     cursor::{Cursor, Parsed},
     parse::{no_tablespaces, unknown_parameter},
 };
@@ -92,6 +92,67 @@ impl Cursor<'_, '_> {
             options,
             predicate,
         })
+    }
+
+    /// Parses a constraint after EXCLUDE.
+    pub(super) fn exclusion(&mut self) -> Parsed<ConstraintKind> {
+        let position = self.position();
+        let method = if self.eat("using") { self.name()? } else { "btree".to_owned() };
+        match method.as_str() {
+            "btree" | "hash" | "gist" | "spgist" => {}
+            "gin" | "brin" | "bm25" | "hnsw" | "ivfflat" => {
+                let message =
+                    format!("access method \"{method}\" does not support exclusion constraints");
+                return Err(ParseError::unsupported(message, "Use gist.").at(position));
+            }
+            _ => return Err(index_method(&method).at(position)),
+        }
+        let key = |it: &mut Self| {
+            let column = it.index_column(&method)?;
+            it.expect("with")?;
+            Ok((column, it.operator_name()?.name))
+        };
+        let (columns, operators) = self.enclosed(|it| it.list(key))?.into_iter().unzip();
+        let included = match self.eat("include") {
+            true => self.enclosed(|it| it.list(Self::included_column))?,
+            false => Vec::new(),
+        };
+        let options = self.index_tail()?;
+        self.eat("using index tablespace pg_default");
+        let predicate = if self.eat("where") { Some(self.enclosed(Self::expr)?) } else { None };
+        let instead_of = Some(method).filter(|method| method != "btree");
+        let index = OrderedIndexDefinition {
+            instead_of,
+            columns,
+            included,
+            nulls_not_distinct: false,
+            options,
+            predicate,
+        };
+        Ok(ConstraintKind::Exclude { index, operators, deferral: self.constraint_tail()? })
+    }
+
+    /// Reads `&&`, `public.&&` or `OPERATOR(public.&&)`.
+    pub(super) fn operator_name(&mut self) -> Parsed<QualifiedName> {
+        if self.peek_nth(1) == &Token::LParen && self.eat("operator") {
+            return self.enclosed(Self::operator_name);
+        }
+        let position = self.position();
+        let schema = if self.peek_nth(1) == &Token::Period { Some(self.name()?) } else { None };
+        self.eat_token(&Token::Period);
+        let mut name = String::new();
+        // sqlparser splits some operators that it does not know.
+        while let part = self.peek_nth(0).to_string()
+            && !part.is_empty()
+            && part.chars().all(crate::lexing::is_of_operator)
+        {
+            name.push_str(&part);
+            self.skip();
+        }
+        match name.as_str() {
+            _ if !(1..=63).contains(&name.len()) => Err(self.unexpected()),
+            _ => Ok(QualifiedName { schema, name, position }),
+        }
     }
 
     /// Reads the name of an INCLUDE column, which takes no ordering options.
@@ -238,7 +299,7 @@ fn without_collation(key: SourceExpr) -> (SourceExpr, collation::Clause) {
 }
 
 fn is_order(word: &str) -> bool {
-    matches!(word, "asc" | "desc" | "nulls")
+    matches!(word, "asc" | "desc" | "nulls" | "with")
 }
 
 /// Returns the error for a feature that pgvector's access methods lack too.
@@ -279,14 +340,18 @@ fn is_default_operator_class(name: &str) -> bool {
         "int8_ops",
         "interval_ops",
         "jsonb_ops",
+        "ltree_ops",
         "macaddr8_ops",
         "macaddr_ops",
+        "multirange_ops",
         "name_ops",
         "numeric_ops",
         "oid_ops",
         "pg_lsn_ops",
+        "range_ops",
         "sparsevec_ops",
         "text_ops",
+        "tid_ops",
         "time_ops",
         "timestamp_ops",
         "timestamptz_ops",

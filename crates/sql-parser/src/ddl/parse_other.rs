@@ -106,7 +106,7 @@ impl Cursor<'_, '_> {
         } else if let Some(class) = self.routine_class() {
             CommentTarget::Routine(self.routine_name(class)?)
         } else if let Some(class) = self.object_class() {
-            CommentTarget::SchemaObject(class, self.qualified_name()?)
+            CommentTarget::SchemaObject(class, self.object_name(class)?)
         } else if self.eat("aggregate") {
             CommentTarget::Routine(self.routine_name(super::routine::RoutineClass::Aggregate)?)
         } else if self.eat("publication") {

@@ -1,4 +1,4 @@
-//! Parses the commands for collations and text search objects, and the lists that define objects.
+//! Parses the commands for collations, operators and text search objects, and their lists of options.
 
 use sqlparser::tokenizer::Token;
 
@@ -15,14 +15,20 @@ impl Cursor<'_, '_> {
     pub(super) fn object_command(&mut self) -> Parsed<Option<ObjectCommand>> {
         for class in ObjectClass::ALL {
             let words = class.words();
+            // Operator classes and families are not supported.
+            if class == ObjectClass::Operator
+                && (self.at_nth(2, "class") || self.at_nth(2, "family"))
+            {
+                continue;
+            }
             let action = if self.eat(&format!("create {words}")) {
                 self.create_object(class)?
             } else if self.eat(&format!("alter {words}")) {
-                let name = self.qualified_name()?;
+                let name = self.object_name(class)?;
                 ObjectAction::Alter { name, change: self.object_change(class)? }
             } else if self.eat(&format!("drop {words}")) {
                 let if_exists = self.if_exists();
-                let names = self.list(Self::qualified_name)?;
+                let names = self.list(|it| it.object_name(class))?;
                 ObjectAction::Drop { names, if_exists, cascade: self.cascade() }
             } else {
                 continue;
@@ -36,10 +42,34 @@ impl Cursor<'_, '_> {
         ObjectClass::ALL.into_iter().find(|class| self.eat(class.words()))
     }
 
+    pub(super) fn object_name(&mut self, class: ObjectClass) -> Parsed<QualifiedName> {
+        if class != ObjectClass::Operator {
+            return self.qualified_name();
+        }
+        let (name, [left, right]) = self.operator_signature()?;
+        let [left, right] = [left, right].map(|it| crate::print::declared_type(&it));
+        Ok(QualifiedName { name: format!("{} ({left}, {right})", name.name), ..name })
+    }
+
+    /// Reads the name of an operator with the types of its operands.
+    #[doc(hidden)]
+    pub fn operator_signature(&mut self) -> Parsed<(QualifiedName, [super::routine::TypeName; 2])> {
+        let name = self.operator_name()?;
+        self.enclosed(|it| {
+            let left = it.declared_type()?;
+            it.expect_token(&Token::Comma)?;
+            Ok((name, [left, it.declared_type()?]))
+        })
+    }
+
     fn create_object(&mut self, class: ObjectClass) -> Parsed<ObjectAction> {
         let is_collation = class == ObjectClass::Collation;
         let if_not_exists = is_collation && self.if_not_exists();
-        let name = self.qualified_name()?;
+        let name = if class == ObjectClass::Operator {
+            self.operator_name()?
+        } else {
+            self.qualified_name()?
+        };
         let options = if is_collation && self.eat("from") {
             let value = Some(OptionValue::Name(self.qualified_name()?));
             vec![DefinitionOption { name: "from".to_owned(), value }]
@@ -50,7 +80,7 @@ impl Cursor<'_, '_> {
     }
 
     fn object_change(&mut self, class: ObjectClass) -> Parsed<ObjectChange> {
-        if self.eat("rename to") {
+        if class != ObjectClass::Operator && self.eat("rename to") {
             return self.name().map(ObjectChange::RenameTo);
         } else if self.eat("owner to") {
             return self.role_name().map(ObjectChange::OwnerTo);
@@ -60,6 +90,10 @@ impl Cursor<'_, '_> {
         match class {
             ObjectClass::Collation => {
                 self.expect("refresh version").map(|()| ObjectChange::RefreshVersion)
+            }
+            ObjectClass::Operator => {
+                self.expect("set")?;
+                self.definition_options().map(ObjectChange::Options)
             }
             ObjectClass::SearchDictionary => self.definition_options().map(ObjectChange::Options),
             ObjectClass::SearchConfiguration => self.mapping_change(),
@@ -108,14 +142,18 @@ impl Cursor<'_, '_> {
     }
 
     fn definition_value(&mut self, option: &str) -> Parsed<OptionValue> {
-        if option == "sortop" {
-            return self.operator_name().map(OptionValue::Operator);
+        if matches!(option, "sortop" | "commutator" | "negator")
+            && !matches!(self.peek_nth(0), Token::SingleQuotedString(_))
+        {
+            return self.operator_name().map(|it| OptionValue::Operator(it.name));
         }
         let Token::Word(word) = self.peek_nth(0) else {
             return self.option_value().map(OptionValue::Text);
         };
         let is_any = word.value.eq_ignore_ascii_case("any");
-        if matches!(option, "basetype" | "stype" | "stype1" | "mstype") && !is_any {
+        if matches!(option, "leftarg" | "rightarg" | "basetype" | "stype" | "stype1" | "mstype")
+            && !is_any
+        {
             return self.declared_type().map(OptionValue::Type);
         }
         if self.peek_nth(1) == &Token::Period {
@@ -123,25 +161,5 @@ impl Cursor<'_, '_> {
         }
         let position = self.position();
         Ok(OptionValue::Name(QualifiedName { schema: None, name: self.name_or_word()?, position }))
-    }
-
-    /// `>` or `OPERATOR(pg_catalog.>)`
-    fn operator_name(&mut self) -> Parsed<String> {
-        let is_enclosed = self.eat("operator");
-        if is_enclosed {
-            self.expect_token(&Token::LParen)?;
-        }
-        if self.eat("pg_catalog") {
-            self.expect_token(&Token::Period)?;
-        }
-        let name = self.peek_nth(0).to_string();
-        if !name.chars().all(|it| "+-*/<>=~!@#%^&|`?".contains(it)) {
-            return Err(self.unexpected());
-        }
-        self.skip();
-        if is_enclosed {
-            self.expect_token(&Token::RParen)?;
-        }
-        Ok(name)
     }
 }

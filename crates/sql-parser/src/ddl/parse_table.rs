@@ -1,7 +1,10 @@
 //! CREATE TABLE: columns, constraints, LIKE, storage parameters, SHARD BY.
 
 use cortex_shard_api::{SqlType, TypeMod, descriptor::ReferentialAction};
-use sqlparser::tokenizer::Token;
+use sqlparser::{
+    ast::{Expr, Ident, Value},
+    tokenizer::Token,
+};
 
 use super::{
     AsQuery, ColumnDefinition, ConstraintDefinition, ConstraintKind, CreateTable, DdlCommand,
@@ -135,10 +138,15 @@ impl Cursor<'_, '_> {
         if self.eat_token(&Token::RParen) {
             return Ok(());
         }
+        let mut not_null = Vec::new();
         loop {
             if self.eat("like") {
                 let like = self.like_clause(table.columns.len())?;
                 table.likes.push(like);
+            } else if let Some(name) = self.not_null_column() {
+                let constraint = self.table_constraint()?;
+                self.not_valid(&constraint)?;
+                not_null.push((name, constraint));
             } else if self.at_table_constraint() {
                 let constraint = self.table_constraint()?;
                 // A new table has no rows that could violate it.
@@ -150,6 +158,12 @@ impl Cursor<'_, '_> {
             }
             if !self.eat_token(&Token::Comma) {
                 break;
+            }
+        }
+        for (name, check) in not_null {
+            match table.columns.iter_mut().find(|it| it.name == name) {
+                Some(column) => column.not_null = Some(true),
+                None => table.constraints.push(check),
             }
         }
         self.expect_token(&Token::RParen)
@@ -319,6 +333,8 @@ impl Cursor<'_, '_> {
             } else if self.eat("generated") {
                 let repeated = match self.generation()? {
                     Some(expr) => {
+                        column.is_virtual = !self.eat("stored");
+                        let _ = column.is_virtual && self.eat("virtual");
                         column.generated.replace(expr).map(|_| "generation clauses specified")
                     }
                     None => {
@@ -379,7 +395,7 @@ impl Cursor<'_, '_> {
         }
     }
 
-    /// Reads `ALWAYS AS (expr) STORED` after GENERATED. Returns `None` and consumes nothing for an
+    /// Reads `ALWAYS AS (expr)` after GENERATED. Returns `None` and consumes nothing for an
     /// identity.
     fn generation(&mut self) -> Parsed<Option<SourceExpr>> {
         let is_expression =
@@ -391,7 +407,7 @@ impl Cursor<'_, '_> {
         self.expect_token(&Token::LParen)?;
         let expr = self.expr()?;
         self.expect_token(&Token::RParen)?;
-        self.expect("stored")?;
+
         Ok(Some(expr))
     }
 
@@ -419,8 +435,17 @@ impl Cursor<'_, '_> {
         Ok((identity, options))
     }
 
+    /// Returns the column if `[CONSTRAINT name] NOT NULL column` comes next.
+    pub(super) fn not_null_column(&self) -> Option<String> {
+        let at = if self.at("constraint") { 2 } else { 0 };
+        let Token::Word(word) = self.peek_nth(at + 2) else { return None };
+        let name = crate::fold_ident(&word.to_ident(sqlparser::tokenizer::Span::empty()));
+        (self.at_nth(at, "not") && self.at_nth(at + 1, "null")).then_some(name)
+    }
+
     fn at_table_constraint(&self) -> bool {
-        self.at("constraint")
+        self.not_null_column().is_some()
+            || self.at("constraint")
             || self.at("check")
             || (self.at("primary") && self.at_nth(1, "key"))
             || self.at("unique")
@@ -458,12 +483,13 @@ impl Cursor<'_, '_> {
             let columns = self.names_in_parentheses()?;
             self.expect("references")?;
             return Ok(ConstraintDefinition { name, kind: self.references(columns)?, position });
-        } else if self.at("exclude") {
-            return Err(ParseError::unsupported(
-                "EXCLUDE constraints are not supported",
-                "UNIQUE covers equality.",
-            )
-            .at(position));
+        } else if self.eat("exclude") {
+            self.exclusion()?
+        } else if self.eat("not null") {
+            let column = quote(&self.name()?);
+            let sql = format!("{column} IS NOT NULL");
+            let expr = SourceExpr { expr: crate::parse_expr(&sql)?, sql };
+            ConstraintKind::Check { expr, no_inherit: self.eat("no inherit") }
         } else {
             return Err(self.unexpected());
         };
@@ -476,6 +502,7 @@ impl Cursor<'_, '_> {
         match (self.eat("not valid"), &constraint.kind) {
             (is_said, ConstraintKind::Check { .. } | ConstraintKind::ForeignKey { .. })
             | (is_said @ false, _) => Ok(is_said),
+            (true, ConstraintKind::NotEnforced(_)) => Ok(false),
             (true, _) => Err(ParseError::unsupported(
                 "only checks and foreign keys can be marked NOT VALID",
                 "Leave it out.",
@@ -520,7 +547,19 @@ impl Cursor<'_, '_> {
             "CHECK constraints cannot be marked DEFERRABLE",
             "Leave DEFERRABLE out: only UNIQUE and foreign keys can be deferred.",
         )?;
-        Ok(ConstraintKind::Check { expr, no_inherit })
+        if self.is_enforced() {
+            return Ok(ConstraintKind::Check { expr, no_inherit });
+        }
+        // In this form, which always holds, the condition follows the changes of its columns.
+        let sql = format!("COALESCE(true, {})", crate::print_expr(&expr.expr));
+        let always = Expr::value(Value::Boolean(true));
+        let expr = crate::grammar::call_of(Ident::new("coalesce"), [always, expr.expr]);
+        Ok(ConstraintKind::Check { expr: SourceExpr { expr, sql }, no_inherit })
+    }
+
+    /// Reads `[[NOT] ENFORCED]`.
+    fn is_enforced(&mut self) -> bool {
+        self.eat("enforced") || !self.eat("not enforced")
     }
 
     /// Parses a foreign key after REFERENCES.
@@ -560,7 +599,7 @@ impl Cursor<'_, '_> {
             }
         }
         let deferral = self.constraint_tail()?;
-        Ok(ConstraintKind::ForeignKey {
+        let key = ConstraintKind::ForeignKey {
             columns,
             parent,
             parent_columns,
@@ -569,7 +608,8 @@ impl Cursor<'_, '_> {
             match_full,
             delete_sets,
             deferral,
-        })
+        };
+        Ok(if self.is_enforced() { key } else { ConstraintKind::NotEnforced(Box::new(key)) })
     }
 
     fn referential_action(&mut self) -> Parsed<ReferentialAction> {

@@ -3,8 +3,8 @@
 use sqlparser::tokenizer::Token;
 
 use super::{
-    AlterDomain, AlterType, AttributeChange, AttributeDefinition, CreateDomain, DdlCommand,
-    DomainChange, DomainConstraint, Neighbour, QualifiedName, SourceExpr, TypeChange,
+    AlterDomain, AlterType, AttributeChange, AttributeDefinition, CreateDomain, CreateRange,
+    DdlCommand, DomainChange, DomainConstraint, Neighbour, QualifiedName, SourceExpr, TypeChange,
     cursor::{Cursor, Parsed},
 };
 use crate::{ParseError, ParseErrorKind};
@@ -21,10 +21,13 @@ impl Cursor<'_, '_> {
             self.expect_token(&Token::RParen)?;
             return Ok(DdlCommand::CreateComposite { name, attributes });
         }
+        if self.eat("as range") {
+            return self.enclosed(|it| it.range_type(name));
+        }
         if !self.eat("as enum") {
             return Err(ParseError::unsupported(
-                "only enum types and composite types can be created",
-                "Use CREATE TYPE ... AS ENUM (...), CREATE TYPE ... AS (...) or CREATE DOMAIN.",
+                "only enum, range and composite types can be created",
+                "Use CREATE TYPE ... AS ENUM (...), AS RANGE (...), AS (...) or CREATE DOMAIN.",
             )
             .at(position));
         }
@@ -33,6 +36,35 @@ impl Cursor<'_, '_> {
             if self.at_token(&Token::RParen) { Vec::new() } else { self.list(Self::string)? };
         self.expect_token(&Token::RParen)?;
         Ok(DdlCommand::CreateEnum { name, labels })
+    }
+
+    fn range_type(&mut self, name: QualifiedName) -> Parsed<DdlCommand> {
+        let (mut subtype, mut multirange, mut difference) = (None, None, None);
+        self.list(|it| {
+            let (position, option) = (it.position(), it.name_or_word()?);
+            it.expect_token(&Token::Eq)?;
+            match option.as_str() {
+                "subtype" => subtype = Some(it.declared_type()?),
+                "multirange_type_name" => multirange = Some(it.qualified_name()?),
+                "subtype_diff" => difference = Some(it.qualified_name()?),
+                "collation"
+                    if matches!(it.qualified_name()?.name.as_str(), "C" | "POSIX" | "default") => {}
+                "collation" | "canonical" | "subtype_opclass" => {
+                    let message = format!("this {option} of a range type is not supported");
+                    let hint = "Omit it. Bounds are compared in the default order of the subtype.";
+                    return Err(ParseError::unsupported(message, hint).at(position));
+                }
+                _ => {
+                    let message = format!("type attribute \"{option}\" not recognized");
+                    return Err(ParseError::new(ParseErrorKind::Syntax, message).at(position));
+                }
+            }
+            Ok(())
+        })?;
+        let missing =
+            || ParseError::new(ParseErrorKind::Syntax, "type attribute \"subtype\" is required");
+        let subtype = subtype.ok_or_else(missing)?;
+        Ok(DdlCommand::CreateRange(Box::new(CreateRange { name, subtype, multirange, difference })))
     }
 
     /// Parses the rest of ALTER TYPE.

@@ -1,4 +1,4 @@
-//! Syntax trees of the commands for collations and text search objects.
+//! Syntax trees of the commands for collations, operators and text search objects.
 
 use super::{QualifiedName, routine::TypeName};
 
@@ -7,15 +7,22 @@ pub enum ObjectClass {
     Collation,
     SearchConfiguration,
     SearchDictionary,
+    /// Outside of CREATE, its name is a signature: `=== (int, int)`.
+    Operator,
 }
 
 impl ObjectClass {
-    pub(super) const ALL: [ObjectClass; 3] =
-        [ObjectClass::Collation, ObjectClass::SearchConfiguration, ObjectClass::SearchDictionary];
+    pub(super) const ALL: [ObjectClass; 4] = [
+        ObjectClass::Operator,
+        ObjectClass::Collation,
+        ObjectClass::SearchConfiguration,
+        ObjectClass::SearchDictionary,
+    ];
 
     pub const fn words(self) -> &'static str {
         match self {
             ObjectClass::Collation => "collation",
+            ObjectClass::Operator => "operator",
             ObjectClass::SearchConfiguration => "text search configuration",
             ObjectClass::SearchDictionary => "text search dictionary",
         }
@@ -92,6 +99,7 @@ impl ObjectCommand {
     pub(crate) fn tag(&self) -> &'static str {
         let [create, alter, drop] = match self.class {
             ObjectClass::Collation => ["CREATE COLLATION", "ALTER COLLATION", "DROP COLLATION"],
+            ObjectClass::Operator => ["CREATE OPERATOR", "ALTER OPERATOR", "DROP OPERATOR"],
             ObjectClass::SearchConfiguration => [
                 "CREATE TEXT SEARCH CONFIGURATION",
                 "ALTER TEXT SEARCH CONFIGURATION",

@@ -50,6 +50,15 @@ pub(super) fn call(parser: &mut Parser, name: ObjectName) -> Parsing<Expr> {
         let clauses = (!keys.is_empty()).then_some(FunctionArgumentClause::OrderBy(keys));
         Ok(FunctionArgumentList { duplicate_treatment, args, clauses: Vec::from_iter(clauses) })
     })?;
+    with_clauses(parser, name, list)
+}
+
+/// Reads WITHIN GROUP, FILTER and OVER after the arguments of a call.
+pub(super) fn with_clauses(
+    parser: &mut Parser,
+    name: ObjectName,
+    list: FunctionArgumentList,
+) -> Parsing<Expr> {
     let mut function = function(name, FunctionArguments::List(list));
     if parser.eat("within group") {
         function.within_group =

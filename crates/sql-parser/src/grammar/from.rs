@@ -126,9 +126,9 @@ fn factor(parser: &mut Parser) -> Parsing<TableFactor> {
     let lateral = parser.eat("lateral");
     if parser.is(0, &Token::LParen) {
         if lateral || is_query(parser, 1) {
-            let subquery = parser.parenthesized(query)?;
-            let alias = alias(parser)?;
-            return Ok(TableFactor::Derived { lateral, subquery, alias, sample: None });
+            let (start, subquery) = (parser.ahead(0).span, parser.parenthesized(query)?);
+            let name = Ident::with_span(start, format!("unnamed_subquery_{}", parser.index()));
+            return derived(parser, lateral, subquery, name);
         }
         let table_with_joins = Box::new(parser.parenthesized(|parser| {
             let inner = joined_table(parser)?;
@@ -136,6 +136,9 @@ fn factor(parser: &mut Parser) -> Parsing<TableFactor> {
             if inner.joins.is_empty() && !is_nested { parser.fail() } else { Ok(inner) }
         })?);
         return Ok(TableFactor::NestedJoin { table_with_joins, alias: alias(parser)? });
+    }
+    if let Some(subquery) = super::json_table::as_subquery(parser)? {
+        return derived(parser, true, subquery, Ident::new("json_table"));
     }
     if parser.is(2, &Token::LParen) && parser.eat("rows from") {
         return rows_from(parser, lateral);
@@ -160,6 +163,18 @@ fn factor(parser: &mut Parser) -> Parsing<TableFactor> {
         *clause = parser.after("tablesample", sample)?;
     }
     Ok(table)
+}
+
+/// Reads the alias of a subquery, which has `name` without one.
+fn derived(
+    parser: &mut Parser,
+    lateral: bool,
+    subquery: Box<sqlparser::ast::Query>,
+    name: Ident,
+) -> Parsing<TableFactor> {
+    let alias =
+        alias(parser)?.or(Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None }));
+    Ok(TableFactor::Derived { lateral, subquery, alias, sample: None })
 }
 
 /// True before a function whose call is not a name with a list of arguments.

@@ -3,7 +3,7 @@
 use sqlparser::{
     ast::{
         Merge, MergeAction, MergeClause, MergeClauseKind, MergeInsertExpr, MergeInsertKind,
-        MergeUpdateExpr, Parens, Statement, TableFactor, Values,
+        MergeUpdateExpr, OutputClause, Parens, Statement, TableFactor, Values,
         helpers::attached_token::AttachedToken,
     },
     parser::Parser,
@@ -12,7 +12,7 @@ use sqlparser::{
 
 use super::{
     Parsing, Words, from,
-    write::{assignment, overriding},
+    write::{assignment, overriding, returning},
 };
 use crate::overriding::Overriding;
 
@@ -41,7 +41,10 @@ pub(super) fn merge(parser: &mut Parser) -> Parsing<Statement> {
         source,
         on,
         clauses,
-        output: None,
+        output: returning(parser)?.map(|select_items| OutputClause::Returning {
+            returning_token: AttachedToken::empty(),
+            select_items,
+        }),
     }))
 }
 
@@ -51,6 +54,16 @@ fn clause(parser: &mut Parser) -> Parsing<MergeClause> {
     parser.require("when")?;
     let is_matched = !parser.eat("not");
     parser.require("matched")?;
+    let clause_kind = match is_matched {
+        true => MergeClauseKind::Matched,
+        false => {
+            let sides = [
+                ("by source", MergeClauseKind::NotMatchedBySource),
+                ("by target", MergeClauseKind::NotMatched),
+            ];
+            parser.choose(&sides).unwrap_or(MergeClauseKind::NotMatched)
+        }
+    };
     let predicate = parser.after("and", Parser::parse_expr)?;
     parser.require("then")?;
     let token = AttachedToken(parser.ahead(0).clone());
@@ -63,7 +76,7 @@ fn clause(parser: &mut Parser) -> Parsing<MergeClause> {
     let action = if parser.eat("do") {
         parser.require("nothing")?;
         update(token, Vec::new())
-    } else if !is_matched {
+    } else if clause_kind == MergeClauseKind::NotMatched {
         parser.require("insert")?;
         MergeAction::Insert(insert(parser, token)?)
     } else if parser.eat("delete") {
@@ -73,8 +86,7 @@ fn clause(parser: &mut Parser) -> Parsing<MergeClause> {
         parser.require("set")?;
         update(token, parser.list(assignment)?)
     };
-    let clause_kind =
-        if is_matched { MergeClauseKind::Matched } else { MergeClauseKind::NotMatched };
+
     Ok(MergeClause { when_token, clause_kind, predicate, action })
 }
 

@@ -7,6 +7,8 @@
 mod call;
 
 mod from;
+mod json_table;
+pub(crate) mod sql_json;
 
 pub(crate) mod operand;
 

@@ -160,7 +160,8 @@ fn special_call(parser: &mut Parser, keyword: Keyword, name: Ident) -> Parsing<E
             let (overlay_from, overlay_for) = (boxed(parser)?, parser.after("for", boxed)?);
             Ok(Expr::Overlay { expr: Box::new(first), overlay_what, overlay_from, overlay_for })
         }),
-        _ => call(parser, ObjectName::from(vec![name])),
+        _ => super::sql_json::call(parser, &name)
+            .unwrap_or_else(|| call(parser, ObjectName::from(vec![name]))),
     }
 }
 

@@ -215,7 +215,7 @@ fn condition(parser: &mut Parser) -> Parsing<Option<Expr>> {
     parser.after("where", Parser::parse_expr)
 }
 
-fn returning(parser: &mut Parser) -> Parsing<Option<Vec<SelectItem>>> {
+pub(super) fn returning(parser: &mut Parser) -> Parsing<Option<Vec<SelectItem>>> {
     parser.after("returning", |parser| parser.list(select_item))
 }
 

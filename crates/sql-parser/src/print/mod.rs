@@ -49,6 +49,10 @@ pub fn print_expr(expr: &Expr) -> String {
     print(expr, Printer::expr)
 }
 
+pub(crate) fn declared_type(ty: &crate::ddl::routine::TypeName) -> String {
+    print(ty, Printer::declared_type)
+}
+
 /// Returns an item of a select list as SQL.
 pub fn print_select_item(item: &SelectItem) -> String {
     print(item, Printer::select_item)

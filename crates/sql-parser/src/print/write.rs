@@ -130,12 +130,18 @@ impl Printer {
 
     fn merge(&mut self, merge: &Merge) -> &mut Self {
         self.text("MERGE INTO ").factor(&merge.table).text(" USING ").factor(&merge.source);
-        self.text(" ON ").expr(&merge.on).separated(&merge.clauses, "", Self::merge_clause)
+        self.text(" ON ")
+            .expr(&merge.on)
+            .separated(&merge.clauses, "", Self::merge_clause)
+            .returning(crate::marks::merge_returning(merge))
     }
 
     fn merge_clause(&mut self, clause: &MergeClause) -> &mut Self {
         self.text(" WHEN ").text_if(clause.clause_kind != MergeClauseKind::Matched, "NOT ");
-        self.text("MATCHED").clause(" AND ", clause.predicate.as_ref()).text(" THEN ");
+        self.text("MATCHED")
+            .text_if(clause.clause_kind == MergeClauseKind::NotMatchedBySource, " BY SOURCE")
+            .clause(" AND ", clause.predicate.as_ref())
+            .text(" THEN ");
         let insert = match &clause.action {
             MergeAction::Update(update) if update.assignments.is_empty() => {
                 return self.text("DO NOTHING");

@@ -58,6 +58,7 @@ impl Call<'_> {
         let (catalog, oid) = (self.session.catalog(), self.oid(0).unwrap_or_default());
         let Some(object) = catalog.schema_objects.get(&oid) else { return self.is_in_sight() };
         let ty = match object.class() {
+            ObjectClass::Operator => return self.is_in_sight(),
             ObjectClass::Collation => SqlType::Regcollation,
             ObjectClass::SearchConfiguration => SqlType::Regconfig,
             ObjectClass::SearchDictionary => SqlType::Regdictionary,

@@ -117,6 +117,11 @@ impl Running {
         (self.txn, self.is_assigned) = (Some(txn), false);
     }
 
+    /// Records the transaction that the statement has begun.
+    pub fn adopt(&mut self, txn: TxnId) {
+        self.txn = Some(txn);
+    }
+
     /// Returns the transaction ID. A statement outside a transaction is assigned one on demand.
     pub fn transaction(&mut self, next: impl FnOnce() -> TxnId) -> TxnId {
         self.is_assigned = true;

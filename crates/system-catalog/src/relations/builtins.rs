@@ -174,7 +174,8 @@ pub fn named_arguments() -> impl Iterator<Item = [&'static str; 6]> {
     lines.filter_map(|line| line.split('\t').collect::<Vec<_>>().try_into().ok())
 }
 
-fn pg_operator(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+fn pg_operator(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    super::definitions::push_operators(source.catalog, rows);
     for operator in registry::operators() {
         rows.push([
             ("oid", Datum::Oid(operator.oid)),

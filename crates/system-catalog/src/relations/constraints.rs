@@ -18,7 +18,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[("pg_constraint", pg_constraint)];
 pub struct Constraint<'a> {
     pub oid: Oid,
     pub name: &'a str,
-    /// The value of `contype`: p, u, c or f.
+    /// The value of `contype`: p, u, x, c or f.
     pub kind: char,
     pub columns: Vec<usize>,
     /// The backing index. For a foreign key, the index of the referenced table.
@@ -53,8 +53,8 @@ pub fn constraints<'a>(catalog: &Catalog, table: &'a Table) -> Vec<Constraint<'a
         constraints.push(Constraint {
             oid: *constraint,
             name,
-            kind: 'u',
-            columns: index.plain_columns().unwrap_or_default(),
+            kind: if index.is_exclusion() { 'x' } else { 'u' },
+            columns: index.columns.iter().filter_map(|it| it.column).collect(),
             index: index.oid,
             foreign_key: None,
             check: None,
@@ -118,9 +118,13 @@ pub fn parent_index(catalog: &Catalog, key: &ForeignKeyDescriptor) -> Option<Oid
 }
 
 fn pg_constraint(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let lists_not_null = super::version_18::is_reported(source.session);
     for table in source.tables() {
         for constraint in constraints(source.catalog, table) {
             push(source.catalog, table, &constraint, rows);
+        }
+        if lists_not_null {
+            push_not_null(source.catalog, table, rows);
         }
     }
     for ty in source.types() {
@@ -146,6 +150,42 @@ fn pg_constraint(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError>
     Ok(())
 }
 
+/// Adds the rows of NOT NULL, from which pg_dump 18 takes it. Their OIDs and names are not stored.
+fn push_not_null(catalog: &Catalog, table: &Table, rows: &mut Rows) {
+    let descriptor = &table.descriptor;
+    for (position, column) in descriptor.live_columns().filter(|it| it.1.not_null) {
+        let hash =
+            xxhash_rust::xxh3::xxh3_64_with_seed(&position.to_le_bytes(), descriptor.oid.0.into());
+        let name = cortex_planner::catalog::naming::choose(
+            &descriptor.name,
+            Some(&column.name),
+            "not_null",
+            |_| false,
+        );
+        let has_it = |parent: &Table| {
+            parent
+                .descriptor
+                .column(&column.name)
+                .is_some_and(|at| parent.descriptor.columns[at].not_null)
+        };
+        let n_parents = catalog.parents(table).filter(|it| has_it(it)).count();
+        rows.push([
+            ("oid", Datum::Oid(hash as u32 | 0xf000_0000)),
+            ("conname", text(name)),
+            ("connamespace", oid(table.schema)),
+            ("contype", letter('n')),
+            ("convalidated", Datum::Bool(true)),
+            ("conrelid", oid(descriptor.oid)),
+            ("confupdtype", letter(' ')),
+            ("confdeltype", letter(' ')),
+            ("confmatchtype", letter(' ')),
+            ("conislocal", Datum::Bool(n_parents == 0 || !table.is_partition())),
+            ("coninhcount", Datum::Int4(n_parents as i32)),
+            ("conkey", int2_array([position as i16 + 1])),
+        ]);
+    }
+}
+
 /// Returns the constraint of a partition's parent that this one implements.
 fn origin(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>) -> Option<Oid> {
     if constraint.foreign_key.is_some() {
@@ -163,6 +203,8 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
     let letter_of = |action: Option<ReferentialAction>| letter(action.map_or(' ', action_letter));
     let names = deparse::column_names(table);
     let check = constraint.check.and_then(|position| table.descriptor.checks.get(position));
+    let exclusion =
+        table.descriptor.indexes.iter().find(|it| it.oid == constraint.index && it.is_exclusion());
     let origin = origin(catalog, table, constraint);
     let is_local = origin.is_none() && !table.lineage.inherited_checks.contains(&constraint.oid);
     let n_parents = match check {
@@ -174,7 +216,9 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
         _ => origin.is_some() || key.is_some() && table.is_partitioned(),
     };
     let equality = |columns: &[usize]| {
-        oid_array(columns.iter().map(|column| equality_of(table.descriptor.columns[*column].ty.ty)))
+        oid_array(
+            columns.iter().map(|column| operator_of("=", table.descriptor.columns[*column].ty.ty)),
+        )
     };
     rows.push([
         ("oid", oid(constraint.oid)),
@@ -195,7 +239,26 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
         ("conislocal", Datum::Bool(is_local)),
         ("coninhcount", Datum::Int4(n_parents as i32)),
         ("connoinherit", Datum::Bool(!is_inherited)),
-        ("conkey", numbers(&constraint.columns)),
+        (
+            "conkey",
+            exclusion.map_or_else(
+                || numbers(&constraint.columns),
+                |index| {
+                    int2_array(
+                        index.columns.iter().map(|it| it.column.map_or(0, |at| at as i16 + 1)),
+                    )
+                },
+            ),
+        ),
+        (
+            "conexclop",
+            exclusion.map_or(Datum::Null, |index| {
+                let keys = index.keys().zip(&index.excludes);
+                oid_array(keys.filter_map(|((key, _), name)| {
+                    Some(operator_of(name, key.ty(&table.descriptor)?))
+                }))
+            }),
+        ),
         ("confkey", key.map_or(Datum::Null, |key| numbers(&key.parent_columns))),
         ("conpfeqop", key.map_or(Datum::Null, |key| equality(&key.columns))),
         ("conppeqop", key.map_or(Datum::Null, |key| equality(&key.columns))),
@@ -210,17 +273,22 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
     ]);
 }
 
-/// The OID of the type's equality operator; 0 if it has none.
-fn equality_of(ty: SqlType) -> u32 {
+/// Returns the OID of an operator between two values of a type, or 0.
+fn operator_of(name: &str, ty: SqlType) -> u32 {
     let ty = match ty {
         SqlType::Varchar => SqlType::Text,
         SqlType::Cidr => SqlType::Inet,
         ty if ty.is_oid_like() => SqlType::Oid,
         ty => ty,
     };
+    let operand = match ty {
+        SqlType::Range(ty) if ty.is_multirange() => 4537,
+        SqlType::Range(_) => 3831,
+        ty => ty.oid(),
+    };
     cortex_functions::registry::operators()
         .into_iter()
-        .find(|op| op.name == "=" && op.left == ty.oid() && op.right == ty.oid())
+        .find(|op| op.name == name && op.left == operand && op.right == operand)
         .map_or(0, |operator| operator.oid)
 }
 

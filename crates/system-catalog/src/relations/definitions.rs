@@ -1,4 +1,4 @@
-//! Adds the collations and aggregates of users to `pg_collation` and `pg_aggregate`.
+//! Adds the collations, operators and aggregates of users to their catalogs.
 
 use cortex_planner::catalog::{Catalog, aggregates::Support, schema_objects::ObjectDefinition};
 use cortex_shard_api::Datum;
@@ -26,6 +26,23 @@ pub(super) fn push_collations(catalog: &Catalog, rows: &mut Rows) {
             ("collcollate", of_system()),
             ("collctype", of_system()),
             ("colliculocale", maybe_text(Some(locale).filter(|_| is_icu))),
+        ]);
+    }
+}
+
+pub(super) fn push_operators(catalog: &Catalog, rows: &mut Rows) {
+    for object in catalog.schema_objects.values() {
+        let Some(operator) = object.operator() else { continue };
+        rows.push([
+            ("oid", oid(object.oid)),
+            ("oprname", text(&operator.symbol)),
+            ("oprnamespace", oid(object.schema)),
+            ("oprowner", oid(object.owner)),
+            ("oprkind", letter('b')),
+            ("oprleft", Datum::Oid(operator.operands[0].oid())),
+            ("oprright", Datum::Oid(operator.operands[1].oid())),
+            ("oprresult", Datum::Oid(operator.returns.oid())),
+            ("oprcode", oid(operator.function.oid)),
         ]);
     }
 }

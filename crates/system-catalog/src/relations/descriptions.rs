@@ -82,10 +82,7 @@ fn shown_type(catalog: &Catalog, ty: TypeMod) -> String {
         SqlType::Array(element) => (*element, "[]"),
         scalar => (scalar, ""),
     };
-    let made = match scalar {
-        SqlType::Enum(made) => catalog.type_by_oid(Oid(made.oid)),
-        _ => None,
-    };
+    let made = scalar.user_oid().and_then(|it| catalog.type_by_oid(it));
     made.map_or_else(|| type_name(ty), |made| format!("{}{brackets}", made.name))
 }
 

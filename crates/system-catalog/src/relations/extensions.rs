@@ -34,7 +34,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 /// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
 /// An extension reports its second, built-in OID until an object needs it. A dump without vectors
 /// can then be restored where pgvector is not installed.
-const OPTIONAL: [(&str, Oid, &[&str]); 12] = [
+const OPTIONAL: [(&str, Oid, &[&str]); 13] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
     ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
@@ -51,6 +51,7 @@ const OPTIONAL: [(&str, Oid, &[&str]); 12] = [
     ),
     ("btree_gin", Oid(9_088), &[]),
     ("btree_gist", Oid(9_087), &[]),
+    ("ltree", Oid(9_086), &["::ltree", "::lquery", "::ltxtquery", "nlevel(", "2ltree("]),
 ];
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);
@@ -62,7 +63,6 @@ const WITH_TYPE: [(&str, SqlType, u32); 2] =
 // Catalogs that extensions have objects in.
 const SEARCH_TEMPLATE: Oid = Oid(3764);
 const CAST: Oid = Oid(2605);
-const OPERATOR: Oid = Oid(2617);
 
 fn pg_extension(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     rows.push_text(include_str!("facts/pg_extension.tsv"), |fields| {
@@ -127,6 +127,7 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
     let is_of = |ty: SqlType| match ty.element().unwrap_or(ty) {
         SqlType::Citext => name == "citext",
         SqlType::Hstore => name == "hstore",
+        ty if ty.is_of_ltree() => name == "ltree",
         ty => ty.is_vector() && name == "vector",
     };
     // The type `tsvector` and its functions are built in.
@@ -168,7 +169,7 @@ fn removes_accents(definition: &ObjectDefinition) -> bool {
             mapping.iter().any(|it| it.contains(&UNACCENT))
         }
         ObjectDefinition::SearchDictionary(it) => it.template == Template::Unaccent,
-        ObjectDefinition::Collation { .. } => false,
+        ObjectDefinition::Collation { .. } | ObjectDefinition::Operator(_) => false,
     }
 }
 
@@ -180,7 +181,9 @@ fn extension_of(object: u32) -> &'static str {
     let is_of = |name: &&str| {
         edit::extension(name).is_some_and(|first| (first.0..first.0 + 1_000).contains(&object))
     };
-    let without_type = ["pg_trgm", "unaccent", "fuzzystrmatch"].into_iter().find(is_of);
+    let of_ltree = SqlType::from_oid(object).filter(|it| it.element().unwrap_or(*it).is_of_ltree());
+    let without_type = ["pg_trgm", "unaccent", "fuzzystrmatch", "ltree"].into_iter().find(is_of);
+    let without_type = without_type.or(of_ltree.map(|_| "ltree"));
     WITH_TYPE.iter().find(has).map(|it| it.0).or(without_type).unwrap_or("vector")
 }
 
@@ -195,7 +198,7 @@ pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
     let objects = [
         (class::PROC, functions.filter(of_extensions).collect::<Vec<u32>>()),
         (class::TYPE, types.collect()),
-        (OPERATOR, operators.filter(of_extensions).collect()),
+        (class::OPERATOR, operators.filter(of_extensions).collect()),
         (class::SEARCH_DICTIONARY, vec![UNACCENT]),
         (SEARCH_TEMPLATE, vec![super::text_search::UNACCENT_TEMPLATE]),
         (CAST, casts.filter(of_extensions).collect()),
@@ -205,10 +208,12 @@ pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
         .flat_map(|(class, oids)| oids.into_iter().map(move |object| (class, Oid(object))));
     // Objects of unlisted extensions count as built in, like those of `cortex`.
     let extensions =
-        ["vector", "citext", "hstore", "pg_trgm", "unaccent", "fuzzystrmatch"].map(|name| {
-            let is_installed = is_installed(catalog, name);
-            (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
-        });
+        ["vector", "citext", "hstore", "pg_trgm", "unaccent", "fuzzystrmatch", "ltree"].map(
+            |name| {
+                let is_installed = is_installed(catalog, name);
+                (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
+            },
+        );
     let optional = objects.chain(vector_objects()).map(|(class, object)| {
         let name = extension_of(object.0);
         let extension = extensions.iter().find(|(other, _)| *other == name);

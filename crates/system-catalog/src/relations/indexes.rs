@@ -99,10 +99,14 @@ static OPERATOR_CLASSES: LazyLock<HashMap<u32, u32>> = LazyLock::new(|| {
 
 pub(super) fn operator_class(ty: SqlType) -> u32 {
     const ANY_ARRAY: u32 = 2277;
+    const ANY_RANGE: u32 = 3831;
+    const ANY_MULTIRANGE: u32 = 4537;
     let input = match ty {
         SqlType::Varchar => SqlType::Text.oid(),
         SqlType::Cidr => SqlType::Inet.oid(),
         SqlType::Array(_) => ANY_ARRAY,
+        SqlType::Range(ty) if ty.is_multirange() => ANY_MULTIRANGE,
+        SqlType::Range(_) => ANY_RANGE,
         ty if ty.is_oid_like() => SqlType::Oid.oid(),
         ty => ty.oid(),
     };
@@ -261,7 +265,7 @@ fn pg_index(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                 oid: index.oid,
                 is_unique: index.is_distinct(),
                 is_primary: false,
-                is_immediate: !index.is_deferrable(),
+                is_immediate: !table.deferrable.contains_key(&index.oid),
             };
             index.push(table, keys, rows);
         }
@@ -368,6 +372,7 @@ impl IndexRow {
             ("indnkeyatts", Datum::Int2(n_keys)),
             ("indisunique", Datum::Bool(self.is_unique)),
             ("indnullsnotdistinct", Datum::Bool(index.is_some_and(|it| it.nulls_not_distinct))),
+            ("indisexclusion", Datum::Bool(index.is_some_and(|it| it.is_exclusion()))),
             ("indisprimary", Datum::Bool(self.is_primary)),
             ("indimmediate", Datum::Bool(self.is_immediate)),
             (

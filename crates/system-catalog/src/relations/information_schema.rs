@@ -292,7 +292,9 @@ fn sequences(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 
 fn each_constraint(source: &Source<'_>, mut visit: impl FnMut(&Table, &Constraint<'_>)) {
     for table in source.tables() {
-        for constraint in constraints(source.catalog, table) {
+        // The standard has no EXCLUDE constraints.
+        for constraint in constraints(source.catalog, table).into_iter().filter(|it| it.kind != 'x')
+        {
             visit(table, &constraint);
         }
     }

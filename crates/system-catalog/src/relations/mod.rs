@@ -121,6 +121,7 @@ mod live;
 mod narrowing;
 
 mod source;
+mod version_18;
 
 pub use self::{
     builtins::{named_arguments, support_functions},
@@ -201,8 +202,9 @@ const CACHED_PATHS_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub struct MadeRows(Mutex<HashMap<CacheKey, RecordBatch>>);
 
-/// The relation, whether the batch has only `Part::Shared`, and the search path.
-type CacheKey = ((Oid, bool), Vec<String>);
+/// The relation, whether the batch has only `Part::Shared`, whether it is for version 18, and the
+/// search path.
+type CacheKey = ((Oid, bool, bool), Vec<String>);
 
 /// The rows that scans have built or taken from the cache, without those of `Part::Shared`.
 pub(crate) static N_ROWS_READ: AtomicU64 = AtomicU64::new(0);
@@ -234,15 +236,21 @@ impl SystemRelations for SystemCatalog {
 
     fn relation(&self, schema: &str, name: &str) -> Option<Arc<SystemRelation>> {
         let facts = facts::relation(schema, name)?;
+        let mut columns = Vec::from_iter(facts.columns.iter().map(|it| (it.name, it.ty)));
+        let mut shown = schema_of(facts);
+        if version_18::is_reported(&*self.session) {
+            shown = version_18::extend(facts, &mut columns, &shown);
+        }
         Some(Arc::new(SystemRelation {
             oid: facts.oid,
             schema: facts.schema,
             name: facts.name,
-            columns: facts.columns.iter().map(|column| (column.name, column.ty)).collect(),
+            columns,
             always_empty: !CONTENTS.contains_key(&(facts.schema, facts.name)),
             provider: Arc::new(SystemTable {
                 facts,
                 schema: schema_of(facts),
+                shown,
                 catalog: self.catalog.clone(),
                 session: self.session.clone(),
                 made: self.made.clone(),
@@ -270,6 +278,8 @@ fn schema_of(facts: &RelationFacts) -> SchemaRef {
 struct SystemTable {
     facts: &'static RelationFacts,
     schema: SchemaRef,
+    /// `schema` with the columns of version 18, if the session reports that.
+    shown: SchemaRef,
     catalog: Arc<Catalog>,
     session: Arc<dyn SessionInfo>,
     made: Arc<MadeRows>,
@@ -318,7 +328,14 @@ impl SystemTable {
     /// Builds the rows of a relation that is not live, or takes them from the cache.
     fn build(&self, part: Part<'_>) -> std::result::Result<RecordBatch, ValueError> {
         let (source, is_shared) = (self.source(part), matches!(part, Part::Shared));
-        let key = ((self.facts.oid, is_shared), views::printing_path(self.facts.name, &source));
+        let key = (
+            (
+                self.facts.oid,
+                is_shared,
+                self.facts.name == "pg_constraint" && version_18::is_reported(&*self.session),
+            ),
+            views::printing_path(self.facts.name, &source),
+        );
         let is_cached = matches!(self.content(), Content::Catalog(_)) && source.has_shared();
         let cached = self.made.0.lock().get(&key).filter(|_| is_cached).cloned();
         let batch = match cached {
@@ -354,7 +371,7 @@ impl MadeRows {
 #[async_impl]
 impl TableProvider for SystemTable {
     fn schema(&self) -> SchemaRef {
-        self.schema.clone()
+        self.shown.clone()
     }
 
     fn table_type(&self) -> TableType {
@@ -388,13 +405,16 @@ impl TableProvider for SystemTable {
             .await
             .map_err(|error| DataFusionError::External(Box::new(error)))?;
         let is_size =
-            |at: &usize| class_sizes::COLUMNS.contains(&self.schema.field(*at).name().as_str());
+            |at: &usize| class_sizes::COLUMNS.contains(&self.shown.field(*at).name().as_str());
         if self.facts.name == "pg_class" && projection.is_none_or(|it| it.iter().any(is_size)) {
             batch = class_sizes::with_sizes(batch, &self.catalog, self.session.store()).await?;
         }
         let exec = MemorySourceConfig::try_new_exec(
-            &[vec![batch]],
-            self.schema.clone(),
+            &[vec![
+                version_18::complete(self.facts, batch, &self.shown)
+                    .map_err(|error| DataFusionError::External(Box::new(error)))?,
+            ]],
+            self.shown.clone(),
             projection.cloned(),
         )?;
         Ok(exec as Arc<dyn ExecutionPlan>)

@@ -36,7 +36,7 @@ pub fn described(catalog: &Catalog, rows: &Rows, ty: TypeMod) -> Fields {
 fn data_type(ty: SqlType) -> (&'static str, Datum) {
     let name = match ty {
         SqlType::Array(_) => "ARRAY",
-        _ if ty.is_of_extension() || matches!(ty, SqlType::Enum(_)) => "USER-DEFINED",
+        _ if ty.is_of_extension() || ty.user_oid().is_some() => "USER-DEFINED",
         _ => ty.sql_name(),
     };
     ("data_type", text(name))

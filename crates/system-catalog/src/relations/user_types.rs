@@ -1,8 +1,8 @@
-//! Builds pg_type and pg_enum for built-in and user-defined types.
+//! Builds pg_type, pg_enum and pg_range for built-in and user-defined types.
 
 use cortex_planner::catalog::{Catalog, TypeDefinition, UserType, deparse::default_text};
 use cortex_shard_api::{
-    Datum, Oid, ValueError,
+    Datum, Oid, SqlType, ValueError,
     value::{enumerated::label, row_type::type_oid},
 };
 
@@ -13,7 +13,8 @@ use super::{
     source::Fill,
 };
 
-pub const RELATIONS: &[(&str, Fill)] = &[("pg_type", pg_type), ("pg_enum", pg_enum)];
+pub const RELATIONS: &[(&str, Fill)] =
+    &[("pg_type", pg_type), ("pg_enum", pg_enum), ("pg_range", pg_range)];
 
 /// Input functions by the kind of type, as PostgreSQL names them.
 const ENUM_IN: (&str, &str) = ("enum_in", "enum_out");
@@ -29,19 +30,22 @@ fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         let (kind, category) = match ty.definition {
             TypeDefinition::Enum(_) => ('e', 'E'),
             TypeDefinition::Composite(_) => ('c', 'C'),
+            TypeDefinition::Range { .. } => match ty.sql_type().ty {
+                SqlType::Range(it) if it.is_multirange() => ('m', 'R'),
+                _ => ('r', 'R'),
+            },
             TypeDefinition::Domain(_) => {
                 let base = ty.sql_type().ty;
                 ('d', cortex_functions::registry::category(base))
             }
         };
-        let domain = ty.domain();
         let array = Oid(ty.oid.0 + 1);
-        let functions = if domain.is_some() {
-            DOMAIN_IN
-        } else if kind == 'c' {
-            ("record_in", "record_out")
-        } else {
-            ENUM_IN
+        let functions = match kind {
+            'd' => DOMAIN_IN,
+            'c' => ("record_in", "record_out"),
+            'r' => ("range_in", "range_out"),
+            'm' => ("multirange_in", "multirange_out"),
+            _ => ENUM_IN,
         };
         let shape = Shape { oid: ty.oid, name: ty.name.clone(), kind, category, functions };
         push(source.catalog, ty, rows, shape);
@@ -116,6 +120,24 @@ fn procedure(name: &str) -> Datum {
         (rest.split('\t').next() == Some(name)).then(|| oid.parse().ok()).flatten()
     });
     Datum::Oid(found.next().unwrap_or(0))
+}
+
+fn pg_range(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    rows.push_text(include_str!("facts/pg_range.tsv"), |_| true)?;
+    for ty in source.types().filter(|it| it.domain().is_none()) {
+        if let SqlType::Range(range) = ty.sql_type().ty
+            && !range.is_multirange()
+        {
+            rows.push([
+                ("rngtypid", oid(ty.oid)),
+                ("rngsubtype", Datum::Oid(range.subtype().oid())),
+                ("rngmultitypid", Datum::Oid(SqlType::Range(range.multirange()).oid())),
+                ("rngcollation", Datum::Oid(collation_of(range.subtype(), None))),
+                ("rngsubopc", Datum::Oid(super::indexes::operator_class(range.subtype()))),
+            ]);
+        }
+    }
+    Ok(())
 }
 
 fn pg_enum(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {

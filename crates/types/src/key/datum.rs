@@ -17,7 +17,7 @@ use crate::{
     types::SqlType,
     value::{
         ArrayValue, Datum, Dimension, Interval, Numeric, TimeTz, array::DIMENSIONS_MAX, json,
-        modules, numeric, text::fold_case,
+        modules, numeric, range, text::fold_case,
     },
 };
 
@@ -116,6 +116,7 @@ fn encode_value(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
         Datum::Halfvec(values) => vector::encode_halfvec(out, values),
         Datum::Sparsevec(values) => vector::encode_sparsevec(out, values),
         Datum::Bit(bits) => vector::encode_bits(out, bits),
+        Datum::Range(value) => range::bytes::encode_key(value, out),
     }
 }
 
@@ -200,13 +201,14 @@ fn value_len(bytes: &[u8], ty: SqlType, descending: bool) -> Result<usize, Value
         SqlType::Interval | SqlType::Uuid => 16,
         SqlType::Void => 0,
         _ if ty.is_oid_like() => 4,
-        SqlType::Numeric | SqlType::Jsonb | SqlType::Array(_) if descending => {
+        SqlType::Numeric | SqlType::Jsonb | SqlType::Range(_) | SqlType::Array(_) if descending => {
             // Rare, and their ends are not found by one byte: decode.
             let inverted: Vec<u8> = bytes.iter().map(|byte| !*byte).collect();
             value_len(&inverted, ty, false)?
         }
         SqlType::Numeric => numeric::key_len(bytes)?,
         SqlType::Jsonb => jsonb::decode(bytes)?.1,
+        SqlType::Range(ty) => range::bytes::decode_key(bytes, ty)?.1,
         SqlType::Array(element) => {
             let mut at = 0;
             while *bytes.get(at).ok_or_else(malformed)? != ARRAY_END {
@@ -273,7 +275,8 @@ fn decode_value(bytes: &[u8], ty: SqlType) -> Result<Datum, ValueError> {
         SqlType::Void => Datum::Null,
         SqlType::Enum(_) => Datum::Enum(text(bytes)?),
         _ if ty.is_oid_like() => Datum::Oid(u32::from_be_bytes(fixed(bytes)?)),
-        SqlType::Bytea => Datum::Bytea(decode_bytes(bytes)?.0.into_boxed_slice()),
+        SqlType::Range(ty) => range::bytes::decode_key(bytes, ty)?.0,
+        SqlType::Bytea | SqlType::Tid => Datum::Bytea(decode_bytes(bytes)?.0.into_boxed_slice()),
         SqlType::Jsonb => Datum::Jsonb(jsonb::decode(bytes)?.0.to_string().into_boxed_str()),
         SqlType::Json => {
             let text = text(bytes)?;

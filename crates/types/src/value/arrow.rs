@@ -6,9 +6,9 @@
 //! | numeric | Binary: `Numeric::to_sortable` |
 //! | text, varchar, bpchar, citext, hstore, inet, cidr, macaddr, name, "char", json, jsonb, unknown, record | Utf8 |
 //! | enum types | Utf8: as stored (`enumerated`) |
-//! | bytea | Binary |
+//! | bytea, tid | Binary |
 //! | vector, halfvec | Binary: little-endian elements, as stored; kernels read them in place |
-//! | sparsevec, bit, varbit | Binary: as stored (docs/format/rows.md) |
+//! | sparsevec, bit, varbit, ranges | Binary: as stored (docs/format/rows.md) |
 //! | date, time, timestamp, timestamptz | Date32, Time64(us), Timestamp(us), Timestamp(us, "UTC") |
 //! | interval | IntervalMonthDayNano (`interval_from_arrow`) |
 //! | timetz, money | Int64: `TimeTz::to_bits`; cents |
@@ -68,6 +68,8 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::Varbit
         | SqlType::Vector
         | SqlType::Halfvec
+        | SqlType::Range(_)
+        | SqlType::Tid
         | SqlType::Sparsevec => DataType::Binary,
         SqlType::Text
         | SqlType::Varchar
@@ -93,6 +95,9 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::Unknown
         | SqlType::Enum(_)
         | SqlType::Refcursor
+        | SqlType::Ltree
+        | SqlType::Lquery
+        | SqlType::Ltxtquery
         | SqlType::Record => DataType::Utf8,
         SqlType::Date => DataType::Date32,
         SqlType::Time => DataType::Time64(TimeUnit::Microsecond),
@@ -112,7 +117,8 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::Regcollation
         | SqlType::Regconfig
         | SqlType::Regdictionary
-        | SqlType::Xid => DataType::UInt32,
+        | SqlType::Xid
+        | SqlType::Cid => DataType::UInt32,
         SqlType::Void => DataType::Utf8,
         SqlType::Array(element) => DataType::List(element_field(*element)),
     }
@@ -200,7 +206,7 @@ pub fn datum_at(array: &dyn Array, row: usize, ty: SqlType) -> Result<Datum, Val
         SqlType::Float4 => Datum::Float4(value!(Float32Array)),
         SqlType::Float8 => Datum::Float8(value!(Float64Array)),
         SqlType::Numeric => Datum::Numeric(Numeric::from_sortable(value!(BinaryArray))?),
-        SqlType::Bytea => Datum::Bytea(value!(BinaryArray).into()),
+        SqlType::Bytea | SqlType::Tid => Datum::Bytea(value!(BinaryArray).into()),
         SqlType::Json => Datum::Json(value!(StringArray).into()),
         SqlType::Jsonb => Datum::Jsonb(value!(StringArray).into()),
         SqlType::Enum(_) => Datum::Enum(value!(StringArray).into()),
@@ -221,6 +227,7 @@ pub fn datum_at(array: &dyn Array, row: usize, ty: SqlType) -> Result<Datum, Val
         | SqlType::Varbit
         | SqlType::Vector
         | SqlType::Halfvec
+        | SqlType::Range(_)
         | SqlType::Sparsevec => row::read_value(value!(BinaryArray), ty)?,
         SqlType::Array(element) => {
             let list = downcast::<ListArray>(array, ty)?.value(row);
@@ -276,7 +283,7 @@ pub fn array_from_datums(ty: SqlType, values: &[Datum]) -> Result<ArrayRef, Valu
         SqlType::Float4 => column!(Float32Array, Datum::Float4(value) => *value),
         SqlType::Float8 => column!(Float64Array, Datum::Float8(value) => *value),
         SqlType::Numeric => column!(BinaryArray, Datum::Numeric(value) => value.to_sortable()),
-        SqlType::Bytea => column!(BinaryArray, Datum::Bytea(value) => value),
+        SqlType::Bytea | SqlType::Tid => column!(BinaryArray, Datum::Bytea(value) => value),
         SqlType::Date => column!(Date32Array, Datum::Date(value) => *value),
         SqlType::Money => column!(Int64Array, Datum::Money(value) => *value),
         SqlType::Timetz => column!(Int64Array, Datum::Timetz(value) => value.to_bits()),
@@ -312,6 +319,7 @@ pub fn array_from_datums(ty: SqlType, values: &[Datum]) -> Result<ArrayRef, Valu
         | SqlType::Vector
         | SqlType::Halfvec
         | SqlType::Sparsevec
+        | SqlType::Range(_)
         | SqlType::Array(_) => {
             let mut builder = column::ColumnBuilder::new(ty, values.len());
             let mut stored = Vec::new();
@@ -321,6 +329,7 @@ pub fn array_from_datums(ty: SqlType, values: &[Datum]) -> Result<ArrayRef, Valu
                     (Datum::Uuid(_), SqlType::Uuid)
                     | (Datum::Array(_), SqlType::Array(_))
                     | (Datum::Bit(_), SqlType::Bit | SqlType::Varbit)
+                    | (Datum::Range(_), SqlType::Range(_))
                     | (Datum::Vector(_), SqlType::Vector)
                     | (Datum::Halfvec(_), SqlType::Halfvec)
                     | (Datum::Sparsevec(_), SqlType::Sparsevec) => {

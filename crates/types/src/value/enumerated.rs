@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 
 use crate::{
     error::{ValueError, ValueErrorKind},
-    types::SqlType,
+    ids::Oid,
+    types::{RangeType, SqlType},
 };
 
 /// Terminates a sort position. It sorts below every digit, so a position precedes its extensions.
@@ -22,7 +23,7 @@ const END: char = '\u{1}';
 /// In the order of their bytes.
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// Identity of an enum type in a `SqlType`. Types with the same OID are equal, regardless of
+/// Identity of an enum or range type in a `SqlType`. Types with the same OID are equal, regardless of
 /// renames.
 pub struct EnumType {
     pub oid: u32,
@@ -73,7 +74,11 @@ impl EnumType {
 
     /// Returns a static `SqlType`, for use as an array's element type.
     pub fn sql_type(&'static self) -> &'static SqlType {
-        self.itself.get_or_init(|| Box::leak(Box::new(SqlType::Enum(self))))
+        let itself = match Oid::RANGE_TYPES.contains(&self.oid) {
+            true => SqlType::Range(RangeType::User(self)),
+            false => SqlType::Enum(self),
+        };
+        self.itself.get_or_init(|| Box::leak(Box::new(itself)))
     }
 }
 

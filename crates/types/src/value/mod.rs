@@ -49,6 +49,8 @@ pub enum Datum {
     Timetz(TimeTz),
     /// Cents.
     Money(i64),
+    /// A range or a multirange.
+    Range(Box<range::RangeValue>),
 }
 
 /// An `interval`: three independent fields, as in PostgreSQL.
@@ -87,6 +89,15 @@ pub mod inet;
 pub mod macaddr;
 /// Values of point.
 pub mod point;
+
+#[doc(hidden)]
+pub mod ltree;
+
+#[doc(hidden)]
+pub mod range;
+
+#[doc(hidden)]
+pub mod tid;
 
 pub mod bits;
 
@@ -151,6 +162,7 @@ impl Datum {
             Datum::Enum(_) => "enum",
             Datum::Timetz(_) => "timetz",
             Datum::Money(_) => "money",
+            Datum::Range(_) => "range",
         }
     }
 
@@ -205,6 +217,9 @@ pub struct ValueSettings {
     pub enums: EnumTypes,
     /// The fields of named row types. Shards have no catalog, so they cannot parse such values.
     pub row_types: Option<std::sync::Arc<dyn row_type::RowTypes>>,
+    /// The handles for `ctid`. Only the session of a client has them.
+    #[doc(hidden)]
+    pub row_handles: Option<std::sync::Arc<tid::RowHandles>>,
     /// The statement's now(), for 'now', 'today'; microseconds since 1970-01-01 UTC.
     pub now_micros: i64,
 }
@@ -246,6 +261,7 @@ impl Default for ValueSettings {
             bytea_escape: false,
             enums: EnumTypes::default(),
             row_types: None,
+            row_handles: None,
             now_micros: 0,
         }
     }

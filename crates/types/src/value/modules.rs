@@ -15,6 +15,7 @@ pub(crate) fn of(ty: SqlType) -> Option<&'static dyn TypeModule> {
         SqlType::Tsvector => Some(&super::text_search::Vectors),
         SqlType::Tsquery => Some(&super::text_search::Queries),
         SqlType::Jsonpath => Some(&super::jsonpath::Paths),
+        SqlType::Ltree | SqlType::Lquery | SqlType::Ltxtquery => Some(&super::ltree::Trees),
         SqlType::Point => Some(&super::point::Points),
         SqlType::PgLsn | SqlType::Xid8 => Some(&super::counter::Counters),
         SqlType::Inet | SqlType::Cidr => Some(&Networks),
@@ -67,6 +68,9 @@ pub(crate) fn of(ty: SqlType) -> Option<&'static dyn TypeModule> {
         | SqlType::Halfvec
         | SqlType::Sparsevec
         | SqlType::Citext
+        | SqlType::Range(_)
+        | SqlType::Tid
+        | SqlType::Cid
         | SqlType::Enum(_)
         | SqlType::Array(_) => None,
     }

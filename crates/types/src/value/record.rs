@@ -198,15 +198,15 @@ pub(super) fn format_fields(
         if !field.is_null() {
             shown.clear();
             format(&field.value(), field.ty, settings, names, &mut shown);
-            push_quoted(&shown, out);
+            push_quoted(&shown, b"\"\\(),", out);
         }
     }
     out.push(')');
 }
 
-fn push_quoted(field: &str, out: &mut String) {
-    let is_special =
-        |byte| matches!(byte, b'"' | b'\\' | b'(' | b')' | b',') || spaces::is_space(byte);
+/// Appends a text, in quotes if it is empty or has a space or one of the `special` bytes.
+pub(super) fn push_quoted(field: &str, special: &[u8], out: &mut String) {
+    let is_special = |byte| special.contains(&byte) || spaces::is_space(byte);
     if !field.is_empty() && !field.bytes().any(is_special) {
         return out.push_str(field);
     }

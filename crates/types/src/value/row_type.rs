@@ -132,7 +132,7 @@ fn parse_row(
             rest = rest.strip_prefix(',').ok_or_else(|| malformed("Too few columns."))?;
         }
         let (value, after) =
-            field_text(rest).ok_or_else(|| malformed("Unexpected end of input."))?;
+            field_text(rest, &[',', ')']).ok_or_else(|| malformed("Unexpected end of input."))?;
         values.push(match after.len() == rest.len() {
             true => Datum::Null,
             false => text::parse_with_typmod(field.ty, &value, settings)?,
@@ -147,12 +147,12 @@ fn parse_row(
 }
 
 /// Reads a field up to its delimiter. Returns it without quotes, and the remaining text.
-fn field_text(text: &str) -> Option<(String, &str)> {
+pub(super) fn field_text<'a>(text: &'a str, ends: &[char]) -> Option<(String, &'a str)> {
     let (mut value, mut is_quoted) = (String::new(), false);
     let mut characters = text.char_indices().peekable();
     loop {
         match characters.next()? {
-            (at, ',' | ')') if !is_quoted => return Some((value, &text[at..])),
+            (at, end) if !is_quoted && ends.contains(&end) => return Some((value, &text[at..])),
             (_, '\\') => value.push(characters.next()?.1),
             (_, '"') if is_quoted && characters.next_if(|it| it.1 == '"').is_some() => {
                 value.push('"');

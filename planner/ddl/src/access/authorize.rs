@@ -122,6 +122,7 @@ impl Ddl<'_> {
             | DdlCommand::CreateSequence { .. }
             | DdlCommand::CreateEnum { .. }
             | DdlCommand::CreateComposite { .. }
+            | DdlCommand::CreateRange(_)
             | DdlCommand::CreateDomain(_) => Ok(()),
             // These have rules of their own, which their functions apply.
             DdlCommand::CreateRole { .. }

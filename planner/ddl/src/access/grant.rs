@@ -78,6 +78,9 @@ pub(super) fn named(
         None if name == "all" => Ok(None),
         // PostgreSQL accepts this obsolete privilege.
         None if name == "rule" => Ok(Some(Privileges::NONE)),
+        None if name == "maintain" && valid.contains(Privileges::OF_TABLE) => {
+            Ok(Some(Privileges::NONE))
+        }
         None => Err(PlanError::new(
             PlanErrorKind::Syntax,
             format!("unrecognized privilege type \"{name}\""),
@@ -117,6 +120,12 @@ impl Ddl<'_> {
         self.require_enforcement("REVOKE")?;
         if matches!(class, ObjectClass::Language | ObjectClass::Tablespace) {
             self.notice("00000", format!("privileges on a {} have no effect", class.word()));
+        }
+        if !change.is_revoke && change.privileges.iter().any(|it| it.0 == "maintain") {
+            self.notice(
+                "00000",
+                "MAINTAIN has no effect: REINDEX, CLUSTER and REFRESH need the owner",
+            );
         }
         for oid in targets {
             let mut warnings = Vec::new();

@@ -330,7 +330,12 @@ fn part_of(table: &Table, oid: Oid) -> Option<(&'static str, String)> {
     let index = descriptor.indexes.iter().find(|it| it.oid == oid);
     (primary.or(key).map(|name| ("constraint", name.clone())))
         .or_else(|| {
-            index.map(|it| (if it.constraint { "constraint" } else { "index" }, it.name.clone()))
+            index.map(|it| {
+                (
+                    if it.constraint || it.is_exclusion() { "constraint" } else { "index" },
+                    it.name.clone(),
+                )
+            })
         })
         .or_else(|| {
             table.triggers.iter().find(|it| it.oid == oid).map(|it| ("trigger", it.name.clone()))

@@ -17,7 +17,9 @@ pub(super) fn check_unique_keys(table: &Table) -> Result<(), PlanError> {
     let unique = descriptor.public_indexes().filter(|it| it.is_distinct());
     let unique =
         unique.map(|it| ("UNIQUE", it.columns.iter().filter_map(|it| it.column).collect()));
-    for (what, columns) in primary.into_iter().chain(unique) {
+    let exclusive = descriptor.public_indexes().filter(|it| it.is_exclusion());
+    let exclusive = exclusive.map(|it| ("EXCLUDE", crate::exclusion::equal_columns(it)));
+    for (what, columns) in primary.into_iter().chain(unique).chain(exclusive) {
         for part in table.lineage.key.iter().flat_map(|it| &it.parts) {
             let detail = match part.expr {
                 ScalarExpr::Column { position, .. } if columns.contains(&position) => continue,
@@ -98,7 +100,10 @@ impl Ddl<'_> {
                 index.map_or((true, false), |it| (it.is_distinct(), it.is_deferrable()));
             // A plain index, a UNIQUE constraint, or the primary key.
             let rank = index.map_or(2, |it| u8::from(it.constraint));
-            ((keys, method, uniqueness), rank)
+            (
+                (keys, method, uniqueness, index.map(|it| it.excludes.clone()).unwrap_or_default()),
+                rank,
+            )
         };
         let ((own, own_rank), (origin, rank)) = (describe(own), describe(origin));
         own == origin && own_rank >= rank

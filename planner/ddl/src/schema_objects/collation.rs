@@ -7,6 +7,8 @@ use cortex_sql_parser::ddl::{QualifiedName, schema_object::ObjectClass};
 use super::options::{Options, syntax};
 use crate::Ddl;
 
+const LOCALE_BYTES_MAX: usize = 256;
+
 fn invalid(message: impl Into<String>) -> PlanError {
     PlanError::new(PlanErrorKind::InvalidObjectDefinition, message)
 }
@@ -101,6 +103,11 @@ fn new_collation(mut options: Options<'_>) -> Result<(Collation, String), PlanEr
         (None, Some(order), Some(ctype)) => of_system_locale(&order).map(|_| ctype)?,
     };
     let collation = match provider.as_str() {
+        "icu" if locale.len() > LOCALE_BYTES_MAX => {
+            return Err(invalid(format!(
+                "an ICU locale can have at most {LOCALE_BYTES_MAX} bytes"
+            )));
+        }
         "icu" => Collation::of_locale(&locale)?,
         "libc" | "builtin" => of_system_locale(&locale)?,
         _ => return Err(invalid(format!("unrecognized collation provider: {provider}"))),

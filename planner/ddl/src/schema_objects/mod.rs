@@ -1,6 +1,7 @@
-//! CREATE, ALTER and DROP of collations and text search objects.
+//! CREATE, ALTER and DROP of collations, operators and text search objects.
 
 mod collation;
+mod operator;
 pub(crate) mod options;
 mod text_search;
 
@@ -10,7 +11,7 @@ use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{
         dependencies::Object,
-        schema_objects::{ObjectDefinition, SINCE, SchemaObject},
+        schema_objects::{ObjectDefinition, Operator, SINCE, SchemaObject},
     },
 };
 use cortex_shard_api::{Oid, collation::Collation, value::text_search::object_oid};
@@ -44,7 +45,11 @@ impl Ddl<'_> {
                 self.drop_schema_objects(class, names, *if_exists, *cascade)?;
             }
         }
-        if class == ObjectClass::Collation { Ok(()) } else { self.follow_search_definitions() }
+        if text_search::type_of(class).is_none() {
+            Ok(())
+        } else {
+            self.follow_search_definitions()
+        }
     }
 
     /// Finds a user's object that a command names.
@@ -61,11 +66,21 @@ impl Ddl<'_> {
             ));
         }
         schema.map_or(Ok(()), |it| self.authority().require_usage(it))?;
-        let found =
-            self.catalog.find_schema_object(class, self.env.search_path, schema, &name.name);
+        let own = match class {
+            ObjectClass::Operator => self.operator_key(&name.name)?,
+            _ => name.name.clone(),
+        };
+        let found = self.catalog.find_schema_object(class, self.env.search_path, schema, &own);
         found.cloned().ok_or_else(|| {
             let message = format!("{words} \"{name}\" does not exist");
-            PlanError::new(PlanErrorKind::UndefinedObject, message)
+            PlanError::new(
+                if class == ObjectClass::Operator {
+                    PlanErrorKind::UndefinedFunction
+                } else {
+                    PlanErrorKind::UndefinedObject
+                },
+                message,
+            )
         })
     }
 
@@ -93,10 +108,16 @@ impl Ddl<'_> {
             ));
         }
         self.catalog.schema_object_by_name(class, schema, name).map_or(Ok(()), |_| {
+            let name = if class == ObjectClass::Operator {
+                name.split('(').next().unwrap_or(name)
+            } else {
+                name
+            };
             let message = format!("{words} \"{name}\" already exists");
             // PostgreSQL leaves text search objects to the unique index of their catalog.
             let kind = match class {
                 ObjectClass::Collation => PlanErrorKind::DuplicateObject,
+                ObjectClass::Operator => PlanErrorKind::State("42723"),
                 _ => PlanErrorKind::State("23505"),
             };
             Err(PlanError::new(kind, message))
@@ -122,9 +143,15 @@ impl Ddl<'_> {
         let (oid, options) = (self.catalog.ids.oid()?, Options::new(class.words(), options)?);
         let definition = match class {
             ObjectClass::Collation => self.define_collation(oid, options)?,
+            ObjectClass::Operator => self.define_operator(&name, options)?,
             ObjectClass::SearchConfiguration => self.define_configuration(options)?,
             ObjectClass::SearchDictionary => text_search::define_dictionary(options)?,
         };
+        let name = match &definition {
+            ObjectDefinition::Operator(it) => Operator::name(&it.symbol, it.operands),
+            _ => name,
+        };
+        self.check_object_name(class, schema, &name)?;
         let owner = self.env.current_role;
         self.catalog.put_schema_object(SchemaObject { oid, schema, owner, name, definition });
         Ok(())
@@ -170,6 +197,9 @@ impl Ddl<'_> {
             }
             (ObjectChange::Options(options), ObjectDefinition::SearchDictionary(dictionary)) => {
                 text_search::set_options(dictionary, Options::new(class.words(), options)?)?;
+            }
+            (ObjectChange::Options(options), ObjectDefinition::Operator(_)) => {
+                self.skip_operator_hints(Options::new(class.words(), options)?)?;
             }
             (change, ObjectDefinition::SearchConfiguration(mapping)) => {
                 self.change_mapping(mapping, change)?;

@@ -26,7 +26,7 @@ const DICTIONARIES_MAX: usize = 32;
 /// Returns the type whose values name the objects of a text search class.
 pub(super) fn type_of(class: ObjectClass) -> Option<SqlType> {
     match class {
-        ObjectClass::Collation => None,
+        ObjectClass::Collation | ObjectClass::Operator => None,
         ObjectClass::SearchConfiguration => Some(SqlType::Regconfig),
         ObjectClass::SearchDictionary => Some(SqlType::Regdictionary),
     }

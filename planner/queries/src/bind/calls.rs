@@ -21,6 +21,7 @@ use super::{
     repeated::Repeated,
     typed::{AggregateCall, Frame, Kind, SortKey, TypedExpr, WindowCall},
     within_group::{check_direct_level, is_hypothetical},
+    write::change::MERGE_ACTION,
 };
 use crate::{PlanError, PlanErrorKind, query::frame_exclusion::take_exclusion};
 
@@ -81,14 +82,33 @@ impl Binder<'_> {
         if name == "row" {
             return Ok(self.bind_row_call(function, scope, clause)?.at(position));
         }
-        let arguments = self.arguments(function, &name, position)?;
+        let mut arguments = self.arguments(function, &name, position)?;
+        if name == MERGE_ACTION
+            && arguments.args.is_empty()
+            && let Some(command) = scope.relations.iter().find_map(|it| it.hidden_column(&name))
+        {
+            return Ok(command.at(position));
+        }
+        let (name, result) = match name.strip_prefix("cortex_") {
+            Some(form @ ("json_arrayagg" | "json_objectagg")) if arguments.args.len() > 2 => {
+                let args = Vec::from_iter(arguments.args.iter().map(|it| &**it));
+                let (name, ty) = self.json_aggregate(form, &args, scope, clause)?;
+                arguments.args.drain(..2);
+                (name, Some(ty))
+            }
+            _ => (name, None),
+        };
         if registry::is_aggregate(&name) || registry::is_window_function(&name) {
             let bind = |binder: &mut Self, scope: &Scope, clause| {
                 binder.bind_aggregate(&name, function, &arguments, position, scope, clause)
             };
-            return match function.over {
-                Some(_) => bind(self, scope, clause),
-                None => self.bind_in_owning_query(scope, clause, bind),
+            let value = match function.over {
+                Some(_) => bind(self, scope, clause)?,
+                None => self.bind_in_owning_query(scope, clause, bind)?,
+            };
+            return match result {
+                Some(ty) => self.coerce(value, ty, CastContext::Assignment),
+                None => Ok(value),
             };
         }
         check_plain_call(&name, function, &arguments, position)?;
@@ -359,7 +379,20 @@ impl Binder<'_> {
             ("current_catalog", 0) => {
                 self.call("current_database", args, position, Clause::Select)?
             }
-            _ => return Ok(Err(args)),
+            ("array_sort", 1..) if args[0].order()?.is_some() => {
+                let hint =
+                    "Use ARRAY(SELECT x FROM unnest(a) AS x ORDER BY x), or add COLLATE \"C\".";
+                return Err(PlanError::unsupported(
+                    "array_sort does not support this collation",
+                    hint,
+                ));
+            }
+            _ => {
+                return Ok(self
+                    .sql_json(name, args)
+                    .map_err(|it| it.at(position))?
+                    .map(|it| it.at(position)));
+            }
         };
         Ok(Ok(form.at(position)))
     }
@@ -509,7 +542,7 @@ impl Binder<'_> {
             let bound =
                 self.bind_expr(arg, scope, if windowed { Clause::Window } else { clause })?;
             check_aggregate_argument(&bound, windowed, position)?;
-            if args.is_empty() && name.ends_with("object_agg") && !self.is_in_view() {
+            if args.is_empty() && name.contains("object_agg") && !self.is_in_view() {
                 check_json_key(&bound)?;
             }
             args.push(self.json_argument(name, bound)?);

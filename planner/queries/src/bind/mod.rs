@@ -125,6 +125,8 @@ pub mod stored_expr;
 pub(crate) mod syntax_marks;
 
 /// Calls with VARIADIC.
+mod sql_json;
+pub(crate) mod system_columns;
 mod variadic;
 
 /// What the names of a stored query resolved to.
@@ -168,6 +170,8 @@ pub struct Binder<'a> {
     pub(crate) view_depth: usize,
     /// The names in the query being bound, unless it can use columns without naming them.
     pub(crate) mentioned: Option<Names>,
+    /// `None` until a scan needs it.
+    system_columns: Option<system_columns::Named>,
     /// Filled while the text of a view is resolved.
     resolution: Option<Box<resolution::Resolution>>,
     /// Filled for CREATE TABLE AS: the domains of select items, by the address of their select
@@ -242,6 +246,7 @@ impl<'a> Binder<'a> {
             depth: 0,
             view_depth: 0,
             mentioned: None,
+            system_columns: None,
             resolution: None,
             item_domains: None,
             marks_syntax: false,

@@ -15,6 +15,7 @@ use super::{
     Binder,
     collation::Collated,
     search::{TableRows, conjuncts},
+    system_columns::NAMES as SYSTEM_COLUMNS,
     typed::{ColumnRef, Kind, OuterColumn, TypedExpr},
 };
 use crate::{PlanError, PlanErrorKind, catalog::Table};
@@ -131,6 +132,8 @@ pub struct ScopeRelation {
     pub(crate) rows: Option<Arc<TableRows>>,
     /// The columns of a relation that is one row of constants.
     pub(crate) constants: Option<Arc<[TypedExpr]>>,
+    /// The system columns, apart from `tableoid`.
+    pub(crate) hidden: Vec<ScopeColumn>,
 }
 
 /// The relations of a FROM clause, and the columns of `*` in order.
@@ -254,6 +257,7 @@ pub fn table_relation(
         scalar: false,
         rows: TableRows::of_table(table).filter(|_| table.family.is_none()).map(Arc::new),
         constants: None,
+        hidden: Vec::new(),
     }
 }
 
@@ -277,8 +281,6 @@ pub(crate) fn plan_column(qualifier: &str, name: &str) -> Column {
 }
 
 pub use cortex_sql_parser::fold_ident;
-
-const SYSTEM_COLUMNS: [&str; 5] = ["ctid", "xmin", "xmax", "cmin", "cmax"];
 
 impl Binder<'_> {
     /// A column reference of one to three parts.
@@ -494,8 +496,8 @@ fn member_oid(relation: &ScopeRelation) -> Result<TypedExpr, PlanError> {
     Ok(TypedExpr { origin, ..TypedExpr::new(Kind::Column { column, level: 0 }, SqlType::Oid) })
 }
 
-/// `tableoid`, for a single table, and `xmin` of system relations, by which tools see that the
-/// catalog has changed; the others do not exist here.
+/// Returns a system column. System relations have only `tableoid` and `xmin`, by which tools see
+/// that the catalog has changed.
 fn system_column(relations: &[ScopeRelation], name: &str) -> Result<Option<TypedExpr>, PlanError> {
     let mut tables = relations.iter().filter_map(|relation| relation.oid);
     if name == "tableoid"
@@ -520,10 +522,16 @@ fn system_column(relations: &[ScopeRelation], name: &str) -> Result<Option<Typed
         return Ok(Some(TypedExpr::new(kind, SqlType::Xid)));
     }
     if SYSTEM_COLUMNS.contains(&name) && tables.next().is_some() {
-        return Err(PlanError::unsupported(
-            format!("system column \"{name}\" is not supported"),
-            "Rows have no physical address; use the primary key.",
-        ));
+        if tables.next().is_some() {
+            return Err(ambiguous(name));
+        }
+        let found = relations.iter().find_map(|it| it.hidden_column(name));
+        return found.map(Some).ok_or_else(|| {
+            PlanError::unsupported(
+                format!("system column \"{name}\" is not supported here"),
+                "Read it from a table in a query, or use the primary key.",
+            )
+        });
     }
     if let [relation] = relations.iter().filter(|it| it.name == name).collect::<Vec<_>>().as_slice()
         && relation.scalar
@@ -600,7 +608,7 @@ fn undefined_column(name: &str, table: Option<&str>) -> PlanError {
 /// A relation on the nullable side of an outer join.
 #[derive(Clone, Debug)]
 pub struct NullableRelation {
-    pub(super) name: String,
+    pub(crate) name: String,
     /// A column that is NULL exactly where the join found no match.
     pub(super) marker: Option<TypedExpr>,
 }

@@ -34,6 +34,11 @@ impl Binder<'_> {
         let name = operator_name(op);
         let left_bound = self.bind_operand(left, right, scope, clause)?;
         let right_bound = self.bind_operand(right, left, scope, clause)?;
+        let given = [left_bound.ty.ty, right_bound.ty.ty];
+        if let Some(function) = self.choose_operator(op, given)? {
+            self.note_operator(left, &function, given);
+            return self.call_support(&function, [left_bound, right_bound], clause);
+        }
         let result = match name.as_str() {
             super::bm25::OPERATOR => self.bind_bm25(left_bound, right_bound, scope, clause),
             _ => self.binary(&name, left_bound, right_bound, None),

@@ -35,7 +35,9 @@ use super::{
 };
 use crate::{
     PlanError,
-    catalog::{Namespace, Relation, dependencies::Object, naming::split_qualified},
+    catalog::{
+        Namespace, Relation, aggregates::Support, dependencies::Object, naming::split_qualified,
+    },
 };
 
 /// A column of one FROM item.
@@ -153,6 +155,8 @@ pub struct Resolution {
     pub output_types: Vec<SqlType>,
     /// The user-defined routine of each call, by the position of its name.
     pub routines: HashMap<Span, CalledRoutine>,
+    /// The function of each user's operator and the types of its operands, by the address of the left one.
+    pub(crate) operators: HashMap<usize, (Support, CalledRoutine)>,
     /// The relation of each name that is no WITH query, by the position of the name.
     pub sources: HashMap<Span, Source>,
     /// The name of the relation that has each of `references`.
@@ -279,6 +283,12 @@ impl Resolution {
         relations
             .map(Object::Relation)
             .chain(self.routines.values().map(|it| Object::Routine(it.oid)))
+            .chain(
+                self.operators
+                    .values()
+                    .filter(|it| it.0.built_in.is_none())
+                    .map(|it| Object::Routine(it.0.oid)),
+            )
             .collect()
     }
 
@@ -538,7 +548,9 @@ fn look_up(names: &[String], scope: &Scope) -> Option<Option<Meaning>> {
                 false => Meaning::Row(instance),
             }));
         }
-        let table = scope.relations.iter().find(|it| it.oid.is_some() && name == "tableoid")?;
+        let table = scope.relations.iter().find(|it| {
+            it.oid.is_some() && name == "tableoid" || it.hidden_column(name).is_some()
+        })?;
         return Some(table.instance().map(Meaning::System));
     };
     let relation = scope.relations.iter().find(|relation| {
@@ -577,6 +589,22 @@ fn first_column(expr: &TypedExpr) -> Option<ColumnId> {
 }
 
 impl Binder<'_> {
+    pub(super) fn note_operator(&mut self, left: &Expr, function: &Support, given: [SqlType; 2]) {
+        let routine = self.namespace.catalog.routines.get(&function.oid);
+        let declared = routine
+            .into_iter()
+            .flat_map(|it| it.inputs())
+            .map(|it| super::routines::signature::arg_type(it.ty));
+        let wanted = declared
+            .zip(given)
+            .map(|(declared, given)| if let ArgType::Type(ty) = declared { ty } else { given });
+        let called =
+            CalledRoutine { oid: function.oid, given: given.to_vec(), wanted: wanted.collect() };
+        if let Some(resolution) = self.recording() {
+            resolution.operators.insert(address(left), (function.clone(), called));
+        }
+    }
+
     pub(super) fn note_routine(
         &mut self,
         name: &ObjectName,

@@ -215,6 +215,8 @@ struct Speller<'a> {
     calls: Vec<Oid>,
     /// The position of a star that is not expanded: see `star_of_result`.
     result_star: Option<Span>,
+    /// The number of users' operators that have become calls.
+    n_operators: usize,
 }
 
 impl<'a> Speller<'a> {
@@ -244,13 +246,21 @@ impl<'a> Speller<'a> {
             targets: Vec::new(),
             calls: Vec::new(),
             result_star: None,
+            n_operators: 0,
         }
     }
 
     /// Rewrites the tree that was resolved. The caller prints it.
     fn rewrite(mut self, tree: &mut impl walk::TreeMut) -> SpelledOut {
         let ControlFlow::Continue(()) = walk::visit_mut(tree, &mut self);
-        let Constants { change, mut uses, named_types, unresolved } = self.constants;
+        let Constants { change, mut uses, named_types, mut unresolved } = self.constants;
+        // Stored SQL would take a remaining operator for a built-in one.
+        if self.n_operators < self.resolution.operators.len() {
+            unresolved.get_or_insert(PlanError::unsupported(
+                "a user-defined operator cannot be stored at this place",
+                "Call its function instead.",
+            ));
+        }
         let relations: BTreeSet<Oid> =
             self.resolution.sources.values().filter_map(|it| it.oid).collect();
         uses.extend(relations.iter().copied().map(Object::Relation));
@@ -641,6 +651,9 @@ impl VisitorMut for Speller<'_> {
             && let FunctionArguments::List(list) = &mut function.args
         {
             self.call(&mut function.name, &mut list.args);
+        }
+        if let Some(call) = self.call_of_operator(expr) {
+            *expr = call;
         }
         if let Expr::Cast { expr: row, data_type, .. } = expr
             && !self.resolution.cast_rows.contains(&address(&**row))

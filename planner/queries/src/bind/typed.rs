@@ -472,7 +472,7 @@ impl TypedExpr {
         let boxed = |arg: &TypedExpr| arg.to_scalar().map(Box::new);
         Some(match &self.kind {
             Kind::Literal(value) => ScalarExpr::Literal { value: value.clone(), ty: self.ty },
-            Kind::Column { column, level: 0 } => {
+            Kind::Column { column, level: 0 } if !column.is_system() => {
                 ScalarExpr::Column { position: column.position, ty: self.ty }
             }
             Kind::Parameter(index) => ScalarExpr::Parameter { index: *index, ty: self.ty.ty },

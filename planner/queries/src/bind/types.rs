@@ -473,7 +473,7 @@ impl Binder<'_> {
             let oid = oid.map_err(|error| error.at(position))?;
             return Ok(TypedExpr::new(Kind::Literal(Datum::Oid(oid)), to).at(position));
         }
-        if ty.names_object() || ty == SqlType::Void {
+        if ty.is_named_by_session() || ty == SqlType::Void {
             // Names are looked up by the session when the statement runs.
             let literal = self.stored_object_name(&literal, to.ty).map_or(literal, Into::into);
             let arg = TypedExpr::literal(Datum::Text(literal), SqlType::Text).at(position);

@@ -255,6 +255,7 @@ pub(super) fn value_alone(value: &TypedExpr) -> Scope {
         scalar: false,
         rows: None,
         constants: None,
+        hidden: Vec::new(),
     };
     Scope { relations: vec![relation], visible: vec![column], ..Scope::empty() }
 }

@@ -223,7 +223,7 @@ impl Binder<'_> {
         arg: TypedExpr,
     ) -> Result<TypedExpr, PlanError> {
         let position = arg.position;
-        let is_element = function == "json_agg";
+        let is_element = matches!(function, "json_agg" | "json_agg_strict");
         let Some(row) = Constructor::of(&arg).filter(|_| makes_json(function)) else {
             return match arg.ty.ty {
                 SqlType::Record | SqlType::Array(_) if is_element => {
@@ -274,7 +274,7 @@ fn has_outer_join(from: &TableWithJoins) -> bool {
 }
 
 /// Returns the names that stand alone or before `.*` in the expressions of `clauses`.
-fn lone_names(clauses: &impl walk::Tree) -> HashSet<String> {
+pub(super) fn lone_names(clauses: &impl walk::Tree) -> HashSet<String> {
     let mut names = HashSet::new();
     let last = |name: &ObjectName| name.0.last().and_then(|part| part.as_ident()).map(fold_ident);
     let _: ControlFlow<()> = walk::expressions(clauses, |expr| {

@@ -50,6 +50,7 @@ mod query_parts;
 /// Its SEARCH and CYCLE clauses.
 mod search_cycle;
 pub mod sql_body;
+mod sql_json;
 
 #[doc(hidden)]
 pub mod statistics;
@@ -258,8 +259,14 @@ pub fn constraint_definition(
         let columns = list(&mut descriptor.primary_key.iter().copied());
         return Some(format!("PRIMARY KEY ({columns}){}", included(index)));
     }
-    if let Some((_, _, index)) = table.unique_constraints.iter().find(|(c, _, _)| *c == oid) {
-        let index = descriptor.indexes.get(*index)?;
+    if let Some((_, _, position)) = table.unique_constraints.iter().find(|(c, _, _)| *c == oid) {
+        let index = descriptor.indexes.get(*position)?;
+        if index.is_exclusion() {
+            return Some(
+                index::exclusion_definition(catalog, table, *position, pretty)
+                    + deferral_words(table, index.oid),
+            );
+        }
         let columns = list(&mut index.columns.iter().filter_map(|column| column.column));
         let deferral = deferral_words(table, index.oid);
         let nulls = if index.nulls_not_distinct { " NULLS NOT DISTINCT" } else { "" };
@@ -267,7 +274,19 @@ pub fn constraint_definition(
     }
     let validity = if table.not_valid.contains(&oid) { " NOT VALID" } else { "" };
     if let Some(check) = descriptor.checks.iter().find(|check| check.oid == oid) {
-        let expr = Deparser { catalog, columns: &names, pretty }.top(&check.expr);
+        let (condition, validity) = match &check.expr {
+            // The parser's form of NOT ENFORCED.
+            ScalarExpr::Coalesce { args, .. }
+                if let [
+                    ScalarExpr::Literal { value: cortex_shard_api::Datum::Bool(true), .. },
+                    condition,
+                ] = &args[..] =>
+            {
+                (condition, " NOT ENFORCED")
+            }
+            condition => (condition, validity),
+        };
+        let expr = Deparser { catalog, columns: &names, pretty }.top(condition);
         let inheritance = if table.no_inherit.contains(&oid) { " NO INHERIT" } else { "" };
         return Some(format!("CHECK ({expr}){inheritance}{validity}"));
     }

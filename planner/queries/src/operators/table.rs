@@ -55,10 +55,22 @@ pub const IDENTITY_KEY: &str = "cortex_key";
 /// The hidden column that holds the version of a row that the statement saw.
 pub const IDENTITY_VERSION: &str = "cortex_version";
 
+/// The field of the system column `xmin`.
+pub(crate) const WRITER: &str = "xmin";
+
 /// A table for a logical plan. With `identity` the columns `cortex_key` (Binary) and `cortex_version` (UInt64) follow
 /// the table's own live columns: the read half of UPDATE and DELETE needs them.
 pub fn provider(table: &Arc<catalog::Table>, identity: bool) -> Arc<dyn TableProvider> {
-    Arc::new(ShardedTable::new(table, identity))
+    provider_with(table, identity, false)
+}
+
+/// Like `provider`. With `has_writer`, the column `xmin` follows the table's own columns.
+pub(crate) fn provider_with(
+    table: &Arc<catalog::Table>,
+    identity: bool,
+    has_writer: bool,
+) -> Arc<dyn TableProvider> {
+    Arc::new(ShardedTable::new(table, identity, has_writer))
 }
 
 /// Returns the table of a node that scans one.
@@ -136,12 +148,16 @@ struct ShardedTable {
 }
 
 impl ShardedTable {
-    fn new(table: &Arc<catalog::Table>, identity: bool) -> ShardedTable {
+    fn new(table: &Arc<catalog::Table>, identity: bool, has_writer: bool) -> ShardedTable {
         let mut positions = Vec::new();
         let mut fields = Vec::new();
         for (position, column) in table.descriptor.live_columns() {
             positions.push(position);
             fields.push(plan_field(&column.name, column.ty, !column.not_null));
+        }
+        if has_writer {
+            positions.push(cortex_shard_api::row::writer::POSITION);
+            fields.push(plan_field(WRITER, SqlType::Xid.into(), false));
         }
         if identity {
             fields.push(Field::new(IDENTITY_KEY, DataType::Binary, false));
@@ -205,9 +221,8 @@ impl TableProvider for ShardedTable {
         // The members of a family are read from their primary copies, which can differ.
         route.replicas.retain(|_| self.table.family.is_none());
         self.choose_copies(state, &shape, &mut route);
-        if route.scans.is_empty() {
-            return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(projection)?))));
-        }
+        let empty =
+            || Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(projection)?))) as _);
         let spec = |access: &Access| ScanSpec {
             table: self.table.descriptor.clone(),
             columns: shape.columns.clone(),
@@ -220,11 +235,18 @@ impl TableProvider for ShardedTable {
             let spec = ScanSpec { table: family.root().descriptor.clone(), ..spec(&Access::Empty) };
             let FamilyScan { partitions, members, routes } =
                 family_scan::plan((&self.table, family), filters, &route, &spec);
+            // A condition on `ctid` can exclude the root and select a member.
+            if partitions.is_empty() {
+                return empty();
+            }
             let note = Arc::new(ScanNote { route, filters: filters.len() });
             let scan = TableScanExec::new(shape.schema.clone(), partitions, None, note)
                 .with_members(members, shape.has_table_oid)
                 .with_rows(expected_rows_of_all(state, &routes).await);
             return shape.fragment(scan);
+        }
+        if route.scans.is_empty() {
+            return empty();
         }
         let partitions = route
             .scans
@@ -256,7 +278,7 @@ impl ShardedTable {
         let table = &self.table.descriptor;
         let statistics = state.config().get_extension::<StatementContext>()?.statistics(table)?;
         let count = |position: &usize| {
-            let column = statistics.column(*position, table.columns[*position].ty.ty)?;
+            let column = statistics.column(*position, table.columns.get(*position)?.ty.ty)?;
             Some(column.n_distinct as usize).filter(|count| *count > 0)
         };
         Some(shape.columns.iter().map(count).collect())

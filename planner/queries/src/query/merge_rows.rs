@@ -6,7 +6,7 @@ use datafusion::{
     common::{Column, ScalarValue},
     logical_expr::{Expr, LogicalPlan, Sort, lit, when},
 };
-use sqlparser::ast::Merge;
+use sqlparser::ast::{Merge, MergeClauseKind};
 
 use super::{
     BoundQuery, Identity, engine_error, expr::lower, filtered, from::FromItem,
@@ -23,7 +23,8 @@ use crate::{
     operators::table::{IDENTITY_KEY, IDENTITY_VERSION},
 };
 
-/// Each source row with its target rows, or with NULLs if it has none.
+/// Each source row with its target rows, or with NULLs if it has none. For NOT MATCHED BY SOURCE,
+/// also the target rows without a source row.
 pub(crate) struct MergeJoin {
     plan: LogicalPlan,
     identity: (Column, Column),
@@ -34,11 +35,35 @@ pub(crate) struct MergeJoin {
     pub matched: Scope,
     /// The names of WHEN NOT MATCHED, which cannot read the target.
     pub not_matched: Scope,
+    /// The names of WHEN NOT MATCHED BY SOURCE, which cannot read the source.
+    by_source: Scope,
+    /// A column that is NULL in the rows without a source row, if there are any.
+    source_marker: Option<Column>,
 }
 
 impl MergeJoin {
-    pub fn is_unmatched(&self) -> TypedExpr {
-        TypedExpr::boolean(Kind::Plan(Expr::Column(self.identity.0.clone()).is_null()))
+    /// Returns the scope of a WHEN clause, and the condition for its rows.
+    pub fn rows_of(&self, kind: MergeClauseKind) -> (&Scope, TypedExpr) {
+        let key = Expr::Column(self.identity.0.clone());
+        let marker = self.source_marker.clone().map(Expr::Column);
+        let (scope, condition) = match (kind, marker) {
+            (MergeClauseKind::Matched, None) => (&self.matched, key.is_not_null()),
+            (MergeClauseKind::Matched, Some(marker)) => {
+                (&self.matched, key.is_not_null().and(marker.is_not_null()))
+            }
+            (MergeClauseKind::NotMatchedBySource, Some(marker)) => {
+                (&self.by_source, marker.is_null())
+            }
+            _ => (&self.not_matched, key.is_null()),
+        };
+        (scope, TypedExpr::boolean(Kind::Plan(condition)))
+    }
+
+    /// Returns the names of RETURNING: the source, then the target, which always has a row there.
+    pub fn returning_scope(&self) -> Scope {
+        let mut scope = self.not_matched.clone().join(self.by_source.clone());
+        scope.nullable.retain(|it| it.name != self.target.name);
+        scope
     }
 
     /// Returns the condition that a row takes an action.
@@ -64,14 +89,30 @@ impl Binder<'_> {
         let plan = self.hide_rows(plan, &mut stored, visible)?;
         let scope = self.through_views(stored.clone(), &[], target.alias.as_deref())?.scope;
         let n_own = scope.visible.len();
-        let FromItem { plan, scope } =
-            self.right_join(FromItem { plan, scope }, &merge.source, &merge.on)?;
+        let by_source = scope.clone();
+        let keeps_target =
+            merge.clauses.iter().any(|it| it.clause_kind == MergeClauseKind::NotMatchedBySource);
+        let source_marker = keeps_target.then(|| Column::from_name(self.fresh("in_source")));
+        let FromItem { plan, scope } = self.right_join(
+            FromItem { plan, scope },
+            (&merge.source, source_marker.as_ref()),
+            &merge.on,
+        )?;
         self.note_factor(&merge.source, &scope);
         let mut not_matched = scope.clone();
         not_matched.relations.remove(0);
         not_matched.visible.drain(..n_own);
         let action = Column::from_name(self.fresh("action"));
-        Ok(MergeJoin { plan, identity, action, target: stored, matched: scope, not_matched })
+        Ok(MergeJoin {
+            plan,
+            identity,
+            action,
+            target: stored,
+            matched: scope,
+            not_matched,
+            by_source,
+            source_marker,
+        })
     }
 
     /// Returns the query of the rows for which `action` is not NULL. It yields the key and version

@@ -10,8 +10,9 @@ use datafusion::{
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},
 };
 
-/// The name of the subquery's column, by which the rule finds the join.
-const MARKED_KEY: &str = "cortex_not_in";
+/// The name of the subquery's column, by which the rule finds the join. It is too long for a
+/// column of a user.
+const MARKED_KEY: &str = "the value of a subquery of NOT IN, whose NULL makes the result unknown";
 
 /// Returns the name for the column of the subquery in `operand [NOT] IN (subquery)`.
 pub(super) fn key_name(operand: &Expr, negated: bool) -> &'static str {

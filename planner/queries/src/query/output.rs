@@ -23,8 +23,12 @@ fn figure(expr: &Expr) -> Option<(String, u8)> {
             if matches!(function.args, FunctionArguments::Subquery(_)) {
                 return strong("array");
             }
-            let name = function.name.0.last()?.as_ident()?;
-            Some((fold_ident(name), 2))
+            match fold_ident(function.name.0.last()?.as_ident()?) {
+                // The parser's names for the syntax of SQL/JSON.
+                name if name == "cortex_is_json" => None,
+                name if name.starts_with("cortex_json") => strong(&name["cortex_".len()..]),
+                name => Some((name, 2)),
+            }
         }
         Expr::Cast { expr, data_type, .. } => match figure(expr) {
             Some((name, 2)) => Some((name, 2)),

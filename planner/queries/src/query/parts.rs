@@ -139,8 +139,9 @@ impl Binder<'_> {
         part: usize,
     ) -> Result<(BoundWrite, Option<Relational>), PlanError> {
         let (name, position) = (fold_ident(&cte.alias.name), self.position(cte.alias.name.span));
-        if matches!(*cte.query.body, SetExpr::Merge(_)) {
-            let hint = "Make MERGE the main statement.";
+        if matches!(&*cte.query.body, SetExpr::Merge(sqlparser::ast::Statement::Merge(it)) if it.output.is_none())
+        {
+            let hint = "Add RETURNING, or make MERGE the main statement.";
             return Err(
                 PlanError::unsupported("MERGE not supported in WITH query", hint).at(position)
             );

@@ -48,6 +48,8 @@ mod prune;
 /// Ranges of range tables.
 mod range;
 
+mod row_keys;
+
 /// Scalar expressions as conditions.
 mod scalar;
 // Searches in inverted indexes.
@@ -91,6 +93,12 @@ pub(crate) fn with_searched(table: &TableDescriptor, filters: &[Expr]) -> (Route
     let has_all = |index: &IndexDescriptor| {
         indexed::has_all(table, index, &constraint, &|term| filters.demand(term))
     };
+    if let Some(keys) = filters.terms.iter().find_map(|it| row_keys::listed(table, it)) {
+        return (
+            row_keys::narrowed(table, prune::route(table, &constraint, &has_all), keys),
+            Vec::new(),
+        );
+    }
     let condition = terms::is_indexed(table).then(|| filters.term_condition());
     let (route, searched) = terms::refine(
         table,
@@ -156,6 +164,7 @@ pub fn understands(table: &TableDescriptor, filter: &Expr) -> bool {
     let filters = Filters::new(table, std::slice::from_ref(filter));
     let mut predicates = table.indexes.iter().flat_map(|it| indexed::terms(it.predicate.as_ref()));
     !filters.constraint().is_everything()
+        || row_keys::listed(table, filter).is_some()
         || predicates.any(|term| filters.demand(term))
         || terms::is_indexed(table) && terms::can_search(table, &filters.term_condition())
 }

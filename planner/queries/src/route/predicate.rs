@@ -329,6 +329,8 @@ fn datum_of_key(key: &ScalarValue, ty: SqlType) -> Option<Datum> {
             | SqlType::Inet
             | SqlType::Cidr
             | SqlType::PgLsn
+            | SqlType::Ltree
+            | SqlType::Range(_)
             | SqlType::Xid8,
             ScalarValue::Binary(Some(bytes)),
         ) => Some(decode_datum(bytes, ty, KeyOrder::default()).ok()?.0),

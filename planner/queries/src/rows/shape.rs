@@ -11,7 +11,7 @@ use crate::{
     bind::{
         Binder, Scope,
         names::{Joined, ScopeRelation},
-        typed::{SortKey, TypedExpr},
+        typed::{Kind, SortKey, TypedExpr},
         types::Target,
     },
     catalog::Table,
@@ -108,7 +108,7 @@ impl Shape {
             })
     }
 
-    /// Returns the shape, unless an expression is nested too deeply.
+    /// Returns the shape, unless an expression is nested too deeply or reads a system column.
     pub(crate) fn checked(self) -> Option<Shape> {
         let outer = self.from.iter().flat_map(|it| it.outer_on.iter().flatten());
         let lists = [&self.filter, &self.having, &self.items].into_iter().chain(&self.groups);
@@ -121,7 +121,8 @@ impl Shape {
 
 pub(crate) fn is_shallow(expr: &TypedExpr) -> bool {
     fn fits(expr: &TypedExpr, depth: usize) -> bool {
-        depth > 0 && expr.children().into_iter().all(|child| fits(child, depth - 1))
+        let is_system = matches!(&expr.kind, Kind::Column { column, .. } if column.is_system());
+        depth > 0 && !is_system && expr.children().into_iter().all(|child| fits(child, depth - 1))
     }
     fits(expr, DEPTH_MAX)
 }

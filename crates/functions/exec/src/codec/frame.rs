@@ -70,6 +70,7 @@ impl Header {
             now_micros: self.now_micros,
             // Values of enum types are read in the gateway.
             row_types: None,
+            row_handles: None,
             enums: Default::default(),
         };
         let (transaction_micros, statement_micros) =

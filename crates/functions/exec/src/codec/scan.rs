@@ -10,9 +10,10 @@ use arrow::{
     datatypes::{DataType, Schema},
 };
 use cortex_shard_api::{
-    Oid, ShardId, StorageId,
+    Oid, ShardId, SqlType, StorageId,
     client::{Access, ScanSpec},
     descriptor::{ColumnDescriptor, IndexDescriptor, Placement, TableDescriptor},
+    row::writer,
     value::arrow::arrow_type,
 };
 use datafusion::physical_expr::{LexOrdering, PhysicalSortExpr, expressions::Column};
@@ -218,7 +219,7 @@ impl Scan {
         let positions = self.columns.iter().chain(&table.primary_key).chain(key).chain(&table.ttl);
         let positions = positions.copied();
         let mut positions = positions.chain(indexed.filter_map(|column| column.column));
-        if positions.any(|position| position >= n_columns) {
+        if positions.any(|position| position >= n_columns && position != writer::POSITION) {
             return Err(malformed("scanned column does not exist in the table"));
         }
         let has_index = match &self.access {
@@ -233,7 +234,9 @@ impl Scan {
         if !has_index || self.batch_rows > BATCH_ROWS_MAX {
             return Err(malformed("scanned index does not exist on the table"));
         }
-        let own = self.columns.iter().map(|position| arrow_type(table.columns[*position].ty.ty));
+        let own = self.columns.iter().map(|position| {
+            arrow_type(table.columns.get(*position).map_or(SqlType::Xid, |it| it.ty.ty))
+        });
         let identity = [DataType::Binary, DataType::UInt64];
         let types = own.chain(identity.into_iter().filter(|_| self.with_identity));
         let types = types.chain(has_table_oid.then_some(DataType::UInt32));

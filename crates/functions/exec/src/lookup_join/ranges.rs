@@ -39,6 +39,8 @@ struct Path {
     parts: Vec<(Part, KeyOrder)>,
     /// The shard key, if each key begins with its slot.
     slot: Vec<Part>,
+    /// True if the only part is `ctid`, the whole row key.
+    is_ctid: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +66,13 @@ impl Lookup {
             let ty = spec.table.columns[position].ty.ty;
             equals_as_key(ty).then_some(Part { key: joined.key, ty })
         };
-        Some(Lookup { keys: keys.clone(), path: best_path(&spec.table, &part)?, n_keys_max })
+        let ctid = columns.iter().find(|it| spec.with_identity && it.column == spec.columns.len());
+        let by_ctid = ctid.map(|it| {
+            let parts = vec![(Part { key: it.key, ty: SqlType::Tid }, KeyOrder::default())];
+            Path { index: None, parts, slot: Vec::new(), is_ctid: true }
+        });
+        let path = by_ctid.or_else(|| best_path(&spec.table, &part))?;
+        Some(Lookup { keys: keys.clone(), path, n_keys_max })
     }
 
     /// Waits until the join has read its build side, or has found it too large.
@@ -97,7 +105,10 @@ impl Lookup {
         (prefixes.len() <= self.n_keys_max).then_some(())?;
         let has_shard_key =
             self.path.index.is_none() && self.path.parts.len() >= table.shard_key().len();
-        if !self.path.slot.is_empty() || table.omits_slot && has_shard_key {
+        if self.path.is_ctid {
+            let own = key::storage_prefix(table.storage);
+            prefixes.retain(|it| it.starts_with(&own) && key::is_owned(table, it, partition.shard));
+        } else if !self.path.slot.is_empty() || table.omits_slot && has_shard_key {
             prefixes.retain(|prefix| key::is_owned(table, prefix, partition.shard));
         }
         let range = |prefix: Bytes| key::prefix_end(&prefix).map(|end| (prefix, end));
@@ -113,6 +124,9 @@ impl Lookup {
 impl Path {
     /// `values` are those of `parts`, followed by those of `slot`.
     fn prefix(&self, table: &TableDescriptor, values: &[Datum]) -> Bytes {
+        if let (true, [Datum::Bytea(key)]) = (self.is_ctid, values) {
+            return Bytes::copy_from_slice(key);
+        }
         let storage = self.index.map_or(table.storage, |index| table.indexes[index].storage);
         let (leading, shard_key) = values.split_at(self.parts.len());
         let mut prefix = key::storage_prefix(storage).to_vec();
@@ -133,7 +147,8 @@ fn best_path(table: &TableDescriptor, part: &dyn Fn(usize) -> Option<Part>) -> O
         let parts = columns.into_iter().map_while(|(column, order)| Some((part(column?)?, order)));
         let shard_key = if has_slot { table.shard_key() } else { &[] };
         let slot = shard_key.iter().map(|position| part(*position)).collect::<Option<_>>()?;
-        Some(Path { index, parts: parts.collect(), slot }).filter(|path| !path.parts.is_empty())
+        Some(Path { index, parts: parts.collect(), slot, is_ctid: false })
+            .filter(|path| !path.parts.is_empty())
     };
     let indexes = table.ordered_indexes().filter_map(|(number, index)| {
         let has_all_rows = index.state == IndexState::Public && index.predicate.is_none();

@@ -280,7 +280,7 @@ fn native_extremes(ty: SqlType) -> bool {
                 | SqlType::Text
                 | SqlType::Varchar
                 // Keys of a collation.
-                | SqlType::Bytea
+                | SqlType::Bytea | SqlType::Tid
                 | SqlType::Date
                 | SqlType::Time
                 | SqlType::Timestamp

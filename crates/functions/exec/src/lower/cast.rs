@@ -67,6 +67,7 @@ fn relabels(from: SqlType, to: SqlType) -> bool {
             | SqlType::Macaddr
             | SqlType::Macaddr8
             | SqlType::PgLsn
+            | SqlType::Ltree
             | SqlType::Xid8,
             SqlType::Text | SqlType::Varchar,
         ) => true,
@@ -145,8 +146,8 @@ impl CastUdf {
         cortex_kernels::registry::releases::is_read_by_all_releases(self.from.ty)
             && !is_read
             && !record::is_in(self.to.ty)
-            && !element(self.from.ty).names_object()
-            && !element(self.to.ty).names_object()
+            && !self.from.ty.is_named_by_session()
+            && !self.to.ty.is_named_by_session()
     }
 }
 

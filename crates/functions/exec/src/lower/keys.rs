@@ -87,6 +87,8 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Halfvec
         | SqlType::Sparsevec
         | SqlType::Record
+        | SqlType::Range(_)
+        | SqlType::Ltree
         | SqlType::Array(_) => true,
         SqlType::Bool
         | SqlType::Bytea
@@ -127,6 +129,10 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Regnamespace
         | SqlType::Regrole
         | SqlType::Regcollation
+        | SqlType::Tid
+        | SqlType::Cid
+        | SqlType::Lquery
+        | SqlType::Ltxtquery
         | SqlType::Enum(_) => false,
     }
 }

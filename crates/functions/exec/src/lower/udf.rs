@@ -106,7 +106,10 @@ impl KernelUdf {
     pub fn runs_in_shard(&self) -> bool {
         self.call.volatility != Volatility::Volatile
             && !matches!(self.call.implementation, Implementation::Session)
- // Only a gateway knows the fields of row types.
+ // A stable function may print a `ctid`, for which only the session has a handle.
+            && (self.call.volatility == Volatility::Immutable
+                || self.call.args.iter().all(|ty| ty.element().unwrap_or(*ty) != SqlType::Tid))
+            // Only a gateway knows the fields of row types.
  && self.call.name != "cortex_populate"
             && cortex_kernels::registry::releases::is_in_all_releases(&self.call)
     }

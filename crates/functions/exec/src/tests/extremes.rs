@@ -9,7 +9,7 @@ use cortex_kernels::{
     registry::{ResolvedCall, bound_call, functions, resolve_function},
     scalar,
 };
-use cortex_shard_api::{Datum, SqlType, ValueError, value::text::parse};
+use cortex_shard_api::{Datum, SqlType, ValueError, types::RangeType, value::text::parse};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::session::EvalContext;
@@ -78,6 +78,13 @@ pub(super) fn extremes(ty: SqlType) -> &'static [&'static str] {
         SqlType::Tsvector => &["", "a", "a:1A,2 é:16383"],
         SqlType::Tsquery => &["", "a:*B", "a <-> !(b | é)"],
         SqlType::Point => &["(0,0)", "(-1.5,1e308)", "(NaN,Infinity)"],
+        SqlType::Ltree => &["", "a", "a.b_1.C"],
+        SqlType::Lquery => &["*", "a.*{1,65535}.!b|c*@"],
+        SqlType::Ltxtquery => &["a", "!(a* | b%) & c@"],
+        SqlType::Range(RangeType::Int4) => &["empty", "(,)", "[-2147483648,2147483647)", "[1,2)"],
+        SqlType::Range(RangeType::Num) => &["empty", "[-Infinity,NaN]", "(1.0,1e100)"],
+        SqlType::Range(RangeType::Date) => &["[-infinity,infinity]", "[2020-02-29,)"],
+        SqlType::Range(RangeType::Int4Multi) => &["{}", "{(,)}", "{(,0),[1,2147483647)}"],
         SqlType::Jsonpath => &["$", "strict $.a[0 to last] ? (@ > 1)", "$.** == 1"],
         SqlType::Hstore => &["", "a=>1,b=>NULL", "\"\"=>\"\"", "é=>\"\\\"\\\\\""],
         SqlType::Inet => &["0.0.0.0", "255.255.255.255", "::", "ffff::/1", "1.2.3.4/0"],

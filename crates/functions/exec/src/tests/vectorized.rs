@@ -15,6 +15,7 @@ use cortex_kernels::{
 };
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TypeMod, ValueError,
+    types::RangeType,
     value::{
         ArrayValue,
         arrow::{array_from_datums, datum_at, field},
@@ -73,6 +74,10 @@ pub(super) fn edges(ty: SqlType) -> &'static [&'static str] {
         SqlType::Tsvector => &["", "a", "a:1A,2 é:16383"],
         SqlType::Tsquery => &["", "a:*B", "a <-> !(b | é)"],
         SqlType::Point => &["(0,0)", "(-1.5,1e308)", "(NaN,Infinity)"],
+        SqlType::Ltree => &["", "a", "a.b", "a-b", "a_b.a", "B"],
+        SqlType::Range(RangeType::Int4) => &["empty", "(,)", "(,2)", "[1,2)", "[1,)", "[2,5)"],
+        SqlType::Range(RangeType::Num) => &["empty", "[1.0,2]", "[1.00,2]", "(1,2)", "(2,)"],
+        SqlType::Range(RangeType::Int4Multi) => &["{}", "{(,)}", "{[1,2)}", "{[1,2),[3,5)}"],
         SqlType::Jsonpath => &["$", "strict $.a[0 to last] ? (@ > 1)", "$.** == 1"],
         SqlType::Hstore => &["", "a=>1", "a=>NULL", "a=>1,b=>\"\"", "b=>1,aa=>2", "\"\"=>a"],
         SqlType::Inet => &["1.2.3.4", "1.2.3.4/8", "9.0.0.0", "10.0.0.0", "::1", "::/0"],

@@ -7,7 +7,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Spec, lists, moments, ordered_set,
+    Spec, lists, moments, ordered_set, ranges,
     saved::{State, heap_size, put_bytes, put_datum, put_u64, take_bytes, take_datum, take_u64},
     simple, vectors,
 };
@@ -32,6 +32,7 @@ fn plain(spec: &Spec) -> Option<Box<dyn State>> {
         .or_else(|| lists::state(spec))
         .or_else(|| moments::state(spec))
         .or_else(|| ordered_set::state(spec))
+        .or_else(|| ranges::state(spec))
         .or_else(|| vectors::state(spec))
 }
 

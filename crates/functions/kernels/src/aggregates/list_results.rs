@@ -5,7 +5,11 @@ use cortex_shard_api::{
     value::{ArrayValue, json},
 };
 
-use crate::kernels::{json::build::quote, values, values::make_text};
+use crate::kernels::{
+    json::{build::quote, standard::require_unique_keys},
+    values,
+    values::make_text,
+};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ListKind {
@@ -13,8 +17,32 @@ pub(super) enum ListKind {
     /// Concatenates the values, each except the first preceded by its delimiter.
     String,
     /// The values are JSON already.
-    JsonArray,
-    JsonObject,
+    Json(JsonAggregate),
+}
+
+/// The parts of a name such as `jsonb_object_agg_unique_strict`.
+#[derive(Clone, Copy, Debug)]
+pub struct JsonAggregate {
+    pub is_binary: bool,
+    is_object: bool,
+    is_unique: bool,
+    /// True if NULL values are left out.
+    is_strict: bool,
+}
+
+impl JsonAggregate {
+    pub fn of(name: &str) -> Option<JsonAggregate> {
+        let mut rest = name.strip_prefix("json")?;
+        let mut eat = |part: &str| rest.strip_prefix(part).map(|after| rest = after).is_some();
+        let [is_binary, is_object, is_aggregate, is_unique, is_strict] =
+            ["b", "_object", "_agg", "_unique", "_strict"].map(&mut eat);
+        (is_aggregate && rest.is_empty()).then_some(JsonAggregate {
+            is_binary,
+            is_object,
+            is_unique,
+            is_strict,
+        })
+    }
 }
 
 impl ListKind {
@@ -22,9 +50,7 @@ impl ListKind {
         match aggregate {
             "array_agg" => Some(ListKind::Array),
             "string_agg" => Some(ListKind::String),
-            "json_agg" | "jsonb_agg" => Some(ListKind::JsonArray),
-            "json_object_agg" | "jsonb_object_agg" => Some(ListKind::JsonObject),
-            _ => None,
+            _ => JsonAggregate::of(aggregate).map(ListKind::Json),
         }
     }
 
@@ -32,7 +58,7 @@ impl ListKind {
     pub fn accepts(self, row: &[Datum]) -> Result<bool, ValueError> {
         match (self, &row[0]) {
             (ListKind::String, Datum::Null) => Ok(false),
-            (ListKind::JsonObject, Datum::Null) => Err(ValueError::new(
+            (ListKind::Json(kind), Datum::Null) if kind.is_object => Err(ValueError::new(
                 ValueErrorKind::InvalidParameter,
                 "field name must not be null",
             )),
@@ -51,8 +77,7 @@ impl ListKind {
             _ if rows.is_empty() => Ok(Datum::Null),
             ListKind::Array => array(rows, first).map(|array| Datum::Array(Box::new(array))),
             ListKind::String => joined(rows, first),
-            ListKind::JsonArray => json(rows, false, returns),
-            ListKind::JsonObject => json(rows, true, returns),
+            ListKind::Json(kind) => json(rows, kind, returns),
         }
     }
 }
@@ -101,14 +126,20 @@ fn joined(rows: &[Vec<Datum>], ty: SqlType) -> Result<Datum, ValueError> {
     Ok(make_text(out))
 }
 
-fn json(rows: &[Vec<Datum>], object: bool, returns: SqlType) -> Result<Datum, ValueError> {
+fn json(rows: &[Vec<Datum>], kind: JsonAggregate, returns: SqlType) -> Result<Datum, ValueError> {
+    let object = kind.is_object;
+    if kind.is_unique {
+        require_unique_keys(rows.iter().filter_map(|row| values::text(&row[0]).ok()))?;
+    }
+    let rows =
+        rows.iter().filter(|row| !(kind.is_strict && row.last().is_some_and(Datum::is_null)));
     let value = |value: &Datum| match value {
         Datum::Null => Ok("null".to_owned()),
         value => values::text(value).map(str::to_owned),
     };
     let mut out = String::new();
     out.push_str(if object { "{ " } else { "[" });
-    for (position, row) in rows.iter().enumerate() {
+    for (position, row) in rows.enumerate() {
         if position > 0 {
             out.push_str(", ");
         }

@@ -15,10 +15,12 @@ mod list_results;
 mod lists;
 mod moments;
 mod ordered_set;
+mod ranges;
 mod saved;
 mod simple;
 mod vectors;
 
+pub use list_results::JsonAggregate;
 pub use saved::{State, put_datum, take_datum};
 
 /// One key of ORDER BY inside an aggregate.

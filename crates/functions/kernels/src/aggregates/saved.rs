@@ -2,7 +2,7 @@
 //! wire format.
 
 use cortex_shard_api::{
-    Datum, SqlType, ValueError, ValueErrorKind,
+    Datum, SqlType, ValueError, ValueErrorKind, row,
     value::{binary, record},
 };
 
@@ -66,6 +66,7 @@ pub fn put_datum(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
             out.push(1);
             let mut bytes = Vec::new();
             match has_places(ty) {
+                None if has_row_keys(ty) => row::write_value(&mut bytes, value),
                 Some(ty) => binary::encode(&places_as_text(value), ty, &mut bytes),
                 None => binary::encode(value, ty, &mut bytes),
             }
@@ -82,6 +83,7 @@ pub fn take_datum(saved: &mut &[u8], ty: SqlType) -> Result<Datum> {
                 let value = binary::decode(saved_as, take_bytes(saved)?)?;
                 Ok(if record::is_in(ty) { as_records(value) } else { text_as_places(value) })
             }
+            None if has_row_keys(ty) => row::read_value(take_bytes(saved)?, ty),
             None => binary::decode(ty, take_bytes(saved)?),
         },
     }
@@ -95,6 +97,11 @@ fn has_places(ty: SqlType) -> Option<SqlType> {
         SqlType::Array(SqlType::Enum(_) | SqlType::Record) => Some(SqlType::Array(&SqlType::Text)),
         _ => None,
     }
+}
+
+/// The wire form of a `tid` is valid in one session only.
+fn has_row_keys(ty: SqlType) -> bool {
+    ty.element().unwrap_or(ty) == SqlType::Tid
 }
 
 fn places_as_text(value: &Datum) -> Datum {
@@ -139,6 +146,7 @@ pub(super) fn heap_size(value: &Datum) -> usize {
         Datum::Halfvec(values) => size_of_val(&values[..]),
         Datum::Sparsevec(vector) => vector.values().len() * 8,
         Datum::Bit(bits) => bits.bytes().len(),
+        Datum::Range(range) => size_of_val(&range.spans[..]),
         Datum::Array(array) => {
             array.elements.iter().map(|e| size_of::<Datum>() + heap_size(e)).sum()
         }

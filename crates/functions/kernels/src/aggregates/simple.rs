@@ -22,6 +22,9 @@ enum Step {
     BitAnd,
     BitOr,
     BitXor,
+    Intersect,
+    /// Keeps the first value.
+    Any,
 }
 
 pub(super) fn state(spec: &Spec) -> Option<Box<dyn State>> {
@@ -42,6 +45,8 @@ pub(super) fn state(spec: &Spec) -> Option<Box<dyn State>> {
         "bit_and" => Step::BitAnd,
         "bit_or" => Step::BitOr,
         "bit_xor" => Step::BitXor,
+        "range_intersect_agg" => Step::Intersect,
+        "any_value" => Step::Any,
         _ => return None,
     };
     Some(Box::new(Folded { step, ty, value: Datum::Null }))
@@ -88,6 +93,7 @@ impl Folded {
             (Step::BitXor, Datum::Bit(a), Datum::Bit(b)) => fold("bit_xor", a, b)?,
             (Step::Min, value, next) if compare(next, value, self.ty).is_lt() => next.clone(),
             (Step::Max, value, next) if compare(next, value, self.ty).is_gt() => next.clone(),
+            (Step::Intersect, Datum::Range(a), Datum::Range(b)) => a.intersection(b).into(),
             (Step::And, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a && *b),
             (Step::Or, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a || *b),
             (Step::BitAnd | Step::BitOr | Step::BitXor, a, b) => self.bits(a, b)?,

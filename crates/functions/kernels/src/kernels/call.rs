@@ -1,5 +1,7 @@
 //! The interface of a kernel: its call, its result and its errors.
 
+use std::borrow::Cow;
+
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, client::Row};
 
 use crate::session::EvalContext;
@@ -57,9 +59,11 @@ pub enum Implementation {
 pub(crate) fn arguments_text(args: &[SqlType]) -> String {
     // Functions receive an enum value as its stored string, which sorts in the type's order.
     let name = |ty: &SqlType| match ty {
-        SqlType::Enum(_) => SqlType::Text.catalog_name(),
-        SqlType::Array(SqlType::Enum(_)) => SqlType::Array(&SqlType::Text).catalog_name(),
-        ty => ty.catalog_name(),
+        SqlType::Enum(_) => Cow::from(SqlType::Text.catalog_name()),
+        SqlType::Array(SqlType::Enum(_)) => SqlType::Array(&SqlType::Text).catalog_name().into(),
+        // A user's range type can be renamed, and its OID describes it.
+        ty if ty.element().unwrap_or(*ty).user_oid().is_some() => ty.oid().to_string().into(),
+        ty => ty.catalog_name().into(),
     };
     args.iter().map(name).collect::<Vec<_>>().join(",")
 }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError,
-    value::{ArrayValue, Interval, Numeric, counter, text::fold_case},
+    value::{ArrayValue, Interval, Numeric, counter, ltree::labels, text::fold_case},
 };
 
 use super::{
@@ -36,6 +36,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
             "oidlarger",
             "network_larger",
             "array_larger",
+            "tidlarger",
         ],
         |call, args| pick(call, args, Ordering::Greater),
     ),
@@ -59,6 +60,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
             "oidsmaller",
             "network_smaller",
             "array_smaller",
+            "tidsmaller",
         ],
         |call, args| pick(call, args, Ordering::Less),
     ),
@@ -86,6 +88,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
             "hstore_cmp",
             "tsvector_cmp",
             "tsquery_cmp",
+            "bttidcmp",
         ],
         order,
     ),
@@ -168,6 +171,8 @@ pub(crate) fn compare(
                 records::order(l, r, context)
             } else if left_type.is_network() && right_type.is_network() {
                 inet::compare(l, r)
+            } else if left_type == SqlType::Ltree {
+                labels(l).cmp(labels(r))
             } else if left_type.is_counter() {
                 counter::number(l).cmp(&counter::number(r))
             } else {
@@ -206,6 +211,7 @@ pub(crate) fn compare(
         (D::Sparsevec(l), D::Sparsevec(r)) => l.compare(r),
         (D::Bit(l), D::Bit(r)) => l.cmp(r),
         (D::Enum(l), D::Enum(r)) => l.cmp(r),
+        (D::Range(l), D::Range(r)) => l.compare(r),
         (l, r) => whole(l).cmp(&whole(r)),
     }
 }

@@ -22,6 +22,13 @@ use super::{
 const SINCE: u32 = 14;
 
 pub(super) const FUNCTIONS: &[Entry] = &[
+    // The `xmin` of the rows that a transaction writes.
+    scalar(&["cortex_writer"], |_, args| {
+        let txn = cortex_shard_api::TxnId(super::values::int(&args[0])?.cast_unsigned());
+        Ok(Datum::Oid(cortex_shard_api::row::writer::of_transaction(txn)))
+    })
+    .total()
+    .since(14),
     scalar(&["pg_lsn_cmp", "xid8cmp"], order).since(SINCE),
     scalar(&["pg_lsn_larger", "xid8_larger"], |call, args| pick(call, args, Ordering::Greater))
         .since(SINCE),

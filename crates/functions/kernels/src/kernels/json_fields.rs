@@ -43,7 +43,7 @@ fn populate(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Converts a JSON value to a type. A row takes the fields that the value lacks from `base`.
-fn converted(
+pub(super) fn converted(
     call: &Call<'_>,
     value: &str,
     (ty, base): (TypeMod, &Datum),

@@ -44,7 +44,8 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["atanh"], |_, args| {
         arc_checked(float(&args[0])?, |x| (-1.0..=1.0).contains(&x), f64::atanh)
     }),
-    scalar(&["random"], |_, _| Ok(Datum::Float8(rand::rng().random::<f64>()))),
+    scalar(&["random"], |_, _| Ok(Datum::Float8(rand::rng().random::<f64>())))
+        .when(<[_]>::is_empty),
     scalar(&["gcd"], gcd),
     scalar(&["lcm"], lcm),
     scalar(&["factorial"], factorial),

@@ -37,6 +37,8 @@ pub(crate) mod hstore;
 pub(crate) mod inet;
 pub mod json;
 mod json_fields;
+mod ltree;
+
 pub(crate) mod macaddr;
 pub(crate) mod math;
 pub mod money;
@@ -44,6 +46,9 @@ pub(crate) mod object_names;
 pub mod output;
 pub(crate) mod partition_hash;
 mod point;
+pub(crate) mod range;
+
+mod recent;
 mod records;
 pub(crate) mod regex;
 pub mod series;
@@ -69,12 +74,15 @@ const OF_TYPES: &[(IsType, &[&[Entry]])] = &[
     (SqlType::is_network, &[inet::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_macaddr, &[macaddr::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_counter, &[counter::FUNCTIONS]),
+    (|ty| ty.element().unwrap_or(ty).is_of_ltree(), &[ltree::FUNCTIONS]),
     (|ty| ty == SqlType::Point, &[point::FUNCTIONS]),
     (|ty| ty == SqlType::Hstore, &[hstore::FUNCTIONS, compare::FUNCTIONS]),
 ];
 
 /// The tables for all other scalar functions. The first entry that applies is used.
 const GENERAL: &[&[Entry]] = &[
+    range::FUNCTIONS,
+    ltree::CONSTRUCTORS,
     catalogs::FUNCTIONS,
     money::FUNCTIONS,
     arithmetic::FUNCTIONS,
@@ -107,6 +115,9 @@ const GENERAL: &[&[Entry]] = &[
     hstore::FUNCTIONS,
     variadic::FUNCTIONS,
     json::path::FUNCTIONS,
+    json::standard::FUNCTIONS,
+    json::path::standard::FUNCTIONS,
+    recent::FUNCTIONS,
     text_search::FUNCTIONS,
     text_search::TRIGRAM_FUNCTIONS,
     text_search::FUZZY_FUNCTIONS,

@@ -5,7 +5,11 @@
 
 use cortex_shard_api::{
     Datum, SqlType, ValueErrorKind,
-    value::{ValueSettings, binary::EPOCH_2000_MICROS, text},
+    value::{
+        ValueSettings,
+        binary::{EPOCH_2000_DAYS, EPOCH_2000_MICROS},
+        text,
+    },
 };
 
 use super::{
@@ -17,7 +21,6 @@ use super::{
 };
 
 const SEED: u64 = 0x7a5b_2236_7996_dcfd;
-const EPOCH_2000_DAYS: i32 = 10_957;
 
 pub(super) const FUNCTIONS: &[Entry] =
     &[scalar(&["satisfies_hash_partition"], satisfies_hash_partition).since(14)];

@@ -14,7 +14,10 @@ use super::{
 pub(super) const SET_FUNCTIONS: &[Entry] = &[
     set(&["generate_series"], series::collect),
     set(&["generate_subscripts"], generate_subscripts),
-    set(&["unnest"], |_, args| Ok(column(array(&args[0])?.elements.clone()))),
+    set(&["unnest"], |_, args| match &args[0] {
+        Datum::Range(value) => Ok(column(super::range::members(value))),
+        other => Ok(column(array(other)?.elements.clone())),
+    }),
     set(&["regexp_split_to_table"], |call, args| Ok(column(regex::split_to_rows(call, args)?))),
     set(&["regexp_matches"], |call, args| Ok(column(regex::all_matches(call, args)?))),
     set(&["string_to_table"], |_, args| {

@@ -25,7 +25,15 @@ const SLEEP_SECONDS_MAX: f64 = 600.0;
 const SLEEP_SLICE: Duration = Duration::from_millis(20);
 
 pub(super) const FUNCTIONS: &[Entry] = &[
-    scalar(&["version"], |_, _| Ok(make_text(version::full()))),
+    scalar(&["version"], |call, _| {
+        let session = call.context.session.as_ref();
+        let reported = session
+            .map(|it| it.call("current_setting(text)", &[make_text("server_version")]))
+            .transpose()?;
+        Ok(make_text(version::full(
+            reported.as_ref().map_or(Ok(version::SERVER_VERSION), super::values::text)?,
+        )))
+    }),
     scalar(&["pg_typeof"], |call, _| Ok(Datum::Oid(call.args[0].oid()))),
     scalar(&["format_type"], format_type),
     scalar(&["pg_size_pretty"], size_pretty),

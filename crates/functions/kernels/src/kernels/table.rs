@@ -97,7 +97,7 @@ impl Entry {
     }
 
     /// Keeps the function from use until every process speaks this protocol version.
-    pub(super) const fn since(self, version: u32) -> Entry {
+    pub(crate) const fn since(self, version: u32) -> Entry {
         Entry { since: version, ..self }
     }
 

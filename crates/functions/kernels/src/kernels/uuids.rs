@@ -1,14 +1,18 @@
-//! Functions of the extension uuid-ossp.
+//! Functions that generate and read UUIDs, including those of the extension uuid-ossp.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use cortex_shard_api::{Datum, ValueErrorKind};
 use sha2::Digest;
 
 use super::{
-    call::{Result, error},
+    call::{Call, Result, error},
+    datetime::shift,
     table::{Entry, scalar},
-    values::text,
+    values::{interval, micros, text, unexpected},
 };
 
 /// Steps of 100 ns from 1582-10-15, where these identifiers count from, to 1970-01-01.
@@ -30,7 +34,18 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["uuid_generate_v3"], |_, args| {
         by_name(args, 3, |bytes| md5::Md5::digest(bytes).to_vec())
     }),
-    scalar(&["uuid_generate_v4"], |_, _| Ok(Datum::Uuid(*uuid::Uuid::new_v4().as_bytes()))),
+    scalar(&["uuidv7"], in_time_order),
+    scalar(&["uuid_extract_version"], |_, args| {
+        Ok(standard(&args[0])?.map_or(Datum::Null, |it| Datum::Int2(it.get_version_num() as i16)))
+    })
+    .total(),
+    scalar(&["uuid_extract_timestamp"], |_, args| {
+        Ok(standard(&args[0])?.map_or(Datum::Null, time_of))
+    })
+    .total(),
+    scalar(&["uuid_generate_v4", "uuidv4"], |_, _| {
+        Ok(Datum::Uuid(*uuid::Uuid::new_v4().as_bytes()))
+    }),
     scalar(&["uuid_generate_v5"], |_, args| {
         by_name(args, 5, |bytes| sha1::Sha1::digest(bytes).to_vec())
     }),
@@ -68,6 +83,40 @@ fn by_time() -> Datum {
     uuid[6..8].copy_from_slice(&((steps >> 48) as u16).to_be_bytes());
     uuid[10] |= 1;
     with_version(uuid, 1)
+}
+
+/// Generates a UUID of version 7: milliseconds, then 12 bits for their fraction, then random bits.
+fn in_time_order(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    // The values of one process increase, even if its clock steps back.
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = ((elapsed.as_nanos() << 12) / 1_000_000) as u64;
+    let next = |last: u64| now.max(last + 1);
+    let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(next(it)));
+    let steps = next(last.unwrap_or_default());
+    let mut millis = (steps >> 12) as i64;
+    if let Some(by) = args.first() {
+        millis = micros(&shift(call, &Datum::Timestamptz(millis * 1000), interval(by)?)?)? / 1000;
+    }
+    let mut uuid: [u8; 16] = rand::random();
+    uuid[..8].copy_from_slice(&((millis as u64) << 16 | steps & 0xfff).to_be_bytes());
+    Ok(with_version(uuid, 7))
+}
+
+/// Returns the UUID if it has the variant of RFC 9562, which has versions.
+fn standard(value: &Datum) -> Result<Option<uuid::Uuid>> {
+    let Datum::Uuid(bytes) = value else { return Err(unexpected("a uuid", value)) };
+    Ok(Some(uuid::Uuid::from_bytes(*bytes)).filter(|it| it.get_variant() == uuid::Variant::RFC4122))
+}
+
+fn time_of(uuid: uuid::Uuid) -> Datum {
+    let (low, middle, high, _) = uuid.as_fields();
+    let [low, middle, high] = [low.into(), middle.into(), i64::from(high & 0xfff)];
+    match uuid.get_version_num() {
+        1 => Datum::Timestamptz((high << 48 | middle << 32 | low) / 10 - EPOCH as i64 / 10),
+        7 => Datum::Timestamptz((low << 16 | middle) * 1000),
+        _ => Datum::Null,
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Lists the aggregates that `lower` implements.
 
+use crate::aggregates::JsonAggregate;
+
 pub const ORDERED_SET: &[&str] = &["percentile_cont", "percentile_disc", "mode"];
 
 const PLAIN: &[&str] = &[
@@ -14,12 +16,11 @@ const PLAIN: &[&str] = &[
     "bit_and",
     "bit_or",
     "bit_xor",
+    "any_value",
+    "range_agg",
+    "range_intersect_agg",
     "array_agg",
     "string_agg",
-    "json_agg",
-    "jsonb_agg",
-    "json_object_agg",
-    "jsonb_object_agg",
     "stddev",
     "stddev_pop",
     "stddev_samp",
@@ -41,5 +42,5 @@ const PLAIN: &[&str] = &[
 ];
 
 pub(super) fn is_implemented(name: &str) -> bool {
-    PLAIN.contains(&name) || ORDERED_SET.contains(&name)
+    PLAIN.contains(&name) || ORDERED_SET.contains(&name) || JsonAggregate::of(name).is_some()
 }

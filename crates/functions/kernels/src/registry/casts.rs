@@ -51,6 +51,10 @@ pub(crate) fn pathway(from: SqlType, to: SqlType, context: CastContext) -> Optio
             _ => Pathway::Array,
         });
     }
+    if let (SqlType::Range(from), SqlType::Range(to)) = (from, to) {
+        let is_own = from.multirange() == to && context == CastContext::Explicit;
+        return is_own.then_some(Pathway::Function);
+    }
     // LSNs were text up to 0.3, and statements may pass them to functions of text.
     if (from, to) == (SqlType::PgLsn, SqlType::Text) {
         return Some(Pathway::Text);
@@ -81,6 +85,7 @@ pub fn is_immutable_cast(from: SqlType, to: SqlType) -> bool {
     match (from, to) {
         (Date | Interval | Time | Timestamp | Timetz, Date | Interval | Time | Timestamp)
         | (Timestamptz, Timestamptz)
+        | (SqlType::Range(_), SqlType::Range(_))
         | (Timetz, Timetz) => true,
         // Only the text of a `regconfig` or a `regclass` needs the catalog.
         _ if [from, to].iter().all(|it| it.is_oid_like() || it.is_integer()) => true,
@@ -92,6 +97,7 @@ pub fn is_immutable_cast(from: SqlType, to: SqlType) -> bool {
 pub fn depends_on_session(ty: SqlType) -> bool {
     match ty {
         SqlType::Array(element) => depends_on_session(*element),
+        SqlType::Range(ty) => depends_on_session(ty.subtype()),
         SqlType::Date
         | SqlType::Time
         | SqlType::Timetz
@@ -100,6 +106,6 @@ pub fn depends_on_session(ty: SqlType) -> bool {
         | SqlType::Interval
         | SqlType::Record
         | SqlType::Enum(_) => true,
-        ty => ty.names_object(),
+        ty => ty.is_named_by_session(),
     }
 }

@@ -6,16 +6,12 @@ use cortex_shard_api::{SqlType, TypeMod, value::text::type_name};
 use super::type_by_name;
 
 /// OIDs and names, as `format_type` prints them.
-const NAMED: [(u32, &str); 35] = [
+const NAMED: [(u32, &str); 31] = [
     (22, "int2vector"),
-    (27, "tid"),
-    (29, "cid"),
     (30, "oidvector"),
     (269, "table_am_handler"),
     (325, "index_am_handler"),
     (1006, "int2vector[]"),
-    (1010, "tid[]"),
-    (1012, "cid[]"),
     (1013, "oidvector[]"),
     (1263, "cstring[]"),
     (2275, "cstring"),

@@ -40,8 +40,23 @@ const TRIGRAM_OPERATORS: &str = include_str!("facts/trigram_operator.tsv");
 // And `fuzzystrmatch`, from 9071001.
 const FUZZY_PROCEDURES: &str = include_str!("facts/fuzzy_proc.tsv");
 
+// And `ltree`, from 9074001.
+const LTREE_PROCEDURES: &str = include_str!("facts/ltree_proc.tsv");
+const LTREE_OPERATORS: &str = include_str!("facts/ltree_operator.tsv");
+// The functions of PostgreSQL 16 to 18. As in version 15, `pg_proc` does not list them.
+const RECENT_PROCEDURES: &str = include_str!("facts/recent.tsv");
+/// The protocol version that added them.
+const RECENT_SINCE: u32 = 14;
+
 fn operator_lines() -> impl Iterator<Item = &'static str> {
-    let all = [OPERATORS, VECTOR_OPERATORS, CITEXT_OPERATORS, HSTORE_OPERATORS, TRIGRAM_OPERATORS];
+    let all = [
+        OPERATORS,
+        VECTOR_OPERATORS,
+        CITEXT_OPERATORS,
+        HSTORE_OPERATORS,
+        TRIGRAM_OPERATORS,
+        LTREE_OPERATORS,
+    ];
     all.into_iter().flat_map(str::lines)
 }
 
@@ -74,6 +89,8 @@ pub(crate) struct Procedure {
     pub out: Vec<(&'static str, ArgType)>,
     pub source: &'static str,
     pub entry: Entry,
+    /// True if PostgreSQL 15 lacks the function.
+    pub is_recent: bool,
 }
 
 #[derive(Debug)]
@@ -142,11 +159,18 @@ fn load() -> Facts {
         HSTORE_PROCEDURES,
         TRIGRAM_PROCEDURES,
         FUZZY_PROCEDURES,
+        LTREE_PROCEDURES,
     ];
     let lines = PROCEDURES.lines().chain(ours.into_iter().flat_map(str::lines));
     for line in lines {
         procedures.extend(procedure(line, &operator_of));
     }
+    let recent = RECENT_PROCEDURES.lines().filter_map(|line| procedure(line, &operator_of));
+    procedures.extend(recent.map(|it| Procedure {
+        is_recent: true,
+        entry: it.entry.since(RECENT_SINCE),
+        ..it
+    }));
     let mut by_name: HashMap<&'static str, Vec<usize>> = HashMap::new();
     let mut by_oid = HashMap::new();
     for (position, procedure) in procedures.iter().enumerate() {
@@ -255,6 +279,7 @@ fn procedure(
         out,
         source: fields[11],
         entry,
+        is_recent: false,
     })
 }
 

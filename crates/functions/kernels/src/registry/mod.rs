@@ -150,7 +150,7 @@ pub fn is_of_extension(name: &str) -> bool {
     let mut named = facts().named(name).peekable();
     named.peek().is_some()
         && named.all(|it| match it.oid {
-            0 => name.starts_with("uuid_") || UNLISTED.contains(&name),
+            0 => name.starts_with("uuid_") && !it.is_recent || UNLISTED.contains(&name),
             oid => Oid::EXTENSIONS.contains(&oid),
         })
 }
@@ -164,6 +164,14 @@ pub fn is_in_extension(name: &str) -> bool {
 #[doc(hidden)]
 pub fn is_of_fuzzystrmatch(name: &str) -> bool {
     facts().named(name).any(|it| (9_071_000..9_072_000).contains(&it.oid))
+}
+
+/// True if arguments of these types select a function that PostgreSQL 15 lacks. Many schemas define
+/// their own, such as `uuidv7`.
+#[doc(hidden)]
+pub fn selects_recent(name: &str, args: &[SqlType]) -> bool {
+    resolve::function(name, &[Kind::Function, Kind::Aggregate], args)
+        .is_ok_and(|choice| choice.item.is_recent)
 }
 
 /// True if arguments of these types select a function or an aggregate of an extension.
@@ -180,7 +188,8 @@ pub fn selects_extension(name: &str, args: &[SqlType]) -> bool {
 /// `a[i][j]` → array_subscript(a, i, j), `a[i:j]` → array_slice(a, i, j), `a[i:j][k:l]` → array_slice(a, i, j, k, l).
 pub fn resolve_function(name: &str, args: &[SqlType]) -> Result<ResolvedCall, ResolveError> {
     // `hstore('a=>1')` and `cidr('10.1')` are literals of those types, whatever the functions of their names take.
-    let is_literal = |ty: SqlType| ty.is_of_extension() || ty.is_network() || ty.is_macaddr();
+    let is_literal =
+        |ty: SqlType| ty.is_of_extension() || ty.is_network() || ty.is_macaddr() || ty.is_range();
     if let [SqlType::Unknown] = args
         && type_by_name(name).is_some_and(is_literal)
         && let Some(literal) = function_style_cast(name, args)
@@ -337,6 +346,7 @@ pub fn is_window_function(name: &str) -> bool {
 pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> Result<ResolvedAggregate, ResolveError> {
     let kinds = [Kind::Aggregate, Kind::OrderedSet, Kind::Window];
     let choice = resolve::function(name, &kinds, args)?;
+    versions::check(choice.item.entry.since, resolved(choice.item, Vec::new(), SqlType::Void))?;
     Ok(ResolvedAggregate {
         signature: signature(choice.item.name, &choice.arg_types),
         arg_types: choice.arg_types,
@@ -539,5 +549,6 @@ pub(crate) fn type_by_catalog_name(name: &str) -> Option<SqlType> {
     let scalar = |name: &str| {
         cortex_shard_api::types::SCALARS.iter().copied().find(|ty| ty.catalog_name() == name)
     };
-    scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array())
+    let of_user = || SqlType::from_stored_oid(name.parse().ok()?);
+    scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array()).or_else(of_user)
 }

@@ -3,7 +3,7 @@
 //!
 //! Everything is pure; the messages are PostgreSQL's.
 
-use cortex_shard_api::{Oid, SqlType};
+use cortex_shard_api::{Oid, SqlType, types::RangeType};
 
 use super::{
     CastContext, ResolveError, can_cast, common_type,
@@ -354,6 +354,30 @@ fn unknown_categories<T>(
 struct Polymorphic {
     element: Option<SqlType>,
     compatible: Option<SqlType>,
+    range: Option<RangeType>,
+    compatible_range: Option<RangeType>,
+}
+
+impl Polymorphic {
+    /// Records the range type of an argument that is declared as one, and returns its subtype.
+    fn note_range(&mut self, declared: ArgType, given: SqlType) -> Result<SqlType, String> {
+        let (known, is_multirange) = match declared {
+            ArgType::AnyRange => (&mut self.range, false),
+            ArgType::AnyMultirange => (&mut self.range, true),
+            ArgType::AnyCompatibleRange => (&mut self.compatible_range, false),
+            ArgType::AnyCompatibleMultirange => (&mut self.compatible_range, true),
+            _ => return Ok(given),
+        };
+        match given {
+            SqlType::Range(ty)
+                if ty.is_multirange() == is_multirange
+                    && known.get_or_insert(ty).range() == ty.range() =>
+            {
+                Ok(ty.subtype())
+            }
+            _ => Err(format!("type {} does not match the declared range type", given.sql_name())),
+        }
+    }
 }
 
 /// `check_generic_type_consistency` and `enforce_generic_type_consistency`.
@@ -365,7 +389,11 @@ fn polymorphic_types(declared: &[ArgType], given: &[SqlType]) -> Result<Polymorp
         let is_array = matches!(declared, ArgType::AnyArray | ArgType::AnyCompatibleArray);
         has_compatible |= matches!(
             declared,
-            ArgType::AnyCompatible | ArgType::AnyCompatibleArray | ArgType::AnyCompatibleNonArray
+            ArgType::AnyCompatible
+                | ArgType::AnyCompatibleArray
+                | ArgType::AnyCompatibleNonArray
+                | ArgType::AnyCompatibleRange
+                | ArgType::AnyCompatibleMultirange
         );
         if !declared.is_polymorphic() || *given == SqlType::Unknown {
             continue;
@@ -386,10 +414,14 @@ fn polymorphic_types(declared: &[ArgType], given: &[SqlType]) -> Result<Polymorp
                     given.sql_name()
                 ));
             }
-            (false, _) => *given,
+            (false, _) => types.note_range(*declared, *given)?,
         };
         match declared {
-            ArgType::AnyElement | ArgType::AnyArray | ArgType::AnyNonArray => {
+            ArgType::AnyElement
+            | ArgType::AnyArray
+            | ArgType::AnyNonArray
+            | ArgType::AnyRange
+            | ArgType::AnyMultirange => {
                 if types.element.is_some_and(|known| known != element) {
                     return Err("arguments declared \"anyelement\" are not all alike".to_owned());
                 }
@@ -401,7 +433,8 @@ fn polymorphic_types(declared: &[ArgType], given: &[SqlType]) -> Result<Polymorp
     if has_compatible && !compatible.is_empty() {
         let common = common_type(&compatible, "").map_err(|error| error.to_string())?;
         let fits = |ty: &SqlType| can_cast(*ty, common, CastContext::Implicit);
-        if !compatible.iter().all(fits) {
+        let is_subtype = types.compatible_range.is_none_or(|it| it.subtype() == common);
+        if !compatible.iter().all(fits) || !is_subtype {
             return Err(
                 "arguments of anycompatible family cannot be cast to a common type".to_owned()
             );
@@ -459,8 +492,15 @@ fn concrete(
             ))
         })
     };
+    let range = |known: Option<RangeType>, member: fn(RangeType) -> RangeType| {
+        known.map(|it| SqlType::Range(member(it))).ok_or_else(undetermined)
+    };
     match declared {
         ArgType::Type(ty) => Ok(ty),
+        ArgType::AnyRange => range(types.range, RangeType::range),
+        ArgType::AnyMultirange => range(types.range, RangeType::multirange),
+        ArgType::AnyCompatibleRange => range(types.compatible_range, RangeType::range),
+        ArgType::AnyCompatibleMultirange => range(types.compatible_range, RangeType::multirange),
         // "any" accepts every type. An untyped literal stays text.
         ArgType::Any => Ok(match given {
             None | Some(SqlType::Unknown) => SqlType::Unknown,

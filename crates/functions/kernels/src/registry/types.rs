@@ -14,6 +14,10 @@ pub enum ArgType {
     AnyCompatible,
     AnyCompatibleArray,
     AnyCompatibleNonArray,
+    AnyRange,
+    AnyMultirange,
+    AnyCompatibleRange,
+    AnyCompatibleMultirange,
 }
 
 impl ArgType {
@@ -28,6 +32,10 @@ impl ArgType {
             5077 => ArgType::AnyCompatible,
             5078 => ArgType::AnyCompatibleArray,
             5079 => ArgType::AnyCompatibleNonArray,
+            3831 => ArgType::AnyRange,
+            4537 => ArgType::AnyMultirange,
+            5080 => ArgType::AnyCompatibleRange,
+            4538 => ArgType::AnyCompatibleMultirange,
             194 => ArgType::Type(SqlType::Text),
             22 => ArgType::Type(SqlType::Array(&SqlType::Int2)),
             30 => ArgType::Type(SqlType::Array(&SqlType::Oid)),
@@ -110,7 +118,13 @@ pub fn category(ty: SqlType) -> char {
         | SqlType::Refcursor
         | SqlType::Vector
         | SqlType::Halfvec
+        | SqlType::Tid
+        | SqlType::Cid
+        | SqlType::Ltree
+        | SqlType::Lquery
+        | SqlType::Ltxtquery
         | SqlType::Sparsevec => 'U',
+        SqlType::Range(_) => 'R',
         SqlType::Point => 'G',
         SqlType::Inet | SqlType::Cidr => 'I',
         SqlType::Bit | SqlType::Varbit => 'V',

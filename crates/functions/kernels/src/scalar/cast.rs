@@ -4,6 +4,7 @@ use cortex_shard_api::{
     Datum, SqlType, TypeMod, ValueError, ValueErrorKind,
     value::{
         ArrayValue, Interval, Numeric, ValueSettings,
+        range::RangeValue,
         row_type::RowTypeId,
         text::{NAME_LEN_MAX, apply_typmod, parse, parse_for, single_byte},
     },
@@ -108,6 +109,9 @@ pub fn cast_value(
         return cast;
     }
     match &value {
+        Datum::Range(range) if to.is_range() => {
+            Ok(RangeValue { is_multirange: true, spans: range.spans.clone() }.into())
+        }
         Datum::Bit(_) if to.is_bits() => Ok(value),
         Datum::Bit(bits) if to.is_integer() => bits::to_integer(bits, to),
         Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) | Datum::Oid(_) => {

@@ -8,7 +8,14 @@ use cortex_shard_api::{
 };
 
 use super::{evaluate, holds};
-use crate::{kernels::json, session::EvalContext, terms};
+use crate::{
+    kernels::json,
+    session::EvalContext,
+    terms::{
+        self,
+        exclusion::{self, ExclusiveKeys},
+    },
+};
 
 /// Returns the key and value of the row's entry in an ordered index, or `None` if the index
 /// excludes the row.
@@ -71,6 +78,14 @@ pub fn each_term_entry(
         return Ok(());
     }
     let mut entry = Vec::new();
+    if index.is_exclusion() {
+        for term in
+            ExclusiveKeys::of_row(table, index, row, context)?.iter().flat_map(|it| it.terms())
+        {
+            key::terms::write_entry(&mut entry, index, exclusion::PLACE, &term, row_key);
+            found(&entry, Bytes::new());
+        }
+    }
     for (place, (key, _)) in index.keys().enumerate() {
         let computed;
         let value = match key {

@@ -4,14 +4,19 @@
 //! it is exact, the condition is evaluated on each of them.
 
 pub mod bm25;
+mod cells;
+#[doc(hidden)]
+pub mod exclusion;
 mod json;
+mod paths;
 mod plan;
+mod relation;
 mod search;
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError,
     key::{KeyOrder, encode_datum},
-    value::hstore,
+    value::{hstore, ltree::labels},
 };
 use cortex_text_search::{
     trigrams::{self, Trigram},
@@ -34,6 +39,11 @@ pub(crate) fn each_term(
             let elements = array.elements.iter().filter(|it| !it.is_null());
             elements.for_each(|it| found(&of_element(it, *ty)));
         }
+        (Datum::Range(range), _) => match range.ends() {
+            Some(ends) => cells::covering(ends).iter().for_each(|it| found(it)),
+            None => found(cells::EMPTY),
+        },
+        (_, SqlType::Ltree) => found(&paths::of_labels(labels(text(value)?))),
         (_, SqlType::Tsvector) => {
             Vector::parse_some(text(value)?, |lexeme| {
                 found(lexeme.as_bytes());
@@ -60,8 +70,8 @@ pub(crate) fn each_term(
 
 /// True if the whole value is the only term of a key of this type.
 fn is_one_term(ty: SqlType) -> bool {
-    use SqlType::{Array, Hstore, Jsonb, Point, Text, Tsvector, Varchar};
-    !matches!(ty, Array(_) | Hstore | Jsonb | Point | Text | Tsvector | Varchar)
+    use SqlType::{Array, Hstore, Jsonb, Ltree, Point, Range, Text, Tsvector, Varchar};
+    !matches!(ty, Array(_) | Hstore | Jsonb | Ltree | Point | Range(_) | Text | Tsvector | Varchar)
 }
 
 fn of_element(element: &Datum, ty: SqlType) -> Vec<u8> {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     is_one_term,
+    relation::Relation,
     search::{EQUALITY, Search, is_searchable},
 };
 use crate::{
@@ -105,6 +106,10 @@ impl Builder<'_> {
         let ty = self.keys[place].ty().ty;
         let function = match is_one_term(ty) {
             true => is_equality(signature, ty).then_some(EQUALITY)?,
+            false if ty.is_range() || ty == SqlType::Ltree => {
+                let name = signature.split('(').next()?;
+                Relation::of(name, at)?.name()
+            }
             false => signature.split(['(', '@']).next().filter(|it| is_searchable(it, at))?,
         };
         let (others, first) = (args[..at].iter().chain(&args[at + 1..]), self.values.len());

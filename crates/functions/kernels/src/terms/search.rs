@@ -10,7 +10,7 @@ use cortex_text_search::{
     trigrams,
 };
 
-use super::{json, of_element, of_key, of_pair, of_trigram};
+use super::{json, of_element, of_key, of_pair, of_trigram, relation::Relation};
 use crate::kernels::values::{array, float, int, make_int, text};
 
 /// Further clauses rarely exclude enough rows to pay for their seeks.
@@ -75,11 +75,11 @@ pub fn is_searchable(function: &str, position: usize) -> bool {
 }
 
 impl Search {
-    fn at_least(n_needed: usize, terms: impl IntoIterator<Item = Vec<u8>>) -> Search {
+    pub(super) fn at_least(n_needed: usize, terms: impl IntoIterator<Item = Vec<u8>>) -> Search {
         Search::of(Needs { terms: terms.into_iter().map(|it| (0, it, false)).collect(), n_needed })
     }
 
-    fn of(mut needs: Needs) -> Search {
+    pub(super) fn of(mut needs: Needs) -> Search {
         needs.terms.sort_unstable();
         needs.terms.dedup();
         if needs.n_needed == 0 || needs.terms.len() > TERMS_MAX {
@@ -171,6 +171,7 @@ impl Search {
         let elements =
             || present().map(|all| all.map(|it| of_element(it, ty.element().unwrap_or(ty))));
         let mut search = match function {
+            _ if let Some(relation) = Relation::named(function) => relation.search(value, ty)?,
             "ts_match_vq" | "ts_match_qv" => Query::parse(text(value)?)?
                 .0
                 .map_or_else(|| Search::at_least(1, []), |it| Search::of_query(&it)),

@@ -48,6 +48,12 @@ impl Printer {
                 self.text("CREATE TYPE ").qualified(name).text(" AS ENUM (");
                 self.list(labels, |it, label| it.string(label)).text(")")
             }
+            DdlCommand::CreateRange(range) => {
+                self.text("CREATE TYPE ").qualified(&range.name).text(" AS RANGE (subtype = ");
+                self.declared_type(&range.subtype);
+                self.optional(", multirange_type_name = ", &range.multirange, Self::qualified);
+                self.optional(", subtype_diff = ", &range.difference, Self::qualified).text(")")
+            }
             DdlCommand::AlterType(alter) => self.alter_type(alter),
             DdlCommand::CreateComposite { name, attributes } => {
                 self.text("CREATE TYPE ").qualified(name).text(" AS (");
@@ -167,7 +173,7 @@ impl Printer {
             CommentTarget::Schema(name) => self.text("SCHEMA ").label(name),
             CommentTarget::Publication(name) => self.text("PUBLICATION ").label(name),
             CommentTarget::SchemaObject(class, name) => {
-                self.text(&class.words().to_uppercase()).text(" ").qualified(name)
+                self.text(&class.words().to_uppercase()).text(" ").object_name(*class, name)
             }
             CommentTarget::Statistics(name) => self.text("STATISTICS ").qualified(name),
             CommentTarget::Role(name) => self.text("ROLE ").role(name),

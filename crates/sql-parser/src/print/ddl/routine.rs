@@ -63,7 +63,7 @@ impl Printer {
         self.optional(" DEFAULT ", default, Self::source)
     }
 
-    pub(super) fn declared_type(&mut self, ty: &TypeName) -> &mut Self {
+    pub(in crate::print) fn declared_type(&mut self, ty: &TypeName) -> &mut Self {
         match ty {
             TypeName::BuiltIn(ty) => self.column_type(*ty, None),
             TypeName::Named(named) => self.qualified(&named.name).text_if(named.is_array, "[]"),

@@ -2,20 +2,39 @@
 
 use super::Printer;
 use crate::ddl::schema_object::{
-    DefinitionOption, ObjectAction, ObjectChange, ObjectCommand, OptionValue,
+    DefinitionOption, ObjectAction, ObjectChange, ObjectClass, ObjectCommand, OptionValue,
 };
 
 impl Printer {
     pub(super) fn object_command(&mut self, command: &ObjectCommand) -> &mut Self {
         self.text(command.tag()).text(" ");
         match &command.action {
-            ObjectAction::Create { name, if_not_exists, options } => {
-                self.if_not_exists(*if_not_exists).qualified(name).definition_options(options)
+            ObjectAction::Create { name, if_not_exists, options } => self
+                .if_not_exists(*if_not_exists)
+                .object_name(command.class, name)
+                .definition_options(options),
+            ObjectAction::Alter { name, change } => {
+                let is_set = command.class == ObjectClass::Operator
+                    && matches!(change, ObjectChange::Options(_));
+                self.object_name(command.class, name).text_if(is_set, " SET").object_change(change)
             }
-            ObjectAction::Alter { name, change } => self.qualified(name).object_change(change),
-            ObjectAction::Drop { names, if_exists, cascade } => {
-                self.if_exists(*if_exists).list(names, Self::qualified).cascade(*cascade)
-            }
+            ObjectAction::Drop { names, if_exists, cascade } => self
+                .if_exists(*if_exists)
+                .list(names, |it, name| it.object_name(command.class, name))
+                .cascade(*cascade),
+        }
+    }
+
+    pub(super) fn object_name(
+        &mut self,
+        class: ObjectClass,
+        name: &crate::ddl::QualifiedName,
+    ) -> &mut Self {
+        match class {
+            ObjectClass::Operator => self
+                .optional("", &name.schema, |it, schema| it.label(schema).text("."))
+                .text(&name.name),
+            _ => self.qualified(name),
         }
     }
 

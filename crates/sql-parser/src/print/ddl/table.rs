@@ -112,7 +112,7 @@ impl Printer {
         self.optional(" DEFAULT ", &column.default, Self::source);
         self.optional(" ", &column.identity, |it, (when, options)| it.identity(*when, options));
         self.optional(" GENERATED ALWAYS AS (", &column.generated, |it, expr| {
-            it.source(expr).text(") STORED")
+            it.source(expr).text(if column.is_virtual { ") VIRTUAL" } else { ") STORED" })
         });
         self.separated(&column.constraints, "", |it, own| it.text(" ").constraint(own, true))
     }
@@ -128,6 +128,26 @@ impl Printer {
             ConstraintKind::PrimaryKey(key) => self.text("PRIMARY KEY").key(key, is_of_column),
             ConstraintKind::Unique { key, deferral } => {
                 self.text("UNIQUE").key(key, is_of_column).deferral(*deferral)
+            }
+            ConstraintKind::Exclude { index, operators, deferral } => {
+                self.text("EXCLUDE")
+                    .optional(" USING ", &index.instead_of, |it, method| it.label(method));
+                let keys = Vec::from_iter(index.columns.iter().zip(operators));
+                self.text(" (")
+                    .list(&keys, |it, (key, operator)| {
+                        it.index_column(key).text(" WITH ").text(operator)
+                    })
+                    .text(")");
+                self.labels_clause(" INCLUDE ", &index.included).options(" WITH ", &index.options);
+                self.optional(" WHERE (", &index.predicate, |it, predicate| {
+                    it.source(predicate).text(")")
+                })
+                .deferral(*deferral)
+            }
+            ConstraintKind::NotEnforced(kind) => {
+                let unnamed =
+                    ConstraintDefinition { name: None, kind: (**kind).clone(), position: None };
+                self.constraint(&unnamed, is_of_column).text(" NOT ENFORCED")
             }
             ConstraintKind::UsingIndex { index, primary, deferral } => {
                 self.text(if *primary { "PRIMARY KEY" } else { "UNIQUE" });

@@ -36,7 +36,13 @@ use super::{SystemTable, class_sizes};
 fn system_table(scan: &TableScan) -> Option<&SystemTable> {
     let source = (&*scan.source as &dyn std::any::Any).downcast_ref::<DefaultTableSource>()?;
     let table = (&*source.table_provider as &dyn std::any::Any).downcast_ref::<SystemTable>()?;
-    keys::of(table.facts).map(|_| table)
+    // Narrowed rows lack the columns of version 18.
+    let n_columns = table.facts.columns.len();
+    let has_all = match &scan.projection {
+        Some(read) => read.iter().all(|at| *at < n_columns),
+        None => table.shown.fields().len() == n_columns,
+    };
+    keys::of(table.facts).filter(|_| has_all).map(|_| table)
 }
 
 /// Returns a plan with the same result whose scans of system relations have fewer rows. The plan

@@ -9,7 +9,7 @@ use super::{
     ArrayValue, Datum, Dimension, Interval, TimeTz, ValueSettings,
     array::{DIMENSIONS_MAX, n_elements, too_many_dimensions},
     enumerated::label,
-    json, modules, numeric,
+    json, modules, numeric, range, tid,
 };
 use crate::{
     error::{ValueError, ValueErrorKind},
@@ -17,7 +17,8 @@ use crate::{
 };
 
 /// PostgreSQL counts from 2000-01-01; we count from 1970-01-01.
-const EPOCH_2000_DAYS: i32 = 10_957;
+#[doc(hidden)]
+pub const EPOCH_2000_DAYS: i32 = 10_957;
 #[doc(hidden)]
 pub const EPOCH_2000_MICROS: i64 = 946_684_800_000_000;
 
@@ -97,7 +98,12 @@ pub fn decode_with(
         | SqlType::Tsvector
         | SqlType::Tsquery
         | SqlType::Point
+        | SqlType::Ltree
+        | SqlType::Lquery
+        | SqlType::Ltxtquery
         | SqlType::Jsonpath => modules::required(ty)?.decode_binary(ty, bytes)?,
+        SqlType::Range(ty) => range::bytes::decode_binary(bytes, ty)?,
+        SqlType::Tid => tid::decode_binary(fixed(bytes)?, settings)?,
         SqlType::Vector => vector::decode_vector(bytes)?,
         SqlType::Halfvec => vector::decode_halfvec(bytes)?,
         SqlType::Sparsevec => vector::decode_sparsevec(bytes)?,
@@ -133,6 +139,7 @@ pub fn decode_with(
         | SqlType::Regcollation
         | SqlType::Regconfig
         | SqlType::Regdictionary
+        | SqlType::Cid
         | SqlType::Xid => Datum::Oid(u32::from_be_bytes(fixed(bytes)?)),
     })
 }
@@ -167,6 +174,11 @@ pub fn encode(value: &Datum, ty: SqlType, out: &mut Vec<u8>) {
         Datum::Jsonb(text) => {
             out.push(JSONB_VERSION);
             out.extend_from_slice(text.as_bytes());
+        }
+        Datum::Range(value) => range::bytes::encode_binary(value, out),
+        Datum::Bytea(bytes) if ty == SqlType::Tid => {
+            let (block, offset) = tid::address(bytes, None);
+            out.extend(block.to_be_bytes().into_iter().chain(offset.to_be_bytes()));
         }
         Datum::Bytea(bytes) => out.extend_from_slice(bytes),
         Datum::Date(days) => {

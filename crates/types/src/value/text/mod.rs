@@ -12,8 +12,9 @@ use self::spaces::trim;
 use super::{
     Datum, Numeric, ValueSettings,
     enumerated::label,
-    json, modules,
+    json, modules, range,
     row_type::{self, RowTypeId},
+    tid,
 };
 use crate::{
     error::{ValueError, ValueErrorKind},
@@ -87,7 +88,12 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
         | SqlType::Tsvector
         | SqlType::Tsquery
         | SqlType::Point
+        | SqlType::Ltree
+        | SqlType::Lquery
+        | SqlType::Ltxtquery
         | SqlType::Jsonpath => modules::required(ty)?.parse(ty, text)?,
+        SqlType::Range(ty) => range::text::parse(ty, text, settings)?,
+        SqlType::Tid => tid::parse(text, settings)?,
         SqlType::Bit | SqlType::Varbit => vector::parse_bits(text)?,
         SqlType::Vector => vector::parse_vector(text)?,
         SqlType::Halfvec => vector::parse_halfvec(text)?,
@@ -105,6 +111,7 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
         | SqlType::Regcollation
         | SqlType::Regconfig
         | SqlType::Regdictionary
+        | SqlType::Cid
         | SqlType::Xid => match text {
             "-" => Datum::Oid(0),
             _ => Datum::Oid(integer::parse_oid(text, ty.sql_name())?),
@@ -134,7 +141,7 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
 }
 
 /// Appends a value in its text form. `Null` must be handled by the caller (it prints nothing).
-/// Only records need their type.
+/// Only records and `tid` need their type.
 pub fn format(value: &Datum, ty: SqlType, settings: &ValueSettings, out: &mut String) {
     // Writing to a String cannot fail, hence the ignored results.
     match value {
@@ -150,6 +157,11 @@ pub fn format(value: &Datum, ty: SqlType, settings: &ValueSettings, out: &mut St
             super::record::format_fields(text, settings, &|_, _| None, out);
         }
         Datum::Text(text) | Datum::Json(text) | Datum::Jsonb(text) => out.push_str(text),
+        Datum::Range(value) => range::text::format(value, settings, out),
+        Datum::Bytea(bytes) if ty == SqlType::Tid => {
+            let (block, offset) = tid::address(bytes, settings.row_handles.as_deref());
+            _ = write!(out, "({block},{offset})");
+        }
         Datum::Bytea(bytes) if settings.bytea_escape => bytea::format_escape(bytes, out),
         Datum::Bytea(bytes) => bytea::format_hex(bytes, out),
         Datum::Uuid(bytes) => {

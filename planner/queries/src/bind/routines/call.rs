@@ -219,11 +219,12 @@ impl Binder<'_> {
         let is_of_core = schema.is_some()
             && !registry::is_of_extension(&last)
             && given.iter().all(|it| !it.element().unwrap_or(*it).is_of_extension());
-        let is_replaced = (awaits_extension || is_of_core)
-            && matches!(
-                registry::choose_overload_in_path(&last, &forms, None, &given),
-                Ok(Some(_))
-            );
+        let is_replaced =
+            (awaits_extension || is_of_core || registry::selects_recent(&last, &given))
+                && matches!(
+                    registry::choose_overload_in_path(&last, &forms, None, &given),
+                    Ok(Some(_))
+                );
         let has_built_ins = !is_replaced
             && (schema.is_none()
                 || schema.as_deref() == Some("public") && registry::is_in_extension(&last));
@@ -243,6 +244,30 @@ impl Binder<'_> {
         self.note_routine(name, chosen.routine.oid, &given, &chosen.types);
         self.require_execute(chosen.routine.oid);
         self.complete_arguments(chosen, args, clause).map(Some).map_err(|it| it.at(position))
+    }
+
+    /// Binds the call of an operator's function.
+    pub(in crate::bind) fn call_support(
+        &mut self,
+        function: &crate::catalog::aggregates::Support,
+        args: [TypedExpr; 2],
+        clause: Clause,
+    ) -> Result<TypedExpr, PlanError> {
+        if let Some(name) = &function.built_in {
+            return self.call(name, args.into(), None, clause);
+        }
+        let args = Vec::from(args.map(|value| Argument { name: None, value, is_variadic: false }));
+        let chosen =
+            self.namespace.catalog.routines.get(&function.oid).and_then(|it| candidate(it, &args));
+        let chosen = chosen.ok_or_else(|| {
+            PlanError::new(
+                PlanErrorKind::UndefinedFunction,
+                "operator does not exist for these row types",
+            )
+        })?;
+        self.require_execute(function.oid);
+        let chosen = self.complete_arguments(chosen, args, clause)?;
+        self.call_routine(chosen, clause)
     }
 
     /// Converts the arguments, collects the variadic ones and adds the defaults.

@@ -92,7 +92,7 @@ fn needs_of_call(signature: &str, names_object: bool) -> Compiled<Needs> {
 fn needs_of(expr: &ScalarExpr) -> Compiled<Needs> {
     let element = |ty: SqlType| ty.element().unwrap_or(ty);
     let names_object =
-        children(expr).into_iter().chain([expr]).any(|it| element(it.ty().ty).names_object());
+        children(expr).into_iter().chain([expr]).any(|it| it.ty().ty.is_named_by_session());
     match expr {
         _ if record::is_in(expr.ty().ty) => refuse("it computes a value of a composite type"),
         ScalarExpr::Call { function, .. } => needs_of_call(function, names_object),

@@ -59,6 +59,7 @@ fn add_relation(
         scalar,
         rows: None,
         constants: None,
+        hidden: Vec::new(),
     });
 }
 

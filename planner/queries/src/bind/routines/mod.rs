@@ -8,6 +8,7 @@ mod compile_query;
 mod compile_steps;
 mod deferred;
 mod inline;
+mod operator;
 pub mod signature;
 pub(crate) mod stored;
 mod variables;

@@ -153,6 +153,7 @@ impl<'a> Binder<'a> {
 
     /// Runs `work` on the query of a view.
     pub(crate) fn inside_view<T>(&mut self, view: &View, work: impl FnOnce(&mut Self) -> T) -> T {
+        self.note_system_columns(&view.sql);
         self.as_role(self.role_inside(view), |it| {
             it.in_definition(super::definition::Definition::of_view(view), work)
         })

@@ -3,13 +3,13 @@
 use cortex_shard_api::value::record;
 use cortex_sql_parser::{marks::variadic_array, parse_type};
 use sqlparser::ast::{
-    AccessExpr, CastKind, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Spanned,
-    TableAlias, TableFactor, Value,
+    AccessExpr, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    ObjectName, Spanned, TableAlias, TableFactor, Value,
 };
 
 use super::{Speller, in_front};
 use crate::{
-    bind::resolution::{CalledRoutine, name_parts},
+    bind::resolution::{CalledRoutine, address, name_parts},
     catalog::{
         deparse::{identifier, names, with_schemas},
         dependencies::Object,
@@ -36,6 +36,34 @@ impl Speller<'_> {
             }
             return;
         };
+        self.name_routine(called, name, args);
+    }
+
+    /// Returns the call of the function that a user's operator stands for.
+    pub(super) fn call_of_operator(&mut self, expr: &Expr) -> Option<Expr> {
+        let Expr::BinaryOp { left, right, .. } = expr else { return None };
+        let (function, called) = self.resolution.operators.get(&address(&**left))?;
+        self.n_operators += 1;
+        let mut call = cortex_sql_parser::parse_expr("f()").ok()?;
+        let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = &mut call
+        else {
+            return None;
+        };
+        list.args = [left, right].map(|it| FunctionArg::Unnamed(Expr::clone(it).into())).into();
+        match &function.built_in {
+            Some(own) => *name = vec![Ident::new("pg_catalog"), identifier(own)].into(),
+            None => self.name_routine(called, name, &mut list.args),
+        }
+        Some(call)
+    }
+
+    fn name_routine(
+        &mut self,
+        called: &CalledRoutine,
+        name: &mut ObjectName,
+        args: &mut [FunctionArg],
+    ) {
+        let after = self.after;
         let Some(routine) = after.routines.get(&called.oid) else { return };
         let Some(schema) = after.schemas.get(&routine.schema) else { return };
         self.constants.uses.insert(Object::Routine(routine.oid));

@@ -199,6 +199,7 @@ impl Constants<'_> {
 
 /// True for types whose input depends on DateStyle, IntervalStyle, TimeZone or the clock.
 fn is_read_by_settings(ty: SqlType) -> bool {
+    let ty = if let SqlType::Range(range) = ty { range.subtype() } else { ty };
     ["date", "time", "timetz", "timestamp", "timestamptz", "interval"].contains(&ty.catalog_name())
 }
 

@@ -42,6 +42,10 @@ pub(super) fn returning(statement: &mut Statement) -> Option<&mut Vec<SelectItem
         Statement::Insert(insert) => insert.returning.as_mut(),
         Statement::Update(update) => update.returning.as_mut(),
         Statement::Delete(delete) => delete.returning.as_mut(),
+        Statement::Merge(Merge {
+            output: Some(sqlparser::ast::OutputClause::Returning { select_items, .. }),
+            ..
+        }) => Some(select_items),
         _ => None,
     }
 }

@@ -40,13 +40,20 @@ impl Binder<'_> {
             found => found?,
         };
         let indexes = &written.table.descriptor.indexes;
+        let is_exclusion =
+            matches!(arbiter, Some(Arbiter::Index(at)) if indexes[at].is_exclusion());
+        if is_exclusion && !matches!(conflict.action, sqlparser::ast::OnConflictAction::DoNothing) {
+            let message = "ON CONFLICT DO UPDATE not supported with exclusion constraints";
+            return Err(PlanError::new(PlanErrorKind::WrongObjectType, message));
+        }
+        let defers = |it: &IndexDescriptor| {
+            it.is_deferrable() || written.table.deferrable.contains_key(&it.oid)
+        };
         let is_deferrable = match arbiter {
             Some(Arbiter::PrimaryKey) => false,
-            Some(Arbiter::Index(position)) => {
-                indexes.get(position).is_some_and(|it| it.is_deferrable())
-            }
+            Some(Arbiter::Index(position)) => indexes.get(position).is_some_and(defers),
             // Every unique index is an arbiter.
-            None => indexes.iter().any(|index| index.is_deferrable()),
+            None => indexes.iter().any(defers),
         };
         if is_deferrable {
             return Err(PlanError::new(
@@ -122,7 +129,10 @@ fn named(target: &WriteTarget, name: &str) -> Result<Arbiter, PlanError> {
     if descriptor.primary_key_name.as_deref() == Some(name) {
         return Ok(Arbiter::PrimaryKey);
     }
-    let index = descriptor.indexes.iter().position(|it| it.constraint && it.name == name);
+    let index = descriptor
+        .indexes
+        .iter()
+        .position(|it| (it.constraint || it.is_exclusion()) && it.name == name);
     index.map(Arbiter::Index).ok_or_else(|| missing(&descriptor.name))
 }
 

@@ -9,7 +9,7 @@ use sqlparser::ast;
 
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, Scope, TypedExpr, typed::Kind},
+    bind::{Binder, Clause, Scope, TypedExpr, system_columns::Named, typed::Kind},
     catalog::Table,
 };
 
@@ -31,15 +31,16 @@ impl Binder<'_> {
         self.cursor.take()
     }
 
-    /// Returns false if the condition compares the row key, which only DataFusion can read. The
+    /// Returns false if the statement uses the row key or `xmin`, which only DataFusion reads. The
     /// statement then gets no plan for the row executor.
     pub(super) fn has_scalar_condition(
         &mut self,
         table: &Table,
         condition: Option<&ast::Expr>,
     ) -> bool {
-        let reads_key =
-            table.unique_key().is_empty() && condition.and_then(marks::current_of).is_some();
+        let reads_key = table.unique_key().is_empty()
+            && condition.and_then(marks::current_of).is_some()
+            || self.named_system_columns() != Named::None;
         self.records_shapes &= !reads_key;
         !reads_key
     }

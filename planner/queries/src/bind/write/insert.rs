@@ -124,7 +124,11 @@ impl Binder<'_> {
                 ConflictPolicies::InShard(values) => (None, values),
             };
         let policy_check = self.policy_check(&target, PolicyCommand::Insert)?;
-        let returning = self.bind_returning(insert.returning.as_deref(), &target)?;
+        let returning = self.bind_returning(
+            insert.returning.as_deref(),
+            &target,
+            super::change::Returner::Insert,
+        )?;
         Ok(BoundInsert {
             table,
             source,

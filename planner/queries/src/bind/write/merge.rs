@@ -9,6 +9,7 @@ use sqlparser::ast::{
 
 use super::{
     Returning, WriteTarget,
+    change::Returner,
     insert::default_row,
     split_name,
     target::{Verb, refuse_shard_key},
@@ -16,7 +17,7 @@ use super::{
 };
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, TypedExpr, names::fold_ident, typed::Kind},
+    bind::{Binder, Clause, Scope, TypedExpr, names::fold_ident, typed::Kind},
     catalog::{
         Relation, Table,
         security::{PolicyCommand, Privileges},
@@ -38,6 +39,8 @@ pub struct BoundMerge {
     /// the actions refer to.
     pub query: Box<BoundQuery>,
     pub actions: Vec<MergeAction>,
+    #[doc(hidden)]
+    pub returning: Option<Returning>,
 }
 
 /// A WHEN clause that changes rows.
@@ -91,10 +94,6 @@ impl Outputs {
     }
 }
 
-fn is_matched(clause: &MergeClause) -> bool {
-    clause.clause_kind == MergeClauseKind::Matched
-}
-
 impl Binder<'_> {
     pub(super) fn bind_merge(&mut self, merge: &Merge) -> Result<BoundMerge, PlanError> {
         check_clauses(&merge.clauses)?;
@@ -104,10 +103,7 @@ impl Binder<'_> {
         let join = self.join_for_merge(&target, merge)?;
         let (mut branches, mut actions, mut outputs) = (Vec::new(), Vec::new(), Outputs::default());
         for clause in &merge.clauses {
-            let (scope, applies) = match is_matched(clause) {
-                true => (&join.matched, join.is_unmatched().negate()),
-                false => (&join.not_matched, join.is_unmatched()),
-            };
+            let (scope, applies) = join.rows_of(clause.clause_kind);
             let number = actions.len() as i32;
             let own =
                 clause.predicate.as_ref().map(|it| self.bind_predicate(it, scope, Clause::Where));
@@ -135,14 +131,24 @@ impl Binder<'_> {
         );
         for ((position, _), column) in target.table.descriptor.live_columns().zip(outputs.unchanged)
         {
-            if let Some(column) = column.filter(|_| unread.contains(position)) {
+            if let Some(column) =
+                column.filter(|_| unread.contains(position) && merge.output.is_none())
+            {
                 outputs.exprs[column - ACTION_COLUMN - 1] = unread_value();
             }
         }
+        let items = cortex_sql_parser::marks::merge_returning(merge);
+        let (scope, written) = (join.returning_scope(), join.target.instance());
+        let scope = self.scope_of_change(items, (&scope, written), Returner::Merge)?;
+        let width = target.table.descriptor.columns.len();
+        let (returning, joined) =
+            self.bind_joined_returning(items, &[], &scope, written, width)?.unzip();
+        outputs.exprs.extend(joined.into_iter().flatten());
+        self.routines.is_row_wise |= returning.is_some();
         let inserts = actions.iter().any(|it| matches!(it.change, MergeChange::Insert(_)));
         let action = TypedExpr::new(Kind::Case { branches, otherwise: None }, SqlType::Int4);
         let query = Box::new(self.finish_merge(join, action, inserts, outputs.exprs)?);
-        Ok(BoundMerge { table: target.table, query, actions })
+        Ok(BoundMerge { table: target.table, query, actions, returning })
     }
 
     fn merge_target(&mut self, table: &TableFactor) -> Result<WriteTarget, PlanError> {
@@ -182,9 +188,15 @@ impl Binder<'_> {
                 self.note_written(target, Privileges::SELECT, &[]);
                 return Ok(None);
             }
-            ast::MergeAction::Update(update) => {
-                (PolicyCommand::Update, self.merge_update(target, join, update, (takes, outputs))?)
-            }
+            ast::MergeAction::Update(update) => (
+                PolicyCommand::Update,
+                self.merge_update(
+                    target,
+                    (join, join.rows_of(clause.clause_kind).0),
+                    update,
+                    (takes, outputs),
+                )?,
+            ),
             ast::MergeAction::Delete { .. } => {
                 self.note_written(target, Privileges::DELETE, &[]);
                 self.note_triggers(&target.table, TriggerEvent::Delete, &[]);
@@ -218,15 +230,14 @@ impl Binder<'_> {
     fn merge_update(
         &mut self,
         target: &WriteTarget,
-        join: &MergeJoin,
+        (join, scope): (&MergeJoin, &Scope),
         update: &MergeUpdateExpr,
         (takes, outputs): (&TypedExpr, &mut Outputs),
     ) -> Result<MergeChange, PlanError> {
         let assigned = self.assigned_positions(target, &update.assignments)?;
         self.note_written(target, Privileges::UPDATE, &assigned);
         self.note_triggers(&target.table, TriggerEvent::Update, &assigned);
-        let mut new =
-            self.bind_assignments(target, &update.assignments, &join.matched, Clause::Update)?;
+        let mut new = self.bind_assignments(target, &update.assignments, scope, Clause::Update)?;
         assigned.iter().try_for_each(|position| refuse_shard_key(&target.table, *position))?;
         let columns = target.table.descriptor.live_columns().zip(&join.target.columns).enumerate();
         let values = columns.map(|(place, ((position, _), old))| {
@@ -244,8 +255,10 @@ fn check_clauses(clauses: &[MergeClause]) -> Result<(), PlanError> {
         let message = format!("MERGE can have at most {CLAUSES_MAX} WHEN clauses");
         return Err(PlanError::new(PlanErrorKind::TooComplex, message));
     }
-    for matched in [true, false] {
-        let mut of_kind = clauses.iter().filter(|clause| is_matched(clause) == matched);
+    for kind in
+        [MergeClauseKind::Matched, MergeClauseKind::NotMatched, MergeClauseKind::NotMatchedBySource]
+    {
+        let mut of_kind = clauses.iter().filter(|clause| clause.clause_kind == kind);
         if of_kind.any(|clause| clause.predicate.is_none()) && of_kind.next().is_some() {
             let message = "unreachable WHEN clause specified after unconditional WHEN clause";
             return Err(PlanError::new(PlanErrorKind::Syntax, message));

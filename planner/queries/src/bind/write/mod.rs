@@ -6,6 +6,7 @@
 //!
 //! `cortex_session::write` sends writes to the shards, which enforce the constraints.
 
+pub(crate) mod change;
 pub mod conflict_target;
 pub mod current_of;
 mod effects;
@@ -65,7 +66,9 @@ impl Binder<'_> {
             Statement::Merge(merge) => Ok(BoundWrite::Merge(binder.bind_merge(merge)?)),
             _ => Err(PlanError::new(PlanErrorKind::Internal, "not a write statement")),
         })?;
-        self.routines.is_row_wise |= write.has_ordered_effects() || write.routes_each_row();
+        self.routines.is_row_wise |= write.has_ordered_effects()
+            || write.routes_each_row()
+            || write.returning().is_some_and(|it| it.reads_change);
         Ok(write)
     }
 
@@ -138,7 +141,7 @@ impl BoundWrite {
             BoundWrite::Delete(it) => it.returning.as_ref(),
             BoundWrite::UpdateByKey(it) => it.returning.as_ref(),
             BoundWrite::DeleteByKey(it) => it.returning.as_ref(),
-            BoundWrite::Merge(_) => None,
+            BoundWrite::Merge(it) => it.returning.as_ref(),
         }
     }
 
@@ -177,12 +180,15 @@ pub struct Returning {
     pub checked_views: Vec<String>,
     /// False if the statement has no RETURNING, and the list exists only for `checked_views`.
     pub is_requested: bool,
+    /// True if the command, such as `UPDATE`, and the old row follow the joined values.
+    #[doc(hidden)]
+    pub reads_change: bool,
 }
 
 impl Returning {
     /// Returns the columns of the table's row that the list does not read.
     pub fn skipped_columns(&self) -> SkippedColumns {
-        match self.checked_views.is_empty() {
+        match self.checked_views.is_empty() && !self.reads_change {
             true => SkippedColumns::ALL.except_inputs(&self.exprs),
             // A violation shows the whole row.
             false => SkippedColumns::NONE,

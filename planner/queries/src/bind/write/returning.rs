@@ -9,7 +9,10 @@ use sqlparser::ast::{
     Query, SelectItem, SelectItemQualifiedWildcardKind, Visitor, WildcardAdditionalOptions,
 };
 
-use super::{Returning, WriteTarget};
+use super::{
+    Returning, WriteTarget,
+    change::{CHANGE, Returner},
+};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
@@ -26,6 +29,7 @@ impl Binder<'_> {
         &mut self,
         items: Option<&[SelectItem]>,
         target: &WriteTarget,
+        returner: Returner,
     ) -> Result<Option<Returning>, PlanError> {
         if items.is_none() && !target.is_checked() {
             return Ok(None);
@@ -34,7 +38,10 @@ impl Binder<'_> {
             !target.views.is_empty() || items.into_iter().flatten().any(has_subquery);
         let row = self.row_at(target, target.alias.as_deref(), 0, is_qualified)?;
         let checks = if target.is_checked() { &row.checks[..] } else { &[] };
-        let bound = self.bind_joined_returning(items, checks, &row.scope, Some(0), usize::MAX)?;
+        let scope = self.scope_of_change(items, (&row.scope, Some(0)), returner)?;
+        let width = target.table.descriptor.columns.len();
+        let bound = self.bind_joined_returning(items, checks, &scope, Some(0), width)?;
+        bound.iter().try_for_each(|(_, joined)| refuse_system_columns(joined, Some(0)))?;
         Ok(bound.map(|(returning, _)| returning))
     }
 
@@ -52,7 +59,7 @@ impl Binder<'_> {
         if items.is_none() && checks.is_empty() {
             return Ok(None);
         }
-        let mut joined = Joined { written, width, found: Vec::new() };
+        let mut joined = Joined { written, width, found: Vec::new(), reads_change: false };
         let mut exprs: Vec<ScalarExpr> = Vec::new();
         let mut columns = Vec::new();
         let mut items_bound = Vec::new();
@@ -73,14 +80,15 @@ impl Binder<'_> {
             // The list is computed after each row, so it cannot be one query over all rows.
             items_bound.iter_mut().try_for_each(|item| self.subplans_in(&mut item.expr))?;
         }
-        let (query, values) = if items_bound.iter().any(|item| item.expr.has_subquery()) {
+        let (query, mut values) = if items_bound.iter().any(|item| item.expr.has_subquery()) {
             let (query, inputs) = self.returning_query(items_bound)?;
             (Some(Arc::new(query)), inputs)
         } else {
             (None, items_bound.into_iter().map(|item| item.expr).collect())
         };
+        values.iter_mut().for_each(|it| joined.move_behind(it));
         for mut expr in values {
-            joined.move_behind(&mut expr);
+            joined.place_change(&mut expr);
             exprs.push(expr.to_row_scalar().ok_or_else(unsupported)?);
         }
         let returning = Returning {
@@ -90,6 +98,7 @@ impl Binder<'_> {
             columns: columns.into(),
             checked_views: checks.iter().map(|it| it.name.clone()).collect(),
             is_requested: items.is_some(),
+            reads_change: joined.reads_change,
         };
         Ok(Some((returning, joined.found)))
     }
@@ -139,13 +148,28 @@ struct Joined {
     written: Option<usize>,
     width: usize,
     found: Vec<TypedExpr>,
+    reads_change: bool,
 }
 
 impl Joined {
+    /// Gives the values of the change their positions after the joined columns.
+    fn place_change(&mut self, expr: &mut TypedExpr) {
+        expr.children_mut().into_iter().for_each(|child| self.place_change(child));
+        if let Kind::Column { column, .. } = &mut expr.kind
+            && column.instance == CHANGE
+        {
+            Arc::make_mut(column).position += self.width + self.found.len();
+            self.reads_change = true;
+        }
+    }
+
     /// Replaces each column of a joined table by a position after the written table's row.
     fn move_behind(&mut self, expr: &mut TypedExpr) {
         let is_joined = match &expr.kind {
-            Kind::Column { column, level: 0 } => Some(column.instance) != self.written,
+            Kind::Column { column, .. } if column.instance == CHANGE => false,
+            Kind::Column { column, level: 0 } => {
+                Some(column.instance) != self.written || column.is_system()
+            }
             Kind::Plan(_) => true,
             _ => false,
         };
@@ -199,4 +223,22 @@ fn unsupported() -> PlanError {
         detail: None,
         hint: Some("Return the columns, and compute the value in a SELECT.".to_owned()),
     }
+}
+
+/// Fails if a write through a view needs a system column of the written row.
+pub(super) fn refuse_system_columns(
+    joined: &[TypedExpr],
+    written: Option<usize>,
+) -> Result<(), PlanError> {
+    let is_own = |it: &TypedExpr| {
+        matches!(&it.kind, Kind::Column { column, .. }
+            if column.is_system() && Some(column.instance) == written)
+    };
+    if !joined.iter().any(is_own) {
+        return Ok(());
+    }
+    Err(PlanError::unsupported(
+        "a write through a view cannot return or check a system column",
+        "Write to the table of the view.",
+    ))
 }

@@ -13,6 +13,7 @@ use crate::{
         Binder, Clause, DEPTH_MAX, Scope, TypedExpr,
         names::{ScopeColumn, ScopeRelation, fold_ident, table_relation},
         search::conjuncts,
+        system_columns::of_scan,
     },
     catalog::CheckOption,
 };
@@ -71,7 +72,12 @@ impl Binder<'_> {
         let qualifier = is_qualified.then(|| self.qualifier(alias.unwrap_or(&descriptor.name)));
         let offset = index * descriptor.columns.len();
         let own_alias = alias.filter(|_| target.views.is_empty());
-        let table = table_relation(&target.table, own_alias, index, offset, qualifier.as_deref());
+        let mut table =
+            table_relation(&target.table, own_alias, index, offset, qualifier.as_deref());
+        if let Some(qualifier) = qualifier.filter(|_| !target.views.is_empty()) {
+            // A view may select system columns that the statement does not use.
+            table.hidden = of_scan(self.named_system_columns(), &table.name, index, &qualifier);
+        }
         self.through_views(table, &target.views, alias)
     }
 
@@ -142,6 +148,7 @@ impl Binder<'_> {
             scalar: false,
             rows: None,
             constants: None,
+            hidden: Vec::new(),
         })
     }
 

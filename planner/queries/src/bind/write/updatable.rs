@@ -183,7 +183,8 @@ impl Binder<'_> {
         let sources = stage.items.iter().map(|item| match &item.expr.kind {
             // COLLATE makes a column an expression.
             Kind::Column { column, level: 0 }
-                if item.expr.collation() == item.expr.collation().as_column() =>
+                if !column.is_system()
+                    && item.expr.collation() == item.expr.collation().as_column() =>
             {
                 Some(column.position)
             }

@@ -19,6 +19,7 @@ use sqlparser::ast::{
 use super::{
     BoundDelete, BoundDeleteByKey, BoundUpdate, BoundUpdateByKey, BoundWrite, Returning, TargetRow,
     WriteTarget,
+    change::{Returner, named_rows},
     effects::is_pushable,
     insert::is_default,
     key_of,
@@ -62,7 +63,9 @@ impl Binder<'_> {
         };
         self.note_whole_rows(from, update);
         let row = self.target_row(&target)?;
-        let by_key = by_key && !self.hides_rows(&target)?;
+        let by_key = by_key
+            && !self.hides_rows(&target)?
+            && named_rows(update.returning.as_deref()).is_empty();
         let by_key = self.has_scalar_condition(&table, update.selection.as_ref()) && by_key;
         // Report invalid statements before unsupported ones.
         let assigned = self.assigned_positions(&target, &update.assignments)?;
@@ -113,7 +116,11 @@ impl Binder<'_> {
                 );
             }
             let mut outputs = new_row(&table, &stored.relation, &values);
-            let items = update.returning.as_deref();
+            let descriptor = &table.descriptor;
+            let key = descriptor.primary_key.iter().chain(descriptor.shard_key());
+            let mut key = key.chain(table.family.iter().flat_map(|it| &it.key_inputs));
+            let changes_key = key.any(|it| assigned.contains(it));
+            let items = (update.returning.as_deref(), Returner::Update { changes_key });
             returning = binder.returning_of_query(items, scope, stored, &target, &mut outputs)?;
             let unreturned =
                 returning.as_ref().map_or(SkippedColumns::ALL, Returning::skipped_columns);
@@ -203,7 +210,11 @@ impl Binder<'_> {
         if !predicate.as_ref().is_none_or(is_pushable) {
             return Ok(None);
         }
-        let returning = self.bind_returning(update.returning.as_deref(), target)?;
+        let returning = self.bind_returning(
+            update.returning.as_deref(),
+            target,
+            Returner::Update { changes_key: true },
+        )?;
         Ok(Some(BoundWrite::UpdateByKey(BoundUpdateByKey {
             table: table.clone(),
             key,
@@ -232,12 +243,14 @@ impl Binder<'_> {
         self.note_whole_rows(using, delete);
         if by_key
             && using.is_empty()
+            && named_rows(delete.returning.as_deref()).is_empty()
             && let Some(predicate) =
                 self.target_predicate(delete.selection.as_ref(), &row.scope, &row.conditions)?
             && let Some((key, predicate)) = key_of(&table, &predicate)
             && predicate.as_ref().is_none_or(is_pushable)
         {
-            let returning = self.bind_returning(delete.returning.as_deref(), &target)?;
+            let returning =
+                self.bind_returning(delete.returning.as_deref(), &target, Returner::Delete)?;
             return Ok(BoundWrite::DeleteByKey(BoundDeleteByKey {
                 table,
                 key,
@@ -255,7 +268,7 @@ impl Binder<'_> {
         let mut returning = None;
         let query = self.bind_target_rows(rows, &target.views, |binder, scope, stored| {
             let mut outputs = Vec::new();
-            let items = delete.returning.as_deref();
+            let items = (delete.returning.as_deref(), Returner::Delete);
             returning = binder.returning_of_query(items, scope, stored, &target, &mut outputs)?;
             Ok(outputs)
         })?;
@@ -267,7 +280,7 @@ impl Binder<'_> {
     /// outputs.
     fn returning_of_query(
         &mut self,
-        items: Option<&[SelectItem]>,
+        (items, returner): (Option<&[SelectItem]>, Returner),
         scope: &Scope,
         stored: &TableRow,
         target: &WriteTarget,
@@ -275,11 +288,15 @@ impl Binder<'_> {
     ) -> Result<Option<Returning>, PlanError> {
         let width = target.table.descriptor.columns.len();
         let checks = if target.is_checked() { &stored.checks[..] } else { &[] };
+        let scope = self.scope_of_change(items, (scope, stored.relation.instance()), returner)?;
         let Some((returning, joined)) =
-            self.bind_joined_returning(items, checks, scope, stored.relation.instance(), width)?
+            self.bind_joined_returning(items, checks, &scope, stored.relation.instance(), width)?
         else {
             return Ok(None);
         };
+        if !target.views.is_empty() {
+            super::returning::refuse_system_columns(&joined, stored.relation.instance())?;
+        }
         outputs.extend(joined.into_iter().map(|expr| ("returned".to_owned(), expr)));
         Ok(Some(returning))
     }

@@ -29,6 +29,26 @@ pub fn index_definition(
     index: Option<usize>,
     part: IndexPart,
 ) -> String {
+    definition(catalog, table, index, part, false)
+}
+
+/// Returns the EXCLUDE constraint of an index, without its deferrability.
+pub(super) fn exclusion_definition(
+    catalog: &Catalog,
+    table: &Table,
+    index: usize,
+    pretty: bool,
+) -> String {
+    definition(catalog, table, Some(index), IndexPart { column: 0, pretty }, true)
+}
+
+fn definition(
+    catalog: &Catalog,
+    table: &Table,
+    index: Option<usize>,
+    part: IndexPart,
+    is_constraint: bool,
+) -> String {
     let descriptor = &table.descriptor;
     let index = index.and_then(|index| descriptor.indexes.get(index));
     if let Some((index, spec)) = index.and_then(|index| Some((index, index.vector()?))) {
@@ -81,13 +101,21 @@ pub fn index_definition(
     let keys = keys.iter().enumerate();
     let keys = keys
         .map(|(place, (text, order))| format!("{text}{}{}{order}", collation(place), class(place)));
-    let keys: Vec<String> = keys.collect();
+    let mut keys: Vec<String> = keys.collect();
+    let operators = index.iter().filter(|_| is_constraint).flat_map(|it| &it.excludes);
+    keys.iter_mut().zip(operators).for_each(|(key, operator)| *key += &format!(" WITH {operator}"));
     let primary_key = descriptor.primary_key_name.as_deref().unwrap_or_default();
+    let head = match is_constraint {
+        true => "EXCLUDE".to_owned(),
+        false => format!(
+            "CREATE {}INDEX {} ON {}",
+            if index.is_none_or(|index| index.is_distinct()) { "UNIQUE " } else { "" },
+            quote(index.map_or(primary_key, |index| &index.name)),
+            on_table(catalog, table)
+        ),
+    };
     let mut definition = format!(
-        "CREATE {}INDEX {} ON {} USING {} ({})",
-        if index.is_none_or(|index| index.is_distinct()) { "UNIQUE " } else { "" },
-        quote(index.map_or(primary_key, |index| &index.name)),
-        on_table(catalog, table),
+        "{head} USING {} ({})",
         index.map_or("btree", |it| table.declared_method(it.oid).unwrap_or(it.stored_method())),
         keys.join(", ")
     );
@@ -111,7 +139,8 @@ pub fn index_definition(
     if let Some(predicate) = index.and_then(|index| table.written_predicate(index)) {
         let columns = column_names(table);
         let deparser = Deparser { catalog, columns: &columns, pretty: part.pretty };
-        definition += &format!(" WHERE {}", deparser.top(predicate));
+        let [open, close] = if is_constraint { ["(", ")"] } else { ["", ""] };
+        definition += &format!(" WHERE {open}{}{close}", deparser.top(predicate));
     }
     definition
 }

@@ -74,12 +74,18 @@ pub(super) fn relation(catalog: &Catalog, schema: Oid, name: &str) -> String {
     shortest(catalog, schema, name, |it| catalog.names.contains_key(&(it, name.to_owned())))
 }
 
-/// Returns the name of a user's collation or text search object.
+/// Returns the name of a user's collation, operator or text search object.
 pub fn schema_object_name(catalog: &Catalog, oid: Oid) -> Option<String> {
     let object = catalog.schema_objects.get(&oid)?;
     let (class, name) = (object.class(), object.name.as_str());
     let is_built_in = |ty| matches!(object_oid(ty, name), Some(Ok(_)));
     let is_hidden = match class {
+        ObjectClass::Operator => {
+            return object.operator().map(|it| {
+                let [left, right] = it.operands.map(|ty| super::routine::type_name(catalog, ty));
+                format!("{}({left},{right})", it.symbol)
+            });
+        }
         ObjectClass::Collation => Collation::by_name(name).is_some(),
         ObjectClass::SearchConfiguration => is_built_in(SqlType::Regconfig),
         ObjectClass::SearchDictionary => is_built_in(SqlType::Regdictionary),
@@ -108,11 +114,9 @@ pub(super) fn user_type(catalog: &Catalog, schema: Oid, name: &str) -> String {
 
 pub(crate) fn value_type(catalog: &Catalog, ty: TypeMod) -> String {
     let element = ty.ty.element().unwrap_or(ty.ty);
-    let own = match element {
-        SqlType::Enum(known) => {
-            catalog.types.get(&Oid(known.oid)).map(|it| (it.schema, it.name.as_str()))
-        }
-        _ => catalog.row_type_name(ty),
+    let own = match element.user_oid() {
+        Some(oid) => catalog.types.get(&oid).map(|it| (it.schema, it.name.as_str())),
+        None => catalog.row_type_name(ty),
     };
     match own {
         Some((schema, name)) => {

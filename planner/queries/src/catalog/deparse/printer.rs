@@ -7,7 +7,9 @@ use super::{
     layout::{Shape, Text, deeper},
     names,
     node::{Callee, Node, Operator, Syntax},
-    quote, user_type_name,
+    quote,
+    sql_json::JsonForm,
+    user_type_name,
 };
 use crate::catalog::Catalog;
 
@@ -85,6 +87,16 @@ impl Printer<'_> {
             Node::Field(row, name) => {
                 let is_bare = matches!(*row, Node::Field(..) | Node::Subscripts(..));
                 self.container(*row, is_bare).then(".").then(name)
+            }
+            Node::Call(Callee::BuiltIn(name, _), args)
+                if let Some(form) = JsonForm::of(&name, &args) =>
+            {
+                form.print(self, args, Text::default())
+            }
+            Node::Aggregate { callee: Callee::BuiltIn(name, _), args, inside, after, .. }
+                if let Some(form) = JsonForm::of(&name, &args) =>
+            {
+                form.print(self, args, inside).then(after)
             }
             Node::Call(callee, args) => self.call(callee, self.all(args)),
             Node::Aggregate { callee, is_distinct, args, inside, after } => {
@@ -188,7 +200,7 @@ impl Printer<'_> {
     }
 
     /// Returns an operand that needs parentheses unless it is an atom.
-    fn operand(self, text: Text) -> Text {
+    pub fn operand(self, text: Text) -> Text {
         let is_simple = text.shape == Shape::Atom;
         self.operand_if(text, is_simple)
     }

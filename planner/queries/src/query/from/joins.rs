@@ -72,13 +72,23 @@ impl Binder<'_> {
     pub(crate) fn right_join(
         &mut self,
         left: FromItem,
-        factor: &TableFactor,
+        (factor, marker): (&TableFactor, Option<&datafusion::common::Column>),
         on: &Expr,
     ) -> Result<FromItem, PlanError> {
         let left = self.nullable_side(left)?;
-        let right = self.bind_factor(factor, Identity::Without)?;
+        let mut right = self.bind_factor(factor, Identity::Without)?;
+        // With a marker column for the right side, the left rows without a match stay too.
+        if let Some(marker) = marker {
+            let columns = right.plan.schema().columns().into_iter().map(Into::into);
+            let columns = Vec::from_iter(
+                columns.chain([datafusion::logical_expr::lit(true).alias(&marker.name)]),
+            );
+            right.plan = crate::query::project(right.plan, columns)?;
+            right = self.nullable_side(right)?;
+        }
+        let kind = if marker.is_some() { JoinType::Full } else { JoinType::Right };
         self.check_aliases(&left.scope, &right.scope)?;
-        self.join_items(left, right, JoinType::Right, &JoinConstraint::On(on.clone()))
+        self.join_items(left, right, kind, &JoinConstraint::On(on.clone()))
     }
 
     /// The first item of a join that follows a comma.
@@ -369,6 +379,7 @@ impl Binder<'_> {
             scalar: false,
             rows: None,
             constants: None,
+            hidden: Vec::new(),
         };
         let named = Scope { relations: vec![relation], ..Scope::default() };
         self.check_aliases(scope, &named)?;

@@ -47,11 +47,12 @@ use crate::{
         collation::Collated,
         names::{ScopeColumn, ScopeRelation, fold_ident, plan_column, table_relation},
         search::TableRows,
+        system_columns::{self, Named},
         typed::{ColumnRef, Kind, TypedExpr},
     },
     catalog::{Relation, SystemRelation, Table, View},
     cortexql::{Context, in_from::Call},
-    operators::table::{IDENTITY_KEY, IDENTITY_VERSION, provider},
+    operators::table::{IDENTITY_KEY, IDENTITY_VERSION, provider_with},
 };
 
 /// Maximum nesting of views.
@@ -491,13 +492,17 @@ impl Binder<'_> {
         if !key.is_empty() {
             self.keys.insert(qualifier.clone(), vec![key]);
         }
-        let with_identity = identity == Identity::With || needs_key_of_ties(table);
-        let source = provider_as_source(provider(table, with_identity));
+        let named = self.named_system_columns();
+        let with_identity =
+            identity == Identity::With || needs_key_of_ties(table) || named != Named::None;
+        let source =
+            provider_as_source(provider_with(table, with_identity, named == Named::WithXmin));
         let plan = LogicalPlanBuilder::scan(TableReference::bare(qualifier.clone()), source, None)
             .and_then(|builder| builder.build())
             .map_err(engine_error)?;
         let instance = self.next_instance();
         let mut relation = table_relation(table, alias_name, instance, 0, Some(&qualifier));
+        relation.hidden = system_columns::of_scan(named, &relation.name, instance, &qualifier);
         if identity == Identity::With {
             relation.identity = Some((
                 plan_column(&qualifier, IDENTITY_KEY),
@@ -601,6 +606,7 @@ impl Binder<'_> {
             scalar: false,
             rows: relational.rows,
             constants: relational.constants,
+            hidden: Vec::new(),
         };
         self.rename_columns(&mut relation, alias)?;
         let visible = relation.columns.clone();

@@ -16,11 +16,10 @@ pub(crate) use udaf::StateUdaf;
 /// Converts the arguments for the state. JSON aggregates convert values to JSON first, while the
 /// session's settings are available.
 pub(super) fn prepare(name: &str, args: Vec<Expr>, types: &[SqlType]) -> (Vec<Expr>, Vec<SqlType>) {
-    let convert = match name {
-        "json_agg" | "json_object_agg" => "to_json",
-        "jsonb_agg" | "jsonb_object_agg" => "to_jsonb",
-        _ => return (args, types.to_vec()),
+    let Some(kind) = cortex_kernels::aggregates::JsonAggregate::of(name) else {
+        return (args, types.to_vec());
     };
+    let convert = if kind.is_binary { "to_jsonb" } else { "to_json" };
     let last = args.len() - 1;
     args.into_iter()
         .zip(types)

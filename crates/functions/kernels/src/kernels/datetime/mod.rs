@@ -125,6 +125,10 @@ pub(super) const FUNCTIONS: &[Entry] = &[
         rounded(Datum::Time(local_now(call).rem_euclid(DAY_MICROS)), args)
     }),
     scalar(&["date_trunc"], date_trunc),
+    scalar(&["date_add"], |call, args| shift_in_zone(call, args, interval(&args[1])?)),
+    scalar(&["date_subtract"], |call, args| {
+        shift_in_zone(call, args, negated(interval(&args[1])?)?)
+    }),
     scalar(&["date_part"], date_part).total_in(1),
     scalar(&["extract"], extract).total_in(1),
     scalar(&["age"], age),
@@ -467,4 +471,11 @@ fn date_bin(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         return out_of_range("interval");
     }
     check_timestamp(i128::from(origin) + distance.div_euclid(step) * step).map(wrap)
+}
+
+/// Adds an interval in the zone that the third argument names, or else in that of the session.
+fn shift_in_zone(call: &Call<'_>, args: &[Datum], by: Interval) -> Result<Datum> {
+    let Some(name) = args.get(2) else { return shift(call, &args[0], by) };
+    let zone = zones::parse(super::values::text(name)?)?;
+    shift_zoned(micros(&args[0])?, by, zone).map(Datum::Timestamptz)
 }

@@ -160,7 +160,12 @@ pub(super) fn build_object(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Appends an object key: the value's JSON form as a string.
-fn append_key(value: &Datum, ty: SqlType, call: &Call<'_>, out: &mut String) -> Result<()> {
+pub(super) fn append_key(
+    value: &Datum,
+    ty: SqlType,
+    call: &Call<'_>,
+    out: &mut String,
+) -> Result<()> {
     use SqlType::{Array, Hstore, Json, Jsonb, Record};
     if matches!(ty, Array(_) | Hstore | Json | Jsonb | Record) {
         return invalid_parameter("key value must be scalar, not array, composite, or json");

@@ -5,6 +5,7 @@ pub mod build;
 pub(crate) mod edit;
 pub(crate) mod path;
 pub(crate) mod scan;
+pub(crate) mod standard;
 
 use std::{cmp::Ordering, fmt::Write};
 
@@ -73,7 +74,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["json_array_length", "jsonb_array_length"], array_length),
     scalar(&["json_typeof", "jsonb_typeof"], |_, args| Ok(make_text(kind(text(&args[0])?))))
         .total(),
-    scalar(&["to_json", "to_jsonb"], to_json),
+    scalar(&["to_json", "to_jsonb", "json_scalar"], to_json),
     scalar(&["array_to_json"], |call, args| {
         let mut out = String::new();
         let pretty = matches!(args.get(1), Some(Datum::Bool(true)));

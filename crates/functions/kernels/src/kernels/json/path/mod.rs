@@ -3,6 +3,7 @@
 mod datetime;
 mod evaluate;
 mod methods;
+pub(in crate::kernels) mod standard;
 
 use cortex_shard_api::{
     Datum, SqlType, ValueErrorKind,
