@@ -105,6 +105,11 @@ fn vector_searches_follow_commits_under_faults() -> Result<()> {
 }
 
 #[test]
+fn bookings_never_overlap_under_faults() -> Result<()> {
+    check(workloads::bookings::run, &seeds(0..3)?)
+}
+
+#[test]
 fn altered_tables_fit_their_rows_under_faults() -> Result<()> {
     check(workloads::alterations::run, &seeds(6..10)?)
 }

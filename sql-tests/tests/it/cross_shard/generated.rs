@@ -2,6 +2,8 @@
 //!
 //! `CORTEX_TEST_SEED` selects the first schema, and `CORTEX_TEST_SCHEMAS` their number.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use anyhow::{Context, Result, bail, ensure};
 use cortex_sql_tests::{Client, ClientError, ClusterServer, CortexServer, postgres::Postgres};
 
@@ -31,12 +33,46 @@ fn random_schemas_answer_alike_on_shard_processes() -> Result<()> {
     compare_schemas(cluster.connect(1)?, Generator::partitioned_schema, 1 << 32, 1)
 }
 
+#[test]
+fn random_partitioned_schemas_answer_alike_during_moves() -> Result<()> {
+    let Some(postgres) = Postgres::find()? else { return Ok(()) };
+    let cluster = ClusterServer::start(3, 2)?;
+    let mut pair = Pair::new(cluster.connect(1)?, postgres.connect()?);
+    pair.has_moves = true;
+    let mut generator = Generator::new(number("CORTEX_TEST_SEED").unwrap_or(20_270_104));
+    pair.create(Generator::partitioned_schema, &mut generator)?;
+    for table in TABLES {
+        pair.only_cortex(&format!("ALTER TABLE {table} SET (shard_by = 'hash(id)')"))?;
+    }
+    let (mut mover, is_done) = (cluster.connect(2)?, &AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let moving = scope.spawn(move || {
+            let mut n_moves = 0;
+            while !is_done.load(Ordering::Relaxed) {
+                let (table, from, to) = (TABLES[0], n_moves % 3 + 1, (n_moves + 1) % 3 + 1);
+                mover.simple(&format!(
+                    "SELECT cortex.move_slots('generated.{table}', {from}, {to})"
+                ))?;
+                n_moves += 1;
+            }
+            anyhow::Ok(n_moves)
+        });
+        let compared = pair.run_steps(&mut generator).with_context(|| pair.history.join(";\n"));
+        drop(pair);
+        is_done.store(true, Ordering::Relaxed);
+        let n_moves = moving.join().ok().context("the mover has panicked")??;
+        compared?;
+        ensure!(n_moves > 1, "only {n_moves} moves");
+        Ok(())
+    })
+}
+
 type Schema = fn(&mut Generator) -> Vec<String>;
 
 fn compare_schemas(cortex: Client, schema: Schema, offset: u64, n_schemas: u64) -> Result<()> {
     let Some(postgres) = Postgres::find()? else { return Ok(()) };
     let first = number("CORTEX_TEST_SEED").unwrap_or(20_261_231) ^ offset;
-    let mut pair = Pair { cortex, postgres: postgres.connect()?, history: Vec::new() };
+    let mut pair = Pair::new(cortex, postgres.connect()?);
     let mut failures = Vec::new();
     for seed in first..first + number("CORTEX_TEST_SCHEMAS").unwrap_or(n_schemas) {
         if let Err(error) = pair.run_schema(schema, Generator::new(seed)) {
@@ -65,26 +101,41 @@ struct Pair {
     cortex: Client,
     postgres: Client,
     history: Vec<String>,
+    /// True if another session moves slots. The placements then stay.
+    has_moves: bool,
 }
 
 impl Pair {
+    fn new(cortex: Client, postgres: Client) -> Pair {
+        Pair { cortex, postgres, history: Vec::new(), has_moves: false }
+    }
+
     fn run_schema(&mut self, schema: Schema, mut generator: Generator) -> Result<()> {
+        self.create(schema, &mut generator)?;
+        for table in TABLES {
+            self.only_cortex(&generator.placement(table))?;
+        }
+        self.run_steps(&mut generator)
+    }
+
+    fn create(&mut self, schema: Schema, generator: &mut Generator) -> Result<()> {
         self.history.clear();
         self.both("ROLLBACK")?;
         self.both("DROP SCHEMA IF EXISTS generated CASCADE")?;
         self.both("CREATE SCHEMA generated; SET search_path = generated")?;
-        for sql in schema(&mut generator) {
+        for sql in schema(generator) {
             ensure!(self.both(&sql)?, "{sql} failed");
         }
-        for table in TABLES {
-            self.only_cortex(&generator.placement(table))?;
-        }
+        Ok(())
+    }
+
+    fn run_steps(&mut self, generator: &mut Generator) -> Result<()> {
         for step in 1..=STEPS {
             match generator.n_statements_in_block() {
                 None => drop(self.both(&generator.keyed_statement())?),
-                Some(n_statements) => self.run_block(&mut generator, n_statements)?,
+                Some(n_statements) => self.run_block(generator, n_statements)?,
             }
-            if step % 20 == 0 {
+            if step % 20 == 0 && !self.has_moves {
                 self.only_cortex(&generator.relocation())?;
             }
             if step % 50 == 0 {
@@ -128,6 +179,12 @@ impl Pair {
             .is_err_and(|it| it.to_string().contains("no order of the shards' commits"))
         {
             self.postgres.simple("ROLLBACK")?;
+            return Ok(false);
+        }
+        if self.has_moves && found.as_ref().is_err_and(|it| it.code() == Some("40001")) {
+            if sql == "COMMIT" {
+                self.postgres.simple("ROLLBACK")?;
+            }
             return Ok(false);
         }
         // PostgreSQL gives this error only for a row that passes the table's earlier indexes.

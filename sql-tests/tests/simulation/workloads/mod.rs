@@ -3,6 +3,7 @@
 pub mod administration;
 mod advisory_locks;
 pub mod alterations;
+pub mod bookings;
 pub mod change_stream;
 pub mod constraints;
 pub mod delegation;
