@@ -3,6 +3,7 @@
 use cortex_errors::PlanError;
 use cortex_shard_api::{
     Oid, SqlType, TypeMod,
+    types::SCALARS,
     value::row_type::{FIRST_RELATION_TYPE, RowField, RowTypeId, RowTypes},
 };
 use serde::{Deserialize, Serialize};
@@ -126,7 +127,8 @@ fn with_array(ty: TypeMod, is_array: bool) -> TypeMod {
 }
 
 impl Namespace {
-    /// Resolves the name of a user's type or of a relation's row type. Also returns the domain.
+    /// Resolves the name of a user's type, of a relation's row type, or else of a type that
+    /// `SqlType::yields_to_users`. Also returns the domain.
     pub fn declared_type(
         &self,
         schema: Option<&str>,
@@ -139,7 +141,13 @@ impl Namespace {
         let oid = match self.relation(schema, name) {
             Some(Relation::Table(table)) => table.descriptor.oid,
             Some(Relation::View(view)) => view.oid,
-            _ => return Ok(None),
+            _ => {
+                let is_public = schema.is_none_or(|it| it == "public");
+                let is_named = |it: &&SqlType| it.yields_to_users() && it.catalog_name() == name;
+                let found = SCALARS.iter().find(is_named).filter(|_| is_public);
+                let found = found.and_then(|it| if is_array { it.array() } else { Some(*it) });
+                return Ok(found.map(|it| (TypeMod::plain(it), None)));
+            }
         };
         Ok(Some((with_array(RowTypeId::Relation(oid).value_type(), is_array), None)))
     }

@@ -114,6 +114,10 @@ pub enum SqlType {
     Lquery,
     /// A condition on the labels of an `ltree`.
     Ltxtquery,
+    /// A point or a box with any number of dimensions.
+    Cube,
+    /// A `cube` that is a point on the surface of the Earth.
+    Earth,
 }
 
 macro_rules! types {
@@ -280,6 +284,8 @@ types! {
     Ltree, 9_000_011, 9_000_012, "ltree", "ltree", 14;
     Lquery, 9_000_013, 9_000_014, "lquery", "lquery", 14;
     Ltxtquery, 9_000_015, 9_000_016, "ltxtquery", "ltxtquery", 14;
+    Cube, 9_000_017, 9_000_018, "cube", "cube", 14;
+    Earth, 9_000_019, 9_000_020, "earth", "earth", 14;
 }
 
 impl SqlType {
@@ -337,7 +343,12 @@ impl SqlType {
             SqlType::Array(element) => element.is_comparable(),
             _ => !matches!(
                 self,
-                SqlType::Json | SqlType::Point | SqlType::Lquery | SqlType::Ltxtquery
+                SqlType::Json
+                    | SqlType::Point
+                    | SqlType::Lquery
+                    | SqlType::Ltxtquery
+                    | SqlType::Cube
+                    | SqlType::Earth
             ),
         }
     }
@@ -349,7 +360,23 @@ impl SqlType {
 
     /// True for types of extensions, which are in the schema `public`.
     pub const fn is_of_extension(self) -> bool {
-        self.is_vector() || self.is_of_ltree() || matches!(self, SqlType::Citext | SqlType::Hstore)
+        self.is_vector()
+            || self.yields_to_users()
+            || matches!(self, SqlType::Citext | SqlType::Hstore)
+    }
+
+    /// True for the types whose names earlier releases left to users. A user's type has precedence.
+    #[doc(hidden)]
+    pub const fn yields_to_users(self) -> bool {
+        match self {
+            SqlType::Array(element) => element.yields_to_users(),
+            _ => self.is_of_ltree() || self.is_cube(),
+        }
+    }
+
+    #[doc(hidden)]
+    pub const fn is_cube(self) -> bool {
+        matches!(self, SqlType::Cube | SqlType::Earth)
     }
 
     /// True for the types of the extension `ltree`.
@@ -497,6 +524,8 @@ impl SqlType {
             | SqlType::Refcursor
             | SqlType::Range(_)
             | SqlType::Ltree
+            | SqlType::Cube
+            | SqlType::Earth
             | SqlType::Lquery
             | SqlType::Ltxtquery
             | SqlType::Array(_) => -1,

@@ -119,7 +119,10 @@ impl Ddl<'_> {
 
     /// Fails with 2BP01 if a column has the type that this extension provides.
     fn refuse_used_type(&self, extension: &str) -> Result<(), PlanError> {
-        let is_of = |ty: SqlType| ty.element().unwrap_or(ty).sql_name() == extension;
+        let is_of = |ty: SqlType| match ty.element().unwrap_or(ty) {
+            SqlType::Earth => matches!(extension, "cube" | "earthdistance"),
+            ty => ty.sql_name() == extension,
+        };
         let used = self.catalog.tables.values().find_map(|table| {
             let mut columns = table.descriptor.live_columns();
             let (_, column) = columns.find(|(_, column)| is_of(column.ty.ty))?;

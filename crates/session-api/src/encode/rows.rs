@@ -339,6 +339,8 @@ impl<'a> Values<'a> {
                 | SqlType::PgLsn
                 | SqlType::Xid8
                 | SqlType::Ltree
+                | SqlType::Cube
+                | SqlType::Earth
                 | SqlType::Lquery
                 | SqlType::Ltxtquery
                 | SqlType::Record
@@ -478,6 +480,8 @@ mod tests {
             | SqlType::Range(_)
             | SqlType::Tid
             | SqlType::Ltree
+            | SqlType::Cube
+            | SqlType::Earth
             | SqlType::Lquery
             | SqlType::Ltxtquery
             | SqlType::Sparsevec => {
@@ -486,6 +490,7 @@ mod tests {
                     SqlType::Range(_) => "(,)",
                     SqlType::Tid => "(1,2)",
                     _ if ty.is_of_ltree() => "a",
+                    _ if ty.is_cube() => "(6378168)",
                     SqlType::Bit | SqlType::Varbit => "101",
                     SqlType::Sparsevec => "{2:-0.5}/3",
                     _ => "[1,-0.5]",

@@ -65,6 +65,9 @@ fn value_of(ty: SqlType) -> BoxedStrategy<Datum> {
         SqlType::Json => Just(Datum::Json("[1,  2]".into())).boxed(),
         SqlType::Jsonb => Just(Datum::Jsonb("[1, 2]".into())).boxed(),
         SqlType::Aclitem => Just(Datum::Text("=r/postgres".into())).boxed(),
+        SqlType::Tid => parsed(ty, "(0,1)"),
+        SqlType::Range(it) if it.is_multirange() => parsed(ty, "{(,)}"),
+        SqlType::Range(_) => prop_oneof![parsed(ty, "empty"), parsed(ty, "(,)")].boxed(),
         SqlType::Void => Just(Datum::Null).boxed(),
         _ if ty.is_vector() || ty.is_bits() => any_value(ty),
         SqlType::Array(element) => {
@@ -74,6 +77,10 @@ fn value_of(ty: SqlType) -> BoxedStrategy<Datum> {
         _ if ty.is_oid_like() => any::<u32>().prop_map(Datum::Oid).boxed(),
         _ => any::<String>().prop_map(|text| Datum::Text(text.into())).boxed(),
     }
+}
+
+fn parsed(ty: SqlType, text: &str) -> BoxedStrategy<Datum> {
+    Just(crate::value::text::parse(ty, text, &Default::default()).expect("valid text")).boxed()
 }
 
 /// Arrays of up to three dimensions.

@@ -87,7 +87,18 @@ pub(crate) fn scan(spec: &ScanSpec) -> Result<(), Defect> {
 
 /// A search that fits its table and stays within bounds.
 pub(crate) fn nearest(table: &TableDescriptor, search: &NearestSearch) -> Result<(), Defect> {
-    let index = table.indexes.get(search.index);
+    for partition in &search.partitions {
+        self::table(&partition.table)?;
+        nearest_in((&partition.table, partition.index), search)?;
+    }
+    nearest_in((table, search.index), search)
+}
+
+fn nearest_in(
+    (table, index): (&TableDescriptor, usize),
+    search: &NearestSearch,
+) -> Result<(), Defect> {
+    let index = table.indexes.get(index);
     let Some(index) = index.filter(|it| it.vector().is_some() || it.bm25().is_some()) else {
         return Err("a vector index that the table does not have");
     };

@@ -100,12 +100,14 @@ impl Cursor<'_, '_> {
             let is_ours = |ty: &&SqlType| ty.is_of_extension() && ty.catalog_name() == last;
             match (name.as_str(), SCALARS.iter().find(is_ours)) {
                 ("public", Some(ty)) if ty.is_vector() => return self.vector_type(*ty),
-                ("public", Some(ty)) => return plain(*ty),
+                ("public", Some(ty)) if !ty.yields_to_users() => return plain(*ty),
                 ("pg_catalog", None) => name = last,
                 _ => return Ok(of_catalog(Some(name), last, position)),
             }
         }
-        if quoted {
+        if SCALARS.iter().any(|ty| ty.yields_to_users() && ty.catalog_name() == name) {
+            return Ok(of_catalog(None, name, position));
+        } else if quoted {
             return match SCALARS.iter().find(|ty| ty.catalog_name() == name) {
                 Some(ty) if ty.is_vector() => self.vector_type(*ty),
                 Some(ty) => plain(*ty),

@@ -34,7 +34,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 /// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
 /// An extension reports its second, built-in OID until an object needs it. A dump without vectors
 /// can then be restored where pgvector is not installed.
-const OPTIONAL: [(&str, Oid, &[&str]); 13] = [
+const OPTIONAL: [(&str, Oid, &[&str]); 15] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
     ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
@@ -52,6 +52,8 @@ const OPTIONAL: [(&str, Oid, &[&str]); 13] = [
     ("btree_gin", Oid(9_088), &[]),
     ("btree_gist", Oid(9_087), &[]),
     ("ltree", Oid(9_086), &["::ltree", "::lquery", "::ltxtquery", "nlevel(", "2ltree("]),
+    ("cube", Oid(9_085), &["::cube", "cube_distance(", "cube_enlarge(", "cube_union("]),
+    ("earthdistance", Oid(9_084), &["::earth", "ll_to_earth(", "earth_distance(", "earth_box("]),
 ];
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);
@@ -59,6 +61,19 @@ const CORTEX_EXTENSION: Oid = Oid(9_100);
 /// Extensions that provide one type, with the first OID of their functions, operators and casts.
 const WITH_TYPE: [(&str, SqlType, u32); 2] =
     [("citext", SqlType::Citext, 9_010_000), ("hstore", SqlType::Hstore, 9_040_000)];
+
+/// The extensions whose objects the catalogs list.
+const WITH_MEMBERS: [&str; 9] = [
+    "vector",
+    "citext",
+    "hstore",
+    "pg_trgm",
+    "unaccent",
+    "fuzzystrmatch",
+    "ltree",
+    "cube",
+    "earthdistance",
+];
 
 // Catalogs that extensions have objects in.
 const SEARCH_TEMPLATE: Oid = Oid(3764);
@@ -127,17 +142,23 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
     let is_of = |ty: SqlType| match ty.element().unwrap_or(ty) {
         SqlType::Citext => name == "citext",
         SqlType::Hstore => name == "hstore",
-        ty if ty.is_of_ltree() => name == "ltree",
+        ty if ty.yields_to_users() => name == extension_of(ty.oid()),
         ty => ty.is_vector() && name == "vector",
     };
     // The type `tsvector` and its functions are built in.
     let mentions =
         |sql: &str| words.iter().any(|word| sql.split("tsvector").any(|it| it.contains(word)));
-    // The user's own function is mentioned, and would conflict with the extension in a restore.
-    if name == "fuzzystrmatch"
-        && !catalog.has_extension(known)
-        && catalog.routines.values().any(|it| mentions(&format!("{}(", it.name)))
-    {
+    // The user's own function or type would conflict with the extension in a restore.
+    let has_same_name = || {
+        let mut types = catalog.types.values().filter_map(|it| registry::type_by_name(&it.name));
+        types.any(|it| it.yields_to_users() && is_of(it))
+            || catalog
+                .routines
+                .values()
+                .any(|it| registry::yielding_extension(&it.name) == Some(name))
+    };
+    let is_required = name == "cube" && is_installed(catalog, "earthdistance");
+    if !is_required && !catalog.has_extension(known) && has_same_name() {
         return *unused;
     }
     let needs = |table: &Table| {
@@ -146,15 +167,14 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
             || (name == "vector" && table.descriptor.indexes.iter().any(|it| it.vector().is_some()))
             || name == "pg_trgm"
                 && table.index_options.values().flatten().any(|it| it.1.ends_with("_trgm_ops"))
-            || table
-                .descriptor
-                .indexes
-                .iter()
-                .flat_map(|it| &it.expressions)
-                .any(|it| matches!(name, "unaccent" | "fuzzystrmatch") && mentions(&it.sql))
+            || table.descriptor.indexes.iter().flat_map(|it| &it.expressions).any(|it| {
+                matches!(name, "unaccent" | "fuzzystrmatch" | "cube" | "earthdistance")
+                    && mentions(&it.sql)
+            })
     };
     let mut domains = catalog.types.values().filter_map(|ty| ty.domain());
-    let is_used = catalog.has_extension(known)
+    let is_used = is_required
+        || catalog.has_extension(known)
         || catalog.tables.values().any(|table| needs(table))
         || name == "unaccent"
             && catalog.schema_objects.values().any(|it| removes_accents(&it.definition))
@@ -181,10 +201,15 @@ fn extension_of(object: u32) -> &'static str {
     let is_of = |name: &&str| {
         edit::extension(name).is_some_and(|first| (first.0..first.0 + 1_000).contains(&object))
     };
-    let of_ltree = SqlType::from_oid(object).filter(|it| it.element().unwrap_or(*it).is_of_ltree());
-    let without_type = ["pg_trgm", "unaccent", "fuzzystrmatch", "ltree"].into_iter().find(is_of);
-    let without_type = without_type.or(of_ltree.map(|_| "ltree"));
-    WITH_TYPE.iter().find(has).map(|it| it.0).or(without_type).unwrap_or("vector")
+    match SqlType::from_oid(object).map(|it| it.element().unwrap_or(it)) {
+        Some(SqlType::Cube) => "cube",
+        Some(SqlType::Earth) => "earthdistance",
+        Some(ty) if ty.is_of_ltree() => "ltree",
+        _ => {
+            let with_type = WITH_TYPE.iter().find(has).map(|it| it.0);
+            with_type.or_else(|| WITH_MEMBERS.into_iter().find(is_of)).unwrap_or("vector")
+        }
+    }
 }
 
 /// Returns the members of extensions: the object's class and OID, and the extension's OID.
@@ -207,13 +232,10 @@ pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
         .into_iter()
         .flat_map(|(class, oids)| oids.into_iter().map(move |object| (class, Oid(object))));
     // Objects of unlisted extensions count as built in, like those of `cortex`.
-    let extensions =
-        ["vector", "citext", "hstore", "pg_trgm", "unaccent", "fuzzystrmatch", "ltree"].map(
-            |name| {
-                let is_installed = is_installed(catalog, name);
-                (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
-            },
-        );
+    let extensions = WITH_MEMBERS.map(|name| {
+        let is_installed = is_installed(catalog, name);
+        (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
+    });
     let optional = objects.chain(vector_objects()).map(|(class, object)| {
         let name = extension_of(object.0);
         let extension = extensions.iter().find(|(other, _)| *other == name);

@@ -96,6 +96,8 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::Enum(_)
         | SqlType::Refcursor
         | SqlType::Ltree
+        | SqlType::Cube
+        | SqlType::Earth
         | SqlType::Lquery
         | SqlType::Ltxtquery
         | SqlType::Record => DataType::Utf8,

@@ -94,6 +94,9 @@ pub mod point;
 pub mod ltree;
 
 #[doc(hidden)]
+pub mod cube;
+
+#[doc(hidden)]
 pub mod range;
 
 #[doc(hidden)]

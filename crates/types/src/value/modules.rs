@@ -16,6 +16,7 @@ pub(crate) fn of(ty: SqlType) -> Option<&'static dyn TypeModule> {
         SqlType::Tsquery => Some(&super::text_search::Queries),
         SqlType::Jsonpath => Some(&super::jsonpath::Paths),
         SqlType::Ltree | SqlType::Lquery | SqlType::Ltxtquery => Some(&super::ltree::Trees),
+        SqlType::Cube | SqlType::Earth => Some(&super::cube::Cubes),
         SqlType::Point => Some(&super::point::Points),
         SqlType::PgLsn | SqlType::Xid8 => Some(&super::counter::Counters),
         SqlType::Inet | SqlType::Cidr => Some(&Networks),

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The value of `extra_float_digits` that prints the shortest exact text.
-const EXACT_DIGITS: i32 = 1;
+pub(super) const EXACT_DIGITS: i32 = 1;
 
 /// Returns the point with these coordinates.
 pub fn of_coordinates([x, y]: [f64; 2]) -> Datum {

@@ -40,7 +40,10 @@ impl Binder<'_> {
             return self.call_support(&function, [left_bound, right_bound], clause);
         }
         let result = match name.as_str() {
-            super::bm25::OPERATOR => self.bind_bm25(left_bound, right_bound, scope, clause),
+            // Between points, it is the distance of earthdistance.
+            super::bm25::OPERATOR if !given.contains(&SqlType::Point) => {
+                self.bind_bm25(left_bound, right_bound, scope, clause)
+            }
             _ => self.binary(&name, left_bound, right_bound, None),
         };
         // The operator's position is computed only on error.

@@ -30,21 +30,23 @@ impl Binder<'_> {
     pub fn named_type(&self, ty: &DataType) -> Result<(TypeMod, Option<Oid>), PlanError> {
         let stored = self.definition().and_then(|it| it.qualified_type(self.namespace, ty));
         let ty = stored.as_ref().unwrap_or(ty);
-        let error = match data_type(ty) {
-            Ok(ty) => return Ok((ty, None)),
-            Err(error) => error,
-        };
+        let built_in = data_type(ty).map(|ty| (ty, None));
+        if built_in.as_ref().is_ok_and(|it| !it.0.ty.yields_to_users()) {
+            return built_in;
+        }
         let (name, is_array) = match ty {
             DataType::Custom(name, modifiers) if modifiers.is_empty() => (name, false),
             DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => match &**element {
                 DataType::Custom(name, modifiers) if modifiers.is_empty() => (name, true),
-                _ => return Err(error),
+                _ => return built_in,
             },
-            _ => return Err(error),
+            _ => return built_in,
         };
         let (schema, name) = split_name(name)?;
         self.check_schema(schema.as_deref())?;
-        self.body_namespace().declared_type(schema.as_deref(), &name, is_array)?.ok_or(error)
+        self.body_namespace()
+            .declared_type(schema.as_deref(), &name, is_array)?
+            .map_or(built_in, Ok)
     }
 
     /// Returns the value, checked against a domain or an array of a domain.

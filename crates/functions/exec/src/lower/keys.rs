@@ -131,6 +131,8 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Regcollation
         | SqlType::Tid
         | SqlType::Cid
+        | SqlType::Cube
+        | SqlType::Earth
         | SqlType::Lquery
         | SqlType::Ltxtquery
         | SqlType::Enum(_) => false,

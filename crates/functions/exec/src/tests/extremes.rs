@@ -78,6 +78,8 @@ pub(super) fn extremes(ty: SqlType) -> &'static [&'static str] {
         SqlType::Tsvector => &["", "a", "a:1A,2 é:16383"],
         SqlType::Tsquery => &["", "a:*B", "a <-> !(b | é)"],
         SqlType::Point => &["(0,0)", "(-1.5,1e308)", "(NaN,Infinity)"],
+        SqlType::Cube => &["()", "(1, -2)", "(0, NaN, 1e308),(-1, 2, -Infinity)"],
+        SqlType::Earth => &["(6378168)", "(0, 0, -6378168)"],
         SqlType::Ltree => &["", "a", "a.b_1.C"],
         SqlType::Lquery => &["*", "a.*{1,65535}.!b|c*@"],
         SqlType::Ltxtquery => &["a", "!(a* | b%) & c@"],

@@ -74,6 +74,8 @@ pub(super) fn edges(ty: SqlType) -> &'static [&'static str] {
         SqlType::Tsvector => &["", "a", "a:1A,2 é:16383"],
         SqlType::Tsquery => &["", "a:*B", "a <-> !(b | é)"],
         SqlType::Point => &["(0,0)", "(-1.5,1e308)", "(NaN,Infinity)"],
+        SqlType::Cube => &["()", "(1, -2)", "(0, NaN, 1e308),(-1, 2, -Infinity)"],
+        SqlType::Earth => &["(6378168)", "(0, 0, -6378168)"],
         SqlType::Ltree => &["", "a", "a.b", "a-b", "a_b.a", "B"],
         SqlType::Range(RangeType::Int4) => &["empty", "(,)", "(,2)", "[1,2)", "[1,)", "[2,5)"],
         SqlType::Range(RangeType::Num) => &["empty", "[1.0,2]", "[1.00,2]", "(1,2)", "(2,)"],

@@ -26,10 +26,12 @@ pub mod compare;
 mod cortexql;
 pub(crate) mod counter;
 mod crypto;
+pub(crate) mod cube;
 pub mod cursor;
 pub mod datetime;
 mod degrees;
 mod domain;
+mod earth;
 mod first_revision;
 pub(crate) mod formatting;
 mod hashes;
@@ -75,7 +77,7 @@ const OF_TYPES: &[(IsType, &[&[Entry]])] = &[
     (SqlType::is_macaddr, &[macaddr::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_counter, &[counter::FUNCTIONS]),
     (|ty| ty.element().unwrap_or(ty).is_of_ltree(), &[ltree::FUNCTIONS]),
-    (|ty| ty == SqlType::Point, &[point::FUNCTIONS]),
+    (|ty| ty == SqlType::Point, &[point::FUNCTIONS, earth::FUNCTIONS]),
     (|ty| ty == SqlType::Hstore, &[hstore::FUNCTIONS, compare::FUNCTIONS]),
 ];
 
@@ -83,6 +85,8 @@ const OF_TYPES: &[(IsType, &[&[Entry]])] = &[
 const GENERAL: &[&[Entry]] = &[
     range::FUNCTIONS,
     ltree::CONSTRUCTORS,
+    cube::FUNCTIONS,
+    earth::FUNCTIONS,
     catalogs::FUNCTIONS,
     money::FUNCTIONS,
     arithmetic::FUNCTIONS,
@@ -159,9 +163,9 @@ pub(crate) fn find(signature: &Signature<'_>) -> Option<Entry> {
     if signature.returns_set {
         return search(SETS);
     }
-    // `<>` of points has a tolerance, and is not part of an order.
+    // The comparisons of points and cubes are not part of an order.
     if let Some(comparison) = signature.operator.and_then(|(symbol, _)| comparison(symbol))
-        && !signature.args.contains(&Some(SqlType::Point))
+        && !signature.args.iter().any(|it| matches!(it, Some(SqlType::Point | SqlType::Cube)))
     {
         return Some(Entry::of(Implementation::Compare(comparison)));
     }

@@ -43,6 +43,10 @@ const FUZZY_PROCEDURES: &str = include_str!("facts/fuzzy_proc.tsv");
 // And `ltree`, from 9074001.
 const LTREE_PROCEDURES: &str = include_str!("facts/ltree_proc.tsv");
 const LTREE_OPERATORS: &str = include_str!("facts/ltree_operator.tsv");
+// And `cube` and `earthdistance`, from 9075001 and 9076001.
+const CUBE_PROCEDURES: &str = include_str!("facts/cube_proc.tsv");
+const CUBE_OPERATORS: &str = include_str!("facts/cube_operator.tsv");
+const CUBE_CASTS: &str = include_str!("facts/cube_cast.tsv");
 // The functions of PostgreSQL 16 to 18. As in version 15, `pg_proc` does not list them.
 const RECENT_PROCEDURES: &str = include_str!("facts/recent.tsv");
 /// The protocol version that added them.
@@ -56,6 +60,7 @@ fn operator_lines() -> impl Iterator<Item = &'static str> {
         HSTORE_OPERATORS,
         TRIGRAM_OPERATORS,
         LTREE_OPERATORS,
+        CUBE_OPERATORS,
     ];
     all.into_iter().flat_map(str::lines)
 }
@@ -160,6 +165,7 @@ fn load() -> Facts {
         TRIGRAM_PROCEDURES,
         FUZZY_PROCEDURES,
         LTREE_PROCEDURES,
+        CUBE_PROCEDURES,
     ];
     let lines = PROCEDURES.lines().chain(ours.into_iter().flat_map(str::lines));
     for line in lines {
@@ -189,7 +195,7 @@ fn load() -> Facts {
     }
     let mut cast_rows = Vec::new();
     let mut casts = HashMap::new();
-    let all_casts = [CASTS, VECTOR_CASTS, CITEXT_CASTS, HSTORE_CASTS];
+    let all_casts = [CASTS, VECTOR_CASTS, CITEXT_CASTS, HSTORE_CASTS, CUBE_CASTS];
     for line in all_casts.into_iter().flat_map(str::lines) {
         let fields = line.split('\t').collect::<Vec<_>>();
         let row = CastRow {

@@ -160,10 +160,16 @@ pub fn is_in_extension(name: &str) -> bool {
     is_of_extension(name) || facts().named(name).any(|it| Oid::EXTENSIONS.contains(&it.oid))
 }
 
-/// True for the functions of `fuzzystrmatch`, whose names earlier releases left to users.
+/// Returns the extension of a function whose name earlier releases left to users.
 #[doc(hidden)]
-pub fn is_of_fuzzystrmatch(name: &str) -> bool {
-    facts().named(name).any(|it| (9_071_000..9_072_000).contains(&it.oid))
+pub fn yielding_extension(name: &str) -> Option<&'static str> {
+    facts().named(name).find_map(|it| match it.oid / 1_000 {
+        9_071 => Some("fuzzystrmatch"),
+        9_074 => Some("ltree"),
+        9_075 => Some("cube"),
+        9_076 => Some("earthdistance"),
+        _ => None,
+    })
 }
 
 /// True if arguments of these types select a function that PostgreSQL 15 lacks. Many schemas define

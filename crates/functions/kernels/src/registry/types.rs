@@ -121,6 +121,8 @@ pub fn category(ty: SqlType) -> char {
         | SqlType::Tid
         | SqlType::Cid
         | SqlType::Ltree
+        | SqlType::Cube
+        | SqlType::Earth
         | SqlType::Lquery
         | SqlType::Ltxtquery
         | SqlType::Sparsevec => 'U',

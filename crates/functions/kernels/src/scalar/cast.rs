@@ -14,7 +14,8 @@ use crate::{
     kernels::{
         bits,
         calendar::{DAY_MICROS, date_out_of_range, midnight},
-        counter, datetime, hstore, inet, macaddr, money, object_names, output, values, vector,
+        counter, cube, datetime, hstore, inet, macaddr, money, object_names, output, values,
+        vector,
     },
     session::EvalContext,
 };
@@ -100,6 +101,9 @@ pub fn cast_value(
         return cast;
     }
     if let Some(cast) = counter::cast(&value, from, to) {
+        return cast;
+    }
+    if let Some(cast) = cube::cast(&value, from, to) {
         return cast;
     }
     if let Some(cast) = inet::cast(&value, from, to) {

@@ -72,6 +72,7 @@ pub(crate) fn each_term(
 fn is_one_term(ty: SqlType) -> bool {
     use SqlType::{Array, Hstore, Jsonb, Ltree, Point, Range, Text, Tsvector, Varchar};
     !matches!(ty, Array(_) | Hstore | Jsonb | Ltree | Point | Range(_) | Text | Tsvector | Varchar)
+        && !ty.is_cube()
 }
 
 fn of_element(element: &Datum, ty: SqlType) -> Vec<u8> {

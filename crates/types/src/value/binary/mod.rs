@@ -99,6 +99,8 @@ pub fn decode_with(
         | SqlType::Tsquery
         | SqlType::Point
         | SqlType::Ltree
+        | SqlType::Cube
+        | SqlType::Earth
         | SqlType::Lquery
         | SqlType::Ltxtquery
         | SqlType::Jsonpath => modules::required(ty)?.decode_binary(ty, bytes)?,

@@ -89,6 +89,8 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
         | SqlType::Tsquery
         | SqlType::Point
         | SqlType::Ltree
+        | SqlType::Cube
+        | SqlType::Earth
         | SqlType::Lquery
         | SqlType::Ltxtquery
         | SqlType::Jsonpath => modules::required(ty)?.parse(ty, text)?,

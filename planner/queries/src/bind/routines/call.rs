@@ -213,8 +213,8 @@ impl Binder<'_> {
         let forms: Vec<Vec<ArgType>> = candidates.iter().map(|it| it.types.clone()).collect();
         let given: Vec<SqlType> = args.iter().map(|it| it.value.ty.ty).collect();
         // Until the extension is created, its functions serve only the calls that no routine accepts.
-        let awaits_extension = registry::is_of_fuzzystrmatch(&last)
-            && !self.namespace.catalog.has_extension_named("fuzzystrmatch");
+        let awaits_extension = registry::yielding_extension(&last)
+            .is_some_and(|it| !self.namespace.catalog.has_extension_named(it));
         // Of the built-in functions `max`, only those for the types of extensions are in `public`.
         let is_of_core = schema.is_some()
             && !registry::is_of_extension(&last)
