@@ -16,9 +16,6 @@ use crate::{
     sql::literal,
 };
 
-/// First version of PostgreSQL that publishes a partitioned table as one table.
-const VERSION_MIN: u32 = 13;
-
 /// The tables and partitions that cannot be published, or whose updates would then fail.
 const UNPUBLISHABLE: &str = "
     SELECT name, problem FROM (
@@ -29,9 +26,6 @@ const UNPUBLISHABLE: &str = "
                     AND CASE c.relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END)
             THEN 'has no replica identity, so publishing it would make its updates and deletes '
                 'fail. HINT: Add a primary key, or use ALTER TABLE ... REPLICA IDENTITY FULL.'
-            WHEN c.relreplident <> 'f' AND c.relreplident <> root.relreplident
-            THEN 'has another replica identity than its partitioned table, so its updates would '
-                'find no row. HINT: Use ALTER TABLE ... REPLICA IDENTITY FULL.'
             WHEN c.relreplident = 'f' AND current_setting('server_version_num')::int >= 180000
                 AND EXISTS (SELECT FROM pg_attribute
                             WHERE attrelid = c.oid AND attgenerated <> '' AND NOT attisdropped)
@@ -39,9 +33,7 @@ const UNPUBLISHABLE: &str = "
                 'updates and deletes fail. HINT: Use a primary key as the replica identity.'
             END AS problem
         FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-            LEFT JOIN pg_class root ON root.oid = pg_partition_root(c.oid)
-        WHERE (c.relkind = 'r' OR c.oid = root.oid)
-            AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
+        WHERE c.relkind = 'r' AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
             AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass
                             AND objid = c.oid AND deptype = 'e')
     ) t WHERE problem IS NOT NULL ORDER BY 1";
@@ -49,9 +41,6 @@ const UNPUBLISHABLE: &str = "
 /// Lists what keeps `--follow` from working, and fails if `is_required`.
 pub async fn check(snapshot: &Snapshot, is_required: bool) -> Result<()> {
     let mut problems = Vec::new();
-    if snapshot.major_version < VERSION_MIN {
-        problems.push(format!("the source is older than PostgreSQL {VERSION_MIN}."));
-    }
     let level = snapshot.client.query_one("SHOW wal_level", &[]).await.map_err(server)?;
     if level.try_get::<_, &str>(0)? != "logical" {
         problems.push("the source needs wal_level = logical, and then a restart.".to_owned());
@@ -90,8 +79,7 @@ impl Feed {
         let name = name_for(&source).await?;
         let list = Vec::from_iter(tables.iter().map(|it| it.source_rows())).join(", ");
         let list = if list.is_empty() { list } else { format!("FOR TABLE {list}") };
-        let sql =
-            format!("CREATE PUBLICATION {name} {list} WITH (publish_via_partition_root = on)");
+        let sql = format!("CREATE PUBLICATION {name} {list}");
         let created = source.batch_execute(&sql).await.map_err(server);
         created.context("could not create the publication on the source")?;
         Ok(Feed { name, source, exporter: None })

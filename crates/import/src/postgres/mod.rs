@@ -5,7 +5,6 @@ mod copy;
 mod cutover;
 mod dump;
 mod follow;
-mod partitions;
 mod schema;
 mod snapshot;
 mod url;
@@ -161,7 +160,6 @@ async fn check(
     let section = |name| dump::section(origin, &snapshot.id, name);
     let mut schema =
         Schema::new(section("pre-data").await?, section("post-data").await?, placements);
-    partitions::merge(&mut schema, snapshot).await?;
     let access = access::add(&mut schema, &snapshot.client, client)
         .await
         .context("could not read the privileges")?;

@@ -8,7 +8,7 @@ use tokio_postgres::{Client, Error, error::SqlState};
 use super::{
     access::{PRIVILEGES, REVOCATION},
     dump::{Id, Object},
-    snapshot::{Kind, Relation},
+    snapshot::Relation,
 };
 use crate::{
     error::{Failure, describe, server},
@@ -133,7 +133,7 @@ pub fn placement(flag: &str, relations: &[Relation]) -> Result<Object> {
         flag.split_once('=').context("with a URL, --shard-by needs TABLE=PLACEMENT")?;
     let is_named =
         |it: &&Relation| it.name == name || it.name.strip_prefix("public.") == Some(name);
-    let table = relations.iter().filter(|it| it.kind == Kind::Table).find(is_named);
+    let table = relations.iter().filter(|it| it.is_table()).find(is_named);
     let table = table
         .with_context(|| format!("--shard-by names {name:?}, which is no table of the source"))?;
     ensure!(!placement.is_empty(), "--shard-by gives no placement for {name:?}");

@@ -9,7 +9,7 @@ use crate::{error::server, sql::identifier};
 /// Earlier versions lack generated columns, which the catalog query reads.
 const VERSION_MIN: u32 = 12;
 
-/// Relations that pg_dump defines: those of users, without partitions and members of extensions.
+/// Relations that pg_dump defines: those of users, without members of extensions.
 const RELATIONS: &str = "
     SELECT n.nspname::text, c.relname::text, c.relkind::text, c.relispopulated,
         ARRAY(SELECT attname::text FROM pg_attribute
@@ -17,14 +17,16 @@ const RELATIONS: &str = "
               ORDER BY attnum)
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE c.relkind IN ('r', 'p', 'S', 'm', 'v') AND n.nspname !~ '^pg_'
-        AND n.nspname <> 'information_schema' AND NOT c.relispartition
+        AND n.nspname <> 'information_schema'
         AND NOT EXISTS (SELECT FROM pg_depend
                         WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')
-    ORDER BY c.relkind = 'p' DESC, pg_relation_size(c.oid) DESC, 1, 2";
+    ORDER BY pg_relation_size(c.oid) DESC, 1, 2";
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Kind {
+    /// A table that stores rows, such as a partition.
     Table,
+    Partitioned,
     Sequence,
     /// A materialized view that has been refreshed.
     FilledView,
@@ -37,15 +39,18 @@ pub struct Relation {
     pub name: String,
     pub quoted: String,
     pub kind: Kind,
-    is_partitioned: bool,
     /// The quoted names of the columns that are not generated.
     pub columns: Vec<String>,
 }
 
 impl Relation {
-    /// Returns the FROM item that reads the table with its partitions, but without child tables.
+    pub fn is_table(&self) -> bool {
+        matches!(self.kind, Kind::Table | Kind::Partitioned)
+    }
+
+    /// Returns the FROM item that reads the table without its children.
     pub fn source_rows(&self) -> String {
-        format!("{}{}", if self.is_partitioned { "" } else { "ONLY " }, self.quoted)
+        format!("ONLY {}", self.quoted)
     }
 }
 
@@ -77,17 +82,17 @@ impl Snapshot {
                 name: format!("{schema}.{name}").replace(['\n', '\r'], " "),
                 quoted: format!("{}.{}", identifier(schema), identifier(name)),
                 kind: match (row.try_get(2)?, row.try_get(3)?) {
-                    ("r" | "p", _) => Kind::Table,
+                    ("r", _) => Kind::Table,
+                    ("p", _) => Kind::Partitioned,
                     ("S", _) => Kind::Sequence,
                     ("m", true) => Kind::FilledView,
                     _ => Kind::Other,
                 },
-                is_partitioned: row.try_get::<_, &str>(2)? == "p",
                 columns: row.try_get::<_, Vec<&str>>(4)?.into_iter().map(identifier).collect(),
             });
         }
         // A snapshot does not protect against TRUNCATE or ALTER TABLE.
-        for table in relations.iter().filter(|it| it.kind == Kind::Table) {
+        for table in relations.iter().filter(|it| it.is_table()) {
             let lock = format!("LOCK TABLE {} IN ACCESS SHARE MODE", table.source_rows());
             let locked = client.batch_execute(&lock).await.map_err(server);
             locked.with_context(|| format!("could not lock {}", table.name))?;

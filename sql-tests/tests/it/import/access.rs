@@ -204,7 +204,7 @@ fn revocation_that_cortexdb_cannot_repeat_is_refused() -> Result<()> {
 }
 
 #[test]
-fn partitions_become_one_table_with_the_policies_of_their_parent() -> Result<()> {
+fn partitions_are_copied_with_the_placement_and_policies_of_their_parent() -> Result<()> {
     let sql = "
         CREATE TABLE sales (id serial, day int, PRIMARY KEY (id, day)) PARTITION BY RANGE (day);
         CREATE TABLE early (day int NOT NULL, id int NOT NULL);
@@ -219,7 +219,8 @@ fn partitions_become_one_table_with_the_policies_of_their_parent() -> Result<()>
         CREATE POLICY past ON sales USING (day < 5);
         GRANT SELECT ON sales TO reader";
     let Some(it) = Servers::start(sql)? else { return Ok(()) };
-    it.target.succeeds(&[&it.url], &["public.sales: 3 rows"])?;
-    assert!(it.target.lacks_table("early")?);
+    let copied = ["public.early: 1 row", "public.latest: 2 rows"];
+    it.target.succeeds(&[&it.url, "--shard-by=sales=id"], &copied)?;
+    it.expect("SELECT count(*) FROM pg_inherits", ["9", "9"])?;
     it.expect("SELECT sum(day) FROM sales", ["6", "6"])
 }
