@@ -50,7 +50,7 @@ pub mod class {
 pub const LARGE_OBJECT_SCHEMA: &str = "pg_toast";
 
 /// Extensions, whose objects are part of every database.
-pub const EXTENSIONS: [(&str, Oid); 16] = [
+pub const EXTENSIONS: [(&str, Oid); 18] = [
     ("plpgsql", Oid(13_559)),
     ("vector", Oid(Oid::EXTENSIONS.start)),
     ("citext", Oid(9_010_000)),
@@ -64,13 +64,15 @@ pub const EXTENSIONS: [(&str, Oid); 16] = [
     ("btree_gin", Oid(9_072_000)),
     ("btree_gist", Oid(9_073_000)),
     ("ltree", Oid(9_074_000)),
+    ("cube", Oid(9_075_000)),
+    ("earthdistance", Oid(9_076_000)),
     ("pg_textsearch", Oid(9_080_000)),
     ("citus", Oid(9_090_000)),
     ("cortex", Oid(9_100)),
 ];
 
 /// The version and description of each extension.
-pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 16] = [
+pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 18] = [
     ("plpgsql", "1.0", "PL/pgSQL procedural language"),
     ("vector", "0.8.7", "vector data type and hnsw access method"),
     ("citext", "1.6", "data type for case-insensitive character strings"),
@@ -88,6 +90,8 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 16] = [
     ("btree_gin", "1.3", "support for indexing common datatypes in GIN"),
     ("btree_gist", "1.7", "support for indexing common datatypes in GiST"),
     ("ltree", "1.2", "data type for hierarchical tree-like structures"),
+    ("cube", "1.5", "data type for multidimensional cubes"),
+    ("earthdistance", "1.1", "calculate great-circle distances on the surface of the Earth"),
     ("pg_textsearch", "1.0", "BM25 ranking of text"),
     ("citus", "13.0", "functions and views of Citus for sharding tables"),
     ("cortex", "1.0", "views and functions of the cluster"),
@@ -95,7 +99,7 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 16] = [
 
 /// Extensions that the catalogs list only once they are created or used. Dump tools record every
 /// listed extension and require it on the target server.
-pub const OPTIONAL_EXTENSIONS: [&str; 13] = [
+pub const OPTIONAL_EXTENSIONS: [&str; 15] = [
     "citext",
     "pgcrypto",
     "uuid-ossp",
@@ -107,6 +111,8 @@ pub const OPTIONAL_EXTENSIONS: [&str; 13] = [
     "btree_gin",
     "btree_gist",
     "ltree",
+    "cube",
+    "earthdistance",
     "pg_textsearch",
     "citus",
 ];

@@ -68,6 +68,7 @@ fn key_class(method: &str, class: Option<&str>, ty: SqlType) -> Option<KeyClass>
         ("bm25", None, Text | Varchar) => (Terms, None, None),
         ("bm25", ..) => return None,
         ("gist", None | Some("point_ops"), Point)
+        | ("gist", None | Some("gist_cube_ops"), SqlType::Cube | SqlType::Earth)
         | ("spgist", None | Some("quad_point_ops"), Point) => (Unindexed, None, None),
         ("gist" | "spgist", None | Some("range_ops" | "multirange_ops"), Range(_))
         | ("gist", None | Some("gist_ltree_ops"), Ltree)

@@ -92,9 +92,13 @@ mod alter_column;
 /// ADD and DROP CONSTRAINT.
 mod alter_constraint;
 
-/// UNLOGGED, CLUSTER, SET STATISTICS and the storage parameters of indexes.
+/// EXCLUDE constraints.
 mod exclusion;
+
+/// CREATE TYPE AS RANGE.
 mod range_type;
+
+/// UNLOGGED, CLUSTER, SET STATISTICS and the storage parameters of indexes.
 mod storage_hints;
 
 /// CREATE, ALTER and DROP STATISTICS.
@@ -512,6 +516,8 @@ impl<'a> Ddl<'a> {
                 }
                 Ok(())
             }
+            // The session reports that it has no effect.
+            DdlCommand::Tablespace { .. } => Ok(()),
             DdlCommand::AlterTable(alter) => self.alter(alter),
             DdlCommand::RenameSchema { name, to } => self.rename_schema(name, to),
             DdlCommand::RenameRole { name, to } => self.rename_role(name, to),

@@ -211,9 +211,11 @@ impl Ddl<'_> {
     ) -> Result<(), PlanError> {
         let mut table = self.table_of(index)?;
         let descriptor = table.descriptor.indexes.iter().find(|it| it.oid == index);
-        if descriptor.is_some_and(|it| it.vector().is_some() || it.bm25().is_some()) {
+        if let Some(engine) = descriptor.and_then(|it| it.vector()).map(|it| it.engine) {
+            return self.set_vector_parameters(table, (index, engine), parameters);
+        } else if descriptor.is_some_and(|it| it.bm25().is_some()) {
             return Err(PlanError::unsupported(
-                "the parameters of a vector or BM25 index cannot be changed",
+                "the parameters of a BM25 index cannot be changed",
                 "Drop the index and create it again.",
             ));
         }

@@ -15,7 +15,7 @@ use cortex_query_planner::{
     cortexql::metric_by_name,
 };
 use cortex_shard_api::{
-    ScalarExpr, SqlType, TypeMod, ValueErrorKind,
+    Oid, ScalarExpr, SqlType, TypeMod, ValueErrorKind,
     descriptor::{IndexColumn, IndexDescriptor, IndexMethod},
     value::vector::{DIMENSIONS_MAX, SPARSE_DIMENSIONS_MAX},
     vector::{Quantization, VectorEngine, VectorIndexSpec, VectorMetric},
@@ -78,6 +78,37 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    /// Applies SET or RESET of pgvector's parameters. Only the index's definition changes.
+    pub(crate) fn set_vector_parameters<'a>(
+        &mut self,
+        mut table: Table,
+        (index, engine): (Oid, VectorEngine),
+        parameters: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+    ) -> Result<(), PlanError> {
+        let mut properties = table.index_properties(index);
+        for (name, value) in parameters {
+            if matches!(name, "engine" | "quantization") {
+                return Err(PlanError::unsupported(
+                    format!("parameter \"{name}\" of a vector index cannot be changed"),
+                    "Drop the index and create it again.",
+                ));
+            }
+            properties.options.retain(|it| it.0 != name);
+            properties.options.extend(value.map(|it| (name.to_owned(), it.to_owned())));
+            let message =
+                format!("parameter \"{name}\" has no effect until the index is created again");
+            self.notice("00000", message);
+        }
+        let method = match engine {
+            VectorEngine::Ivfflat { .. } => VectorMethod::Ivfflat,
+            VectorEngine::Graph | VectorEngine::HnswRs => VectorMethod::Hnsw,
+        };
+        Options::read(method, &properties.options)?.check_graph()?;
+        table.set_index_properties(index, properties);
+        self.catalog.put_table(table);
+        Ok(())
+    }
+
     fn vector_spec(
         &self,
         table: &Table,
@@ -92,9 +123,7 @@ impl Ddl<'_> {
         let quantization = options.quantization_for(vector.ty().ty, metric)?;
         let Options { m, ef_construction, engine, .. } = options;
         let dim = dimensions(&vector, options.method())?;
-        if ef_construction < 2 * m {
-            return Err(invalid("ef_construction must be greater than or equal to 2 * m"));
-        }
+        options.check_graph()?;
         let spec = VectorIndexSpec {
             vector,
             predicate,
@@ -323,6 +352,13 @@ impl Options {
             Some(chosen) => Ok(chosen),
             None if is_coded => Ok(Quantization::Int8),
             None => Ok(Quantization::None),
+        }
+    }
+
+    fn check_graph(&self) -> Result<(), PlanError> {
+        match self.ef_construction < 2 * self.m {
+            true => Err(invalid("ef_construction must be greater than or equal to 2 * m")),
+            false => Ok(()),
         }
     }
 

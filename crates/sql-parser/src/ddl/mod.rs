@@ -25,6 +25,7 @@ mod parse_database;
 mod parse_type;
 
 mod parse_table;
+mod parse_tablespace;
 
 pub mod split_points;
 
@@ -62,6 +63,7 @@ pub use parse::{is_ddl, parse_ddl, unknown_parameter};
 #[doc(hidden)]
 pub use parse_index::STORAGE_PARAMETERS;
 pub use parse_index::pattern_types;
+pub use parse_tablespace::named_tablespace;
 
 /// The schema of a session's temporary relations.
 pub const TEMPORARY_SCHEMA: &str = "pg_temp";
@@ -218,6 +220,12 @@ pub enum DdlCommand {
     DropAbsent {
         tag: &'static str,
         names: Vec<QualifiedName>,
+    },
+    /// CREATE, ALTER or DROP TABLESPACE, which only raises a notice.
+    #[doc(hidden)]
+    Tablespace {
+        tag: &'static str,
+        name: String,
     },
     /// REFRESH MATERIALIZED VIEW
     Refresh {
@@ -869,7 +877,7 @@ impl DdlCommand {
             DdlCommand::Comment { .. } => "COMMENT",
             DdlCommand::Grant(grant) => access::AccessCommand::from(grant.clone()).tag(),
             DdlCommand::Access(command) => command.tag(),
-            DdlCommand::DropAbsent { tag, .. } => tag,
+            DdlCommand::DropAbsent { tag, .. } | DdlCommand::Tablespace { tag, .. } => tag,
             DdlCommand::Drop(drop) => match drop.kind {
                 ObjectKind::Table => "DROP TABLE",
                 ObjectKind::Index => "DROP INDEX",

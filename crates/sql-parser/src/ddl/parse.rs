@@ -31,7 +31,7 @@ pub fn parse_ddl(parser: &mut Parser<'_>, sql: &str) -> Result<DdlCommand, Parse
 }
 
 impl Cursor<'_, '_> {
-    fn command(&mut self) -> Parsed<DdlCommand> {
+    pub(super) fn command(&mut self) -> Parsed<DdlCommand> {
         if let Some(command) = self.access_command()? {
             Ok(command.into())
         } else if let Some(command) = self.routine_command()? {
@@ -42,6 +42,8 @@ impl Cursor<'_, '_> {
             Ok(DdlCommand::SchemaObject(Box::new(command)))
         } else if let Some(command) = self.statistics_command()? {
             Ok(DdlCommand::Statistics(Box::new(command)))
+        } else if let Some(command) = self.tablespace_command()? {
+            Ok(command)
         } else if self.eat("alter large object") {
             self.alter_large_object()
         } else if self.eat("cluster") {
@@ -188,7 +190,6 @@ impl Cursor<'_, '_> {
             "rule",
             "server",
             "subscription",
-            "tablespace",
             "text",
             "transform",
             "trigger",
@@ -439,7 +440,6 @@ fn instead_of(word: &str) -> &'static str {
         }
         "large" => "Describe the large object in the table that refers to it.",
         "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
-        "tablespace" => "Each process keeps its data in its --data-dir.",
 
         _ => "CortexDB supports tables, indexes, views, sequences, types, functions and triggers.",
     }
@@ -458,10 +458,6 @@ pub fn make_temporary(name: &mut QualifiedName) -> Parsed<()> {
         }
     }
     Ok(())
-}
-
-pub fn no_tablespaces() -> ParseError {
-    ParseError::unsupported("tablespaces are not supported", "Leave TABLESPACE out.")
 }
 
 /// Returns error 22023 for an unknown storage parameter.

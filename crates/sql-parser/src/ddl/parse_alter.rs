@@ -186,9 +186,10 @@ impl Cursor<'_, '_> {
         } else if self.eat("set without cluster") {
             return Ok(AlterAction::ClusterOn(None));
         }
-        const ALREADY_SO: [&str; 3] =
-            ["set without oids", "set tablespace pg_default", "set access method heap"];
-        if ALREADY_SO.iter().any(|words| self.eat(words)) {
+        const ALREADY_SO: [&str; 2] = ["set without oids", "set access method heap"];
+        if ALREADY_SO.iter().any(|words| self.eat(words))
+            || self.tablespace_clause("set tablespace")?
+        {
             return Ok(AlterAction::AlreadySo);
         }
         const KNOWN: &[&str] = &["set", "reset", "enable", "disable", "no", "of", "not", "force"];

@@ -10,7 +10,7 @@ use super::{
     ConstraintKind, CreateIndex, DdlCommand, IndexColumnDefinition, IndexDefinition,
     OrderedIndexDefinition, QualifiedName, SourceExpr, VectorIndexDefinition,
     cursor::{Cursor, Parsed},
-    parse::{no_tablespaces, unknown_parameter},
+    parse::unknown_parameter,
 };
 use crate::{ParseError, ParseErrorKind, collation, print_expr, quote_identifier as quote};
 
@@ -118,7 +118,7 @@ impl Cursor<'_, '_> {
             false => Vec::new(),
         };
         let options = self.index_tail()?;
-        self.eat("using index tablespace pg_default");
+        self.tablespace_clause("using index tablespace")?;
         let predicate = if self.eat("where") { Some(self.enclosed(Self::expr)?) } else { None };
         let instead_of = Some(method).filter(|method| method != "btree");
         let index = OrderedIndexDefinition {
@@ -227,7 +227,6 @@ impl Cursor<'_, '_> {
     /// Reads WITH and TABLESPACE. Returns the storage parameters.
     fn index_tail(&mut self) -> Parsed<Vec<(String, String)>> {
         let mut options = Vec::new();
-        let position = self.position();
         if self.eat("with") {
             options = self.options()?;
             if let Some((name, _)) =
@@ -236,9 +235,7 @@ impl Cursor<'_, '_> {
                 return Err(unknown_parameter(name));
             }
         }
-        if self.eat("tablespace") && self.name()? != "pg_default" {
-            return Err(no_tablespaces().at(position));
-        }
+        self.tablespace_clause("tablespace")?;
         Ok(options)
     }
 
@@ -264,9 +261,7 @@ impl Cursor<'_, '_> {
             return Err(lacks(method, "included columns").at(self.position()));
         }
         let options = if self.eat("with") { self.options()? } else { Vec::new() };
-        if self.eat("tablespace") && self.name()? != "pg_default" {
-            return Err(no_tablespaces().at(position));
-        }
+        self.tablespace_clause("tablespace")?;
         let predicate = if self.eat("where") { Some(self.expr()?) } else { None };
         Ok(VectorIndexDefinition { method, vector, class, options, predicate })
     }

@@ -10,7 +10,7 @@ use super::{
     AsQuery, ColumnDefinition, ConstraintDefinition, ConstraintKind, CreateTable, DdlCommand,
     KeyColumns, LikeClause, OnCommit, SourceExpr,
     cursor::{Cursor, Parsed},
-    parse::{make_temporary, no_tablespaces},
+    parse::make_temporary,
     split_points,
 };
 use crate::{
@@ -225,10 +225,7 @@ impl Cursor<'_, '_> {
             } else if self.eat("shard by") {
                 let options = self.shard_by()?;
                 table.options.extend(options);
-            } else if self.eat("tablespace") {
-                if self.name()? != "pg_default" {
-                    return Err(no_tablespaces().at(position));
-                }
+            } else if self.tablespace_clause("tablespace")? {
             } else if self.eat("using") {
                 let method = self.name()?;
                 if method != "heap" {
@@ -678,11 +675,7 @@ impl Cursor<'_, '_> {
                 self.skip();
                 // Earlier releases accept storage parameters after any constraint.
                 self.options()?;
-            } else if self.eat("using index tablespace") {
-                if self.name()? != "pg_default" {
-                    return Err(no_tablespaces().at(position));
-                }
-            } else {
+            } else if !self.tablespace_clause("using index tablespace")? {
                 return Ok(match (deferrable, deferred) {
                     (None | Some(true), Some(true)) => Some(Deferral::InitiallyDeferred),
                     (Some(true), _) => Some(Deferral::InitiallyImmediate),

@@ -140,6 +140,7 @@ impl Ddl<'_> {
             | DdlCommand::Access(_)
             | DdlCommand::Database(_)
             | DdlCommand::InDatabase { .. }
+            | DdlCommand::Tablespace { .. }
             | DdlCommand::DropAbsent { .. } => Ok(()),
         }
     }

@@ -89,6 +89,11 @@ impl Printer {
             DdlCommand::DropAbsent { tag, names } => {
                 self.text(tag).text(" IF EXISTS ").list(names, Self::qualified)
             }
+            DdlCommand::Tablespace { tag, name } => {
+                self.text(tag).text(" ").label(name);
+                self.text_if(tag.starts_with("CREATE"), " LOCATION ''");
+                self.text_if(tag.starts_with("ALTER"), " RESET (seq_page_cost)")
+            }
             DdlCommand::Refresh { name, with_data, concurrently } => {
                 self.text("REFRESH MATERIALIZED VIEW ").text_if(*concurrently, "CONCURRENTLY ");
                 self.qualified(name).text_if(!with_data, " WITH NO DATA")
