@@ -81,7 +81,7 @@ impl ShardClient for ObservedShard {
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
-        self.report(&request.table)?;
+        self.observer.before_read(self.id(), &request.tables())?;
         self.shard.nearest(request).await
     }
 }

@@ -215,7 +215,7 @@ impl ShardClient for SnapshotShard {
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
-        let context = self.at_snapshot(request.context, Some(from_ref(&request.table))).await?;
+        let context = self.at_snapshot(request.context.clone(), Some(&request.tables())).await?;
         self.explain(self.shard.nearest(NearestRequest { context, ..request }).await)
     }
 }

@@ -58,6 +58,10 @@ macro_rules! shard_requests {
 
             fn write(request: WriteRequest) -> WriteOutcome;
 
+            /// Runs writes with one transaction and mark in order, until one fails or returns
+            /// `Retry`. None of them may commit. Since protocol version 14.
+            fn write_all(requests: Vec<WriteRequest>) -> Vec<WriteOutcome>;
+
             /// Checks deferred constraints against the transaction's current state, and holds the
             /// locks that keep them valid until the commit. Returns the tables that still have
             /// unchecked changes. Changes nothing if it fails with

@@ -4,7 +4,7 @@
 //! maintains its own index, and uses exact search until the index is ready. Distances are in crate
 //! `functions`, and the graph is in crate `vector-index`.
 
-use std::{cmp::Ordering, fmt, sync::Arc};
+use std::{borrow::Cow, cmp::Ordering, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -99,6 +99,33 @@ pub struct NearestSearch {
     /// At most `NEAREST_QUERIES_MAX`.
     pub queries: Vec<NearestQuery>,
     pub effort: SearchEffort,
+    /// The partitions to search in place of the table. The answer has the nearest of all their rows.
+    #[serde(with = "Since::<14>")]
+    pub partitions: Vec<SearchedPartition>,
+}
+
+/// The part of a search that differs between the partitions of a table.
+#[doc(hidden)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SearchedPartition {
+    pub table: Arc<TableDescriptor>,
+    pub index: usize,
+    pub filter: Option<ScalarExpr>,
+    /// `NearestQuery::ranked` of the first query.
+    pub ranked: Option<RankedLists>,
+}
+
+impl NearestRequest {
+    /// Returns the table and its searched partitions.
+    #[doc(hidden)]
+    pub fn tables(&self) -> Cow<'_, [Arc<TableDescriptor>]> {
+        match &self.search.partitions[..] {
+            [] => Cow::Borrowed(std::slice::from_ref(&self.table)),
+            partitions => {
+                partitions.iter().map(|it| &it.table).chain([&self.table]).cloned().collect()
+            }
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -237,6 +264,21 @@ impl Neighbor {
     /// Compares distances like `ORDER BY`: 0 equals -0, and NaN sorts last.
     pub fn order_of(left: f64, right: f64) -> Ordering {
         left.partial_cmp(&right).unwrap_or_else(|| left.is_nan().cmp(&right.is_nan()))
+    }
+}
+
+impl SearchStatistics {
+    /// Adds the counts of another search. The strategy and `is_complete` stay.
+    #[doc(hidden)]
+    pub fn add(&mut self, other: &SearchStatistics) {
+        self.candidates += other.candidates;
+        self.passed += other.passed;
+        self.nanos += other.nanos;
+        self.shares_centroids |= other.shares_centroids;
+        self.is_cut_short |= other.is_cut_short;
+        if let Some(corpus) = &other.corpus {
+            self.corpus.get_or_insert_default().add(corpus);
+        }
     }
 }
 

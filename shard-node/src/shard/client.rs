@@ -477,14 +477,7 @@ impl Admitted<'_> {
         request: NearestRequest,
     ) -> Result<Vec<NearestRows>, ShardError> {
         self.check_open()?;
-        let index = request.table.indexes.get(request.search.index).map(|it| it.storage);
-        let found = match request.table.indexes.get(request.search.index).and_then(|it| it.bm25()) {
-            Some(_) => crate::index::bm25::nearest(self, request).await?,
-            None => crate::index::vector::nearest(self, request).await?,
-        };
-        let n_rows = found.iter().map(|it| it.rows.len()).sum();
-        index.inspect(|index| self.core.usage.count_lookups(*index, found.len(), n_rows));
-        Ok(found)
+        crate::index::nearest(self, request).await
     }
 
     pub(super) async fn expiry(
@@ -634,6 +627,25 @@ impl Admitted<'_> {
         self.core.check_writable()?;
         crate::index::vector::throttle(self, &request).await?;
         crate::write::run(self, self.tenure, request).await
+    }
+
+    pub(super) async fn write_all(
+        &self,
+        requests: Vec<WriteRequest>,
+    ) -> Result<Vec<WriteOutcome>, ShardError> {
+        if requests.iter().any(|it| it.commit) {
+            let what = "one of several writes commits".to_owned();
+            return Err(ShardError::Internal { shard: self.core.id, what });
+        }
+        let mut outcomes = Vec::with_capacity(requests.len());
+        for request in requests {
+            outcomes.push(self.write(request).await?);
+            if let Some(WriteOutcome::Retry) = outcomes.last() {
+                break;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(outcomes)
     }
 
     pub(super) async fn check_deferred(

@@ -99,7 +99,7 @@ fn below_parameter() -> ScalarExpr {
 
 fn search(filter: Option<ScalarExpr>, queries: Vec<NearestQuery>) -> NearestSearch {
     let effort = SearchEffort { ef: 40, exact_below: 1_000_000, tuples_max: None, exact: false };
-    NearestSearch { index: 0, filter, queries, effort }
+    NearestSearch { index: 0, filter, queries, effort, partitions: Vec::new() }
 }
 
 async fn nearest(

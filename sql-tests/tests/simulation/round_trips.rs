@@ -46,7 +46,7 @@ const SCHEMA: [&str; 20] = [
     "CREATE TABLE visits (shop int, id int GENERATED ALWAYS AS IDENTITY (CACHE 100))
         WITH (shard_by = 'hash(shop)')",
     "CREATE TABLE cards (id serial PRIMARY KEY, shop int) WITH (shard_by = 'hash(shop)')",
-    "CREATE TABLE days (shop int, day int, PRIMARY KEY (shop, day)) PARTITION BY RANGE (day)
+    "CREATE TABLE days (shop int, day int, n int, PRIMARY KEY (shop, day)) PARTITION BY RANGE (day)
         WITH (shard_by = 'hash(shop)')",
     "CREATE TABLE past_days PARTITION OF days FOR VALUES FROM (MINVALUE) TO (0)",
     "CREATE TABLE other_days PARTITION OF days DEFAULT",
@@ -65,6 +65,8 @@ const OF_ONE_TENANT: &[Operation] = &[
     (1, true, &["INSERT INTO sales VALUES ($shop, $n, 1, 1)"]),
     (1, true, &["INSERT INTO visits VALUES ($shop)"]),
     (1, true, &["INSERT INTO days VALUES ($shop, $n)"]),
+    (1, true, &["INSERT INTO days VALUES ($shop, $n), ($shop, -100 - $n)"]),
+    (1, true, &["UPDATE days SET n = 1 WHERE shop = $shop"]),
     (1, false, &["SELECT * FROM days WHERE shop = $shop AND day = -1"]),
     (1, false, &["SELECT count(*) FROM days WHERE shop = $shop"]),
     (1, false, &["SELECT sold FROM shops WHERE shop = $shop"]),
@@ -185,7 +187,9 @@ const WRITES_WITH_LOOKUPS: [&str; 2] = [
     "UPDATE sales s SET n = n + random()::int * 0 FROM tills t WHERE t.shop = 9 - s.shop AND s.n IN (2, 3, 4)",
 ];
 
-const IN_BULK: [&str; 3] = [
+const IN_BULK: [&str; 5] = [
+    "UPDATE days SET n = 2",
+    "DELETE FROM days WHERE n IS NULL OR n > 0",
     "INSERT INTO audit SELECT shop, n FROM sales",
     "UPDATE sales SET n = n + 1",
     "DELETE FROM sales WHERE n > 0",

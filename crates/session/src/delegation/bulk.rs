@@ -39,7 +39,8 @@ pub(super) fn can_run_in_parts(session: &Session, plan: &PreparedPlan) -> bool {
         bound => matches!(bound, BoundWrite::Delete(_)),
     };
     stays
-        && write.bound.table().family.is_none()
+        // A child can have another placement than its parent.
+        && (write.bound.table().family.is_none() || write.bound.table().is_partitioned())
         && table.group().is_some()
         && write.bound.returning().is_none()
         && !plan.access.code.is_any()

@@ -17,20 +17,20 @@ use super::{
 };
 use crate::{
     plans::plan::PreparedPlan, read::copies::may_read_copies, session::Session,
-    transaction::delegated::Part, write::related,
+    transaction::delegated::Part, write::connected,
 };
 
 /// True if no constraint of the table looks at another shard, where a part may be running.
 pub(super) fn has_local_constraints(session: &Session, table: &Table) -> bool {
-    let related = related(&session.catalog(), table);
-    let all = || related.iter().chain([&table.descriptor]);
-    let has_remote_keys = all().any(|child| {
+    let catalog = session.catalog();
+    let all = connected(&catalog, table.members());
+    let has_remote_keys = all.values().any(|child| {
         child.foreign_keys.iter().any(|key| {
-            let parent = all().find(|it| it.oid == key.parent);
+            let parent = all.get(&key.parent);
             parent.is_some_and(|it| it.primary_copy().is_none() && crosses_shards(child, key, it))
         })
     });
-    !has_remote_keys && table.descriptor.global_indexes().next().is_none()
+    !has_remote_keys && table.members().all(|it| it.descriptor.global_indexes().next().is_none())
 }
 
 /// Returns the answer of each shard, or `None` if the gateway must run the statements. `values_of`

@@ -23,7 +23,7 @@ use crate::{
     read::fast::primary_key,
     row_executor::shard_of_query,
     session::Session,
-    write::parts::PartPlan,
+    write::{is_fast, parts::PartPlan},
 };
 
 /// A routine that computes longer before its first table stays in the gateway. A debug build is
@@ -100,7 +100,10 @@ pub(super) fn takes_several_requests(plan: &PreparedPlan) -> bool {
             let stays = |it: &RowPlan| it.is_promising && !it.runs_in_shard && !it.is_one_lookup;
             query.locks_rows() || query.rows.as_ref().is_some_and(|it| stays(&it.plan))
         }
-        Plan::Write(write) => write.read().is_ok(),
+        Plan::Write(write) => {
+            // Only a write to one partition commits with its request.
+            write.read().is_ok() || write.bound.table().family.is_some() && !is_fast(&write.bound)
+        }
         Plan::Parts(_) => true,
         _ => runs_block(plan),
     }

@@ -295,7 +295,7 @@ pub(crate) fn bound_by(
             fires: state.fires_triggers,
             is_row_wise: state.is_row_wise
                 || plan.query().is_some_and(|it| it.locks_rows() && it.has_effects())
-                || matches!(&plan, Plan::Parts(it) if it.writes().any(|it| it.bound.table().family.is_some())),
+                || matches!(&plan, Plan::Parts(it) if it.routes_each_row()),
             moves_rows: false,
             ranks_text: binder.ranks_text,
         },

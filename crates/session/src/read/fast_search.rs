@@ -20,7 +20,7 @@ use cortex_planner::{
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, SqlType, TableDescriptor, ValueError,
-    client::Row,
+    client::{RequestContext, Row},
     key::row_key_header,
     row::{self, apart::SkippedColumns},
     vector::{NearestRequest, NearestSearch, Neighbor, SearchEffort, VectorEngine},
@@ -110,19 +110,33 @@ pub(crate) async fn search_rows(
     Ok(Some(output(fast, rows, (*offset, wanted.rows), &wanted.parameters, parameters, &eval)?))
 }
 
-pub(super) async fn find(
-    reads: &Reads<'_>,
-    fast: &FastSearch,
-    wanted: &Wanted,
-    asked: &mut Vec<Asked>,
-) -> Result<Vec<Found>, PgError> {
-    let nearest = Nearest {
+pub(super) fn nearest_of(fast: &FastSearch) -> Nearest<'_> {
+    Nearest {
         index: fast.index,
         filter: fast.filter.as_ref(),
         with_ties: fast.needs_ties(),
         may_lack_vector: fast.may_lack_vector,
         key_header: row_key_header(&fast.table.descriptor),
-    };
+    }
+}
+
+pub(super) fn search_context(
+    reads: &Reads<'_>,
+    skipped_columns: SkippedColumns,
+    wanted: &Wanted,
+) -> RequestContext {
+    let mut context = RequestContext { skipped_columns, ..reads.read_base() };
+    context.rekey_check.take_if(|_| wanted.shards.len() == 1);
+    context
+}
+
+async fn find(
+    reads: &Reads<'_>,
+    fast: &FastSearch,
+    wanted: &Wanted,
+    asked: &mut Vec<Asked>,
+) -> Result<Vec<Found>, PgError> {
+    let nearest = nearest_of(fast);
     let engine = VectorEngine::of(&fast.table.descriptor, fast.index);
     let effort = |shards: usize| reads.settings.search_effort(engine, shards);
     let skipped = SkippedColumns::ALL.except(fast.read.iter().copied());
@@ -138,9 +152,7 @@ pub(crate) async fn find_nearest(
     effort: &(dyn Fn(usize) -> SearchEffort + Send + Sync),
     asked: &mut Vec<Asked>,
 ) -> Result<Vec<Found>, PgError> {
-    let (mut context, shards) = (reads.read_base(), reads.readers());
-    context.skipped_columns = skipped;
-    context.rekey_check.take_if(|_| wanted.shards.len() == 1);
+    let (context, shards) = (search_context(reads, skipped, wanted), reads.readers());
     let ask = |shard: ShardId, search: NearestSearch| {
         let (context, table) = (context.clone(), table.clone());
         async move {

@@ -1,22 +1,27 @@
-//! Runs a vector or BM25 search in the indexes of a table's partitions, and merges their rows.
+//! Runs a vector or BM25 search on a partitioned table. Each shard merges the rows of its partitions.
+
+use std::collections::BTreeMap;
 
 use cortex_errors::PgError;
 use cortex_functions::session::EvalContext;
 use cortex_planner::{
     bind::fast_search::FastSearch,
-    catalog::family::{Family, Member},
-    operators::nearest::{Asked, Found, Wanted},
-    route::{partitions::members_for_scalar, shards_for_scalar},
+    catalog::family::Family,
+    operators::nearest::{self, Asked, Found, Ranker, Wanted},
+    route::partitions::members_for_scalar,
 };
-use cortex_shard_api::{cross_shard::partial_row, row};
-use futures::future::try_join_all;
+use cortex_shard_api::{
+    ShardId,
+    centroids::LISTS_STRATEGY,
+    cross_shard::partial_row,
+    row::{self, apart::SkippedColumns},
+    vector::{NearestRequest, NearestSearch, SearchedPartition, VectorEngine},
+};
 
-use super::fast_search::find;
+use super::fast_search::{nearest_of, search_context};
 use crate::session::reads::Reads;
 
-/// The partitions that are searched at once. Only the nearest rows are kept between the rounds.
-const CONCURRENT_MAX: usize = 64;
-
+/// Returns the nearest rows, encoded as rows of the root.
 pub(super) async fn find_in_partitions(
     reads: &Reads<'_>,
     (fast, family): (&FastSearch, &Family),
@@ -24,52 +29,44 @@ pub(super) async fn find_in_partitions(
     eval: &EvalContext,
     asked: &mut Vec<Asked>,
 ) -> Result<Vec<Found>, PgError> {
-    let mut searched =
-        members_for_scalar(&fast.table, fast.filter.as_ref(), &wanted.parameters, eval);
-    // The root has no rows, but its shards reject an outdated list of partitions.
-    searched.push(0);
-    let (mut nearest, mut is_cut_short) = (Vec::new(), false);
-    for round in searched.chunks(CONCURRENT_MAX) {
-        let searches =
-            round.iter().map(|at| find_in(reads, (fast, &family.members[*at]), wanted, eval));
-        for (found, shards) in try_join_all(Vec::from_iter(searches)).await? {
-            asked.extend(shards);
-            is_cut_short |= matches!(found, Found::CutShort { .. });
-            match found {
-                Found::Rows(rows) | Found::CutShort { rows, .. } => nearest.extend(rows),
-                Found::Unknown => return Ok(vec![Found::Unknown]),
+    let (root, centroids) = (&family.root().descriptor, &*reads.gateway.centroids);
+    let engine = VectorEngine::of(root, fast.index);
+    let effort = |shards: usize| reads.settings.search_effort(engine, shards);
+    let (n_shards, mut partitions) = (wanted.shards.len(), BTreeMap::new());
+    let mut skipped = SkippedColumns::ALL;
+    for at in members_for_scalar(&fast.table, fast.filter.as_ref(), &wanted.parameters, eval) {
+        let member = &family.members[at];
+        let Some(mut partition) = fast.in_member(member) else { return Ok(vec![Found::Unknown]) };
+        if n_shards > 1 {
+            let index = (&*partition.table, partition.index);
+            partition.ranked = centroids.rank(index, wanted.vector.elements(), effort(n_shards));
+        }
+        skipped = skipped.except(member.positions(&fast.read));
+        partitions.insert(at, partition);
+    }
+    let (context, shards) = (search_context(reads, skipped, wanted), reads.readers());
+    // The shards are asked even without a partition, because they reject an outdated list.
+    let ask = |shard: ShardId, search: NearestSearch| {
+        let partitions: Vec<SearchedPartition> = partitions.values().cloned().collect();
+        let filter = search.filter.filter(|_| !partitions.is_empty());
+        let search = NearestSearch { partitions, filter, ..search };
+        let request = NearestRequest { context: context.clone(), table: root.clone(), search };
+        async move { Ok::<_, PgError>(shards.get(shard)?.nearest(request).await?) }
+    };
+    let wanted = std::slice::from_ref(wanted);
+    let mut found = nearest::find(nearest_of(fast), wanted, &effort, ask, asked).await?;
+    let has_lists = n_shards > 1 && asked.iter().any(|it| it.statistics.strategy == LISTS_STRATEGY);
+    if let Some(Found::Rows(rows) | Found::CutShort { rows, .. }) = found.first_mut() {
+        for stored in rows.iter_mut().map(|it| &mut it.row) {
+            let at = family.member_of_key(&stored.key);
+            let (member, whole) = (&family.members[at], &fast.table.descriptor);
+            let read = member.positions(&fast.read);
+            let values = row::decode_columns(&member.table.descriptor, &stored.value, &read)?;
+            stored.value = row::encode(whole, &partial_row(whole, &fast.read, &values)).into();
+            if let Some(partition) = partitions.get(&at).filter(|_| has_lists) {
+                centroids.note_search((&partition.table, partition.index));
             }
         }
-        nearest.sort_by(|left, right| left.distance.total_cmp(&right.distance));
-        // Further sort keys decide among the rows that tie with the last one.
-        if let Some(last) = nearest.get(wanted.rows.saturating_sub(1)).map(|it| it.distance) {
-            nearest.retain(|it| it.distance.total_cmp(&last).is_le());
-        }
     }
-    Ok(vec![match nearest.len() < wanted.rows {
-        true if is_cut_short => Found::CutShort { rows: nearest, wanted: wanted.rows },
-        true if fast.may_lack_vector => Found::Unknown,
-        _ => Found::Rows(nearest),
-    }])
-}
-
-/// Returns the rows of one member, encoded as rows of the root.
-async fn find_in(
-    reads: &Reads<'_>,
-    (fast, member): (&FastSearch, &Member),
-    wanted: &Wanted,
-    eval: &EvalContext,
-) -> Result<(Found, Vec<Asked>), PgError> {
-    let (root, table, mut asked) = (&fast.table.descriptor, &member.table.descriptor, Vec::new());
-    let Some(own) = fast.in_member(member) else { return Ok((Found::Unknown, asked)) };
-    let shards = shards_for_scalar(table, own.filter.as_ref(), &wanted.parameters, eval);
-    let wanted = Wanted { shards, ..wanted.clone() };
-    let mut found = find(reads, &own, &wanted, &mut asked).await?.pop().unwrap_or(Found::Unknown);
-    if let Found::Rows(rows) | Found::CutShort { rows, .. } = &mut found {
-        for stored in rows.iter_mut().map(|it| &mut it.row) {
-            let values = row::decode_columns(table, &stored.value, &own.read)?;
-            stored.value = row::encode(root, &partial_row(root, &fast.read, &values)).into();
-        }
-    }
-    Ok((found, asked))
+    Ok(found)
 }

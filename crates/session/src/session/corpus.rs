@@ -14,7 +14,7 @@ use cortex_shard_api::{
     bm25::CorpusCounts,
     client::Arbiter,
     client::RequestContext,
-    vector::{NearestQuery, NearestRequest, NearestSearch, SearchEffort},
+    vector::{NearestQuery, NearestRequest, NearestSearch, SearchEffort, SearchedPartition},
 };
 use cortex_system_catalog::functions::wait_for;
 use futures::future::try_join_all;
@@ -66,20 +66,19 @@ impl Corpus {
             other,
             ranked: None,
         }];
-        let search =
-            NearestSearch { index, filter: None, queries, effort: SearchEffort::default() };
-        let mut requests = Vec::new();
         // The documents of all partitions form one corpus.
         let whole = self.catalog.with_partitions(self.catalog.tables[&table.oid].clone())?;
-        for member in whole.family.iter().flat_map(|it| it.leaves()) {
-            if let Some(Arbiter::Index(index)) = member.own_index(&whole, Arbiter::Index(index)) {
-                let (table, search) =
-                    (member.table.descriptor.clone(), NearestSearch { index, ..search.clone() });
-                requests.push(NearestRequest { context: self.context.clone(), table, search });
-            }
-        }
-        requests.push(NearestRequest { context: self.context.clone(), table, search });
-        let counts = wait_for(count(self.shards.clone(), requests), None, stop)
+        let partitions = whole.family.iter().flat_map(|it| it.leaves()).filter_map(|member| {
+            let Arbiter::Index(index) = member.own_index(&whole, Arbiter::Index(index))? else {
+                return None;
+            };
+            let table = member.table.descriptor.clone();
+            Some(SearchedPartition { table, index, filter: None, ranked: None })
+        });
+        let (partitions, effort) = (partitions.collect(), SearchEffort::default());
+        let search = NearestSearch { index, filter: None, queries, effort, partitions };
+        let request = NearestRequest { context: self.context.clone(), table, search };
+        let counts = wait_for(count(self.shards.clone(), request), None, stop)
             .ok_or_else(|| {
                 ValueError::new(ValueErrorKind::QueryCanceled, "the statement has ended")
             })?
@@ -99,15 +98,12 @@ impl Corpus {
 }
 
 /// Sums the statistics of all shards of the table, even if the statement reads only one.
-async fn count(shards: Shards, requests: Vec<NearestRequest>) -> Result<CorpusCounts, PgError> {
-    let (shards, mut asked) = (&shards, Vec::new());
-    for request in &requests {
-        for shard in route::shards_for_scalar(&request.table, None, &[], &EvalContext::default()) {
-            asked.push(async move {
-                Ok::<_, PgError>(shards.get(shard)?.nearest(request.clone()).await?)
-            });
-        }
-    }
+async fn count(shards: Shards, request: NearestRequest) -> Result<CorpusCounts, PgError> {
+    let (shards, request) = (&shards, &request);
+    let all = route::shards_for_scalar(&request.table, None, &[], &EvalContext::default());
+    let asked = Vec::from_iter(all.into_iter().map(|shard| async move {
+        Ok::<_, PgError>(shards.get(shard)?.nearest(request.clone()).await?)
+    }));
     let (answers, mut sum) = (try_join_all(asked).await?, CorpusCounts::default());
     answers.iter().flatten().flat_map(|it| &it.statistics.corpus).for_each(|it| sum.add(it));
     Ok(sum)

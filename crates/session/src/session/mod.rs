@@ -346,7 +346,8 @@ impl Session {
             qualified.as_deref().or(value),
             local,
         )?;
-        if let (Some(_), Some(why)) = (value, without_effect(name)) {
+        // Every dump sets `default_tablespace` to the empty string.
+        if let (Some(_), Some(why)) = (value.filter(|it| !it.is_empty()), without_effect(name)) {
             self.notices.notice(format!("parameter \"{name}\" has no effect"), why, None);
         }
         if name.eq_ignore_ascii_case("synchronous_commit")

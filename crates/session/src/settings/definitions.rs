@@ -139,7 +139,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("data_directory_mode", "0700", Kind::ReadOnly("integer"), "Shows the mode that replication clients give to their directories."),
     reported("DateStyle", "ISO, MDY", Kind::DateStyle, "Sets the display format for date and time values."),
     setting("default_table_access_method", "heap", Kind::Only(&["heap"], "Tables have one access method."), "Sets the default table access method for new tables."),
-    setting("default_tablespace", "", Kind::Only(&[""], "There are no tablespaces."), "Sets the default tablespace to create tables and indexes in."),
+    setting("default_tablespace", "", Kind::Text, "Sets the default tablespace to create tables and indexes in."),
     setting("default_text_search_config", "pg_catalog.english", Kind::TextSearchConfig, "Sets default text search configuration."),
     setting("default_transaction_deferrable", "off", Kind::Bool, "Sets the default deferrable status of new transactions."),
     setting("default_transaction_isolation", "read committed", Kind::Isolation, "Sets the transaction isolation level of each new transaction."),

@@ -74,6 +74,12 @@ pub(super) fn has_cursor_on(session: &Session, table: Oid) -> bool {
 pub(crate) fn may_move_cursor_rows(session: &Session, plan: &Plan) -> bool {
     let may_move = |write: &BoundWrite| {
         let (table, has_cursor) = (&write.table().descriptor, |it| has_cursor_on(session, it));
+        // Each member has its own keys and references.
+        if write.table().family.is_some()
+            && matches!(write, BoundWrite::Update(_) | BoundWrite::Delete(_) | BoundWrite::Merge(_))
+        {
+            return session.names().has_cursor(|_| true);
+        }
         let is_key = |at| table.locating_columns().any(|it| it == at);
         if may_assign(write, &is_key) && has_cursor(table.oid) {
             return true;

@@ -30,6 +30,7 @@ pub(super) async fn attempt_delete(
     let (mut found, mut first) = (source(session, query, run, true).await?, Vec::new());
     let is_plain = !run.returning
         && run.parts.is_none()
+        && run.members.is_none()
         && run.table.referenced_by.is_empty()
         && session.readers.is_none()
         && !has_cursor_on(session, run.table.oid)

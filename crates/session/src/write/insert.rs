@@ -14,8 +14,9 @@ use futures::{StreamExt, future::BoxFuture, poll, stream::FuturesOrdered};
 
 use super::{
     defaults::{RowMaker, single_row},
-    outgoing::Outgoing,
-    request::{Attempt, Part, WriteRun, Written},
+    members::MemberRuns,
+    outgoing::Batch,
+    request::{Attempt, Part, WriteRun, Written, write_to},
     source::source,
     window::Window,
 };
@@ -113,13 +114,8 @@ pub(crate) struct InsertSender {
     /// Set for clauses such as `DO UPDATE SET token = gen_random_uuid()`. A request carries one
     /// value of the expression, so it must contain one row.
     for_each_row: Option<BoundConflict>,
-    /// An entry remains after its rows are sent, because a shard with several requests needs a
-    /// final one.
-    pending: BTreeMap<Destination, Outgoing<Row>>,
-    /// The partitions that have received rows.
-    runs: BTreeMap<usize, Arc<WriteRun>>,
-    /// The size of the rows in `pending`.
-    n_bytes: usize,
+    pending: BTreeMap<ShardId, Batch<Row>>,
+    runs: MemberRuns,
     windows: BTreeMap<ShardId, Window>,
     /// Dropping a future cancels its request. Until then, the shard starts no other request of the
     /// transaction.
@@ -132,18 +128,13 @@ pub(crate) struct InsertSender {
     retry: bool,
 }
 
-/// A shard, and a position in `Family::members`. That of a plain table is 0.
-type Destination = (ShardId, usize);
-
-/// Limit on the rows that wait for many partitions.
-const PENDING_BYTES_MAX: usize = 64 << 20;
-
-/// A shard's response, with the request's context and the positions of its rows.
+/// A shard's response, with the request's context.
 struct Answer {
-    to: Destination,
+    shard: ShardId,
     context: RequestContext,
-    places: Vec<usize>,
-    outcome: Result<WriteOutcome, ShardError>,
+    /// For each write, its member and the positions of its rows.
+    sent: Vec<(usize, Vec<usize>)>,
+    outcomes: Result<Vec<WriteOutcome>, ShardError>,
 }
 
 impl InsertSender {
@@ -152,8 +143,7 @@ impl InsertSender {
             on_conflict,
             for_each_row: None,
             pending: BTreeMap::new(),
-            runs: BTreeMap::new(),
-            n_bytes: 0,
+            runs: MemberRuns::default(),
             windows: BTreeMap::new(),
             answers: FuturesOrdered::new(),
             affected: 0,
@@ -169,22 +159,18 @@ impl InsertSender {
         run: &WriteRun,
         mut row: Row,
     ) -> Result<(), PgError> {
-        let to = match &run.members {
-            None => (key::shard_of_row(&run.table, &row), 0),
-            Some(members) => {
-                let Some(at) = members.route(run, &row)? else {
-                    self.await_answers(scope, run).await?;
-                    return Err(Box::pin(members.refuse(scope, run, &row)).await);
-                };
-                let new_run = || Arc::new(members.run(run, at, scope.transaction.as_ref()));
-                row = members.get(at).own_row(row, None);
-                (key::shard_of_row(&self.runs.entry(at).or_insert_with(new_run).table, &row), at)
-            }
-        };
-        let rows = self.pending.entry(to).or_default();
-        self.n_bytes -= rows.bytes;
-        rows.push(row, run.returning);
-        self.n_bytes += rows.bytes;
+        let mut member = 0;
+        if let Some(members) = &run.members {
+            let Some(at) = members.route(run, &row)? else {
+                self.await_answers(scope, run).await?;
+                return Err(Box::pin(members.refuse(scope, run, &row)).await);
+            };
+            (member, row) = (at, members.get(at).own_row(row, None));
+        }
+        let own = self.runs.add(run, member, scope.transaction.as_ref());
+        let shard = key::shard_of_row(&own.table, &row);
+        let batch = self.pending.entry(shard).or_default();
+        let rows = batch.push(member, row, run.returning);
         if run.returning {
             rows.places.push(self.pushed);
         }
@@ -194,17 +180,9 @@ impl InsertSender {
             self.on_conflict = conflict(bound, run);
         }
         self.pushed += 1;
-        let due = match rows.is_full() || self.for_each_row.is_some() {
-            true => Some(to),
-            false if run.members.is_some() && self.n_bytes > PENDING_BYTES_MAX => {
-                self.pending.iter().max_by_key(|it| it.1.bytes).map(|it| *it.0)
-            }
-            false => None,
-        };
-        if let Some(to) = due {
-            let rows = std::mem::take(self.pending.entry(to).or_default());
-            self.n_bytes -= rows.bytes;
-            self.send_rows(scope, run, to, rows, Part::More).await?;
+        if batch.is_full() || self.for_each_row.is_some() {
+            let batch = batch.take();
+            self.send_rows(scope, run, shard, batch, Part::More).await?;
             if scope.has_many_checks(run) {
                 self.await_answers(scope, run).await?;
                 scope.run_remote_checks().await?;
@@ -218,40 +196,39 @@ impl InsertSender {
         &mut self,
         scope: &mut Scope<'_>,
         run: &WriteRun,
-        to @ (shard, member): Destination,
-        rows: Outgoing<Row>,
+        shard: ShardId,
+        Batch { tables, bytes, .. }: Batch<Row>,
         part: Part,
     ) -> Result<(), PgError> {
-        let own = self.runs.get(&member).cloned();
-        let own = own.as_deref().unwrap_or(run);
-        while self.windows.get(&shard).is_some_and(|it| !it.admits(rows.bytes)) {
+        while self.windows.get(&shard).is_some_and(|it| !it.admits(bytes)) {
             self.next_answer(scope, run).await?;
         }
-        let Outgoing { items: rows, places, bytes, .. } = rows;
-        let on_conflict = match &run.members {
-            Some(members) => members.conflict(member, &self.on_conflict)?,
-            None => self.on_conflict.clone(),
-        };
-        let op = WriteOp::Insert { rows, on_conflict };
-        if part == Part::Only {
-            let outcome = scope.send_request(own, shard, op, part).await?;
-            self.add(run.outcome_of(member, outcome), places);
-            return Ok(());
+        let (mut ops, mut sent) = (Vec::new(), Vec::new());
+        for (member, rows) in tables {
+            let on_conflict = match &run.members {
+                Some(members) => members.conflict(member, &self.on_conflict)?,
+                None => self.on_conflict.clone(),
+            };
+            let (own, op) =
+                (self.runs.get(run, member), WriteOp::Insert { rows: rows.items, on_conflict });
+            if part == Part::Only {
+                let outcome = scope.send_request(own, shard, op, part).await?;
+                self.add(run.outcome_of(member, outcome), rows.places);
+                return Ok(());
+            }
+            ops.push((own, op));
+            sent.push((member, rows.places));
         }
-        let mut request = scope.write_request(own, shard, op, part).await?;
-        let client = scope.gateway.shards.get(shard)?;
         // The checks for global keys need each answer before more of them accumulate.
-        request.context.is_queued =
-            (part == Part::More && !own.has_global_index()).then(Arc::default);
-        self.windows
-            .entry(shard)
-            .or_default()
-            .note_request(bytes, request.context.is_queued.clone());
+        let may_queue = part == Part::More && !ops.iter().any(|it| it.0.has_global_index());
+        let mut requests = scope.write_requests(shard, ops, part).await?;
+        requests[0].context.is_queued = may_queue.then(Arc::default);
+        let (context, client) = (requests[0].context.clone(), scope.gateway.shards.get(shard)?);
+        self.windows.entry(shard).or_default().note_request(bytes, context.is_queued.clone());
         let deadlocks = scope.gateway.deadlocks.clone();
         self.answers.push_back(Box::pin(async move {
-            let context = request.context.clone();
-            let outcome = deadlocks.watch(&context, client.write(request)).await;
-            Answer { to, context, places, outcome }
+            let outcomes = deadlocks.watch(&context, write_to(&*client, requests)).await;
+            Answer { shard, context, sent, outcomes }
         }));
         // On a transaction's first shard, a lock wait has no time limit. Lock nothing else
         // meanwhile, or two transactions could deadlock undetected.
@@ -303,14 +280,16 @@ impl InsertSender {
         run: &WriteRun,
         answer: Answer,
     ) -> Result<(), PgError> {
-        let Answer { to: (shard, member), context, places, outcome } = answer;
+        let Answer { shard, context, sent, outcomes } = answer;
         self.windows.entry(shard).or_default().note_answer();
-        if outcome.is_err() {
+        if outcomes.is_err() {
             self.answers.clear();
         }
-        let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
-        let own = self.runs.get(&member).map_or(run, |it| it);
-        self.add(run.outcome_of(member, scope.note_outcome(own, shard, outcome)), places);
+        let outcomes = outcomes.map_err(|error| scope.lock_error(shard, &context, error))?;
+        for ((member, places), outcome) in sent.into_iter().zip(outcomes) {
+            let outcome = scope.note_outcome(self.runs.get(run, member), shard, outcome);
+            self.add(run.outcome_of(member, outcome), places);
+        }
         Ok(())
     }
 
@@ -332,15 +311,9 @@ impl InsertSender {
         run: &WriteRun,
     ) -> Result<Attempt, PgError> {
         let mut pending = std::mem::take(&mut self.pending);
-        pending.retain(|(_, member), rows| {
-            !rows.items.is_empty()
-                || self.runs.get(member).map_or(run, |it| it).needs_last_request()
-        });
-        scope.refuse_several(pending.keys().map(|it| it.0))?;
-        let only = pending.len() == 1 && scope.transaction.is_none();
-        let part = if only { Part::Only } else { Part::Last };
-        for (to, rows) in pending {
-            self.send_rows(scope, run, to, rows, part).await?;
+        let part = self.runs.keep_last(scope, run, &mut pending)?;
+        for (shard, batch) in pending {
+            self.send_rows(scope, run, shard, batch, part).await?;
         }
         self.await_answers(scope, run).await?;
         if self.retry {

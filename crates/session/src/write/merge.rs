@@ -9,6 +9,7 @@ use cortex_row_executor::identity;
 use cortex_shard_api::{
     Datum,
     client::{OnConflict, Row},
+    row,
 };
 
 use super::{
@@ -21,6 +22,9 @@ use super::{
 };
 use crate::{plans::plan::WritePlan, session::Session};
 
+/// Smaller batches of the query are joined.
+const GATHERED_BYTES: usize = 1 << 20;
+
 pub(super) async fn attempt_merge(
     session: &mut Session,
     merge: &BoundMerge,
@@ -29,7 +33,16 @@ pub(super) async fn attempt_merge(
 ) -> Result<Attempt, PgError> {
     let mut found = source(session, plan.read()?, run, true).await?;
     let (mut changed, mut affected) = (KeySet::default(), 0);
-    while let Some(rows) = found.next_rows(session).await? {
+    let mut has_more = true;
+    while has_more {
+        // Each partition returns its own batch, and must not cost its own request.
+        let (mut rows, mut n_bytes) = (Vec::new(), 0);
+        while has_more && n_bytes < GATHERED_BYTES {
+            let more = found.next_rows(session).await?;
+            has_more = more.is_some();
+            n_bytes += more.iter().flatten().map(|it| row::estimated_size(it)).sum::<usize>();
+            rows.extend(more.into_iter().flatten());
+        }
         let mut by_action = vec![Vec::new(); merge.actions.len()];
         for row in rows {
             by_action[checked_action(merge, &row, &mut changed)?].push(row);

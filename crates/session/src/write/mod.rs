@@ -78,7 +78,7 @@ use cortex_shard_api::{Datum, ShardId, SqlType, TableDescriptor, row::apart::Ski
 
 pub(crate) use self::{
     insert::InsertSender,
-    related::related,
+    related::{connected, related},
     request::{Attempt, WriteRun},
 };
 use self::{

@@ -16,7 +16,16 @@ pub(super) const BYTES_PER_REQUEST: usize = 8 << 20;
 /// A row that DELETE returns counts as a large one.
 const DELETED_ROW_BYTES: usize = 32 << 10;
 
-/// The buffered rows for one shard.
+/// The buffered rows for one shard, which one request sends.
+pub(super) struct Batch<T> {
+    /// By ascending position in `Family::members`. That of a plain table is 0. An entry remains after
+    /// its rows are sent, because a table with several requests may need a final one.
+    pub tables: Vec<(usize, Outgoing<T>)>,
+    pub bytes: usize,
+    is_full: bool,
+}
+
+/// The buffered rows for one table on one shard.
 pub(super) struct Outgoing<T> {
     pub items: Vec<T>,
     /// For each row, the values of joined tables that RETURNING needs.
@@ -90,5 +99,39 @@ impl<T: Item> Outgoing<T> {
 impl<T> Default for Outgoing<T> {
     fn default() -> Outgoing<T> {
         Outgoing { items: Vec::new(), joined: Vec::new(), places: Vec::new(), bytes: 0 }
+    }
+}
+
+impl<T: Item> Batch<T> {
+    /// Adds a row, and returns the buffer of its table.
+    pub fn push(&mut self, member: usize, item: T, returning: bool) -> &mut Outgoing<T> {
+        let at = self.tables.binary_search_by_key(&member, |it| it.0).unwrap_or_else(|at| {
+            self.tables.insert(at, (member, Outgoing::default()));
+            at
+        });
+        let rows = &mut self.tables[at].1;
+        self.bytes -= rows.bytes;
+        rows.push(item, returning);
+        self.bytes += rows.bytes;
+        self.is_full |= rows.is_full() || self.bytes >= BYTES_PER_REQUEST;
+        rows
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Removes and returns the rows.
+    pub fn take(&mut self) -> Batch<T> {
+        let filled = self.tables.iter_mut().filter(|it| !it.1.items.is_empty());
+        let tables = filled.map(|(member, rows)| (*member, std::mem::take(rows))).collect();
+        self.is_full = false;
+        Batch { tables, bytes: std::mem::take(&mut self.bytes), is_full: false }
+    }
+}
+
+impl<T> Default for Batch<T> {
+    fn default() -> Batch<T> {
+        Batch { tables: Vec::new(), bytes: 0, is_full: false }
     }
 }

@@ -81,6 +81,15 @@ impl PartsPlan {
         })
     }
 
+    /// True if the statement's last requests would have to reach each member of a family: with
+    /// several parts, or with foreign keys.
+    pub fn routes_each_row(&self) -> bool {
+        let families = self.writes().filter_map(|it| it.bound.table().family.as_ref());
+        families.flat_map(|it| &it.members).map(|it| &it.table.descriptor).any(|it| {
+            self.parts.len() > 1 || !it.foreign_keys.is_empty() || !it.referenced_by.is_empty()
+        })
+    }
+
     /// Returns the columns that the client receives.
     pub fn columns(&self) -> Option<Arc<[OutputColumn]>> {
         match &self.parts[self.main] {

@@ -9,7 +9,7 @@ use cortex_errors::PgError;
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardError, ShardId, SqlType, TableDescriptor,
-    client::{RequestContext, Row, WriteOp, WriteOutcome, WriteRequest},
+    client::{RequestContext, Row, ShardClient, WriteOp, WriteOutcome, WriteRequest},
     cross_shard,
     descriptor::Placement,
     removals::RemovalKind,
@@ -132,6 +132,19 @@ impl Written {
     }
 }
 
+/// Sends the writes of one statement to a shard, in one request.
+pub(super) async fn write_to(
+    client: &dyn ShardClient,
+    mut requests: Vec<WriteRequest>,
+) -> Result<Vec<WriteOutcome>, ShardError> {
+    if requests.len() == 1
+        && let Some(only) = requests.pop()
+    {
+        return Ok(vec![client.write(only).await?]);
+    }
+    client.write_all(requests).await
+}
+
 impl Scope<'_> {
     /// Sends an operation to one shard and returns its response. An autocommit request can be
     /// cancelled only while it waits for a lock. After that, the session waits for its outcome.
@@ -177,6 +190,32 @@ impl Scope<'_> {
         Ok(outcome)
     }
 
+    /// Like `send_request`, for the operations on several tables. The last outcome is `Retry` if some
+    /// are missing.
+    pub(super) async fn send_requests(
+        &mut self,
+        shard: ShardId,
+        mut ops: Vec<(&WriteRun, WriteOp)>,
+        part: Part,
+    ) -> Result<Vec<WriteOutcome>, PgError> {
+        if ops.len() == 1
+            && let Some((run, op)) = ops.pop()
+        {
+            return Ok(vec![self.send_request(run, shard, op, part).await?]);
+        }
+        let runs = Vec::from_iter(ops.iter().map(|it| it.0));
+        let requests = Box::pin(self.write_requests(shard, ops, part)).await?;
+        let (context, client) = (requests[0].context.clone(), self.gateway.shards.get(shard)?);
+        let result = self.gateway.deadlocks.watch(&context, client.write_all(requests)).await;
+        let outcomes = result.map_err(|error| self.lock_error(shard, &context, error))?;
+        let noted = runs.iter().zip(outcomes).map(|(run, it)| self.note_outcome(run, shard, it));
+        let outcomes = Vec::from_iter(noted);
+        if self.has_many_checks(runs[0]) {
+            Box::pin(self.run_remote_checks()).await?;
+        }
+        Ok(outcomes)
+    }
+
     // A `dyn` future ends the recursion.
     fn send_again<'a>(
         &'a mut self,
@@ -215,8 +254,21 @@ impl Scope<'_> {
         outcome
     }
 
+    pub(super) async fn write_requests(
+        &mut self,
+        shard: ShardId,
+        ops: Vec<(&WriteRun, WriteOp)>,
+        part: Part,
+    ) -> Result<Vec<WriteRequest>, PgError> {
+        let mut requests = Vec::with_capacity(ops.len());
+        for (run, op) in ops {
+            requests.push(self.write_request(run, shard, op, part).await?);
+        }
+        Ok(requests)
+    }
+
     /// Builds the request. It includes the transaction unless it autocommits.
-    pub(super) async fn write_request(
+    async fn write_request(
         &mut self,
         run: &WriteRun,
         shard: ShardId,

@@ -20,8 +20,9 @@ use futures::future::join_all;
 use super::{
     cursor_moves::{Fate, has_cursor_on, note_fate},
     key_set::KeySet,
-    outgoing::{Item, Outgoing},
-    request::{Attempt, Part, WriteRun, Written},
+    members::MemberRuns,
+    outgoing::{Batch, Item},
+    request::{Attempt, Part, WriteRun, Written, write_to},
     source::Source,
 };
 use crate::{
@@ -80,7 +81,7 @@ async fn one_request(
 ) -> Result<Attempt, PgError> {
     let own = run.members.as_ref().map(|members| {
         members
-            .convert_by_key(member, &mut op)
+            .convert(member, &mut op)
             .map(|()| Box::new(members.run(run, member, scope.transaction.as_ref())))
     });
     let own = own.transpose()?;
@@ -142,11 +143,12 @@ async fn write_found<T: Item>(
     if let Some(done) = source.outcome() {
         return Ok(done);
     }
-    let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
+    let mut pending: BTreeMap<ShardId, Batch<T>> = BTreeMap::new();
     let mut seen_keys = KeySet::default();
     let notes_deletes = matches!(to_op(Vec::new()), WriteOp::Delete { .. })
         && has_cursor_on(session, run.table.oid);
-    let mut written = Written::default();
+    let mut sender =
+        FoundSender { run, runs: MemberRuns::default(), to_op, written: Written::default() };
     while let Some(rows) = match first.is_empty() {
         true => source.next_rows(session).await?,
         false => Some(std::mem::take(&mut first)),
@@ -167,14 +169,19 @@ async fn write_found<T: Item>(
             if notes_deletes {
                 note_fate(session, key.clone(), Fate::Deleted);
             }
-            let shard = key::shard_of_key(&run.table, &key);
-            let found = pending.entry(shard).or_default();
+            let (member, table) = run.storing(&key);
+            let shard = key::shard_of_key(table, &key);
+            sender.runs.add(run, member, session.transaction.as_ref());
+            let joined = values.split_off(values.len().saturating_sub(run.joined));
+            let batch = pending.entry(shard).or_default();
+            let found = batch.push(member, to_item(key, version, values), run.returning);
             if run.joined > 0 {
-                found.joined.push(values.split_off(values.len().saturating_sub(run.joined)));
+                found.joined.push(joined);
             }
-            found.push(to_item(key, version, values), run.returning);
-            if !send_if_full(&mut session.scope(), run, shard, found, &to_op, &mut written).await? {
-                let unsent = pending.values().flat_map(|found| &found.items);
+            if batch.is_full()
+                && !sender.send(&mut session.scope(), shard, batch.take(), Part::More).await?
+            {
+                let unsent = pending.values().flat_map(|it| &it.tables).flat_map(|it| &it.1.items);
                 let unsent = unsent.filter_map(Item::key).cloned().collect();
                 Box::pin(lock_remaining(session, run, unsent, rows.collect(), source)).await?;
                 return Ok(Attempt::Retry);
@@ -184,8 +191,8 @@ async fn write_found<T: Item>(
     drop(source);
     // The requests need a new mark, and the statement must be able to start again.
     let may_overlap =
-        written.affected == 0 && session.command.running.is_none() && run.parts.is_none();
-    send_last(&mut session.scope(), run, (pending, may_overlap), to_op, written).await
+        sender.written.affected == 0 && session.command.running.is_none() && run.parts.is_none();
+    sender.finish(&mut session.scope(), pending, may_overlap).await
 }
 
 /// Locks the rows that an attempt has not reached. Otherwise a large statement on a busy table would
@@ -201,115 +208,145 @@ async fn lock_remaining(
         for row in rows {
             keys.push(identity(&row)?.0);
         }
-        let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<(ShardId, usize), Vec<_>> = BTreeMap::new();
         for key in keys.drain(..) {
-            by_shard
-                .entry(key::shard_of_key(&run.table, &key))
-                .or_default()
-                .push((key, LockRowsRequest::UNSEEN));
+            let (member, table) = run.storing(&key);
+            let group = by_shard.entry((key::shard_of_key(table, &key), member)).or_default();
+            group.push((key, LockRowsRequest::UNSEEN));
         }
-        for (shard, keys) in by_shard {
-            let lock = (LockStrength::NoKeyUpdate, LockWait::Wait);
-            request_locks(session, shard, (&run.table, SkippedColumns::ALL), keys, lock).await?;
+        for ((shard, _), keys) in by_shard {
+            let (table, lock) =
+                (run.storing(&keys[0].0).1, (LockStrength::NoKeyUpdate, LockWait::Wait));
+            request_locks(session, shard, (table, SkippedColumns::ALL), keys, lock).await?;
         }
         let Some(next) = source.next_rows(session).await? else { return Ok(()) };
         rows = next;
     }
 }
 
-/// Sends the buffered rows if they fill a request. Returns false if the statement must be
-/// retried.
-async fn send_if_full<T: Item>(
-    scope: &mut Scope<'_>,
-    run: &WriteRun,
-    shard: ShardId,
-    found: &mut Outgoing<T>,
-    to_op: impl Fn(Vec<T>) -> WriteOp,
-    written: &mut Written,
-) -> Result<bool, PgError> {
-    if !found.is_full() {
-        return Ok(true);
-    }
-    let found = std::mem::take(found);
-    send_found(scope, run, shard, found, to_op, Part::More, written).await
+/// Sends the rows of one UPDATE or DELETE. `to_op` makes the operation for the rows of one table.
+struct FoundSender<'r, F> {
+    run: &'r WriteRun,
+    runs: MemberRuns,
+    to_op: F,
+    written: Written,
 }
 
-/// Sends the final request to each shard that needs one.
-async fn send_last<T: Item>(
-    scope: &mut Scope<'_>,
-    run: &WriteRun,
-    (mut pending, may_overlap): (BTreeMap<ShardId, Outgoing<T>>, bool),
-    to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
-    mut written: Written,
-) -> Result<Attempt, PgError> {
-    pending.retain(|_, found| !found.items.is_empty() || run.needs_last_request());
-    scope.refuse_several(pending.keys().copied())?;
-    let only = pending.len() == 1 && scope.transaction.is_none();
-    let part = if only { Part::Only } else { Part::Last };
-    let has_waited = scope.transaction.as_ref().is_some_and(|it| it.has_met_lock);
-    let n_alone = if may_overlap && !has_waited && pending.len() > 2 { 1 } else { pending.len() };
-    let mut pending = pending.into_iter();
-    for (shard, found) in pending.by_ref().take(n_alone) {
-        if !send_found(scope, run, shard, found, &to_op, part, &mut written).await? {
-            return Ok(Attempt::Retry);
+/// For each write of a request, its member and the values of joined tables.
+type Sent = Vec<(usize, Vec<Vec<Datum>>)>;
+
+/// The writes of a request, each with the run of its table.
+type Writes<'r> = Vec<(&'r WriteRun, WriteOp)>;
+
+impl<F: Sync> FoundSender<'_, F> {
+    /// Sends the final request to each shard that needs one.
+    async fn finish<T: Item>(
+        mut self,
+        scope: &mut Scope<'_>,
+        mut pending: BTreeMap<ShardId, Batch<T>>,
+        may_overlap: bool,
+    ) -> Result<Attempt, PgError>
+    where
+        F: Fn(Vec<T>) -> WriteOp,
+    {
+        let part = self.runs.keep_last(scope, self.run, &mut pending)?;
+        let has_waited = scope.transaction.as_ref().is_some_and(|it| it.has_met_lock);
+        let n_alone =
+            if may_overlap && !has_waited && pending.len() > 2 { 1 } else { pending.len() };
+        let mut pending = pending.into_iter();
+        for (shard, batch) in pending.by_ref().take(n_alone) {
+            if !self.send(scope, shard, batch, part).await? {
+                return Ok(Attempt::Retry);
+            }
         }
+        let is_done =
+            pending.len() == 0 || Box::pin(self.send_together(scope, pending.collect())).await?;
+        Ok(if is_done { Attempt::Done(self.written) } else { Attempt::Retry })
     }
-    if pending.len() == 0 {
-        return Ok(Attempt::Done(written));
-    }
-    Box::pin(send_together(scope, run, pending.collect(), to_op, written)).await
-}
 
-/// Sends final requests to several shards at once. They wait for no lock, because statements avoid
-/// deadlocks by locking the shards in order. The next attempt does that.
-async fn send_together<T: Item>(
-    scope: &mut Scope<'_>,
-    run: &WriteRun,
-    pending: Vec<(ShardId, Outgoing<T>)>,
-    to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
-    mut written: Written,
-) -> Result<Attempt, PgError> {
-    // The undo before a retry releases the locks of a later mark.
-    scope.ensure_transaction().next_mark();
-    let mut sent = Vec::new();
-    for (shard, mut found) in pending {
-        found.sort_by_key();
-        let mut request = scope.write_request(run, shard, to_op(found.items), Part::Last).await?;
-        request.context.lock_timeout = Some(Duration::ZERO);
-        let (client, joined) = (scope.gateway.shards.get(shard)?, found.joined);
-        sent.push(
-            async move { (shard, request.context.clone(), joined, client.write(request).await) },
-        );
-    }
-    let mut is_done = true;
-    for (shard, context, joined, outcome) in join_all(sent).await {
-        if matches!(outcome, Err(ShardError::LockNotAvailable { .. }) | Ok(WriteOutcome::Retry)) {
-            (scope.ensure_transaction().has_met_lock, is_done) = (true, false);
-            continue;
+    /// Sends final requests to several shards at once. They wait for no lock, because statements avoid
+    /// deadlocks by locking the shards in order. The next attempt does that.
+    async fn send_together<T: Item>(
+        &mut self,
+        scope: &mut Scope<'_>,
+        pending: Vec<(ShardId, Batch<T>)>,
+    ) -> Result<bool, PgError>
+    where
+        F: Fn(Vec<T>) -> WriteOp,
+    {
+        // The undo before a retry releases the locks of a later mark.
+        scope.ensure_transaction().next_mark();
+        let mut answers = Vec::new();
+        for (shard, batch) in pending {
+            let (writes, sent) = self.writes(batch)?;
+            let mut requests = scope.write_requests(shard, writes, Part::Last).await?;
+            requests.iter_mut().for_each(|it| it.context.lock_timeout = Some(Duration::ZERO));
+            let (context, client) = (requests[0].context.clone(), scope.gateway.shards.get(shard)?);
+            answers.push(async move { (shard, context, sent, write_to(&*client, requests).await) });
         }
-        let outcome = outcome.map_err(|error| scope.lock_error(shard, &context, error))?;
-        is_done &= written.add(with_joined(run, scope.note_outcome(run, shard, outcome), joined)?);
+        let mut is_done = true;
+        for (shard, context, sent, outcomes) in join_all(answers).await {
+            if matches!(
+                outcomes.as_deref(),
+                Err(ShardError::LockNotAvailable { .. }) | Ok([.., WriteOutcome::Retry])
+            ) {
+                (scope.ensure_transaction().has_met_lock, is_done) = (true, false);
+                continue;
+            }
+            let outcomes = outcomes.map_err(|error| scope.lock_error(shard, &context, error))?;
+            let runs = sent.iter().map(|it| self.runs.get(self.run, it.0));
+            let noted = runs.zip(outcomes).map(|(run, it)| scope.note_outcome(run, shard, it));
+            let outcomes = noted.collect();
+            is_done &= self.add(sent, outcomes)?;
+        }
+        Ok(is_done)
     }
-    Ok(if is_done { Attempt::Done(written) } else { Attempt::Retry })
-}
 
-/// Sends one request. Returns false if the statement must be retried.
-async fn send_found<T: Item>(
-    scope: &mut Scope<'_>,
-    run: &WriteRun,
-    shard: ShardId,
-    mut found: Outgoing<T>,
-    to_op: impl Fn(Vec<T>) -> WriteOp,
-    part: Part,
-    written: &mut Written,
-) -> Result<bool, PgError> {
-    // Ascending keys give RETURNING a fixed order, and the shard handles them faster.
-    if found.items.len() > 1 {
-        found.sort_by_key();
+    /// Sends one request. Returns false if the statement must be retried.
+    async fn send<T: Item>(
+        &mut self,
+        scope: &mut Scope<'_>,
+        shard: ShardId,
+        batch: Batch<T>,
+        part: Part,
+    ) -> Result<bool, PgError>
+    where
+        F: Fn(Vec<T>) -> WriteOp,
+    {
+        let (writes, sent) = self.writes(batch)?;
+        let outcomes = scope.send_requests(shard, writes, part).await?;
+        self.add(sent, outcomes)
     }
-    let op = to_op(found.items);
-    let outcome = scope.send_request(run, shard, op, part).await?;
-    Ok(written.add(with_joined(run, outcome, found.joined)?))
+
+    fn writes<T: Item>(&self, batch: Batch<T>) -> Result<(Writes<'_>, Sent), PgError>
+    where
+        F: Fn(Vec<T>) -> WriteOp,
+    {
+        let (mut writes, mut sent) = (Vec::new(), Vec::new());
+        for (member, mut found) in batch.tables {
+            // Ascending keys give RETURNING a fixed order, and the shard handles them faster.
+            if found.items.len() > 1 {
+                found.sort_by_key();
+            }
+            let mut op = (self.to_op)(found.items);
+            if let Some(members) = &self.run.members {
+                members.convert(member, &mut op)?;
+            }
+            writes.push((self.runs.get(self.run, member), op));
+            sent.push((member, found.joined));
+        }
+        Ok((writes, sent))
+    }
+
+    /// Adds a shard's response. Returns false if the statement must be retried.
+    fn add(&mut self, sent: Sent, outcomes: Vec<WriteOutcome>) -> Result<bool, PgError> {
+        let mut is_done = true;
+        for ((member, joined), outcome) in sent.into_iter().zip(outcomes) {
+            let outcome = self.run.outcome_of(member, outcome);
+            is_done &= self.written.add(with_joined(self.run, outcome, joined)?);
+        }
+        Ok(is_done)
+    }
 }
 
 /// Appends the values of joined tables to the returned rows.

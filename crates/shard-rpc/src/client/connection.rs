@@ -33,21 +33,20 @@ use tokio_util::sync::CancellationToken;
 use super::flight_channels::FlightChannels;
 use super::{Entered, Shared};
 use crate::protocol::{
-    TABLES_MAX,
     call::{Call, LAZY_SNAPSHOT, TableNumber, TxnUse},
     codec::Messages,
     direct::SINCE_VERSION,
     frame::{self, FrameBuffer, FrameError, Kind, next_frame},
     plain::Numbers,
+    tables_max,
 };
 use crate::server::local::LocalSession;
 
 /// Bytes that wait to be sent before new requests wait, too: the peer or the network does not keep up.
 const OUT_BYTES_MAX: usize = 64 << 20;
 
-/// Limit on the tables of one request, so that the connection need not evict any of them while
-/// encoding it.
-const TABLES_PER_REQUEST: usize = TABLES_MAX / 2;
+/// The number of descriptors at which a connection forgets them, unless its requests need more.
+const TABLES_KEPT_MIN: usize = 1024;
 
 /// How long a shard may take to answer a canceled request that commits nothing.
 const CANCELED_WAIT: Duration = Duration::from_millis(500);
@@ -132,6 +131,8 @@ struct Out {
     /// Wakes the sender when it is idle.
     waker: Option<Waker>,
     tables: HashMap<usize, KnownTable>,
+    /// The most descriptors that one request has added.
+    n_tables_at_once: usize,
     last_id: u64,
     last_sent: Option<Instant>,
     /// Requests up to this ID have been passed to the transport.
@@ -171,6 +172,12 @@ impl Numbers for Tables<'_> {
         let address = Arc::as_ptr(table) as usize;
         if let Some(known) = self.out.tables.get(&address) {
             return Ok(known.number);
+        }
+        if self.out.tables.len() >= tables_max(self.version) {
+            return Err(ShardError::LimitExceeded {
+                what: "number of tables in one request".to_owned(),
+                limit: (tables_max(self.version) / 2).to_string(),
+            });
         }
         let number = u32::try_from(self.out.tables.len()).unwrap_or(u32::MAX);
         let written = self.out.frames.push(0, |frame| {
@@ -271,7 +278,10 @@ impl Connection {
         if let Some(reason) = &out.closed {
             return Err(shared.unavailable(&**reason));
         }
-        if out.tables.len() + TABLES_PER_REQUEST >= TABLES_MAX {
+        // No descriptor may be forgotten while a request is encoded.
+        let n_kept =
+            (2 * out.n_tables_at_once).clamp(TABLES_KEPT_MIN, tables_max(self.version) / 2);
+        if out.tables.len() >= n_kept {
             out.tables.clear();
             let written = out.frames.push(0, |frame| {
                 frame.put_u8(Kind::ForgetTables as u8);
@@ -280,8 +290,9 @@ impl Connection {
             written.map_err(|error| too_large(self.shard, error))?;
         }
         let (shard, epoch, version) = (owner.shard, owner.epoch, self.version);
-        let tables = &mut Tables { out: &mut out, shard, epoch, version };
-        let call = build(tables)?;
+        let n_known = out.tables.len();
+        let call = build(&mut Tables { out: &mut out, shard, epoch, version })?;
+        out.n_tables_at_once = out.n_tables_at_once.max(out.tables.len() - n_known);
         if let Call::Plain(request) = &call
             && !request.is_known_in(version)
         {

@@ -31,7 +31,7 @@ use super::{
     execute,
 };
 use crate::protocol::{
-    call::{Call, Ranges, Scan},
+    call::{Call, Ranges, Scan, Write},
     plain::{Argument, Numbers},
 };
 
@@ -261,6 +261,28 @@ pub async fn write(
         shared.forget(txn);
     }
     Ok(outcome)
+}
+
+pub async fn write_all(
+    shared: &Arc<Shared>,
+    requests: Vec<WriteRequest>,
+) -> Result<Vec<WriteOutcome>, ShardError> {
+    let is_queued = requests.first().and_then(|it| it.context.is_queued.clone());
+    let build = |tables: &mut Tables<'_>| {
+        let mut writes = Vec::with_capacity(requests.len());
+        for WriteRequest { context, table, related, op, returning, more, deferred, .. } in requests
+        {
+            let context = shared.context(&context, tables.epoch)?;
+            let (table, related) = (tables.number(&table)?, related.to_vec().send(tables)?);
+            writes.push(Write { context, table, related, op, returning, more, deferred });
+        }
+        Ok(Call::WriteAll(writes))
+    };
+    let mut sent = shared.send(build).await?.ok_or_else(|| shared.nobody_asked())?;
+    if let Some(is_queued) = is_queued {
+        is_queued.store(sent.keeps_order(), Ordering::Relaxed);
+    }
+    sent.answer().await
 }
 
 pub async fn delegate(

@@ -202,6 +202,19 @@ pub(crate) enum Call {
         context: RequestContext,
         state: cortex_shard_api::isolation::RecentState,
     },
+    WriteAll(Vec<Write>),
+}
+
+/// A `WriteRequest` that does not commit.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Write {
+    pub context: RequestContext,
+    pub table: TableNumber,
+    pub related: Vec<TableNumber>,
+    pub op: WriteOp,
+    pub returning: bool,
+    pub more: bool,
+    pub deferred: Arc<[Oid]>,
 }
 
 /// The effect of a request on its transaction.
@@ -239,6 +252,7 @@ impl Call {
             | Call::Delegate { context, .. }
             | Call::Notify { context, .. }
             | Call::Nearest { context, .. } => Some(context),
+            Call::WriteAll(writes) => writes.first().map(|it| &it.context),
             Call::RollbackTo { .. }
             | Call::Validate(_)
             | Call::Commit(_)
@@ -344,6 +358,7 @@ impl Call {
             | Call::SequenceGet(_)
             | Call::VectorIndex { .. } => false,
             Call::Execute { .. }
+            | Call::WriteAll(_)
             | Call::Fence { .. }
             | Call::Notify { .. }
             | Call::BuildIndex { .. }

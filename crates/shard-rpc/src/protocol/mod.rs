@@ -34,9 +34,11 @@ pub(crate) const MESSAGE_BYTES_TARGET: usize = 256 << 10;
 /// The largest message that either side accepts.
 pub(crate) const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX + MESSAGE_BYTES_TARGET + 1024;
 
-/// Table descriptors that a connection remembers; then it forgets all and begins again. More than a working set, a few
-/// megabytes.
-pub(crate) const TABLES_MAX: usize = 2048;
+/// Returns the number of table descriptors that a connection may hold. A request can name half of
+/// them, such as all partitions of a table.
+pub(crate) const fn tables_max(version: u32) -> usize {
+    if version < 14 { 2048 } else { 65_536 }
+}
 
 /// The first message of a client. The client offers its newest version, and retries with an older
 /// one if the server rejects it.

@@ -29,7 +29,7 @@ use super::{
     tables::Tables,
 };
 use crate::protocol::{
-    call::Call,
+    call::{Call, Write},
     check::{self, Defect},
     plain::{Argument, Plain},
 };
@@ -167,6 +167,7 @@ pub(super) fn work(
                 WriteRequest { context, table, related, op, commit, returning, more, deferred },
             )?
         }
+        Call::WriteAll(writes) => shard!(write_all(it = write_requests(tables, writes)?)),
         Call::CheckDeferred { context, tables: read, constraints } => {
             let tables = tables.receive::<TableList>(read)?.into();
             shard!(check_deferred(it = CheckDeferredRequest { context, tables, constraints }))
@@ -270,6 +271,23 @@ fn write(session: &Arc<Session>, request: WriteRequest) -> Result<Work, Defect> 
         }
         Ok(outcome)
     }))
+}
+
+fn write_requests(tables: &Tables, writes: Vec<Write>) -> Result<Vec<WriteRequest>, Defect> {
+    // The connection has admitted the transaction and the snapshots of the first write.
+    let scope =
+        |it: &Write| (it.context.txn, it.context.snapshot, it.context.base.map(|it| it.snapshot));
+    let names_snapshot = |it: &Write| matches!(it.op, WriteOp::DeleteRanges { .. });
+    if writes.iter().any(|it| scope(it) != scope(&writes[0]) || names_snapshot(it)) {
+        return Err("writes of several transactions or snapshots");
+    }
+    let request = |Write { context, table, related, op, returning, more, deferred }| {
+        let (table, related) = (tables.get(table)?, tables.receive::<TableList>(related)?.into());
+        let request =
+            WriteRequest { context, table, related, op, commit: false, returning, more, deferred };
+        check::write(&request).map(|()| request)
+    };
+    writes.into_iter().map(request).collect()
 }
 
 fn delegate(session: &Arc<Session>, request: DelegateRequest) -> Work {

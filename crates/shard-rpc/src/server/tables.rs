@@ -5,11 +5,11 @@ use std::{collections::HashMap, sync::Arc};
 use cortex_shard_api::{TableDescriptor, client::ScanSpec};
 
 use crate::protocol::{
-    TABLES_MAX,
     call::{Scan, TableNumber},
     check::{self, Defect},
     frame::{self, FrameError},
     plain::{Argument, Descriptors},
+    tables_max,
 };
 
 /// Table descriptors by the client's numbers.
@@ -19,7 +19,7 @@ pub(super) struct Tables(HashMap<u32, Result<Arc<TableDescriptor>, Defect>>);
 impl Tables {
     /// Registers a descriptor. An invalid one fails the requests that use it.
     pub fn learn(&mut self, version: u32, body: &[u8]) -> Result<(), FrameError> {
-        if self.0.len() >= TABLES_MAX {
+        if self.0.len() >= tables_max(version) {
             return Err(FrameError::TooLarge);
         }
         let (number, table): (u32, TableDescriptor) = frame::decode(version, body)?;

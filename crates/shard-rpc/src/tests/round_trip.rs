@@ -231,6 +231,12 @@ async fn every_request_arrives_whole() {
         filter: None,
         queries: vec![near(&[1.0, 2.0]), near(&[-0.5, f32::MIN_POSITIVE])],
         effort: SearchEffort { ef: 40, exact_below: 0, tuples_max: Some(u64::MAX), exact: true },
+        partitions: vec![cortex_shard_api::vector::SearchedPartition {
+            table: table_with_vectors(),
+            index: 0,
+            filter: None,
+            ranked: None,
+        }],
     };
     let vectors = table_with_vectors();
     let request = NearestRequest { context: context(), table: vectors.clone(), search };
@@ -485,7 +491,7 @@ async fn a_descriptor_travels_once_and_again_when_it_changes() {
     assert_eq!(tables[0].0, tables[1].0, "the same object on the shard");
     assert_eq!(tables[0].0, tables[3].0);
     // More than a connection remembers.
-    for version in 0..3 * crate::protocol::TABLES_MAX as u32 {
+    for version in 0..3 * crate::protocol::tables_max(13) as u32 {
         let request =
             GetRequest { context: context(), table: table(6, version), keys: vec![key("whole")] };
         shard.get(request).await.expect("an answer");

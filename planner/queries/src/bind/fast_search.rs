@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cortex_shard_api::{ScalarExpr, SqlType, client::Arbiter};
+use cortex_shard_api::{ScalarExpr, SqlType, client::Arbiter, vector::SearchedPartition};
 use sqlparser::ast::Query;
 
 use super::{
@@ -50,20 +50,18 @@ pub struct FastSearch {
 }
 
 impl FastSearch {
-    /// Returns the search in one member of the table's family. It finds only rows with a vector.
-    #[doc(hidden)]
-    pub fn in_member(&self, member: &Member) -> Option<FastSearch> {
+    /// Returns the search in one member of the table's family.
+    pub fn in_member(&self, member: &Member) -> Option<SearchedPartition> {
         let Arbiter::Index(index) = member.own_index(&self.table, Arbiter::Index(self.index))?
         else {
             return None;
         };
-        Some(FastSearch {
-            table: member.table.clone(),
+        let filter = self.filter.as_ref().map(|it| member.own_expr(it));
+        Some(SearchedPartition {
+            table: member.table.descriptor.clone(),
             index,
-            filter: self.filter.as_ref().map(|it| member.own_expr(it)),
-            read: member.positions(&self.read),
-            may_lack_vector: false,
-            ..self.clone()
+            filter,
+            ranked: None,
         })
     }
 

@@ -124,9 +124,13 @@ pub mod stored_expr;
 /// Syntax of stored expressions that is kept for printing.
 pub(crate) mod syntax_marks;
 
-/// Calls with VARIADIC.
+/// The constructors and queries of SQL/JSON.
 mod sql_json;
+
+/// `ctid`, `xmin` and the other system columns.
 pub(crate) mod system_columns;
+
+/// Calls with VARIADIC.
 mod variadic;
 
 /// What the names of a stored query resolved to.

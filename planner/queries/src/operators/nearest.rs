@@ -60,6 +60,13 @@ pub struct Target {
     other: Datum,
 }
 
+impl Target {
+    #[doc(hidden)]
+    pub fn elements(&self) -> &[f32] {
+        &self.elements
+    }
+}
+
 /// One query vector.
 #[derive(Clone, Debug)]
 pub struct Wanted {
@@ -415,7 +422,8 @@ where
     let answers = try_join_all(requests.iter().map(|(shard, places)| {
         let queries = places.iter().map(query).collect();
         let filter = nearest.filter.cloned();
-        ask(*shard, NearestSearch { index: nearest.index, filter, queries, effort })
+        let partitions = Vec::new();
+        ask(*shard, NearestSearch { index: nearest.index, filter, queries, effort, partitions })
     }))
     .await?;
     for ((shard, places), answers) in requests.into_iter().zip(answers) {
@@ -450,14 +458,9 @@ impl Asked {
     }
 
     fn count(&mut self, other: SearchStatistics) {
-        let all = &mut self.statistics;
-        if all.strategy.is_empty() {
-            all.strategy = other.strategy;
+        self.statistics.add(&other);
+        if self.statistics.strategy.is_empty() {
+            self.statistics.strategy = other.strategy;
         }
-        all.candidates += other.candidates;
-        all.passed += other.passed;
-        all.nanos += other.nanos;
-        all.shares_centroids |= other.shares_centroids;
-        all.is_cut_short |= other.is_cut_short;
     }
 }

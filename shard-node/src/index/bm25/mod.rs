@@ -12,11 +12,11 @@ use std::{sync::Arc, time::Instant};
 use bytes::Bytes;
 use cortex_functions::{scalar, session::EvalContext, terms::bm25};
 use cortex_shard_api::{
-    ScalarExpr, ShardError,
+    ScalarExpr, ShardError, TableDescriptor,
     bm25::{CorpusCounts, EVERY_DOCUMENT},
-    client::{Access, ScanSpec, StoredRow},
+    client::{Access, RequestContext, ScanSpec, StoredRow},
     key::{row_key_header, storage_ranges},
-    vector::{NearestQuery, NearestRequest, NearestRows, SearchStatistics},
+    vector::{NearestQuery, NearestRows, NearestSearch, SearchStatistics},
 };
 
 pub(crate) use self::cache::PostingCaches;
@@ -26,18 +26,18 @@ use super::{
     best::{Best, Budget},
     needed::Needed,
 };
-use crate::{scan, shard::Shard, write::eval_context};
+use crate::{scan, shard::Shard, txn::snapshot::ReadView, write::eval_context};
 
 /// Answers `nearest` for a BM25 index.
-pub(crate) async fn nearest(
+pub(super) async fn nearest(
     shard: &Shard,
-    request: NearestRequest,
+    (context, view): (&RequestContext, ReadView),
+    table: Arc<TableDescriptor>,
+    asked: NearestSearch,
 ) -> Result<Vec<NearestRows>, ShardError> {
-    let NearestRequest { context, table, search: asked } = request;
-    let view = super::open_view(shard, &context, &table)?;
     let inputs = table.indexes.get(asked.index).into_iter().flat_map(|it| it.input_columns());
     let view = view.skipping(context.skipped_columns.except_inputs(&asked.filter).except(inputs));
-    let (core, eval) = (shard.core.clone(), eval_context(&context));
+    let (core, eval) = (shard.core.clone(), eval_context(context));
     let _stop = StopOnDrop(eval.stop.clone());
     let answers = crate::blocking(move || {
         let reader = Reader::new(&core, &view, (&table, asked.index), &eval.stop)?;

@@ -69,10 +69,10 @@ use std::{
 
 use cortex_shard_api::{
     ShardError, StorageId, TableDescriptor,
-    client::{WriteOp, WriteRequest},
+    client::{RequestContext, WriteOp, WriteRequest},
     vector::{
-        NEAREST_QUERIES_MAX, NEAREST_ROWS_MAX, NearestRequest, NearestRows, NearestSearch,
-        SearchStatistics, VectorIndexSpec, VectorIndexStatus,
+        NEAREST_QUERIES_MAX, NEAREST_ROWS_MAX, NearestRows, NearestSearch, SearchStatistics,
+        VectorIndexSpec, VectorIndexStatus,
     },
 };
 
@@ -108,19 +108,19 @@ const LOAD_WAIT_PER_ROW: Duration = Duration::from_micros(15);
 /// A scan of fewer rows is about as fast as the index, and is not reported.
 const REPORTED_ROWS_MIN: u64 = 1_000;
 
-/// Answers `nearest`.
-pub(crate) async fn nearest(
+/// Answers `nearest` for a vector index.
+pub(super) async fn nearest(
     shard: &Shard,
-    request: NearestRequest,
+    (context, view): (&RequestContext, ReadView),
+    table: Arc<TableDescriptor>,
+    asked: NearestSearch,
 ) -> Result<Vec<NearestRows>, ShardError> {
-    let NearestRequest { context, table, search: asked } = request;
-    let view = super::open_view(shard, &context, &table)?;
     let spec = spec_of(shard, &table, asked.index)?;
     let inputs = asked.filter.iter().chain([&spec.vector]);
     let view = view.skipping(context.skipped_columns.except_inputs(inputs));
     check(&asked)?;
     let index = if asked.effort.exact { None } else { index_of(shard, &table, asked.index) };
-    let eval = eval_context(&context);
+    let eval = eval_context(context);
     let _stop = StopOnDrop(eval.stop.clone());
     let search = Search::new(shard.core.id, table, spec, asked, eval)?;
     let indexed = match &index {

@@ -36,9 +36,18 @@ fn random_schemas_answer_alike_on_shard_processes() -> Result<()> {
 #[test]
 fn random_partitioned_schemas_answer_alike_during_moves() -> Result<()> {
     let Some(postgres) = Postgres::find()? else { return Ok(()) };
+    compare_during_moves(postgres.connect()?, false)
+}
+
+#[test]
+fn random_partitioned_schemas_answer_as_plain_copies_during_moves() -> Result<()> {
+    let plain = CortexServer::start(1)?;
+    compare_during_moves(plain.connect()?, true)
+}
+
+fn compare_during_moves(oracle: Client, is_plain: bool) -> Result<()> {
     let cluster = ClusterServer::start(3, 2)?;
-    let mut pair = Pair::new(cluster.connect(1)?, postgres.connect()?);
-    pair.has_moves = true;
+    let mut pair = Pair { has_moves: true, is_plain, ..Pair::new(cluster.connect(1)?, oracle) };
     let mut generator = Generator::new(number("CORTEX_TEST_SEED").unwrap_or(20_270_104));
     pair.create(Generator::partitioned_schema, &mut generator)?;
     for table in TABLES {
@@ -99,15 +108,17 @@ fn answer(result: &Result<cortex_sql_tests::Reply, ClientError>) -> Answer {
 
 struct Pair {
     cortex: Client,
-    postgres: Client,
+    oracle: Client,
+    /// True if the oracle has plain tables in place of partitioned ones.
+    is_plain: bool,
     history: Vec<String>,
     /// True if another session moves slots. The placements then stay.
     has_moves: bool,
 }
 
 impl Pair {
-    fn new(cortex: Client, postgres: Client) -> Pair {
-        Pair { cortex, postgres, history: Vec::new(), has_moves: false }
+    fn new(cortex: Client, oracle: Client) -> Pair {
+        Pair { cortex, oracle, is_plain: false, history: Vec::new(), has_moves: false }
     }
 
     fn run_schema(&mut self, schema: Schema, mut generator: Generator) -> Result<()> {
@@ -124,7 +135,16 @@ impl Pair {
         self.both("DROP SCHEMA IF EXISTS generated CASCADE")?;
         self.both("CREATE SCHEMA generated; SET search_path = generated")?;
         for sql in schema(generator) {
-            ensure!(self.both(&sql)?, "{sql} failed");
+            if !self.is_plain || !sql.contains(" PARTITION ") {
+                ensure!(self.both(&sql)?, "{sql} failed");
+                continue;
+            }
+            self.only_cortex(&sql)?;
+            if let Some((plain, _)) =
+                sql.split_once(" PARTITION BY ").filter(|_| !sql.contains(';'))
+            {
+                self.oracle.simple(plain)?;
+            }
         }
         Ok(())
     }
@@ -138,7 +158,8 @@ impl Pair {
             if step % 20 == 0 && !self.has_moves {
                 self.only_cortex(&generator.relocation())?;
             }
-            if step % 50 == 0 {
+            // Only a plain table accepts a key without the partition key.
+            if step % 50 == 0 && !self.is_plain {
                 self.both(&generator.unique_key(TABLES[step % TABLES.len()]))?;
             }
             if step % 5 == 0 {
@@ -178,12 +199,12 @@ impl Pair {
             .as_ref()
             .is_err_and(|it| it.to_string().contains("no order of the shards' commits"))
         {
-            self.postgres.simple("ROLLBACK")?;
+            self.oracle.simple("ROLLBACK")?;
             return Ok(false);
         }
         if self.has_moves && found.as_ref().is_err_and(|it| it.code() == Some("40001")) {
             if sql == "COMMIT" {
-                self.postgres.simple("ROLLBACK")?;
+                self.oracle.simple("ROLLBACK")?;
             }
             return Ok(false);
         }
@@ -191,7 +212,11 @@ impl Pair {
         if found.as_ref().is_err_and(|it| it.to_string().contains("support deferrable unique")) {
             return Ok(false);
         }
-        let expected = self.postgres.simple(sql);
+        if self.is_plain && found.as_ref().is_err_and(|it| it.to_string().contains("no partition"))
+        {
+            return Ok(false);
+        }
+        let expected = self.oracle.simple(sql);
         if answer(&expected) != answer(&found) {
             let [expected, found] = [expected, found].map(|it| match &it {
                 Ok(_) => format!("{:?}", answer(&it)),

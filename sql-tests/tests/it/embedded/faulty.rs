@@ -85,6 +85,7 @@ pub struct Faults {
     commits: AtomicU64,
     writes: AtomicU64,
     samples: AtomicU64,
+    searches: AtomicU64,
     /// Counts for `make_stale`: fragments to accept first, and fragments to reject as stale.
     stale: Mutex<(u64, u64)>,
     /// Counts of read requests by name since the last `asked`.
@@ -182,6 +183,10 @@ impl Faults {
     /// Returns the number of requests for samples. They run in the background, so `asked` omits them.
     pub fn samples(&self) -> u64 {
         self.samples.load(Ordering::SeqCst)
+    }
+
+    pub fn searches(&self) -> u64 {
+        self.searches.load(Ordering::SeqCst)
     }
 
     /// Resets the commit counter and assigns faults to commits by number.
@@ -319,6 +324,15 @@ impl ShardClient for Faulty {
         self.committing(self.shard.write(request)).await
     }
 
+    async fn write_all(
+        &self,
+        requests: Vec<WriteRequest>,
+    ) -> Result<Vec<WriteOutcome>, ShardError> {
+        self.arrive_in(requests[0].context.txn).await?;
+        self.faults.writes.fetch_add(1, Ordering::SeqCst);
+        self.answer(self.shard.write_all(requests).await)
+    }
+
     async fn validate(&self, txn: TxnId) -> Result<(), ShardError> {
         self.arrive_in(Some(txn)).await?;
         let refuse = std::mem::take(&mut *self.faults.refuse_validation.lock());
@@ -400,6 +414,7 @@ impl ShardClient for Faulty {
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
+        self.faults.searches.fetch_add(1, Ordering::SeqCst);
         self.arrive_in(request.context.txn).await?;
         if self.faults.is_stale() {
             return Err(ShardError::StaleEpoch { shard: self.id(), current: 0 });

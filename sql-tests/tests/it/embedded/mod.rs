@@ -18,6 +18,7 @@ mod leftovers;
 mod moves;
 mod no_socket;
 mod partial_commits;
+mod partitions;
 mod reference;
 mod repeated;
 mod requests;

@@ -35,3 +35,16 @@ fn other_gateway_follows_each_change_of_the_partitions() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn write_names_more_tables_than_an_earlier_connection_held() -> Result<()> {
+    let cluster = ClusterServer::start(1, 1)?;
+    run(
+        &mut cluster.connect(1)?,
+        "CREATE TABLE t (k int) PARTITION BY LIST (k)
+        DO $$ BEGIN FOR k IN 1..2100 LOOP EXECUTE format('CREATE TABLE t%s PARTITION OF t FOR VALUES IN (%s)', k, k); END LOOP; END $$
+        SET cortex.delegation = off
+        INSERT INTO t SELECT generate_series(1, 2100)
+        SELECT count(DISTINCT tableoid) FROM t -> 2100",
+    )
+}

@@ -368,19 +368,17 @@ fn import_follows_pgbench_into_hash_tables_until_the_cutover() -> Result<()> {
     source.simple("ALTER TABLE pgbench_history ADD PRIMARY KEY (n)")?;
     source.simple(
         "CREATE TABLE whole (d int) PARTITION BY RANGE (d); \
-         CREATE TABLE part PARTITION OF whole (PRIMARY KEY (d)) DEFAULT",
+         CREATE TABLE part PARTITION OF whole DEFAULT; INSERT INTO whole VALUES (1)",
     )?;
-    import(&["--follow"], false, "table public.whole has no replica identity")?;
-    source.simple("ALTER TABLE whole REPLICA IDENTITY FULL")?;
-    import(&["--follow"], false, "table public.part has another replica identity")?;
-    source.simple("DROP TABLE whole")?;
+    import(&["--follow"], false, "table public.part has no replica identity")?;
+    source.simple("ALTER TABLE whole ADD PRIMARY KEY (d)")?;
     thread::scope(|scope| {
         let load = scope.spawn(|| pgbench::tpcb(&bench, &postgres.target, 1, 2));
         let flags = ["--follow", "--shard-by=pgbench_accounts=aid", "--shard-by=pgbench_history=n"];
         import(&flags, true, "now applies")?;
         load.join().map_err(|_| anyhow::anyhow!("pgbench's thread panicked"))?
     })?;
-    source.simple("INSERT INTO pgbench_history (tid) VALUES (0)")?;
+    source.simple("INSERT INTO pgbench_history (tid) VALUES (0); UPDATE whole SET d = 2")?;
     let mut client = server.connect()?;
     client.simple(
         "UPDATE pgbench_accounts SET bid = 2 WHERE aid = 1; INSERT INTO pgbench_tellers VALUES (0)",

@@ -1,11 +1,11 @@
 //! Directs a write on a table with partitions or children to the members that store its rows.
 //!
-//! The statement's rows and expressions have the layout of the root. Each request goes to one member,
+//! The statement's rows and expressions have the layout of the root. Each write goes to one member,
 //! with a `WriteRun` of that member, so shards see only ordinary tables.
 
 mod row_wise;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::scalar;
@@ -18,7 +18,7 @@ use cortex_planner::{
     route::partitions::member_of_row,
 };
 use cortex_shard_api::{
-    Datum,
+    Datum, ShardId, TableDescriptor,
     client::{Arbiter, OnConflict, Row, WriteOp, WriteOutcome},
     key,
     row::apart::SkippedColumns,
@@ -27,6 +27,7 @@ use cortex_shard_api::{
 
 use super::{
     descriptor_for,
+    outgoing::Batch,
     published::require_change,
     related,
     request::{Part, WriteRun},
@@ -133,17 +134,27 @@ impl Members {
         })
     }
 
-    /// Converts an update or a delete by key to the layout of a member.
-    pub(super) fn convert_by_key(&self, at: usize, op: &mut WriteOp) -> Result<(), PgError> {
+    /// Converts an update or a delete to the layout of a member.
+    pub(super) fn convert(&self, at: usize, op: &mut WriteOp) -> Result<(), PgError> {
         let member = self.get(at);
-        if let WriteOp::UpdateByKey { assignments, .. } = op {
-            *assignments = member.own_assignments(assignments);
+        match op {
+            WriteOp::UpdateByKey { assignments, .. } => {
+                *assignments = member.own_assignments(assignments);
+            }
+            WriteOp::Update { rows, assigned } => {
+                *assigned = member.positions(assigned);
+                for update in rows {
+                    update.row = member.own_row(std::mem::take(&mut update.row), None);
+                }
+            }
+            _ => {}
         }
         if let WriteOp::UpdateByKey { predicate, .. } | WriteOp::DeleteByKey { predicate, .. } = op
         {
             *predicate = predicate.as_ref().map(|it| member.own_expr(it));
         }
-        require_change(&member.table.descriptor, matches!(op, WriteOp::DeleteByKey { .. }))
+        let is_delete = matches!(op, WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. });
+        require_change(&member.table.descriptor, is_delete)
     }
 
     pub(super) fn conflict(
@@ -167,7 +178,52 @@ impl Members {
     }
 }
 
+/// The runs of the members that have received rows.
+#[derive(Default)]
+pub(super) struct MemberRuns(BTreeMap<usize, WriteRun>);
+
+impl MemberRuns {
+    /// Like `get`, for a member that may be new.
+    pub fn add<'a>(
+        &'a mut self,
+        run: &'a WriteRun,
+        member: usize,
+        transaction: Option<&Transaction>,
+    ) -> &'a WriteRun {
+        let Some(members) = &run.members else { return run };
+        self.0.entry(member).or_insert_with(|| members.run(run, member, transaction))
+    }
+
+    /// Returns the run of a member, or `run` itself for a plain table.
+    pub fn get<'a>(&'a self, run: &'a WriteRun, member: usize) -> &'a WriteRun {
+        self.0.get(&member).unwrap_or(run)
+    }
+
+    /// Keeps the tables and shards that need a final request, and returns its kind.
+    pub fn keep_last<T>(
+        &self,
+        scope: &Scope<'_>,
+        run: &WriteRun,
+        pending: &mut BTreeMap<ShardId, Batch<T>>,
+    ) -> Result<Part, PgError> {
+        pending.retain(|_, Batch { tables, .. }| {
+            tables.retain(|it| !it.1.items.is_empty() || self.get(run, it.0).needs_last_request());
+            !tables.is_empty()
+        });
+        scope.refuse_several(pending.keys().copied())?;
+        let n_writes: usize = pending.values().map(|it| it.tables.len()).sum();
+        Ok(if n_writes == 1 && scope.transaction.is_none() { Part::Only } else { Part::Last })
+    }
+}
+
 impl WriteRun {
+    /// Returns the member that stores a row, and its descriptor.
+    pub(super) fn storing(&self, key: &[u8]) -> (usize, &Arc<TableDescriptor>) {
+        let Some(members) = &self.members else { return (0, &self.table) };
+        let at = members.family.member_of_key(key);
+        (at, &members.get(at).table.descriptor)
+    }
+
     /// Converts the rows that a member has returned. An empty one stands for a skipped row.
     pub(super) fn outcome_of(&self, member: usize, mut outcome: WriteOutcome) -> WriteOutcome {
         if let (Some(members), WriteOutcome::Done { rows, .. }) = (&self.members, &mut outcome) {

@@ -25,7 +25,7 @@ mod update;
 
 use std::sync::Arc;
 
-use cortex_shard_api::{ScalarExpr, client::Arbiter, row::apart::SkippedColumns};
+use cortex_shard_api::{ScalarExpr, client::Arbiter, expr::columns_of, row::apart::SkippedColumns};
 use sqlparser::ast::{Query, SetExpr, Statement};
 
 pub use self::{
@@ -126,12 +126,28 @@ impl BoundWrite {
 
     /// True for a write to a family that only the gateway's row-wise path can run.
     fn routes_each_row(&self) -> bool {
-        self.table().family.as_ref().is_some_and(|family| match self {
-            // The foreign keys of several partitions are checked together.
-            BoundWrite::Insert(_) => family.refers_to_itself,
+        let table = self.table();
+        let Some(family) = &table.family else { return false };
+        // A child can have more columns than its parent, and a row can change its partition.
+        let needs_member = |assigned: &[usize], check: &Option<Box<Returning>>| {
+            let mut read = check.iter().flat_map(|it| &it.exprs).flat_map(columns_of);
+            !table.is_partitioned()
+                || assigned.iter().any(|it| family.key_inputs.contains(it))
+                || read.any(|it| Some(it) == table.table_oid_position())
+        };
+        match self {
             BoundWrite::UpdateByKey(_) | BoundWrite::DeleteByKey(_) => false,
-            BoundWrite::Update(_) | BoundWrite::Delete(_) | BoundWrite::Merge(_) => true,
-        })
+            // The foreign keys of several members are checked together.
+            _ if family.refers_to_itself => true,
+            BoundWrite::Insert(_) | BoundWrite::Delete(_) => false,
+            BoundWrite::Update(update) => needs_member(&update.assigned, &update.policy_check),
+            BoundWrite::Merge(merge) => merge.actions.iter().any(|it| match &it.change {
+                merge::MergeChange::Update { assigned, .. } => {
+                    needs_member(assigned, &it.policy_check)
+                }
+                _ => needs_member(&[], &it.policy_check),
+            }),
+        }
     }
 
     pub fn returning(&self) -> Option<&Returning> {
