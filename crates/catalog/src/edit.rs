@@ -49,6 +49,10 @@ pub mod class {
 #[doc(hidden)]
 pub const LARGE_OBJECT_SCHEMA: &str = "pg_toast";
 
+/// The schema with the tables of offline sync (docs/adr/0064).
+#[doc(hidden)]
+pub const SYNC_SCHEMA: &str = "cortex_sync";
+
 /// Extensions, whose objects are part of every database.
 pub const EXTENSIONS: [(&str, Oid); 18] = [
     ("plpgsql", Oid(13_559)),

@@ -610,6 +610,13 @@ impl Catalog {
     pub fn is_of_large_objects(&self, schema: Oid) -> bool {
         self.schemas.get(&schema).is_some_and(|it| it.name == edit::LARGE_OBJECT_SCHEMA)
     }
+
+    /// True for the schema of offline sync. Any role could create a schema of that name.
+    #[doc(hidden)]
+    pub fn is_of_sync(&self, schema: Oid) -> bool {
+        let schema = self.schemas.get(&schema);
+        schema.is_some_and(|it| it.name == edit::SYNC_SCHEMA && self.is_superuser(it.owner))
+    }
 }
 
 impl Namespace {
@@ -654,10 +661,19 @@ impl Namespace {
 
     fn system_relation(&self, schema: &str, name: &str) -> Option<Relation> {
         let relation = Relation::System(self.system.relation(schema, name)?);
-        // The catalogs of large objects are empty until views over their tables exist.
-        let is_stored = name.starts_with("pg_largeobject");
-        let stored = is_stored.then(|| self.stored_relation(edit::LARGE_OBJECT_SCHEMA, name));
-        Some(stored.flatten().unwrap_or(relation))
+        // The catalogs of large objects and of sync are empty until views over their tables exist.
+        let stored = match name {
+            "pg_largeobject" | "pg_largeobject_metadata" => {
+                self.stored_relation(edit::LARGE_OBJECT_SCHEMA, name)
+            }
+            "sync_status" | "sync_conflicts" | "devices" => {
+                let schema = self.catalog.schema_by_name(edit::SYNC_SCHEMA);
+                let schema = schema.filter(|it| self.catalog.is_of_sync(it.oid));
+                schema.and_then(|it| self.stored_relation(&it.name, name))
+            }
+            _ => None,
+        };
+        Some(stored.unwrap_or(relation))
     }
 
     fn stored_relation(&self, schema: &str, name: &str) -> Option<Relation> {

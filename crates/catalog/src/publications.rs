@@ -30,6 +30,9 @@ pub struct Publication {
     pub actions: Actions,
     /// `publish_via_partition_root`. Such a publication cannot have a partitioned table.
     pub is_via_root: bool,
+    /// `sync`: the publication serves devices instead of replication slots (docs/adr/0064).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_sync: bool,
     /// The schemas of TABLES IN SCHEMA, each with the OID of its row in `pg_publication_namespace`.
     pub schemas: BTreeMap<Oid, Oid>,
 }
@@ -100,6 +103,20 @@ impl Publication {
 }
 
 impl Table {
+    /// Returns the reason why devices cannot have this table.
+    pub fn sync_refusal(&self) -> Option<&'static str> {
+        let key = &self.descriptor.primary_key;
+        if key.is_empty() {
+            Some("it has no primary key")
+        } else if key.iter().any(|it| self.descriptor.generation(*it).is_some()) {
+            Some("its primary key has a generated column")
+        } else if key.iter().any(|it| !self.identity_columns().contains(it)) {
+            Some("its replica identity lacks the primary key")
+        } else {
+            None
+        }
+    }
+
     /// Returns the index that identifies rows for subscribers, with its columns.
     pub fn identity_index(&self) -> Option<(Oid, Vec<usize>)> {
         let primary = self.primary_key_oids.map(|(_, index)| index);
@@ -170,6 +187,16 @@ impl Catalog {
         tables.filter(|it| self.is_publishable(it) && !it.is_partitioned()).collect()
     }
 
+    /// Like `published_tables`, with each partitioned table in place of its partitions.
+    pub fn published_roots(&self, publication: &Publication) -> Vec<&Arc<Table>> {
+        let all = self.tables_of(publication);
+        let has_parent = |table: &Table| {
+            table.is_partition() && self.parents(table).any(|it| all.contains(&it.descriptor.oid))
+        };
+        let tables = all.iter().filter_map(|it| self.tables.get(it));
+        tables.filter(|it| self.is_publishable(it) && !has_parent(it)).collect()
+    }
+
     /// Returns the tables that a publication names or covers, including unpublishable ones.
     fn tables_of(&self, publication: &Publication) -> BTreeSet<Oid> {
         let schemas = match publication.has_all_tables {
@@ -222,7 +249,10 @@ impl Catalog {
         }
         for (_, old, new) in before.publications.changes(&self.publications) {
             match old.zip(new) {
-                Some((old, new)) if (&old.name, old.actions) == (&new.name, new.actions) => {
+                Some((old, new))
+                    if (&old.name, old.actions, old.is_sync)
+                        == (&new.name, new.actions, new.is_sync) =>
+                {
                     let schemas = old.schemas.keys().chain(new.schemas.keys());
                     let differing = schemas.filter(|it| old.covers(**it) != new.covers(**it));
                     tables.extend(differing.flat_map(|it| self.tables_in(*it)));
@@ -291,8 +321,11 @@ impl Catalog {
         };
         let key = table.identity_columns();
         let refusal = |sends: fn(Actions) -> bool| {
-            table.refusal(&key, publications.iter().copied().filter(|it| sends(it.actions)))
+            // A device needs only the key of a changed row.
+            let streamed = publications.iter().copied().filter(|it| !it.is_sync);
+            table.refusal(&key, streamed.filter(|it| sends(it.actions)))
         };
+        let is_synced = publications.iter().any(|it| it.is_sync);
         Some(Published {
             database,
             identity: replication.identity.kind(),
@@ -302,6 +335,7 @@ impl Catalog {
             publications: publications.iter().map(membership).collect(),
             update_refusal: refusal(|it| it.update),
             delete_refusal: refusal(|it| it.delete),
+            sync_key: if is_synced { table.descriptor.primary_key.clone() } else { Vec::new() },
         })
     }
 }

@@ -3,7 +3,10 @@
 //! A subscription has four entries. Its `Progress` guards the writes of all four, so a worker that
 //! has been replaced can change none. `cortex_session` runs the statements and the workers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use cortex_catalog::format::encode;
 use cortex_errors::PgError;
@@ -44,6 +47,16 @@ pub struct Definition {
     pub skip_lsn: u64,
     /// The slot that a restored subscription had, until its worker streams again.
     pub restored_slot: Option<String>,
+    /// Set for `sync = true`. Such a subscription has no slot, and its progress is in tables.
+    #[serde(default)]
+    pub sync: Option<SyncOptions>,
+}
+
+/// The options of a device's subscription (docs/adr/0064).
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct SyncOptions {
+    pub interval: Duration,
+    pub device_name: String,
 }
 
 /// A point in the publisher's stream. A change is at its transaction's commit LSN and its own LSN.
@@ -178,6 +191,16 @@ pub async fn progress(meta: &dyn ShardClient, oid: Oid) -> Result<Option<Progres
 /// Returns the lock of the gateway that runs a worker. Safety does not depend on it.
 pub fn worker_lock(oid: Oid) -> AdvisoryLock {
     objects::name(Oid::INVALID, &format!("subscription worker {}", oid.0))
+}
+
+/// Returns the lock that a device holds during a round of sync.
+pub fn round_lock(oid: Oid) -> AdvisoryLock {
+    objects::name(Oid::INVALID, &format!("sync round {}", oid.0))
+}
+
+/// Returns the lock under which a database gets the tables of sync.
+pub fn sync_tables_lock(database: Oid) -> AdvisoryLock {
+    objects::name(Oid::INVALID, &format!("sync tables {}", database.0))
 }
 
 /// Returns the lock that orders the statements about one name.

@@ -82,6 +82,10 @@
 //!   - `crates/session/src/subscriptions/`
 //!   - `crates/cluster/src/subscriptions.rs`
 //!   - `crates/pg-client/src/`
+//! - **Offline sync**: devices that edit a subset of the rows offline (docs/adr/0064).
+//!   - `crates/session/src/sync/`
+//!   - `crates/sync/src/`
+//!   - `gateway/http/src/sync.rs`
 //! - **Large objects**: rows of two tables, which their functions read and write (docs/adr/0059).
 //!   - `crates/session/src/large_objects/`
 //!   - `gateway/wire/src/connection/function_call.rs`
@@ -112,6 +116,8 @@ mod ddl;
 mod administration;
 
 mod subscriptions;
+
+mod sync;
 
 mod utility;
 

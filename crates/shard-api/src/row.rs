@@ -7,6 +7,8 @@
 
 pub mod apart;
 #[doc(hidden)]
+pub mod edit_times;
+#[doc(hidden)]
 pub mod writer;
 
 use cortex_types::row::malformed;
@@ -100,8 +102,10 @@ impl RowLayout {
         };
         let row = StoredColumns { bytes, wide };
         let start = self.variable_start(wide);
-        if bytes.len() < start || !matches!(self.tail(&row).map(<[u8]>::len), Some(0 | writer::LEN))
-        {
+        let is_tail = |tail: &[u8]| {
+            matches!(tail.len(), 0 | writer::LEN) || edit_times::is_tail_len(tail.len())
+        };
+        if bytes.len() < start || !self.tail(&row).is_some_and(is_tail) {
             return Err(malformed());
         }
         Ok(row)
@@ -115,7 +119,7 @@ impl RowLayout {
 
     /// Returns the token of the transaction that wrote the row.
     pub(crate) fn writer(&self, row: &StoredColumns<'_>) -> u32 {
-        let token = self.tail(row).and_then(|it| it.try_into().ok());
+        let token = self.tail(row).and_then(|it| it.first_chunk().copied());
         token.map_or(writer::FROZEN, u32::from_le_bytes)
     }
 

@@ -22,4 +22,5 @@ pub mod port;
 mod reply;
 mod request;
 mod run;
+mod sync;
 mod values;

@@ -204,7 +204,13 @@ impl Site {
             && !request.headers().contains_key(header::ORIGIN);
         let reply = match (gate, self.demo.get(), path) {
             (Some(gate), _, "/v1/sql") if is_post => api::sql(&gate.0, client, request).await,
-            (Some(_), _, "/v1/sql") => Err(refusal(
+            (Some(gate), _, "/v1/sync/push") if is_post => {
+                super::sync::exchange(&gate.0, client, "sync_push", request).await
+            }
+            (Some(gate), _, "/v1/sync/pull") if is_post => {
+                super::sync::exchange(&gate.0, client, "sync_pull", request).await
+            }
+            (Some(_), _, "/v1/sql" | "/v1/sync/push" | "/v1/sync/pull") => Err(refusal(
                 StatusCode::METHOD_NOT_ALLOWED,
                 SqlState::FEATURE_NOT_SUPPORTED,
                 "this route accepts only POST",

@@ -78,13 +78,13 @@ impl RawBody {
         })
     }
 
-    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    pub fn text(&self) -> &[u8] {
         // Editors and shells on Windows write a byte order mark.
-        let text = self
-            .bytes
-            .strip_prefix("\u{feff}".as_bytes())
-            .unwrap_or(&self.bytes)
-            .trim_ascii_start();
+        self.bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.bytes).trim_ascii_start()
+    }
+
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        let text = self.text();
         let hint =
             r#"Send a JSON object in UTF-8, such as {"query": "SELECT $1::int", "params": [1]}."#;
         if !text.starts_with(b"{") {

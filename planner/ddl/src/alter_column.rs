@@ -167,6 +167,9 @@ impl Ddl<'_> {
         let from = table.descriptor.clone();
         let conversion = self.type_conversion(&changes.original, position, ty, using)?;
         Arc::make_mut(&mut table.descriptor).columns[position].ty = ty;
+        if let Some(rule) = table.hints.columns.get(&position).and_then(|it| it.get("merge")) {
+            crate::storage_hints::check_merge_option(&table, position, "merge", rule)?;
+        }
         if from.shard_key().contains(&position) && !is_same_stored(old, ty) {
             self.regroup(&mut table)?;
         }

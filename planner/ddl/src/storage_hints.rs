@@ -10,6 +10,7 @@ use cortex_query_planner::{
 };
 use cortex_shard_api::Oid;
 use cortex_sql_parser::ddl::{ColumnReference, KeyColumns, QualifiedName, STORAGE_PARAMETERS};
+use cortex_sync::merge::Rule;
 
 use super::{Ddl, Work, table::column_position};
 
@@ -105,6 +106,10 @@ impl Ddl<'_> {
         let mut table = self.table_of(oid)?;
         let position = column_position(&table, column)?;
         for (name, value) in hints {
+            if let ("merge" | "merge_group", Some(value)) = (name.as_str(), value) {
+                self.require_version(hints::SINCE, "the option merge")?;
+                check_merge_option(&table, position, name, value)?;
+            }
             self.set_hint(&mut table, position, name, value.as_deref());
         }
         self.catalog.put_table(table);
@@ -123,7 +128,9 @@ impl Ddl<'_> {
         own.remove(name);
         if let Some(value) = value {
             let column = &table.descriptor.columns[position].name;
-            self.notice("00000", format!("the {name} of column \"{column}\" has no effect"));
+            if !name.starts_with("merge") {
+                self.notice("00000", format!("the {name} of column \"{column}\" has no effect"));
+            }
             if self.env.version >= hints::SINCE {
                 own.insert(name.to_owned(), value.to_lowercase());
             }
@@ -295,4 +302,25 @@ fn expression_position(
         ),
         "Alter statistics on table column instead.",
     ))
+}
+
+/// Checks an option for offline sync. It is stored like a hint, but has an effect.
+pub(crate) fn check_merge_option(
+    table: &Table,
+    position: usize,
+    name: &str,
+    value: &str,
+) -> Result<(), PlanError> {
+    let column = &table.descriptor.columns[position];
+    let hint = match Rule::named(&value.to_lowercase()).map(|it| it.refuses(column.ty.ty)) {
+        _ if table.descriptor.primary_key.contains(&position) => {
+            "Columns of the primary key are not merged.".to_owned()
+        }
+        _ if name != "merge" => return Ok(()),
+        None => "Available values: lww, sum, max, min, set, json.".to_owned(),
+        Some(Some(needed)) => format!("This rule needs {needed}."),
+        Some(None) => return Ok(()),
+    };
+    let message = format!("column \"{}\" cannot have {name} = '{value}'", column.name);
+    Err(PlanError::new(PlanErrorKind::InvalidParameterValue, message).with_hint(hint))
 }

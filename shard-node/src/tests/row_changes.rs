@@ -37,6 +37,7 @@ fn published(delete_refusal: Option<Refusal>) -> Arc<TableDescriptor> {
         publications: vec![Membership { name: "p".into(), actions, columns: None, filter: None }],
         update_refusal: None,
         delete_refusal,
+        sync_key: Vec::new(),
     };
     Arc::new(TableDescriptor { published: Some(Arc::new(published)), ..(*indexed()).clone() })
 }

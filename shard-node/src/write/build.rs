@@ -17,6 +17,7 @@ use cortex_shard_api::{
     client::{RequestContext, StoredRow},
     descriptor::{IndexDescriptor, IndexState},
     key::{self, is_owned},
+    row::edit_times::EditTimes,
     row::{self, RowLayout, apart::SkippedColumns},
 };
 
@@ -176,7 +177,7 @@ pub(crate) async fn rewrite_table(
             }
             statement.put(Keyspace::Index, &entry.key, Some(&entry.value), None)?;
         }
-        statement.put_row(to, &key, &row, None)?;
+        statement.put_row(to, &key, &row, None, || EditTimes::of(from, &stored.value))?;
         n_rows += 1;
     }
     let is_unchecked =

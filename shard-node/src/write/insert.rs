@@ -16,6 +16,7 @@ use cortex_shard_api::{
     client::{Arbiter, OnConflict, Row, StoredRow, WriteOutcome},
     key,
     row::apart::SkippedColumns,
+    row::edit_times::EditTimes,
 };
 
 use super::{
@@ -321,7 +322,8 @@ impl Statement<'_> {
     fn put_new(&self, table: &Arc<TableDescriptor>, new: &NewRow) -> Result<(), ShardError> {
         let key = (!table.primary_key.is_empty()).then_some(&new.key);
         self.require_free_in_snapshot(key, &new.entries)?;
-        self.put_row(table, &new.key, &new.row, None)?;
+        let edit_times = || Ok(EditTimes::created_at(self.edited_micros()));
+        self.put_row(table, &new.key, &new.row, None, edit_times)?;
         self.note_exclusive(table, &new.key, |_| true);
         self.capture_insert(table, &new.row)?;
         self.shard.core.usage.tenants.count(table, Use::Write, &new.row);

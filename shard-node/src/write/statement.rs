@@ -6,11 +6,12 @@ use std::{borrow::Cow, sync::Arc};
 use bytes::Bytes;
 use cortex_functions::session::EvalContext;
 use cortex_shard_api::{
-    Datum, Oid, ShardError, TableDescriptor,
+    Datum, Oid, ShardError, TableDescriptor, ValueError,
     client::{RequestContext, Row, StatementPart, StoredRow, WaitPolicy},
     cross_shard::RemoteChecks,
     descriptor::IndexState,
     key::is_owned,
+    row::edit_times::EditTimes,
     row::{
         self,
         apart::{self, SkippedColumns},
@@ -341,19 +342,29 @@ impl<'a> Statement<'a> {
         Ok(())
     }
 
-    /// Writes a row; `replaced` is what is there under the same key.
+    /// Returns the time that a row of a synced table stores for this statement's edits.
+    pub(super) fn edited_micros(&self) -> i64 {
+        self.context.edited_micros.unwrap_or(self.context.statement_micros)
+    }
+
+    /// Writes a row; `replaced` is what is there under the same key. Only a synced table calls
+    /// `edit_times`.
     pub(super) fn put_row(
         &self,
         table: &TableDescriptor,
         key: &[u8],
         new: &[Datum],
         replaced: Option<&StoredRow>,
+        edit_times: impl FnOnce() -> Result<EditTimes, ValueError>,
     ) -> Result<(), ShardError> {
         check_key(key)?;
         let row = &mut *self.encoded.lock();
         row::encode_into(row, table, new);
         if self.shard.core.is_upgraded() {
             row::writer::append(row, self.txn.id);
+            if table.published.as_ref().is_some_and(|it| !it.sync_key.is_empty()) {
+                edit_times()?.append(row);
+            }
         }
         if row.len() < VALUE_BYTES_MIN && replaced.is_none_or(is_small) {
             self.txn.writes.write().put_row(key, row, self.context.mark, replaced.map(row_size));

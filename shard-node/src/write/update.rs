@@ -14,6 +14,7 @@ use cortex_shard_api::{
     key,
     removals::RemovalKind,
     row::apart::{self, SkippedColumns},
+    row::edit_times::EditTimes,
 };
 
 use super::{
@@ -341,7 +342,12 @@ impl Statement<'_> {
                 }
             }
             self.require_free_in_snapshot(is_moved.then_some(&change.new_key), &change.added)?;
-            self.put_row(table, &change.new_key, new_row, (!is_moved).then_some(old))?;
+            self.put_row(table, &change.new_key, new_row, (!is_moved).then_some(old), || {
+                let mut times = EditTimes::of(table, &old.value)?;
+                let changed = (0..new_row.len()).filter(|at| change.update.changes(*at));
+                changed.for_each(|at| times.edit(at, self.edited_micros()));
+                Ok(times)
+            })?;
             self.note_exclusive(table, &change.new_key, |it| is_moved || change.update.affects(it));
             self.shard.core.usage.tenants.count(table, Use::Write, new_row);
             change.added.iter().try_for_each(|entry| self.put_entry(table, entry))?;

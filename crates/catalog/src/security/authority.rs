@@ -122,7 +122,8 @@ impl Authority<'_> {
             held = held | acl.held(|role| self.acts_as(role)).0;
         }
         // As in PostgreSQL, `pg_write_all_data` does not cover system catalogs.
-        let writing = match object.schema.is_some_and(|it| self.catalog.is_of_large_objects(it)) {
+        let is_system = |it| self.catalog.is_of_large_objects(it) || self.catalog.is_of_sync(it);
+        let writing = match object.schema.is_some_and(is_system) {
             true => Privileges::NONE,
             false => Privileges::INSERT | Privileges::UPDATE | Privileges::DELETE,
         };

@@ -71,6 +71,7 @@ use super::{
         rows::BatchRows,
     },
     session::Session,
+    sync,
 };
 
 const CALLS_MAX: usize = 100_000;
@@ -99,7 +100,7 @@ pub(crate) async fn run_administration(
     }
     plan.result.set(rows)?;
     let execution = run_query(session, &plan.query, types, parameters).await;
-    if function.id.uses_slot() {
+    if function.id.uses_slot() || function.id == Administration::SyncPull {
         // The running query has the rows. A cached plan must not keep so large a result.
         plan.result.set(Vec::new())?;
     }
@@ -279,6 +280,9 @@ async fn call_administration(
         | Administration::PeekChanges) => {
             Box::pin(crate::replication::functions::call(session, id, arguments)).await
         }
+        Administration::Sync => Box::pin(sync::round(session, arguments.text(0)?)).await,
+        Administration::SyncPush => Box::pin(sync::push(session, arguments.text(0)?)).await,
+        Administration::SyncPull => Box::pin(sync::pull(session, arguments.text(0)?)).await,
         Administration::CreateRestorePoint => {
             Box::pin(backup::create_restore_point(session, arguments.maybe_text(0))).await
         }

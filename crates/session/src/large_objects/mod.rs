@@ -4,6 +4,8 @@ pub(crate) mod commands;
 mod object;
 mod tables;
 
+pub(crate) use self::tables::grantees_in;
+
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,

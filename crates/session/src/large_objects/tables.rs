@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cortex_errors::PgError;
 use cortex_functions::quoting::in_quotes;
 use cortex_planner::catalog::{
+    Catalog,
     edit::{EVERYBODY, LARGE_OBJECT_SCHEMA, SUPERUSER},
     schema_objects::SINCE,
 };
@@ -64,21 +65,23 @@ async fn create_as_owner(session: &mut Session) -> Result<(), PgError> {
         .await?;
     change(session, include_str!("tables.sql")).await?;
     // Default privileges must not open the content of other roles' objects.
-    let catalog = session.catalog();
-    let schema = catalog.schema_by_name(LARGE_OBJECT_SCHEMA).map(|it| it.oid);
-    let objects = catalog.securables().filter(|it| it.schema == schema || Some(it.oid) == schema);
-    let roles =
-        objects.flat_map(|it| it.listed_roles()).filter(|it| ![SUPERUSER, EVERYBODY].contains(it));
-    let roles = Vec::from_iter(
-        roles.map(|it| in_quotes(&catalog.role_name(it))).chain(["PUBLIC".to_owned()]),
-    );
-    let roles = roles.join(", ");
+    let roles = grantees_in(&session.catalog(), LARGE_OBJECT_SCHEMA);
     let sql = format!(
         "REVOKE ALL ON ALL TABLES IN SCHEMA pg_toast FROM {roles};
          REVOKE ALL ON SCHEMA pg_toast FROM {roles};
          GRANT SELECT ON pg_toast.pg_largeobject_metadata TO PUBLIC"
     );
     change(session, &sql).await
+}
+
+/// Lists for REVOKE the roles that may have privileges in a schema of the first role.
+pub(crate) fn grantees_in(catalog: &Catalog, schema: &str) -> String {
+    let schema = catalog.schema_by_name(schema).map(|it| it.oid);
+    let objects = catalog.securables().filter(|it| it.schema == schema || Some(it.oid) == schema);
+    let roles =
+        objects.flat_map(|it| it.listed_roles()).filter(|it| ![SUPERUSER, EVERYBODY].contains(it));
+    let roles = roles.map(|it| in_quotes(&catalog.role_name(it))).chain(["PUBLIC".to_owned()]);
+    Vec::from_iter(roles).join(", ")
 }
 
 async fn change(session: &mut Session, sql: &str) -> Result<(), PgError> {

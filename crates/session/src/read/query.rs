@@ -237,7 +237,8 @@ pub(crate) fn query_run_without(
 }
 
 pub(crate) fn reads_primary_only(reads: &Reads<'_>) -> bool {
-    let wrote = reads.transaction.is_some_and(|it| !it.references().is_empty());
+    let wrote =
+        reads.transaction.is_some_and(|it| !it.references().is_empty() || it.reads_primary_copies);
     // In a snapshot, copies on other shards may lag the primary copy. The gateway has checked the
     // copies of a delegate.
     let is_pinned = reads.command.is_pinned || reads.snapshot().is_some();

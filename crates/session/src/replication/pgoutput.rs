@@ -77,6 +77,14 @@ impl Output {
 
     /// Without this check, a client with a wrong name would confirm changes that it never received.
     fn check_publications(&self) -> Result<(), PgError> {
+        let is_sync =
+            |name: &&String| self.catalog.publication_by_name(name).is_some_and(|it| it.is_sync);
+        if let Some(name) = self.publications.iter().find(is_sync) {
+            let message =
+                format!("publication \"{name}\" has sync = true, and serves only devices");
+            return Err(PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+                .with_hint("Create another publication, or subscribe WITH (sync = true)."));
+        }
         let is_missing = |name: &&String| self.catalog.publication_by_name(name).is_none();
         let Some(name) = self.publications.iter().find(is_missing) else { return Ok(()) };
         let message = format!("publication \"{name}\" does not exist");

@@ -34,6 +34,6 @@ async fn has_slot(gateway: &Gateway, database: Oid) -> bool {
 }
 
 /// Returns the cluster's identity as a positive `bigint`.
-pub(super) fn system_identifier(gateway: &Gateway) -> u64 {
+pub(crate) fn system_identifier(gateway: &Gateway) -> u64 {
     (u128::from_be_bytes(gateway.store.cluster().identity().0) >> 65) as u64
 }

@@ -157,6 +157,7 @@ pub(crate) fn request_base(
         rekey_check: None,
         removal: Default::default(),
         waits_across_shards: false,
+        edited_micros: transaction.and_then(|transaction| transaction.edited_micros),
         opens_lazily: false,
         is_queued: None,
         cancel: None,

@@ -80,6 +80,7 @@ pub struct Gateway {
     /// Wakes the supervisor of subscriptions after a statement about one.
     pub(crate) subscriptions_changed: Arc<tokio::sync::Notify>,
     pub(crate) listeners: Arc<Hub>,
+    pub(crate) sync: crate::sync::Service,
     /// A catalog version, and the next transaction ID at the time of the first request for it.
     catalog_txn: Mutex<(u64, TxnId)>,
 }
@@ -154,6 +155,7 @@ impl Gateway {
             recent_states: Arc::default(),
             recovery: std::sync::Once::new(),
             subscriptions_changed: Arc::default(),
+            sync: Default::default(),
             catalog_txn: Mutex::default(),
             started_micros: now_micros(),
         }

@@ -6,6 +6,7 @@
 
 mod batch;
 mod dependents;
+mod devices;
 mod initial_copy;
 mod ledger;
 mod lookup;

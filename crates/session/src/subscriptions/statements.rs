@@ -19,6 +19,7 @@ use cortex_sql_parser::{
 };
 
 use super::{
+    devices,
     options::{refuse, set_options},
     publisher::{Publisher, connection_info},
     target::find_table,
@@ -94,7 +95,7 @@ pub(crate) async fn run(
         let message = format!("subscription \"{taken}\" already exists");
         return Err(PgError::new(SqlState::DUPLICATE_OBJECT, message));
     }
-    let options = Options::new(options)?;
+    let mut options = Options::new(options)?;
     match (action, find(name).cloned()) {
         (Action::Create { .. }, _) if all.len() >= SUBSCRIPTIONS_MAX => {
             let message = format!("a cluster can have at most {SUBSCRIPTIONS_MAX} subscriptions");
@@ -117,7 +118,10 @@ pub(crate) async fn run(
                 synchronous_commit: "off".to_owned(),
                 ..Definition::default()
             };
-            create(session, definition, options).await?;
+            match options.flag("sync")? {
+                Some(true) => Box::pin(devices::create(session, definition, options)).await?,
+                _ => create(session, definition, options).await?,
+            }
         }
         (Action::Drop { if_exists: true }, None) => {
             notify(session, format!("subscription \"{name}\" does not exist, skipping"));
@@ -127,6 +131,15 @@ pub(crate) async fn run(
             let message = format!("must be owner of subscription {name}");
             return Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, message)
                 .with_hint("Only superusers change subscriptions."));
+        }
+        (Action::Drop { .. }, Some(definition)) if definition.sync.is_some() => {
+            Box::pin(devices::drop_subscription(session, &definition)).await?;
+        }
+        (Action::Owner(_) | Action::Rename(_), Some(definition)) => {
+            alter(session, definition, action, options).await?;
+        }
+        (_, Some(definition)) if definition.sync.is_some() => {
+            Box::pin(devices::alter(session, definition, action, options)).await?;
         }
         (Action::Drop { .. }, Some(definition)) => drop_subscription(session, &definition).await?,
         (_, Some(definition)) => alter(session, definition, action, options).await?,
@@ -216,7 +229,7 @@ fn set_tables(subscription: &mut Subscription, tables: &BTreeSet<Oid>, copies: b
     }
 }
 
-fn changed_publications(
+pub(super) fn changed_publications(
     subscription: &str,
     old: &[String],
     change: PublicationChange,
@@ -367,7 +380,7 @@ fn new_owner(session: &Session, definition: &Definition, name: &str) -> Result<O
 }
 
 /// Changes a subscription. Its running worker can then begin no other commit, and starts again.
-async fn update(
+pub(super) async fn update(
     store: &CatalogStore,
     definition: &Definition,
     change: impl Fn(&mut Subscription) -> Result<(), PgError> + Send + Sync,
@@ -399,16 +412,28 @@ async fn drop_subscription(session: &mut Session, definition: &Definition) -> Re
         Some(slot) => Some((slot, Publisher::connect(definition).await.map_err(with_hint)?)),
         None => None,
     };
-    let disable = |subscription: &mut Subscription| {
-        subscription.definition.is_enabled = false;
-        Ok(())
-    };
-    update(&store, definition, disable).await?;
+    set_enabled(&store, definition, false).await?;
     if let Some((slot, mut publisher)) = publisher {
         publisher.drop_slot(slot).await.map_err(with_hint)?;
         publisher.connection.close().await;
         notify(session, format!("dropped replication slot \"{slot}\" on publisher"));
     }
+    remove(&store, definition).await
+}
+
+pub(super) async fn set_enabled(
+    store: &CatalogStore,
+    definition: &Definition,
+    is_enabled: bool,
+) -> Result<(), PgError> {
+    let change = |subscription: &mut Subscription| {
+        subscription.definition.is_enabled = is_enabled;
+        Ok(())
+    };
+    update(store, definition, change).await
+}
+
+pub(super) async fn remove(store: &CatalogStore, definition: &Definition) -> Result<(), PgError> {
     let (meta, mut attempts) = (&**store.meta(), 1..ATTEMPTS_MAX);
     while let Some(subscription) = Subscription::read(meta, definition.oid).await? {
         match subscription.delete(meta).await {

@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
-use cortex_cluster::subscriptions::{self, Changed, Failure};
+use cortex_cluster::subscriptions::{self, Changed, Definition, Failure};
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::Oid;
 use futures::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ledger::Ledger, worker::Worker};
-use crate::session::shared::Gateway;
+use crate::{session::shared::Gateway, sync::keep_syncing};
 
 /// Interval between two searches for subscriptions without a worker.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -41,10 +41,13 @@ async fn start_workers(gateway: &Arc<Gateway>) -> Option<usize> {
         return None;
     }
     let all = subscriptions::definitions(&**gateway.store.meta()).await.ok()?;
-    for oid in all.iter().filter(|it| it.is_enabled).map(|it| it.oid) {
+    for &Definition { oid, ref sync, .. } in all.iter().filter(|it| it.is_enabled) {
         let lock = [subscriptions::worker_lock(oid)];
         if let Ok(Some(held)) = gateway.advisory.hold_objects(lock, Duration::ZERO).await {
-            let work = keep_running(gateway.clone(), oid);
+            let work = match sync {
+                Some(_) => keep_syncing(gateway.clone(), oid),
+                None => keep_running(gateway.clone(), oid),
+            };
             tokio::spawn(async move {
                 work.await;
                 drop(held);

@@ -156,6 +156,12 @@ pub(crate) struct Transaction {
     /// The receipt for the commit, from a delegate's gateway or from a subscription. Either finds
     /// the outcome itself, so the shards log no participant record.
     pub note: Option<CommitNote>,
+    /// True if the shards log the participant record despite `note`.
+    pub keeps_record: bool,
+    /// See `RequestContext::edited_micros`.
+    pub edited_micros: Option<i64>,
+    /// True if reads must see the commits to reference tables that are not acknowledged yet.
+    pub reads_primary_copies: bool,
 }
 
 /// A savepoint. A rollback to it undoes the writes with its mark or a later one.
@@ -249,6 +255,9 @@ impl Transaction {
             hub: None,
             has_other_shards: false,
             note: None,
+            keeps_record: false,
+            edited_micros: None,
+            reads_primary_copies: false,
         }
     }
 
@@ -354,6 +363,11 @@ impl Transaction {
     /// Returns the number of requests that may have changed rows.
     pub fn n_writes(&self) -> u64 {
         self.writes.values().sum()
+    }
+
+    /// Like `n_writes`, for each shard.
+    pub fn write_counts(&self) -> &BTreeMap<ShardId, u64> {
+        &self.writes
     }
 
     /// Records whether a write removes old values, for the order of `commit_in_stages`.

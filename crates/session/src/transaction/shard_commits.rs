@@ -183,7 +183,9 @@ impl Transaction {
         note.record.take_if(|it| it.participants.iter().all(|it| it.0 != client.id()));
         match (self.depends_on(client.id(), has_ddl), &self.note) {
             (true, Some(own)) => {
-                let note = CommitNote { rekey: own.rekey.clone().or(note.rekey), ..own.clone() };
+                let rekey = own.rekey.clone().or(note.rekey);
+                let record = note.record.filter(|_| self.keeps_record).or(own.record.clone());
+                let note = CommitNote { rekey, record, ..own.clone() };
                 client.commit_noted(self.id, note).await.map(drop)
             }
             (true, None) => receipts::commit(gateway, client, self.id, note).await,

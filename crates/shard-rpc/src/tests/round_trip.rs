@@ -37,6 +37,7 @@ fn context() -> RequestContext {
         checks_remotely: true,
         lists_keys: true,
         waits_across_shards: true,
+        edited_micros: Some(11),
         opens_lazily: false,
         is_queued: None,
         removal: cortex_shard_api::removals::RemovalKind::Moved,

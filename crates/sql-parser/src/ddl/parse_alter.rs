@@ -296,7 +296,9 @@ impl Cursor<'_, '_> {
         let is_set = self.at("set");
         if matches!(self.peek_nth(1), Token::LParen) && (self.eat("set") || self.eat("reset")) {
             let hints = self.options()?.into_iter().map(|(name, value)| match name.as_str() {
-                "n_distinct" | "n_distinct_inherited" => Ok((name, is_set.then_some(value))),
+                "n_distinct" | "n_distinct_inherited" | "merge" | "merge_group" => {
+                    Ok((name, is_set.then_some(value)))
+                }
                 _ => Err(super::parse::unknown_parameter(&name)),
             });
             return Ok(AlterAction::SetHints { column, hints: hints.collect::<Parsed<_>>()? });

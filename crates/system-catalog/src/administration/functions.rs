@@ -504,6 +504,9 @@ pub static FUNCTIONS: &[Function] = &[
     slots::ADVANCE,
     slots::GET_CHANGES,
     slots::PEEK_CHANGES,
+    super::sync::ROUND,
+    super::sync::PUSH,
+    super::sync::PULL,
     Function {
         id: Administration::ConfirmRecovery,
         oid: 9239,

@@ -7,6 +7,7 @@
 
 mod functions;
 mod slots;
+mod sync;
 
 use cortex_planner::catalog::{
     edit::{CORTEX, PG_CATALOG},
@@ -79,6 +80,9 @@ pub enum Administration {
     AdvanceSlot,
     GetChanges,
     PeekChanges,
+    Sync,
+    SyncPush,
+    SyncPull,
 }
 
 /// An administration function, which must be called as its own statement.
@@ -211,7 +215,9 @@ impl Administration {
             // These check the attribute REPLICATION, with the error of PostgreSQL.
             _ if self.uses_slot() => true,
             // These check the privileges on their table.
-            Administration::CreateDistributedTable
+            Administration::SyncPush
+            | Administration::SyncPull
+            | Administration::CreateDistributedTable
             | Administration::CreateReferenceTable
             | Administration::UndistributeTable
             | Administration::AlterDistributedTable

@@ -82,7 +82,9 @@ impl Ddl<'_> {
                 .catalog
                 .publications
                 .values()
-                .filter(|it| it.is_via_root && it.database == database);
+                .filter(|it| it.is_via_root && !it.is_sync && it.database == database);
+            let is_sync =
+                |oid: &Oid| self.catalog.publications.get(oid).is_some_and(|it| it.is_sync);
             if let Some(publication) = via_root
                 .find(|it| self.catalog.is_publishable(table) && self.catalog.publishes(it, table))
             {
@@ -98,6 +100,7 @@ impl Ddl<'_> {
                 .replication
                 .members
                 .iter()
+                .filter(|it| !is_sync(&it.publication))
                 .any(|it| it.filter.is_some() || it.columns.is_some())
             {
                 let message = format!(

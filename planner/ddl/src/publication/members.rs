@@ -249,6 +249,11 @@ impl Ddl<'_> {
             let kinds = if table.unlogged { "unlogged tables" } else { "temporary tables" };
             return Err(cannot_add(name, kinds));
         }
+        if let Some(cause) = table.sync_refusal().filter(|_| publication.is_sync) {
+            let message = format!("cannot sync table \"{name}\": {cause}");
+            return Err(PlanError::new(PlanErrorKind::WrongState, message)
+                .with_hint("Use a primary key that devices can create offline, such as a uuid."));
+        }
         let filter = listed.filter.as_ref().map(|it| self.bind_filter(&table, it)).transpose()?;
         let has_list = !listed.columns.is_empty();
         if has_list && has_schemas {

@@ -100,6 +100,7 @@ impl Ddl<'_> {
             has_all_tables,
             actions: Actions { insert: true, update: true, delete: true, truncate: true },
             is_via_root: false,
+            is_sync: false,
             schemas: Default::default(),
         };
         set_options(&mut publication, options)?;

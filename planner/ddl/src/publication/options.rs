@@ -21,6 +21,13 @@ pub(super) fn set_options(
     if let Some(is_via_root) = options.flag("publish_via_partition_root")? {
         publication.is_via_root = is_via_root;
     }
+    publication.is_sync = options.flag("sync")?.unwrap_or(publication.is_sync);
+    let Actions { insert, update, delete, truncate } = publication.actions;
+    if publication.is_sync && !(insert && update && delete && truncate) {
+        let message = "a publication with sync = true must publish all operations";
+        return Err(PlanError::new(PlanErrorKind::InvalidParameterValue, message)
+            .with_hint("Omit the option publish. Privileges limit what devices may change."));
+    }
     Ok(options.finish("publication")?)
 }
 
