@@ -1,0 +1,150 @@
+// Sends one request to `POST /v1/sql`, and turns every failure into an error with its outcome.
+
+import { CortexError, type ErrorFields, invalid, outcomeOf } from "./error.js";
+import { parse, stringify } from "./json.js";
+import type { Statement } from "./statement.js";
+import { decodeResult, type Result, type WireResult } from "./values.js";
+
+/** Settings of the session, such as `{ statement_timeout: "5s" }`. */
+export type Settings = Readonly<Record<string, string | number | boolean>>;
+
+export interface Notice {
+  severity: string;
+  code: string;
+  message: string;
+  detail?: string;
+  hint?: string;
+}
+
+export interface HttpOptions {
+  /** The address of the HTTP port. The default is `http://127.0.0.1:8432`. */
+  url?: string | URL;
+  user?: string;
+  password?: string;
+  database?: string;
+  /** Settings for every call. */
+  settings?: Settings;
+  /** Additional headers, for example for a proxy. */
+  headers?: Readonly<Record<string, string>>;
+  /** Replaces the global `fetch`. It must not repeat requests. */
+  fetch?: (url: string, init: RequestInit) => Promise<Response>;
+  /** Receives the notices and warnings of the server. */
+  onNotice?: (notice: Notice) => void;
+}
+
+export interface SqlRequest {
+  work: Statement | { queries: Statement[] };
+  isWrite: boolean;
+  settings?: Settings;
+  signal?: AbortSignal;
+}
+
+interface Reply {
+  results?: WireResult[];
+  notices?: Notice[];
+  error?: ErrorFields;
+}
+
+/** The server may close the connection of a larger request, which would hide the outcome. */
+const BODY_BYTES_MAX = 16 << 20;
+
+/** Node's codes for failures that precede the request. A browser reports no cause. */
+const NOT_CONNECTED =
+  /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$|CERT|^UNABLE_TO_VERIFY/;
+
+export class Http {
+  readonly #url: string;
+  readonly #headers: Headers;
+  readonly #options: HttpOptions;
+
+  constructor(options: HttpOptions) {
+    const url = parseUrl(options.url ?? "http://127.0.0.1:8432");
+    const user = options.user ?? (decodeURIComponent(url.username) || undefined);
+    const password = options.password ?? (decodeURIComponent(url.password) || undefined);
+    this.#url = `${url.origin}${url.pathname.replace(/\/$/, "")}/v1/sql`;
+    this.#options = options;
+    this.#headers = new Headers(options.headers);
+    this.#headers.set("Content-Type", "application/json");
+    this.#headers.set("Accept", "application/json");
+    if (user !== undefined || password !== undefined) {
+      this.#headers.set("Authorization", basic(user ?? "postgres", password ?? ""));
+    }
+  }
+
+  async send(request: SqlRequest): Promise<Result[]> {
+    const { signal, isWrite } = request;
+    const { fetch = globalThis.fetch, onNotice } = this.#options;
+    const init = { method: "POST", headers: new Headers(this.#headers), body: this.#body(request) };
+    signal?.throwIfAborted();
+    let status: number | undefined;
+    let reply: Reply | null;
+    try {
+      // After a redirect, a refused connection would not prove that nothing was sent.
+      const response = await fetch(this.#url, { ...init, signal, redirect: "manual" });
+      status = response.status;
+      reply = parse(await response.text()) as Reply | null;
+    } catch (cause) {
+      if (signal?.aborted && !isWrite) throw signal.reason;
+      throw this.#unanswered(isWrite, status, cause);
+    }
+    for (const notice of Array.isArray(reply?.notices) ? reply.notices : []) onNotice?.(notice);
+    // An error after the first 64 kB of a result has the status 200.
+    if (typeof reply?.error?.code === "string" && /^[0-9A-Z]{5}$/.test(reply.error.code)) {
+      const { code, message, detail, hint, position, constraint, index } = reply.error;
+      const fields = { code, message, detail, hint, position, constraint, index, status };
+      throw new CortexError({ ...fields, outcome: outcomeOf(code, isWrite) });
+    }
+    if (status !== 200 || !Array.isArray(reply?.results)) throw this.#unanswered(isWrite, status);
+    return reply.results.map(decodeResult);
+  }
+
+  #body({ work, settings }: SqlRequest): BodyInit {
+    const { database, settings: defaults } = this.#options;
+    const text = stringify({ ...work, database, settings: { ...defaults, ...settings } });
+    const nBytes = new TextEncoder().encode(text).length;
+    if (nBytes <= BODY_BYTES_MAX) return text;
+    throw new CortexError({
+      code: "54000",
+      message: `could not send a request of ${nBytes} bytes: the limit is ${BODY_BYTES_MAX} bytes`,
+      hint: "Split the transaction or the value.",
+    });
+  }
+
+  /** Returns the error for a request without a complete response from the database. */
+  #unanswered(isWrite: boolean, status: number | undefined, cause?: unknown): CortexError {
+    const inner = (cause as { cause?: { code?: string; message?: string } } | undefined)?.cause;
+    const reason =
+      status !== undefined && (status !== 200 || cause === undefined)
+        ? `unexpected response with HTTP status ${status}`
+        : inner?.message || inner?.code || String(cause);
+    const error = (code: string, action: string, fields?: Partial<ErrorFields>) => {
+      const message = `could not ${action} ${this.#url}: ${reason}`;
+      return new CortexError({ code, message, status, cause, ...fields });
+    };
+    if (status === undefined && NOT_CONNECTED.test(inner?.code ?? "")) {
+      return error("08001", "connect to");
+    }
+    if (status !== undefined && status >= 400 && status < 500 && status !== 408) {
+      return error("08004", "send the request to");
+    }
+    if (!isWrite) return error("08006", "read the response of");
+    const hint = "Check whether the write was committed before you repeat it.";
+    return error("40003", "read the outcome of a write from", { outcome: "unknown", hint });
+  }
+}
+
+function parseUrl(url: string | URL): URL {
+  // The message omits the URL, which may contain a password.
+  const error = invalid('"url" must be an absolute URL that begins with http:// or https://');
+  if (!/^https?:\/\//i.test(String(url))) throw error;
+  try {
+    return new URL(url);
+  } catch {
+    throw error;
+  }
+}
+
+function basic(user: string, password: string): string {
+  if (user.includes(":")) throw invalid('"user" cannot contain a colon in Basic authentication');
+  return `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)))}`;
+}
