@@ -3,7 +3,8 @@
 //! - Each `sql` block runs in psql. If a `text` block follows, it must equal psql's output.
 //!   Otherwise no statement may fail. All blocks of a page share one session, and
 //!   `UPDATE_EXPECT=1` writes the output into the page.
-//! - Commands in `sh` blocks run in order (`shell`), and so does the Python tutorial (`python`).
+//! - Commands in `sh` blocks run in order (`shell`), and so do the tutorials (`python`,
+//!   `typescript`).
 //! - Tables of settings and flags are compared with the program, in both directions. So are the
 //!   functions and views of docs/reference.md (`sql_reference`).
 //! - Statements that COMPAT.md lists as rejected must fail with the listed SQLSTATE.
@@ -13,6 +14,7 @@ mod python;
 mod references;
 mod shell;
 mod sql_reference;
+mod typescript;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
