@@ -23,7 +23,8 @@ export function quoteName(name: string): string {
 
 /** Quotes a name for CortexQL, where a backslash in double quotes is an escape. */
 export function cortexqlName(name: string): string {
-  return quoteName(name).replaceAll("\\", "\\\\");
+  // With a doubled quote in a name, the server reads CREATE INDEX as SQL.
+  return `"${checkedName(name).replaceAll("\\", "\\\\").replaceAll('"', "\\u0022")}"`;
 }
 
 /** Quotes a string for CortexQL, where a backslash in single quotes is literal. */
