@@ -81,7 +81,7 @@ export class CortexClient extends Database<"promise"> {
     name: string,
     options: schema.CollectionOptions,
   ): Promise<Collection<T>> {
-    await this.#run(options, () => schema.createCollection(name, options));
+    await this.#run(schema.withPlacement(options), () => schema.createCollection(name, options));
     return this.collection(name);
   }
 

@@ -25,6 +25,8 @@ export interface CollectionOptions extends CallOptions {
   /** The default is `hnsw`. `flat` searches exactly. */
   index?: "hnsw" | "ivfflat" | "flat";
   quantize?: "int4" | "int8" | "none";
+  /** Spreads the points by the hash of their IDs. Without it, the collection is on one shard. */
+  shardBy?: "hash";
   ifNotExists?: boolean;
 }
 
@@ -51,6 +53,16 @@ export function createCollection(name: string, options: CollectionOptions): Comm
     text += ` QUANTIZE ${oneOf("quantize", quantize, ["int4", "int8", "none"])}`;
   }
   return write(() => text, nothing);
+}
+
+/** Returns the options for `createCollection`. VCREATE takes its placement from the session. */
+export function withPlacement(options: CollectionOptions): CallOptions {
+  if (options.shardBy === undefined) return options;
+  oneOf("shardBy", options.shardBy, ["hash"]);
+  return {
+    ...options,
+    settings: { ...options.settings, "cortex.default_shard_by": "primary_key" },
+  };
 }
 
 export function dropCollection(name: string): Command<void> {

@@ -51,7 +51,13 @@ test("filter selects the same documents in a keyspace, a search and a collection
     e: {},
   });
   const store = await db.createKeyspace("filtered", { shardBy: "hash" });
-  const points = await db.createCollection("filtered_points", { dimensions: 1, metric: "l2" });
+  const points = await db.createCollection("filtered_points", {
+    dimensions: 1,
+    metric: "l2",
+    shardBy: "hash",
+  });
+  const placement = "SELECT placement FROM cortex.collections WHERE collection_name = $1";
+  assert.deepEqual((await db.query(placement, [points.name])).rows, [{ placement: "hash" }]);
   await store.putMany(documents.map(([key, value]) => ({ key, value })));
   await points.upsert(documents.map(([id, meta], at) => ({ id, vector: [at], meta })));
   const n = field("n");
