@@ -226,8 +226,12 @@ impl<'a> Head<'a> {
                 Lexeme::End
             }
             '"' | '\'' => {
-                let close = rest.get(1..).and_then(|inside| inside.find(first));
-                self.position = close.map_or(self.text.len(), |length| start + length + 2);
+                let mut after = rest;
+                // A doubled quote ends one part and begins the next.
+                while let Some(inside) = after.strip_prefix(first) {
+                    after = inside.split_once(first).map_or("", |it| it.1);
+                }
+                self.position = self.text.len() - after.len();
                 Lexeme::Quoted
             }
             _ if is_word_start(first) => {
@@ -378,6 +382,7 @@ mod tests {
         // CREATE INDEX
         ("CREATE INDEX ON users JSON('$.email')", Language::CortexQl),
         ("CREATE INDEX ON users json ('$.email') UNIQUE", Language::CortexQl),
+        (r#"CREATE INDEX "a""b" ON users JSON('$.email')"#, Language::CortexQl),
         ("CREATE INDEX ON users JSN('$.email')", Language::CortexQl),
         ("CREATE INDEX ON \"users\" JSON('$.email')", Language::CortexQl),
         ("CREATE INDEX ON public.users JSON('$.email')", Language::CortexQl),
