@@ -11,7 +11,7 @@ use cortex_query_planner::{
         Catalog, Schema, Table, UserType,
         dependencies::{Object, type_object},
         edit::TEMPORARY_SCHEMA,
-        routines::Routine,
+        routines::{DeclaredType, Routine},
         security::{Privileges, denied},
     },
 };
@@ -352,6 +352,11 @@ impl Ddl<'_> {
             return Err(parent.denied());
         }
         Ok(())
+    }
+
+    pub(crate) fn authorize_type(&self, ty: &DeclaredType) -> Result<(), PlanError> {
+        let DeclaredType::Value(ty, domain) = ty else { return Ok(()) };
+        own_type(*ty, *domain).map_or(Ok(()), |it| self.require_type(it))
     }
 
     fn require_type(&self, ty: Oid) -> Result<(), PlanError> {

@@ -40,6 +40,7 @@ impl Ddl<'_> {
             [_, None] => return Err(invalid("operator right argument type must be specified")),
         };
         let found = self.support(&function, &operands)?;
+        operands.iter().chain([&found.returns]).try_for_each(|it| self.authorize_type(it))?;
         self.skip_operator_hints(options)?;
         let symbol = symbol.to_owned();
         Ok(ObjectDefinition::Operator(Operator {
