@@ -54,7 +54,7 @@ pub const LARGE_OBJECT_SCHEMA: &str = "pg_toast";
 pub const SYNC_SCHEMA: &str = "cortex_sync";
 
 /// Extensions, whose objects are part of every database.
-pub const EXTENSIONS: [(&str, Oid); 18] = [
+pub const EXTENSIONS: [(&str, Oid); 19] = [
     ("plpgsql", Oid(13_559)),
     ("vector", Oid(Oid::EXTENSIONS.start)),
     ("citext", Oid(9_010_000)),
@@ -70,13 +70,14 @@ pub const EXTENSIONS: [(&str, Oid); 18] = [
     ("ltree", Oid(9_074_000)),
     ("cube", Oid(9_075_000)),
     ("earthdistance", Oid(9_076_000)),
+    ("bloom", Oid(9_077_000)),
     ("pg_textsearch", Oid(9_080_000)),
     ("citus", Oid(9_090_000)),
     ("cortex", Oid(9_100)),
 ];
 
 /// The version and description of each extension.
-pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 18] = [
+pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 19] = [
     ("plpgsql", "1.0", "PL/pgSQL procedural language"),
     ("vector", "0.8.7", "vector data type and hnsw access method"),
     ("citext", "1.6", "data type for case-insensitive character strings"),
@@ -93,6 +94,7 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 18] = [
     ("fuzzystrmatch", "1.1", "determine similarities and distance between strings"),
     ("btree_gin", "1.3", "support for indexing common datatypes in GIN"),
     ("btree_gist", "1.7", "support for indexing common datatypes in GiST"),
+    ("bloom", "1.0", "bloom access method - signature file based index"),
     ("ltree", "1.2", "data type for hierarchical tree-like structures"),
     ("cube", "1.5", "data type for multidimensional cubes"),
     ("earthdistance", "1.1", "calculate great-circle distances on the surface of the Earth"),
@@ -103,7 +105,7 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 18] = [
 
 /// Extensions that the catalogs list only once they are created or used. Dump tools record every
 /// listed extension and require it on the target server.
-pub const OPTIONAL_EXTENSIONS: [&str; 15] = [
+pub const OPTIONAL_EXTENSIONS: [&str; 16] = [
     "citext",
     "pgcrypto",
     "uuid-ossp",
@@ -117,6 +119,7 @@ pub const OPTIONAL_EXTENSIONS: [&str; 15] = [
     "ltree",
     "cube",
     "earthdistance",
+    "bloom",
     "pg_textsearch",
     "citus",
 ];

@@ -47,7 +47,7 @@ impl Cursor<'_, '_> {
         let method = if self.eat("using") { self.name()? } else { "btree".to_owned() };
         let vector_method = match method.as_str() {
             "btree" => None,
-            "hash" | "brin" | "gin" | "gist" | "spgist" | "bm25" if !unique => None,
+            "hash" | "brin" | "gin" | "gist" | "spgist" | "bloom" | "bm25" if !unique => None,
             "hnsw" => Some(VectorMethod::Hnsw),
             "ivfflat" => Some(VectorMethod::Ivfflat),
             _ => return Err(index_method(&method).at(position)),
@@ -81,7 +81,7 @@ impl Cursor<'_, '_> {
         let nulls_not_distinct = self.nulls_not_distinct();
         let mut options =
             if method == "bm25" && self.eat("with") { self.options()? } else { Vec::new() };
-        options.extend(self.index_tail()?);
+        options.extend(self.index_tail(&method)?);
         let predicate = if self.eat("where") { Some(self.expr()?) } else { None };
         let instead_of = Some(method).filter(|method| method != "btree");
         Ok(OrderedIndexDefinition {
@@ -100,7 +100,7 @@ impl Cursor<'_, '_> {
         let method = if self.eat("using") { self.name()? } else { "btree".to_owned() };
         match method.as_str() {
             "btree" | "hash" | "gist" | "spgist" => {}
-            "gin" | "brin" | "bm25" | "hnsw" | "ivfflat" => {
+            "gin" | "brin" | "bloom" | "bm25" | "hnsw" | "ivfflat" => {
                 let message =
                     format!("access method \"{method}\" does not support exclusion constraints");
                 return Err(ParseError::unsupported(message, "Use gist.").at(position));
@@ -117,7 +117,7 @@ impl Cursor<'_, '_> {
             true => self.enclosed(|it| it.list(Self::included_column))?,
             false => Vec::new(),
         };
-        let options = self.index_tail()?;
+        let options = self.index_tail(&method)?;
         self.tablespace_clause("using index tablespace")?;
         let predicate = if self.eat("where") { Some(self.enclosed(Self::expr)?) } else { None };
         let instead_of = Some(method).filter(|method| method != "btree");
@@ -225,13 +225,15 @@ impl Cursor<'_, '_> {
     }
 
     /// Reads WITH and TABLESPACE. Returns the storage parameters.
-    fn index_tail(&mut self) -> Parsed<Vec<(String, String)>> {
+    fn index_tail(&mut self, method: &str) -> Parsed<Vec<(String, String)>> {
         let mut options = Vec::new();
         if self.eat("with") {
             options = self.options()?;
-            if let Some((name, _)) =
-                options.iter().find(|(name, _)| !STORAGE_PARAMETERS.contains(&name.as_str()))
-            {
+            let is_known = |name: &str| match method {
+                "bloom" => name == "length" || (1..=32).any(|n| name == format!("col{n}")),
+                _ => STORAGE_PARAMETERS.contains(&name),
+            };
+            if let Some((name, _)) = options.iter().find(|it| !is_known(&it.0)) {
                 return Err(unknown_parameter(name));
             }
         }
@@ -362,7 +364,7 @@ fn is_default_operator_class(name: &str) -> bool {
 }
 
 fn index_method(method: &str) -> ParseError {
-    const METHODS: &[&str] = &["hash", "gin", "gist", "spgist", "brin"];
+    const METHODS: &[&str] = &["hash", "gin", "gist", "spgist", "brin", "bloom"];
     if !METHODS.contains(&method) {
         return ParseError::new(
             ParseErrorKind::UndefinedObject,

@@ -34,7 +34,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 /// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
 /// An extension reports its second, built-in OID until an object needs it. A dump without vectors
 /// can then be restored where pgvector is not installed.
-const OPTIONAL: [(&str, Oid, &[&str]); 15] = [
+const OPTIONAL: [(&str, Oid, &[&str]); 16] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
     ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
@@ -54,6 +54,7 @@ const OPTIONAL: [(&str, Oid, &[&str]); 15] = [
     ("ltree", Oid(9_086), &["::ltree", "::lquery", "::ltxtquery", "nlevel(", "2ltree("]),
     ("cube", Oid(9_085), &["::cube", "cube_distance(", "cube_enlarge(", "cube_union("]),
     ("earthdistance", Oid(9_084), &["::earth", "ll_to_earth(", "earth_distance(", "earth_box("]),
+    ("bloom", Oid(9_083), &[]),
 ];
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);
@@ -165,6 +166,12 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
         table.descriptor.live_columns().any(|(_, column)| is_of(column.ty.ty))
             || table.columns.iter().filter_map(|it| it.default.as_ref()).any(|it| mentions(&it.sql))
             || (name == "vector" && table.descriptor.indexes.iter().any(|it| it.vector().is_some()))
+            || name == "bloom"
+                && table
+                    .descriptor
+                    .indexes
+                    .iter()
+                    .any(|it| table.declared_method(it.oid) == Some(name))
             || name == "pg_trgm"
                 && table.index_options.values().flatten().any(|it| it.1.ends_with("_trgm_ops"))
             || table.descriptor.indexes.iter().flat_map(|it| &it.expressions).any(|it| {

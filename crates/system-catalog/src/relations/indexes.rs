@@ -246,11 +246,10 @@ fn pg_index(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                         if index.bm25().is_some() {
                             *class = BM25_CLASS;
                         } else if index.is_inverted() {
-                            *class = index
-                                .keys()
-                                .nth(place)
-                                .and_then(|it| gin_class(name, it.0.ty(descriptor)?))
-                                .unwrap_or(0);
+                            let ty = index.keys().nth(place).and_then(|it| it.0.ty(descriptor));
+                            // The classes of ranges and scalars have the same names as for btree.
+                            let other = if name.is_none() { *class } else { 0 };
+                            *class = ty.and_then(|ty| gin_class(name, ty)).unwrap_or(other);
                         } else if let Some(other) = name.and_then(|name| PATTERN_CLASSES.get(name))
                         {
                             *class = *other;
