@@ -7,20 +7,70 @@
 
 Each server has a free port and a data directory of its own, which are gone with it. The program itself is the command
 `cortexdb`.
+
+`start(data_dir=...)` keeps the data. `connect` and `connect_async` return the clients of `cortexdb.client`.
 """
 
 import atexit
+import contextlib
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import time
+from typing import TYPE_CHECKING
+
+_CLIENT_NAMES = (
+    "AsyncClient",
+    "AsyncCollection",
+    "AsyncKeyspace",
+    "AsyncTransaction",
+    "Client",
+    "Collection",
+    "ConnectionFailure",
+    "Entry",
+    "Error",
+    "Field",
+    "Filter",
+    "Hit",
+    "HybridHit",
+    "Keyspace",
+    "PartialCommit",
+    "Point",
+    "Transaction",
+    "TransactionConflict",
+    "UnknownCommit",
+    "connect",
+    "connect_async",
+)
+
+if TYPE_CHECKING:
+    from .client import *
+else:
+
+    def __getattr__(name):
+        # The client is imported on first use, because the rest of the package needs no psycopg.
+        if name not in _CLIENT_NAMES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        needs = f'cortexdb.{name} needs Python 3.10 and psycopg: pip install "psycopg[binary]>=3.2"'
+        if sys.version_info < (3, 10):
+            raise ImportError(needs)
+        try:
+            from . import client
+        except ImportError as error:
+            raise ImportError(needs) from error
+        return getattr(client, name)
+
 
 PROGRAM = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bin", "cortexdb")
 
 _READY = re.compile(r"^ready in .* on 127\.0\.0\.1:(\d+)$", re.MULTILINE)
+
+# Longer than the 20 s that the server gives running statements at shutdown.
+_SHUTDOWN_SECONDS = 30
 
 # Cleans up after a Python that ends without running `atexit`, as on SIGTERM or SIGKILL. The
 # kernel then closes the pipe. The dying server may still create files, so the removal repeats.
@@ -38,7 +88,15 @@ for _ in range(10):
 class Server:
     """A server that runs until `stop`, or until Python ends."""
 
-    def __init__(self, shards, timeout):
+    port: int
+    url: str
+
+    def __init__(self, shards, timeout, data_dir=None):
+        if data_dir is not None and not os.fspath(data_dir):
+            raise ValueError("data_dir must not be empty")
+        self._is_persistent = data_dir is not None
+        # Only the temporary directory is ever deleted. With `data_dir`, it holds just the log.
+        data = os.path.abspath(data_dir) if self._is_persistent else "data"
         self._directory = tempfile.mkdtemp(prefix="cortexdb-")
         self._log = os.path.join(self._directory, "log")
         # Settings of whoever runs the tests are not meant for it.
@@ -47,7 +105,12 @@ class Server:
             for name, value in os.environ.items()
             if not name.startswith("CORTEX_") and name not in ("PGPORT", "POSTGRES_PASSWORD")
         }
-        command = [PROGRAM, "start", "--listen", "127.0.0.1:0", "--data-dir", "data", "--shards", str(shards)]
+        command = [PROGRAM, "start", "--listen", "127.0.0.1:0", "--data-dir", data]
+        if shards is not None:
+            command += ["--shards", str(shards)]
+        elif not (self._is_persistent and os.path.exists(os.path.join(data, "cortexdb.format"))):
+            # The server rejects a number that differs from that of an existing directory.
+            command += ["--shards", "1"]
         with open(self._log, "wb") as log:
             # In its own session, the server does not receive a Ctrl-C that Python handles.
             self._process = subprocess.Popen(
@@ -95,9 +158,14 @@ class Server:
         with open(self._log, encoding="utf-8", errors="replace") as log:
             return log.read()
 
-    def stop(self):
-        """Ends the server and deletes its data."""
+    def stop(self) -> None:
+        """Ends the server and deletes its data, unless it was started with `data_dir`."""
         atexit.unregister(self._stop_at_exit)
+        if self._is_persistent:
+            # A kill loses no commit either, but the next start would have to replay the log.
+            self._process.send_signal(signal.SIGINT)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self._process.wait(_SHUTDOWN_SECONDS)
         self._process.kill()
         self._process.wait()
         shutil.rmtree(self._directory, ignore_errors=True)
@@ -111,16 +179,21 @@ class Server:
         if os.getpid() == self._owner:
             self.stop()
 
-    def __enter__(self):
+    def __enter__(self) -> "Server":
         return self
 
     def __exit__(self, *_):
         self.stop()
 
 
-def start(shards=1, timeout=60):
-    """Starts a server that is thrown away; its connection string is `url`."""
-    return Server(shards, timeout)
+def start(
+    shards: "int | None" = None, timeout: float = 60, *, data_dir: "str | os.PathLike[str] | None" = None
+) -> Server:
+    """Starts a server; its connection string is `url`.
+
+    Without `data_dir`, the data is thrown away. `shards` defaults to 1, or to the number in an existing directory.
+    """
+    return Server(shards, timeout, data_dir)
 
 
 def main():

@@ -1,9 +1,9 @@
-//! Builds the Python wheel: the binary, and modules that start temporary servers and ingest
+//! Builds the Python wheel: the binary, the client, and modules that start servers and ingest
 //! documents.
 
 use std::{
     fmt::Write as _,
-    fs::File,
+    fs::{self, File},
     io::Write as _,
     path::{Path, PathBuf},
 };
@@ -15,9 +15,8 @@ use zip::{CompressionMethod, DateTime, ZipWriter, write::SimpleFileOptions};
 
 use super::{Program, VERSION, licence};
 
-const MODULE: &str = include_str!("../../packaging/python/__init__.py");
-const MAIN: &str = include_str!("../../packaging/python/__main__.py");
-const INGESTION: &str = include_str!("../../packaging/python/ingestion.py");
+/// The path in the wheel, the permissions and the contents of a file.
+type Entry = (String, u32, Vec<u8>);
 
 /// `cortexdb-VERSION-py3-none-manylinux_2_XX_MACHINE.whl`
 pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
@@ -28,15 +27,15 @@ pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
         "Metadata-Version: 2.1\nName: cortexdb\nVersion: {VERSION}\n\
          Summary: A database cluster that any Postgres client can use\n\
          License: Apache-2.0\nRequires-Python: >=3.8\n\
+         Provides-Extra: client\nRequires-Dist: psycopg[binary]>=3.2; extra == 'client'\n\
          Provides-Extra: ingestion\nRequires-Dist: psycopg>=3.2; extra == 'ingestion'\n"
     );
     let wheel = format!(
         "Wheel-Version: 1.0\nGenerator: cargo-xtask ({VERSION})\nRoot-Is-Purelib: false\nTag: {tag}\n"
     );
-    let mut files: Vec<(String, u32, Vec<u8>)> = vec![
-        ("cortexdb/__init__.py".into(), 0o644, MODULE.into()),
-        ("cortexdb/__main__.py".into(), 0o644, MAIN.into()),
-        ("cortexdb/ingestion.py".into(), 0o644, INGESTION.into()),
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/python");
+    let mut files = modules(&sources, "cortexdb")?;
+    files.extend([
         ("cortexdb/py.typed".into(), 0o644, Vec::new()),
         ("cortexdb/bin/cortexdb".into(), 0o755, program.bytes.clone()),
         (format!("{info}/METADATA"), 0o644, metadata.into()),
@@ -46,7 +45,7 @@ pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
             0o644,
             b"[console_scripts]\ncortexdb = cortexdb:main\n".into(),
         ),
-    ];
+    ]);
     if let Some(licence) = licence()? {
         files.push((format!("{info}/LICENSE"), 0o644, licence));
     }
@@ -74,4 +73,20 @@ pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
     }
     zip.finish()?.sync_all()?;
     Ok(path)
+}
+
+/// Returns the Python files of a package and its subpackages, sorted for a reproducible archive.
+fn modules(directory: &Path, package: &str) -> Result<Vec<Entry>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory).with_context(|| directory.display().to_string())? {
+        let entry = entry?;
+        let (path, name) = (entry.path(), format!("{package}/{}", entry.file_name().display()));
+        if path.is_dir() {
+            files.extend(modules(&path, &name)?);
+        } else if path.extension().is_some_and(|it| it == "py") {
+            files.push((name, 0o644, fs::read(&path)?));
+        }
+    }
+    files.sort();
+    Ok(files)
 }
