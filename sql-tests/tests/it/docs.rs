@@ -10,7 +10,7 @@
 //! - Statements that COMPAT.md lists as rejected must fail with the listed SQLSTATE.
 //! - Links, file paths and `cortex` names must exist (`references`).
 
-mod python;
+pub(crate) mod python;
 mod references;
 mod shell;
 mod sql_reference;

@@ -21,8 +21,12 @@ use cortex_sql_tests::{
 use flate2::read::GzDecoder;
 
 use crate::{
-    clients::{client, is_installed, psql_program, python_with},
-    docs::{blocks, page, section},
+    clients::{client, is_installed, psql_program},
+    docs::{
+        blocks, page,
+        python::{check_client, output_of},
+        section,
+    },
 };
 
 const N_SHARDS: usize = 3;
@@ -127,7 +131,7 @@ fn the_archive_runs() -> Result<()> {
 
 #[test]
 #[ignore = "needs the packages that .ci/nightly builds"]
-fn the_wheel_gives_a_command_and_throw_away_servers() -> Result<()> {
+fn the_wheel_gives_a_command_servers_and_a_client() -> Result<()> {
     let mut python = Command::new("python3");
     if !is_there(python.args(["-c", "import ensurepip, venv"]), "no Python with venv and pip") {
         return Ok(());
@@ -153,20 +157,17 @@ fn the_wheel_gives_a_command_and_throw_away_servers() -> Result<()> {
     ensure!(python.0.wait()?.success(), "Python failed");
     ensure!(Client::connect(&target).is_err(), "the server goes on");
 
-    // Run the documented example in a Python that has a driver.
-    let Some(python) = python_with(&["psycopg"])? else { return Ok(()) };
-    let mut places = Command::new(program("python"));
-    let places =
-        done(places.args(["-c", "import sysconfig; print(sysconfig.get_path('platlib'))"]))?;
-    let mut import = Command::new(&python);
-    done(import.args(["-c", "import cortexdb.ingestion"]).env("PYTHONPATH", places.trim()))?;
+    // The steps above need neither psycopg nor NumPy.
+    let python = program("python");
+    let with_client = format!("{}[client]", package(".whl")?.display());
+    let install = ["-m", "pip", "install", "--quiet", with_client.as_str(), "numpy"];
+    output_of(Command::new(&python).args(install))?;
     let text = page("docs/operations.md")?;
-    for example in blocks(section(&text, "Installing")?, "python") {
-        let mut python = Command::new(&python);
-        python.args(["-c", example]).env("PYTHONPATH", places.trim()).current_dir(empty.path());
-        done(&mut python)?;
+    let examples = blocks(section(&text, "Installing")?, "python");
+    for code in examples.into_iter().chain(["import cortexdb.ingestion"]) {
+        output_of(Command::new(&python).args(["-c", code]).current_dir(empty.path()))?;
     }
-    Ok(())
+    check_client(&python, empty.path(), "")
 }
 
 /// Installs from a path and from a repository URL, which cargo clones.

@@ -1,10 +1,11 @@
-//! Tests the wheel's ingestion module and the pages that use it. The `python` blocks of a page run
+//! Tests the wheel's Python modules and the pages that use them. The `python` blocks of a page run
 //! as one script, which must print the page's `text` blocks.
 
 use std::{
     fs::{self, File},
     os::unix::fs::symlink,
     path::Path,
+    process::{Command, Stdio},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -37,16 +38,53 @@ fn run(python: &Path, code: &str, model: Model) -> Result<String> {
     }
 
     let server = CortexServer::start(4)?;
-    let child = client(python, &server.target)
-        .arg(file("main.py"))
+    output_of(
+        client(python, &server.target)
+            .arg(file("main.py"))
+            .env("CORTEX_TEST_BIN", cortex_sql_tests::server::binary()?),
+    )
+}
+
+/// Runs a Python process with a time limit, and returns its output.
+pub(crate) fn output_of(command: &mut Command) -> Result<String> {
+    let directory = tempfile::tempdir()?;
+    let file = |name: &str| directory.path().join(name);
+    let child = command
         .env("PYTHONDONTWRITEBYTECODE", "1")
-        .env("CORTEX_TEST_BIN", cortex_sql_tests::server::binary()?)
+        .stdin(Stdio::null())
         .stdout(File::create(file("stdout"))?)
         .stderr(File::create(file("stderr"))?)
         .spawn()?;
     let status = wait_for_exit(KillAtEnd(child))?;
     ensure!(status.success(), "the script failed: {}", fs::read_to_string(file("stderr"))?);
     Ok(fs::read_to_string(file("stdout"))?)
+}
+
+/// Runs the client's tutorial and tests in `directory`, each after the Python code `setup`. Both
+/// start their own servers.
+pub(crate) fn check_client(python: &Path, directory: &Path, setup: &str) -> Result<()> {
+    let run_script = |code: &str| -> Result<String> {
+        fs::write(directory.join("main.py"), format!("{setup}{code}"))?;
+        output_of(Command::new(python).arg("main.py").current_dir(directory))
+    };
+    let text = page("docs/python.md")?;
+    let output = run_script(&blocks(&text, "python").join("\n"))?;
+    ensure!(output == blocks(&text, "text").concat(), "the tutorial printed {output}");
+    run_script(&fs::read_to_string(script("test_client.py"))?)?;
+    Ok(())
+}
+
+/// Uses the sources. `installed` runs the same scripts with the wheel.
+#[test]
+fn client_passes_its_tutorial_and_tests() -> Result<()> {
+    let Some(python) = python_with(&["numpy", "psycopg"])? else { return Ok(()) };
+    let directory = tempfile::tempdir()?;
+    symlink(path_of("xtask/packaging/python"), directory.path().join("cortexdb"))?;
+    let program = cortex_sql_tests::server::binary()?.canonicalize()?;
+    // A JSON string is also a Python string.
+    let program = serde_json::to_string(&program)?;
+    let setup = format!("import cortexdb; cortexdb.PROGRAM = {program}; ");
+    check_client(&python, directory.path(), &setup)
 }
 
 #[test]
