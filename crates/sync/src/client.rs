@@ -10,6 +10,9 @@ use url::Url;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A gateway has far fewer connections than devices, so none stays open between two rounds.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// The parsed CONNECTION of a subscription.
 #[derive(Debug, PartialEq)]
 pub struct Address {
@@ -91,6 +94,7 @@ impl Client {
             .redirect(Policy::none())
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .tls_built_in_root_certs(address.origins[0].starts_with("https"));
         if let Some(path) = &address.root_certificate {
             let unreadable = |cause: &dyn Error| {

@@ -66,6 +66,7 @@ mod sessions;
 mod soak;
 mod subqueries_in_from;
 mod subscriptions;
+mod sync;
 mod system_columns;
 mod tpch;
 mod ttl;

@@ -26,6 +26,7 @@ mod simulation;
 mod stale;
 mod statistics;
 mod subscriptions;
+mod sync;
 
 use std::{
     sync::{Arc, mpsc},

@@ -233,7 +233,7 @@ impl Round<'_> {
         let (mut fresh, mut written) =
             (HashSet::<Key>::from_iter(asked.iter().cloned()), Vec::new());
         fresh.extend(deleted.iter().cloned());
-        // A later row with the same key was read later.
+        // Equal keys with different texts have found the same row.
         let mut seen = HashSet::new();
         for row in rows.into_iter().rev() {
             let key = key_of(&row, &access.key);

@@ -126,12 +126,19 @@ impl<'l> Ledger<'l> {
         }
     }
 
-    /// Commits the role's transaction, which has written the edits of the intent.
-    pub async fn commit(&mut self, role: &mut Connection, intent: Intent) -> Result<(), PgError> {
+    /// Commits the role's transaction, which has written the edits of the intent. Returns the error
+    /// of the commit, after which `fate` has its outcome.
+    pub async fn commit(
+        &mut self,
+        role: &mut Connection,
+        intent: Intent,
+    ) -> Result<Option<PgError>, PgError> {
         let shards = intent.shards();
         if shards.is_empty() {
-            role.command("COMMIT").await?;
-            return self.record(intent, &BTreeMap::new()).await;
+            return match role.command("COMMIT").await {
+                Ok(()) => self.record(intent, &BTreeMap::new()).await.map(|()| None),
+                Err(error) => Ok(Some(error)),
+            };
         }
         // After a restore, the shards can have newer receipts than the ledger.
         self.progress.serial = now_micros().cast_unsigned().max(self.progress.serial + 1);
@@ -144,10 +151,13 @@ impl<'l> Ledger<'l> {
         // Without Raft, a promotion must not lose rows that the device has taken off its queue.
         let store = &self.caller.gateway.store;
         let written = Dependencies::on(store.cluster(), shards.iter().copied());
-        role.command("COMMIT").await?;
+        if let Err(error) = role.command("COMMIT").await {
+            return self.settle().await.map(|()| Some(error));
+        }
         written.secure(store).await?;
         let intent = self.progress.intent.take().unwrap_or_default();
-        self.record(intent, &shards.into_iter().map(|it| (it, Fate::Finished)).collect()).await
+        self.record(intent, &shards.into_iter().map(|it| (it, Fate::Finished)).collect()).await?;
+        Ok(None)
     }
 
     fn receipt(&self) -> Receipt {

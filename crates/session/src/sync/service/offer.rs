@@ -14,6 +14,7 @@ use cortex_planner::{
             quote, quote_literal, with_search_path,
         },
         edit::OPTIONAL_EXTENSIONS,
+        format::encode,
         publications::Member,
         security::{Authority, Privileges},
         written_calls::unmarked,
@@ -30,6 +31,7 @@ use cortex_sync::{
     protocol::{self, Column, Schema},
 };
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Caller;
 use crate::{
@@ -296,15 +298,16 @@ impl Source<'_> {
     ) -> Result<String, PgError> {
         let versions = leaves.iter().map(|it| &it.descriptor).map(|it| (it.storage, it.version));
         // A renamed label or a new attribute changes the text of values.
-        let columns = &self.table.descriptor.columns;
-        let has_user_type =
-            offered.positions.iter().any(|at| substitute(columns[*at].ty).is_some());
+        let types = offered.positions.iter().map(|at| self.table.descriptor.columns[*at].ty.ty);
+        let types = Vec::from_iter(types.map(|it| it.element().unwrap_or(it)));
+        let labels = types.iter().filter_map(|it| self.catalog.types.get(&it.user_oid()?));
+        let has_rows = types.iter().any(|it| record::is_in(*it));
         let policies = definition.is_restricted.then_some((role, &self.table.row_security));
         let all = (
             Vec::from_iter(versions),
-            has_user_type.then_some(self.catalog.version),
+            (Vec::from_iter(labels), has_rows.then_some(self.catalog.version)),
             (&offered.positions, &offered.access.filter, policies),
         );
-        Ok(format!("{:x}", hash_of(&all)?))
+        Ok(format!("{:x}", xxh3_64(&encode(&all)?)))
     }
 }

@@ -88,14 +88,6 @@ struct Push<'p> {
     ledger: Ledger<'p>,
 }
 
-/// The failure of an attempt.
-enum Failure {
-    /// Nothing is committed, and the ledger is unchanged.
-    BeforeCommit(PgError),
-    /// Only a new request can find out what has been stored.
-    Unknown(PgError),
-}
-
 impl Push<'_> {
     async fn apply_all(&mut self) -> Result<(), PgError> {
         let (mut rest, mut is_single, mut n_attempts) = (&self.request.edits[..], false, 0);
@@ -110,13 +102,9 @@ impl Push<'_> {
                 ends.take_while(|it| !is_single && *it <= GROUP_EDITS).last().unwrap_or(first);
             let (edits, offer) =
                 (&rest[..end], Offer::of(self.caller, &self.request.publications)?);
-            let error = match self.attempt(&offer, edits).await {
-                Ok(()) => {
-                    (rest, n_attempts) = (&rest[end..], 0);
-                    continue;
-                }
-                Err(Failure::Unknown(error)) => return Err(error),
-                Err(Failure::BeforeCommit(error)) => error,
+            let Some(error) = self.attempt(&offer, edits).await? else {
+                (rest, n_attempts) = (&rest[end..], 0);
+                continue;
             };
             self.role.command("ROLLBACK").await?;
             (is_single, n_attempts) = (true, n_attempts + 1);
@@ -136,19 +124,14 @@ impl Push<'_> {
         Ok(())
     }
 
-    async fn attempt(&mut self, offer: &Offer, edits: &[Edit]) -> Result<(), Failure> {
-        let stream = self.request.stream;
-        if edits.iter().all(|it| self.ledger.fate(stream, it.id) == Fate::Finished) {
-            return Ok(());
+    /// Returns the error of the role's transaction. Fails if the ledger cannot be written.
+    async fn attempt(&mut self, offer: &Offer, edits: &[Edit]) -> Result<Option<PgError>, PgError> {
+        if edits.iter().all(|it| self.ledger.fate(self.request.stream, it.id) == Fate::Finished) {
+            return Ok(None);
         }
-        let intent = self.write(offer, edits).await.map_err(Failure::BeforeCommit)?;
-        match self.ledger.commit(self.role, intent).await {
-            // The order of the shards' commits is decided before any of them.
-            Err(error) if error.code == SqlState::FEATURE_NOT_SUPPORTED => {
-                self.ledger.settle().await.map_err(Failure::Unknown)?;
-                Err(Failure::BeforeCommit(error))
-            }
-            committed => committed.map_err(Failure::Unknown),
+        match self.write(offer, edits).await {
+            Ok(intent) => self.ledger.commit(self.role, intent).await,
+            Err(error) => Ok(Some(error)),
         }
     }
 

@@ -1,0 +1,95 @@
+//! Devices follow changes of the cluster's tables and publications.
+
+use anyhow::Result;
+
+use super::{Cluster, NOTES, fails};
+
+const SHAPE: &str = "SELECT attname, format_type(atttypid, atttypmod), pg_get_expr(adbin, adrelid)
+    FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+    WHERE attrelid = 'notes'::regclass AND attnum > 0 AND NOT attisdropped";
+
+#[test]
+fn queued_edits_survive_each_change_of_their_table() -> Result<()> {
+    let mut cluster = Cluster::start(NOTES)?;
+    let mut device = cluster.device("postgres")?;
+    // Each change has the rows that the device pulls, with the one that it has edited.
+    let changes = [
+        ("ALTER TABLE notes ADD COLUMN extra text", 1),
+        ("ALTER TABLE notes ADD COLUMN level int NOT NULL DEFAULT 3", 6),
+        (
+            "ALTER TABLE notes RENAME body TO t; ALTER TABLE notes RENAME extra TO body; ALTER TABLE notes RENAME t TO extra",
+            1,
+        ),
+        ("ALTER TABLE notes ALTER level DROP NOT NULL, ALTER level SET DEFAULT 4", 1),
+        ("CREATE UNIQUE INDEX ON notes (id, lower(body))", 1),
+        ("ALTER TABLE notes ALTER level TYPE int USING level * 2", 6),
+        ("ALTER TABLE notes ALTER n TYPE numeric(9, 2)", 7),
+        ("ALTER TABLE notes DROP COLUMN body", 1),
+        ("ALTER TABLE notes SET (shard_by = 'range(id)')", 1),
+        (
+            "ALTER PUBLICATION p DROP TABLE notes;\nUPDATE notes SET level = 0 WHERE id = 2;\nALTER PUBLICATION p ADD TABLE notes",
+            2,
+        ),
+    ];
+    for (change, n_pulled) in changes {
+        device.run("UPDATE notes SET n = n + 1 WHERE id = 1")?;
+        change.split(";\n").try_for_each(|it| cluster.run(it).map(drop))?;
+        assert_eq!(device.sync()?, format!("1|{n_pulled}|0"), "{change}");
+        for sql in
+            ["TABLE notes", SHAPE, "SELECT indexname FROM pg_indexes WHERE tablename = 'notes'"]
+        {
+            assert_eq!(device.run(sql)?, cluster.run(sql)?, "{change}");
+        }
+    }
+    assert_eq!(cluster.run("SELECT sum(n) FROM notes")?, "10.00");
+
+    device.run("UPDATE notes SET extra = 'gone', level = 9 WHERE id = 1")?;
+    cluster.run(
+        "ALTER TABLE notes DROP COLUMN extra; CREATE SCHEMA s; ALTER TABLE notes SET SCHEMA s",
+    )?;
+    cluster.run("ALTER TABLE s.notes RENAME TO memos")?;
+    device.sync()?;
+    assert_eq!(device.take_conflicts()?, r#"dropped|{"id": "1"}|{"extra": "gone"}|"#);
+    assert_eq!(device.run("SELECT level FROM s.memos WHERE id = 1")?, "9");
+    device.run("DROP TABLE s.memos")?;
+    assert_eq!(device.sync()?, "0|6|0");
+    device.run("ALTER TABLE s.memos DISABLE TRIGGER ALL")?;
+    fails(&mut device.sql, "SELECT * FROM cortex.sync('s')", "55000")?;
+    device.run("ALTER TABLE s.memos ENABLE TRIGGER ALL")?;
+    cluster.run("TRUNCATE s.memos")?;
+    assert_eq!(device.sync()?, "0|6|0");
+    device.run("INSERT INTO s.memos (id) VALUES (1)")?;
+    cluster.run("DROP TABLE s.memos")?;
+    device.sync()?;
+    assert_eq!(
+        device.run("SELECT table_name, sqlstate FROM cortex.sync_conflicts")?,
+        "s.memos|42P01"
+    );
+    fails(&mut device.sql, "TABLE s.memos", "42P01")
+}
+
+#[test]
+fn publication_reports_what_cannot_sync() -> Result<()> {
+    let mut cluster = Cluster::start(
+        "CREATE TABLE keyless (n int);
+        CREATE FUNCTION two() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2';
+        CREATE TABLE t (id serial PRIMARY KEY, n int DEFAULT two(), number serial);
+        CREATE PUBLICATION p FOR ALL TABLES WITH (sync = true);
+        INSERT INTO keyless VALUES (1);
+        UPDATE keyless SET n = 2",
+    )?;
+    for (sql, code) in [
+        ("CREATE PUBLICATION q FOR TABLE keyless WITH (sync = true)", "55000"),
+        ("CREATE PUBLICATION q FOR TABLE t WITH (sync = true, publish = 'insert')", "22023"),
+    ] {
+        fails(&mut cluster.sql, sql, code)?;
+    }
+    let mut device = cluster.device("postgres")?;
+    let warning = device.run("SELECT warning FROM cortex.sync_status")?;
+    assert!(
+        warning.contains("keyless\" is not synced") && warning.contains("default of column \"n\""),
+        "{warning}"
+    );
+    // Two devices would take the same value from a sequence.
+    fails(&mut device.sql, "INSERT INTO t DEFAULT VALUES", "23502")
+}
