@@ -20,7 +20,7 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-use crate::{ConnectionInfo, Error, conninfo::SslMode, take_string, take_value, tls};
+use crate::{ConnectionInfo, Error, NO_PASSWORD, conninfo::SslMode, take_string, take_value, tls};
 
 /// Free space before each read from the socket.
 const READ_BYTES: usize = 256 << 10;
@@ -64,14 +64,16 @@ pub enum Streamed {
 }
 
 pub struct Connection {
-    socket: Box<dyn Socket>,
-    input: BytesMut,
+    pub(crate) socket: Box<dyn Socket>,
+    pub(crate) input: BytesMut,
     message_bytes_max: usize,
+    /// The body of BackendKeyData, which a cancel request repeats.
+    pub(crate) cancel_key: Bytes,
     /// The server's major version.
     pub version: u32,
 }
 
-async fn open_socket(
+pub(crate) async fn open_socket(
     info: &ConnectionInfo,
     host: &str,
     port: u16,
@@ -138,14 +140,10 @@ impl Connection {
         application_name: &str,
     ) -> Result<Connection, Error> {
         let opening = async {
-            let mut connection = Connection {
-                socket: open_socket(info, host, port).await?,
-                input: BytesMut::new(),
-                message_bytes_max: LOGIN_BYTES_MAX,
-                version: 0,
-            };
-            connection.log_in(info, application_name).await?;
-            connection.message_bytes_max = MESSAGE_BYTES_MAX;
+            let options = format!("{} {SETTINGS}", info.options);
+            let own = [("replication", "database"), ("options", options.trim())];
+            let mut connection =
+                Connection::start(info, (host, port), application_name, &own).await?;
             // Row filters and names must not resolve to objects of the publisher's users.
             connection.query("SELECT pg_catalog.set_config('search_path', '', false)").await?;
             Ok(connection)
@@ -154,21 +152,42 @@ impl Connection {
         opened.unwrap_or_else(|_| Err(Error::new("timeout expired")))
     }
 
-    async fn log_in(&mut self, info: &ConnectionInfo, application_name: &str) -> Result<(), Error> {
-        let options = format!("{} {SETTINGS}", info.options);
+    /// Connects and logs in. `own` are the startup parameters that differ between callers.
+    pub(crate) async fn start(
+        info: &ConnectionInfo,
+        (host, port): (&str, u16),
+        application_name: &str,
+        own: &[(&str, &str)],
+    ) -> Result<Connection, Error> {
+        let mut connection = Connection {
+            socket: open_socket(info, host, port).await?,
+            input: BytesMut::new(),
+            message_bytes_max: LOGIN_BYTES_MAX,
+            cancel_key: Bytes::new(),
+            version: 0,
+        };
+        connection.log_in(info, application_name, own).await?;
+        connection.message_bytes_max = MESSAGE_BYTES_MAX;
+        Ok(connection)
+    }
+
+    async fn log_in(
+        &mut self,
+        info: &ConnectionInfo,
+        application_name: &str,
+        own: &[(&str, &str)],
+    ) -> Result<(), Error> {
         let parameters = [
             ("user", info.user.as_str()),
             ("database", info.database.as_deref().unwrap_or(&info.user)),
-            ("replication", "database"),
             ("client_encoding", "UTF8"),
             ("application_name", info.application_name.as_deref().unwrap_or(application_name)),
-            ("options", options.trim()),
         ];
         let mut output = BytesMut::new();
-        frontend::startup_message(parameters, &mut output)?;
+        frontend::startup_message(parameters.iter().chain(own).copied(), &mut output)?;
         let password = || {
             let password = info.password.as_deref().map(str::as_bytes);
-            password.ok_or_else(|| Error::new("the server requires a password, and none was given"))
+            password.ok_or_else(|| Error::new(NO_PASSWORD))
         };
         // Set until the server has proved that it knows the password.
         let mut scram: Option<ScramSha256> = None;
@@ -203,7 +222,7 @@ impl Connection {
                     }
                     _ => return Err(Error::new("the authentication method is not supported")),
                 },
-                b'K' => {}
+                b'K' => self.cancel_key = Bytes::copy_from_slice(&body),
                 b'Z' if scram.is_none() => return Ok(()),
                 tag => return Err(unexpected(tag)),
             }
@@ -215,19 +234,24 @@ impl Connection {
         Ok(self.socket.flush().await?)
     }
 
-    /// Returns the next message that has arrived whole. An ErrorResponse becomes the error.
+    /// Returns the tag and the body of the next message that has arrived whole.
+    pub(crate) fn frame(&mut self) -> Result<Option<(u8, Bytes)>, Error> {
+        let Some(&[tag, a, b, c, d]) = self.input.first_chunk() else { return Ok(None) };
+        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        if !(4..=self.message_bytes_max).contains(&length) {
+            return Err(Error::new("the server has sent a message with an invalid length"));
+        }
+        if self.input.len() <= length {
+            self.input.reserve(length + 1 - self.input.len());
+            return Ok(None);
+        }
+        self.input.advance(5);
+        Ok(Some((tag, self.input.split_to(length - 4).freeze())))
+    }
+
+    /// Like `frame`, but skips notices and parameters. An ErrorResponse becomes the error.
     fn buffered(&mut self) -> Result<Option<(u8, Bytes)>, Error> {
-        while let Some(&[tag, a, b, c, d]) = self.input.first_chunk() {
-            let length = u32::from_be_bytes([a, b, c, d]) as usize;
-            if !(4..=self.message_bytes_max).contains(&length) {
-                return Err(Error::new("the server has sent a message with an invalid length"));
-            }
-            if self.input.len() <= length {
-                self.input.reserve(length + 1 - self.input.len());
-                break;
-            }
-            self.input.advance(5);
-            let mut body = self.input.split_to(length - 4).freeze();
+        while let Some((tag, mut body)) = self.frame()? {
             match tag {
                 b'E' => return Err(server_error(body)?),
                 b'S' => {

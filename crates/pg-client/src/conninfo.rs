@@ -29,9 +29,9 @@ pub struct ConnectionInfo {
     hosts: Vec<String>,
     /// One port for all hosts, or one for each.
     ports: Vec<u16>,
-    pub(crate) user: String,
-    pub(crate) database: Option<String>,
-    pub(crate) password: Option<String>,
+    pub user: String,
+    pub database: Option<String>,
+    pub password: Option<String>,
     pub(crate) ssl_mode: SslMode,
     pub(crate) ca: Option<PathBuf>,
     pub(crate) options: String,
@@ -42,7 +42,17 @@ pub struct ConnectionInfo {
 impl ConnectionInfo {
     /// Parses `keyword=value` pairs or a URL. Unlike libpq, it reads no variable and no file.
     pub fn parse(text: &str) -> Result<ConnectionInfo, Error> {
+        ConnectionInfo::from_pairs(ConnectionInfo::pairs(text)?)
+    }
+
+    /// Returns the keywords and values of a connection string or a URL.
+    pub fn pairs(text: &str) -> Result<Vec<(String, String)>, Error> {
         let url = text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://"));
+        url.map_or_else(|| pairs(text), url_pairs)
+    }
+
+    /// Applies keywords and values in order, and ignores empty values.
+    pub fn from_pairs(pairs: Vec<(String, String)>) -> Result<ConnectionInfo, Error> {
         let mut info = ConnectionInfo {
             hosts: Vec::new(),
             ports: vec![PORT_DEFAULT],
@@ -55,7 +65,7 @@ impl ConnectionInfo {
             application_name: None,
             connect_timeout: CONNECT_TIMEOUT_DEFAULT,
         };
-        for (keyword, value) in url.map_or_else(|| pairs(text), url_pairs)? {
+        for (keyword, value) in pairs {
             info.set(&keyword, value)?;
         }
         let (n_hosts, n_ports) = (info.hosts.len(), info.ports.len());
@@ -74,7 +84,7 @@ impl ConnectionInfo {
     }
 
     /// Returns the servers to try, in order.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = (&String, &u16)> {
+    pub fn addresses(&self) -> impl Iterator<Item = (&String, &u16)> {
         self.hosts.iter().zip(self.ports.iter().cycle())
     }
 

@@ -1,16 +1,21 @@
-//! A client of PostgreSQL's logical replication protocol, which tokio-postgres lacks.
+//! A client of PostgreSQL's logical replication protocol, which tokio-postgres lacks, and a
+//! connection that passes on every message of the server.
 //!
-//! Subscriptions and `cortexdb import` use it. It depends on no other CortexDB crate.
+//! Subscriptions, `cortexdb import` and `cortexdb sql` use it. It depends on no other CortexDB crate.
 
 #![doc(hidden)]
 
 mod connection;
 mod conninfo;
 pub mod pgoutput;
+mod raw;
 pub mod tls;
 
 pub use connection::{Connection, Socket, Streamed, simulate};
 pub use conninfo::ConnectionInfo;
+pub use raw::{Canceller, RawConnection};
+
+const NO_PASSWORD: &str = "the server requires a password, and none was given";
 
 /// An error of the server, the network or the protocol.
 #[derive(Clone, Debug)]
@@ -27,6 +32,11 @@ impl Error {
 
     pub fn has_code(&self, code: &str) -> bool {
         self.code.as_deref() == Some(code)
+    }
+
+    /// Returns true if the login can be retried with a password.
+    pub fn lacks_password(&self) -> bool {
+        self.code.is_none() && self.message == NO_PASSWORD
     }
 }
 
@@ -65,14 +75,14 @@ pub fn format_lsn(lsn: u64) -> String {
 }
 
 /// Takes a string that ends with a zero byte.
-fn take_string(bytes: &mut bytes::Bytes) -> Result<String, Error> {
+pub fn take_string(bytes: &mut bytes::Bytes) -> Result<String, Error> {
     let end = bytes.iter().position(|it| *it == 0);
     let end = end.ok_or_else(|| Error::new("the server has sent an unterminated string"))?;
     Ok(String::from_utf8_lossy(&bytes.split_to(end + 1)[..end]).into_owned())
 }
 
 /// Takes a value that follows its length. A negative length is NULL.
-fn take_value(bytes: &mut bytes::Bytes) -> Result<Option<bytes::Bytes>, Error> {
+pub fn take_value(bytes: &mut bytes::Bytes) -> Result<Option<bytes::Bytes>, Error> {
     match usize::try_from(bytes::Buf::try_get_i32(bytes)?) {
         Ok(length) if length > bytes.len() => {
             Err(Error::new("the server has sent an incomplete value"))
