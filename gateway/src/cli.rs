@@ -57,6 +57,8 @@ enum Command {
     Ready(ReadyFlags),
     /// Creates a cluster CA and certificates for the processes
     Certs(CertsFlags),
+    /// Runs SQL and CortexQL at a prompt, or from scripts
+    Sql(Box<cortex_shell::Options>),
     /// Loads a CSV, JSON Lines or Parquet file, or copies a PostgreSQL database
     Import(Box<cortex_import::Options>),
     /// Backs up a running cluster into a directory or S3, once or continuously
@@ -102,6 +104,8 @@ pub fn main(commit: &'static str) -> ExitCode {
         Command::Demo(_) => "error",
         // The report has each finding in words.
         Command::Check(_) => "off",
+        // Log lines of the libraries would mix with the results.
+        Command::Sql(_) => "off",
         _ => "warn,connections=info",
     };
     let ready = telemetry::init(log_filter).and_then(|()| reject_url_arguments(&matches));
@@ -132,6 +136,7 @@ fn run_command(command: Command) -> Result<ExitCode> {
         }
         Command::Demo(flags) => serve(crate::process::demo::run(flags))?,
         Command::Certs(flags) => process::certs::run(&flags)?,
+        Command::Sql(options) => return Ok(cortex_shell::run(*options)),
         Command::Import(options) => serve(cortex_import::run(*options))?,
         Command::Backup { flags, mode } => {
             serve(backup::save::run_in_mode(BackupConfig::load(flags)?, mode))?
