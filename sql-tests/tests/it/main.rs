@@ -63,6 +63,7 @@ mod schema_changes;
 mod schema_objects;
 mod session_defaults;
 mod sessions;
+mod shell;
 mod soak;
 mod subqueries_in_from;
 mod subscriptions;

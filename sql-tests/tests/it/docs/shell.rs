@@ -102,6 +102,7 @@ impl Shell {
         let mut n_commands = 0;
         for line in shell_lines(text) {
             // `cargo run` starts the same program.
+            let line = line.replace("cargo run --release -- ", "cortexdb ");
             let line = line.replace("cargo run --release", "cortexdb");
             if PROGRAMS.contains(&line.split(' ').next().unwrap_or_default()) {
                 self.type_in(&line).with_context(|| line.clone())?;
@@ -179,9 +180,6 @@ impl Shell {
 
 #[test]
 fn the_readme_gets_to_a_prompt() -> Result<()> {
-    if !is_installed("psql") {
-        return Ok(());
-    }
     let mut shell = Shell::new()?;
     let n_commands = shell.type_all(&page("README.md")?)?;
     ensure!(n_commands == 2, "{n_commands} commands");
