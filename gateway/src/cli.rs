@@ -30,6 +30,8 @@ const END_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Parser)]
 #[command(name = "cortexdb", args_conflicts_with_subcommands = true)]
 #[command(override_usage = "cortexdb [COMMAND] [FLAGS]")]
+// Without the blank line after the first, the help fits a terminal of 24 lines.
+#[command(help_template = "{about}\n{usage-heading} {usage}\n\n{all-args}")]
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
