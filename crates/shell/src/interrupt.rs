@@ -53,7 +53,9 @@ impl Interrupts {
             std::process::exit(INTERRUPTED_STATUS.into());
         }
         if let Some(Err(error)) = running.as_ref().map(|it| runtime.block_on(it.cancel())) {
-            say(&format!("could not cancel the statement: {error}"));
+            say(&format!(
+                "could not cancel the statement: {error}\nHINT:  Ctrl-\\ ends the shell."
+            ));
         }
     }
 

@@ -125,6 +125,10 @@ impl Shell {
         self.scripts.push(source.name.clone());
         let ended = self.run_lines(source);
         self.scripts.pop();
+        if self.is_at_prompt() {
+            // A dump that has failed does not reach its `\unrestrict`.
+            self.restriction = None;
+        }
         ended
     }
 
@@ -162,9 +166,13 @@ impl Shell {
         self.output.flush()
     }
 
-    /// Returns the prefix of a message about a line of the running script.
+    /// Returns the prefix of a message about a line of the running script. Line 0 is unknown.
     pub fn location(&self, line: usize) -> String {
-        self.scripts.last().map(|name| format!("{name}:{line}: ")).unwrap_or_default()
+        match (self.scripts.last(), line) {
+            (None, _) => String::new(),
+            (Some(name), 0) => format!("{name}: "),
+            (Some(name), _) => format!("{name}:{line}: "),
+        }
     }
 
     /// Returns true if the input after a failed statement is run.
