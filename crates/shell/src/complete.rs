@@ -87,7 +87,8 @@ impl Names {
             "SELECT quote_ident(n.nspname), quote_ident(c.relname), \
              pg_catalog.pg_table_is_visible(c.oid), quote_ident(a.attname) FROM {RELATIONS} \
              JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid \
-             WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S') AND a.attnum > 0 AND NOT a.attisdropped \
+             WHERE (c.relkind IN ('r', 'p', 'v', 'm', 'S') OR n.nspname = 'cortex') \
+             AND a.attnum > 0 AND NOT a.attisdropped \
              ORDER BY ({IS_USER_SCHEMA}) DESC, c.oid"
         ))?;
         let functions = rows(

@@ -21,10 +21,16 @@ pub(crate) const RELATIONS: &str =
 
 const IS_VISIBLE: &str = "pg_catalog.pg_table_is_visible(c.oid)";
 
-const KIND: &str = "CASE c.relkind WHEN 'r' THEN 'table' WHEN 'p' THEN 'partitioned table' \
+/// The views of the schema `cortex` are composite types in `pg_class`.
+const KIND: &str = "CASE CASE n.nspname WHEN 'cortex' THEN 'v' ELSE c.relkind::text END \
+    WHEN 'r' THEN 'table' WHEN 'p' THEN 'partitioned table' \
     WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'S' THEN 'sequence' \
     WHEN 'i' THEN 'index' WHEN 'I' THEN 'partitioned index' WHEN 'c' THEN 'composite type' \
     ELSE 'relation' END";
+
+/// The condition that no extension owns the function `p`. Hundreds of those are built into `public`.
+const IS_USER_FUNCTION: &str = "p.oid NOT IN (SELECT objid FROM pg_catalog.pg_depend \
+    WHERE deptype = 'e' AND classid = 'pg_catalog.pg_proc'::regclass)";
 
 const COLUMN_HEADINGS: [&str; 4] = ["Column", "Type", "Nullable", "Default"];
 
@@ -118,8 +124,9 @@ impl Listing {
                  pg_catalog.pg_get_function_arguments(p.oid) AS \"Arguments\", \
                  pg_catalog.pg_get_function_result(p.oid) AS \"Result\" \
                  FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace \
-                 WHERE {} ORDER BY 1, 2, 3",
-                in_schemas("p.proname", "pg_catalog.pg_function_is_visible(p.oid)")
+                 WHERE {} AND {} ORDER BY 1, 2, 3",
+                in_schemas("p.proname", "pg_catalog.pg_function_is_visible(p.oid)"),
+                if pattern.is_some() { "true" } else { IS_USER_FUNCTION }
             ),
             Listing::Schemas => format!(
                 "SELECT n.nspname AS \"Name\", pg_catalog.pg_get_userbyid(n.nspowner) AS \"Owner\" \

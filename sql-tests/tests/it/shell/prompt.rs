@@ -47,11 +47,15 @@ fn tab_completes_keywords_tables_columns_and_commands() -> Result<()> {
     terminal.press("sel\t6 * 111;\r", &["666", PROMPT])?;
     // The table is newer than the first completion.
     let create =
-        "CREATE TABLE cities (population int, position int); INSERT INTO cities VALUES (7);\r";
+        "CREATE TABLE cities (population int, postcode int); INSERT INTO cities VALUES (7);\r";
     terminal.press(create, &["INSERT 0 1", PROMPT])?;
     terminal.press("SELECT 111 * population FROM cit\t\r", &["postgres-> "])?;
-    terminal.press("WHERE cities.po\t\t", &["population", "position"])?;
+    terminal.press("WHERE cities.po\t\t", &["population", "postcode"])?;
     terminal.press("p\t= 7;\r", &["777", PROMPT])?;
+    terminal.press(
+        "SELECT 888 * count(*) FROM cort\ttables WHERE table_name = 'cities';\r",
+        &["888", PROMPT],
+    )?;
     terminal.press("\\conn\t\r", &["Connected to", PROMPT])?;
     // Completion takes no snapshot, after which the isolation level could not change.
     terminal.press("BEGIN;\r", &["postgres=*> "])?;

@@ -126,6 +126,7 @@ fn backslash_d_lists_and_describes_objects() -> Result<()> {
     for (command, parts) in [
         ("\\d cities", &["Table \"public.cities\"", "nextval(", "hash(id)", "INDEX", "CHECK"][..]),
         ("\\d \"Names\"", &["Definition:", "cities"]),
+        ("\\d cortex.shards", &["View \"cortex.shards\"", "shard_id"]),
         ("\\dn", &["public", "(1 row)"]),
         ("\\du", &["postgres", "(1 row)"]),
         ("\\l post*", &["postgres", "(1 row)"]),
