@@ -106,9 +106,10 @@ impl KernelUdf {
     pub fn runs_in_shard(&self) -> bool {
         self.call.volatility != Volatility::Volatile
             && !matches!(self.call.implementation, Implementation::Session)
- // A stable function may print a `ctid`, for which only the session has a handle.
-            && (self.call.volatility == Volatility::Immutable
-                || self.call.args.iter().all(|ty| ty.element().unwrap_or(*ty) != SqlType::Tid))
+ // A stable function may print a `ctid` or a `regclass`, whose text only the session has.
+            // So may the reader of a row that a function builds.
+            && (self.call.volatility == Volatility::Immutable && self.call.returns != SqlType::Record
+                || self.call.args.iter().all(|ty| !ty.is_named_by_session()))
             // Only a gateway knows the fields of row types.
  && self.call.name != "cortex_populate"
             && cortex_kernels::registry::releases::is_in_all_releases(&self.call)
