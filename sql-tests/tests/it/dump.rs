@@ -62,6 +62,8 @@ const SCHEMA: &str = "
     CREATE EXTENSION btree_gist;
     CREATE EXTENSION ltree;
     CREATE TYPE other.span AS RANGE (subtype = float8);
+    CREATE TABLE places (place ltree, EXCLUDE (place WITH =));
+    CREATE VIEW top_places AS SELECT place FROM places WHERE place <@ 'top'::ltree;
     CREATE TABLE stays (room int, during daterange, load other.span, free int4multirange, place ltree,
         CONSTRAINT apart EXCLUDE USING gist (room WITH =, during WITH &&) WHERE (room > 0) DEFERRABLE);
     CREATE INDEX ON stays USING gist (place);

@@ -168,8 +168,11 @@ impl Constants<'_> {
             *ty = qualified;
         }
         // Without its schema, the name would be taken for one that an earlier release stored.
+        let is_of_extension =
+            data_type(ty).is_ok_and(|it| it.ty.element().unwrap_or(it.ty).is_of_extension());
         if let Some(name) = new_builtin_name(ty) {
-            name.0.insert(0, ObjectNamePart::Identifier(identifier("pg_catalog")));
+            let schema = if is_of_extension { "public" } else { "pg_catalog" };
+            name.0.insert(0, ObjectNamePart::Identifier(identifier(schema)));
         }
         if data_type(ty).is_ok() {
             return None;

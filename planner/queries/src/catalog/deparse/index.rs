@@ -103,7 +103,15 @@ fn definition(
         .map(|(place, (text, order))| format!("{text}{}{}{order}", collation(place), class(place)));
     let mut keys: Vec<String> = keys.collect();
     let operators = index.iter().filter(|_| is_constraint).flat_map(|it| &it.excludes);
-    keys.iter_mut().zip(operators).for_each(|(key, operator)| *key += &format!(" WITH {operator}"));
+    let types = index.iter().flat_map(|it| it.keys()).map(|(key, _)| key.ty(descriptor));
+    for ((key, operator), ty) in keys.iter_mut().zip(operators).zip(types) {
+        *key += &match extension_prefix() {
+            schema if !schema.is_empty() && ty.is_some_and(|it| it.is_of_extension()) => {
+                format!(" WITH OPERATOR({schema}{operator})")
+            }
+            _ => format!(" WITH {operator}"),
+        };
+    }
     let primary_key = descriptor.primary_key_name.as_deref().unwrap_or_default();
     let head = match is_constraint {
         true => "EXCLUDE".to_owned(),
