@@ -308,6 +308,16 @@ impl Ddl<'_> {
         routine: &mut Routine,
         or_replace: bool,
     ) -> Result<(), PlanError> {
+        if (routine.name.as_str(), routine.schema)
+            == ("earth", cortex_query_planner::catalog::edit::PUBLIC)
+            && routine.parameters.is_empty()
+            && self.catalog.has_extension_named("earthdistance")
+        {
+            return Err(PlanError::unsupported(
+                "cannot replace function earth() of extension \"earthdistance\"",
+                "Distances are in meters. Multiply them to get another unit.",
+            ));
+        }
         match self.same_routine(routine) {
             Some(old) if or_replace => {
                 self.authority().require_owner(old.oid)?;

@@ -1,5 +1,7 @@
 //! Values of the extensions cube and earthdistance, stored as their output text, such as `(1, 2),(3, 4)`.
 
+use std::cmp::Ordering;
+
 use super::{
     Datum,
     binary::reader::{Reader, invalid},
@@ -9,6 +11,7 @@ use super::{
 };
 use crate::{
     error::{ValueError, ValueErrorKind},
+    key::{KeyOrder, decode_bytes, decode_datum, encode_bytes, encode_datum, malformed},
     types::SqlType,
 };
 
@@ -60,6 +63,26 @@ impl Cube {
 
     pub fn is_point(&self) -> bool {
         self.0.iter().all(|[one, other]| one == other || one.is_nan() && other.is_nan())
+    }
+
+    /// Returns the lower and the upper bound of each dimension.
+    pub fn spans(&self) -> Vec<[f64; 2]> {
+        self.0.iter().map(|&[a, b]| if b < a { [b, a] } else { [a, b] }).collect()
+    }
+
+    /// Compares the lower corners and then the upper ones: first in the common dimensions, then in
+    /// the rest, where the other cube has 0.
+    pub fn compare(&self, other: &Cube) -> Ordering {
+        let (left, right) = (self.spans(), other.spans());
+        let (n_common, n_all) = (left.len().min(right.len()), left.len().max(right.len()));
+        let parts = [0..n_common, n_common..n_all].into_iter();
+        let bounds =
+            parts.flat_map(|part| [0, 1].map(|side| part.clone().map(move |at| (at, side))));
+        let mut orders = bounds.flatten().filter_map(|(at, side)| {
+            let [a, b] = [&left, &right].map(|it| it.get(at).map_or(0.0, |span| span[side]));
+            a.partial_cmp(&b)
+        });
+        orders.find(|it| it.is_ne()).unwrap_or(left.len().cmp(&right.len()))
     }
 
     fn corners(&self) -> std::ops::Range<usize> {
@@ -136,8 +159,15 @@ impl TypeModule for Cubes {
         reader.end().and_then(|()| cube.datum(ty))
     }
 
+    /// Equal cubes have equal keys. The order is that of `compare` for cubes with equally many
+    /// dimensions: no key could follow it for others.
     fn encode_key(&self, value: &str, out: &mut Vec<u8>) {
-        Points.encode_key(value, out);
+        let (spans, mut key) =
+            (Cube::parse(value).map(|it| it.spans()).unwrap_or_default(), Vec::new());
+        for bound in [0, 1].into_iter().flat_map(|side| spans.iter().map(move |it| it[side])) {
+            encode_datum(&mut key, &Datum::Float8(bound), SqlType::Float8, KeyOrder::default());
+        }
+        encode_bytes(out, &key);
     }
 
     fn key_len(&self, ty: SqlType, bytes: &[u8], flip: u8) -> Result<usize, ValueError> {
@@ -145,6 +175,18 @@ impl TypeModule for Cubes {
     }
 
     fn decode_key(&self, ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
-        Points.decode_key(ty, bytes)
+        let (key, mut bounds) = (decode_bytes(bytes)?.0, Vec::new());
+        let mut rest = &key[..];
+        while !rest.is_empty() {
+            let (Datum::Float8(bound), len) =
+                decode_datum(rest, SqlType::Float8, KeyOrder::default())?
+            else {
+                return Err(malformed());
+            };
+            bounds.push(bound);
+            rest = &rest[len..];
+        }
+        let (lower, upper) = bounds.split_at(bounds.len() / 2);
+        Cube(lower.iter().zip(upper).map(|(one, other)| [*one, *other]).collect()).datum(ty)
     }
 }

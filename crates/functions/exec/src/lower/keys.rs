@@ -89,6 +89,8 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Record
         | SqlType::Range(_)
         | SqlType::Ltree
+        | SqlType::Cube
+        | SqlType::Earth
         | SqlType::Array(_) => true,
         SqlType::Bool
         | SqlType::Bytea
@@ -131,8 +133,6 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Regcollation
         | SqlType::Tid
         | SqlType::Cid
-        | SqlType::Cube
-        | SqlType::Earth
         | SqlType::Lquery
         | SqlType::Ltxtquery
         | SqlType::Enum(_) => false,

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError,
+    value::cube::Cube,
     value::{ArrayValue, Interval, Numeric, counter, ltree::labels, text::fold_case},
 };
 
@@ -173,6 +174,10 @@ pub(crate) fn compare(
                 inet::compare(l, r)
             } else if left_type == SqlType::Ltree {
                 labels(l).cmp(labels(r))
+            } else if left_type.is_cube()
+                && let (Ok(l), Ok(r)) = (Cube::parse(l), Cube::parse(r))
+            {
+                l.compare(&r)
             } else if left_type.is_counter() {
                 counter::number(l).cmp(&counter::number(r))
             } else {

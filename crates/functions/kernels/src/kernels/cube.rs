@@ -67,7 +67,7 @@ fn cube(value: &Datum) -> Result<Cube> {
 }
 
 fn spans(value: &Datum) -> Result<Vec<Span>> {
-    Ok(cube(value)?.0.into_iter().map(|[a, b]| if b < a { [b, a] } else { [a, b] }).collect())
+    Ok(cube(value)?.spans())
 }
 
 /// Returns the spans of two cubes in each dimension of the larger one.
@@ -116,16 +116,8 @@ fn construct(args: &[Datum]) -> Result<Datum> {
     of_spans(spans)
 }
 
-/// Compares the lower corners and then the upper ones: first in the common dimensions, then in the rest.
 fn order(args: &[Datum]) -> Result<Ordering> {
-    let (n_left, n_right) = (cube(&args[0])?.0.len(), cube(&args[1])?.0.len());
-    let pairs = Vec::from_iter(pairs(args)?);
-    let (common, rest) = pairs.split_at(n_left.min(n_right));
-    let corners = [(common, 0), (common, 1), (rest, 0), (rest, 1)].into_iter();
-    let mut orders = corners.flat_map(|(pairs, corner)| {
-        pairs.iter().filter_map(move |(a, b)| a[corner].partial_cmp(&b[corner]))
-    });
-    Ok(orders.find(|it| it.is_ne()).unwrap_or(n_left.cmp(&n_right)))
+    Ok(cube(&args[0])?.compare(&cube(&args[1])?))
 }
 
 /// As in PostgreSQL, the dimensions that only the outer cube has do not count.
