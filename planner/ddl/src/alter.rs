@@ -167,7 +167,7 @@ impl Ddl<'_> {
             AlterAction::SetLogged(is_logged) if kind == ObjectKind::Sequence => {
                 return self.set_logged(oid, *is_logged);
             }
-            AlterAction::SetStatistics { .. }
+            AlterAction::SetStatistics { .. } | AlterAction::AlreadySo
                 if matches!(kind, ObjectKind::Index | ObjectKind::MaterializedView) => {}
             AlterAction::ReplicaIdentity(_)
             | AlterAction::ClusterOn(_)

@@ -221,6 +221,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("synchronous_standby_names", "", Kind::Standbys, "Number of synchronous standbys and list of names of potential synchronous ones."),
     setting("superuser_reserved_connections", "3", Kind::ReadOnly("integer"), "Sets the number of connection slots reserved for superusers."),
     setting("synchronize_seqscans", "on", Kind::Bool, "Enable synchronized sequential scans; scans are in key order."),
+    setting("temp_tablespaces", "", Kind::Text, "Sets the tablespace(s) to use for temporary tables and sort files."),
     reported("TimeZone", "Etc/UTC", Kind::TimeZone, "Sets the time zone for displaying and interpreting time stamps."),
     setting("track_activities", "on", Kind::Only(&["on", "true", "1"], "pg_stat_activity always shows the running statement."), "Collects information about executing commands."),
     setting("track_activity_query_size", "1024", Kind::ReadOnly("integer"), "Sets the size reserved for pg_stat_activity.query, in bytes."),

@@ -83,7 +83,9 @@ pub fn without_effect(name: &str) -> Option<&'static str> {
     match name.to_ascii_lowercase().as_str() {
         "hnsw.scan_mem_multiplier" => Some("Searches do not end early when work_mem runs out."),
         "enable_bitmapscan" => Some("There are no bitmap scans."),
-        "default_tablespace" => Some("Each process stores all of its data in its --data-dir."),
+        "default_tablespace" | "temp_tablespaces" => {
+            Some("Each process stores all of its data in its --data-dir.")
+        }
         "jit" => Some("Queries are not compiled."),
         "enable_seqscan" => Some("An index is used wherever it helps."),
         "maintenance_work_mem" => Some("An index takes the memory it needs, in the shards."),

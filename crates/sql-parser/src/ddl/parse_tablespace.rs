@@ -7,6 +7,13 @@ use super::{
     cursor::{Cursor, Parsed},
 };
 
+/// The first words and the tags of the statements that move all relations of a tablespace.
+const MOVES: [(&str, &str); 3] = [
+    ("alter table all in tablespace", "ALTER TABLE"),
+    ("alter index all in tablespace", "ALTER INDEX"),
+    ("alter materialized view all in tablespace", "ALTER MATERIALIZED VIEW"),
+];
+
 /// Returns the tablespace that a clause of a schema change names, unless it is the default.
 #[doc(hidden)]
 pub fn named_tablespace(sql: &str) -> Option<String> {
@@ -25,7 +32,7 @@ impl Cursor<'_, '_> {
         Ok(is_there)
     }
 
-    /// Parses CREATE, ALTER or DROP TABLESPACE, if it follows.
+    /// Parses CREATE, ALTER or DROP TABLESPACE, or one of `MOVES`, if it follows.
     pub(super) fn tablespace_command(&mut self) -> Parsed<Option<DdlCommand>> {
         let (tag, name) = if self.eat("create tablespace") {
             let name = self.name()?;
@@ -45,6 +52,15 @@ impl Cursor<'_, '_> {
         } else if self.eat("drop tablespace") {
             self.if_exists();
             ("DROP TABLESPACE", self.name()?)
+        } else if let Some((_, tag)) = MOVES.into_iter().find(|it| self.eat(it.0)) {
+            self.name()?;
+            if self.eat("owned by") {
+                self.list(Self::role_name)?;
+            }
+            self.expect("set tablespace")?;
+            let name = self.name()?;
+            self.eat("nowait");
+            (tag, name)
         } else {
             return Ok(None);
         };

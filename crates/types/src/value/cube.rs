@@ -11,7 +11,10 @@ use super::{
 };
 use crate::{
     error::{ValueError, ValueErrorKind},
-    key::{KeyOrder, decode_bytes, decode_datum, encode_bytes, encode_datum, malformed},
+    key::{
+        KeyOrder, decode_datum, encode_datum, malformed,
+        strings::{decode_bytes, encode_bytes},
+    },
     types::SqlType,
 };
 

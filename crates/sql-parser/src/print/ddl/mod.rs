@@ -89,6 +89,9 @@ impl Printer {
             DdlCommand::DropAbsent { tag, names } => {
                 self.text(tag).text(" IF EXISTS ").list(names, Self::qualified)
             }
+            DdlCommand::Tablespace { tag, name } if !tag.ends_with("TABLESPACE") => {
+                self.text(tag).text(" ALL IN TABLESPACE pg_default SET TABLESPACE ").label(name)
+            }
             DdlCommand::Tablespace { tag, name } => {
                 self.text(tag).text(" ").label(name);
                 self.text_if(tag.starts_with("CREATE"), " LOCATION ''");
