@@ -20,9 +20,13 @@ use super::{
     request::Target,
 };
 
-/// The defaults of the role must not change how the call and its result are read.
-const SETTINGS: [(&str, &str); 3] =
-    [("client_encoding", "UTF8"), ("cortex.language", "sql"), ("application_name", "sync")];
+/// The defaults of the role must not change how the call is read, or end a long comparison.
+const SETTINGS: [(&str, &str); 4] = [
+    ("client_encoding", "UTF8"),
+    ("cortex.language", "sql"),
+    ("statement_timeout", "0"),
+    ("application_name", "sync"),
+];
 
 /// Calls `cortex.sync_push` or `cortex.sync_pull`.
 pub(crate) async fn exchange(

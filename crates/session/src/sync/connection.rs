@@ -21,11 +21,13 @@ use crate::{
 };
 
 /// The settings that neither the role's nor the database's defaults may change.
-const SETTINGS: [(&str, &str); 9] = [
+const SETTINGS: [(&str, &str); 10] = [
     ("application_name", "sync"),
     ("client_encoding", "UTF8"),
     ("standard_conforming_strings", "on"),
     ("lock_timeout", "10s"),
+    // An edit that always times out would block its queue.
+    ("statement_timeout", "0"),
     ("default_transaction_isolation", "read committed"),
     ("row_security", "on"),
     ("cortex.language", "sql"),
@@ -34,10 +36,9 @@ const SETTINGS: [(&str, &str); 9] = [
 ];
 
 /// Further settings for the tables of sync, and for the rows that a device has pulled.
-const OWN_SETTINGS: [(&str, &str); 6] = [
+const OWN_SETTINGS: [(&str, &str); 5] = [
     ("search_path", "pg_catalog"),
     ("session_replication_role", "replica"),
-    ("statement_timeout", "0"),
     ("default_transaction_read_only", "off"),
     ("cortex.default_shard_by", "none"),
     ("cortex.undrop_retention", "0"),

@@ -49,6 +49,9 @@ CREATE UNLOGGED TABLE cortex_sync.subscriptions (
 
 CREATE UNLOGGED TABLE cortex_sync.layouts (layout bigint PRIMARY KEY, definition text NOT NULL);
 
+CREATE UNLOGGED TABLE cortex_sync.writer_lock (id integer PRIMARY KEY);
+INSERT INTO cortex_sync.writer_lock VALUES (1);
+
 CREATE SEQUENCE cortex_sync.edit_ids;
 
 -- The rows are JSON arrays of values in text form.

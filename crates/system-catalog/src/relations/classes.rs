@@ -357,7 +357,8 @@ impl<'a> Attribute<'a> {
             if value == "extended" { Some('x') } else { value.chars().next() }
         };
         let storage = chosen("storage", &["plain", "main", "external", "extended"]);
-        let options = hints.into_iter().flatten().filter(|it| it.0.starts_with("n_distinct"));
+        let is_option = |name: &str| name.starts_with("n_distinct") || name.starts_with("merge");
+        let options = hints.into_iter().flatten().filter(|it| is_option(it.0));
         let options = Vec::from_iter(options.map(|(name, value)| (name.clone(), value.clone())));
         rows.push([
             ("attrelid", oid(self.relation)),

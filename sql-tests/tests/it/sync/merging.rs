@@ -58,6 +58,7 @@ fn concurrent_edits_merge_by_the_rule_of_each_column() -> Result<()> {
         r#"overwrote|{"id": "2"}|{"a": "early"}|;overwrote|{"id": "4"}|{"body": "early", "embedding": "[0]"}|"#
     );
     assert_eq!(cluster.run("SELECT count(*) FROM cortex.sync_conflicts")?, "4");
+    assert_eq!(cluster.run("SELECT attoptions FROM pg_attribute WHERE attname = 'total' AND attrelid = 't'::regclass")?, "{merge=sum}");
     let expected = cluster.run("TABLE t")?;
     assert_eq!([early.run("TABLE t")?, late.run("TABLE t")?], [expected.clone(), expected]);
     for option in [
@@ -185,6 +186,10 @@ fn values_and_names_arrive_unchanged_under_any_settings() -> Result<()> {
         "UPDATE {table} SET f = 1 WHERE c = ''; DELETE FROM {table} WHERE c = 'NULL'"
     ))?;
     assert_eq!(device.sync()?, "2|1|0");
+    device.run(&format!(
+        r#"INSERT INTO {table} ("k$1", at, m, c) VALUES (true, now(), 'no mood', '')"#
+    ))?;
+    assert_eq!(device.sync()?, "1|1|1");
     device.run("RESET ALL")?;
     let mut fresh = cluster.device("postgres")?;
     for sql in [&format!("TABLE {table}"), "TABLE months", "TABLE units"] {

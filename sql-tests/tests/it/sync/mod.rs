@@ -235,3 +235,29 @@ fn examples_of_the_manual_run() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn deadlock_with_the_lock_of_writers_is_detected() -> Result<()> {
+    let cluster = Cluster::start(NOTES)?;
+    let mut device = cluster.device("postgres")?;
+    let (mut other, update) = (device.server.connect()?, "UPDATE notes SET n = n + 1 WHERE id = 1");
+    device.run("BEGIN; SELECT * FROM notes WHERE id = 1 FOR UPDATE")?;
+    other.send_query(update)?;
+    await_value(&mut device.server.connect()?, "SELECT count(*) FROM cortex.lock_waits", "1")?;
+    let own = device.sql.simple(update).err();
+    device.run("COMMIT")?;
+    let errors = [own, other.answer().err()];
+    assert_eq!(Vec::from_iter(errors.iter().flatten().map(|it| it.code())), [Some("40P01")]);
+    Ok(())
+}
+
+#[test]
+fn row_above_the_limit_of_an_edit_is_pulled_and_deleted() -> Result<()> {
+    let mut cluster = Cluster::start(NOTES)?;
+    cluster.run("UPDATE notes SET body = repeat('x', 12 << 20) WHERE id = 1")?;
+    let mut device = cluster.device("postgres")?;
+    device.run("DELETE FROM notes WHERE id = 1 AND length(body) = 12 << 20")?;
+    assert_eq!(device.sync()?, "1|0|0");
+    assert_eq!(cluster.run("SELECT count(*) FROM notes")?, "5");
+    Ok(())
+}

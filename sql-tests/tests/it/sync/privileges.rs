@@ -70,8 +70,33 @@ fn device_receives_no_hidden_row_column_or_key() -> Result<()> {
             fails(&mut cluster.sql, sql, "42501")?;
         }
     }
+    cluster.run(
+        r#"RESET ROLE; CREATE FUNCTION spy() RETURNS text SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN
+        RETURN cortex.sync_pull('{"device": {"secret": "0123456789abcdef", "name": ""}, "publications": ["p"],
+            "wants": {"changes": {}}}'); END $$; ALTER FUNCTION spy OWNER TO bob"#,
+    )?;
+    fails(&mut cluster.sql, "SELECT spy()", "25001")?;
+    device.run("CREATE ROLE other; ALTER TABLE notes OWNER TO other")?;
+    fails(&mut device.sql, "SELECT * FROM cortex.sync('s')", "55000")?;
     // The queue also takes the edits of a device's other roles.
     device.run("CREATE ROLE app; GRANT ALL ON notes TO app; SET ROLE app; DELETE FROM notes")?;
     assert_eq!(rows(&mut device.sql, "SELECT queued_edits FROM cortex.sync_status")?, "1");
     fails(&mut device.sql, "SELECT * FROM cortex.sync('s')", "42501")
+}
+
+#[test]
+fn defaults_of_the_role_stop_no_pull() -> Result<()> {
+    let mut cluster = Cluster::start(super::NOTES)?;
+    cluster.run("CREATE ROLE ann LOGIN; GRANT ALL ON notes TO ann")?;
+    cluster.run("ALTER ROLE ann SET default_transaction_read_only = on; ALTER ROLE ann SET statement_timeout = 1")?;
+    let mut device = cluster.device("ann")?;
+    device.run("UPDATE notes SET n = n + 1")?;
+    cluster.run("UPDATE notes SET n = n + 10, body = 'new'")?;
+    fails(&mut device.sql, "SELECT * FROM cortex.sync('s')", "25006")?;
+    // The queued edits stay visible on top of the pulled rows.
+    assert_eq!(device.run("SELECT DISTINCT body, n FROM notes")?, "new|11");
+    cluster.run("ALTER ROLE ann RESET default_transaction_read_only")?;
+    assert_eq!(device.sync()?, "6|6|0");
+    assert_eq!(cluster.run("SELECT DISTINCT body, n FROM notes")?, "new|11");
+    Ok(())
 }

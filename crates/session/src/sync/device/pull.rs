@@ -190,7 +190,7 @@ impl Round<'_> {
         self.own.end(stored).await
     }
 
-    /// Reads the edits since the push. The cluster has none of them.
+    /// Reads the edits that the cluster does not have yet.
     async fn pending(&mut self) -> Result<Pending, PgError> {
         let (mut pending, mut after, mut n_edits) = (Pending::new(), 0, 0);
         while let queued = self.queued(after).await?

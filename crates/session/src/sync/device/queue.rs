@@ -78,7 +78,11 @@ impl Round<'_> {
                 self.layouts.insert(layout, from_json(found.as_deref())?);
             }
             let rows = [from_json(row[6].as_deref())?, from_json(row[7].as_deref())?];
-            let (key, [old, new]) = sent_values(&self.layouts[&layout], rows);
+            let (key, [mut old, new]) = sent_values(&self.layouts[&layout], rows);
+            // The old values of a delete only serve to list the changes of other writers.
+            if new.is_none() && row[6].as_ref().is_some_and(|it| it.len() > EDIT_BYTES_MAX / 2) {
+                old = Some(Values::new());
+            }
             let edit = Edit {
                 id: number(&row[0]),
                 transaction: number(&row[2]),

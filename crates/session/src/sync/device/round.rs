@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use cortex_errors::PgError;
+use cortex_errors::{PgError, SqlState};
 use cortex_sync::protocol::{Device, Key, Layout, PullRequest, PullResponse, Schema, Value, Want};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -145,10 +145,14 @@ impl<'r> Round<'r> {
     async fn sync(&mut self, waits: bool, checks: bool) -> Result<(), PgError> {
         let mut restarts = 0..RESTARTS_MAX;
         loop {
-            self.push().await?;
+            let pushed = self.push().await;
+            // The queue waits for a cluster that is read-only, which still has changes.
+            if pushed.as_ref().is_err_and(|it| it.code != SqlState::READ_ONLY_SQL_TRANSACTION) {
+                return pushed;
+            }
             match self.pull(waits, checks).await {
                 Err(error) if error.is_stale && restarts.next().is_some() => self.reload().await?,
-                pulled => return pulled,
+                pulled => return pushed.and(pulled),
             }
         }
     }

@@ -14,8 +14,9 @@ use super::round::{Round, Work, restart};
 use crate::sync::{access::Access, connection::value, hash_of, storage, to_json};
 
 /// Lets one transaction at a time write synced tables. Edits then commit in the order of their IDs,
-/// and a pull sees all edits of the rows that it replaces. The numbers spell "cortsync".
-pub(super) const LOCK_WRITERS: &str = "pg_catalog.pg_advisory_xact_lock(1668248180, 1937337955)";
+/// and a pull sees all edits of the rows that it replaces. Unlike an advisory lock, a row lock takes
+/// part in the detection of deadlocks with the application's rows.
+pub(super) const LOCK_WRITERS: &str = "id FROM cortex_sync.writer_lock WHERE id = 1 FOR UPDATE";
 
 /// The names and events of a table's triggers. All call one function.
 const TRIGGERS: [(&str, &str, &str); 2] = [
@@ -87,6 +88,9 @@ impl Round<'_> {
                     "its triggers are missing or disabled",
                     "Enable them, or drop the table to copy it again.",
                 )
+            } else if !catalog.is_superuser(local.owner) {
+                // A superuser writes the pulled rows, and would run the owner's triggers and checks.
+                ("its owner is not a superuser", "Use GRANT instead of ALTER TABLE ... OWNER TO.")
             } else if local.descriptor.shards() != Vec::from_iter(home) {
                 ("it is not on the shard of schema cortex_sync", "Use cortex.move_schema().")
             } else {
@@ -105,7 +109,12 @@ impl Round<'_> {
     pub async fn adopt(&mut self, new: Schema) -> Result<(), PgError> {
         self.own.command("BEGIN").await?;
         let adopted = self.change_tables(&new).await;
-        self.own.end(adopted).await?;
+        self.own.end(adopted).await.map_err(|error| match error.code {
+            SqlState::DEPENDENT_OBJECTS_STILL_EXIST => error.with_hint(
+                "The cluster no longer sends it. Drop the local objects that depend on it.",
+            ),
+            _ => error,
+        })?;
         self.schema = new;
         Ok(())
     }

@@ -70,6 +70,8 @@ fn parse<T: DeserializeOwned>(request: &str) -> Result<T, PgError> {
 
 fn admit(session: &Session, device: &Device, publications: &[String]) -> Result<Caller, PgError> {
     let gateway = session.gateway.clone();
+    // A SECURITY DEFINER function would get the rows of its caller.
+    session.refuse_in_block("a request of a device")?;
     check_device_name(&device.name)?;
     if !(16..=200).contains(&device.secret.len()) {
         return Err(invalid("the secret of a device must have 16 to 200 bytes"));

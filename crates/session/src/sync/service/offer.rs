@@ -46,9 +46,12 @@ use crate::{
 /// The cache is emptied at this size.
 const OFFERS_MAX: usize = 4096;
 
-/// The offers for one version of the catalog, by database, role and publications.
+/// The database, the role and the publications.
+type OfferKey = (Oid, Oid, Vec<String>);
+
+/// The offers for one version of the catalog.
 #[derive(Default)]
-pub(super) struct Offers(Mutex<(u64, HashMap<(Oid, Oid, Vec<String>), Arc<Offer>>)>);
+pub(super) struct Offers(Mutex<(u64, HashMap<OfferKey, Arc<Offer>>)>);
 
 pub(super) struct Offer {
     pub catalog: Arc<Catalog>,

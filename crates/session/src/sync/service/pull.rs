@@ -75,6 +75,11 @@ impl Reader<'_> {
         Ok(self.connection.insert(connection))
     }
 
+    async fn context(&mut self) -> Result<EvalContext, PgError> {
+        let context = self.connection().await?.session.eval_context();
+        Ok(EvalContext { settings: text_settings(&self.offer.catalog), ..context })
+    }
+
     async fn answer(&mut self, wants: &Want) -> Result<PullResponse, PgError> {
         let offer = self.offer;
         let find = |id: &u32| {
@@ -88,8 +93,16 @@ impl Reader<'_> {
             }
             Want::Rows { table, keys } => {
                 let (mut found, mut n_keys, mut n_bytes) = (TableRows::default(), 0, 0);
+                let (offered, context) = (find(table)?, self.context().await?);
+                if keys.iter().any(|it| it.len() != offered.access.key.len()) {
+                    return Err(invalid("a key has the wrong number of values"));
+                }
                 for keys in keys.chunks(KEYS_PER_QUERY) {
-                    n_bytes += self.read(find(table)?, keys, &mut found).await?;
+                    // A device stores an enum as text, so its rejected rows can have any key.
+                    let (valid, others): (Vec<_>, Vec<_>) =
+                        keys.iter().cloned().partition(|it| may_be_offered(offered, it, &context));
+                    found.deleted.extend(others);
+                    n_bytes += self.read(offered, &valid, &mut found).await?;
                     n_keys += keys.len();
                     if n_bytes >= PAGE_BYTES {
                         break;
@@ -114,9 +127,6 @@ impl Reader<'_> {
         to: &mut TableRows,
     ) -> Result<usize, PgError> {
         let (access, mut present) = (&offered.access, HashSet::new());
-        if keys.iter().any(|it| it.len() != access.key.len()) {
-            return Err(invalid("a key has the wrong number of values"));
-        }
         let mut rows = access.rows(self.connection().await?, keys).await?;
         rows.retain(|row| present.insert(key_of(row, &access.key)));
         let n_bytes = size_of_values(rows.iter().flatten());
@@ -162,8 +172,7 @@ impl Reader<'_> {
                 break;
             }
             let mut wanted = BTreeMap::<usize, Vec<Key>>::new();
-            let context = self.connection().await?.session.eval_context();
-            let context = EvalContext { settings: text_settings(&offer.catalog), ..context };
+            let context = self.context().await?;
             for entry in entries {
                 let at = offer.by_leaf[&entry.leaf];
                 let keys = entry.keys.iter().filter(|key| seen.insert((at, *key)));
@@ -240,7 +249,7 @@ impl Reader<'_> {
     }
 }
 
-/// Returns false for a key that the row filters reject, or that is of an earlier definition.
+/// Returns false for a key that the row filters reject, or that is no value of the key's types.
 fn may_be_offered(offered: &Offered, key: &Key, context: &EvalContext) -> bool {
     let table = &offered.table.descriptor;
     let mut row = vec![Datum::Null; table.columns.len()];
