@@ -63,6 +63,7 @@ const SCHEMA: &str = "
     CREATE EXTENSION ltree;
     CREATE TYPE other.span AS RANGE (subtype = float8);
     CREATE TABLE places (place ltree, EXCLUDE (place WITH =));
+    CREATE TABLE spots (at point CHECK (at[0] > 0), y float8 GENERATED ALWAYS AS (at[1]) STORED);
     CREATE VIEW top_places AS SELECT place FROM places WHERE place <@ 'top'::ltree;
     CREATE TABLE stays (room int, during daterange, load other.span, free int4multirange, place ltree,
         CONSTRAINT apart EXCLUDE USING gist (room WITH =, during WITH &&) WHERE (room > 0) DEFERRABLE);

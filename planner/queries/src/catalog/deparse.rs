@@ -140,7 +140,9 @@ fn key_of_string<'e>(
 
 /// True if the function implements subscript syntax.
 fn is_subscript(function: &str) -> bool {
-    function.starts_with("array_subscript(") || function.starts_with("array_slice(")
+    ["array_subscript(", "array_slice(", "cortex_coordinate("]
+        .iter()
+        .any(|it| function.starts_with(it))
 }
 
 fn operator_of(function: &str) -> Option<OperatorName> {
