@@ -10,6 +10,8 @@ use crate::{clients::client, dump::restore, undrop::run};
 const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, name text NOT NULL, during int4range, EXCLUDE USING gist (during WITH &&))
     INSERT INTO t VALUES (1, 'a', '[1,2)')
     CREATE PUBLICATION p FOR TABLE t
+    CREATE SEQUENCE s
+    SELECT setval('s', 7) -> 7
     ALTER ROLE postgres SET cortex.postgres_version = 18";
 
 #[test]
@@ -24,6 +26,9 @@ fn version_18_has_its_catalog_columns() -> Result<()> {
         SELECT relallfrozen FROM pg_class WHERE relname = 't' -> 0
         SELECT conname FROM pg_constraint k JOIN pg_class c ON c.oid = conrelid WHERE relname = 't' AND contype = 'n' AND conenforced ORDER BY 1 -> t_id_not_null, t_name_not_null
         SELECT count(*) FROM pg_subscription WHERE substream = 'p' -> 0
+        SELECT last_value, is_called FROM pg_sequence, pg_get_sequence_data(seqrelid) -> 7 t
+        SET ROLE pg_monitor
+        SELECT last_value IS NULL FROM pg_get_sequence_data('s') -> t
         SET cortex.postgres_version = 15
         SELECT count(*) FROM pg_constraint WHERE contype = 'n' -> 0",
     )
@@ -49,7 +54,8 @@ fn clients_of_version_18_describe_and_dump_a_schema() -> Result<()> {
     restore(&copy.target, &output(&mut client(prefix.join("bin/pg_dump"), &server.target))?)?;
     run(
         &mut copy.connect()?,
-        "INSERT INTO t VALUES (2, NULL) -> 23502
+        "SELECT nextval('s') -> 8
+        INSERT INTO t VALUES (2, NULL) -> 23502
         INSERT INTO t VALUES (2, 'b', '[0,5)') -> 23P01",
     )
 }

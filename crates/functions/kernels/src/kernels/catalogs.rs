@@ -64,6 +64,13 @@ pub(super) const SET_FUNCTIONS: &[Entry] = &[
     }),
     set(&["aclexplode"], explode_grants),
     set(&["cortex_sequence_state"], sequence_state),
+    // pg_dump 18 calls it for all sequences, also for those that it may not read.
+    set(&["pg_get_sequence_data"], |call, args| match sequence_state(call, args) {
+        Err(error) if error.kind == ValueErrorKind::InsufficientPrivilege => {
+            Ok(vec![vec![Datum::Null, Datum::Null]])
+        }
+        state => Ok(state?.iter().map(|row| vec![row[0].clone(), row[2].clone()]).collect()),
+    }),
     set(&["pg_get_keywords"], |_, _| {
         let row = |line: &str| {
             let shown = |(column, text): (usize, &str)| match column {
