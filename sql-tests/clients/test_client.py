@@ -333,6 +333,11 @@ class Bulk(Case):
             points.upsert_many(rows, batch_size=2)
         self.assertEqual(points.count(), 2)
 
+    def test_batch_above_the_limit_of_parameters_is_split(self):
+        keys = db.create_keyspace(self.name)
+        keys.put_many(((str(n), n) for n in range(22_000)), batch_size=22_000)
+        self.assertEqual(keys.count(), 22_000)
+
     def test_memory_does_not_grow_beyond_a_batch(self):
         keys = db.create_keyspace(self.name)
         tracemalloc.start()

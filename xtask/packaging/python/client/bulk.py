@@ -1,50 +1,55 @@
-"""Upserts a stream of rows by binary COPY, one batch at a time.
-
-COPY cannot replace rows, so each batch goes through a temporary table and INSERT ... ON CONFLICT.
-"""
+"""Upserts a stream of rows, with one INSERT ... ON CONFLICT for each batch."""
 
 from __future__ import annotations
 
-import struct
-import uuid
-from collections.abc import AsyncIterable, Callable, Iterable
+from collections.abc import AsyncIterable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import TypeVar
 
 from . import values
 from .sessions import Session
-from .statements import Statement
+from .statements import Parameters, Statement
 
 T = TypeVar("T")
 
-Row = tuple[bytes | None, ...]
-"""Column values in their binary formats. The first is the primary key."""
+Value = str | bytes | values.BinaryJson | values.BinaryVector | None
+
+Row = tuple[Value, ...]
+"""The values of the columns. The first is the primary key."""
 
 BATCH_SIZE = 1000
+# A statement can have 65,535 parameters.
+_BATCH_SIZE_MAX = 10_000
 _BATCH_BYTES_MAX = 16 << 20
-_HEADER = b"PGCOPY\n\xff\r\n\0" + bytes(8)
-_TRAILER = b"\xff\xff"
-_NULL = b"\xff\xff\xff\xff"
 
 
-def staging_name() -> str:
-    """Returns a unique name, because a temporary table hides any other table with its name."""
-    return f"cortexdb_batch_{uuid.uuid4().hex}"
+@dataclass(frozen=True)
+class Insert:
+    """The parts of the statement around its VALUES list."""
+
+    head: str
+    tail: str
+    # SQL that ends each row. Its parameters come first.
+    shared: Sequence[str] = ()
+    parameters: Sequence[object] = ()
+
+    def of(self, rows: Iterable[Row]) -> Statement:
+        """Returns the statement for these rows."""
+        parameters = Parameters(self.parameters)
+        lists = "), (".join(", ".join([*map(parameters.add, row), *self.shared]) for row in rows)
+        return Statement(f"{self.head} VALUES ({lists}) {self.tail}", parameters)
 
 
 async def upsert(
     session: Session,
-    staging: str,
-    columns: str,
-    merge: Statement,
+    insert: Insert,
     items: Iterable[T] | AsyncIterable[T],
     encode: Callable[[T], Row],
     batch_size: int,
 ) -> int:
-    """Copies batches into the table `staging` with `columns`, and runs `merge` after each batch.
-
-    Returns the number of items.
-    """
-    batch = _Batch(session, staging, columns, merge, values.integer("batch_size", batch_size, 1))
+    """Runs `insert` for each batch, and returns the number of items."""
+    size = min(values.integer("batch_size", batch_size, 1), _BATCH_SIZE_MAX)
+    batch = _Batch(session, insert, size)
     if isinstance(items, AsyncIterable):
         async for item in items:
             await batch.add(encode(item))
@@ -55,39 +60,33 @@ async def upsert(
     return batch.n_added
 
 
+def _size(value: Value) -> int:
+    if value is None:
+        return 0
+    return len(value if isinstance(value, (str, bytes)) else value.data)
+
+
 class _Batch:
-    def __init__(
-        self, session: Session, staging: str, columns: str, merge: Statement, size: int
-    ) -> None:
+    def __init__(self, session: Session, insert: Insert, size: int) -> None:
         self._session = session
-        self._staging = staging
-        self._columns = columns
-        self._merge = merge
+        self._insert = insert
         self._size = size
         # ON CONFLICT cannot change a row twice, so a later row replaces one with the same key.
-        self._rows: dict[bytes | None, bytes] = {}
+        self._rows: dict[str, Row] = {}
         self._n_bytes = 0
         self.n_added = 0
 
     async def add(self, row: Row) -> None:
-        fields = (_NULL if it is None else struct.pack(">i", len(it)) + it for it in row)
-        encoded = struct.pack(">h", len(row)) + b"".join(fields)
-        self._rows[row[0]] = encoded
-        self._n_bytes += len(encoded)
+        self._rows[str(row[0])] = row
+        self._n_bytes += sum(map(_size, row))
         self.n_added += 1
         if len(self._rows) >= self._size or self._n_bytes >= _BATCH_BYTES_MAX:
             await self.flush()
 
     async def flush(self) -> None:
         if self._rows:
-            await self._session.atomically(self._write)
+            # Concurrent batches lock their rows in the same order.
+            statement = self._insert.of(self._rows[key] for key in sorted(self._rows))
+            await self._session.atomically(lambda session: session.run(statement))
             self._rows.clear()
             self._n_bytes = 0
-
-    async def _write(self, session: Session) -> None:
-        data = b"".join([_HEADER, *self._rows.values(), _TRAILER])
-        staging = self._staging
-        await session.run(Statement(f"CREATE TEMPORARY TABLE {staging} ({self._columns})"))
-        await session.run(Statement(f"COPY {staging} FROM STDIN (FORMAT binary)", copy_data=data))
-        await session.run(self._merge)
-        await session.run(Statement(f"DROP TABLE {staging}"))

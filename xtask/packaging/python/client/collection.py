@@ -75,18 +75,15 @@ class _Collection:
         *,
         batch_size: int = bulk.BATCH_SIZE,
     ) -> int:
-        """Stores `(id, vector)` or `(id, vector, meta)` tuples by COPY, and returns their number.
+        """Stores `(id, vector)` or `(id, vector, meta)` tuples, and returns their number.
 
         Each batch commits separately. For a NumPy matrix, pass `zip(ids, matrix)`.
         """
-        staging = bulk.staging_name()
-        merge = Statement(
-            f"INSERT INTO {self._table} (id, embedding, meta)"
-            f" SELECT id, embedding, meta FROM {staging} ORDER BY id"
-            " ON CONFLICT (id) DO UPDATE SET embedding = excluded.embedding, meta = excluded.meta"
+        insert = bulk.Insert(
+            f"INSERT INTO {self._table} (id, embedding, meta)",
+            "ON CONFLICT (id) DO UPDATE SET embedding = excluded.embedding, meta = excluded.meta",
         )
-        types = "id text, embedding vector, meta jsonb"
-        return await bulk.upsert(self._session, staging, types, merge, points, _copy_row, batch_size)
+        return await bulk.upsert(self._session, insert, points, _bulk_row, batch_size)
 
     @operation
     async def get(self, id: str) -> Point | None:
@@ -217,14 +214,14 @@ class AsyncCollection(_Collection, Awaiting):
     """A collection of an `AsyncClient` or an `AsyncTransaction`."""
 
 
-def _copy_row(point: PointInput) -> bulk.Row:
+def _bulk_row(point: PointInput) -> bulk.Row:
     if not isinstance(point, (tuple, list)) or len(point) not in (2, 3):
         raise TypeError("each point must be a tuple (id, vector) or (id, vector, meta)")
     meta = point[2] if len(point) == 3 else None
     return (
-        values.text("id", point[0]).encode(),
-        values.vector(point[1]).data,
-        None if meta is None else values.json_object("meta", meta).data,
+        values.text("id", point[0]),
+        values.vector(point[1]),
+        None if meta is None else values.json_object("meta", meta),
     )
 
 

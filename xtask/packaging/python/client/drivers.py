@@ -77,11 +77,7 @@ class BlockingDriver:
     async def execute(self, connection: psycopg.Connection[Any], statement: Statement) -> Result:
         # Other cursor classes would read a "%" in a name as a placeholder.
         with psycopg.RawCursor(connection, row_factory=dict_row) as cursor:
-            if statement.copy_data is None:
-                cursor.execute(statement.text.encode(), statement.parameters)
-            else:
-                with cursor.copy(statement.text.encode()) as copy:
-                    copy.write(statement.copy_data)
+            cursor.execute(statement.text.encode(), statement.parameters)
             rows = cursor.fetchall() if cursor.description else []
             return Result(rows, cursor.statusmessage or "")
 
@@ -116,11 +112,7 @@ class AsyncDriver:
         self, connection: psycopg.AsyncConnection[Any], statement: Statement
     ) -> Result:
         async with psycopg.AsyncRawCursor(connection, row_factory=dict_row) as cursor:
-            if statement.copy_data is None:
-                await cursor.execute(statement.text.encode(), statement.parameters)
-            else:
-                async with cursor.copy(statement.text.encode()) as copy:
-                    await copy.write(statement.copy_data)
+            await cursor.execute(statement.text.encode(), statement.parameters)
             rows = await cursor.fetchall() if cursor.description else []
             return Result(rows, cursor.statusmessage or "")
 

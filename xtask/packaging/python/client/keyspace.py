@@ -68,23 +68,22 @@ class _Keyspace:
         ttl: Duration | None = None,
         batch_size: int = bulk.BATCH_SIZE,
     ) -> int:
-        """Stores keys and values by COPY, and returns their number. Each batch commits separately."""
-        columns, source, parameters = "key, value, raw", "key, value, raw", Parameters()
+        """Stores keys and values, and returns their number. Each batch commits separately."""
+        columns, shared, parameters = "key, value, raw", [], Parameters()
         if ttl is not None:
             columns += ", expires_at"
             interval = parameters.add(values.interval(ttl))
-            source += f", statement_timestamp() + {interval}::interval"
-        staging = bulk.staging_name()
-        merge = Statement(
-            f"INSERT INTO {sql_name(self.name)} ({columns}) SELECT {source} FROM {staging}"
-            " ORDER BY key ON CONFLICT (key) DO UPDATE"
+            shared.append(f"statement_timestamp() + {interval}::interval")
+        insert = bulk.Insert(
+            f"INSERT INTO {sql_name(self.name)} ({columns})",
+            "ON CONFLICT (key) DO UPDATE"
             " SET value = excluded.value, raw = excluded.raw, expires_at = excluded.expires_at",
+            shared,
             parameters,
         )
         await self._prepare_for_sql()
         pairs = items.items() if isinstance(items, Mapping) else items
-        types = "key text, value jsonb, raw bytea"
-        return await bulk.upsert(self._session, staging, types, merge, pairs, _copy_row, batch_size)
+        return await bulk.upsert(self._session, insert, pairs, _bulk_row, batch_size)
 
     @operation
     async def get(self, key: str, default: object = None) -> Any:
@@ -235,12 +234,12 @@ def _stored(value: object) -> bytes | values.BinaryJson:
     return bytes(value) if isinstance(value, _BINARY) else values.jsonb(value)
 
 
-def _copy_row(item: tuple[str, object]) -> bulk.Row:
+def _bulk_row(item: tuple[str, object]) -> bulk.Row:
     if isinstance(item, (str, Mapping)):
         raise TypeError(f"each item must be a key and a value, not {type(item).__name__}")
     key, value = item
-    encoded, stored = values.text("key", key).encode(), _stored(value)
-    return (encoded, None, stored) if isinstance(stored, bytes) else (encoded, stored.data, None)
+    key, stored = values.text("key", key), _stored(value)
+    return (key, None, stored) if isinstance(stored, bytes) else (key, stored, None)
 
 
 def _entry(row: dict[str, Any]) -> Entry:

@@ -127,7 +127,7 @@ class _Transaction:
     def __init__(self, driver: Driver, connection: Any) -> None:
         self._driver = driver
         self._connection = connection
-        # The body may start tasks or threads, and psycopg 3.2 does not lock during COPY.
+        # The body may start tasks or threads, whose statements must not overlap with COMMIT.
         self._lock = driver.new_lock()
         self._has_ended = False
         # The error that aborted the transaction, even if the body has caught it.

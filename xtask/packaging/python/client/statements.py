@@ -21,8 +21,6 @@ class Statement:
     parameters: Sequence[object] = ()
     # A connection that breaks during a read leaves no doubt about a commit.
     is_read_only: bool = False
-    # The input of COPY FROM STDIN.
-    copy_data: bytes | None = None
 
 
 @dataclass(frozen=True)

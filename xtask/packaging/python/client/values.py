@@ -1,4 +1,4 @@
-"""Checks Python values, and encodes them for parameters and COPY."""
+"""Checks Python values, and encodes them for parameters."""
 
 from __future__ import annotations
 
