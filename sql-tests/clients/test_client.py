@@ -32,6 +32,15 @@ FAILING_COMMITS = [
        DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fail()""",
 ]
 
+# A deferred trigger makes COMMIT wait for an advisory lock.
+WAITING_COMMITS = [
+    "CREATE TABLE waits (id int PRIMARY KEY)",
+    """CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS
+       $$ BEGIN PERFORM pg_advisory_xact_lock(7); RETURN NULL; END $$""",
+    """CREATE CONSTRAINT TRIGGER wait AFTER INSERT ON waits
+       DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wait()""",
+]
+
 
 def setUpModule():
     global server, db
@@ -44,10 +53,15 @@ def setUpModule():
 
 
 @contextlib.contextmanager
-def losing_reply_to(marker):
-    """Yields the URL of a proxy that drops the connection when the server answers `marker`."""
+def losing_reply_to(marker, clients=None):
+    """Yields the URL of a proxy that drops the connection when the server answers `marker`.
+
+    The proxy adds the socket of each client to the list `clients`.
+    """
 
     def relay(client):
+        if clients is not None:
+            clients.append(client)
         with client, socket.create_connection(("127.0.0.1", server.port)) as upstream:
             is_marked = threading.Event()
 
@@ -432,6 +446,30 @@ class Transactions(Case):
             with self.fails("40003", cortexdb.UnknownCommit):
                 lossy.transaction(self.conflicting(0))
             self.assertEqual((self.n_calls, lossy.keyspace(self.name).get("n")), (1, 1))
+
+    def test_connection_lost_while_commit_waits_is_unknown_and_not_retried(self):
+        waiting = "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
+        for statement in WAITING_COMMITS:
+            db.execute(statement)
+
+        def insert(tx):
+            self.n_calls += 1
+            tx.execute("INSERT INTO waits VALUES (1)")
+
+        def cut_during_commit(holder):
+            holder.execute("SELECT pg_advisory_xact_lock(7)")
+            call = threads.submit(lossy.transaction, insert)
+            while not (call.done() or db.query(waiting)):
+                time.sleep(0.02)
+            for it in clients:
+                it.shutdown(socket.SHUT_RDWR)
+            call.result(60)
+
+        clients = []
+        with losing_reply_to(b"no marker", clients) as url, cortexdb.connect(url) as lossy:
+            with ThreadPoolExecutor() as threads, self.fails("40003", cortexdb.UnknownCommit):
+                db.transaction(cut_during_commit)
+        self.assertEqual(self.n_calls, 1)
 
     def test_lost_reply_is_unknown_only_if_a_commit_was_possible(self):
         with losing_reply_to(b"marked") as url, cortexdb.connect(url) as lossy:

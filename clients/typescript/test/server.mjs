@@ -1,8 +1,10 @@
-// The clients of the server under test, and a proxy that breaks its responses.
+// The clients of the server under test, and proxies that break or repeat its requests.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { connect, createServer as createTcpServer } from "node:net";
+import { pipeline } from "node:stream";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { CortexClient } from "@cortexdb/client";
@@ -32,6 +34,22 @@ export async function proxy(t, respond) {
     const reply = await fetch(`${url}/v1/sql`, { ...init, body: await text(request) });
     respond(response, await reply.text());
   });
+  return listen(t, server);
+}
+
+/** Starts a TCP proxy. Returns its URL, and the sockets of its clients. */
+export async function tcpProxy(t) {
+  const sockets = [];
+  const server = createTcpServer((socket) => {
+    sockets.push(socket);
+    pipeline(socket, connect(new URL(url).port, "127.0.0.1"), socket, () => {});
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close());
+  return [`http://127.0.0.1:${server.address().port}`, sockets];
+}
+
+async function listen(t, server) {
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => server.close().closeAllConnections());
   return `http://127.0.0.1:${server.address().port}`;

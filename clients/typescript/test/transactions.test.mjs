@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import test from "node:test";
-import { db, recorded, until } from "./server.mjs";
+import { db, recorded, tcpProxy, until } from "./server.mjs";
 
 const raise = (code) => `DO $$ BEGIN RAISE 'failed' USING ERRCODE = '${code}'; END $$`;
 
@@ -53,6 +53,27 @@ for (const [code, outcome, nAttempts] of [
     assert.equal(requests.length, nAttempts);
   });
 }
+
+test("connection that is lost while COMMIT waits is unknown, and is not retried", async (t) => {
+  await db.query(`CREATE TABLE waits (id int PRIMARY KEY);
+    CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS
+      $$ BEGIN PERFORM pg_advisory_xact_lock(8); RETURN NULL; END $$;
+    CREATE CONSTRAINT TRIGGER wait AFTER INSERT ON waits
+      DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wait()`);
+  const holder = new AbortController();
+  t.after(() => holder.abort());
+  db.query("SELECT pg_advisory_lock(8); SELECT pg_sleep(120)", [], holder).catch(() => {});
+  const lock = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND objid = 8";
+  await until(`${lock} AND granted`);
+
+  const [url, sockets] = await tcpProxy(t);
+  const [client, requests] = recorded({ url });
+  const call = client.transaction((tx) => tx.query("INSERT INTO waits VALUES (1)"));
+  await until(`${lock} AND NOT granted`);
+  for (const socket of sockets) socket.destroy();
+  await assert.rejects(call, { code: "40003", outcome: "unknown" });
+  assert.equal(requests.length, 1);
+});
 
 test("script that commits before a conflict is not retried", async () => {
   const [client, requests] = recorded();
