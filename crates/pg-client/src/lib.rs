@@ -7,12 +7,14 @@
 
 mod connection;
 mod conninfo;
+mod decoded;
 pub mod pgoutput;
 mod raw;
 pub mod tls;
 
 pub use connection::{Connection, Socket, Streamed, simulate};
 pub use conninfo::ConnectionInfo;
+pub use decoded::Decoded;
 pub use raw::{Canceller, RawConnection};
 
 const NO_PASSWORD: &str = "the server requires a password, and none was given";

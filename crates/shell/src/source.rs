@@ -6,7 +6,9 @@ use std::{
     path::Path,
 };
 
+use cortex_pg_client::Decoded;
 use cortexql::limits::TEXT_BYTES_MAX;
+use encoding_rs::{Encoding, UTF_8};
 
 use crate::failure::{Result, invalid};
 
@@ -29,12 +31,13 @@ pub(crate) struct Source {
     reader: Box<dyn BufRead>,
     /// False until the first read, because an unused standard input must not block.
     is_decoded: bool,
+    is_utf16: bool,
 }
 
 impl Source {
     pub fn new(name: &str, reader: impl Read + 'static) -> Source {
         let reader = Box::new(BufReader::new(reader));
-        Source { name: name.to_owned(), n_lines: 0, reader, is_decoded: false }
+        Source { name: name.to_owned(), n_lines: 0, reader, is_decoded: false, is_utf16: false }
     }
 
     pub fn open(path: &Path) -> Result<Source> {
@@ -51,12 +54,17 @@ impl Source {
         let mut head = Vec::new();
         // A pipe can deliver the mark in pieces, or pause after a first line that is shorter.
         reader.by_ref().take(3).read_until(b'\n', &mut head)?;
-        let rest = |n_skipped: usize| Cursor::new(head[n_skipped..].to_vec()).chain(reader);
-        self.reader = match head[..] {
-            [0xEF, 0xBB, 0xBF] => Box::new(rest(3)),
-            [0xFF, 0xFE, ..] => Box::new(BufReader::new(Utf16::new(rest(2), u16::from_le_bytes))),
-            [0xFE, 0xFF, ..] => Box::new(BufReader::new(Utf16::new(rest(2), u16::from_be_bytes))),
-            _ => Box::new(rest(0)),
+        let mark = Encoding::for_bom(&head);
+        self.is_utf16 = mark.is_some_and(|it| it.0 != UTF_8);
+        let mut head = Cursor::new(head);
+        self.reader = match mark {
+            Some((encoding, _)) if self.is_utf16 => {
+                Box::new(BufReader::new(Decoded::new(head.chain(reader), encoding)))
+            }
+            _ => {
+                head.consume(mark.map_or(0, |it| it.1));
+                Box::new(head.chain(reader))
+            }
         };
         Ok(())
     }
@@ -85,6 +93,8 @@ impl Source {
             "ends with a carriage return alone; save the file with LF or CRLF line endings"
         } else if let Ok(line) = String::from_utf8(line) {
             return Ok(Some(line));
+        } else if self.is_utf16 {
+            "is not valid UTF-16, although the file begins as UTF-16"
         } else {
             "is not valid UTF-8; save the file as UTF-8, or convert it with iconv"
         };
@@ -106,39 +116,6 @@ impl Lines for Source {
 
     fn n_lines(&self) -> usize {
         self.n_lines
-    }
-}
-
-/// Converts UTF-16 to UTF-8, a line at a time.
-struct Utf16<R> {
-    reader: R,
-    unit: fn([u8; 2]) -> u16,
-    line: Cursor<Vec<u8>>,
-}
-
-impl<R: BufRead> Utf16<R> {
-    fn new(reader: R, unit: fn([u8; 2]) -> u16) -> Utf16<R> {
-        Utf16 { reader, unit, line: Cursor::default() }
-    }
-
-    fn next_line(&mut self) -> io::Result<String> {
-        let damaged = || io::Error::other("the file begins as UTF-16, but is not valid UTF-16");
-        let mut units = Vec::new();
-        while units.last() != Some(&u16::from(b'\n')) && !self.reader.fill_buf()?.is_empty() {
-            let mut bytes = [0; 2];
-            self.reader.read_exact(&mut bytes).map_err(|_| damaged())?;
-            units.push((self.unit)(bytes));
-        }
-        String::from_utf16(&units).map_err(|_| damaged())
-    }
-}
-
-impl<R: BufRead> Read for Utf16<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.line.fill_buf()?.is_empty() {
-            self.line = Cursor::new(self.next_line()?.into_bytes());
-        }
-        self.line.read(buffer)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Detects the character encoding of a file, and converts the file to UTF-8.
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read};
 
 use anyhow::{Context, Result, ensure};
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use cortex_pg_client::Decoded;
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use super::input::{Bytes, Input};
 use crate::{progress::Progress, sql::shown};
@@ -13,10 +14,6 @@ use crate::{progress::Progress, sql::shown};
 const SAMPLE_BYTES: usize = 64 << 10;
 
 const BUFFER_BYTES: usize = 64 << 10;
-
-/// Replaces bytes that the encoding does not define. It is invalid in UTF-8, so its record is
-/// rejected instead of being stored with a replacement character.
-const INVALID: u8 = 0xff;
 
 /// Returns the encoding of `input`, which begins with `start`.
 pub fn choose(
@@ -100,37 +97,5 @@ pub fn decode(bytes: Bytes, encoding: &'static Encoding) -> Bytes {
     if encoding == UTF_8 {
         return bytes;
     }
-    let bytes = BufReader::with_capacity(BUFFER_BYTES, bytes);
-    let decoder = Some(encoding.new_decoder_with_bom_removal());
-    Box::new(Decoded { bytes, decoder, text: io::Cursor::default() })
-}
-
-struct Decoded {
-    bytes: BufReader<Bytes>,
-    /// `None` after the end of the input.
-    decoder: Option<Decoder>,
-    text: io::Cursor<Vec<u8>>,
-}
-
-impl Read for Decoded {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.text.fill_buf()?.is_empty() {
-            let Some(decoder) = &mut self.decoder else { return Ok(0) };
-            let bytes = self.bytes.fill_buf()?;
-            let is_last = bytes.is_empty();
-            let text = self.text.get_mut();
-            text.resize(BUFFER_BYTES, 0);
-            let (result, n_read, n_written) =
-                decoder.decode_to_utf8_without_replacement(bytes, text, is_last);
-            text.truncate(n_written);
-            match result {
-                DecoderResult::Malformed(..) => text.push(INVALID),
-                DecoderResult::InputEmpty if is_last => self.decoder = None,
-                _ => {}
-            }
-            self.bytes.consume(n_read);
-            self.text.set_position(0);
-        }
-        self.text.read(buffer)
-    }
+    Box::new(Decoded::new(BufReader::with_capacity(BUFFER_BYTES, bytes), encoding))
 }
