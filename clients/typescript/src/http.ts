@@ -2,6 +2,7 @@
 
 import { CortexError, type ErrorFields, invalid, outcomeOf } from "./error.js";
 import { parse, stringify } from "./json.js";
+import { KEY_HEADER, mayResend, RequestKeys } from "./request-key.js";
 import type { Statement } from "./statement.js";
 import { decodeResult, type Result, type WireResult } from "./values.js";
 
@@ -26,7 +27,9 @@ export interface HttpOptions {
   settings?: Settings;
   /** Additional headers, for example for a proxy. */
   headers?: Readonly<Record<string, string>>;
-  /** Replaces the global `fetch`. It must not repeat requests. */
+  /** Gives each write a key, so that a resent one runs once. The default is true outside Node.js. */
+  requestKeys?: boolean;
+  /** Replaces the global `fetch`. Without `requestKeys`, it must not repeat requests. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
   /** Receives the notices and warnings of the server. */
   onNotice?: (notice: Notice) => void;
@@ -56,6 +59,7 @@ export class Http {
   readonly #url: string;
   readonly #headers: Headers;
   readonly #options: HttpOptions;
+  readonly #keys: RequestKeys | undefined;
 
   constructor(options: HttpOptions) {
     const url = parseUrl(options.url ?? "http://127.0.0.1:8432");
@@ -63,6 +67,7 @@ export class Http {
     const password = options.password ?? (decodeURIComponent(url.password) || undefined);
     this.#url = `${url.origin}${url.pathname.replace(/\/$/, "")}/v1/sql`;
     this.#options = options;
+    this.#keys = (options.requestKeys ?? mayResend()) ? new RequestKeys() : undefined;
     this.#headers = new Headers(options.headers);
     this.#headers.set("Content-Type", "application/json");
     this.#headers.set("Accept", "application/json");
@@ -75,6 +80,10 @@ export class Http {
     const { signal, isWrite } = request;
     const { fetch = globalThis.fetch, onNotice } = this.#options;
     const init = { method: "POST", headers: new Headers(this.#headers), body: this.#body(request) };
+    if (isWrite && this.#keys) {
+      if (!this.#keys.hasClock) await this.#readClock(this.#keys, signal);
+      init.headers.set(KEY_HEADER, this.#keys.next());
+    }
     signal?.throwIfAborted();
     let status: number | undefined;
     let reply: Reply | null;
@@ -82,6 +91,7 @@ export class Http {
       // After a redirect, a refused connection would not prove that nothing was sent.
       const response = await fetch(this.#url, { ...init, signal, redirect: "manual" });
       status = response.status;
+      this.#keys?.observe(response);
       reply = parse(await response.text()) as Reply | null;
     } catch (cause) {
       if (signal?.aborted && !isWrite) throw signal.reason;
@@ -96,6 +106,18 @@ export class Http {
     }
     if (status !== 200 || !Array.isArray(reply?.results)) throw this.#unanswered(isWrite, status);
     return reply.results.map(decodeResult);
+  }
+
+  /** Reads the Date header of a response. After a failure, the key has the client's own time. */
+  async #readClock(keys: RequestKeys, signal?: AbortSignal): Promise<void> {
+    const { fetch = globalThis.fetch, headers } = this.#options;
+    const url = this.#url.replace(/sql$/, "openapi.json");
+    const init: RequestInit = { method: "HEAD", headers, signal, cache: "no-store" };
+    try {
+      keys.observe(await fetch(url, { ...init, redirect: "manual" }));
+    } catch {
+      // The write reports an unreachable server.
+    }
   }
 
   #body({ work, settings }: SqlRequest): BodyInit {

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { connect } from "node:net";
 import test from "node:test";
 import { CortexClient } from "@cortexdb/client";
-import { db, proxy, recorded, url } from "./server.mjs";
+import { db, proxy, recorded, resendingProxy, url } from "./server.mjs";
 
 const BROKEN_RESPONSES = {
   "closed connection": (response) => response.destroy(),
@@ -23,6 +23,29 @@ for (const [name, respond] of Object.entries(BROKEN_RESPONSES)) {
     await assert.rejects(client.keyspace().get(name), { code: "08006", outcome: "not_committed" });
   });
 }
+
+test("resent write runs once in a browser, and is unknown", async (t) => {
+  const node = Object.getOwnPropertyDescriptor(globalThis, "navigator");
+  const value = { userAgent: "Mozilla/5.0" };
+  Object.defineProperty(globalThis, "navigator", { value, configurable: true });
+  const client = new CortexClient({ url: await resendingProxy(t) });
+  Object.defineProperty(globalThis, "navigator", node ?? { value: undefined });
+  const unknown = { code: "40003", outcome: "unknown", status: 409 };
+  await assert.rejects(client.keyspace().increment("resent"), unknown);
+  await assert.rejects(client.transaction((tx) => tx.keyspace().increment("resent")), unknown);
+  assert.equal(await client.keyspace().get("resent"), 2);
+});
+
+test("request keys work with a wrong clock, and each attempt has its own", async (t) => {
+  const now = Date.now;
+  t.mock.method(Date, "now", () => now() - 86_400_000);
+  const [client, requests] = recorded({ requestKeys: true, maxAttempts: 2 });
+  assert.equal(await client.keyspace().increment("late clock"), 1n);
+  const conflict = "DO $$ BEGIN RAISE serialization_failure; END $$";
+  await assert.rejects(client.transaction((tx) => tx.query(conflict)), { code: "40001" });
+  // The first request reads the clock.
+  assert.equal(requests.length, 4);
+});
 
 test("refused connection fails with 08001", async () => {
   // The port of a client socket is reserved, and has no listener.

@@ -37,6 +37,19 @@ export async function proxy(t, respond) {
   return listen(t, server);
 }
 
+/** Starts a proxy that sends each request twice, and returns the second response, as Chromium can. */
+export async function resendingProxy(t) {
+  const server = createServer(async (request, response) => {
+    const { method, headers: all } = request;
+    const headers = Object.entries(all).filter(([name]) => /^(content-type|cortex-)/.test(name));
+    const init = { method, headers, body: (await text(request)) || undefined };
+    await (await fetch(url + request.url, init)).text();
+    const reply = await fetch(url + request.url, init);
+    response.writeHead(reply.status, { Date: reply.headers.get("Date") }).end(await reply.text());
+  });
+  return listen(t, server);
+}
+
 /** Starts a TCP proxy. Returns its URL, and the sockets of its clients. */
 export async function tcpProxy(t) {
   const sockets = [];

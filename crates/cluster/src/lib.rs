@@ -22,6 +22,7 @@
 //! - `catalog`: loading, locking and publishing catalog versions.
 //! - `advisory_client`, `shield`: the locks of sessions, and ending a session that lost them.
 //! - `moves`: moving rows between shards.
+//! - `request_keys`: the keys that keep a resent HTTP request from running twice.
 //!
 //! The catalog's data structures are in `cortex_catalog`. Processes and their flags are in
 //! `cortex_server`.
@@ -123,6 +124,9 @@ pub mod standby_names;
 
 #[doc(hidden)]
 pub mod subscriptions;
+
+#[doc(hidden)]
+pub mod request_keys;
 
 mod sequences;
 

@@ -12,6 +12,7 @@ const PREFIX: u8 = 6;
 
 pub(crate) const TOPOLOGY: [u8; 2] = [PREFIX, 14];
 pub(crate) const SUBSCRIPTIONS: [u8; 2] = [PREFIX, 40];
+pub(crate) const REQUEST_KEYS: [u8; 2] = [PREFIX, 41];
 pub(crate) const STORAGE_HOLD: [u8; 2] = [PREFIX, 1];
 pub(crate) const PENDING_COMMIT: [u8; 2] = [PREFIX, 2];
 

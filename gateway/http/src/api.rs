@@ -20,6 +20,7 @@ use super::{
     output::Format,
     reply::{self, Failure, Reply},
     request::{RawBody, SqlRequest, Target},
+    request_key::{self, RequestKeys},
     run::Run,
 };
 
@@ -50,11 +51,15 @@ pub(crate) async fn admit(
 
 pub(crate) async fn sql(
     shared: &Shared,
+    keys: &RequestKeys,
     client: &Client,
     request: Request<Incoming>,
 ) -> Result<Reply, Failure> {
     let (head, body) = request.into_parts();
-    let (user, body) = admit(shared, client, &head, body).await?;
+    let (user, body) = match admit(shared, client, &head, body).await {
+        Err(failure) => return Err(request_key::unchecked(&head.headers, failure)),
+        Ok(admitted) => admitted,
+    };
     let (format, mut request) = (Format::accepted(&head.headers)?, body.parse::<SqlRequest>()?);
     drop(body);
     // Without chunked encoding, a response that breaks off looks complete.
@@ -74,6 +79,9 @@ pub(crate) async fn sql(
         parent.into_iter().chain(request.settings()?).collect(),
     );
     let (output, work) = (format.output(&request)?, request.work()?);
+    if let Some(key) = request_key::of(&head.headers)? {
+        keys.claim(key).await?;
+    }
     let mut run = Run::new(Link::open(shared, client, login).await?, output, work);
     let mut first = Vec::new();
     if !run.fill(&mut first, CHUNK_BYTES).await? {

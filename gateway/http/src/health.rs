@@ -19,7 +19,10 @@ use futures::future::join_all;
 use hyper::{Method, Request, StatusCode, body::Incoming};
 use parking_lot::Mutex;
 
-use super::reply::{self, Reply};
+use super::{
+    reply::{self, Reply},
+    request_key::RequestKeys,
+};
 
 /// Timeout for responses from shards.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -48,6 +51,8 @@ pub struct NodeHealth {
 pub struct Health {
     subject: Mutex<Option<Subject>>,
     pub node: OnceLock<NodeHealth>,
+    /// Outlasts `subject`, because a gateway still runs requests while its health checks fail.
+    pub(crate) request_keys: RequestKeys,
 }
 
 #[derive(Default)]
@@ -69,6 +74,9 @@ struct Status {
 
 impl Health {
     pub fn set(&self, subject: Option<Subject>) {
+        if let Some(Subject::Gateway(gateway)) = &subject {
+            self.request_keys.open(&gateway.store);
+        }
         *self.subject.lock() = subject;
     }
 

@@ -21,6 +21,7 @@ mod parameter_types;
 pub mod port;
 mod reply;
 mod request;
+mod request_key;
 mod run;
 mod sync;
 mod values;

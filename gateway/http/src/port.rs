@@ -35,6 +35,7 @@ use super::{
     demo::{self, Demo},
     health::{Health, Subject},
     reply::{self, Reply, refusal},
+    request_key,
 };
 
 /// Open connections that may run SQL.
@@ -161,7 +162,7 @@ impl Site {
         let client = &client;
         let answer = service_fn(move |request: Request<Incoming>| async move {
             Ok::<_, Infallible>(match routes {
-                Routes::Overflow if runs_sql(&request) => reject_as_busy(request.into_body()).await,
+                Routes::Overflow if runs_sql(&request) => reject_as_busy(request).await,
                 Routes::All | Routes::Overflow => self.route(request, client).await,
                 Routes::Health => self.health.answer(request).await,
             })
@@ -203,7 +204,9 @@ impl Site {
         let challenges = !request.headers().contains_key("sec-fetch-mode")
             && !request.headers().contains_key(header::ORIGIN);
         let reply = match (gate, self.demo.get(), path) {
-            (Some(gate), _, "/v1/sql") if is_post => api::sql(&gate.0, client, request).await,
+            (Some(gate), _, "/v1/sql") if is_post => {
+                api::sql(&gate.0, &self.health.request_keys, client, request).await
+            }
             (Some(gate), _, "/v1/sync/push") if is_post => {
                 super::sync::exchange(&gate.0, client, "sync_push", request).await
             }
@@ -220,11 +223,14 @@ impl Site {
             (Some(gate), Some(demo), "/v1/demo/kill-leader") if is_post => {
                 demo::kill_leader(&gate.0, &**demo, client, request).await
             }
-            _ => Err(refusal(
-                StatusCode::NOT_FOUND,
-                SqlState::UNDEFINED_OBJECT,
-                "this process has no such route",
-                "Send SQL to /v1/sql of a gateway.",
+            _ => Err(request_key::unchecked(
+                request.headers(),
+                refusal(
+                    StatusCode::NOT_FOUND,
+                    SqlState::UNDEFINED_OBJECT,
+                    "this process has no such route",
+                    "Send SQL to /v1/sql of a gateway.",
+                ),
             )),
         };
         let mut reply = reply.unwrap_or_else(|failure| failure.reply());
@@ -267,17 +273,18 @@ fn runs_sql(request: &Request<Incoming>) -> bool {
     request.method() == Method::POST && request.uri().path().starts_with("/v1/")
 }
 
-async fn reject_as_busy(mut body: Incoming) -> Reply {
+async fn reject_as_busy(request: Request<Incoming>) -> Reply {
+    let (head, mut body) = request.into_parts();
     // Closing a socket with unread data resets it, and the client would lose the response.
     let discard = async { while let Some(Ok(_)) = body.frame().await {} };
     let _ = timeout(HEALTH_TIMEOUT, discard).await;
-    let mut reply = refusal(
+    let busy = refusal(
         StatusCode::SERVICE_UNAVAILABLE,
         SqlState::TOO_MANY_CONNECTIONS,
         format!("could not run the request: {CONNECTIONS_MAX} HTTP connections are already open"),
         "Send the request again later, or use fewer connections.",
-    )
-    .reply();
+    );
+    let mut reply = request_key::unchecked(&head.headers, busy).reply();
     reply.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     reply
 }

@@ -99,6 +99,10 @@ pub(crate) fn invalid(message: impl Into<String>, hint: &str) -> Failure {
 }
 
 impl Message {
+    pub fn status(&self) -> StatusCode {
+        self.status.unwrap_or_else(|| self.implied_status())
+    }
+
     fn implied_status(&self) -> StatusCode {
         match (self.code.as_str(), self.code.get(..2).unwrap_or_default()) {
             ("28P01", _) => StatusCode::UNAUTHORIZED,
@@ -116,6 +120,6 @@ impl Message {
 
     pub fn reply(&self) -> Reply {
         let body = format!("{}\n", json!({ "error": self }));
-        whole(self.status.unwrap_or_else(|| self.implied_status()), JSON, body)
+        whole(self.status(), JSON, body)
     }
 }

@@ -43,6 +43,21 @@ function disconnected(error) {
   throw new ApiError({ message: "The connection to the server failed." }, 0);
 }
 
+/** The server's clock minus the browser's, in milliseconds. */
+let clockOffset = 0;
+
+/** True after the server could not check a key. The next statement then runs without one. */
+let skipsKey = false;
+
+/** Returns a UUID of version 7, with which the server runs a resent request only once. */
+function requestKey() {
+  const time = (Date.now() + clockOffset).toString(16).padStart(12, "0");
+  const bytes = crypto.getRandomValues(new Uint8Array(9));
+  const random = Array.from(bytes, (it) => it.toString(16).padStart(2, "0")).join("");
+  const digits = `${time}7${random.slice(0, 3)}8${random.slice(3)}`;
+  return digits.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+}
+
 /**
  * Sends a GET request, or a POST request with `body`. Throws unless the status is a success.
  * @param {string} path @param {object} [body] @param {AbortSignal} [signal]
@@ -53,8 +68,10 @@ async function send(
   signal = AbortSignal.timeout(TIMEOUT_MS),
   accept = "application/json",
   as = login,
+  key = "",
 ) {
   const headers = new Headers({ Accept: accept });
+  if (key) headers.set("Cortex-Request-Key", key);
   if (body) headers.set("Content-Type", "application/json");
   if (as.role) {
     const utf8 = new TextEncoder().encode(`${as.role}:${as.password}`);
@@ -64,12 +81,18 @@ async function send(
   // Without credentials, a 401 does not open the browser's own login prompt.
   const response = await fetch(path, { ...request, credentials: "omit" }).catch(disconnected);
   connection.dispatchEvent(new Event("online"));
+  clockOffset = Date.parse(response.headers.get("Date") ?? "") - Date.now() || 0;
   if (response.ok) return response;
   if (response.status === 401) connection.dispatchEvent(new Event("unauthorized"));
   const answer = await response.json().catch(() => null);
   const report = answer?.error ?? {
     message: `The server returned HTTP status ${response.status}.`,
   };
+  // An operator needs the console most while the meta shard, which stores the keys, is down.
+  if (key && response.status === 503 && report.code === "40003") {
+    skipsKey = true;
+    report.hint = "Run the statement again if it is safe to repeat. The next run has no key.";
+  }
   throw new ApiError(report, response.status);
 }
 
@@ -114,7 +137,9 @@ function exactly(_, value, context) {
 export async function* stream(query, options) {
   const work = options.isSingle ? { queries: [{ query }] } : { query };
   const body = { ...work, row_mode: "array", ...session(options) };
-  const response = await send("/v1/sql", body, options.signal, "application/x-ndjson");
+  const key = skipsKey ? "" : requestKey();
+  skipsKey = false;
+  const response = await send("/v1/sql", body, options.signal, "application/x-ndjson", login, key);
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   let hasJson = false;

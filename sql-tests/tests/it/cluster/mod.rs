@@ -68,7 +68,7 @@ const WRITERS: usize = 3;
 
 /// Runs one cluster at a time in this process, because the tests have timeouts of seconds. Under
 /// nextest each test is a process, and the groups of `.config/nextest.toml` limit the clusters.
-fn alone() -> MutexGuard<'static, ()> {
+pub(crate) fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock()
 }

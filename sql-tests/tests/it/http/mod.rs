@@ -1,6 +1,7 @@
 //! Tests the HTTP API with curl.
 
 mod access;
+mod request_keys;
 mod traces;
 
 use std::{
