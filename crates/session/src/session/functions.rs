@@ -47,6 +47,9 @@ use crate::{
     write::current_of::CurrentRow,
 };
 
+/// The hidden setting from which the triggers of a device learn that the statement is an INCR.
+pub(crate) const IS_INCREMENT: &str = "is increment";
+
 /// A session as its running plans see it.
 #[derive(Debug)]
 pub(crate) struct SessionHandle {
@@ -402,6 +405,9 @@ impl SessionInfo for SessionHandle {
     }
 
     fn setting(&self, name: &str) -> Option<String> {
+        if name == IS_INCREMENT {
+            return Some(self.running().is_increment.to_string());
+        }
         self.state().settings.get(name)
     }
 

@@ -516,6 +516,9 @@ impl Session {
         check_parameters(&prepared, &parameters)?;
         let masked = crate::subscriptions::without_password(&plan.parsed.ast);
         self.begin_statement(masked.as_ref().unwrap_or(&plan.parsed.sql));
+        if crate::sync::is_increment(&plan.parsed.ast) {
+            self.functions.running().is_increment = true;
+        }
         share_read_tables(&self.gateway, self.transaction.as_ref(), self.advisory(), plan);
         choose_readers(self, &plan.plan, &plan.parsed.ast).await;
         let execution = run_or_delegate(self, (&prepared, plan), parameters, autocommit).await?;

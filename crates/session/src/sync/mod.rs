@@ -11,6 +11,8 @@ mod service;
 mod storage;
 
 use cortex_errors::{PgError, SqlState};
+use cortex_sql_parser::Ast;
+use cortexql::ast::{KeyValue, Statement};
 use serde::{Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,6 +29,12 @@ pub(crate) fn check_device_name(name: &str) -> Result<(), PgError> {
     }
     let message = format!("the name of a device can have at most {NAME_BYTES_MAX} bytes");
     Err(PgError::new(SqlState::INVALID_PARAMETER_VALUE, message).with_hint("Use a shorter name."))
+}
+
+/// True for CortexQL's INCR, whose edit merges as a sum.
+pub(crate) fn is_increment(ast: &Ast) -> bool {
+    let Ast::CortexQl(parsed) = ast else { return false };
+    matches!(parsed.statement.node, Statement::KeyValue { command: KeyValue::Incr { .. }, .. })
 }
 
 /// Runs work to its end even if the calling statement is cancelled, so that it closes its connections.

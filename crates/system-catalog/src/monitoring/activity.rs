@@ -101,6 +101,8 @@ pub struct Running {
     /// True once the transaction has written or its ID was requested. PostgreSQL assigns no ID before
     /// that.
     is_assigned: bool,
+    /// True if the statement is CortexQL's INCR.
+    pub is_increment: bool,
 }
 
 impl Running {
@@ -109,7 +111,7 @@ impl Running {
         let goes_on = txn.is_some() && txn == self.txn;
         self.is_assigned = has_written || goes_on && self.is_assigned;
         self.txn = txn;
-        self.query = query.clone();
+        (self.query, self.is_increment) = (query.clone(), false);
     }
 
     /// Records that a routine has ended the transaction and begun another.

@@ -123,7 +123,8 @@ fn keyspaces_and_collections_sync_with_counters_and_indexes() -> Result<()> {
     for (client, member) in [(&mut cluster.sql, "city"), (&mut device.sql, "age")] {
         client.simple("USE k")?;
         client.simple(&format!(r#"PUT "user" {{"name": "Ann", "{member}": 1}}"#))?;
-        client.simple(r#"/* a comment */ incr "hits" BY 2; INCR "new"; PUT "set" 5"#)?;
+        client
+            .simple(r#"/* a /* nested */ comment */ incr "hits" BY 2; IN k INCR "new"; PUT "set" 5"#)?;
     }
     cluster.run(r#"PUT "blob" "other""#)?;
     device.run(

@@ -11,7 +11,10 @@ use cortex_planner::{
 use cortex_sync::protocol::{Column, Layout, Schema, Table};
 
 use super::round::{Round, Work, restart};
-use crate::sync::{access::Access, connection::value, hash_of, storage, to_json};
+use crate::{
+    session::functions::IS_INCREMENT,
+    sync::{access::Access, connection::value, hash_of, storage, to_json},
+};
 
 /// Lets one transaction at a time write synced tables. Edits then commit in the order of their IDs,
 /// and a pull sees all edits of the rows that it replaces. Unlike an advisory lock, a row lock takes
@@ -28,10 +31,6 @@ const TRIGGERS: [(&str, &str, &str); 2] = [
 const FUNCTION_SETTINGS: &str = "SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' \
     SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET extra_float_digits = 1 \
     SET bytea_output = 'hex'";
-
-/// Matches CortexQL's INCR, also after comments.
-const IS_INCREMENT: &str =
-    r"coalesce(current_query() ~* '^(\s|--[^\n]*\n|/\*([^*]|\*+[^*/])*\*+/)*incr[^a-z]', false)";
 
 pub(super) fn local_table<'c>(
     catalog: &'c Catalog,
@@ -372,12 +371,13 @@ impl Round<'_> {
         let catalog = self.own.session.catalog();
         let has_counters =
             local_table(&catalog, table).is_some_and(|it| is_keyspace(&it.descriptor));
+        let is_increment = format!("current_setting('{IS_INCREMENT}')::boolean");
         // Names of columns go in last, so that none is taken for a placeholder.
         let body = include_str!("capture.sql")
             .replace("{lock}", LOCK_WRITERS)
             .replace("{subscription}", self.subscription.as_deref().unwrap_or_default())
             .replace("{layout}", &format!("'{}'", hash_of(&layout)?))
-            .replace("{is_increment}", if has_counters { IS_INCREMENT } else { "false" });
+            .replace("{is_increment}", if has_counters { &is_increment } else { "false" });
         let parts = Vec::from_iter(body.split("{values}"));
         let body = [parts[0], &values("OLD"), parts[1], &values("NEW"), parts[2]].concat();
         let sql = format!(
