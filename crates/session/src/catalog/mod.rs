@@ -20,6 +20,8 @@ pub use cortex_cluster::catalog::{
     CatalogGuard, CatalogStore, TableLocks, changes, databases, expiring, hold, locks, store,
     vector_indexes,
 };
+use cortex_planner::catalog::Catalog;
+use cortex_shard_api::Oid;
 pub use cortex_system_catalog::{
     administration, functions, relations,
     relations::{MadeRows, SystemCatalog},
@@ -27,3 +29,8 @@ pub use cortex_system_catalog::{
     session_info::{ActivityRow, SessionInfo, SettingRow},
 };
 pub use transaction::{CatalogSavepoint, CatalogTransaction, DdlContext, DdlHost, DdlOutcome};
+
+/// Returns the OID of a stored relation, without regard to the search path or to privileges.
+pub(crate) fn oid_by_name<'c>(catalog: &'c Catalog, schema: &str, name: &str) -> Option<&'c Oid> {
+    catalog.names.get(&(catalog.schema_by_name(schema)?.oid, name.to_owned()))
+}

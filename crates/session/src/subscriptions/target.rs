@@ -12,7 +12,10 @@ use cortex_shard_api::{
     value::{self, ValueSettings},
 };
 
-use crate::session::{Session, functions::SessionHandle};
+use crate::{
+    catalog::oid_by_name,
+    session::{Session, functions::SessionHandle},
+};
 
 /// Returns `None` if no relation has this name.
 pub(super) fn find_table(
@@ -20,10 +23,7 @@ pub(super) fn find_table(
     schema: &str,
     name: &str,
 ) -> Result<Option<Arc<Table>>, PgError> {
-    let found = catalog.schema_by_name(schema);
-    let Some(oid) = found.and_then(|it| catalog.names.get(&(it.oid, name.to_owned()))) else {
-        return Ok(None);
-    };
+    let Some(oid) = oid_by_name(catalog, schema, name) else { return Ok(None) };
     match catalog.tables.get(oid).filter(|_| !catalog.views.contains_key(oid)) {
         // A row could expire here before the update arrives that extends its life.
         Some(table) if table.descriptor.ttl.is_some() => Err(PgError::unsupported(

@@ -13,14 +13,14 @@ use super::{
     connection::{Connection, number, value},
     from_json, to_json,
 };
-use crate::large_objects::grantees_in;
+use crate::{catalog::oid_by_name, large_objects::grantees_in};
 
 const LOCK_WAIT: Duration = Duration::from_secs(30);
 
 /// Returns the shard of the tables, if they exist.
 pub(super) fn home(catalog: &Catalog) -> Result<Option<ShardId>, PgError> {
     let Some(schema) = catalog.schema_by_name(SYNC_SCHEMA) else { return Ok(None) };
-    let queue = catalog.names.get(&(schema.oid, "queue".to_owned()));
+    let queue = oid_by_name(catalog, SYNC_SCHEMA, "queue");
     match queue.and_then(|it| catalog.tables.get(it)).filter(|_| catalog.is_of_sync(schema.oid)) {
         Some(queue) => Ok(queue.descriptor.shards().pop()),
         None => {

@@ -12,6 +12,7 @@ use cortex_sync::protocol::{Column, Layout, Schema, Table};
 
 use super::round::{Round, Work, restart};
 use crate::{
+    catalog::oid_by_name,
     session::functions::IS_INCREMENT,
     sync::{access::Access, connection::value, hash_of, storage, to_json},
 };
@@ -36,8 +37,7 @@ pub(super) fn local_table<'c>(
     catalog: &'c Catalog,
     table: &Table,
 ) -> Option<&'c Arc<catalog::Table>> {
-    let schema = catalog.schema_by_name(&table.schema)?;
-    catalog.tables.get(catalog.names.get(&(schema.oid, table.name.clone()))?)
+    catalog.tables.get(oid_by_name(catalog, &table.schema, &table.name)?)
 }
 
 fn column_sql(column: &Column) -> String {
