@@ -13,6 +13,7 @@
 //! trigger. So does a function that spans several parts, as SET and transaction control do.
 
 mod dispatch;
+mod internal;
 mod run;
 
 pub(crate) mod functions;

@@ -27,7 +27,6 @@ use super::{
 };
 use crate::{
     session::{Session, shared::Gateway},
-    settings::Settings,
     transaction::Block,
 };
 
@@ -41,19 +40,11 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(200);
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// The settings that neither the owner's nor the database's defaults may change.
-const SETTINGS: [(&str, &str); 12] = [
+/// Further settings of a worker's session.
+const SETTINGS: [(&str, &str); 5] = [
     ("session_replication_role", "replica"),
     ("search_path", ""),
-    // The publisher gets no status during a wait, and gives up after a minute.
-    ("lock_timeout", "10s"),
-    ("statement_timeout", "0"),
-    ("client_encoding", "UTF8"),
-    ("default_transaction_isolation", "read committed"),
     ("default_transaction_read_only", "off"),
-    ("cortex.language", "sql"),
-    ("cortex.delegation", "off"),
-    ("cortex.read_from", "leader"),
     ("cortex.multi_shard_reads", "allow"),
     // The next worker completes a partial commit.
     ("cortex.multi_shard_writes", "unordered"),
@@ -96,13 +87,8 @@ fn open_session(gateway: &Arc<Gateway>, definition: &Definition) -> Result<Sessi
         ("synchronous_commit", definition.synchronous_commit.as_str()),
         ("application_name", definition.name.as_str()),
     ];
-    let options = SETTINGS.into_iter().chain(own);
-    let options = Vec::from_iter(options.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    let retains_tables = gateway.store.retains_tables_by_default();
-    let settings = Settings::for_login(&catalog, role, &options, retains_tables)?;
-    // The IDs of connections are positive.
     let process_id = definition.oid.0.cast_signed().wrapping_neg();
-    Ok(Session::new(gateway.clone(), &role.name, definition.database, process_id, settings))
+    Session::internal(gateway, &catalog, role, process_id, SETTINGS.iter().chain(&own))
 }
 
 /// Runs one SQL statement in the session's transaction block.

@@ -17,23 +17,11 @@ use cortex_sync::protocol::{Row, Value};
 use crate::{
     routines::nested::Rows,
     session::{Session, shared::Gateway},
-    settings::Settings,
 };
 
-/// The settings that neither the role's nor the database's defaults may change.
-const SETTINGS: [(&str, &str); 10] = [
-    ("application_name", "sync"),
-    ("client_encoding", "UTF8"),
-    ("standard_conforming_strings", "on"),
-    ("lock_timeout", "10s"),
-    // An edit that always times out would block its queue.
-    ("statement_timeout", "0"),
-    ("default_transaction_isolation", "read committed"),
-    ("row_security", "on"),
-    ("cortex.language", "sql"),
-    ("cortex.delegation", "off"),
-    ("cortex.read_from", "leader"),
-];
+/// Further settings of all sessions of sync.
+const SETTINGS: [(&str, &str); 3] =
+    [("application_name", "sync"), ("standard_conforming_strings", "on"), ("row_security", "on")];
 
 /// Further settings for the tables of sync, and for the rows that a device has pulled.
 const OWN_SETTINGS: [(&str, &str); 5] = [
@@ -93,12 +81,12 @@ impl Connection {
         let catalog = gateway.catalog_of(database);
         let dropped = || PgError::new(SqlState::INVALID_AUTHORIZATION, "the role does not exist");
         let role = catalog.role(role).ok_or_else(dropped)?;
-        let options = SETTINGS.iter().chain(settings).map(|it| (it.0.to_owned(), it.1.to_owned()));
-        let settings = Settings::for_login(&catalog, role, &Vec::from_iter(options), false)?;
         // Clients have positive IDs, and workers of subscriptions have small negative ones.
         let process_id = i32::MIN + (N_OPENED.fetch_add(1, Ordering::Relaxed) % (1 << 30)) as i32;
-        let session = Session::new(gateway.clone(), &role.name, database, process_id, settings);
-        Ok(Connection { session })
+        let settings = SETTINGS.iter().chain(settings);
+        Ok(Connection {
+            session: Session::internal(gateway, &catalog, role, process_id, settings)?,
+        })
     }
 
     pub async fn close(mut self) {
