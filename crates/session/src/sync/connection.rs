@@ -32,6 +32,9 @@ const OWN_SETTINGS: [(&str, &str); 5] = [
     ("cortex.undrop_retention", "0"),
 ];
 
+/// Limits the size of the cached plan of an INSERT with several rows.
+const PARAMETERS_MAX: usize = 2048;
+
 pub(super) struct Connection {
     pub session: Session,
 }
@@ -166,14 +169,18 @@ impl Connection {
         mut rows: &[Row],
         tail: &str,
     ) -> Result<(), PgError> {
-        while let Some(width) = rows.first().map(Vec::len) {
-            let fits = |n_rows: &usize| *n_rows <= rows.len() && n_rows * width <= 2048;
-            let n_rows = [128, 16].into_iter().find(fits).unwrap_or(1);
+        let width = rows.first().map_or(0, Vec::len);
+        for n_rows in [128, 16, 1] {
+            if n_rows > rows.len() || n_rows > 1 && n_rows * width > PARAMETERS_MAX {
+                continue;
+            }
             let list = |row| Vec::from_iter((1..=width).map(|at| format!("${}", row * width + at)));
             let lists = Vec::from_iter((0..n_rows).map(|row| list(row).join(", "))).join("), (");
-            let (chunk, rest) = rows.split_at(n_rows);
-            self.execute(&format!("{head} VALUES ({lists}) {tail}"), &chunk.concat()).await?;
-            rows = rest;
+            let sql = format!("{head} VALUES ({lists}) {tail}");
+            while let Some((chunk, rest)) = rows.split_at_checked(n_rows) {
+                self.execute(&sql, &chunk.concat()).await?;
+                rows = rest;
+            }
         }
         Ok(())
     }
