@@ -94,32 +94,36 @@ impl<'r> Round<'r> {
     pub async fn open(agent: &'r mut Agent, own: &'r mut Connection) -> Result<Round<'r>, PgError> {
         storage::create(own).await?;
         let definition = &agent.subscription.definition;
-        let subscription = value(definition.oid.0);
         let name = definition.sync.as_ref().map(|it| it.device_name.clone()).unwrap_or_default();
-        let mut device = Device { secret: format!("{:032x}", rand::random::<u128>()), name };
-        let (mut schema, mut progress) = (Schema::default(), Progress::default());
-        let sql = "SELECT secret, schema, progress FROM cortex_sync.subscriptions WHERE subscription = $1";
-        if let Some(mut row) = own.query(sql, std::slice::from_ref(&subscription)).await?.pop() {
-            device.secret = row[0].take().unwrap_or_default();
-            (schema, progress) = (from_json(row[1].as_deref())?, from_json(row[2].as_deref())?);
-        } else {
-            let state =
-                [device.id(), device.secret.clone(), to_json(&schema)?, to_json(&progress)?];
-            let row = [subscription.clone()].into_iter().chain(state.map(Some)).collect();
-            own.insert("INSERT INTO cortex_sync.subscriptions", &[row], "").await?;
-        }
-        let (layouts, outcome) = (BTreeMap::new(), Outcome::default());
-        Ok(Round {
+        let mut round = Round {
+            subscription: value(definition.oid.0),
             agent,
             own,
-            subscription,
-            device,
-            schema,
-            progress,
-            layouts,
-            outcome,
+            device: Device { secret: format!("{:032x}", rand::random::<u128>()), name },
+            schema: Schema::default(),
+            progress: Progress::default(),
+            layouts: BTreeMap::new(),
+            outcome: Outcome::default(),
             reports: false,
-        })
+        };
+        if !round.load().await? {
+            let Round { subscription, device, schema, progress, .. } = &round;
+            let state = [device.id(), device.secret.clone(), to_json(schema)?, to_json(progress)?];
+            let row = [subscription.clone()].into_iter().chain(state.map(Some)).collect();
+            round.own.insert("INSERT INTO cortex_sync.subscriptions", &[row], "").await?;
+        }
+        Ok(round)
+    }
+
+    /// Reads the stored state. Returns false if the subscription has none.
+    async fn load(&mut self) -> Result<bool, PgError> {
+        let sql = "SELECT secret, schema, progress FROM cortex_sync.subscriptions WHERE subscription = $1";
+        let mut rows = self.own.query(sql, std::slice::from_ref(&self.subscription)).await?;
+        let Some(mut row) = rows.pop() else { return Ok(false) };
+        self.device.secret = row[0].take().unwrap_or_default();
+        (self.schema, self.progress) =
+            (from_json(row[1].as_deref())?, from_json(row[2].as_deref())?);
+        Ok(true)
     }
 
     pub async fn run(mut self, task: Task) -> Result<Outcome, PgError> {
@@ -159,12 +163,7 @@ impl<'r> Round<'r> {
 
     /// Discards the progress of a transaction that has failed.
     async fn reload(&mut self) -> Result<(), PgError> {
-        let sql = "SELECT schema, progress FROM cortex_sync.subscriptions WHERE subscription = $1";
-        let rows = self.own.query(sql, std::slice::from_ref(&self.subscription)).await?;
-        let row = rows.first().ok_or_else(changed)?;
-        (self.schema, self.progress) =
-            (from_json(row[0].as_deref())?, from_json(row[1].as_deref())?);
-        Ok(())
+        self.load().await?.then_some(()).ok_or_else(changed)
     }
 
     fn warnings(&self) -> Vec<String> {
