@@ -188,6 +188,11 @@ pub async fn progress(meta: &dyn ShardClient, oid: Oid) -> Result<Option<Progres
     read(meta, PROGRESS, oid).await
 }
 
+/// True if a subscription was altered or dropped since this revision, or has a newer worker.
+pub async fn is_replaced(meta: &dyn ShardClient, oid: Oid, revision: u64) -> Result<bool, PgError> {
+    Ok(progress(meta, oid).await?.is_none_or(|it| it.revision != revision))
+}
+
 /// Returns the lock of the gateway that runs a worker. Safety does not depend on it.
 pub fn worker_lock(oid: Oid) -> AdvisoryLock {
     objects::name(Oid::INVALID, &format!("subscription worker {}", oid.0))

@@ -409,6 +409,13 @@ impl CatalogStore {
         Ok(guard)
     }
 
+    /// Allocates an OID for an object that is stored outside the catalog.
+    pub async fn allocate_oid(&self) -> Result<Oid, PgError> {
+        let ids = self.current().ids.clone();
+        self.reserve_ids(&ids).await?;
+        Ok(ids.oid()?)
+    }
+
     /// Reserves IDs durably, so that none is allocated twice, even after a crash.
     pub async fn reserve_ids(&self, ids: &IdSource) -> Result<(), PgError> {
         if ids.left() >= IDS_LEFT_MIN {

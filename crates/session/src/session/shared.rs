@@ -77,8 +77,8 @@ pub struct Gateway {
     pub(crate) snapshots: Exported,
     pub(crate) recent_states: Arc<RecentStates>,
     recovery: std::sync::Once,
-    /// Wakes the supervisor of subscriptions after a statement about one.
-    pub(crate) subscriptions_changed: Arc<tokio::sync::Notify>,
+    /// Wakes the supervisor and the agents of sync after a change of a subscription.
+    pub(crate) subscriptions_changed: tokio::sync::watch::Sender<()>,
     pub(crate) listeners: Arc<Hub>,
     pub(crate) sync: crate::sync::Service,
     /// A catalog version, and the next transaction ID at the time of the first request for it.
@@ -154,7 +154,7 @@ impl Gateway {
             snapshots: Exported::default(),
             recent_states: Arc::default(),
             recovery: std::sync::Once::new(),
-            subscriptions_changed: Arc::default(),
+            subscriptions_changed: Default::default(),
             sync: Default::default(),
             catalog_txn: Mutex::default(),
             started_micros: now_micros(),

@@ -54,9 +54,8 @@ pub(super) async fn create(
     let is_enabled = options.flag("enabled")?.unwrap_or(connects);
     options.finish("subscription")?;
     Address::parse(&definition.connection)?;
-    let ids = store.current().ids.clone();
-    store.reserve_ids(&ids).await?;
-    (definition.oid, definition.slot, definition.sync) = (ids.oid()?, None, Some(sync));
+    (definition.oid, definition.slot, definition.sync) =
+        (store.allocate_oid().await?, None, Some(sync));
     // The tables must never exist without a subscription that can be dropped.
     let _shield = session.shield.raise();
     Subscription::new(definition.clone()).save(&**store.meta(), Changed::All).await?;
@@ -69,7 +68,7 @@ pub(super) async fn create(
             }
         }
     }
-    set_enabled(&store, &definition, is_enabled).await
+    set_enabled(&session.gateway, &definition, is_enabled).await
 }
 
 pub(super) async fn alter(
@@ -101,7 +100,7 @@ pub(super) async fn alter(
         subscription.definition = definition.clone();
         Ok(())
     };
-    update(&session.gateway.store, &definition, replace).await
+    update(&session.gateway, &definition, replace).await
 }
 
 /// Keeps the tables and their rows.
@@ -110,7 +109,7 @@ pub(super) async fn drop_subscription(
     definition: &Definition,
 ) -> Result<(), PgError> {
     let gateway = session.gateway.clone();
-    set_enabled(&gateway.store, definition, false).await?;
+    set_enabled(&gateway, definition, false).await?;
     let n_unsent = sync::detach_tables(&gateway, definition.oid).await?;
     if n_unsent > 0 {
         let message = format!("{n_unsent} edits were not pushed; cortex.sync_conflicts lists them");

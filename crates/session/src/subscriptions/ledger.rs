@@ -178,8 +178,8 @@ impl Ledger {
 
     /// True if the subscription was altered or dropped, or has a newer worker.
     pub async fn is_replaced(&self) -> bool {
-        let found = subscriptions::progress(&**self.store.meta(), self.stored.definition.oid).await;
-        found.is_ok_and(|it| it.is_none_or(|it| it.revision != self.stored.progress.revision))
+        let (oid, revision) = (self.stored.definition.oid, self.stored.progress.revision);
+        subscriptions::is_replaced(&**self.store.meta(), oid, revision).await.unwrap_or(false)
     }
 
     /// Reports that the worker runs, or checks that it should, if either is due.

@@ -24,7 +24,10 @@ use super::{
     publisher::{Publisher, connection_info},
     target::find_table,
 };
-use crate::session::{Session, shared::needs_upgrade};
+use crate::session::{
+    Session,
+    shared::{Gateway, needs_upgrade},
+};
 
 /// Each worker has a connection and buffers of some megabytes, and one gateway may run them all.
 const SUBSCRIPTIONS_MAX: usize = 64;
@@ -144,7 +147,7 @@ pub(crate) async fn run(
         (Action::Drop { .. }, Some(definition)) => drop_subscription(session, &definition).await?,
         (_, Some(definition)) => alter(session, definition, action, options).await?,
     }
-    gateway.subscriptions_changed.notify_one();
+    gateway.subscriptions_changed.send_replace(());
     Ok(Execution::command(tag))
 }
 
@@ -178,9 +181,7 @@ async fn create(
     connection_info(&definition.connection)?;
     definition.slot.as_deref().map(check_slot_name).transpose()?;
     let store = session.gateway.store.clone();
-    let ids = store.current().ids.clone();
-    store.reserve_ids(&ids).await?;
-    (definition.oid, definition.is_enabled) = (ids.oid()?, is_enabled);
+    (definition.oid, definition.is_enabled) = (store.allocate_oid().await?, is_enabled);
     let mut subscription = Subscription::new(definition.clone());
     if !connects {
         subscription.save(&**store.meta(), Changed::All).await?;
@@ -317,7 +318,7 @@ async fn alter(
         tables = Some(published_tables(session, &mut publisher).await?);
         publisher.connection.close().await;
     }
-    update(&session.gateway.store, &definition, |subscription| {
+    update(&session.gateway, &definition, |subscription| {
         let applied = subscription.progress.applied.commit_lsn;
         if let Some(lsn) = skip_lsn.filter(|it| (1..applied).contains(it)) {
             let message = format!(
@@ -381,11 +382,11 @@ fn new_owner(session: &Session, definition: &Definition, name: &str) -> Result<O
 
 /// Changes a subscription. Its running worker can then begin no other commit, and starts again.
 pub(super) async fn update(
-    store: &CatalogStore,
+    gateway: &Gateway,
     definition: &Definition,
     change: impl Fn(&mut Subscription) -> Result<(), PgError> + Send + Sync,
 ) -> Result<(), PgError> {
-    let (meta, mut attempts) = (&**store.meta(), 1..ATTEMPTS_MAX);
+    let (meta, mut attempts) = (&**gateway.store.meta(), 1..ATTEMPTS_MAX);
     loop {
         let stored = Subscription::read(meta, definition.oid).await?;
         let mut subscription = stored.ok_or_else(|| undefined(&definition.name))?;
@@ -395,7 +396,10 @@ pub(super) async fn update(
         match subscription.save(meta, Changed::All).await {
             Err(error)
                 if error.code == SqlState::SERIALIZATION_FAILURE && attempts.next().is_some() => {}
-            saved => return saved,
+            saved => {
+                gateway.subscriptions_changed.send_replace(());
+                return saved;
+            }
         }
     }
 }
@@ -412,7 +416,7 @@ async fn drop_subscription(session: &mut Session, definition: &Definition) -> Re
         Some(slot) => Some((slot, Publisher::connect(definition).await.map_err(with_hint)?)),
         None => None,
     };
-    set_enabled(&store, definition, false).await?;
+    set_enabled(&session.gateway, definition, false).await?;
     if let Some((slot, mut publisher)) = publisher {
         publisher.drop_slot(slot).await.map_err(with_hint)?;
         publisher.connection.close().await;
@@ -422,7 +426,7 @@ async fn drop_subscription(session: &mut Session, definition: &Definition) -> Re
 }
 
 pub(super) async fn set_enabled(
-    store: &CatalogStore,
+    gateway: &Gateway,
     definition: &Definition,
     is_enabled: bool,
 ) -> Result<(), PgError> {
@@ -430,7 +434,7 @@ pub(super) async fn set_enabled(
         subscription.definition.is_enabled = is_enabled;
         Ok(())
     };
-    update(store, definition, change).await
+    update(gateway, definition, change).await
 }
 
 pub(super) async fn remove(store: &CatalogStore, definition: &Definition) -> Result<(), PgError> {

@@ -27,10 +27,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Runs until the gateway is dropped.
 pub(crate) async fn supervise(gateway: Weak<Gateway>) {
     while let Some(gateway) = gateway.upgrade() {
+        let mut changes = gateway.subscriptions_changed.subscribe();
         let is_idle = start_workers(&gateway).await == Some(0);
-        let changed = gateway.subscriptions_changed.clone();
         drop(gateway);
-        _ = timeout(if is_idle { IDLE_INTERVAL } else { INTERVAL }, changed.notified()).await;
+        _ = timeout(if is_idle { IDLE_INTERVAL } else { INTERVAL }, changes.changed()).await;
     }
 }
 

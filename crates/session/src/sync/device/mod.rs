@@ -10,12 +10,12 @@ mod tables;
 
 use std::{sync::Arc, time::Duration};
 
-use cortex_cluster::subscriptions::{self, Subscription, round_lock};
+use cortex_cluster::subscriptions::{self, Subscription, is_replaced, round_lock};
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{Datum, Oid, client::Row};
 use cortex_sync::client::{Address, Client};
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use self::round::{Outcome, Round, Task};
 use super::{connection::Connection, detached};
@@ -26,9 +26,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Interval between two background rounds that report the contact and recheck policies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Interval between two checks for ALTER and DROP SUBSCRIPTION.
-const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One revision of a subscription, with its connection to the cluster.
 struct Agent {
@@ -57,14 +54,12 @@ impl Agent {
     fn replaced(&self) -> impl Future<Output = ()> + use<> {
         let (store, oid) = (self.gateway.store.clone(), self.subscription.definition.oid);
         let revision = self.subscription.progress.revision;
+        // A device is one process, so its gateway runs every statement about a subscription.
+        let mut changes = self.gateway.subscriptions_changed.subscribe();
         async move {
-            loop {
-                let found = subscriptions::progress(&**store.meta(), oid).await;
-                if found.is_ok_and(|it| it.is_none_or(|it| it.revision != revision)) {
-                    return;
-                }
-                sleep(WATCH_INTERVAL).await;
-            }
+            while !is_replaced(&**store.meta(), oid, revision).await.unwrap_or(false)
+                && changes.changed().await.is_ok()
+            {}
         }
     }
 
@@ -77,8 +72,8 @@ impl Agent {
             }
         };
         // DROP SUBSCRIPTION may have had the lock.
-        let current = Agent::read(&gateway, definition.oid).await?.subscription;
-        if current.progress.revision != self.subscription.progress.revision {
+        let revision = self.subscription.progress.revision;
+        if is_replaced(&**gateway.store.meta(), definition.oid, revision).await? {
             return Err(changed());
         }
         let mut own = Connection::own(&gateway, definition.database)?;

@@ -101,10 +101,9 @@ impl<'l> Ledger<'l> {
                 break row;
             }
             // An OID is unique among the devices and the subscriptions of all databases.
-            let (store, ids) = (&caller.gateway.store, caller.gateway.store.current().ids.clone());
-            store.reserve_ids(&ids).await?;
+            let receipt_slot = caller.gateway.store.allocate_oid().await?;
             let row = [device.id(), device.name.clone(), caller.role.0.to_string()].map(Some);
-            let row = row.into_iter().chain([value(ids.oid()?.0)]).collect();
+            let row = row.into_iter().chain([value(receipt_slot.0)]).collect();
             let head = "INSERT INTO cortex_sync.ledgers (device, name, role, receipt_slot)";
             own.insert(head, &[row], "ON CONFLICT DO NOTHING").await?;
         };
