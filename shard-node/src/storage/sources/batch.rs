@@ -7,7 +7,7 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 
-use super::{Sources, file::IndexPath, prefix_of};
+use super::{Sources, file::IndexPath, page::Page, prefix_of};
 use crate::storage::StorageError;
 
 const CACHE_LINE_BYTES: usize = 64;
@@ -18,6 +18,19 @@ const LOADED_LINES_MAX: usize = 4;
 fn preload(bytes: &[u8]) {
     let lines = bytes.iter().step_by(CACHE_LINE_BYTES).take(LOADED_LINES_MAX);
     black_box(lines.chain(bytes.last()).fold(0, |all, byte| all ^ byte));
+}
+
+/// Loads the entries that `Page::child` will read for these keys.
+fn preload_children<'p>(searches: impl Iterator<Item = (&'p Page, &'p [u8])>) {
+    let entries = Vec::from_iter(
+        searches.filter_map(|(index, key)| Some((index, index.first_candidate(key)?))),
+    );
+    let starts = Vec::from_iter(entries.into_iter().map(|(index, at)| {
+        (index, [index.key_range(at).start, index.value_range(at).unwrap_or_default().start])
+    }));
+    for (index, starts) in starts {
+        black_box(starts.map(|at| index.data().get(at).copied()));
+    }
 }
 
 impl Sources {
@@ -35,13 +48,18 @@ impl Sources {
             }
         }
         for run in self.files.of(prefix)?.iter() {
-            let (mut path, mut pages) = (IndexPath::default(), Vec::with_capacity(keys.len()));
+            let (mut path, mut indexes) = (IndexPath::default(), Vec::with_capacity(keys.len()));
             for (key, value) in keys.iter().zip(&mut found).filter(|it| it.1.is_none()) {
                 if let Some(file) = run.containing(key)
-                    && let Some(page) = file.page_for(key, &mut path)?
+                    && let Some(index) = file.index_for(key, &mut path)?
                 {
-                    pages.push((page, key, value));
+                    indexes.push((index, key, file, value));
                 }
+            }
+            preload_children(indexes.iter().map(|(index, key, ..)| (&**index, &key[..])));
+            let mut pages = Vec::with_capacity(indexes.len());
+            for (index, key, file, value) in indexes {
+                pages.extend(file.page_for(key, &index)?.map(|page| (page, key, value)));
             }
             for (page, ..) in &pages {
                 black_box((

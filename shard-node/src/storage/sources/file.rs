@@ -257,42 +257,47 @@ impl File {
         &self,
         key: &[u8],
     ) -> Result<Option<Option<Bytes>>, StorageError> {
-        let page = self.page_for(key, &mut IndexPath::default())?;
+        let Some(index) = self.index_for(key, &mut IndexPath::default())? else { return Ok(None) };
+        let page = self.page_for(key, &index)?;
         Ok(page.and_then(|page| Some(page.find(key)?.map(|value| page.data().slice(value)))))
+    }
+
+    /// Returns the lowest index page on the way to a key.
+    pub(super) fn index_for(
+        &self,
+        key: &[u8],
+        path: &mut IndexPath,
+    ) -> Result<Option<Arc<Page>>, StorageError> {
+        let mut find = || {
+            let mut handle = self.table.regions.tli;
+            if self.n_index_levels() > 1 {
+                let Some(part) = self.pinned(&self.index_root, handle)?.child(key) else {
+                    return Ok(None);
+                };
+                handle = part;
+            }
+            let id = (self.number, handle.offset().0);
+            let index = match path {
+                Some((known, page)) if *known == id => &*page,
+                _ => &path.insert((id, self.page(handle, BlockType::Index)?)).1,
+            };
+            Ok(Some(index.clone()))
+        };
+        find().map_err(|error| self.naming(error, (key, key)))
     }
 
     /// Returns the only page of data that can have the newest version of a key.
     pub(super) fn page_for(
         &self,
         key: &[u8],
-        path: &mut IndexPath,
+        index: &Page,
     ) -> Result<Option<Arc<Page>>, StorageError> {
-        self.find_page(key, path).map_err(|error| self.naming(error, (key, key)))
-    }
-
-    #[inline]
-    fn find_page(
-        &self,
-        key: &[u8],
-        path: &mut IndexPath,
-    ) -> Result<Option<Arc<Page>>, StorageError> {
-        let mut handle = self.table.regions.tli;
-        if self.n_index_levels() > 1 {
-            let Some(part) = self.pinned(&self.index_root, handle)?.child(key) else {
-                return Ok(None);
-            };
-            handle = part;
-        }
-        let id = (self.number, handle.offset().0);
-        let index = match path {
-            Some((known, page)) if *known == id => &*page,
-            _ => &path.insert((id, self.page(handle, BlockType::Index)?)).1,
-        };
         let Some(handle) = index.child(key) else { return Ok(None) };
         // Searching a cached page is as cheap as asking the filter.
-        match self.cached(handle) {
+        let find = || match self.cached(handle) {
             None if self.may_contain(key)? => self.load(handle, BlockType::Data).map(Some),
             cached => Ok(cached),
-        }
+        };
+        find().map_err(|error| self.naming(error, (key, key)))
     }
 }

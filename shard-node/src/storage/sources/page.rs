@@ -178,6 +178,11 @@ impl Page {
         (at < self.len()).then(|| self.handle(at))
     }
 
+    /// Returns the first entry of an index page that can name the block of a key. Compares no keys.
+    pub(super) fn first_candidate(&self, key: &[u8]) -> Option<usize> {
+        Some(self.directory.as_ref()?.candidates(key).start).filter(|it| *it < self.len())
+    }
+
     /// Returns the number of keys below `key`.
     pub(super) fn position(&self, key: &[u8]) -> usize {
         let Range { start: mut low, end: mut high } =
