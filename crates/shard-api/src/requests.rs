@@ -54,6 +54,11 @@ macro_rules! shard_requests {
             /// deleted (`LockedRow::Changed`), or was skipped.
             fn lock_rows(request: LockRowsRequest) -> Vec<LockedRow>;
 
+            /// Runs `lock_rows` for several tables in one transaction, and joins the results. Under
+            /// `WaitPolicy::NoWait`, the result ends before the first table whose rows are not
+            /// free. Since protocol version 14.
+            fn lock_rows_of_tables(requests: Vec<LockRowsRequest>) -> Vec<LockedRow>;
+
             fn lock_table(context: &RequestContext, table: Oid, lock: TableLock) -> ();
 
             fn write(request: WriteRequest) -> WriteOutcome;

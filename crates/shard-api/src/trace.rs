@@ -79,6 +79,9 @@ macro_rules! sent_trace {
     (write $request:ident) => {
         Some($request.context.sent_trace())
     };
+    (lock_rows_of_tables $requests:ident) => {
+        $requests.first().map(|it| it.context.sent_trace())
+    };
     (write_all $requests:ident) => {
         $requests.first().map(|it| it.context.sent_trace())
     };

@@ -592,6 +592,23 @@ impl Admitted<'_> {
         Ok(locked)
     }
 
+    pub(super) async fn lock_rows_of_tables(
+        &self,
+        requests: Vec<LockRowsRequest>,
+    ) -> Result<Vec<LockedRow>, ShardError> {
+        let mut locked = Vec::new();
+        for request in requests {
+            let wait = request.wait;
+            match self.lock_rows(request).await {
+                // The gateway names the table in its error.
+                Err(ShardError::LockNotAvailable { .. }) if wait == WaitPolicy::NoWait => break,
+                outcomes => locked.extend(outcomes?),
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(locked)
+    }
+
     pub(super) async fn lock_table(
         &self,
         context: &RequestContext,

@@ -13,16 +13,14 @@ use cortex_session_api::{
     cursor::{Cursor, Suspended, batch_of},
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
-use cortex_shard_api::TableDescriptor;
 use cortex_shard_api::{Datum, client::RequestContext};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use futures::{TryStreamExt, future::BoxFuture, stream};
 
 use super::{
     cursor::keep_locked_keys,
-    locking::{
-        Target, by_table, count_in, count_query, counted, row_keys, targets, unwritten_since,
-    },
+    lock_requests::{Targets, by_table, unwritten_since},
+    locking::{count_in, count_query, counted, row_keys, targets},
     subquery_cursors::open_over_cursors,
     suspended::{SuspendedQuery, plans_of},
 };
@@ -286,9 +284,8 @@ impl LockedCursor {
         rows: RecordBatch,
     ) -> Result<RecordBatch, PgError> {
         let mut mask = vec![true; rows.num_rows()];
-        for stored in by_table(&locking.table, targets(locking, &rows)?) {
-            self.mask_written(session, stored, &mut mask).await?;
-        }
+        let stored = by_table(|key| locking.table.storing(key), targets(locking, &rows)?);
+        self.mask_written(session, stored, &mut mask).await?;
         filter_record_batch(&rows, &BooleanArray::from(mask))
             .map_err(|error| query_error(error.into()))
     }
@@ -296,17 +293,20 @@ impl LockedCursor {
     async fn mask_written(
         &mut self,
         session: &mut Session,
-        (read, rows): (&Arc<TableDescriptor>, Vec<Target>),
+        stored: Targets<'_>,
         mask: &mut [bool],
     ) -> Result<(), PgError> {
-        let mut attempts = Attempts::new(session.catalog().version, [read.oid].into());
+        let mut attempts =
+            Attempts::new(session.catalog().version, stored.iter().map(|it| it.0.oid).collect());
         for _ in 0..RETRIES_MAX {
-            let table = session.catalog().tables.get(&read.oid).map(|it| it.descriptor.clone());
-            // A cursor keeps the rows of a dropped or rewritten table.
-            let Some(table) = table.filter(|it| it.storage == read.storage) else {
-                return Ok(());
-            };
-            match unwritten_since(session, (&table, rows.clone()), self.mark, mask).await {
+            let (catalog, mut current) = (session.catalog(), Vec::new());
+            for (read, rows) in &stored {
+                let table = catalog.tables.get(&read.oid).map(|it| &it.descriptor);
+                // A cursor keeps the rows of a dropped or rewritten table.
+                let table = table.filter(|it| it.storage == read.storage);
+                current.extend(table.map(|it| (it, rows.clone())));
+            }
+            match unwritten_since(session, current, self.mark, mask).await {
                 Err(error) if error.is_stale => {
                     next_attempt(session, &mut attempts).await?;
                     session.look_at_catalog();

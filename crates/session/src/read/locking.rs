@@ -4,53 +4,45 @@
 //! new snapshot and keeps its locks (READ COMMITTED). Rows that SKIP LOCKED skips do not count for
 //! LIMIT and OFFSET, so this module applies both clauses in that case.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use arrow::{
     array::{Array, BinaryArray, BooleanArray, Int64Array, UInt64Array},
-    compute::filter_record_batch,
+    compute::{concat_batches, filter_record_batch},
     record_batch::RecordBatch,
 };
-use cortex_errors::{PgError, SqlState};
+use cortex_errors::PgError;
 use cortex_functions::failure::query_error;
-use cortex_planner::catalog::Table;
 use cortex_planner::{
     bind::{OutputColumn, parameters::param_values},
     query::{
-        BoundQuery, LockStrength, LockWait, Locking,
+        BoundQuery, LockWait, Locking,
         locked::LockedSubquery,
         locked_per_row::recording_all,
         row_count::{RowCounts, compute_row_counts},
     },
 };
-use cortex_row_executor::{RowsToLock, rows_to_lock};
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
-    Datum, LogIndex, ShardError, ShardId, SqlType, TableDescriptor,
-    client::{Key, LockRowsRequest, LockedRow, RequestContext, WaitPolicy},
-    cross_shard,
-    row::apart::{self, SkippedColumns},
+    Datum, LogIndex, SqlType,
+    client::{Key, LockedRow},
 };
 use datafusion::{
     common::{ParamValues, ScalarValue},
     logical_expr::{Expr, FetchType, LogicalPlan, LogicalPlanBuilder, SkipType, lit},
 };
-use futures::{
-    future::{BoxFuture, join_all},
-    stream,
-};
+use futures::{future::BoxFuture, stream};
 
 use super::{
+    lock_requests::{Target, by_shard, by_table, lock_rows},
     query::{Batches, collect, physical_plan, query_run},
     recorded_locks::lock_recorded,
 };
 use crate::{
     command::Checkpoint,
-    cross_shard::ForeignKey,
     plans::plan::QueryPlan,
     routines::served::ServedQuery,
-    session::{Session, scope::lock_error, shared::Gateway},
-    settings::Settings,
+    session::Session,
     write::{RETRIES_MAX, concurrent_update},
 };
 
@@ -66,6 +58,10 @@ const ROWS_AHEAD: usize = 16;
 
 /// Factor by which the read grows if it returned too few lockable rows.
 const GROWTH: usize = 8;
+
+/// Batches are joined up to the size of a scan's batch, which one request locks.
+const JOINED_ROWS_MAX: usize = 8_192;
+const JOINED_BYTES_MAX: usize = 4 << 20;
 
 /// One execution of a statement.
 struct Statement<'a> {
@@ -84,9 +80,6 @@ pub(super) struct LimitAndOffset {
     /// The sum of LIMIT and OFFSET.
     pub n_wanted: usize,
 }
-
-/// A row's position in the result, its key and its version.
-pub(super) type Target = (usize, Key, LogIndex);
 
 pub(crate) async fn run_locking_query(
     session: &mut Session,
@@ -351,8 +344,11 @@ pub(super) async fn lock_first(
     rechecks: bool,
 ) -> Result<Option<Vec<RecordBatch>>, PgError> {
     let mut locked = Vec::new();
-    for batch in found {
-        let mut start = 0;
+    for batch in joined_batches(found) {
+        if n_wanted == 0 {
+            break;
+        }
+        let (batch, mut start) = (batch?, 0);
         while n_wanted > 0 && start < batch.num_rows() {
             let mut rows = batch.slice(start, n_wanted.min(batch.num_rows() - start));
             start += rows.num_rows();
@@ -378,6 +374,30 @@ pub(super) async fn lock_first(
     Ok(Some(locked))
 }
 
+/// Joins small batches. Each partition returns its own batch, and must not cost its own request.
+fn joined_batches(
+    mut batches: &[RecordBatch],
+) -> impl Iterator<Item = Result<RecordBatch, PgError>> {
+    std::iter::from_fn(move || {
+        let (first, mut n_rows, mut n_bytes) = (batches.first()?, 0, 0);
+        let fits = |batch: &&RecordBatch| {
+            let sizes = batch.columns().iter().map(|it| it.to_data().get_slice_memory_size());
+            n_bytes += sizes.map(|it| it.unwrap_or(JOINED_BYTES_MAX)).sum::<usize>();
+            n_rows += batch.num_rows();
+            n_rows <= JOINED_ROWS_MAX
+                && n_bytes < JOINED_BYTES_MAX
+                && batch.schema() == first.schema()
+        };
+        let n_joined = if batches.len() > 1 { batches.iter().take_while(fits).count() } else { 1 };
+        Some(match batches.split_off(..n_joined.max(1))? {
+            [only] => Ok(only.clone()),
+            several => {
+                concat_batches(&first.schema(), several).map_err(|it| query_error(it.into()))
+            }
+        })
+    })
+}
+
 /// Returns which of `n_rows` rows are now locked, or `None` if a row has changed.
 pub(super) async fn lock_targets(
     session: &mut Session,
@@ -387,216 +407,19 @@ pub(super) async fn lock_targets(
     rechecks: bool,
 ) -> Result<Option<Vec<bool>>, PgError> {
     let mut mask = vec![true; n_rows];
-    for (table, targets) in by_table(&locking.table, targets) {
-        let (by_shard, positions) = rows_to_lock(table, targets);
-        let locked = lock_rows(session, table, by_shard, (locking.strength, locking.wait)).await?;
-        for (position, outcome) in positions.into_iter().zip(locked) {
-            match outcome {
-                LockedRow::Same(_) => {}
-                LockedRow::Skipped | LockedRow::Written(_) => mask[position] = false,
-                LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
-                    mask[position] = false;
-                }
-                LockedRow::Changed => return Ok(None),
+    let tables = by_table(|key| locking.table.storing(key), targets);
+    let shards = by_shard(tables, locking.strength);
+    for (position, outcome) in lock_rows(session, shards, locking.wait).await? {
+        match outcome {
+            LockedRow::Same(_) => {}
+            LockedRow::Skipped | LockedRow::Written(_) => mask[position] = false,
+            LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
+                mask[position] = false;
             }
+            LockedRow::Changed => return Ok(None),
         }
     }
     Ok(Some(mask))
-}
-
-/// Groups rows by the member of a family that stores them.
-pub(super) fn by_table(
-    table: &Table,
-    targets: Vec<Target>,
-) -> Vec<(&Arc<TableDescriptor>, Vec<Target>)> {
-    if table.family.is_none() {
-        return vec![(&table.descriptor, targets)];
-    }
-    let mut groups = std::collections::BTreeMap::new();
-    for target in targets {
-        let own = table.storing(&target.1);
-        groups.entry(own.oid).or_insert_with(|| (own, Vec::new())).1.push(target);
-    }
-    groups.into_values().collect()
-}
-
-/// Returns which of the locked rows no statement has written that began at `mark` or later.
-pub(super) async fn unwritten_since(
-    session: &mut Session,
-    (table, targets): (&Arc<TableDescriptor>, Vec<Target>),
-    mark: u32,
-    mask: &mut [bool],
-) -> Result<(), PgError> {
-    let (by_shard, positions) = rows_to_lock(table, targets);
-    let mut outcomes = Vec::new();
-    for (shard, rows) in by_shard {
-        let (txn, skipped_columns) = (Some(session.ensure_transaction().id), SkippedColumns::ALL);
-        let context =
-            RequestContext { txn, command: Some(mark), skipped_columns, ..session.request_base() };
-        // The transaction has at least this lock, so the request takes no new one.
-        let (lock, wait) = (LockStrength::KeyShare.into(), WaitPolicy::Wait);
-        let request = LockRowsRequest { context, table: table.clone(), rows, lock, wait };
-        // A move may have taken the rows to another shard, which the rollback must reach.
-        session.ensure_transaction().touch(shard);
-        outcomes.extend(send_locks(&session.gateway, &session.settings, shard, request).await?);
-    }
-    let commands = &session.ensure_transaction().commands_of_marks;
-    let is_later = |written| commands.get(&written).is_none_or(|it| *it >= mark);
-    for (position, outcome) in positions.into_iter().zip(outcomes) {
-        mask[position] = !matches!(outcome, LockedRow::Written(it) if is_later(it));
-    }
-    Ok(())
-}
-
-/// Implements `Host::lock_all`.
-pub(crate) async fn lock_rows(
-    session: &mut Session,
-    table: &Arc<TableDescriptor>,
-    rows: RowsToLock,
-    (strength, wait): (LockStrength, LockWait),
-) -> Result<Vec<LockedRow>, PgError> {
-    let keys =
-        if strength == LockStrength::Update { crossing_keys(session, table) } else { Vec::new() };
-    let columns = keys.iter().flat_map(|it| &it.child.foreign_keys[it.position].parent_columns);
-    let skipped = SkippedColumns::ALL.except(columns.copied());
-    let (mut locked, mut requests) = (Vec::new(), Vec::new());
-    for (shard, rows) in rows {
-        let request =
-            lock_request(session, shard, (table, skipped), rows, (strength, wait)).await?;
-        if wait != LockWait::Wait {
-            requests.push((shard, request));
-            continue;
-        }
-        // Statements that wait avoid deadlocks by locking the shards in order.
-        locked.extend(send_locks(&session.gateway, &session.settings, shard, request).await?);
-        if locked.iter().any(|it| matches!(it, LockedRow::Changed)) {
-            break;
-        }
-    }
-    let send = |(shard, request)| send_locks(&session.gateway, &session.settings, shard, request);
-    for outcomes in join_all(Vec::from_iter(requests.into_iter().map(send))).await {
-        locked.extend(outcomes?);
-    }
-    for key in &keys {
-        Box::pin(exclude_children(session, key, &mut locked, wait)).await?;
-    }
-    if let Some(command) = &session.command.running {
-        command.check_locked(&mut locked, wait)?;
-    }
-    Ok(locked)
-}
-
-/// Returns the foreign keys whose children do not lock their parent in this table.
-fn crossing_keys(session: &Session, parent: &Arc<TableDescriptor>) -> Vec<ForeignKey> {
-    if parent.referenced_by.is_empty() && parent.foreign_keys.is_empty()
-        || !session.gateway.supports(cross_shard::SINCE)
-    {
-        return Vec::new();
-    }
-    let (catalog, mut keys) = (session.catalog(), Vec::new());
-    for child in BTreeSet::from_iter(parent.referenced_by.iter().chain([&parent.oid])) {
-        let Some(child) = catalog.tables.get(child).map(|it| &it.descriptor) else { continue };
-        for (position, key) in child.foreign_keys.iter().enumerate() {
-            if key.parent == parent.oid && cross_shard::crosses_shards(child, key, parent) {
-                keys.push(ForeignKey { child: child.clone(), position, parent: parent.clone() });
-            }
-        }
-    }
-    keys
-}
-
-/// Treats the writers of children on other shards as holders of the parents' locks.
-async fn exclude_children(
-    session: &mut Session,
-    key: &ForeignKey,
-    locked: &mut [LockedRow],
-    wait: LockWait,
-) -> Result<(), PgError> {
-    let (mut places, mut rows) = (Vec::new(), Vec::new());
-    for place in locked {
-        if let LockedRow::Same(stored) = place {
-            rows.push(apart::decode(&key.parent, &stored.value, SkippedColumns::NONE)?);
-            places.push(place);
-        }
-    }
-    if rows.is_empty() {
-        return Ok(());
-    }
-    let are_busy = session.scope().await_children(key, &rows, wait == LockWait::Wait).await?;
-    for (place, _) in places.into_iter().zip(are_busy).filter(|it| it.1) {
-        if wait == LockWait::Nowait {
-            return Err(not_at_once(&key.parent));
-        }
-        *place = LockedRow::Skipped;
-    }
-    Ok(())
-}
-
-/// Like `lock_rows` for one shard, but a changed row does not end the running command.
-pub(crate) async fn request_locks(
-    session: &mut Session,
-    shard: ShardId,
-    table: (&Arc<TableDescriptor>, SkippedColumns),
-    rows: Vec<(Key, LogIndex)>,
-    mode: (LockStrength, LockWait),
-) -> Result<Vec<LockedRow>, PgError> {
-    let request = lock_request(session, shard, table, rows, mode).await?;
-    send_locks(&session.gateway, &session.settings, shard, request).await
-}
-
-async fn lock_request(
-    session: &mut Session,
-    shard: ShardId,
-    (table, skipped): (&Arc<TableDescriptor>, SkippedColumns),
-    rows: Vec<(Key, LogIndex)>,
-    (strength, wait): (LockStrength, LockWait),
-) -> Result<LockRowsRequest, PgError> {
-    let mut context = session.scope().write_context(shard).await?;
-    context.skipped_columns = skipped;
-    if let Some(command) = &session.command.running {
-        // Locks with the first mark outlast the undo before a retry.
-        context.mark = if command.can_retry() { command.number } else { context.mark };
-        context.command = Some(command.number);
-    }
-    if strength == LockStrength::KeyShare
-        && context.base.is_none()
-        && let Some(snapshot) = session.command.pinned().filter(|_| session.readers.is_none())
-    {
-        // The shard compares a changed row's keys with those that the statement has read.
-        context.snapshot = Some(snapshot.reads(&session.reads()).snapshot(shard).await?);
-    }
-    Ok(LockRowsRequest {
-        context,
-        table: Arc::clone(table),
-        rows,
-        lock: strength.into(),
-        wait: match wait {
-            LockWait::Wait => WaitPolicy::Wait,
-            LockWait::Nowait => WaitPolicy::NoWait,
-            LockWait::SkipLocked => WaitPolicy::SkipLocked,
-        },
-    })
-}
-
-async fn send_locks(
-    gateway: &Gateway,
-    settings: &Settings,
-    shard: ShardId,
-    request: LockRowsRequest,
-) -> Result<Vec<LockedRow>, PgError> {
-    let (context, table, wait) = (request.context.clone(), request.table.clone(), request.wait);
-    let locked =
-        gateway.deadlocks.watch(&context, gateway.shards.get(shard)?.lock_rows(request)).await;
-    locked.map_err(|error| match error {
-        ShardError::LockNotAvailable { .. } if wait == WaitPolicy::NoWait => not_at_once(&table),
-        error => lock_error(settings, shard, &context, error),
-    })
-}
-
-/// Returns the error for NOWAIT.
-fn not_at_once(table: &TableDescriptor) -> PgError {
-    let message = format!("could not obtain lock on row in relation \"{}\"", table.name);
-    PgError::new(SqlState::LOCK_NOT_AVAILABLE, message)
 }
 
 impl LimitAndOffset {

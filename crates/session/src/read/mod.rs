@@ -16,6 +16,7 @@ mod partition_search;
 
 pub(crate) mod key_batch;
 
+pub(crate) mod lock_requests;
 pub(crate) mod locking;
 
 pub(crate) mod rows;

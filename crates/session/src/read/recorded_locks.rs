@@ -5,14 +5,15 @@ use std::{collections::HashSet, mem::take};
 use arrow::record_batch::RecordBatch;
 use cortex_errors::PgError;
 use cortex_planner::query::{LockWait, Locking, locked_per_row::Recorded};
-use cortex_row_executor::rows_to_lock;
 use cortex_shard_api::{
     client::{Key, LockRowsRequest, LockedRow},
     cross_shard,
-    row::apart::SkippedColumns,
 };
 
-use super::locking::{by_table, lock_targets, request_locks, targets};
+use super::{
+    lock_requests::{by_shard, by_table, request_table_locks},
+    locking::{lock_targets, targets},
+};
 use crate::session::Session;
 
 /// After so many skipped rows, testing all candidates is cheaper than a run for each further one.
@@ -66,19 +67,15 @@ async fn held(
     if locking.wait != LockWait::SkipLocked || !session.gateway.supports(cross_shard::SINCE) {
         return Ok(held);
     }
-    let mode = (locking.strength, locking.wait);
-    let probes = keys.into_iter().map(|key| (0, key, LockRowsRequest::UNSEEN)).collect();
-    let tables = by_table(&locking.table, probes).into_iter();
-    let requests = tables.flat_map(|(table, probes)| {
-        rows_to_lock(table, probes).0.into_iter().map(move |it| (table, it))
-    });
-    for (table, (shard, rows)) in Vec::from_iter(requests) {
-        for rows in rows.chunks(PROBES_MAX) {
-            let asked =
-                request_locks(session, shard, (table, SkippedColumns::ALL), rows.into(), mode);
-            let outcomes = asked.await?.into_iter().zip(rows);
+    for keys in Vec::from_iter(keys).chunks(PROBES_MAX) {
+        let probes =
+            keys.iter().enumerate().map(|it| (it.0, it.1.clone(), LockRowsRequest::UNSEEN));
+        let stored = by_table(|key| locking.table.storing(key), probes.collect());
+        for (shard, tables, positions) in by_shard(stored, locking.strength) {
+            let outcomes = request_table_locks(session, shard, tables, locking.wait).await?;
+            let busy = outcomes.into_iter().zip(positions);
             held.extend(
-                outcomes.filter(|it| !matches!(it.0, LockedRow::Changed)).map(|it| it.1.0.clone()),
+                busy.filter(|it| !matches!(it.0, LockedRow::Changed)).map(|it| keys[it.1].clone()),
             );
         }
     }

@@ -17,11 +17,12 @@ use cortex_row_executor::{
 use cortex_shard_api::{
     Datum, LogIndex, ShardId, TableDescriptor,
     client::{Key, LockedRow, ShardClient},
+    row::apart::SkippedColumns,
 };
 
 use crate::{
     cross_shard::lookup::locate,
-    read::locking::lock_rows,
+    read::lock_requests::{TableLocks, lock_rows},
     session::{Session, environment::Environment},
 };
 
@@ -102,8 +103,13 @@ impl Host for InGateway<'_> {
     }
 
     async fn lock_all(&mut self, lock: &Lock, rows: RowsToLock) -> Result<Vec<LockedRow>, Halt> {
-        let locked = lock_rows(self.session, &lock.table, rows, (lock.strength, lock.wait));
-        locked.await.map_err(|error| self.refuse(error))
+        let (table, skipped, strength) = (&lock.table, SkippedColumns::ALL, lock.strength);
+        let shards = Vec::from_iter(rows.into_iter().map(|(shard, rows)| {
+            let positions = Vec::from_iter(0..rows.len());
+            (shard, vec![TableLocks { table, skipped, rows, strength }], positions)
+        }));
+        let locked = lock_rows(self.session, shards, lock.wait).await;
+        Ok(locked.map_err(|error| self.refuse(error))?.into_iter().map(|it| it.1).collect())
     }
 
     fn searched_shards(&self, asked: &Nearest, eval: &EvalContext) -> Vec<ShardId> {

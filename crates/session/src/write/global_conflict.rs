@@ -13,7 +13,7 @@ use cortex_shard_api::{
 };
 
 use super::{RETRIES_MAX, concurrent_update, row_writer::RowWriter, undo_from};
-use crate::{cross_shard::find_everywhere, read::locking::request_locks, session::Session};
+use crate::{cross_shard::find_everywhere, read::lock_requests::request_locks, session::Session};
 
 /// The outcome for a proposed row.
 #[derive(Clone)]

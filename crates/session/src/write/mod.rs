@@ -9,6 +9,7 @@
 
 pub(crate) mod cascade;
 mod check_option;
+mod row_batch;
 pub(crate) mod row_wise;
 mod row_writer;
 

@@ -81,13 +81,13 @@ impl PartsPlan {
         })
     }
 
-    /// True if the statement's last requests would have to reach each member of a family: with
-    /// several parts, or with foreign keys.
+    /// True if the statement's last requests, which follow its foreign keys, would have to reach
+    /// each member of a family.
     pub fn routes_each_row(&self) -> bool {
-        let families = self.writes().filter_map(|it| it.bound.table().family.as_ref());
-        families.flat_map(|it| &it.members).map(|it| &it.table.descriptor).any(|it| {
-            self.parts.len() > 1 || !it.foreign_keys.is_empty() || !it.referenced_by.is_empty()
-        })
+        let tables = || self.writes().map(|it| it.bound.table());
+        let mut written = tables().flat_map(|it| it.members()).map(|it| &it.descriptor);
+        tables().any(|it| it.family.is_some())
+            && written.any(|it| !it.foreign_keys.is_empty() || !it.referenced_by.is_empty())
     }
 
     /// Returns the columns that the client receives.

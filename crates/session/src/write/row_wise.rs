@@ -19,7 +19,7 @@ use cortex_planner::{
 };
 use cortex_row_executor::identity;
 use cortex_shard_api::{
-    Datum, LogIndex, Oid, ScalarExpr, ShardId,
+    Datum, LogIndex, ScalarExpr, ShardId,
     client::{Key, LockedRow, OnConflict, Row, StoredRow},
     key,
     row::{
@@ -42,7 +42,10 @@ use super::{
 use crate::{
     command::snapshot::open_everywhere,
     plans::plan::WritePlan,
-    read::locking::{RECHECKS_MAX, request_locks},
+    read::{
+        lock_requests::{TableLocks, request_table_locks},
+        locking::RECHECKS_MAX,
+    },
     routines::{
         evaluate, evaluate_all, needs_session,
         triggers::{Event, table_row},
@@ -179,7 +182,7 @@ pub(super) async fn attempt_row_wise(
             }
         }
     }
-    writer.finish(session).await?;
+    writer.flush(session).await?;
     Ok(Attempt::Done(writer.written))
 }
 
@@ -351,29 +354,31 @@ async fn lock_targets(
     skipped: SkippedColumns,
 ) -> Result<bool, PgError> {
     let mut is_current = true;
-    let mut by_shard: BTreeMap<(ShardId, Oid, TriggerEvent), Vec<_>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
     for (place, change) in changes.iter().enumerate().filter(|_| !writer.is_view) {
         let Some(target) = change.target.clone() else { continue };
         let claims = writer.claims.as_ref().filter(|_| change.stored.is_none());
         if claims.map_or(Ok(true), |parts| parts.claim(&target.0))? {
             let table = writer.storing(&target.0);
-            let group = (key::shard_of_key(table, &target.0), table.oid, change.event.kind);
-            by_shard.entry(group).or_default().push((target, place));
+            let targets = by_shard.entry(key::shard_of_key(table, &target.0)).or_default();
+            targets.push(((table.oid, change.event.kind), target, place));
         }
     }
-    for ((shard, _, kind), mut targets) in by_shard {
+    for (shard, mut targets) in by_shard {
         targets.sort();
-        let table = writer.storing(&targets[0].0.0).clone();
-        let strength = match kind {
-            TriggerEvent::Delete => LockStrength::Update,
-            _ => LockStrength::NoKeyUpdate,
-        };
         for targets in targets.chunks(LOCKS_PER_REQUEST) {
-            let rows = targets.iter().map(|it| it.0.clone()).collect();
-            let locked =
-                request_locks(session, shard, (&table, skipped), rows, (strength, LockWait::Wait))
-                    .await?;
-            for ((_, place), row) in targets.iter().zip(locked) {
+            let mut tables = Vec::new();
+            for targets in targets.chunk_by(|left, right| left.0 == right.0) {
+                let ((_, kind), (key, _), _) = &targets[0];
+                let strength = match kind {
+                    TriggerEvent::Delete => LockStrength::Update,
+                    _ => LockStrength::NoKeyUpdate,
+                };
+                let rows = targets.iter().map(|it| it.1.clone()).collect();
+                tables.push(TableLocks { table: writer.storing(key), skipped, rows, strength });
+            }
+            let locked = request_table_locks(session, shard, tables, LockWait::Wait).await?;
+            for ((.., place), row) in targets.iter().zip(locked) {
                 changes[*place].stored = None;
                 match row {
                     LockedRow::Same(row) => changes[*place].stored = Some(row),
@@ -522,7 +527,7 @@ pub(crate) async fn insert_copied(
             }
         }
         if batch.is_empty() {
-            writer.finish(session).await?;
+            writer.flush(session).await?;
             // As in PostgreSQL, COPY ignores the result of an INSTEAD OF trigger.
             let is_view = session.catalog().views.contains_key(&table.descriptor.oid);
             return Ok(if is_view { n_rows } else { writer.written.affected });

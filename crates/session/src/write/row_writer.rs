@@ -19,31 +19,26 @@ use cortex_planner::{
     query::{LockStrength, LockWait},
 };
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, ShardId, TableDescriptor,
-    client::{
-        LockedRow, OnConflict, RequestContext, Row, RowUpdate, StoredRow, WriteOp, WriteOutcome,
-    },
-    commits::RekeyedRow,
-    cross_shard::{self, Tenant},
+    Datum, Oid, ScalarExpr, TableDescriptor,
+    client::{LockedRow, OnConflict, RequestContext, Row, StoredRow},
+    cross_shard,
     expr::columns_of,
     key,
     removals::RemovalKind,
-    row::apart::{SkippedColumns, UNREAD, is_unread},
+    row::apart::{SkippedColumns, is_unread},
 };
 use cortex_sql_parser::plpgsql::Op;
 
 use super::{
     cascade::{Cascade, without_actions},
-    cursor_moves::{Fate, has_cursor_on, note_fate},
-    global_conflict::{Proposed, global_arbiters},
     parts::Parts,
     policy::check_assigned,
-    request::{Part, WriteRun, Written},
+    request::{WriteRun, Written},
+    row_batch::{Pending, RowBatch},
 };
 use crate::{
     command::{Command, running},
-    cross_shard::order::Place,
-    read::locking::request_locks,
+    read::lock_requests::request_locks,
     routines::{
         evaluate_all,
         triggers::{Event, Queued},
@@ -51,16 +46,6 @@ use crate::{
     session::{Session, scope::with_move_retry},
     transaction::constraints::Deferred,
 };
-
-const ROWS_PER_BATCH: usize = 512;
-const BYTES_PER_BATCH: usize = 4 << 20;
-
-/// A change that waits to be sent.
-struct Pending {
-    event: Event,
-    stored: Option<StoredRow>,
-    joined: Row,
-}
 
 pub(super) struct RowWriter {
     pub table: Arc<Table>,
@@ -81,13 +66,11 @@ pub(super) struct RowWriter {
     cascades: bool,
     /// True if an update may change the shard key.
     can_move: bool,
-    pending: Vec<Pending>,
-    n_bytes: usize,
+    pub batch: RowBatch,
     /// The number of nested writes when the rows were locked.
     pub n_writes: u64,
-    /// The writers of a family's members, and the member that may have unsent rows.
+    /// The writers of a family's members, by their positions.
     pub members: BTreeMap<usize, RowWriter>,
-    pub current: usize,
     /// Set in the writer of a member: the written rows that the root has not counted yet.
     pub finished: Option<Vec<(Event, Row)>>,
 }
@@ -224,11 +207,9 @@ impl RowWriter {
             cascades,
             can_move: (cascades || !has_keys || table.descriptor.referenced_by.is_empty())
                 && session.gateway.supports(cross_shard::SINCE),
-            pending: Vec::new(),
-            n_bytes: 0,
+            batch: RowBatch::default(),
             n_writes: session.routines.n_writes,
             members: BTreeMap::new(),
-            current: 0,
             finished: is_member.then(Vec::new),
         })
     }
@@ -277,7 +258,7 @@ impl RowWriter {
     ) -> Result<(), PgError> {
         match self.admit_locked(session, &mut event, stored.as_ref(), policy_check).await? {
             true if self.is_view => self.done(session, event, joined).await,
-            true => self.push(session, event, stored, joined).await,
+            true => self.push(session, Pending::new(0, event, stored, joined)).await,
             false => Ok(()),
         }
     }
@@ -301,33 +282,6 @@ impl RowWriter {
             return self.check_unwritten(event).and(Err(already_modified(event.kind)));
         }
         Ok(true)
-    }
-
-    /// Adds an admitted change to the batch, and sends the batch if it is due.
-    pub async fn push(
-        &mut self,
-        session: &mut Session,
-        event: Event,
-        stored: Option<StoredRow>,
-        joined: Row,
-    ) -> Result<(), PgError> {
-        if self.pending.last().is_some_and(|it| it.event.kind != event.kind) {
-            self.flush(session).await?;
-        }
-        self.n_bytes += event
-            .new
-            .iter()
-            .chain(&event.old)
-            .map(|it| cortex_shard_api::row::estimated_size(it))
-            .sum::<usize>();
-        self.pending.push(Pending { event, stored, joined });
-        if !self.is_batched
-            || self.pending.len() >= ROWS_PER_BATCH
-            || self.n_bytes >= BYTES_PER_BATCH
-        {
-            self.flush(session).await?;
-        }
-        Ok(())
     }
 
     /// Returns true if nested statements have changed a locked row. A write would undo that.
@@ -374,219 +328,6 @@ impl RowWriter {
         Ok(())
     }
 
-    /// Sends one request under a new mark, which follows those of the nested statements.
-    pub async fn send(
-        &self,
-        session: &mut Session,
-        shard: ShardId,
-        op: WriteOp,
-    ) -> Result<Written, PgError> {
-        let has_cursor = session.names().has_cursor(|_| true);
-        let transaction = session.ensure_transaction();
-        self.command.add_mark(transaction.next_mark());
-        // A cursor never returns a deleted row.
-        if has_cursor && !matches!(op, WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. }) {
-            transaction.commands_of_marks.insert(transaction.mark, self.command.number);
-        }
-        match session.scope().send_request(&self.run, shard, op, Part::Only).await? {
-            WriteOutcome::Done { affected, rows } => {
-                // A nested statement may look the new keys up.
-                session.scope().run_remote_checks().await?;
-                Ok(Written { affected, rows, lists: Vec::new() })
-            }
-            _ => Err(self.command.retry()),
-        }
-    }
-
-    pub async fn flush(&mut self, session: &mut Session) -> Result<(), PgError> {
-        let (mut pending, table) = (std::mem::take(&mut self.pending), self.run.table.clone());
-        self.n_bytes = 0;
-        let arbiters = global_arbiters(&table, &self.on_conflict);
-        let results = if arbiters.is_empty() {
-            self.send_all(session, &pending).await?
-        } else {
-            let rows = Vec::from_iter(pending.iter().filter_map(|it| it.event.new.clone()));
-            let placed = Box::pin(self.insert_new(session, &rows, &arbiters)).await?;
-            let inserted = |it| if let Proposed::Inserted(row) = it { row } else { Row::new() };
-            placed.into_iter().map(inserted).collect()
-        };
-        for (Pending { mut event, joined, .. }, mut row) in pending.drain(..).zip(results) {
-            // An empty row stands for one that ON CONFLICT has skipped.
-            if row.is_empty() && !table.columns.is_empty() {
-                continue;
-            }
-            let unreturned =
-                row.iter_mut().enumerate().filter(|it| self.run.unreturned.contains(it.0));
-            unreturned.for_each(|(_, value)| *value = UNREAD);
-            event.new = event.new.is_some().then_some(row);
-            self.done(session, event, joined).await?;
-        }
-        Ok(())
-    }
-
-    /// Sends the changes, and returns the stored form of each row.
-    async fn send_all(
-        &mut self,
-        session: &mut Session,
-        pending: &[Pending],
-    ) -> Result<Vec<Row>, PgError> {
-        let table = self.run.table.clone();
-        let (mut by_shard, mut moved) = (BTreeMap::<ShardId, Vec<usize>>::new(), Vec::new());
-        for (place, Pending { event, stored, .. }) in pending.iter().enumerate() {
-            let shard = match stored {
-                Some(stored) => key::shard_of_key(&table, &stored.key),
-                None => key::shard_of_row(&table, event.new.as_deref().unwrap_or_default()),
-            };
-            match event.old.as_ref().zip(event.new.as_ref()) {
-                Some((old, new)) if key::changed_shard_key(&table, old, new).is_some() => {
-                    moved.push(place);
-                }
-                _ => by_shard.entry(shard).or_default().push(place),
-            }
-        }
-        let mut results = vec![Row::new(); pending.len()];
-        for (shard, places) in by_shard {
-            let op = self.operation(places.iter().map(|it| &pending[*it]).collect());
-            self.send_into(session, (shard, op), &places, &mut results).await?;
-        }
-        if !moved.is_empty() {
-            // The new rows need all values.
-            let unreturned = std::mem::replace(&mut self.run.unreturned, SkippedColumns::NONE);
-            let keeps_key = |at: &usize| keeps_primary_key(&table, &pending[*at].event);
-            self.run.removal = if moved.iter().all(keeps_key) {
-                RemovalKind::Moved
-            } else {
-                RemovalKind::KeyChanged
-            };
-            Box::pin(self.move_rows(session, pending, &moved, &mut results)).await?;
-            (self.run.unreturned, self.run.removal) = (unreturned, RemovalKind::Deleted);
-        }
-        if has_cursor_on(session, table.oid) {
-            note_moves(session, &table, pending);
-        }
-        Ok(results)
-    }
-
-    /// Stores the rows that a request returns at these places of `results`.
-    async fn send_into(
-        &self,
-        session: &mut Session,
-        (shard, op): (ShardId, WriteOp),
-        places: &[usize],
-        results: &mut [Row],
-    ) -> Result<(), PgError> {
-        let rows = self.send(session, shard, op).await?.rows;
-        if rows.len() != places.len() {
-            return Err(PgError::new(
-                SqlState::TRIGGERED_DATA_CHANGE_VIOLATION,
-                "a row was already changed by an action of the current command",
-            ));
-        }
-        places.iter().zip(rows).for_each(|(place, row)| results[*place] = row);
-        Ok(())
-    }
-
-    /// Runs updates of the shard key as deletes and inserts.
-    async fn move_rows(
-        &self,
-        session: &mut Session,
-        pending: &[Pending],
-        moved: &[usize],
-        results: &mut [Row],
-    ) -> Result<(), PgError> {
-        let table = &self.run.table;
-        let mut sources: BTreeMap<ShardId, (Vec<usize>, Vec<_>)> = BTreeMap::new();
-        for (place, stored) in
-            moved.iter().filter_map(|at| Some((*at, pending[*at].stored.as_ref()?)))
-        {
-            let (places, rows) = sources.entry(key::shard_of_key(table, &stored.key)).or_default();
-            places.push(place);
-            rows.push((stored.key.clone(), stored.version));
-        }
-        for (shard, (places, rows)) in sources {
-            self.send_into(session, (shard, WriteOp::Delete { rows }), &places, results).await?;
-        }
-        let mut targets: BTreeMap<ShardId, (Vec<usize>, Vec<Row>)> = BTreeMap::new();
-        let mut restorable = Vec::new();
-        for place in moved {
-            let (old, mut new) =
-                (&results[*place], pending[*place].event.new.clone().unwrap_or_default());
-            for at in 0..new.len() {
-                if is_unread(table, &new, at) {
-                    new[at] = old[at].clone();
-                }
-            }
-            let new_place = place_of(table, &new);
-            let (places, rows) = targets.entry(new_place.shard).or_default();
-            places.push(*place);
-            rows.push(new);
-            let reserves = self.note_move(session, old, new_place);
-            restorable.extend(reserves.then(|| (old.clone(), *place)));
-        }
-        for (shard, (places, rows)) in targets {
-            let op = WriteOp::Insert { rows, on_conflict: OnConflict::Fail };
-            self.send_into(session, (shard, op), &places, results).await?;
-        }
-        let moved = Vec::from_iter(restorable.iter().map(|(old, place)| [old, &results[*place]]));
-        session.scope().reserve_old_keys(table, &moved).await
-    }
-
-    /// Records that a row changes its tenant. Returns true if its global keys must stay reserved.
-    pub fn note_move(&self, session: &mut Session, old: &Row, new_place: Place) -> bool {
-        let (table, published) = (&self.run.table, session.gateway.catalog());
-        // Only this transaction sees storage that is not published.
-        if published.tables.get(&table.oid).is_none_or(|it| it.descriptor.storage != table.storage)
-        {
-            return false;
-        }
-        let old_place = place_of(table, old);
-        let (transaction, from, to) =
-            (session.ensure_transaction(), old_place.shard, new_place.shard);
-        // The primary key prevents a second restore.
-        let is_saved = !table.primary_key.is_empty() && {
-            let row = RekeyedRow {
-                table: table.oid,
-                storage: table.storage,
-                from,
-                to,
-                values: old.clone(),
-            };
-            transaction.save_row(row, cortex_shard_api::row::encode(table, old).len())
-        };
-        transaction.note_move([old_place, new_place], table, is_saved);
-        is_saved && from != to && table.global_indexes().next().is_some()
-    }
-
-    fn operation(&self, changes: Vec<&Pending>) -> WriteOp {
-        let new = |it: &Pending| it.event.new.clone().unwrap_or_default();
-        let stored = changes.iter().filter_map(|it| Some((it.stored.as_ref()?, *it)));
-        match changes[0].event.kind {
-            TriggerEvent::Insert => WriteOp::Insert {
-                rows: changes.iter().map(|it| new(it)).collect(),
-                on_conflict: self.on_conflict.clone(),
-            },
-            TriggerEvent::Update => WriteOp::Update {
-                assigned: changes
-                    .iter()
-                    .flat_map(|it| changed_columns(&it.event))
-                    .chain(changes[0].event.computed_columns())
-                    .collect::<BTreeSet<_>>()
-                    .into_iter()
-                    .collect(),
-                rows: stored
-                    .map(|(stored, it)| RowUpdate {
-                        key: stored.key.clone(),
-                        seen: stored.version,
-                        row: new(it),
-                    })
-                    .collect(),
-            },
-            TriggerEvent::Delete | TriggerEvent::Truncate => WriteOp::Delete {
-                rows: stored.map(|(it, _)| (it.key.clone(), it.version)).collect(),
-            },
-        }
-    }
-
     /// Counts a written row, and queues what follows it.
     pub async fn done(
         &mut self,
@@ -598,7 +339,7 @@ impl RowWriter {
             Some(finished) => finished.push((event.clone(), joined)),
             None => self.count(&event, joined),
         }
-        self.queue_actions(session, &event)?;
+        self.queue_actions(session, |catalog| Ok(Cascade::all_of(catalog, &event)))?;
         event.queue(session).await?;
         self.compute_list(session).await
     }
@@ -626,23 +367,13 @@ impl RowWriter {
     }
 
     /// Queues the referential actions of a change.
-    pub fn queue_actions(&self, session: &mut Session, event: &Event) -> Result<(), PgError> {
-        if self.cascades {
-            let actions = Cascade::all_of(&session.catalog(), event);
-            session.routines.level()?.queue.extend(actions.into_iter().map(Queued::Cascade));
-        }
-        Ok(())
-    }
-
-    /// Like `queue_actions`, for an update that has moved its row to another partition.
-    pub fn queue_actions_of_move(
+    pub fn queue_actions(
         &self,
         session: &mut Session,
-        update: &Event,
-        target: &Table,
+        actions: impl FnOnce(&Catalog) -> Result<Vec<Cascade>, PgError>,
     ) -> Result<(), PgError> {
         if self.cascades {
-            let actions = Cascade::of_move(&session.catalog(), update, target)?;
+            let actions = actions(&session.catalog())?;
             session.routines.level()?.queue.extend(actions.into_iter().map(Queued::Cascade));
         }
         Ok(())
@@ -657,10 +388,6 @@ impl RowWriter {
         }
         Ok(())
     }
-}
-
-pub(super) fn place_of(table: &TableDescriptor, row: &Row) -> Place {
-    Place { shard: key::shard_of_row(table, row), tenant: Tenant::of(table, row) }
 }
 
 /// Returns the columns that an UPDATE names or its triggers change, other than generated ones.
@@ -683,27 +410,4 @@ pub(super) fn already_modified(event: TriggerEvent) -> PgError {
         "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to \
          other rows.",
     )
-}
-
-fn keeps_primary_key(table: &TableDescriptor, Event { old, new, .. }: &Event) -> bool {
-    let is_kept = |(old, new): (&Row, &Row)| {
-        table.primary_key.iter().all(|at| old[*at].is_identical(&new[*at]))
-    };
-    !table.primary_key.is_empty() && old.as_ref().zip(new.as_ref()).is_some_and(is_kept)
-}
-
-/// Records the deleted rows and the changed row keys for the session's cursors.
-fn note_moves(session: &mut Session, table: &TableDescriptor, pending: &[Pending]) {
-    for Pending { event, stored, .. } in pending {
-        let (Some(stored), Some(old)) = (stored, &event.old) else { continue };
-        let fate = match event.new.as_ref().map(|new| (new, key::row_key(table, new, None))) {
-            None => Fate::Deleted,
-            Some((_, Ok(to))) if to != stored.key => Fate::At(to),
-            Some((new, Err(_))) if key::changed_shard_key(table, old, new).is_some() => {
-                Fate::Unknown
-            }
-            Some(_) => continue,
-        };
-        note_fate(session, stored.key.clone(), fate);
-    }
 }

@@ -13,7 +13,6 @@ use cortex_shard_api::{
     Datum, LogIndex, ShardError, ShardId,
     client::{Key, LockRowsRequest, Row, RowUpdate, WriteOp, WriteOutcome},
     key,
-    row::apart::SkippedColumns,
 };
 use futures::future::join_all;
 
@@ -26,7 +25,10 @@ use super::{
     source::Source,
 };
 use crate::{
-    read::{fast::locate, locking::request_locks},
+    read::{
+        fast::locate,
+        lock_requests::{by_shard, by_table, request_table_locks},
+    },
     session::{Session, scope::Scope},
 };
 
@@ -208,16 +210,10 @@ async fn lock_remaining(
         for row in rows {
             keys.push(identity(&row)?.0);
         }
-        let mut by_shard: BTreeMap<(ShardId, usize), Vec<_>> = BTreeMap::new();
-        for key in keys.drain(..) {
-            let (member, table) = run.storing(&key);
-            let group = by_shard.entry((key::shard_of_key(table, &key), member)).or_default();
-            group.push((key, LockRowsRequest::UNSEEN));
-        }
-        for ((shard, _), keys) in by_shard {
-            let (table, lock) =
-                (run.storing(&keys[0].0).1, (LockStrength::NoKeyUpdate, LockWait::Wait));
-            request_locks(session, shard, (table, SkippedColumns::ALL), keys, lock).await?;
+        let unseen = keys.drain(..).map(|key| (0, key, LockRowsRequest::UNSEEN)).collect();
+        let stored = by_table(|key| run.storing(key).1, unseen);
+        for (shard, tables, _) in by_shard(stored, LockStrength::NoKeyUpdate) {
+            request_table_locks(session, shard, tables, LockWait::Wait).await?;
         }
         let Some(next) = source.next_rows(session).await? else { return Ok(()) };
         rows = next;

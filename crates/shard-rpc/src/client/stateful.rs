@@ -31,7 +31,7 @@ use super::{
     execute,
 };
 use crate::protocol::{
-    call::{Call, Ranges, Scan, Write},
+    call::{Call, Ranges, RowLocks, Scan, Write},
     plain::{Argument, Numbers},
 };
 
@@ -209,6 +209,21 @@ pub async fn lock_rows(
     let build = |tables: &mut Tables<'_>| {
         let context = shared.context(&context, tables.epoch)?;
         Ok(Call::LockRows { context, table: tables.number(&table)?, rows, lock, wait })
+    };
+    shared.call(build).await
+}
+
+pub async fn lock_rows_of_tables(
+    shared: &Arc<Shared>,
+    requests: Vec<LockRowsRequest>,
+) -> Result<Vec<LockedRow>, ShardError> {
+    let build = |tables: &mut Tables<'_>| {
+        let mut locks = Vec::with_capacity(requests.len());
+        for LockRowsRequest { context, table, rows, lock, wait } in requests {
+            let context = shared.context(&context, tables.epoch)?;
+            locks.push(RowLocks { context, table: tables.number(&table)?, rows, lock, wait });
+        }
+        Ok(Call::LockRowsOfTables(locks))
     };
     shared.call(build).await
 }

@@ -203,6 +203,17 @@ pub(crate) enum Call {
         state: cortex_shard_api::isolation::RecentState,
     },
     WriteAll(Vec<Write>),
+    LockRowsOfTables(Vec<RowLocks>),
+}
+
+/// A `LockRowsRequest`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RowLocks {
+    pub context: RequestContext,
+    pub table: TableNumber,
+    pub rows: Vec<(Key, LogIndex)>,
+    pub lock: RowLock,
+    pub wait: WaitPolicy,
 }
 
 /// A `WriteRequest` that does not commit.
@@ -253,6 +264,7 @@ impl Call {
             | Call::Notify { context, .. }
             | Call::Nearest { context, .. } => Some(context),
             Call::WriteAll(writes) => writes.first().map(|it| &it.context),
+            Call::LockRowsOfTables(locks) => locks.first().map(|it| &it.context),
             Call::RollbackTo { .. }
             | Call::Validate(_)
             | Call::Commit(_)
@@ -359,6 +371,7 @@ impl Call {
             | Call::VectorIndex { .. } => false,
             Call::Execute { .. }
             | Call::WriteAll(_)
+            | Call::LockRowsOfTables(_)
             | Call::Fence { .. }
             | Call::Notify { .. }
             | Call::BuildIndex { .. }

@@ -29,7 +29,7 @@ use super::{
     tables::Tables,
 };
 use crate::protocol::{
-    call::{Call, Write},
+    call::{Call, RowLocks, Write},
     check::{self, Defect},
     plain::{Argument, Plain},
 };
@@ -158,6 +158,9 @@ pub(super) fn work(
             let table = tables.get(table)?;
             shard!(lock_rows(it = LockRowsRequest { context, table, rows, lock, wait }))
         }
+        Call::LockRowsOfTables(locks) => {
+            shard!(lock_rows_of_tables(it = lock_requests(tables, locks)?))
+        }
         Call::LockTable { context, table, lock } => shard!(lock_table(&context, table, lock)),
         Call::Write { context, table, related, op, commit, returning, more, deferred } => {
             let (table, related) =
@@ -273,12 +276,27 @@ fn write(session: &Arc<Session>, request: WriteRequest) -> Result<Work, Defect> 
     }))
 }
 
+/// True if all parts of a request have the transaction and the snapshots of the first, which the
+/// connection has admitted.
+fn have_one_scope<'c>(contexts: impl Iterator<Item = &'c RequestContext>) -> bool {
+    let mut scopes = contexts.map(|it| (it.txn, it.snapshot, it.base.map(|it| it.snapshot)));
+    scopes.next().is_none_or(|first| scopes.all(|it| it == first))
+}
+
+fn lock_requests(tables: &Tables, locks: Vec<RowLocks>) -> Result<Vec<LockRowsRequest>, Defect> {
+    if !have_one_scope(locks.iter().map(|it| &it.context)) {
+        return Err("locks of several transactions or snapshots");
+    }
+    let request = |RowLocks { context, table, rows, lock, wait }| {
+        check::keys(rows.iter().map(|(key, _)| key))?;
+        Ok(LockRowsRequest { context, table: tables.get(table)?, rows, lock, wait })
+    };
+    locks.into_iter().map(request).collect()
+}
+
 fn write_requests(tables: &Tables, writes: Vec<Write>) -> Result<Vec<WriteRequest>, Defect> {
-    // The connection has admitted the transaction and the snapshots of the first write.
-    let scope =
-        |it: &Write| (it.context.txn, it.context.snapshot, it.context.base.map(|it| it.snapshot));
     let names_snapshot = |it: &Write| matches!(it.op, WriteOp::DeleteRanges { .. });
-    if writes.iter().any(|it| scope(it) != scope(&writes[0]) || names_snapshot(it)) {
+    if !have_one_scope(writes.iter().map(|it| &it.context)) || writes.iter().any(names_snapshot) {
         return Err("writes of several transactions or snapshots");
     }
     let request = |Write { context, table, related, op, returning, more, deferred }| {

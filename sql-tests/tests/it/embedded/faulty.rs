@@ -86,6 +86,7 @@ pub struct Faults {
     writes: AtomicU64,
     samples: AtomicU64,
     searches: AtomicU64,
+    locks: AtomicU64,
     /// Counts for `make_stale`: fragments to accept first, and fragments to reject as stale.
     stale: Mutex<(u64, u64)>,
     /// Counts of read requests by name since the last `asked`.
@@ -183,6 +184,11 @@ impl Faults {
     /// Returns the number of requests for samples. They run in the background, so `asked` omits them.
     pub fn samples(&self) -> u64 {
         self.samples.load(Ordering::SeqCst)
+    }
+
+    /// Returns the number of requests for row locks.
+    pub fn locks(&self) -> u64 {
+        self.locks.load(Ordering::SeqCst)
     }
 
     pub fn searches(&self) -> u64 {
@@ -445,7 +451,17 @@ impl ShardClient for Faulty {
 
     async fn lock_rows(&self, request: LockRowsRequest) -> Result<Vec<LockedRow>, ShardError> {
         self.arrive_in(request.context.txn).await?;
+        self.faults.locks.fetch_add(1, Ordering::SeqCst);
         self.answer(self.shard.lock_rows(request).await)
+    }
+
+    async fn lock_rows_of_tables(
+        &self,
+        requests: Vec<LockRowsRequest>,
+    ) -> Result<Vec<LockedRow>, ShardError> {
+        self.arrive_in(requests[0].context.txn).await?;
+        self.faults.locks.fetch_add(1, Ordering::SeqCst);
+        self.answer(self.shard.lock_rows_of_tables(requests).await)
     }
 
     async fn lock_table(

@@ -7,28 +7,60 @@ use super::Database;
 const N_SHARDS: u64 = 2;
 const N_PARTITIONS: usize = 1_000;
 
-/// A statement, its command tag, and its reads, writes and searches on each shard.
-const STATEMENTS: [(&str, &str, [u64; 3]); 7] = [
+/// A statement, its command tag, and its reads, lock requests, writes and searches on each shard.
+type Counted = (&'static str, &'static str, [u64; 4]);
+
+const STATEMENTS: [Counted; 11] = [
     (
         "INSERT INTO t SELECT n / 1000, n % 1000, 0, ARRAY[n]::vector FROM generate_series(0, 7999) n",
         "INSERT 0 8000",
-        [0, 1, 0],
+        [0, 0, 1, 0],
     ),
-    ("SELECT sum(n) FROM t", "SELECT 1", [1, 0, 0]),
-    ("SELECT day FROM t ORDER BY e <-> '[3999.6]' LIMIT 1", "SELECT 1", [0, 0, 1]),
-    ("UPDATE t SET n = n + 1", "UPDATE 8000", [1, 1, 0]),
-    ("UPDATE t SET n = 5 WHERE day % 2 = 0 RETURNING tableoid", "UPDATE 4000", [1, 1, 0]),
+    ("SELECT sum(n) FROM t", "SELECT 1", [1, 0, 0, 0]),
+    ("SELECT day FROM t ORDER BY e <-> '[3999.6]' LIMIT 1", "SELECT 1", [0, 0, 0, 1]),
+    ("SELECT day FROM t FOR UPDATE", "SELECT 8000", [1, 1, 0, 0]),
+    ("SELECT day FROM t FOR SHARE SKIP LOCKED", "SELECT 8000", [1, 1, 0, 0]),
+    ("UPDATE t SET n = n + 1", "UPDATE 8000", [1, 0, 1, 0]),
+    ("UPDATE t SET n = 5 WHERE day % 2 = 0 RETURNING tableoid", "UPDATE 4000", [1, 0, 1, 0]),
     (
         "MERGE INTO t USING (VALUES (5)) s (n) ON t.n = s.n WHEN MATCHED THEN UPDATE SET n = 6",
         "MERGE 4000",
         // The join also opens a snapshot, and counts the rows of eight partitions.
-        [10, 1, 0],
+        [10, 0, 1, 0],
     ),
-    ("DELETE FROM t WHERE n = 6", "DELETE 4000", [1, 1, 0]),
+    ("DELETE FROM t WHERE n = 6", "DELETE 4000", [1, 0, 1, 0]),
+    (
+        "WITH changed AS (UPDATE t SET n = 7 RETURNING day) SELECT count(*) FROM changed",
+        "SELECT 1",
+        [2, 0, 1, 0],
+    ),
+    (
+        "WITH gone AS (DELETE FROM t WHERE day < 60 RETURNING *)
+         INSERT INTO t SELECT tenant, day - 1 FROM gone",
+        "INSERT 0 240",
+        [2, 0, 2, 0],
+    ),
 ];
 
-#[test]
-fn statement_on_a_thousand_partitions_sends_one_request_of_each_kind_per_shard() -> Result<()> {
+/// Statements whose rows pass through the gateway, which sends them in batches of 512.
+const ROW_WISE: [Counted; 7] = [
+    ("INSERT INTO t SELECT n % 8, 2 * n FROM generate_series(0, 499) n", "INSERT 0 500", [0, 0, 1, 0]),
+    ("UPDATE t SET n = 1", "UPDATE 500", [1, 1, 1, 0]),
+    ("UPDATE t SET day = day + 1", "UPDATE 500", [1, 1, 1, 0]),
+    ("UPDATE t SET day = day - 1, tenant = 7 - tenant", "UPDATE 500", [1, 1, 1, 0]),
+    // The deletes precede the inserts.
+    ("UPDATE t SET tenant = 7 - tenant", "UPDATE 500", [1, 1, 2, 0]),
+    (
+        "MERGE INTO t USING (SELECT n % 8, 2 * n + n % 2 FROM generate_series(0, 499) n) s (tenant, day)
+         ON (t.tenant, t.day) = (s.tenant, s.day)
+         WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (s.tenant, s.day)",
+        "MERGE 500",
+        [10, 1, 1, 0],
+    ),
+    ("DELETE FROM t", "DELETE 500", [1, 1, 1, 0]),
+];
+
+fn count_requests(setup: &str, statements: &[Counted]) -> Result<()> {
     let database = Database::start(N_SHARDS as u32)?;
     let (mut client, faults) = (database.connect()?, &database.faults);
     client.simple(&format!(
@@ -38,13 +70,62 @@ fn statement_on_a_thousand_partitions_sends_one_request_of_each_kind_per_shard()
              EXECUTE format('CREATE TABLE t%s PARTITION OF t FOR VALUES IN (%s)', day, day);
          END LOOP; END $$"
     ))?;
-    client.simple("CREATE INDEX ON t USING hnsw (e vector_l2_ops)")?;
-    for (sql, tag, expected) in STATEMENTS {
-        let (writes, searches, _) = (faults.writes(), faults.searches(), faults.asked());
+    client.simple(setup)?;
+    let mut wrong = Vec::new();
+    for (sql, tag, expected) in statements {
+        let others = || [faults.locks(), faults.writes(), faults.searches()];
+        let (before, _) = (others(), faults.asked());
+        assert_eq!(client.simple(sql)?.tag, *tag);
+        let (asked, [locks, writes, searches]) = (faults.asked(), others());
+        let found =
+            [asked.values().sum(), locks - before[0], writes - before[1], searches - before[2]];
+        if found != expected.map(|it| it * N_SHARDS) {
+            wrong.push(format!("{sql}: {found:?} in all, with the reads {asked:?}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    Ok(())
+}
+
+#[test]
+fn statement_on_a_thousand_partitions_sends_one_request_of_each_kind_per_shard() -> Result<()> {
+    count_requests("CREATE INDEX ON t USING hnsw (e vector_l2_ops)", &STATEMENTS)
+}
+
+#[test]
+fn row_triggers_on_a_thousand_partitions_send_one_request_of_each_kind_per_shard() -> Result<()> {
+    count_requests(
+        "CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql
+             AS $$ BEGIN IF tg_op = 'DELETE' THEN RETURN old; END IF; new.n := new.day; RETURN new; END $$;
+         CREATE TRIGGER stamp BEFORE INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION stamp()",
+        &ROW_WISE,
+    )
+}
+
+#[test]
+fn key_to_the_same_table_with_many_partitions_sends_one_write_per_shard() -> Result<()> {
+    let database = Database::start(N_SHARDS as u32)?;
+    let (mut client, faults) = (database.connect()?, &database.faults);
+    client.simple(
+        "CREATE TABLE t (tenant int, day int, above int, PRIMARY KEY (tenant, day))
+             PARTITION BY LIST (day) WITH (shard_by = 'hash(tenant)');
+         DO $$ BEGIN FOR day IN 0..29 LOOP
+             EXECUTE format('CREATE TABLE t%s PARTITION OF t FOR VALUES IN (%s)', day, day);
+         END LOOP; END $$;
+         ALTER TABLE t ADD FOREIGN KEY (tenant, above) REFERENCES t",
+    )?;
+    for (sql, tag) in [
+        ("INSERT INTO t SELECT n / 30, n % 30, 29 FROM generate_series(0, 239) n", "INSERT 0 240"),
+        ("UPDATE t SET above = 0", "UPDATE 240"),
+        (
+            "MERGE INTO t USING (VALUES (0)) s (n) ON above = n WHEN MATCHED THEN UPDATE SET above = 1",
+            "MERGE 240",
+        ),
+        ("WITH gone AS (DELETE FROM t RETURNING 1) SELECT FROM gone", "SELECT 240"),
+    ] {
+        let before = faults.writes();
         assert_eq!(client.simple(sql)?.tag, tag);
-        let asked = faults.asked();
-        let found = [asked.values().sum(), faults.writes() - writes, faults.searches() - searches];
-        assert_eq!(found, expected.map(|it| it * N_SHARDS), "{sql}: {asked:?}");
+        assert_eq!(faults.writes() - before, N_SHARDS, "{sql}");
     }
     Ok(())
 }

@@ -168,6 +168,7 @@ mortal! {
     fn lock_rows(request: LockRowsRequest) -> Vec<LockedRow>, txn request.context.txn;
     fn lock_table(context: &RequestContext, table: Oid, lock: TableLock) -> (), txn context.txn;
     fn write(request: WriteRequest) -> WriteOutcome, txn request.context.txn;
+    fn lock_rows_of_tables(requests: Vec<LockRowsRequest>) -> Vec<LockedRow>, txn requests[0].context.txn;
     fn write_all(requests: Vec<WriteRequest>) -> Vec<WriteOutcome>, txn requests[0].context.txn;
     fn check_deferred(request: CheckDeferredRequest) -> Vec<Oid>, txn request.context.txn;
     fn check_deferred_locally(request: CheckDeferredRequest) -> (Vec<Oid>, RemoteChecks), txn request.context.txn;

@@ -25,6 +25,7 @@ use cortex_shard_api::{
     value::text,
 };
 
+pub(super) use self::row_wise::Transfer;
 use super::{
     descriptor_for,
     outgoing::Batch,

@@ -1,8 +1,8 @@
 //! Passes the rows of a row-wise write to one `RowWriter` for each member.
 //!
 //! A member's writer fires its row triggers and runs its referential actions. The root's writer counts
-//! the rows, and keeps them for RETURNING and its transition tables. Only one member has unsent rows
-//! at a time, so the rows stay in the statement's order.
+//! the rows, and keeps them for RETURNING and its transition tables. It also holds the unsent rows of
+//! all members, so they stay in the statement's order.
 
 use std::{
     collections::{HashSet, btree_map::Entry},
@@ -16,7 +16,7 @@ use cortex_planner::{
 };
 use cortex_shard_api::{
     Datum, TableDescriptor,
-    client::{OnConflict, Row, StoredRow, WriteOp},
+    client::{Row, StoredRow},
     key,
     row::apart::{self, SkippedColumns},
 };
@@ -26,12 +26,20 @@ use crate::{
     routines::triggers::Event,
     session::Session,
     write::{
-        cursor_moves::{Fate, has_cursor_on, note_fate},
+        cascade::Cascade,
         published::require_change,
-        row_writer::{RowWriter, place_of},
+        row_batch::{Pending, place_of},
+        row_writer::RowWriter,
         upsert::Upsert,
     },
 };
+
+/// One half of an update that changes the partition of its row.
+pub(in crate::write) enum Transfer {
+    Leaves,
+    /// Has the old partition, and the update in its layout.
+    Arrives(usize, Box<Event>),
+}
 
 fn own_list(member: &Member, list: &Returning) -> Returning {
     Returning { exprs: list.exprs.iter().map(|it| member.own_expr(it)).collect(), ..list.clone() }
@@ -100,7 +108,7 @@ impl RowWriter {
             require_change(descriptor, event.kind == TriggerEvent::Delete)?;
         }
         let check = policy_check.map(|it| own_list(member, it));
-        let writer = self.writer_of(session, members, at).await?;
+        let writer = self.writer_of(session, members, at)?;
         if !writer.admit_locked(session, &mut event, stored.as_ref(), check.as_ref()).await? {
             return Ok(());
         }
@@ -108,9 +116,8 @@ impl RowWriter {
         {
             let to = self.partition_for(session, members, &member.root_row(new)).await?;
             if to != at {
-                return self
-                    .change_partition(session, members, [at, to], (event, stored, joined))
-                    .await;
+                let change = (event, stored.clone(), joined);
+                return self.change_partition(session, members, [at, to], change).await;
             }
         }
         if let (None, Some(new), true) = (&stored, &event.new, event.has_before_row_trigger())
@@ -122,8 +129,7 @@ impl RowWriter {
                 "Set the partition key in the INSERT.",
             ));
         }
-        self.writer_of(session, members, at).await?.push(session, event, stored, joined).await?;
-        self.collect(session, members).await
+        self.push(session, Pending::new(at, event, stored, joined)).await
     }
 
     /// Runs an INSERT with ON CONFLICT DO UPDATE for one row.
@@ -150,19 +156,11 @@ impl RowWriter {
         };
         let (mut event, check) =
             (own_event(member, event, None), policy_check.map(|it| own_list(member, it)));
-        let writer = self.writer_of(session, members, at).await?;
+        let writer = self.writer_of(session, members, at)?;
         if writer.admit(session, &mut event, check.as_ref()).await? {
             upsert.write(session, writer, event).await?;
         }
-        self.collect(session, members).await
-    }
-
-    /// Sends the remaining rows.
-    pub async fn finish(&mut self, session: &mut Session) -> Result<(), PgError> {
-        match self.run.members.clone() {
-            Some(members) => Box::pin(self.flush_member(session, &members)).await,
-            None => self.flush(session).await,
-        }
+        self.collect(session, members, at).await
     }
 
     async fn partition_for(
@@ -176,21 +174,16 @@ impl RowWriter {
             return Ok(at);
         }
         // The error of an earlier row comes first.
-        self.flush_member(session, members).await?;
+        self.flush(session).await?;
         Err(members.refuse(&mut session.scope(), &self.run, row).await)
     }
 
-    /// Makes a member the current one, and returns its writer.
-    async fn writer_of(
+    fn writer_of(
         &mut self,
         session: &mut Session,
         members: &Members,
         at: usize,
     ) -> Result<&mut RowWriter, PgError> {
-        if self.current != at {
-            self.flush_member(session, members).await?;
-            self.current = at;
-        }
         let writer = match self.members.entry(at) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
@@ -206,24 +199,36 @@ impl RowWriter {
         Ok(writer)
     }
 
-    async fn flush_member(
+    /// Like `done`, for a row that was sent to a member.
+    pub async fn done_below(
         &mut self,
         session: &mut Session,
         members: &Members,
+        Pending { member, event, joined, transfer, .. }: Pending,
     ) -> Result<(), PgError> {
-        if let Some(writer) = self.members.get_mut(&self.current) {
-            writer.flush(session).await?;
+        match transfer {
+            None => {
+                self.writer_of(session, members, member)?.done(session, event, joined).await?;
+                self.collect(session, members, member).await
+            }
+            Some(Transfer::Leaves) => event.queue(session).await,
+            Some(Transfer::Arrives(from, update)) => {
+                self.arrive(session, members, [from, member], ([*update, event], joined)).await
+            }
         }
-        self.collect(session, members).await
     }
 
-    /// Takes over the rows that the current member has written.
-    async fn collect(&mut self, session: &mut Session, members: &Members) -> Result<(), PgError> {
-        let (member, writer) = (members.get(self.current), self.members.get_mut(&self.current));
-        let finished = writer.and_then(|it| it.finished.as_mut()).map(std::mem::take);
-        for (event, joined) in finished.unwrap_or_default() {
-            let rows = [event.old, event.new].map(|row| row.map(|it| member.root_row(&it)));
-            self.done_in_member(session, event.kind, rows, joined).await?;
+    /// Takes over the rows that a member has written.
+    async fn collect(
+        &mut self,
+        session: &mut Session,
+        members: &Members,
+        at: usize,
+    ) -> Result<(), PgError> {
+        let finished = self.members.get_mut(&at).and_then(|it| it.finished.as_mut());
+        for (event, joined) in finished.map(std::mem::take).unwrap_or_default() {
+            let rows = [event.old, event.new].map(|it| it.map(|it| members.get(at).root_row(&it)));
+            self.done_in_member(session, (at, event.kind), rows, joined).await?;
         }
         Ok(())
     }
@@ -231,14 +236,14 @@ impl RowWriter {
     async fn done_in_member(
         &mut self,
         session: &mut Session,
-        kind: TriggerEvent,
+        (at, kind): (usize, TriggerEvent),
         [old, new]: [Option<Row>; 2],
         joined: Row,
     ) -> Result<(), PgError> {
         let event = Arc::new(Event { old, new, ..Event::of_statement(&self.table, kind, &[]) });
         self.count(&event, joined);
         // The root's own rows are in its transition tables already.
-        if self.current != 0 {
+        if at != 0 {
             event.add_transition(session)?;
         }
         self.compute_list(session).await
@@ -251,63 +256,61 @@ impl RowWriter {
         session: &mut Session,
         members: &Members,
         [from, to]: [usize; 2],
-        (update, stored, joined): (Event, &StoredRow, Row),
+        (update, stored, joined): (Event, StoredRow, Row),
     ) -> Result<(), PgError> {
-        self.flush_member(session, members).await?;
         let (source, target) = (members.get(from), members.get(to));
-        let [old, new] = [&update.old, &update.new].map(|it| it.clone().unwrap_or_default());
         let of = |member: &Member, kind| Event::of_statement(&member.table, kind, &[]);
-        let (table, shard) =
-            (&source.table.descriptor, key::shard_of_key(&source.table.descriptor, &stored.key));
 
-        let mut delete = Event { old: Some(old.clone()), ..of(source, TriggerEvent::Delete) };
-        let writer = self.writer_of(session, members, from).await?;
-        if !writer.admit_locked(session, &mut delete, Some(stored), None).await? {
+        let mut delete = Event { old: update.old.clone(), ..of(source, TriggerEvent::Delete) };
+        let writer = self.writer_of(session, members, from)?;
+        if !writer.admit_locked(session, &mut delete, Some(&stored), None).await? {
             return Ok(());
         }
-        writer
-            .send(
-                session,
-                shard,
-                WriteOp::Delete { rows: vec![(stored.key.clone(), stored.version)] },
-            )
-            .await?;
-        if has_cursor_on(session, table.oid) {
-            note_fate(session, stored.key.clone(), Fate::Unknown);
-        }
-        delete.queue(session).await?;
+        let mut leaving = Pending::new(from, delete, Some(stored), Row::new());
+        leaving.transfer = Some(Transfer::Leaves);
+        self.push(session, leaving).await?;
 
-        let row = target.own_row(source.root_row(&new), None);
-        let mut insert = Event { new: Some(row), ..of(target, TriggerEvent::Insert) };
-        let writer = self.writer_of(session, members, to).await?;
-        if !writer.admit(session, &mut insert, None).await? {
-            // The row is gone, so its references must be treated as those of a deleted row.
-            let delete = Event { new: None, ..update };
-            let whole = Event::of_statement(&self.table, TriggerEvent::Update, &[]);
-            Arc::new(Event { old: Some(source.root_row(&old)), ..whole })
-                .add_transition(session)?;
-            return self.writer_of(session, members, from).await?.queue_actions(session, &delete);
+        let new = update.new.as_ref().map(|it| target.own_row(source.root_row(it), None));
+        let mut insert = Event { new, ..of(target, TriggerEvent::Insert) };
+        if self.writer_of(session, members, to)?.admit(session, &mut insert, None).await? {
+            let mut arriving = Pending::new(to, insert, None, joined);
+            arriving.transfer = Some(Transfer::Arrives(from, Box::new(update)));
+            return self.push(session, arriving).await;
         }
-        let (row, own) = (insert.new.take().unwrap_or_default(), &target.table.descriptor);
-        let place = place_of(own, &row);
-        let leaves_tenant =
-            place.shard != shard || key::changed_shard_key(table, &old, &new).is_some();
-        let op = WriteOp::Insert { rows: vec![row], on_conflict: OnConflict::Fail };
-        let inserted = writer.send(session, place.shard, op).await?.rows.concat();
+        // The row is gone, so its references must be treated as those of a deleted row.
+        self.flush(session).await?;
+        let old = update.old.as_ref().map(|it| source.root_row(it));
+        Arc::new(Event { old, ..Event::of_statement(&self.table, TriggerEvent::Update, &[]) })
+            .add_transition(session)?;
+        let delete = Event { new: None, ..update };
+        self.writer_of(session, members, from)?
+            .queue_actions(session, |catalog| Ok(Cascade::all_of(catalog, &delete)))
+    }
+
+    /// Completes an update whose row was inserted into its new partition.
+    async fn arrive(
+        &mut self,
+        session: &mut Session,
+        members: &Members,
+        [from, to]: [usize; 2],
+        ([update, insert], joined): ([Event; 2], Row),
+    ) -> Result<(), PgError> {
+        let (source, target) = (members.get(from), members.get(to));
+        let [old, inserted] = [&update.old, &insert.new].map(|it| it.clone().unwrap_or_default());
+        let (table, place) =
+            (&source.table.descriptor, place_of(&target.table.descriptor, &inserted));
         let moved = target.root_row(&inserted);
         let new = source.own_row(moved.clone(), None);
-
-        let writer = self.writer_of(session, members, from).await?;
+        let leaves_tenant = place.shard != place_of(table, &old).shard
+            || key::changed_shard_key(table, &old, &new).is_some();
+        let writer = self.writer_of(session, members, from)?;
         if leaves_tenant && writer.note_move(session, &old, place) {
             session.scope().reserve_old_keys(&writer.run.table, &[[&old, &new]]).await?;
         }
-        writer.queue_actions_of_move(
-            session,
-            &Event { new: Some(new), ..update },
-            &target.table,
-        )?;
-        Event { new: Some(inserted), ..insert }.queue(session).await?;
+        let update = Event { new: Some(new), ..update };
+        writer.queue_actions(session, |it| Cascade::of_move(it, &update, &target.table))?;
+        insert.queue(session).await?;
         let rows = [Some(source.root_row(&old)), Some(moved)];
-        self.done_in_member(session, TriggerEvent::Update, rows, joined).await
+        self.done_in_member(session, (from, TriggerEvent::Update), rows, joined).await
     }
 }
