@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use cortex_kernels::registry::bound_call;
-use cortex_shard_api::{SqlType, TypeMod};
+use cortex_kernels::registry::{Volatility, bound_call};
+use cortex_shard_api::{SqlType, TypeMod, value::record};
 use datafusion::{
     functions::core,
     functions_aggregate::{
@@ -82,7 +82,22 @@ pub(super) fn is_ours(function: &ScalarUDF) -> bool {
 /// True if a fragment can contain the function.
 #[doc(hidden)]
 pub fn is_encodable(function: &ScalarUDF) -> bool {
-    runs_in_shard(function) && (is_ours(function) || native_scalar(function.name()).is_ok())
+    runs_in_shard(function)
+        && !may_print_record(function)
+        && (is_ours(function) || native_scalar(function.name()).is_ok())
+}
+
+/// A record can have a field such as a `regclass`, whose text only the session has. Shards still
+/// accept these functions, because gateways of version 0.3 send them.
+fn may_print_record(function: &ScalarUDF) -> bool {
+    let inner: &dyn std::any::Any = function.inner().as_ref();
+    match inner.downcast_ref::<KernelUdf>().map(|it| &it.call) {
+        Some(call) => {
+            call.volatility != Volatility::Immutable
+                && call.args.iter().any(|it| record::is_in(*it))
+        }
+        None => inner.downcast_ref::<CastUdf>().is_some_and(|it| record::is_in(it.from.ty)),
+    }
 }
 
 fn scalar(function: &ScalarUDF) -> Scalar {

@@ -104,15 +104,17 @@ impl KernelUdf {
     }
 
     pub fn runs_in_shard(&self) -> bool {
-        self.call.volatility != Volatility::Volatile
-            && !matches!(self.call.implementation, Implementation::Session)
- // A stable function may print a `ctid` or a `regclass`, whose text only the session has.
-            // So may the reader of a row that a function builds.
-            && (self.call.volatility == Volatility::Immutable && self.call.returns != SqlType::Record
-                || self.call.args.iter().all(|ty| !ty.is_named_by_session()))
-            // Only a gateway knows the fields of row types.
- && self.call.name != "cortex_populate"
-            && cortex_kernels::registry::releases::is_in_all_releases(&self.call)
+        let call = &self.call;
+        // A stable function may print a `ctid` or a `regclass`, whose text only the session has.
+        // So may the reader of a row that a function builds.
+        let may_print = call.volatility != Volatility::Immutable || call.returns == SqlType::Record;
+        // Only a gateway knows the fields of row types.
+        let needs_catalog = call.name == "cortex_populate"
+            || may_print && call.args.iter().any(|ty| ty.is_named_by_session());
+        call.volatility != Volatility::Volatile
+            && !matches!(call.implementation, Implementation::Session)
+            && !needs_catalog
+            && cortex_kernels::registry::releases::is_in_all_releases(call)
     }
 
     fn row(&self, args: &[Datum], context: &session::EvalContext) -> Result<Datum> {
