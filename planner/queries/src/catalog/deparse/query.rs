@@ -215,10 +215,11 @@ impl QueryPrinter<'_> {
         if labels.are_visible && names.any(|((name, _), n)| *name != format!("column{n}")) {
             return None;
         }
-        let rows = values
-            .rows
+        let rows = Vec::from_iter(values.rows.iter().map(|it| &it.content[..]));
+        let types = self.column_types(&rows);
+        let rows = rows
             .iter()
-            .map(|row| Some(Text::join(self.list_items(&row.content)?, ",").in_parentheses()));
+            .map(|row| Some(Text::join(self.typed_items(row, &types)?, ",").in_parentheses()));
         let rows = Text::join(rows.collect::<Option<Vec<_>>>()?, ", ");
         Some(Text::from(" VALUES ").indent(QUERY_INDENT).then(rows))
     }

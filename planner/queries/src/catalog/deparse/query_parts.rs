@@ -35,6 +35,25 @@ impl QueryPrinter<'_> {
         Some(self.row_fields(exprs)?.into_iter().map(|it| self.print(it)).collect())
     }
 
+    /// Returns the type of each column of VALUES, unless it is unknown.
+    pub fn column_types(&self, rows: &[&[Expr]]) -> Vec<Option<SqlType>> {
+        let common = |at: usize| {
+            let items = rows.iter().filter_map(|row| row.get(at)).filter(|it| !is_null(it));
+            let types = items.map(|it| self.sql_type(it)).collect::<Option<Vec<_>>>()?;
+            registry::common_type(&types, "VALUES").ok()
+        };
+        (0..rows.first().map_or(0, |it| it.len())).map(common).collect()
+    }
+
+    /// Like `list_items`, but prints each NULL with the type of its column.
+    pub fn typed_items(&self, row: &[Expr], types: &[Option<SqlType>]) -> Option<Vec<Text>> {
+        let item = |(expr, ty): (&Expr, &Option<SqlType>)| match is_null(expr) {
+            true => self.expr_as(expr, *ty),
+            false => self.list_items([expr])?.pop(),
+        };
+        row.iter().zip(types).map(item).collect()
+    }
+
     /// Prints a whole row with the cast that keeps a list from expanding it into columns.
     pub fn typed_row(&self, expr: &Expr) -> Option<Text> {
         let (name, relation) = self.whole_row(expr)?;
@@ -139,4 +158,8 @@ impl QueryPrinter<'_> {
             None => units.then(start),
         })
     }
+}
+
+fn is_null(expr: &Expr) -> bool {
+    matches!(expr, Expr::Value(it) if it.value == Value::Null)
 }
