@@ -51,6 +51,7 @@ impl Ddl<'_> {
                 links.extend(self.children_of(child).into_iter().map(|below| (child, below)));
             }
         }
+        self.spread_incomplete_indexes(before)?;
         self.follow_referenced_leaves(before)?;
         self.derive_bounds(before)?;
         let changed = self.changed_tables(before);

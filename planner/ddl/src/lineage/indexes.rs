@@ -58,6 +58,25 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    /// Marks the indexes above an incomplete one.
+    pub(super) fn spread_incomplete_indexes(&mut self, before: &Catalog) -> Result<(), PlanError> {
+        for table in self.changed_tables(before) {
+            let incomplete = table.lineage.incomplete.iter();
+            let mut above =
+                Vec::from_iter(incomplete.filter_map(|it| table.lineage.origins.get(it).copied()));
+            while let Some(index) = above.pop() {
+                let parent = self.catalog.index(index).map(|it| it.0.clone());
+                if let Some(parent) = parent.filter(|it| !it.lineage.incomplete.contains(&index)) {
+                    self.edit_table(parent.descriptor.oid, |it| {
+                        _ = it.lineage.incomplete.insert(index)
+                    })?;
+                    above.extend(parent.lineage.origins.get(&index));
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn follow_indexes(&mut self, pair: &Pair<'_>) -> Result<(), PlanError> {
         let parent = &pair.parent;
         for origin in parent.index_oids() {
@@ -66,8 +85,10 @@ impl Ddl<'_> {
             if is_left_to_user || child.lineage.copy_of(origin).is_some() {
                 continue;
             }
+            // As in PostgreSQL, a new index takes an incomplete one, and a new partition does not.
             let is_free = |it: &Oid| {
-                !child.lineage.origins.contains_key(it) && !child.lineage.incomplete.contains(it)
+                !child.lineage.origins.contains_key(it)
+                    && (pair.old.is_some() || !child.lineage.incomplete.contains(it))
             };
             let mut free = child.index_oids().into_iter().filter(is_free);
             let own = match free.find(|it| self.implements((&child, *it), (parent, origin))) {
