@@ -26,11 +26,17 @@ pub struct Hints {
     pub clustered_on: Option<Oid>,
     /// The `storage`, the `compression` and the options of columns, by their positions.
     pub columns: BTreeMap<usize, BTreeMap<String, String>>,
+    /// The tablespaces of the table and of its indexes, other than the default one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tablespaces: BTreeMap<Oid, String>,
 }
 
 impl Hints {
     pub fn is_default(&self) -> bool {
-        self.statistics.is_empty() && self.clustered_on.is_none() && self.columns.is_empty()
+        self.statistics.is_empty()
+            && self.clustered_on.is_none()
+            && self.columns.is_empty()
+            && self.tablespaces.is_empty()
     }
 }
 

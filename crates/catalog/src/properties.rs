@@ -29,6 +29,8 @@ pub struct IndexProperties {
     pub deferral: Option<Deferral>,
     /// Values of SET STATISTICS, by key position.
     pub statistics_targets: BTreeMap<usize, i32>,
+    #[doc(hidden)]
+    pub tablespace: Option<String>,
 }
 
 /// The properties of a check or a foreign key. See the fields of [`Table`].
@@ -55,6 +57,7 @@ impl Table {
             written_keys: self.written_keys.get(&index).cloned().unwrap_or_default(),
             deferral: self.deferrable.get(&index).copied(),
             statistics_targets: targets.map(|((_, place), target)| (*place, *target)).collect(),
+            tablespace: self.hints.tablespaces.get(&index).cloned(),
         }
     }
 
@@ -68,7 +71,9 @@ impl Table {
             written_keys,
             deferral,
             statistics_targets,
+            tablespace,
         } = properties;
+        put(&mut self.hints.tablespaces, index, tablespace);
         put(&mut self.index_options, index, non_empty(options));
         put(&mut self.included, index, non_empty(included));
         put(&mut self.index_collations, index, non_empty(collations));

@@ -167,7 +167,9 @@ impl Ddl<'_> {
             AlterAction::SetLogged(is_logged) if kind == ObjectKind::Sequence => {
                 return self.set_logged(oid, *is_logged);
             }
-            AlterAction::SetStatistics { .. } | AlterAction::AlreadySo
+            AlterAction::SetStatistics { .. }
+            | AlterAction::SetTablespace(_)
+            | AlterAction::AlreadySo
                 if matches!(kind, ObjectKind::Index | ObjectKind::MaterializedView) => {}
             AlterAction::ReplicaIdentity(_)
             | AlterAction::ClusterOn(_)
@@ -241,6 +243,7 @@ impl Ddl<'_> {
             AlterAction::SetLogged(is_logged) => self.set_logged(oid, *is_logged),
             AlterAction::ReplicaIdentity(identity) => self.set_replica_identity(oid, identity),
             AlterAction::ClusterOn(index) => self.cluster_on(oid, index.as_deref()),
+            AlterAction::SetTablespace(name) => self.set_tablespace(oid, name),
             AlterAction::AlreadySo => Ok(()),
             AlterAction::SetRowSecurity(is_on) => {
                 self.edit_row_security(oid, |it| it.is_enabled = *is_on)

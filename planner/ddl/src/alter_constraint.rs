@@ -203,6 +203,7 @@ impl Ddl<'_> {
             included: table.included_in(found.oid).iter().map(name_of).collect(),
             nulls_not_distinct: found.nulls_not_distinct,
             parameters: table.storage_parameters(found.oid),
+            tablespace: table.hints.tablespaces.get(&found.oid).cloned(),
         };
         let name = name.unwrap_or(index);
         if name != index {

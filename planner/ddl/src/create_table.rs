@@ -28,6 +28,10 @@ impl Ddl<'_> {
         table.unlogged = command.unlogged && self.declare_unlogged(schema.oid, name)?;
         let parents = self.new_parents(command, schema.oid)?;
         let (own, is_partition) = (self.create_columns(command)?, command.lineage.bound.is_some());
+        let above = parents.first().filter(|_| is_partition);
+        let inherited = above.and_then(|it| it.hints.tablespaces.get(&it.descriptor.oid));
+        let tablespace = command.tablespace.as_ref().or(inherited);
+        self.choose_tablespace(&mut table, oid, tablespace.map(String::as_str));
         let columns = self.merged_columns(&mut table, (&parents, is_partition), own)?;
         for (position, column) in columns.iter().enumerate() {
             if columns[..position].iter().any(|other| other.name == column.name) {

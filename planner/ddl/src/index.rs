@@ -197,6 +197,7 @@ impl Ddl<'_> {
         if !collations.is_empty() && self.keeps_collations() {
             table.index_collations.insert(index.oid, collations);
         }
+        self.choose_tablespace(table, index.oid, definition.tablespace.as_deref());
         include(table, &mut index, included);
         Ok(index)
     }

@@ -130,6 +130,7 @@ mod defaults;
 
 /// Table definitions.
 mod table;
+mod tablespaces;
 
 /// Sequences, serial and identity columns.
 mod sequence;
@@ -291,6 +292,8 @@ pub struct DdlEnvironment<'a> {
     pub version: u32,
     pub default_shard_by: DefaultShardBy,
     pub schema_placement: SchemaPlacement,
+    #[doc(hidden)]
+    pub default_tablespace: &'a str,
     /// Computes the SCRAM verifier of a password.
     pub password_verifier: &'a (dyn Fn(&str) -> String + Sync),
 }
@@ -516,8 +519,7 @@ impl<'a> Ddl<'a> {
                 }
                 Ok(())
             }
-            // The session reports that it has no effect.
-            DdlCommand::Tablespace { .. } => Ok(()),
+            DdlCommand::Tablespace(command) => self.tablespace_command(command),
             DdlCommand::AlterTable(alter) => self.alter(alter),
             DdlCommand::RenameSchema { name, to } => self.rename_schema(name, to),
             DdlCommand::RenameRole { name, to } => self.rename_role(name, to),

@@ -224,7 +224,9 @@ impl Ddl<'_> {
         let columns = source.names(&from.descriptor.primary_key);
         let included = source.names(from.included_in(index));
         let parameters = from.storage_parameters(index);
-        let columns = KeyColumns { columns, included, nulls_not_distinct: false, parameters };
+        let tablespace = from.hints.tablespaces.get(&index).cloned();
+        let columns =
+            KeyColumns { columns, included, nulls_not_distinct: false, parameters, tablespace };
         self.set_primary_key(table, None, &columns)?;
         Ok(table.primary_key_oids.map(|it| it.1))
     }

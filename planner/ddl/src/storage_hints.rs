@@ -91,7 +91,7 @@ impl Ddl<'_> {
     }
 
     /// Returns a copy of a table, or of the table of an index.
-    fn table_of(&self, relation: Oid) -> Result<Table, PlanError> {
+    pub(crate) fn table_of(&self, relation: Oid) -> Result<Table, PlanError> {
         let owner = self.catalog.index_tables.get(&relation).copied().unwrap_or(relation);
         self.table_by_oid(owner).map(|it| Table::clone(&it))
     }
@@ -237,9 +237,10 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Stores WITH (...) of a PRIMARY KEY or UNIQUE constraint. Earlier releases accept unknown
-    /// names, which PostgreSQL would reject in a dump.
+    /// Stores WITH (...) and the tablespace of a PRIMARY KEY or UNIQUE constraint. Earlier releases
+    /// accept unknown names, which PostgreSQL would reject in a dump.
     pub(crate) fn set_key_parameters(&mut self, table: &mut Table, index: Oid, key: &KeyColumns) {
+        self.choose_tablespace(table, index, key.tablespace.as_deref());
         for (name, value) in &key.parameters {
             match STORAGE_PARAMETERS.contains(&name.as_str()) {
                 true => self.set_index_parameter(table, index, name, Some(value)),

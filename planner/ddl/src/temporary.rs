@@ -81,6 +81,7 @@ fn as_server<T>(namespace: &Namespace, eval: &EvalContext, edit: impl FnOnce(Ddl
         shards: &[],
         version: cortex_shard_api::version::VERSION,
         default_shard_by: Default::default(),
+        default_tablespace: "",
         schema_placement: Default::default(),
         password_verifier: &|_| String::new(),
     };

@@ -172,6 +172,7 @@ impl Fixture {
             shards: &[ShardId(1), ShardId(2), ShardId(3), ShardId(4)],
             version: self.version,
             default_shard_by: self.default_shard_by,
+            default_tablespace: "",
             schema_placement: SchemaPlacement::Home,
             password_verifier: &|password| format!("SCRAM-SHA-256${password}"),
             creates_superusers: false,

@@ -67,6 +67,7 @@ impl Ddl<'_> {
             self.notices.push(graph_for_lists(&index.name));
         }
         self.created = Some(index.oid);
+        self.choose_tablespace(&mut table, index.oid, definition.tablespace.as_deref());
         if !definition.options.is_empty() {
             table.index_options.insert(index.oid, definition.options.clone());
         }

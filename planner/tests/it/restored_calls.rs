@@ -36,6 +36,7 @@ fn run(catalog: &mut Catalog, commands: &str) -> Result<usize, PlanError> {
         shards: &[ShardId::HOME],
         version: VERSION,
         default_shard_by: Default::default(),
+        default_tablespace: "",
         schema_placement: Default::default(),
         password_verifier: &|_| String::new(),
     };

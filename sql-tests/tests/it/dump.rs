@@ -296,6 +296,64 @@ fn definitions_without_effect_are_dumped_as_by_postgres() -> Result<()> {
 }
 
 #[test]
+fn tablespaces_are_dumped_as_by_postgres() -> Result<()> {
+    const DEFINITIONS: &str = "
+        CREATE TABLE a (id int PRIMARY KEY USING INDEX TABLESPACE fast, u int UNIQUE, v int,
+            EXCLUDE (v WITH =) USING INDEX TABLESPACE slow) TABLESPACE slow;
+        CREATE INDEX a_v ON a (v) TABLESPACE fast; CREATE INDEX a_uv ON a (u, v) TABLESPACE fast;
+        ALTER INDEX a_uv SET TABLESPACE pg_default; ALTER INDEX a_u_key SET TABLESPACE slow;
+        CREATE MATERIALIZED VIEW b TABLESPACE fast AS SELECT id FROM a;
+        CREATE TABLE c (id int PRIMARY KEY) PARTITION BY LIST (id) TABLESPACE slow;
+        CREATE TABLE c1 PARTITION OF c FOR VALUES IN (1);
+        SET default_tablespace = fast; CREATE TABLE d (id int PRIMARY KEY);
+        RESET default_tablespace; CREATE TABLE e (LIKE a INCLUDING INDEXES);
+        ALTER MATERIALIZED VIEW ALL IN TABLESPACE fast SET TABLESPACE slow;
+        ALTER TABLE a ALTER u TYPE bigint; ALTER TABLE d SET TABLESPACE slow";
+    const PLACED: &str = "SELECT relname, spcname FROM pg_class c
+        JOIN pg_tablespace t ON t.oid = reltablespace WHERE spcname !~ '^pg_'
+        UNION ALL SELECT tablename, tablespace FROM pg_tables WHERE schemaname = 'public'
+        UNION ALL SELECT indexname, tablespace FROM pg_indexes WHERE schemaname = 'public'
+        ORDER BY 1, 2";
+    let Some(postgres) = Postgres::find()?.filter(|_| is_installed("pg_dump")) else {
+        return Ok(());
+    };
+    let (mut admin, id) = (postgres.connect()?, std::process::id());
+    let (database, names) = (format!("cortex_spaces_{id}"), ["fast", "slow"]);
+    let definitions =
+        names.iter().fold(DEFINITIONS.to_owned(), |sql, it| sql.replace(it, &format!("{it}{id}")));
+    admin.simple("SET allow_in_place_tablespaces = on")?;
+    admin.simple(&format!("CREATE DATABASE {database}"))?;
+    for name in names {
+        admin.simple(&format!("CREATE TABLESPACE {name}{id} LOCATION ''"))?;
+    }
+    let theirs = Target { database, ..postgres.target.clone() };
+    let placed = |target: &Target| anyhow::Ok(Client::connect(target)?.simple(PLACED)?.text());
+    Client::connect(&theirs)?.simple(&definitions)?;
+    let expected = placed(&theirs)?;
+    let (server, copy) = (CortexServer::start(2)?, CortexServer::start(2)?);
+    server.connect()?.simple(&definitions)?;
+    assert_eq!(placed(&server.target)?, expected);
+    restore(&copy.target, &dump(&theirs, &["--no-owner"])?)?;
+    assert_eq!(placed(&copy.target)?, expected);
+    Client::connect(&theirs)?.simple("DROP TABLE a, c, d, e CASCADE")?;
+    restore(&theirs, &dump(&server.target, &["--no-owner"])?)?;
+    assert_eq!(placed(&theirs)?, expected);
+
+    let (mut client, used) =
+        (server.connect()?, "SELECT spcname FROM pg_tablespace WHERE spcname !~ '^pg_'");
+    client
+        .simple(&format!("ALTER TABLESPACE fast{id} RENAME TO quick; DROP TABLESPACE slow{id}"))?;
+    assert_eq!(client.simple(used)?.text(), [[Some("quick".to_owned())]]);
+    client.simple("CREATE ROLE stranger; SET ROLE stranger")?;
+    assert_eq!(client.simple("DROP TABLESPACE quick").expect_err("no owner").code(), Some("42501"));
+    admin.simple(&format!("DROP DATABASE {} WITH (FORCE)", theirs.database))?;
+    for name in names {
+        admin.simple(&format!("DROP TABLESPACE {name}{id}"))?;
+    }
+    Ok(())
+}
+
+#[test]
 fn definitions_of_users_and_large_objects_restore_in_both_directions() -> Result<()> {
     const DEFINITIONS: &str = r#"
         CREATE EXTENSION unaccent; CREATE SCHEMA "Lib";

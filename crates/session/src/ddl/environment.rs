@@ -28,6 +28,7 @@ pub(super) struct EnvironmentValues {
     version: u32,
     default_shard_by: DefaultShardBy,
     schema_placement: SchemaPlacement,
+    default_tablespace: String,
 }
 
 impl EnvironmentValues {
@@ -59,6 +60,7 @@ impl EnvironmentValues {
             } else {
                 SchemaPlacement::Home
             },
+            default_tablespace: setting("default_tablespace"),
             eval,
         }
     }
@@ -82,6 +84,7 @@ impl EnvironmentValues {
             version: self.version,
             default_shard_by: self.default_shard_by,
             schema_placement: self.schema_placement,
+            default_tablespace: &self.default_tablespace,
             password_verifier: &scram_verifier,
         }
     }

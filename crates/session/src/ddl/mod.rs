@@ -130,18 +130,6 @@ async fn run_ddl(
         }
         command => command,
     };
-    let tablespace = match command {
-        DdlCommand::Tablespace { name, .. } => Some(name.clone()),
-        _ => cortex_sql_parser::ddl::named_tablespace(sql),
-    };
-    if let Some(name) = tablespace {
-        let message = format!("tablespace \"{name}\" has no effect, and is not stored");
-        session.notices.notice(
-            message,
-            "Each process stores all of its data in its --data-dir.",
-            None,
-        );
-    }
     let executed = Box::pin(with_prepared_query(session, command)).await?;
     let command = executed.as_ref().unwrap_or(command);
     refuse_before_upgrade(&session.gateway, command)?;

@@ -103,6 +103,8 @@ pub enum AlterAction {
     ForceRowSecurity(bool),
     /// An action that changes no table, such as SET WITHOUT OIDS.
     AlreadySo,
+    #[doc(hidden)]
+    SetTablespace(String),
     DropConstraint {
         name: String,
         if_exists: bool,

@@ -34,13 +34,11 @@ pub struct Cursor<'p, 'd> {
     sql: &'p str,
     /// The names read so far that began with a database.
     pub database_names: Vec<DatabaseName>,
-    /// The last TABLESPACE clause, which the syntax tree leaves out.
-    pub(crate) tablespace: Option<String>,
 }
 
 impl<'p, 'd> Cursor<'p, 'd> {
     pub fn new(parser: &'p mut Parser<'d>, sql: &'p str) -> Self {
-        Cursor { parser, sql, database_names: Vec::new(), tablespace: None }
+        Cursor { parser, sql, database_names: Vec::new() }
     }
 
     /// The unquoted word at the cursor, in lower case.

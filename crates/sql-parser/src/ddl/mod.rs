@@ -63,7 +63,8 @@ pub use parse::{is_ddl, parse_ddl, unknown_parameter};
 #[doc(hidden)]
 pub use parse_index::STORAGE_PARAMETERS;
 pub use parse_index::pattern_types;
-pub use parse_tablespace::named_tablespace;
+#[doc(hidden)]
+pub use parse_tablespace::TablespaceCommand;
 
 /// The schema of a session's temporary relations.
 pub const TEMPORARY_SCHEMA: &str = "pg_temp";
@@ -221,12 +222,8 @@ pub enum DdlCommand {
         tag: &'static str,
         names: Vec<QualifiedName>,
     },
-    /// CREATE, ALTER or DROP TABLESPACE, which only raises a notice.
     #[doc(hidden)]
-    Tablespace {
-        tag: &'static str,
-        name: String,
-    },
+    Tablespace(TablespaceCommand),
     /// REFRESH MATERIALIZED VIEW
     Refresh {
         name: QualifiedName,
@@ -352,6 +349,8 @@ pub struct CreateTable {
     pub as_query: Option<AsQuery>,
     #[doc(hidden)]
     pub lineage: lineage::LineageClauses,
+    #[doc(hidden)]
+    pub tablespace: Option<String>,
 }
 
 /// The action on a temporary table at commit.
@@ -568,6 +567,8 @@ pub struct KeyColumns {
     /// The storage parameters of the key's index.
     #[doc(hidden)]
     pub parameters: Vec<(String, String)>,
+    #[doc(hidden)]
+    pub tablespace: Option<String>,
 }
 
 impl KeyColumns {
@@ -578,6 +579,7 @@ impl KeyColumns {
             included: Vec::new(),
             nulls_not_distinct: false,
             parameters: Vec::new(),
+            tablespace: None,
         }
     }
 }
@@ -657,6 +659,8 @@ pub struct VectorIndexDefinition {
     /// `WITH (...)`
     pub options: Vec<(String, String)>,
     pub predicate: Option<SourceExpr>,
+    #[doc(hidden)]
+    pub tablespace: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -670,6 +674,8 @@ pub struct OrderedIndexDefinition {
     /// The parameters of a BM25 index.
     pub options: Vec<(String, String)>,
     pub predicate: Option<SourceExpr>,
+    #[doc(hidden)]
+    pub tablespace: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -877,7 +883,8 @@ impl DdlCommand {
             DdlCommand::Comment { .. } => "COMMENT",
             DdlCommand::Grant(grant) => access::AccessCommand::from(grant.clone()).tag(),
             DdlCommand::Access(command) => command.tag(),
-            DdlCommand::DropAbsent { tag, .. } | DdlCommand::Tablespace { tag, .. } => tag,
+            DdlCommand::DropAbsent { tag, .. } => tag,
+            DdlCommand::Tablespace(command) => command.tag(),
             DdlCommand::Drop(drop) => match drop.kind {
                 ObjectKind::Table => "DROP TABLE",
                 ObjectKind::Index => "DROP INDEX",

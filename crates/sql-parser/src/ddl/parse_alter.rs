@@ -187,10 +187,10 @@ impl Cursor<'_, '_> {
             return Ok(AlterAction::ClusterOn(None));
         }
         const ALREADY_SO: [&str; 2] = ["set without oids", "set access method heap"];
-        if ALREADY_SO.iter().any(|words| self.eat(words))
-            || self.tablespace_clause("set tablespace")?
-        {
+        if ALREADY_SO.iter().any(|words| self.eat(words)) {
             return Ok(AlterAction::AlreadySo);
+        } else if let Some(name) = self.tablespace_clause("set tablespace")? {
+            return Ok(AlterAction::SetTablespace(name));
         }
         const KNOWN: &[&str] = &["set", "reset", "enable", "disable", "no", "of", "not", "force"];
         match self.peek_word() {

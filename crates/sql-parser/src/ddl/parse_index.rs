@@ -81,7 +81,8 @@ impl Cursor<'_, '_> {
         let nulls_not_distinct = self.nulls_not_distinct();
         let mut options =
             if method == "bm25" && self.eat("with") { self.options()? } else { Vec::new() };
-        options.extend(self.index_tail(&method)?);
+        options.extend(self.storage_parameters(&method)?);
+        let tablespace = self.tablespace_clause("tablespace")?;
         let predicate = if self.eat("where") { Some(self.expr()?) } else { None };
         let instead_of = Some(method).filter(|method| method != "btree");
         Ok(OrderedIndexDefinition {
@@ -91,6 +92,7 @@ impl Cursor<'_, '_> {
             nulls_not_distinct,
             options,
             predicate,
+            tablespace,
         })
     }
 
@@ -117,8 +119,8 @@ impl Cursor<'_, '_> {
             true => self.enclosed(|it| it.list(Self::included_column))?,
             false => Vec::new(),
         };
-        let options = self.index_tail(&method)?;
-        self.tablespace_clause("using index tablespace")?;
+        let options = self.storage_parameters(&method)?;
+        let tablespace = self.tablespace_clause("using index tablespace")?;
         let predicate = if self.eat("where") { Some(self.enclosed(Self::expr)?) } else { None };
         let instead_of = Some(method).filter(|method| method != "btree");
         let index = OrderedIndexDefinition {
@@ -128,6 +130,7 @@ impl Cursor<'_, '_> {
             nulls_not_distinct: false,
             options,
             predicate,
+            tablespace,
         };
         Ok(ConstraintKind::Exclude { index, operators, deferral: self.constraint_tail()? })
     }
@@ -224,8 +227,8 @@ impl Cursor<'_, '_> {
             && !self.peek_word().is_some_and(|it| is_order(&it))
     }
 
-    /// Reads WITH and TABLESPACE. Returns the storage parameters.
-    fn index_tail(&mut self, method: &str) -> Parsed<Vec<(String, String)>> {
+    /// Reads `[WITH (...)]`.
+    fn storage_parameters(&mut self, method: &str) -> Parsed<Vec<(String, String)>> {
         let mut options = Vec::new();
         if self.eat("with") {
             options = self.options()?;
@@ -237,7 +240,6 @@ impl Cursor<'_, '_> {
                 return Err(unknown_parameter(name));
             }
         }
-        self.tablespace_clause("tablespace")?;
         Ok(options)
     }
 
@@ -263,9 +265,9 @@ impl Cursor<'_, '_> {
             return Err(lacks(method, "included columns").at(self.position()));
         }
         let options = if self.eat("with") { self.options()? } else { Vec::new() };
-        self.tablespace_clause("tablespace")?;
+        let tablespace = self.tablespace_clause("tablespace")?;
         let predicate = if self.eat("where") { Some(self.expr()?) } else { None };
-        Ok(VectorIndexDefinition { method, vector, class, options, predicate })
+        Ok(VectorIndexDefinition { method, vector, class, options, predicate, tablespace })
     }
 
     /// A column, a call, or anything in parentheses.

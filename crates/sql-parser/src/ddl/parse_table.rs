@@ -36,6 +36,7 @@ impl Cursor<'_, '_> {
             options: Vec::new(),
             as_query: None,
             lineage: Default::default(),
+            tablespace: None,
         })
     }
 
@@ -225,7 +226,8 @@ impl Cursor<'_, '_> {
             } else if self.eat("shard by") {
                 let options = self.shard_by()?;
                 table.options.extend(options);
-            } else if self.tablespace_clause("tablespace")? {
+            } else if let Some(name) = self.tablespace_clause("tablespace")? {
+                table.tablespace = Some(name);
             } else if self.eat("using") {
                 let method = self.name()?;
                 if method != "heap" {
@@ -512,20 +514,15 @@ impl Cursor<'_, '_> {
     fn key_columns(&mut self) -> Parsed<KeyColumns> {
         let columns = self.names_in_parentheses()?;
         let included = if self.eat("include") { self.names_in_parentheses()? } else { Vec::new() };
-        let parameters = Vec::new();
-        self.with_parameters(KeyColumns {
-            columns,
-            included,
-            nulls_not_distinct: false,
-            parameters,
-        })
+        self.with_parameters(KeyColumns { columns, included, ..KeyColumns::one("") })
     }
 
-    /// Reads `[WITH (...)]` after a key.
+    /// Reads `[WITH (...)] [USING INDEX TABLESPACE name]` after a key.
     fn with_parameters(&mut self, mut key: KeyColumns) -> Parsed<KeyColumns> {
         if matches!(self.peek_nth(1), Token::LParen) && self.eat("with") {
             key.parameters = self.options()?;
         }
+        key.tablespace = self.tablespace_clause("using index tablespace")?;
         Ok(key)
     }
 
@@ -675,7 +672,7 @@ impl Cursor<'_, '_> {
                 self.skip();
                 // Earlier releases accept storage parameters after any constraint.
                 self.options()?;
-            } else if !self.tablespace_clause("using index tablespace")? {
+            } else if self.tablespace_clause("using index tablespace")?.is_none() {
                 return Ok(match (deferrable, deferred) {
                     (None | Some(true), Some(true)) => Some(Deferral::InitiallyDeferred),
                     (Some(true), _) => Some(Deferral::InitiallyImmediate),

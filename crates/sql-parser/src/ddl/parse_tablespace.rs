@@ -3,39 +3,59 @@
 use sqlparser::tokenizer::Token;
 
 use super::{
-    DdlCommand,
+    DdlCommand, ObjectKind,
     cursor::{Cursor, Parsed},
 };
 
-/// The first words and the tags of the statements that move all relations of a tablespace.
-const MOVES: [(&str, &str); 3] = [
-    ("alter table all in tablespace", "ALTER TABLE"),
-    ("alter index all in tablespace", "ALTER INDEX"),
-    ("alter materialized view all in tablespace", "ALTER MATERIALIZED VIEW"),
+/// The first words of the statements that move all relations of one kind.
+const MOVES: [(&str, ObjectKind); 3] = [
+    ("alter table all in tablespace", ObjectKind::Table),
+    ("alter index all in tablespace", ObjectKind::Index),
+    ("alter materialized view all in tablespace", ObjectKind::MaterializedView),
 ];
 
-/// Returns the tablespace that a clause of a schema change names, unless it is the default.
-#[doc(hidden)]
-pub fn named_tablespace(sql: &str) -> Option<String> {
-    const WORD: &[u8] = b"tablespace";
-    sql.as_bytes().windows(WORD.len()).find(|it| it.eq_ignore_ascii_case(WORD))?;
-    crate::parse_fragment(sql, |it| it.command().map(|_| it.tablespace.take())).ok()?
+/// A statement on a tablespace. Its owner, location and options are left out.
+#[derive(Clone, Debug, PartialEq)]
+pub enum TablespaceCommand {
+    Create(String),
+    /// OWNER TO, SET or RESET.
+    Alter(String),
+    Rename {
+        name: String,
+        to: String,
+    },
+    Drop(String),
+    /// ALL IN TABLESPACE. Without `owners`, it applies to the relations of all roles.
+    MoveAll {
+        kind: ObjectKind,
+        from: String,
+        owners: Vec<String>,
+        to: String,
+    },
+}
+
+impl TablespaceCommand {
+    pub fn tag(&self) -> &'static str {
+        match self {
+            Self::Create(_) => "CREATE TABLESPACE",
+            Self::Alter(_) | Self::Rename { .. } => "ALTER TABLESPACE",
+            Self::Drop(_) => "DROP TABLESPACE",
+            Self::MoveAll { kind: ObjectKind::Index, .. } => "ALTER INDEX",
+            Self::MoveAll { kind: ObjectKind::MaterializedView, .. } => "ALTER MATERIALIZED VIEW",
+            Self::MoveAll { .. } => "ALTER TABLE",
+        }
+    }
 }
 
 impl Cursor<'_, '_> {
     /// Reads these words and the name of a tablespace, if they follow.
-    pub(super) fn tablespace_clause(&mut self, words: &str) -> Parsed<bool> {
-        let is_there = self.eat(words);
-        if is_there && let Some(name) = Some(self.name()?).filter(|it| it != "pg_default") {
-            self.tablespace = Some(name);
-        }
-        Ok(is_there)
+    pub(super) fn tablespace_clause(&mut self, words: &str) -> Parsed<Option<String>> {
+        self.eat(words).then(|| self.name()).transpose()
     }
 
     /// Parses CREATE, ALTER or DROP TABLESPACE, or one of `MOVES`, if it follows.
     pub(super) fn tablespace_command(&mut self) -> Parsed<Option<DdlCommand>> {
-        let (tag, name) = if self.eat("create tablespace") {
-            let name = self.name()?;
+        let command = if let Some(name) = self.tablespace_clause("create tablespace")? {
             if self.eat("owner") {
                 self.role_name()?;
             }
@@ -44,33 +64,31 @@ impl Cursor<'_, '_> {
             if self.eat("with") {
                 self.options()?;
             }
-            ("CREATE TABLESPACE", name)
-        } else if self.eat("alter tablespace") {
-            let name = self.name()?;
-            self.tablespace_change()?;
-            ("ALTER TABLESPACE", name)
+            TablespaceCommand::Create(name)
+        } else if let Some(name) = self.tablespace_clause("alter tablespace")? {
+            match self.tablespace_clause("rename to")? {
+                Some(to) => TablespaceCommand::Rename { name, to },
+                None => self.tablespace_change().map(|()| TablespaceCommand::Alter(name))?,
+            }
         } else if self.eat("drop tablespace") {
             self.if_exists();
-            ("DROP TABLESPACE", self.name()?)
-        } else if let Some((_, tag)) = MOVES.into_iter().find(|it| self.eat(it.0)) {
-            self.name()?;
-            if self.eat("owned by") {
-                self.list(Self::role_name)?;
-            }
+            TablespaceCommand::Drop(self.name()?)
+        } else if let Some((_, kind)) = MOVES.into_iter().find(|it| self.eat(it.0)) {
+            let from = self.name()?;
+            let owners =
+                if self.eat("owned by") { self.list(Self::role_name)? } else { Vec::new() };
             self.expect("set tablespace")?;
-            let name = self.name()?;
+            let to = self.name()?;
             self.eat("nowait");
-            (tag, name)
+            TablespaceCommand::MoveAll { kind, from, owners, to }
         } else {
             return Ok(None);
         };
-        Ok(Some(DdlCommand::Tablespace { tag, name }))
+        Ok(Some(DdlCommand::Tablespace(command)))
     }
 
     fn tablespace_change(&mut self) -> Parsed<()> {
-        if self.eat("rename to") {
-            self.name().map(drop)
-        } else if self.eat("owner to") {
+        if self.eat("owner to") {
             self.role_name().map(drop)
         } else if self.eat("reset") {
             self.expect_token(&Token::LParen)?;

@@ -13,9 +13,11 @@ use cortex_shard_api::{
     Datum, Oid, SqlType, StorageId, TypeMod, ValueError,
     value::{ValueSettings, text::format},
 };
+use cortex_sql_parser::ddl::STORAGE_HINTS;
 
 use super::{
     Source,
+    globals::tablespace_of,
     indexes::{BTREE, key_collations, method_oid},
     privileges::{acl_items, acl_of},
     rows::{Rows, letter, maybe_text, oid, text, text_array},
@@ -195,7 +197,8 @@ fn table_classes(catalog: &Catalog, table: &Table, is_dump: bool, rows: &mut Row
     let names = table.relation_names();
     let dumped = is_dump.then(|| dumped_options(catalog, table));
     let (is_partitioned, bound) = (table.is_partitioned(), table.lineage.bound.as_ref());
-    let has_children = Datum::Bool(catalog.has_children(descriptor.oid));
+    let has_copy =
+        |index| catalog.children(descriptor.oid).any(|it| it.lineage.copy_of(index).is_some());
     let file = |storage: StorageId| Datum::Oid(if is_partitioned { 0 } else { storage.0 });
     let kind = if definition.is_some() {
         'm'
@@ -212,13 +215,14 @@ fn table_classes(catalog: &Catalog, table: &Table, is_dump: bool, rows: &mut Row
         ("reltype", oid(row_types::of(descriptor.oid))),
         ("relowner", oid(table.owner)),
         ("relam", oid(if is_partitioned { Oid::INVALID } else { HEAP })),
-        ("relhassubclass", has_children.clone()),
+        ("relhassubclass", Datum::Bool(catalog.has_children(descriptor.oid))),
         ("relispartition", Datum::Bool(bound.is_some())),
         ("relpartbound", maybe_text(bound.map(deparse::partition::bound_definition))),
         ("relacl", acl_of(catalog, descriptor.oid)),
         ("relrowsecurity", Datum::Bool(table.row_security.is_enabled)),
         ("relforcerowsecurity", Datum::Bool(table.row_security.is_forced)),
         ("relfilenode", file(descriptor.storage)),
+        ("reltablespace", tablespace_of(table, descriptor.oid)),
         ("reltuples", Datum::Float4(-1.0)),
         ("relhasindex", Datum::Bool(names.len() > 1)),
         ("relpersistence", persistence.clone()),
@@ -250,12 +254,10 @@ fn table_classes(catalog: &Catalog, table: &Table, is_dump: bool, rows: &mut Row
                     .map_or(index.map_or(BTREE, super::indexes::stored_method_oid), method_oid)),
             ),
             ("relfilenode", file(storage)),
+            ("reltablespace", tablespace_of(table, oid_of_index)),
             ("relpersistence", persistence.clone()),
             ("relkind", letter(if is_partitioned { 'I' } else { 'i' })),
-            (
-                "relhassubclass",
-                if is_partitioned { has_children.clone() } else { Datum::Bool(false) },
-            ),
+            ("relhassubclass", Datum::Bool(is_partitioned && has_copy(oid_of_index))),
             ("relispartition", Datum::Bool(table.lineage.origins.contains_key(&oid_of_index))),
             ("relnatts", Datum::Int2(columns as i16)),
             ("relispopulated", Datum::Bool(true)),
@@ -357,7 +359,7 @@ impl<'a> Attribute<'a> {
             if value == "extended" { Some('x') } else { value.chars().next() }
         };
         let storage = chosen("storage", &["plain", "main", "external", "extended"]);
-        let is_option = |name: &str| name.starts_with("n_distinct") || name.starts_with("merge");
+        let is_option = |name: &str| !STORAGE_HINTS.contains(&name);
         let options = hints.into_iter().flatten().filter(|it| is_option(it.0));
         let options = Vec::from_iter(options.map(|(name, value)| (name.clone(), value.clone())));
         rows.push([

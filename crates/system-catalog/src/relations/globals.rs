@@ -1,7 +1,9 @@
 //! Builds the system relations for schemas, roles, databases and tablespaces.
 
+use std::collections::BTreeMap;
+
 use cortex_planner::catalog::{
-    Catalog, Role, Schema,
+    Catalog, Role, Schema, Table,
     edit::{CLUSTER, EVERYBODY},
     security::predefined,
 };
@@ -17,7 +19,7 @@ use super::{
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_namespace", pg_namespace),
     ("pg_database", pg_database),
-    ("pg_tablespace", |_, rows| rows.push_text(include_str!("facts/pg_tablespace.tsv"), |_| true)),
+    ("pg_tablespace", pg_tablespace),
     ("pg_authid", |source, rows| roles(source, rows, false)),
     ("pg_roles", |source, rows| roles(source, rows, true)),
     ("pg_db_role_setting", pg_db_role_setting),
@@ -53,6 +55,32 @@ fn pg_namespace(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
                     _ => acl_of(source.catalog, schema.oid),
                 },
             ),
+        ]);
+    }
+    Ok(())
+}
+
+/// A tablespace is stored only as a name, so its OID is a hash above the allocated OIDs.
+fn tablespace_oid(name: &str) -> Datum {
+    let hash =
+        name.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(16_777_619) ^ u32::from(byte));
+    Datum::Oid(hash | 3 << 30)
+}
+
+/// Returns `reltablespace` of a table or of one of its indexes.
+pub(super) fn tablespace_of(table: &Table, relation: Oid) -> Datum {
+    table.hints.tablespaces.get(&relation).map_or(Datum::Oid(0), |name| tablespace_oid(name))
+}
+
+fn pg_tablespace(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    rows.push_text(include_str!("facts/pg_tablespace.tsv"), |_| true)?;
+    let tables = source.catalog.tables.values();
+    let used = tables.flat_map(|it| it.hints.tablespaces.values().map(|name| (name, it.owner)));
+    for (name, owner) in BTreeMap::from_iter(used) {
+        rows.push([
+            ("oid", tablespace_oid(name)),
+            ("spcname", text(name)),
+            ("spcowner", oid(owner)),
         ]);
     }
     Ok(())

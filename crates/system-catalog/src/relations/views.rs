@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cortex_planner::catalog::{
-    Catalog, Namespace, SystemRelation, SystemRelations, View,
+    Catalog, Namespace, SystemRelation, SystemRelations, Table, View,
     deparse::{self, IndexPart, ViewFormat},
 };
 use cortex_shard_api::{Datum, Oid, ValueError, value::ValueSettings};
@@ -94,6 +94,10 @@ pub fn role_name(catalog: &Catalog, oid: Oid) -> Datum {
     catalog.role(oid).map_or(Datum::Null, |role| text(&role.name))
 }
 
+fn tablespace_name(table: &Table, relation: Oid) -> Datum {
+    table.hints.tablespaces.get(&relation).map_or(Datum::Null, text)
+}
+
 fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for table in source.tables() {
         let descriptor = &table.descriptor;
@@ -102,6 +106,7 @@ fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         }
         let refers = !descriptor.foreign_keys.is_empty() || !descriptor.referenced_by.is_empty();
         rows.push([
+            ("tablespace", tablespace_name(table, descriptor.oid)),
             ("schemaname", schema_name(source.catalog, table.schema)),
             ("tablename", text(&descriptor.name)),
             ("tableowner", role_name(source.catalog, table.owner)),
@@ -130,6 +135,7 @@ fn pg_matviews(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for table in source.tables() {
         let Some(view) = source.catalog.materialized(table.descriptor.oid) else { continue };
         rows.push([
+            ("tablespace", tablespace_name(table, view.oid)),
             ("schemaname", schema_name(source.catalog, view.schema)),
             ("matviewname", text(&view.name)),
             ("matviewowner", role_name(source.catalog, view.owner)),
@@ -161,6 +167,7 @@ fn pg_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             let definition =
                 deparse::index_definition(source.catalog, table, position, IndexPart::default());
             rows.push([
+                ("tablespace", tablespace_name(table, index)),
                 ("schemaname", schema_name(source.catalog, table.schema)),
                 ("tablename", text(&table.descriptor.name)),
                 ("indexname", text(name)),

@@ -140,7 +140,7 @@ impl Ddl<'_> {
             | DdlCommand::Access(_)
             | DdlCommand::Database(_)
             | DdlCommand::InDatabase { .. }
-            | DdlCommand::Tablespace { .. }
+            | DdlCommand::Tablespace(_)
             | DdlCommand::DropAbsent { .. } => Ok(()),
         }
     }

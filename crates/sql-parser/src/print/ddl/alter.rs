@@ -94,6 +94,7 @@ impl Printer {
             AlterAction::ClusterOn(Some(index)) => self.text("CLUSTER ON ").label(index),
             AlterAction::ClusterOn(None) => self.text("SET WITHOUT CLUSTER"),
             AlterAction::Lineage(change) => self.lineage_change(change),
+            AlterAction::SetTablespace(name) => self.text("SET TABLESPACE ").label(name),
             AlterAction::AlreadySo => self.text("SET WITHOUT OIDS"),
             AlterAction::DropConstraint { name, if_exists, cascade } => {
                 self.text("DROP CONSTRAINT ").if_exists(*if_exists).label(name).cascade(*cascade)

@@ -30,19 +30,22 @@ impl Printer {
             nulls_not_distinct,
             options,
             predicate,
+            tablespace,
         } = index;
         self.optional(" USING ", instead_of, |it, method| it.label(method));
         self.text(" (").list(columns, Self::index_column).text(")");
         self.labels_clause(" INCLUDE ", included)
             .text_if(*nulls_not_distinct, " NULLS NOT DISTINCT")
-            .options(" WITH ", options);
+            .options(" WITH ", options)
+            .tablespace(" TABLESPACE ", tablespace);
         self.optional(" WHERE ", predicate, Self::source)
     }
 
     fn vector_index(&mut self, index: &VectorIndexDefinition) -> &mut Self {
-        let VectorIndexDefinition { method, vector, class, options, predicate } = index;
+        let VectorIndexDefinition { method, vector, class, options, predicate, tablespace } = index;
         self.text(" USING ").text(method.name()).text(" (").index_key(vector);
         self.optional(" ", class, Self::qualified).text(")").options(" WITH ", options);
+        self.tablespace(" TABLESPACE ", tablespace);
         self.optional(" WHERE ", predicate, Self::source)
     }
 

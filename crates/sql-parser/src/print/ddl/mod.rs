@@ -19,6 +19,7 @@ mod sequence;
 mod statistics;
 
 mod table;
+mod tablespace;
 
 mod types;
 
@@ -89,14 +90,7 @@ impl Printer {
             DdlCommand::DropAbsent { tag, names } => {
                 self.text(tag).text(" IF EXISTS ").list(names, Self::qualified)
             }
-            DdlCommand::Tablespace { tag, name } if !tag.ends_with("TABLESPACE") => {
-                self.text(tag).text(" ALL IN TABLESPACE pg_default SET TABLESPACE ").label(name)
-            }
-            DdlCommand::Tablespace { tag, name } => {
-                self.text(tag).text(" ").label(name);
-                self.text_if(tag.starts_with("CREATE"), " LOCATION ''");
-                self.text_if(tag.starts_with("ALTER"), " RESET (seq_page_cost)")
-            }
+            DdlCommand::Tablespace(command) => self.tablespace_command(command),
             DdlCommand::Refresh { name, with_data, concurrently } => {
                 self.text("REFRESH MATERIALIZED VIEW ").text_if(*concurrently, "CONCURRENTLY ");
                 self.qualified(name).text_if(!with_data, " WITH NO DATA")

@@ -54,6 +54,7 @@ impl Printer {
             Some(OnCommit::DeleteRows) => " ON COMMIT DELETE ROWS",
             Some(OnCommit::Drop) => " ON COMMIT DROP",
         });
+        self.tablespace(" TABLESPACE ", &table.tablespace);
         self.optional(" AS ", &table.as_query, Self::filling_query)
     }
 
@@ -139,6 +140,7 @@ impl Printer {
                     })
                     .text(")");
                 self.labels_clause(" INCLUDE ", &index.included).options(" WITH ", &index.options);
+                self.tablespace(" USING INDEX TABLESPACE ", &index.tablespace);
                 self.optional(" WHERE (", &index.predicate, |it, predicate| {
                     it.source(predicate).text(")")
                 })
@@ -183,12 +185,12 @@ impl Printer {
     }
 
     fn key(&mut self, key: &KeyColumns, is_of_column: bool) -> &mut Self {
-        let KeyColumns { columns, included, nulls_not_distinct, parameters } = key;
+        let KeyColumns { columns, included, nulls_not_distinct, parameters, tablespace } = key;
         self.text_if(*nulls_not_distinct, " NULLS NOT DISTINCT");
         if !is_of_column {
             self.labels_clause(" ", columns).labels_clause(" INCLUDE ", included);
         }
-        self.options(" WITH ", parameters)
+        self.options(" WITH ", parameters).tablespace(" USING INDEX TABLESPACE ", tablespace)
     }
 
     fn action(&mut self, event: &str, action: ReferentialAction) -> &mut Self {
