@@ -3,7 +3,12 @@
 use std::thread;
 
 use anyhow::Result;
-use cortex_cluster::clock::now_micros;
+use cortex_cluster::{
+    clock::now_micros,
+    request_keys::{Claim, RequestKey, sweep, sweep_before},
+};
+use cortex_shard_api::{ShardId, client::ShardClient};
+use cortex_shard_node::{Shard, ShardConfig};
 use cortex_sql_tests::{
     CortexServer,
     cluster::{ClusterServer, Node, free_port},
@@ -79,5 +84,24 @@ fn resent_request_runs_on_no_other_gateway_and_not_without_the_meta_shard() -> R
     cluster.kill(Node::Meta)?;
     assert_eq!(increment(&addresses[1], &first)?, "503 40003");
     assert_eq!(client.simple("SELECT n FROM t")?.text(), [[Some("2".to_owned())]]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sweep_deletes_old_keys_and_keeps_valid_ones() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let shard = Shard::open(ShardConfig::new(ShardId::META, directory.path().join("meta")))?.0;
+    let (meta, now): (&dyn ShardClient, _) = (&*shard, now_micros().cast_unsigned() / 1000);
+    let keys = [now - 600_000, now].map(|it| RequestKey((u128::from(it) << 80).to_be_bytes()));
+    for key in keys {
+        assert_eq!(key.claim(meta).await?, Claim::Granted);
+    }
+    sweep(meta).await?;
+    assert_eq!(keys[0].claim(meta).await?, Claim::Repeated);
+    sweep_before(meta, now - 300_000).await?;
+    assert_eq!(keys[0].claim(meta).await?, Claim::Granted);
+    assert_eq!(keys[1].claim(meta).await?, Claim::Repeated);
+    sweep_before(meta, now + 300_000).await?;
+    assert_eq!(meta.meta_scan(&[6, 41]).await?, []);
     Ok(())
 }
