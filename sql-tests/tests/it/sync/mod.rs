@@ -184,7 +184,7 @@ fn lost_response_and_copied_directory_add_no_sum_twice() -> Result<()> {
 
 #[test]
 fn dropped_subscription_keeps_its_rows_and_lists_its_queue() -> Result<()> {
-    let cluster = Cluster::start(NOTES)?;
+    let mut cluster = Cluster::start(NOTES)?;
     let mut device = cluster.device("postgres")?;
     fails(&mut device.sql, "TRUNCATE notes", "0A000")?;
     device.run("BEGIN; DELETE FROM notes; ROLLBACK")?;
@@ -211,6 +211,7 @@ fn dropped_subscription_keeps_its_rows_and_lists_its_queue() -> Result<()> {
     }
     assert_eq!(device.run("SELECT count(*) FROM pg_subscription")?, "0");
     assert_eq!(device.run("TABLE cortex.sync_status")?, "");
+    assert_eq!(cluster.run("SELECT count(*) FROM cortex.devices")?, "1");
     Ok(())
 }
 

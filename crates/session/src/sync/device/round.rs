@@ -129,8 +129,8 @@ impl<'r> Round<'r> {
     pub async fn run(mut self, task: Task) -> Result<Outcome, PgError> {
         match task {
             Task::Detach => self.detach().await?,
+            // Only a round reports a contact, because CREATE SUBSCRIPTION can still fail.
             Task::CreateTables => {
-                self.reports = true;
                 match self.request(Want::Changes { cursor: None, waits: false }).await? {
                     PullResponse::Schema(schema) => self.adopt(schema).await?,
                     _ => return Err(unexpected()),
