@@ -106,6 +106,10 @@ impl Device {
         Ok(())
     }
 
+    fn warning(&mut self) -> Result<String> {
+        self.run("SELECT warning FROM cortex.sync_status")
+    }
+
     /// Returns the conflicts since the last call.
     fn take_conflicts(&mut self) -> Result<String> {
         self.run("DELETE FROM cortex.sync_conflicts RETURNING kind, key, lost, sqlstate")

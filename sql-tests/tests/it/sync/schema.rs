@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::{Cluster, NOTES, fails};
+use crate::limits::eventually;
 
 const SHAPE: &str = "SELECT attname, format_type(atttypid, atttypmod), pg_get_expr(adbin, adrelid)
     FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
@@ -92,4 +93,17 @@ fn publication_reports_what_cannot_sync() -> Result<()> {
     );
     // Two devices would take the same value from a sequence.
     fails(&mut device.sql, "INSERT INTO t DEFAULT VALUES", "23502")
+}
+
+#[test]
+fn table_without_its_ttl_column_warns_and_loses_expired_rows() -> Result<()> {
+    let mut cluster = Cluster::start(
+        "CREATE TABLE t (id int PRIMARY KEY, expiry timestamptz) WITH (ttl = 'expiry');
+        INSERT INTO t VALUES (1, NULL), (2, NULL);
+        CREATE PUBLICATION p FOR TABLE t (id) WITH (sync = true)",
+    )?;
+    let mut device = cluster.device("postgres")?;
+    assert!(device.warning()?.contains("TTL column is not synced"));
+    cluster.run("UPDATE t SET expiry = now() + interval '1 s' WHERE id = 1")?;
+    eventually("the deletion", || Ok(device.sync().is_ok() && device.run("TABLE t")? == "2"))
 }

@@ -127,6 +127,12 @@ impl Offer {
                 Ok((definition, offered)) => {
                     by_leaf.extend(leaves.iter().map(|it| (it.descriptor.oid, tables.len())));
                     let revision = source.revision(caller.role, &leaves, &definition, &offered)?;
+                    if table.descriptor.ttl.is_some() && !definition.options.contains_key("ttl") {
+                        schema.warnings.push(format!(
+                            "table \"{}\" keeps expired rows until a later round: its TTL column is not synced",
+                            table.descriptor.qualified_name()
+                        ));
+                    }
                     schema.tables.push(protocol::Table { revision, ..definition });
                     tables.push(offered);
                 }
