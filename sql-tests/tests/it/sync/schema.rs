@@ -107,3 +107,30 @@ fn table_without_its_ttl_column_warns_and_loses_expired_rows() -> Result<()> {
     cluster.run("UPDATE t SET expiry = now() + interval '1 s' WHERE id = 1")?;
     eventually("the deletion", || Ok(device.sync().is_ok() && device.run("TABLE t")? == "2"))
 }
+
+#[test]
+fn table_that_is_created_again_keeps_its_grants_and_row_security() -> Result<()> {
+    let mut cluster = Cluster::start(NOTES)?;
+    let mut device = cluster.device("postgres")?;
+    device.run(
+        "CREATE ROLE app; CREATE ROLE later; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO later;
+        GRANT SELECT ON notes TO app WITH GRANT OPTION; GRANT UPDATE (body) ON notes TO PUBLIC",
+    )?;
+    let lists = "SELECT relacl, attnum, attacl FROM pg_class JOIN pg_attribute ON attrelid = oid
+        WHERE relname = 'notes' AND attnum > 0";
+    let granted = device.run(lists)?;
+    cluster.run("ALTER TABLE notes ALTER body TYPE varchar; ALTER TABLE notes RENAME body TO b")?;
+    assert_eq!([device.sync()?, device.run(lists)?], ["0|6|0", &granted]);
+
+    let policy = "CREATE POLICY first ON notes USING (id = 1)";
+    device.run(&format!("ALTER TABLE notes ENABLE ROW LEVEL SECURITY; {policy}"))?;
+    cluster.run("ALTER TABLE notes ALTER b TYPE text")?;
+    device.sync()?;
+    assert!(device.warning()?.contains("no policy"));
+    device.run("SET ROLE app")?;
+    assert_eq!(device.run("TABLE notes")?, "");
+    device.run(&format!("RESET ROLE; {policy}"))?;
+    device.sync()?;
+    assert_eq!(device.warning()?, "");
+    Ok(())
+}

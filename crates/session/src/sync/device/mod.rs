@@ -3,6 +3,7 @@
 //! A `Round` pushes the `queue`, and then runs `pull`, which also keeps the local `tables` in line
 //! with the publications. Only one round of a subscription runs at a time.
 
+mod grants;
 mod pull;
 mod queue;
 mod round;

@@ -6,7 +6,7 @@ use cortex_errors::{PgError, SqlState};
 use cortex_sync::protocol::{Device, Key, Layout, PullRequest, PullResponse, Schema, Value, Want};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Agent, changed};
+use super::{Agent, changed, tables::local_table};
 use crate::sync::{
     connection::{Connection, value},
     from_json, storage, to_json,
@@ -167,12 +167,19 @@ impl<'r> Round<'r> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.schema
-            .warnings
-            .iter()
-            .chain(self.progress.warnings.values().flatten())
-            .cloned()
-            .collect()
+        let catalog = self.own.session.catalog();
+        let closed = self.schema.tables.iter().filter_map(|it| local_table(&catalog, it));
+        let closed =
+            closed.filter(|it| it.row_security.is_enabled && it.row_security.policies.is_empty());
+        let closed = closed.map(|it| {
+            format!(
+                "table \"{}\" has row-level security but no policy: create its policies again after \
+                 a change of a column's type or of the primary key",
+                it.descriptor.qualified_name()
+            )
+        });
+        let stored = self.schema.warnings.iter().chain(self.progress.warnings.values().flatten());
+        stored.cloned().chain(closed).collect()
     }
 
     async fn report(&mut self, error: Option<&PgError>) -> Result<(), PgError> {

@@ -10,7 +10,10 @@ use cortex_planner::{
 };
 use cortex_sync::protocol::{Column, Layout, Schema, Table};
 
-use super::round::{Round, Work, restart};
+use super::{
+    grants,
+    round::{Round, Work, restart},
+};
 use crate::{
     catalog::oid_by_name,
     session::functions::IS_INCREMENT,
@@ -168,6 +171,12 @@ impl Round<'_> {
             match pair {
                 Some((old, ..)) => self.alter_table(old, table).await?,
                 None => self.create_table(table).await?,
+            }
+            if let Some(old) = old.tables.iter().find(|old| pair.is_none() && is_pair(old, table)) {
+                let current = self.own.session.catalog();
+                for sql in grants::statements([&catalog, &current], [old, table], is_same) {
+                    self.own.command(&sql).await?;
+                }
             }
             match pair {
                 Some((old, ..)) if is_same && old.revision == table.revision => {}
