@@ -134,3 +134,31 @@ fn table_that_is_created_again_keeps_its_grants_and_row_security() -> Result<()>
     assert_eq!(device.warning()?, "");
     Ok(())
 }
+
+#[test]
+fn local_view_stops_the_pulls_of_its_table_only() -> Result<()> {
+    let mut cluster = Cluster::start(NOTES)?;
+    cluster.run("CREATE TABLE free (id int PRIMARY KEY); CREATE TABLE t (id int PRIMARY KEY)")?;
+    cluster.run("ALTER PUBLICATION p ADD TABLE free, t")?;
+    let mut device = cluster.device("postgres")?;
+    device.run("CREATE VIEW mine AS SELECT body FROM notes, t")?;
+    cluster
+        .run("ALTER TABLE notes DROP body; DROP TABLE t; CREATE TABLE t (k text PRIMARY KEY)")?;
+    cluster.run("ALTER PUBLICATION p ADD TABLE t; ALTER TABLE free ADD n int")?;
+    for id in 1..=2 {
+        cluster.run(&format!(
+            "INSERT INTO free VALUES ({id}); INSERT INTO t VALUES ({id}); UPDATE notes SET n = n + 10"
+        ))?;
+        device.run("UPDATE notes SET n = n + 1 WHERE id = 1")?;
+        assert_eq!(device.sync()?, "1|1|0");
+        let warning = device.warning()?;
+        assert_eq!(warning.matches("view public.mine depends on").count(), 2, "{warning}");
+    }
+    device.run("DROP VIEW mine")?;
+    device.sync()?;
+    assert_eq!([device.warning()?, cluster.run("SELECT max(n) FROM notes")?], ["", "22"]);
+    for sql in ["TABLE notes", "TABLE free", "TABLE t"] {
+        assert_eq!(device.run(sql)?, cluster.run(sql)?);
+    }
+    Ok(())
+}

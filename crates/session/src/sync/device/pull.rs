@@ -35,6 +35,9 @@ impl Round<'_> {
         self.check_tables().await?;
         self.pull_changes(waits).await?;
         for table in self.schema.tables.clone() {
+            if self.progress.held.contains_key(&table.id) {
+                continue;
+            }
             if checks && table.is_restricted {
                 self.progress.work.entry(table.id).or_default().compares_keys = true;
             }
@@ -48,10 +51,20 @@ impl Round<'_> {
     async fn pull_changes(&mut self, mut waits: bool) -> Result<(), PgError> {
         loop {
             let (cursor, waits) = (self.progress.cursor.clone(), std::mem::take(&mut waits));
-            let PullResponse::Changes(changes) = self.ask(Want::Changes { cursor, waits }).await?
+            let PullResponse::Changes(mut changes) =
+                self.ask(Want::Changes { cursor, waits }).await?
             else {
                 return Err(unexpected());
             };
+            if !self.progress.held.is_empty() {
+                // A new table with the name of a held one is not in the schema either.
+                let is_pulled = |id: &u32| {
+                    !self.progress.held.contains_key(id)
+                        && self.schema.tables.iter().any(|it| it.id == *id)
+                };
+                changes.tables.retain(|it| is_pulled(&it.table));
+                changes.unsure.retain(is_pulled);
+            }
             for table in self.schema.tables.iter().filter(|_| changes.is_reset) {
                 self.progress.work.entry(table.id).or_default().distrust();
             }
@@ -156,13 +169,19 @@ impl Round<'_> {
 
     async fn pull_stale(&mut self) -> Result<(), PgError> {
         let sql = "SELECT table_id, key FROM cortex_sync.stale_keys WHERE subscription = $1 \
-                   ORDER BY table_id, hash LIMIT 1000";
+                   AND table_id > $2 ORDER BY table_id, hash LIMIT 1000";
+        let mut skipped = 0;
         loop {
-            let rows = self.own.query(sql, std::slice::from_ref(&self.subscription)).await?;
+            let rows = self.own.query(sql, &[self.subscription.clone(), value(skipped)]).await?;
             let Some(rows) = rows.chunk_by(|a, b| a[0] == b[0]).next() else { return Ok(()) };
+            let table: u32 = from_json(rows[0][0].as_deref())?;
+            if self.progress.held.contains_key(&table) {
+                skipped = table;
+                continue;
+            }
             let keys: Vec<Key> =
                 rows.iter().map(|it| from_json(it[1].as_deref())).collect::<Result<_, _>>()?;
-            let wants = Want::Rows { table: from_json(rows[0][0].as_deref())?, keys: keys.clone() };
+            let wants = Want::Rows { table, keys: keys.clone() };
             match self.ask(wants).await? {
                 PullResponse::Rows { found, n_keys } if (1..=keys.len()).contains(&n_keys) => {
                     self.store(vec![found], &keys[..n_keys]).await?;

@@ -48,6 +48,10 @@ pub(super) struct Progress {
     pub work: BTreeMap<u32, Work>,
     /// The parts of the schema that the device could not create.
     pub warnings: BTreeMap<u32, Vec<String>>,
+    /// The tables that local objects keep from following the cluster, each with a warning. They keep
+    /// their old definitions, and are not pulled.
+    #[serde(default)]
+    pub held: BTreeMap<u32, String>,
 }
 
 /// The steps that a table needs besides the changes, in their order.
@@ -147,6 +151,10 @@ impl<'r> Round<'r> {
     }
 
     async fn sync(&mut self, waits: bool, checks: bool) -> Result<(), PgError> {
+        if checks && !self.progress.held.is_empty() {
+            // The cluster then sends its schema again.
+            self.schema.version.clear();
+        }
         let mut restarts = 0..RESTARTS_MAX;
         loop {
             let pushed = self.push().await;
@@ -162,7 +170,7 @@ impl<'r> Round<'r> {
     }
 
     /// Discards the progress of a transaction that has failed.
-    async fn reload(&mut self) -> Result<(), PgError> {
+    pub async fn reload(&mut self) -> Result<(), PgError> {
         self.load().await?.then_some(()).ok_or_else(changed)
     }
 
@@ -179,7 +187,7 @@ impl<'r> Round<'r> {
             )
         });
         let stored = self.schema.warnings.iter().chain(self.progress.warnings.values().flatten());
-        stored.cloned().chain(closed).collect()
+        stored.chain(self.progress.held.values()).cloned().chain(closed).collect()
     }
 
     async fn report(&mut self, error: Option<&PgError>) -> Result<(), PgError> {

@@ -1,6 +1,6 @@
 //! Creates and alters the local tables, and gives them the triggers that queue their edits.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::quoting::{in_quotes, quote_literal};
@@ -35,6 +35,8 @@ const TRIGGERS: [(&str, &str, &str); 2] = [
 const FUNCTION_SETTINGS: &str = "SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' \
     SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET extra_float_digits = 1 \
     SET bytea_output = 'hex'";
+
+const DEPENDENTS_HINT: &str = "Drop the local objects that depend on the table, and sync again.";
 
 pub(super) fn local_table<'c>(
     catalog: &'c Catalog,
@@ -80,7 +82,7 @@ impl Round<'_> {
         let home = storage::home(&catalog)?;
         for table in &self.schema.tables {
             let Some(local) = local_table(&catalog, table) else {
-                self.adopt(self.schema.clone()).await?;
+                self.commit_tables(&self.schema.clone(), &mut None).await?;
                 return Err(restart("A synced table keeps being dropped."));
             };
             let fires =
@@ -107,21 +109,62 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Changes the local tables to a schema of the cluster, in one transaction.
-    pub async fn adopt(&mut self, new: Schema) -> Result<(), PgError> {
+    /// Changes the local tables to a schema of the cluster, except those that local objects hold.
+    pub async fn adopt(&mut self, mut new: Schema) -> Result<(), PgError> {
+        let mut held = BTreeMap::new();
+        // Each repetition holds one more table.
+        loop {
+            self.progress.held.clone_from(&held);
+            for table in held.keys() {
+                self.progress.work.entry(*table).or_default().distrust();
+            }
+            let mut changing = None;
+            let error = match self.commit_tables(&new, &mut changing).await {
+                Err(error) if error.code == SqlState::DEPENDENT_OBJECTS_STILL_EXIST => error,
+                result => return result,
+            };
+            self.reload().await?;
+            // The IDs of two clusters cannot be mixed.
+            let can_hold = |it: &&Table| {
+                Some(it.id) == changing
+                    && !held.contains_key(&it.id)
+                    && self.schema.cluster == new.cluster
+            };
+            let Some(old) = self.schema.tables.iter().find(can_hold) else {
+                return Err(error.with_hint(DEPENDENTS_HINT));
+            };
+            let cause = error.detail.as_ref().unwrap_or(&error.message).replace('\n', ", ");
+            let warning = format!(
+                "table \"{}.{}\" is not pulled, because it cannot follow the cluster: {cause}. \
+                 {DEPENDENTS_HINT}",
+                old.schema, old.name
+            );
+            held.insert(old.id, warning);
+            new.tables
+                .retain(|it| it.id != old.id && (&it.schema, &it.name) != (&old.schema, &old.name));
+            new.tables.push(old.clone());
+        }
+    }
+
+    /// Changes the local tables in one transaction. `changing` receives the ID of each old table
+    /// before the statements that could drop it or its columns.
+    async fn commit_tables(
+        &mut self,
+        new: &Schema,
+        changing: &mut Option<u32>,
+    ) -> Result<(), PgError> {
         self.own.command("BEGIN").await?;
-        let adopted = self.change_tables(&new).await;
-        self.own.end(adopted).await.map_err(|error| match error.code {
-            SqlState::DEPENDENT_OBJECTS_STILL_EXIST => error.with_hint(
-                "The cluster no longer sends it. Drop the local objects that depend on it.",
-            ),
-            _ => error,
-        })?;
-        self.schema = new;
+        let changed = self.change_tables(new, changing).await;
+        self.own.end(changed).await?;
+        self.schema = new.clone();
         Ok(())
     }
 
-    async fn change_tables(&mut self, new: &Schema) -> Result<(), PgError> {
+    async fn change_tables(
+        &mut self,
+        new: &Schema,
+        changing: &mut Option<u32>,
+    ) -> Result<(), PgError> {
         let (old, catalog) = (self.schema.clone(), self.own.session.catalog());
         for name in new.extensions.iter().filter(|it| !catalog.has_extension_named(it)) {
             // A table that needs a missing extension reports it.
@@ -135,6 +178,7 @@ impl Round<'_> {
         };
         let mut kept = Vec::new();
         for old in &old.tables {
+            *changing = Some(old.id);
             let exists = local_table(&catalog, old).is_some();
             let new = new
                 .tables
@@ -167,6 +211,7 @@ impl Round<'_> {
         }
         for table in &new.tables {
             let pair = kept.iter().find(|it| it.1.id == table.id);
+            *changing = pair.map(|it| it.0.id);
             self.create_schema(&table.schema).await?;
             match pair {
                 Some((old, ..)) => self.alter_table(old, table).await?,
