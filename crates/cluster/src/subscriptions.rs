@@ -277,7 +277,10 @@ pub(crate) async fn detach_all(meta: &dyn ShardClient) -> Result<(), PgError> {
         let Some(mut subscription) = Subscription::read(meta, oid).await? else { continue };
         let definition = &mut subscription.definition;
         definition.is_enabled = false;
-        definition.restored_slot = definition.slot.take().or(definition.restored_slot.take());
+        // The slot name of a device refers to its own tables.
+        if definition.sync.is_none() {
+            definition.restored_slot = definition.slot.take().or(definition.restored_slot.take());
+        }
         (subscription.progress.worker, subscription.progress.failure) = (None, None);
         subscription.save(meta, Changed::All).await?;
     }

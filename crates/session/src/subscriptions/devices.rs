@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use cortex_cluster::subscriptions::{Changed, Definition, Subscription, SyncOptions};
+use cortex_cluster::subscriptions::{self, Changed, Definition, Subscription, SyncOptions};
 use cortex_errors::{PgError, SqlState};
 use cortex_sql_parser::{options::Options, subscription::SubscriptionAction as Action};
 use cortex_sync::client::Address;
@@ -36,6 +36,33 @@ fn warn(session: &mut Session, warnings: Vec<String>) {
     warnings.into_iter().for_each(|it| session.notices.warning(SqlState::WARNING.0, it));
 }
 
+/// True for the connection of a device. pg_dump omits the option `sync`.
+pub(super) fn is_http_url(connection: &str) -> bool {
+    let scheme = connection.trim().split_once("://").map(|it| it.0.to_ascii_lowercase());
+    matches!(scheme.as_deref(), Some("http" | "https"))
+}
+
+/// Returns a new slot name, or the one of a dump, which resumes the restored tables and queue.
+async fn slot_name(session: &mut Session, given: Option<String>) -> Result<String, PgError> {
+    let Some(name) = given else { return Ok(sync::new_slot_name()) };
+    if sync::state_number(&name).is_none() {
+        let message = format!("invalid slot name \"{name}\" for a subscription with sync = true");
+        return Err(PgError::new(SqlState::SYNTAX_ERROR, message)
+            .with_hint("Omit slot_name, unless pg_dump has written it."));
+    }
+    let all = subscriptions::definitions(&**session.gateway.store.meta()).await?;
+    let is_user =
+        |it: &&Definition| it.database == session.database && it.slot.as_ref() == Some(&name);
+    match all.iter().find(is_user) {
+        Some(user) => {
+            let message =
+                format!("subscription \"{}\" already has slot name \"{name}\"", user.name);
+            Err(PgError::new(SqlState::DUPLICATE_OBJECT, message).with_hint("Omit slot_name."))
+        }
+        None => Ok(name),
+    }
+}
+
 pub(super) async fn create(
     session: &mut Session,
     mut definition: Definition,
@@ -52,10 +79,13 @@ pub(super) async fn create(
     set_options(&mut options, &mut sync)?;
     let connects = options.flag("connect")?.unwrap_or(true);
     let is_enabled = options.flag("enabled")?.unwrap_or(connects);
+    let slot = options.text("slot_name")?;
+    // Newer versions of pg_dump write this default.
+    options.take("streaming", "off");
     options.finish("subscription")?;
     Address::parse(&definition.connection)?;
-    (definition.oid, definition.slot, definition.sync) =
-        (store.allocate_oid().await?, None, Some(sync));
+    definition.slot = Some(slot_name(session, slot).await?);
+    (definition.oid, definition.sync) = (store.allocate_oid().await?, Some(sync));
     // The tables must never exist without a subscription that can be dropped.
     let _shield = session.shield.raise();
     Subscription::new(definition.clone()).save(&**store.meta(), Changed::All).await?;

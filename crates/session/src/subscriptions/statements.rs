@@ -121,9 +121,9 @@ pub(crate) async fn run(
                 synchronous_commit: "off".to_owned(),
                 ..Definition::default()
             };
-            match options.flag("sync")? {
-                Some(true) => Box::pin(devices::create(session, definition, options)).await?,
-                _ => create(session, definition, options).await?,
+            match options.flag("sync")?.unwrap_or_else(|| devices::is_http_url(connection)) {
+                true => Box::pin(devices::create(session, definition, options)).await?,
+                false => create(session, definition, options).await?,
             }
         }
         (Action::Drop { if_exists: true }, None) => {

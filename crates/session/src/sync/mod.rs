@@ -17,7 +17,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::{
-    device::{create_tables, detach_tables, keep_syncing, round},
+    device::{create_tables, detach_tables, keep_syncing, new_slot_name, round, state_number},
     service::{Service, pull, push},
 };
 

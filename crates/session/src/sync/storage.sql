@@ -33,7 +33,7 @@ CREATE UNLOGGED TABLE cortex_sync.conflicts (
     PRIMARY KEY (device, stream, edit, kind)
 );
 
--- The other tables are those of a device.
+-- The other tables are those of a device. `subscription` is the number in the slot name.
 CREATE UNLOGGED TABLE cortex_sync.subscriptions (
     subscription oid PRIMARY KEY,
     device text NOT NULL,
@@ -90,4 +90,6 @@ CREATE VIEW cortex_sync.sync_status AS
 SELECT p.subname AS subscription, s.device,
     (SELECT count(*) FROM cortex_sync.queue q WHERE q.subscription = s.subscription) AS queued_edits,
     s.last_sync, s.last_attempt, s.sqlstate, s.error, s.warning
-FROM cortex_sync.subscriptions s JOIN pg_catalog.pg_subscription p ON p.oid = s.subscription;
+FROM cortex_sync.subscriptions s
+JOIN pg_catalog.pg_subscription p ON p.subslotname = 'sync_' || s.subscription::text
+JOIN pg_catalog.pg_database d ON d.oid = p.subdbid AND d.datname = current_database();

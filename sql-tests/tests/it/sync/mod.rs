@@ -14,7 +14,11 @@ use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, CortexServer, patience::await_value};
 
 use self::relay::Relay;
-use crate::docs::{blocks, page};
+use crate::{
+    clients::is_installed,
+    docs::{blocks, page},
+    dump::{dump, restore},
+};
 
 /// Returns the rows as `a|b;c|d`, in the order of their text.
 fn rows(client: &mut Client, sql: &str) -> Result<String> {
@@ -216,6 +220,43 @@ fn dropped_subscription_keeps_its_rows_and_lists_its_queue() -> Result<()> {
     assert_eq!(device.run("SELECT count(*) FROM pg_subscription")?, "0");
     assert_eq!(device.run("TABLE cortex.sync_status")?, "");
     assert_eq!(cluster.run("SELECT count(*) FROM cortex.devices")?, "1");
+    Ok(())
+}
+
+#[test]
+fn device_that_is_restored_from_pg_dump_resumes_its_queue() -> Result<()> {
+    if !is_installed("pg_dump") {
+        return Ok(());
+    }
+    let mut cluster = Cluster::start(NOTES)?;
+    let mut device = cluster.device("postgres")?;
+    device.run("UPDATE notes SET n = n + 1")?;
+    device.run("ALTER SUBSCRIPTION s RENAME TO renamed")?;
+    let restored = |options| {
+        let copy = Device::start(CortexServer::start(3)?)?;
+        restore(&copy.server.target, &dump(&device.server.target, options)?).map(|()| copy)
+    };
+    let (mut copy, mut empty) = (restored(&[])?, restored(&["--schema-only"])?);
+    device.run("SELECT * FROM cortex.sync('renamed')")?;
+    copy.run("UPDATE notes SET n = n + 10")?;
+    assert_eq!(
+        copy.run("SELECT subscription, queued_edits FROM cortex.sync_status")?,
+        "renamed|12"
+    );
+    copy.run("SELECT * FROM cortex.sync('renamed')")?;
+    for client in [&mut cluster.sql, &mut copy.sql] {
+        assert_eq!(rows(client, "SELECT sum(n) FROM notes")?, "66");
+    }
+    let slot = copy.run("SELECT subslotname FROM pg_subscription")?;
+    let second = format!(
+        "CREATE SUBSCRIPTION s CONNECTION 'http://postgres@{}' PUBLICATION p WITH (slot_name = '{slot}')",
+        cluster.address
+    );
+    fails(&mut copy.sql, &second, "42710")?;
+    for device in [&mut copy, &mut empty] {
+        device.run("DROP SUBSCRIPTION renamed")?;
+        device.run("TRUNCATE notes")?;
+    }
     Ok(())
 }
 

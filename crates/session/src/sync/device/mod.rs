@@ -28,6 +28,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Interval between two background rounds that report the contact and recheck policies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
+/// A subscription's state in schema `cortex_sync` has a number. Its slot name is this prefix and the
+/// number, because pg_dump preserves that name, unlike the OID.
+const SLOT_PREFIX: &str = "sync_";
+
+pub(crate) fn new_slot_name() -> String {
+    format!("{SLOT_PREFIX}{}", rand::random_range(1..=i32::MAX))
+}
+
+/// Returns the number in a slot name, if `new_slot_name` could have created it.
+pub(crate) fn state_number(slot: &str) -> Option<u32> {
+    let digits = slot.strip_prefix(SLOT_PREFIX)?;
+    digits.parse().ok().filter(|it: &u32| it.to_string() == digits)
+}
+
 /// One revision of a subscription, with its connection to the cluster.
 struct Agent {
     gateway: Arc<Gateway>,

@@ -6,7 +6,7 @@ use cortex_errors::{PgError, SqlState};
 use cortex_sync::protocol::{Device, Key, Layout, PullRequest, PullResponse, Schema, Value, Want};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Agent, changed, tables::local_table};
+use super::{Agent, changed, state_number, tables::local_table};
 use crate::sync::{
     connection::{Connection, value},
     from_json, storage, to_json,
@@ -75,7 +75,7 @@ impl Work {
 pub(super) struct Round<'r> {
     agent: &'r mut Agent,
     pub own: &'r mut Connection,
-    /// The OID, as a parameter.
+    /// The number of the subscription's state, as a parameter.
     pub subscription: Value,
     pub device: Device,
     pub schema: Schema,
@@ -99,8 +99,9 @@ impl<'r> Round<'r> {
         storage::create(own).await?;
         let definition = &agent.subscription.definition;
         let name = definition.sync.as_ref().map(|it| it.device_name.clone()).unwrap_or_default();
+        let number = definition.slot.as_deref().and_then(state_number);
         let mut round = Round {
-            subscription: value(definition.oid.0),
+            subscription: value(number.unwrap_or(definition.oid.0)),
             agent,
             own,
             device: Device { secret: format!("{:032x}", rand::random::<u128>()), name },
@@ -133,6 +134,8 @@ impl<'r> Round<'r> {
     pub async fn run(mut self, task: Task) -> Result<Outcome, PgError> {
         match task {
             Task::Detach => self.detach().await?,
+            // The state and the tables come from pg_dump.
+            Task::CreateTables if !self.schema.version.is_empty() => {}
             // Only a round reports a contact, because CREATE SUBSCRIPTION can still fail.
             Task::CreateTables => {
                 match self.request(Want::Changes { cursor: None, waits: false }).await? {

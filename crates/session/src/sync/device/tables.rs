@@ -453,10 +453,13 @@ impl Round<'_> {
 
     /// Removes the triggers and the state of the subscription. A repetition finishes the work.
     pub async fn detach(&mut self) -> Result<(), PgError> {
-        for table in self.schema.tables.clone() {
-            self.own
-                .command(&format!("DROP FUNCTION IF EXISTS {} CASCADE", self.function(&table)))
-                .await?;
+        // A dump without data has the functions, but no state that lists their tables.
+        let sql = "SELECT proname FROM pg_proc \
+                   WHERE pronamespace = 'cortex_sync'::regnamespace AND starts_with(proname, $1)";
+        let prefix = format!("queue_{}_", self.subscription.as_deref().unwrap_or_default());
+        for name in self.own.query(sql, &[Some(prefix)]).await?.into_iter().flatten().flatten() {
+            let sql = format!("DROP FUNCTION cortex_sync.{}() CASCADE", in_quotes(&name));
+            self.own.command(&sql).await?;
         }
         self.abandon_queue().await?;
         for table in ["stale_keys", "subscriptions"] {
